@@ -197,7 +197,7 @@ impl<S: StateMachine> FromPeers for Inbound<S> {
     ) -> BoxFuture<'_, Result<Vote, Failure>> {
         Box::pin(async move {
             let (vote, checkpoint, whole) = self.arrivals.take(pieces).await?;
-            let snapshot = snapshot(&checkpoint, Contents::Whole(whole))?;
+            let snapshot = snapshot(&checkpoint, Contents::Whole(Box::new(whole)))?;
             let installed = self.raft.install_full_snapshot(types::vote(vote), snapshot).await?;
             self.progress.heard(vote.term, vote.node);
             Ok(wal_vote(&installed.vote))

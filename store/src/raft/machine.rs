@@ -115,12 +115,13 @@ pub(crate) struct Machine<S: StateMachine> {
     busy: Duration,
 }
 
-/// What openraft hands around as a snapshot.
+/// What openraft hands around as a snapshot. Boxed, because its size is that of every message and
+/// command in openraft's core, which moves several for each entry.
 pub(crate) enum Contents<C: Checkpoints> {
     /// Nothing: who has built it wants to know what it reaches.
     Named,
-    Outgoing(C::Outgoing),
-    Whole(Whole<C>),
+    Outgoing(Box<C::Outgoing>),
+    Whole(Box<Whole<C>>),
 }
 
 /// A snapshot without contents is never sent, nor installed.
@@ -279,7 +280,7 @@ impl<S: StateMachine> RaftStateMachine<Types> for Machine<S> {
         let (Contents::Whole(whole), Some(last)) = (snapshot, meta.last_log_id) else {
             return Err(io::Error::other(NoContents));
         };
-        self.inner.install(whole).map_err(io::Error::other)?;
+        self.inner.install(*whole).map_err(io::Error::other)?;
         (self.applied, self.state) = read(self.inner.applied().as_ref())?;
         assert_eq!(self.applied, Some(last), "the snapshot is what it was taken for");
         self.progress.settle(&self.state, last.index);
@@ -296,7 +297,8 @@ impl<S: StateMachine> RaftStateMachine<Types> for Machine<S> {
         &mut self,
     ) -> Result<Option<SnapshotOf<Types, Contents<S::Checkpoints>>>, io::Error> {
         let current = self.inner.checkpoints().snapshot();
-        let current = current.map(|(at, contents)| snapshot(&at, Contents::Outgoing(contents)));
+        let current =
+            current.map(|(at, contents)| snapshot(&at, Contents::Outgoing(Box::new(contents))));
         current.transpose()
     }
 }

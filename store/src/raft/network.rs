@@ -188,7 +188,7 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
         let _entries_after_it = self.progress.sending.begin(entry);
         tracing::info!(member, entry, "sending a snapshot to a member that needs older entries");
         let sent = async {
-            let sent = snapshots::send(&self.peers, &self.to(), wal_vote(&vote), contents).await;
+            let sent = snapshots::send(&self.peers, &self.to(), wal_vote(&vote), *contents).await;
             if let Err(error) = &sent {
                 tracing::warn!(member, %error, "a snapshot was not taken; it is sent again");
                 sleep(SNAPSHOT_PAUSE).await;
