@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Either};
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use http_body::{Frame, SizeHint};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::Status;
@@ -49,7 +49,7 @@ pub(super) fn of(
     came: impl Fn() -> Instant,
 ) -> Result<Option<Instant>, Malformed> {
     let mut deadline = None;
-    for asked in headers.get_all("grpc-timeout") {
+    for asked in headers.get_all(const { HeaderName::from_static("grpc-timeout") }) {
         let timeout = timeout(&String::from_utf8_lossy(asked.as_bytes()))?;
         // A time that no clock reaches is none.
         deadline = came().checked_add(timeout);

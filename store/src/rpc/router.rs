@@ -9,7 +9,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::http::HeaderMap;
+use ::http::{HeaderMap, HeaderName};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -604,7 +604,10 @@ const LEARNERS: [&str; 3] = [
 
 /// A client that sends `hasleader` would rather hear that there is none than wait.
 fn wants_leader<B>(request: &::http::Request<B>) -> bool {
-    request.headers().get("hasleader").is_some_and(|value| value == "true")
+    request
+        .headers()
+        .get(const { HeaderName::from_static("hasleader") })
+        .is_some_and(|value| value == "true")
 }
 
 /// Has tonic compress answers as grpc-go does: as the request was. Most clients say that they could
@@ -619,7 +622,7 @@ fn compress_alike(headers: &mut HeaderMap) {
 
 /// The version of the API that a client says it speaks.
 fn client_version<B>(request: &::http::Request<B>) -> Result<Option<&str>, std::str::Utf8Error> {
-    let version = request.headers().get("client-api-version");
+    let version = request.headers().get(const { HeaderName::from_static("client-api-version") });
     version.map(|version| std::str::from_utf8(version.as_bytes())).transpose()
 }
 

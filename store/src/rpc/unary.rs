@@ -15,7 +15,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use http::{HeaderMap, HeaderValue, Request, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use http_body::Frame;
 use http_body_util::BodyExt as _;
 use prost::Message;
@@ -31,7 +31,7 @@ pub(super) const PREFIX: usize = 5;
 
 /// Whether this way is open to a request.
 pub(super) fn is_plain<B>(request: &Request<B>) -> bool {
-    !request.headers().contains_key("grpc-encoding")
+    !request.headers().contains_key(const { HeaderName::from_static("grpc-encoding") })
 }
 
 /// An encoded answer with its prefix.
