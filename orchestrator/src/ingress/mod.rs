@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, oneshot};
 
@@ -40,8 +40,9 @@ use builder::{Builder, Problems, Reference};
 use publish::Publisher;
 use server::{Scheme, Server};
 
-/// Changes that arrive within this time share one new table.
+/// Changes that arrive within a pause of these bounds share one new table.
 const BATCH: Duration = Duration::from_millis(20);
+const BATCH_MAX: Duration = Duration::from_millis(200);
 /// Pause before a port in use, or a Secret that could not be read, is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -113,13 +114,15 @@ impl Proxy<'_> {
         let (changes, mut bound) = (self.subscribe(), Some(bound));
         let mut complete = false;
         loop {
+            let began = Instant::now();
             let changed = std::mem::take(&mut *lock(&changes.objects));
             let used = |object: &Reference| self.builder.uses(object);
             if !complete || changed.iter().any(|object| object.as_ref().is_none_or(used)) {
                 complete = self.update().await?;
                 drop(bound.take());
             }
-            tokio::time::sleep(BATCH).await;
+            // A large table must leave CPU to the writes that change it.
+            tokio::time::sleep((began.elapsed() * 9).clamp(BATCH, BATCH_MAX)).await;
             tokio::select! {
                 () = changes.added.notified() => {}
                 () = tokio::time::sleep(RETRY), if !complete => {}
