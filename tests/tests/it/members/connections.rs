@@ -1,0 +1,50 @@
+//! Members reach each other where that is not easy.
+
+use std::io::{ErrorKind, Write as _};
+use std::net::TcpStream;
+
+use super::{Members, READY};
+
+#[test]
+fn a_member_is_reached_at_its_second_url() {
+    let Some(mut cluster) = Members::new() else { return };
+    cluster.peers = [0, 1, 2, 3].map(|nth| format!("unix://open:{nth}"));
+    let all = [0, 1, 2].map(|nth| format!("m{nth}=unix://closed:{nth},m{nth}=unix://open:{nth}"));
+    for nth in 0..3 {
+        let own = format!("--initial-advertise-peer-urls=unix://closed:{nth},unix://open:{nth}");
+        cluster.start(nth, &format!("{own} --initial-cluster={}", all.join(",")));
+    }
+    // Each has written its name to the log by then.
+    cluster.wait_ready();
+}
+
+#[test]
+fn clients_cannot_take_the_connections_of_peers() {
+    let Some(mut cluster) = Members::new() else { return };
+    let mut limited = cluster.command("prlimit".into(), "--nofile=200");
+    limited.arg(&cluster.program).args(cluster.flags(0, "").split_whitespace());
+    cluster.spawn(0, &mut limited);
+    cluster.start(1, "");
+    cluster.wait_ready();
+    let connect = |_| {
+        let mut client = TcpStream::connect(&cluster.clients[0]).expect("the backlog has room");
+        client.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("sent");
+        client.set_nonblocking(true).expect("a socket");
+        client
+    };
+    let clients: Vec<_> = (0..120).map(connect).collect();
+
+    // The third member has a quorum only with the first.
+    cluster.stop(1);
+    cluster.start(2, "").wait_for(READY, 0);
+    let last = clients.last().expect("some").peek(&mut [0]).map_err(|error| error.kind());
+    assert_eq!(last, Err(ErrorKind::WouldBlock), "clients have used up their connections");
+}
+
+#[test]
+fn one_port_is_not_both_plain_and_secure() {
+    let Some(mut cluster) = Members::new() else { return };
+    let port = cluster.clients[0].clone();
+    let urls = format!("--auto-tls --listen-client-urls=http://{port},https://{port}");
+    cluster.is_refused(0, &urls, "http and https on one port");
+}
