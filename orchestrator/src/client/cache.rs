@@ -304,8 +304,8 @@ pub trait AnyCache: Send + Sync {
     fn meta(&self, key: &Key) -> Option<Meta>;
     /// Metadata of the objects that name `uid` as an owner.
     fn owned_by(&self, uid: &str) -> Vec<Meta>;
-    /// True when an object with this uid exists.
-    fn has_uid(&self, uid: &str) -> bool;
+    /// The namespace of the object with this uid.
+    fn namespace_of(&self, uid: &str) -> Option<String>;
     /// Names of all objects.
     fn keys(&self) -> Vec<Key>;
     /// Names of the objects of a namespace.
@@ -334,8 +334,8 @@ impl<T: View> AnyCache for Cache<T> {
         self.by(Index::Owner, uid).iter().map(|object| object.meta().clone()).collect()
     }
 
-    fn has_uid(&self, uid: &str) -> bool {
-        self.read(|objects| objects.indexes.contains_key(&(Index::Uid, uid.to_owned())))
+    fn namespace_of(&self, uid: &str) -> Option<String> {
+        Some(self.by(Index::Uid, uid).pop()?.meta().namespace.clone())
     }
 
     fn keys(&self) -> Vec<Key> {

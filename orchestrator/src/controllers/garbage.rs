@@ -16,8 +16,8 @@
 //! Objects that own each other in a circle would wait for each other for ever. One that waits only
 //! for such as wait for it stops waiting.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -26,8 +26,8 @@ use serde_json::Value;
 use crate::api::{Key, Kind, Object};
 use crate::client::api::exactly;
 use crate::client::every::PerKind;
-use crate::client::view::{Meta, Owner};
-use crate::client::{AnyCache, Api, Context, Controller, Error, Every, Next, Work};
+use crate::client::view::{Meta, ObjectRef, Owner};
+use crate::client::{AnyCache, Api, Context, Controller, Error, Every, Next, Severity, Work};
 use crate::registry::{Part, Propagation};
 
 /// Finalizers by which a deletion asks for something to be done about what the object owns.
@@ -35,10 +35,15 @@ const FOREGROUND: &str = "foregroundDeletion";
 const ORPHAN: &str = "orphan";
 /// The cache of a kind that has just been removed never catches up.
 const CACHES_WAIT: Duration = Duration::from_secs(5);
+/// Deleted owners that are remembered.
+const DELETED_MAX: usize = 4096;
 
 /// See the module's text.
 pub(super) struct Garbage {
     kinds: Arc<Every>,
+    /// Uids of custom objects that left dependents. Once their definition is gone too, the store
+    /// cannot be asked for them.
+    deleted: Arc<Mutex<VecDeque<String>>>,
 }
 
 /// An object by its kind and its name.
@@ -47,7 +52,9 @@ type Node = (Kind, Key);
 impl Garbage {
     pub(super) fn new(context: &Context) -> (Self, Work<Node>) {
         let work: Work<Node> = Work::default();
-        let queue = work.clone();
+        let deleted = Arc::<Mutex<VecDeque<String>>>::default();
+        let (queue, seen, registry) =
+            (work.clone(), Arc::clone(&deleted), context.registry.clone());
         // What ends by itself owns nothing and is owned by nothing.
         let collected = |kind: &Kind| !kind.strategy().expires();
         let kinds = Every::follow(context, collected, move |every, kind, old, new| {
@@ -56,13 +63,24 @@ impl Garbage {
             {
                 queue.add((kind.clone(), meta.key()));
             }
+            if let Some(meta) = new.filter(|new| is_waiting(new) && !old.is_some_and(is_waiting)) {
+                let owned = dependents(&every.kinds(), &meta.uid);
+                owned.into_iter().for_each(|(kind, meta)| queue.add((kind, meta.key())));
+            }
             // Whatever the gone object owned, and whatever waited for it to go.
             let Some(old) = old else { return };
             let all = every.kinds();
             if new.is_none_or(|new| new.uid != old.uid) {
-                for (kind, meta) in dependents(&all, &old.uid) {
-                    queue.add((kind, meta.key()));
+                let left = dependents(&all, &old.uid);
+                // The cache of a kind that is no longer served empties without any deletion.
+                let is_served =
+                    || registry.catalog().now().iter().any(|it| it.storage == kind.storage);
+                if !left.is_empty() && kind.strategy().custom().is_some() && is_served() {
+                    let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+                    seen.push_front(old.uid.clone());
+                    seen.truncate(DELETED_MAX);
                 }
+                left.into_iter().for_each(|(kind, meta)| queue.add((kind, meta.key())));
             }
             if new.is_none_or(|new| new.uid != old.uid || new.owners != old.owners) {
                 for owner in old.owners.iter().filter(|owner| owner.block_owner_deletion) {
@@ -72,13 +90,18 @@ impl Garbage {
                 }
             }
         });
-        (Self { kinds }, work)
+        (Self { kinds, deleted }, work)
     }
 }
 
 /// Its deletion waits for this controller.
 fn asks_for_work(meta: &Meta) -> bool {
     meta.is_deleting() && (meta.has_finalizer(FOREGROUND) || meta.has_finalizer(ORPHAN))
+}
+
+/// It is being deleted in the foreground.
+fn is_waiting(meta: &Meta) -> bool {
+    meta.is_deleting() && meta.has_finalizer(FOREGROUND)
 }
 
 fn dependents(kinds: &PerKind, uid: &str) -> Vec<(Kind, Meta)> {
@@ -121,7 +144,10 @@ impl Controller for Garbage {
 
     async fn reconcile(&self, (kind, key): &Node, api: &Api) -> Result<Next, Error> {
         let all = self.kinds.kinds();
-        let Some(meta) = all.get(kind).and_then(|cache| cache.meta(key)) else {
+        // A write under an earlier schema would prune the fields that were added since.
+        let served = all.iter().find(|(now, _)| now.storage == kind.storage);
+        let Some((kind, meta)) = served.and_then(|(kind, cache)| Some((kind, cache.meta(key)?)))
+        else {
             return Ok(Next::Await);
         };
         if asks_for_work(&meta) {
@@ -151,7 +177,7 @@ impl Controller for Garbage {
 enum State {
     /// It is there.
     Present,
-    /// It is there, being deleted in foreground, and waits for this object.
+    /// It is there, and being deleted in the foreground.
     Waiting,
     /// It is gone.
     Absent,
@@ -196,6 +222,7 @@ impl Garbage {
     async fn collect(&self, kind: &Kind, meta: &Meta, api: &Api) -> Result<(), Error> {
         let mut owners = Vec::new();
         for owner in &meta.owners {
+            self.warn_of_namespace(kind, meta, owner, api);
             owners.push((owner.uid.clone(), self.state(owner, meta, api).await?));
         }
         let has_dependents = !dependents(&self.kinds.kinds(), &meta.uid).is_empty();
@@ -212,21 +239,41 @@ impl Garbage {
         }
     }
 
+    /// An owner in another namespace counts as absent, which would otherwise go unexplained.
+    fn warn_of_namespace(&self, kind: &Kind, meta: &Meta, owner: &Owner, api: &Api) {
+        let (all, namespace) = (self.kinds.kinds(), &meta.namespace);
+        let Some((_, cache)) = place_of(&all, owner) else { return };
+        if cache.namespace_of(&owner.uid).is_some_and(|own| !own.is_empty() && own != *namespace) {
+            let Owner { api_version, name, uid, .. } = owner;
+            let message = format!(
+                "ownerRef [{api_version}/{}, namespace: {namespace}, name: {name}, uid: {uid}] \
+                 does not exist in namespace {namespace:?}",
+                owner.kind
+            );
+            let about = ObjectRef {
+                kind: kind.clone(),
+                key: meta.key(),
+                uid: meta.uid.clone(),
+                revision: 0,
+            };
+            api.report(&about, Severity::Warning, "OwnerRefInvalidNamespace", message);
+        }
+    }
+
     async fn state(&self, owner: &Owner, meta: &Meta, api: &Api) -> Result<State, Error> {
-        // Kinds that are not served here are somebody else's to collect.
         let all = self.kinds.kinds();
-        let Some((kind, cache)) = place_of(&all, owner) else { return Ok(State::Present) };
+        let Some((kind, cache)) = place_of(&all, owner) else {
+            // Kinds that are not served here are somebody else's to collect.
+            let deleted = self.deleted.lock().unwrap_or_else(PoisonError::into_inner);
+            return Ok(if deleted.contains(&owner.uid) { State::Absent } else { State::Present });
+        };
         if kind.namespaced && meta.namespace.is_empty() {
             // A reference that Kubernetes' rules do not allow; acting on it could only do harm.
             return Ok(State::Present);
         }
         let key = key_of(kind, owner, meta);
         let waits = |deleting: bool, foreground: bool| {
-            if deleting && foreground && owner.block_owner_deletion {
-                State::Waiting
-            } else {
-                State::Present
-            }
+            if deleting && foreground { State::Waiting } else { State::Present }
         };
         if let Some(known) = cache.meta(&key).filter(|known| known.uid == owner.uid) {
             return Ok(waits(known.is_deleting(), known.has_finalizer(FOREGROUND)));
@@ -246,17 +293,12 @@ impl Garbage {
         take_off(kind, meta, ORPHAN, api).await
     }
 
-    /// Deletes what the object owns; lets the object go when nothing that blocks it is left.
+    /// Lets the object go when nothing that blocks it is left.
     async fn foreground(&self, kind: &Kind, meta: &Meta, api: &Api) -> Result<(), Error> {
         let all = self.kinds.kinds();
-        let owned = dependents(&all, &meta.uid);
         let blockers_of = |one: &Meta| blockers(&one.uid, dependents(&all, &one.uid));
-        let blocking = blockers(&meta.uid, owned.clone());
-        if blocking.iter().all(|one| waits_for(one, &meta.uid, &blockers_of)) {
+        if blockers_of(meta).iter().all(|one| waits_for(one, &meta.uid, &blockers_of)) {
             return take_off(kind, meta, FOREGROUND, api).await;
-        }
-        for (of, one) in owned.iter().filter(|(_, one)| !one.is_deleting()) {
-            self.collect(of, one, api).await?;
         }
         Ok(())
     }
@@ -275,7 +317,7 @@ fn waits_for(one: &Meta, uid: &str, blockers_of: &dyn Fn(&Meta) -> Vec<Meta>) ->
     let mut seen = BTreeSet::from([one.uid.clone()]);
     let mut left = vec![one.clone()];
     while let Some(one) = left.pop() {
-        if !one.is_deleting() || !one.has_finalizer(FOREGROUND) {
+        if !is_waiting(&one) {
             continue;
         }
         for next in blockers_of(&one) {
