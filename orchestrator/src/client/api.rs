@@ -32,7 +32,11 @@ impl Error {
     pub fn is_routine(&self) -> bool {
         match self {
             Self::Refused(status) => {
-                status.is_conflict() || status.is_already_exists() || status.is_not_found()
+                let mut causes = status.details.iter().flat_map(|details| &details.causes);
+                status.is_conflict()
+                    || status.is_already_exists()
+                    || status.is_not_found()
+                    || causes.any(|cause| cause.reason == "NamespaceTerminating")
             }
             Self::Malformed(_) => false,
         }

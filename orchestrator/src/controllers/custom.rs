@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use crate::api::kinds::CUSTOM_RESOURCE_DEFINITION;
 use crate::api::kinds::custom::FINALIZER;
-use crate::api::{Key, Kind};
+use crate::api::{Key, Kind, Object};
+use crate::client::condition::{Condition, set_condition};
 use crate::client::{AnyCache, Api, Context, Controller, Error, Every, Next, Work};
-use crate::registry::{DeleteOptions, Propagation};
+use crate::registry::Part;
 
 /// See the module's text.
 pub(super) struct Customs {
@@ -54,22 +55,30 @@ impl Controller for Customs {
         // What was never served has no objects.
         if let Some((kind, cache)) = kinds.iter().find(|(kind, _)| kind.resource() == key.name) {
             cache.wait_for(definition.revision).await;
-            let options = DeleteOptions {
-                propagation: Some(Propagation::Background),
-                ignore_read_error: true,
-                ..DeleteOptions::default()
-            };
             let left = cache.keys();
-            for one in &left {
-                if cache.meta(one).is_some_and(|meta| !meta.is_deleting()) {
-                    api.delete(kind, one, &options).await?;
-                }
-            }
             if !left.is_empty() {
-                return Ok(Next::Await);
+                let outcome = super::namespace::delete_each(kind, &**cache, &left, api).await;
+                explain(key, outcome.as_ref().err(), api).await?;
+                return outcome.map(|()| Next::Await);
             }
         }
         super::garbage::take_off(&CUSTOM_RESOURCE_DEFINITION, &definition, FINALIZER, api).await?;
         Ok(Next::Await)
     }
+}
+
+/// Says on a definition why it is still there.
+async fn explain(key: &Key, failure: Option<&Error>, api: &Api) -> Result<(), Error> {
+    let (reason, message) = match failure {
+        Some(error) => ("InstanceDeletionFailed", format!("could not issue all deletes: {error}")),
+        None => ("InstanceDeletionInProgress", "CustomResource deletion is in progress".into()),
+    };
+    let what = Condition { kind: "Terminating", status: "True", reason, message: &message };
+    let set = |definition: &mut Object| {
+        if definition.is_deleting() {
+            set_condition(definition, what, api.now());
+        }
+        Ok(())
+    };
+    api.modify(&CUSTOM_RESOURCE_DEFINITION, key, Part::Status, set).await.map(drop)
 }

@@ -14,7 +14,7 @@ use crate::api::kinds::{EVENT, NAMESPACE, POD};
 use crate::api::{Key, Kind, Object};
 use crate::client::condition::{Condition, set_condition};
 use crate::client::view::Namespace;
-use crate::client::{Api, Cache, Context, Controller, Error, Every, Next, Work};
+use crate::client::{AnyCache, Api, Cache, Context, Controller, Error, Every, Next, Work};
 use crate::registry::{DeleteOptions, ListOptions, Part, Propagation};
 
 /// The finalizer that stands for the removal of the content.
@@ -73,40 +73,31 @@ impl Controller for Namespaces {
         let left = content.iter().map(|(kind, cache)| (kind, cache.keys_in(&key.name).len()));
         let remaining: Vec<(&Kind, usize)> = left.filter(|(_, left)| *left > 0).collect();
         let pods_first = remaining.iter().any(|(kind, _)| *kind == &*POD);
-        let mut failure = None;
+        let mut failures = Vec::new();
         for (kind, _) in &remaining {
             if !pods_first || *kind == &*POD {
-                failure = failure.or(self.delete_all(key, kind, api).await.err());
+                failures.extend(self.delete_all(key, kind, api).await.err());
             }
         }
+        let explained = self.explain(&namespace, &remaining, &failures, api).await;
         if remaining.is_empty() {
             self.delete_all(key, &EVENT, api).await?;
             return self.finish(&namespace, api).await;
         }
-        self.explain(&namespace, &remaining, failure.as_ref(), api).await?;
-        failure.map_or(Ok(Next::Await), Err)
+        failures.pop().map_or(explained, Err).map(|()| Next::Await)
     }
 }
 
 impl Namespaces {
     /// Deletes every object of a kind that is not being deleted already.
     async fn delete_all(&self, namespace: &Key, kind: &Kind, api: &Api) -> Result<(), Error> {
-        let options = DeleteOptions {
-            propagation: Some(Propagation::Background),
-            // What nobody can read must not outlive its namespace.
-            ignore_read_error: true,
-            ..DeleteOptions::default()
-        };
         let content = self.content.kinds();
         let Some(cache) = content.get(kind) else {
-            return api.delete_all(kind, &namespace.name, &options, &ListOptions::default()).await;
+            return api
+                .delete_all(kind, &namespace.name, &options(), &ListOptions::default())
+                .await;
         };
-        for key in cache.keys_in(&namespace.name) {
-            if cache.meta(&key).is_some_and(|meta| !meta.is_deleting()) {
-                api.delete(kind, &key, &options).await?;
-            }
-        }
-        Ok(())
+        delete_each(kind, &**cache, &cache.keys_in(&namespace.name), api).await
     }
 
     async fn finish(&self, namespace: &Namespace, api: &Api) -> Result<Next, Error> {
@@ -130,7 +121,7 @@ impl Namespaces {
         &self,
         namespace: &Namespace,
         remaining: &[(&Kind, usize)],
-        failure: Option<&Error>,
+        failures: &[Error],
         api: &Api,
     ) -> Result<(), Error> {
         let mut finalizers: BTreeMap<String, usize> = BTreeMap::new();
@@ -144,7 +135,7 @@ impl Namespaces {
                 }
             }
         }
-        let texts = texts(remaining, &finalizers, failure);
+        let texts = texts(remaining, &finalizers, failures);
         let (uid, now): (&str, Timestamp) = (&namespace.meta.uid, api.now());
         let change = |object: &mut Object| {
             if object.uid() == uid {
@@ -162,62 +153,91 @@ impl Namespaces {
     }
 }
 
+fn options() -> DeleteOptions {
+    DeleteOptions {
+        propagation: Some(Propagation::Background),
+        // What nobody can read must not outlive its namespace or definition.
+        ignore_read_error: true,
+        ..DeleteOptions::default()
+    }
+}
+
+/// Deletes the objects that are not being deleted already. One that is denied holds up no other.
+pub(super) async fn delete_each(
+    kind: &Kind,
+    cache: &dyn AnyCache,
+    keys: &[Key],
+    api: &Api,
+) -> Result<(), Error> {
+    let mut outcome = Ok(());
+    for key in keys {
+        if cache.meta(key).is_some_and(|meta| !meta.is_deleting()) {
+            match api.delete(kind, key, &options()).await {
+                Err(Error::Refused(status)) if status.code >= 500 => return Err(status.into()),
+                done => outcome = outcome.and(done),
+            }
+        }
+    }
+    outcome
+}
+
+/// Type, status, reason and message.
 type Text = (&'static str, &'static str, &'static str, String);
 
 /// The conditions in upstream's words.
 fn texts(
     remaining: &[(&Kind, usize)],
     finalizers: &BTreeMap<String, usize>,
-    failure: Option<&Error>,
-) -> [Text; 3] {
-    let list = |texts: Vec<String>| texts.join(", ");
-    let content = list(
-        remaining
-            .iter()
-            .map(|(kind, left)| format!("{} has {left} resource instances", kind.resource()))
-            .collect(),
-    );
-    let holding = list(
-        finalizers
-            .iter()
-            .map(|(name, left)| format!("{name} in {left} resource instances"))
-            .collect(),
-    );
+    failures: &[Error],
+) -> [Text; 5] {
+    let fine =
+        |kind, reason, message: &str| -> Text { (kind, "False", reason, message.to_owned()) };
+    let unless = |fine: Text, reason, head: &str, mut items: Vec<String>| -> Text {
+        items.sort();
+        let message = format!("{head} remaining: {}", items.join(", "));
+        if items.is_empty() { fine } else { (fine.0, "True", reason, message) }
+    };
+    let content = remaining.iter().map(|(kind, left)| {
+        format!("{}.{} has {left} resource instances", kind.plural, kind.group)
+    });
+    let holding =
+        finalizers.iter().map(|(name, left)| format!("{name} in {left} resource instances"));
     [
-        match failure {
-            Some(error) => (
-                "NamespaceDeletionContentFailure",
-                "True",
-                "ContentDeletionFailed",
-                format!("Failed to delete all resource types, 1 remaining: {error}"),
-            ),
-            None => (
-                "NamespaceDeletionContentFailure",
-                "False",
-                "ContentDeleted",
-                "All content successfully deleted, may be waiting on finalization".to_owned(),
-            ),
-        },
-        (
-            "NamespaceContentRemaining",
-            "True",
-            "SomeResourcesRemain",
-            format!("Some resources are remaining: {content}"),
+        fine(
+            "NamespaceDeletionDiscoveryFailure",
+            "ResourcesDiscovered",
+            "All resources successfully discovered",
         ),
-        if holding.is_empty() {
-            (
+        fine(
+            "NamespaceDeletionGroupVersionParsingFailure",
+            "ParsedGroupVersions",
+            "All legacy kube types successfully parsed",
+        ),
+        unless(
+            fine(
+                "NamespaceDeletionContentFailure",
+                "ContentDeleted",
+                "All content successfully deleted, may be waiting on finalization",
+            ),
+            "ContentDeletionFailed",
+            &format!("Failed to delete all resource types, {}", failures.len()),
+            failures.iter().map(Error::to_string).collect(),
+        ),
+        unless(
+            fine("NamespaceContentRemaining", "ContentRemoved", "All content successfully removed"),
+            "SomeResourcesRemain",
+            "Some resources are",
+            content.collect(),
+        ),
+        unless(
+            fine(
                 "NamespaceFinalizersRemaining",
-                "False",
                 "ContentHasNoFinalizers",
-                "All content-preserving finalizers finished".to_owned(),
-            )
-        } else {
-            (
-                "NamespaceFinalizersRemaining",
-                "True",
-                "SomeFinalizersRemain",
-                format!("Some content in the namespace has finalizers remaining: {holding}"),
-            )
-        },
+                "All content-preserving finalizers finished",
+            ),
+            "SomeFinalizersRemain",
+            "Some content in the namespace has finalizers",
+            holding.collect(),
+        ),
     ]
 }
