@@ -114,7 +114,10 @@ impl LocalPath {
         let Some(class) = class.filter(|class| class.provisioner == PROVISIONER) else {
             return Ok(());
         };
-        let name = format!("pvc-{}", claim.meta.uid);
+        let name = match claim.spec.volume_name.as_str() {
+            "" => format!("pvc-{}", claim.meta.uid),
+            bound => bound.to_owned(),
+        };
         let report = |severity, reason, message| {
             api.report(&ObjectRef::to(&*claim), severity, reason, message)
         };
@@ -128,6 +131,7 @@ impl LocalPath {
         match (self.volumes.get(&Key::cluster(&name)), refusal(&claim, &class)) {
             (Some(volume), _)
                 if claim.is_growing()
+                    && volume.is_for(&claim)
                     && class.allow_volume_expansion
                     && self.directory(&volume).is_some() =>
             {
@@ -209,8 +213,12 @@ impl LocalPath {
         let Some(volume) = self.volumes.subject(key) else { return Ok(()) };
         let Some(path) = self.directory(&volume) else { return Ok(()) };
         let phase = volume.status.phase.as_str();
-        let destroy =
-            phase == "Released" && volume.spec.persistent_volume_reclaim_policy == "Delete";
+        // The phase lags behind an edit that gives the volume to a new claim.
+        self.claims.wait_for(volume.meta.revision).await;
+        let claim = volume.claim().and_then(|key| self.claims.get(&key));
+        let destroy = phase == "Released"
+            && volume.is_released(claim.as_deref())
+            && volume.spec.persistent_volume_reclaim_policy == "Delete";
         if volume.meta.is_deleting() && phase != "Bound" {
             if destroy
                 && let Err(error) = tokio::fs::remove_dir_all(path).await
@@ -230,7 +238,9 @@ impl LocalPath {
             })
             .await?;
         } else if destroy {
-            api.delete(&PERSISTENT_VOLUME, key, &exactly(&volume.meta.uid)).await?;
+            let mut unchanged = exactly(&volume.meta.uid);
+            unchanged.preconditions.resource_version = Some(volume.meta.revision.to_string());
+            api.delete(&PERSISTENT_VOLUME, key, &unchanged).await?;
         }
         Ok(())
     }
@@ -244,6 +254,10 @@ fn refusal(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'stat
         (!class.mount_options.is_empty(), "mountOptions are not supported"),
         (claim.spec.selector.is_some(), "spec.selector is not supported"),
         (claim.spec.data_source_ref.is_some(), "spec.dataSource is not supported"),
+        (
+            !claim.spec.volume_attributes_class_name.is_empty(),
+            "volume attributes are not supported",
+        ),
         (claim.spec.volume_mode == "Block", "block volumes are not supported"),
     ];
     refusals.into_iter().find_map(|(found, why)| found.then_some(why))

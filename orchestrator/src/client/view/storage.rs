@@ -46,17 +46,22 @@ pub struct ClaimSpec {
     pub data_source_ref: Option<Value>,
     resources: Resources,
     storage_class_name: Option<String>,
-    volume_attributes_class_name: String,
+    /// The attributes that the volume must have.
+    pub volume_attributes_class_name: String,
 }
 
 /// The status of a claim or a volume.
 #[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 pub struct StorageStatus {
     /// Where it stands.
     pub phase: String,
     /// What a bound claim has got.
     pub capacity: Amounts,
+    /// How a bound claim can be mounted.
+    pub access_modes: Vec<String>,
+    /// A claim's conditions.
+    pub conditions: Vec<super::Condition>,
 }
 
 /// Storage that outlives pods.
@@ -92,7 +97,8 @@ pub struct VolumeSpec {
     node_affinity: VolumeAffinity,
     storage_class_name: String,
     volume_mode: String,
-    volume_attributes_class_name: String,
+    /// The attributes that it has.
+    pub volume_attributes_class_name: String,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -235,6 +241,13 @@ impl PersistentVolume {
             (name, namespace) == (&claim.meta.name, &claim.meta.namespace)
                 && (uid.is_empty() || *uid == claim.meta.uid)
         })
+    }
+
+    /// It was bound, and its claim is gone or has taken another volume. `claim` has that name now.
+    pub fn is_released(&self, claim: Option<&PersistentVolumeClaim>) -> bool {
+        let taken = claim.filter(|claim| self.is_for(claim)).map(|claim| &claim.spec.volume_name);
+        self.spec.claim_ref.as_ref().is_some_and(|reference| !reference.uid.is_empty())
+            && taken.is_none_or(|name| !name.is_empty() && *name != self.meta.name)
     }
 
     /// Whether a node can mount it.

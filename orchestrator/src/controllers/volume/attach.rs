@@ -101,9 +101,9 @@ impl Controller for Attachments {
         let exclusive = !volume.spec.access_modes.iter().any(|mode| mode.ends_with("Many"));
         for (nth, (node, pod)) in wanted.into_iter().enumerate() {
             if exclusive && present.len() + nth > 0 {
-                let why = "Volume is already exclusively attached to one node and can't be attached \
-                           to another";
-                let message = format!("Multi-Attach error for volume {:?} {why}", key.name);
+                let why = "Volume is already exclusively attached to one node, waiting on detach \
+                           before it can be attached to another node";
+                let message = format!("Waiting for detach for volume {:?} {why}", key.name);
                 api.report(&ObjectRef::to(&*pod), Severity::Warning, "FailedAttachVolume", message);
                 continue;
             }

@@ -1,12 +1,15 @@
 //! Finds each claim a volume or a provisioner, and keeps it while a pod uses it.
 
+use std::sync::Arc;
+
 use serde_json::json;
 
 use super::plan::{self, ClaimStep};
 use super::protect;
 use crate::api::kinds::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, CLAIM_PROTECTION};
 use crate::api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
-use crate::api::{Key, Object};
+use crate::api::{Key, Object, Quantity};
+use crate::client::condition::{Condition, set_condition};
 use crate::client::view::{
     Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass,
 };
@@ -17,6 +20,8 @@ use crate::registry::Part;
 /// The annotations by which provisioners know their claims.
 const PROVISIONER: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
+/// On a volume whose file system has not grown with it yet.
+const PRE_RESIZE: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 
 /// See the module's text.
 pub(in crate::controllers) struct Claims {
@@ -51,10 +56,10 @@ impl Claims {
         this.classes.subscribe(move |_| wake_unbound());
         let queue = work.clone();
         this.pods.subscribe(move |change| {
-            let leaves = |old: &Pod| {
-                change.new.is_none_or(|new| new.meta.is_deleting() || new.meta.uid != old.meta.uid)
+            let state = |pod: &Arc<Pod>| {
+                (pod.meta.uid.clone(), pod.meta.deleted, pod.meta.grace, pod.is_terminal())
             };
-            if let Some(pod) = change.old.filter(|old| leaves(old)) {
+            for pod in change.sides().filter(|_| change.old.map(state) != change.new.map(state)) {
                 pod.claims
                     .iter()
                     .for_each(|one| queue.add(Key::namespaced(&pod.meta.namespace, &one.name)));
@@ -72,8 +77,18 @@ impl Claims {
                 && pod.meta.grace == 0
                 && claim.meta.is_controlled_by(&pod.meta.uid)
         };
-        let pods = self.pods.by(Index::Claim, &claim.meta.key().to_string());
-        Ok(pods.iter().any(|pod| !pod.node.is_empty() && !has_stopped(pod)))
+        Ok(self.users(claim).iter().any(|pod| !pod.node.is_empty() && !has_stopped(pod)))
+    }
+
+    /// The pods that refer to it, but for those whose ephemeral volume only has its name.
+    fn users(&self, PersistentVolumeClaim { meta, .. }: &PersistentVolumeClaim) -> Vec<Arc<Pod>> {
+        let mut pods = self.pods.by(Index::Claim, &meta.key().to_string());
+        pods.retain(|pod| {
+            pod.claims
+                .iter()
+                .any(|it| it.name == meta.name && it.check_owner(&pod.meta, meta).is_ok())
+        });
+        pods
     }
 }
 
@@ -99,23 +114,42 @@ impl Controller for Claims {
             self.classes.wait_for(claim.meta.revision)
         );
         let class = claim.class().and_then(|name| self.classes.get(&Key::cluster(name)));
+        let mut users = self.users(&claim);
+        users.retain(|pod| !pod.is_terminal());
         if claim.spec.volume_name.is_empty() && !claim.is_bound() {
             let volumes = self.volumes.list();
-            take(plan::search(&claim, class.as_deref(), &volumes), &claim, api).await?;
+            take(plan::search(&claim, class.as_deref(), &volumes), &claim, &users, api).await?;
         } else {
             let volume = self.volumes.get(&Key::cluster(&claim.spec.volume_name));
-            take(plan::named(&claim, volume.as_deref()), &claim, api).await?;
+            take(plan::named(&claim, volume.as_deref()), &claim, &users, api).await?;
         }
         Ok(Next::Await)
     }
 }
 
-async fn take(step: ClaimStep<'_>, claim: &PersistentVolumeClaim, api: &Api) -> Result<(), Error> {
+async fn take(
+    step: ClaimStep<'_>,
+    claim: &PersistentVolumeClaim,
+    users: &[Arc<Pod>],
+    api: &Api,
+) -> Result<(), Error> {
     let report = |severity, reason, message: &str| {
         api.report(&ObjectRef::to(claim), severity, reason, message.to_owned())
     };
     match step {
-        ClaimStep::Bind(volume) => bind(claim, volume, api).await?,
+        ClaimStep::Bind(volume) => bind(claim, volume, !users.is_empty(), api).await?,
+        ClaimStep::Consumer => {
+            let waiting = users.iter().filter(|pod| pod.node.is_empty());
+            let names: Vec<_> = waiting.map(|pod| pod.meta.name.as_str()).collect();
+            if names.is_empty() {
+                let message = "waiting for first consumer to be created before binding";
+                report(Severity::Normal, "WaitForFirstConsumer", message);
+            } else {
+                let pods = if names.len() == 1 { "pod" } else { "pods" };
+                let message = format!("waiting for {pods} {} to be scheduled", names.join(","));
+                report(Severity::Normal, "WaitForPodScheduled", &message);
+            }
+        }
         ClaimStep::Wait(severity, reason, message) => report(severity, reason, &message),
         ClaimStep::Lost(..) if claim.status.phase == "Lost" => {}
         ClaimStep::Lost(reason, message) => {
@@ -156,6 +190,7 @@ async fn take(step: ClaimStep<'_>, claim: &PersistentVolumeClaim, api: &Api) -> 
 async fn bind(
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
+    is_used: bool,
     api: &Api,
 ) -> Result<(), Error> {
     if volume.spec.claim_ref.as_ref().is_none_or(|reference| reference.uid.is_empty()) {
@@ -170,14 +205,33 @@ async fn bind(
             }
             stored.set_annotation(BIND_COMPLETED, "yes");
         };
-        api.update(claim, Part::Main, point).await?;
-    } else if claim.status.phase != "Bound" {
-        let tell = |stored: &mut Object| {
-            stored.set("/status/phase", "Bound");
-            stored.set("/status/accessModes", volume.spec.access_modes.clone());
-            stored.set("/status/capacity", volume.spec.capacity.clone());
-        };
-        api.update(claim, Part::Status, tell).await?;
+        return api.update(claim, Part::Main, point).await;
     }
-    Ok(())
+    let (status, reason, message) = match is_used {
+        true => ("False", "PodUsingPVC", "A pod is currently referencing this PVC"),
+        false => ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC"),
+    };
+    let (unused, seen) = (Condition { kind: "Unused", status, reason, message }, &claim.status);
+    let is_told = seen.conditions.iter().any(|it| it.kind == unused.kind && it.status == status);
+    if is_told && seen.phase == "Bound" && seen.access_modes == volume.spec.access_modes {
+        return Ok(());
+    }
+    let tell = |stored: &mut Object| {
+        stored.set("/status/accessModes", volume.spec.access_modes.clone());
+        set_condition(stored, unused, api.now());
+        // From the binding on, the rest is the resizer's.
+        if seen.phase != "Bound" {
+            stored.set("/status/phase", "Bound");
+            stored.set("/status/capacity", volume.spec.capacity.clone());
+            let size = json!(volume.meta.annotation(PRE_RESIZE));
+            if size.is_string() && Quantity::from_json(&size).is_some() {
+                stored.set("/status/capacity/storage", size);
+            }
+            let attributes = volume.spec.volume_attributes_class_name.as_str();
+            if !attributes.is_empty() {
+                stored.set("/status/currentVolumeAttributesClassName", attributes);
+            }
+        }
+    };
+    api.update(claim, Part::Status, tell).await
 }

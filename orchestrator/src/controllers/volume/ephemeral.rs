@@ -49,8 +49,15 @@ impl Controller for Ephemeral {
         };
         let (about, namespace) = (ObjectRef::to(&*pod), &pod.meta.namespace);
         for used in &pod.claims {
-            let missing = self.claims.get(&Key::namespaced(namespace, &used.name)).is_none();
-            let Some(mut claim) = used.template.clone().filter(|_| missing) else { continue };
+            let Some(mut claim) = used.template.clone() else { continue };
+            let failed = |why: String| {
+                let message = format!("ephemeral volume {}: {why}", used.volume);
+                api.report(&about, Severity::Warning, "FailedBinding", message);
+            };
+            if let Some(present) = self.claims.get(&Key::namespaced(namespace, &used.name)) {
+                used.check_owner(&pod.meta, &present.meta).unwrap_or_else(failed);
+                continue;
+            }
             let owners = [about.controller_reference()];
             let metadata =
                 json!({"namespace": namespace, "name": used.name, "ownerReferences": owners});
@@ -58,14 +65,8 @@ impl Controller for Ephemeral {
                 &mut claim,
                 &json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata}),
             );
-            api.create(&PERSISTENT_VOLUME_CLAIM, claim).await.inspect_err(|error| {
-                api.report(
-                    &about,
-                    Severity::Warning,
-                    "FailedBinding",
-                    format!("create PVC {}: {error}", used.name),
-                );
-            })?;
+            let created = api.create(&PERSISTENT_VOLUME_CLAIM, claim).await;
+            created.inspect_err(|error| failed(format!("create PVC {}: {error}", used.name)))?;
         }
         Ok(Next::Await)
     }

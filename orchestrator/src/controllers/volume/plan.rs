@@ -15,6 +15,8 @@ pub(super) enum ClaimStep<'a> {
     Provision(&'a str),
     /// Give it the default class, if there is one by now.
     DefaultClass,
+    /// Leave the choice to the scheduler.
+    Consumer,
     /// With an event's reason and message.
     Wait(Severity, &'static str, String),
     Lost(&'static str, &'static str),
@@ -33,10 +35,7 @@ pub(super) fn search<'a>(
         return ClaimStep::Bind(volume);
     }
     match (class, claim.class()) {
-        (Some(_), _) if delayed && claim.selected_node().is_none() => {
-            let message = "waiting for first consumer to be created before binding";
-            ClaimStep::Wait(Normal, "WaitForFirstConsumer", message.to_owned())
-        }
+        (Some(_), _) if delayed && claim.selected_node().is_none() => ClaimStep::Consumer,
         (Some(class), _) if class.provisioner.starts_with("kubernetes.io/") => {
             let message = format!("no volume plugin matched name: {}", class.provisioner);
             ClaimStep::Wait(Warning, "ProvisioningFailed", message)
@@ -85,7 +84,7 @@ pub(super) enum VolumeStep {
     Fail(&'static str, &'static str),
     /// Its claim has taken another volume.
     Unbind,
-    /// Its claim is about to take it.
+    /// Its claim is about to take it, or one of the two cannot be read.
     Wait,
 }
 
@@ -94,6 +93,9 @@ pub(super) fn volume(
     volume: &PersistentVolume,
     claim: Option<&PersistentVolumeClaim>,
 ) -> VolumeStep {
+    if volume.meta.malformed.is_some() || claim.is_some_and(|it| it.meta.malformed.is_some()) {
+        return VolumeStep::Wait;
+    }
     if volume.spec.claim_ref.as_ref().is_none_or(|claim| claim.uid.is_empty()) {
         return VolumeStep::Phase("Available");
     }
@@ -105,7 +107,7 @@ pub(super) fn volume(
         (Some(name), _) if name == volume.meta.name => VolumeStep::Phase("Bound"),
         (_, "Delete") if provisioned => VolumeStep::Phase("Released"),
         (Some(_), _) => VolumeStep::Unbind,
-        (None, "Delete") => {
+        (None, "Delete") if volume.spec.csi.is_none() => {
             VolumeStep::Fail("VolumeFailedDelete", "no deletable volume plugin matched")
         }
         (None, "Recycle") => {
@@ -178,5 +180,17 @@ mod tests {
         assert_eq!(step("u", "2Gi"), VolumeStep::Phase("Bound"));
         assert_eq!(step("u", "other"), VolumeStep::Unbind);
         assert_eq!(step("earlier", "2Gi"), VolumeStep::Phase("Released"));
+    }
+
+    #[test]
+    fn a_driver_gets_its_volume_back_unless_the_claim_is_only_unreadable() {
+        let mut spec = held_by("u");
+        spec["persistentVolumeReclaimPolicy"] = "Delete".into();
+        assert!(matches!(volume(&offer("2Gi", spec.clone()), None), VolumeStep::Fail(..)));
+        spec["csi"] = json!({"driver": "d", "volumeHandle": "h"});
+        let (disk, mut unreadable) = (offer("2Gi", spec), PersistentVolumeClaim::default());
+        assert_eq!(volume(&disk, None), VolumeStep::Phase("Released"));
+        unreadable.meta.malformed = Some("no JSON".into());
+        assert_eq!(volume(&disk, Some(&unreadable)), VolumeStep::Wait);
     }
 }
