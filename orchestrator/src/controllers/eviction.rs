@@ -1,7 +1,7 @@
 //! Takes pods off nodes whose taints they do not tolerate.
 //!
-//! A `NoExecute` taint removes the pods that do not tolerate it: at once, or when the shortest
-//! `tolerationSeconds` of the matching tolerations is over, counted from when pod and taint met.
+//! A `NoExecute` taint removes the pods that do not tolerate it: at once, or when the
+//! `tolerationSeconds` of the first matching toleration is over, counted from when pod and taint met.
 //! A taint that goes before that takes the threat with it.
 //!
 //! Whoever evicts marks the pod as a `DisruptionTarget` first. A mark that no deletion follows is
@@ -79,13 +79,14 @@ impl Controller for Evictions {
             return Ok(Next::Await);
         };
         // Nobody knows what a malformed pod endures.
-        if pod.meta.is_deleting() || pod.is_terminal() || pod.meta.malformed.is_some() {
+        if pod.meta.is_deleting() || pod.meta.malformed.is_some() {
             return Ok(Next::Await);
         }
         let now = api.now();
         let taints =
             self.taints.lock().unwrap_or_else(PoisonError::into_inner).get(&pod.node).cloned();
         match endures_until(&pod, &taints.unwrap_or_default(), now) {
+            None if pod.is_terminal() => Ok(Next::Await),
             None => clear_stale_mark(&pod, api).await,
             Some(until) if until > now => {
                 let left = u64::try_from(until.as_second() - now.as_second()).unwrap_or(0);
@@ -113,13 +114,10 @@ fn endures_until(pod: &Pod, taints: &[Taint], now: Timestamp) -> Option<Timestam
     let bound = pod.condition("PodScheduled").and_then(|one| one.transition).or(pod.meta.created);
     let until = |taint: &Taint| {
         let since = taint.time_added.max(bound).unwrap_or(now);
-        let matching = pod.tolerations.iter().filter(|one| one.tolerates(taint));
-        let all: Vec<Option<i64>> = matching.map(|one| one.toleration_seconds).collect();
-        if all.is_empty() {
+        let Some(first) = pod.tolerations.iter().find(|one| one.tolerates(taint)) else {
             return Some(Timestamp::MIN);
-        }
-        // A toleration without an end does not lengthen one that has an end, as in Kubernetes.
-        let seconds = all.into_iter().flatten().min()?.max(0);
+        };
+        let seconds = first.toleration_seconds?.max(0);
         Some(
             Timestamp::from_second(since.as_second().saturating_add(seconds))
                 .unwrap_or(Timestamp::MAX),
@@ -161,14 +159,15 @@ mod tests {
     }
 
     #[test]
-    fn the_shortest_matching_toleration_counts_from_when_the_taint_was_set() {
+    fn the_first_matching_toleration_counts_from_when_the_taint_was_set() {
         let exists = |seconds: Option<i64>| {
             json!({"key": "gone", "operator": "Exists", "effect": "NoExecute",
                    "tolerationSeconds": seconds})
         };
         assert_eq!(until(json!([exists(None)])), None);
         assert_eq!(until(json!([exists(Some(300))])), Some(400));
-        assert_eq!(until(json!([exists(Some(300)), exists(Some(60)), exists(None)])), Some(160));
+        assert_eq!(until(json!([exists(Some(300)), exists(Some(60)), exists(None)])), Some(400));
+        assert_eq!(until(json!([exists(None), exists(Some(60))])), None);
         assert_eq!(until(json!([exists(Some(-5))])), Some(100));
         assert_eq!(until(json!([])), Some(Timestamp::MIN.as_second()));
     }

@@ -18,7 +18,7 @@
 //! | [`ip_address`] | an IPAddress for each Service |
 //! | [`namespace`] | an ending namespace's content going, and what every namespace has |
 //! | [`custom`] | objects of a custom resource going with its definition |
-//! | [`tokens`] | the tokens in Secrets of service accounts |
+//! | [`tokens`] | the tokens in Secrets of service accounts; expired bootstrap tokens going |
 //! | [`aggregation`] | the rules of ClusterRoles that are made of others |
 //! | [`certificates`] | signing requests approved, signed and deleted |
 //! | [`disruption`] | how many pods each PodDisruptionBudget lets go |
@@ -99,7 +99,7 @@ pub struct Patience {
 
 impl Default for Patience {
     fn default() -> Self {
-        Self { silent_node: Duration::from_secs(40), missing_node: Duration::from_secs(40) }
+        Self { silent_node: Duration::from_secs(50), missing_node: Duration::from_secs(40) }
     }
 }
 

@@ -1,9 +1,9 @@
 //! Knows which nodes are alive, and says so by conditions and taints.
 //!
-//! A kubelet renews a Lease every few seconds. A node whose Lease stands still for 40 s is *silent*:
-//! its conditions become Unknown and its pods not ready, since nobody vouches for them. Silence is
-//! measured from when this process saw the last renewal, never by comparing two machines' clocks,
-//! and nobody is silent before this process has watched for 40 s.
+//! A kubelet renews a Lease every few seconds. A node that has neither done so nor reported its
+//! status for 50 s is *silent*: its conditions become Unknown and its pods not ready, since nobody
+//! vouches for them. Silence is measured from when this process saw the last heartbeat, never by
+//! comparing two machines' clocks, and nobody is silent before this process has watched for 50 s.
 //!
 //! Conditions are repeated as taints, by which the scheduler keeps away and `eviction.rs` removes
 //! pods: `not-ready` and `unreachable` (`NoSchedule` and `NoExecute`), pressure, cordon
@@ -69,9 +69,11 @@ impl Nodes {
             let (old, new) = (change.old.map(AsRef::as_ref), change.new.map(AsRef::as_ref));
             zones.lock().unwrap_or_else(PoisonError::into_inner).replace(old, new);
             let mut heard = heard.lock().unwrap_or_else(PoisonError::into_inner);
-            match change.new {
+            let beat = |node: &Node| node.condition("Ready").and_then(|ready| ready.update);
+            match new {
+                Some(_) if old.map(beat) == new.map(beat) => {}
                 Some(_) => {
-                    heard.entry(change.key.name.clone()).or_insert_with(Instant::now);
+                    heard.insert(change.key.name.clone(), Instant::now());
                 }
                 None => {
                     heard.remove(&change.key.name);
@@ -89,8 +91,11 @@ impl Nodes {
             if !renewed {
                 return;
             }
-            let name = lease.meta.name.clone();
-            heard.lock().unwrap_or_else(PoisonError::into_inner).insert(name, Instant::now());
+            if let Some(at) =
+                heard.lock().unwrap_or_else(PoisonError::into_inner).get_mut(&lease.meta.name)
+            {
+                *at = Instant::now();
+            }
             // A renewal is only news about a node that was thought dead.
             let key = Key::cluster(&lease.meta.name);
             if nodes.get(&key).is_some_and(|node| readiness(&node) == Readiness::Unknown) {
@@ -199,9 +204,12 @@ fn taints(node: &Node, evicts: bool, present: &[Value], now: &str) -> Option<Vec
     let mut new: Vec<Value> = Vec::new();
     for taint in present {
         let key = text(taint, "key");
-        let ours = [NOT_READY, UNREACHABLE, CORDON].contains(&key.as_str())
-            || PRESSURES.iter().any(|(_, one)| *one == key);
         let effect = text(taint, "effect");
+        let ours = match key.as_str() {
+            NOT_READY | UNREACHABLE => effect != Effect::PreferNoSchedule.text(),
+            _ if effect != NoSchedule.text() => false,
+            key => key == CORDON || PRESSURES.iter().any(|(_, one)| *one == key),
+        };
         let at = wanted.iter().position(|(one, how)| *one == key && how.text() == effect);
         match at {
             // It keeps its own time.
@@ -271,6 +279,8 @@ impl Nodes {
                 }
                 Ok(())
             };
+            let about = ObjectRef::to(&**pod);
+            api.report(&about, Severity::Warning, what.reason, "Node is not ready".to_owned());
             match api.modify(&POD, &pod.meta.key(), Part::Status, change).await {
                 Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
                 done => done.map(drop),
@@ -325,6 +335,8 @@ mod tests {
             Some(vec!["team NoSchedule null".into()])
         );
         assert_eq!(told(&node(Some("True"), false), &tainted[..1]), None);
+        let by_hand = json!({"key": CORDON, "effect": "NoExecute"});
+        assert_eq!(told(&node(Some("True"), false), &[by_hand]), None);
     }
 
     #[test]

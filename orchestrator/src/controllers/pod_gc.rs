@@ -148,6 +148,7 @@ async fn fail_and_delete(pod: &Pod, why: Option<Condition<'_>>, api: &Api) -> Re
     if !pod.is_terminal() {
         let fail = |object: &mut Object| {
             object.set("/status/phase", "Failed");
+            object.set("/status/observedGeneration", object.generation());
             why.into_iter().for_each(|why| set_pod_condition(object, why, api.now()));
         };
         api.update(pod, Part::Status, fail).await?;

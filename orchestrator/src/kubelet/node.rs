@@ -71,10 +71,15 @@ pub(super) async fn run(
         }
     };
     // Whoever adds an extended resource to the capacity leaves it to us to make it allocatable.
-    let extended = async {
+    // And after a long pause the node controller has declared the node's state unknown.
+    let corrections = async {
         let (key, mut changes) = (Key::cluster(&facts.name), nodes.revisions());
-        let stale =
-            || nodes.get(&key).is_some_and(|node| node.status.capacity != node.status.allocatable);
+        let stale = || {
+            nodes.get(&key).is_some_and(|node| {
+                node.status.capacity != node.status.allocatable
+                    || node.condition("Ready").is_some_and(|ready| ready.status == "Unknown")
+            })
+        };
         while changes.changed().await.is_ok() {
             while stale() {
                 if let Err(error) = Box::pin(register(&registry, &actor, &facts)).await {
@@ -84,7 +89,7 @@ pub(super) async fn run(
             }
         }
     };
-    stop.run_until_cancelled(futures_util::future::join(work, extended)).await;
+    stop.run_until_cancelled(futures_util::future::join(work, corrections)).await;
 }
 
 /// Creates the Node object where it is missing, and brings its status up to date.
@@ -190,6 +195,7 @@ fn status(facts: &Facts, last: &Value, now: Timestamp) -> Value {
                 "lastHeartbeatTime": seconds, "lastTransitionTime": since,
             })
         })
+        .chain(old.iter().filter(|one| wanted.iter().all(|own| one["type"] != own.0)).cloned())
         .collect();
     json!({
         "capacity": resources,

@@ -9,7 +9,7 @@ fn pod(name: &str, mut spec: Value) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_toleration_ends_although_its_taint_has_no_time() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start(2).await;
     let tolerations = json!([{"key": "fire", "effect": "NoExecute", "tolerationSeconds": 1}]);
     cluster.create(&POD, pod("p", json!({"nodeName": "n0", "tolerations": tolerations}))).await;
     let taint = |node: &mut Object| {
@@ -17,6 +17,30 @@ async fn a_toleration_ends_although_its_taint_has_no_time() {
     };
     cluster.modify(&NODE, &Key::cluster("n0"), Part::Main, taint).await;
     cluster.until("it is evicted", &POD, |pods| pods[0].is_deleting()).await;
+    let mut done = pod("q", json!({"nodeName": "n1"}));
+    done["metadata"]["annotations"] = json!({EXIT_CODE: "0"});
+    cluster.create(&POD, done).await;
+    cluster
+        .until("one ends", &POD, |pods| pods[1].text("/status/phase") == Some("Succeeded"))
+        .await;
+    cluster.modify(&NODE, &Key::cluster("n1"), Part::Main, taint).await;
+    cluster.until("it is evicted too", &POD, |pods| pods[1].is_deleting()).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_status_report_is_a_heartbeat() {
+    let patience = Patience { silent_node: Duration::from_millis(400), ..Patience::default() };
+    let (cluster, n0) = (Cluster::start_with(1, patience).await, Key::cluster("n0"));
+    let silent =
+        |node: &Object| node.condition("Ready").is_some_and(|it| it["status"] == "Unknown");
+    cluster.until_node("it is silent", &n0, silent).await;
+    let ready =
+        json!({"type": "Ready", "status": "True", "lastHeartbeatTime": "2026-01-01T00:00:00Z"});
+    let reported = Instant::now();
+    cluster.modify(&NODE, &n0, Part::Status, |node| node.set_condition(ready.clone())).await;
+    cluster.until_node("it is silent again", &n0, silent).await;
+    assert!(reported.elapsed() >= patience.silent_node);
     cluster.stop().await;
 }
 

@@ -30,8 +30,9 @@ pub struct Condition {
     /// When `status` last changed.
     #[serde(rename = "lastTransitionTime", default, deserialize_with = "time")]
     pub transition: Option<Timestamp>,
-    /// When anything of it last changed; only some kinds have it.
-    #[serde(rename = "lastUpdateTime", default, deserialize_with = "time")]
+    /// When anything of it last changed, or a node last reported it; only some kinds have it.
+    #[serde(rename = "lastUpdateTime", alias = "lastHeartbeatTime")]
+    #[serde(default, deserialize_with = "time")]
     pub update: Option<Timestamp>,
 }
 

@@ -137,7 +137,10 @@ impl Worker {
 
     async fn write(&mut self, new: Value) {
         self.retry = false;
-        if new == self.written {
+        // The node controller marks the pods of a silent node, and only their kubelet undoes that.
+        let marked =
+            self.object.condition("Ready").is_some_and(|it| it["reason"] == "NodeNotReady");
+        if new == self.written && !marked {
             return;
         }
         let fields = new.as_object().cloned().unwrap_or_default();
