@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{
     Action, Content, EndpointSlices, MANAGED_BY_LABEL, carry_out, create, grouped, holds, labels,
-    selects,
+    report, selects,
 };
 use crate::api::kinds::ENDPOINTS;
 use crate::api::kinds::endpoints::SKIP_MIRROR;
@@ -60,13 +60,23 @@ impl Endpoints {
         if self.endpoints.meta(&key).is_none() {
             let mut new = Object::new(&ENDPOINTS, &key);
             fill(&mut new, service, &pods);
-            return api.create(&ENDPOINTS, new.into_value()).await.map(drop);
+            return api.create(&ENDPOINTS, new.into_value()).await.map(drop).inspect_err(|error| {
+                report(
+                    service,
+                    "FailedToCreateEndpoint",
+                    "Failed to create endpoint for service",
+                    error,
+                    api,
+                );
+            });
         }
         let change = |stored: &mut Object| {
             fill(stored, service, &pods);
             Ok(())
         };
-        api.modify(&ENDPOINTS, &key, Part::Main, change).await.map(drop)
+        api.modify(&ENDPOINTS, &key, Part::Main, change).await.map(drop).inspect_err(|error| {
+            report(service, "FailedToUpdateEndpoint", "Failed to update endpoint", error, api);
+        })
     }
 
     /// Makes the mirrored slices of a name those of `source`, or removes them.
@@ -168,7 +178,7 @@ fn fill(endpoints: &mut Object, service: &Service, pods: &[Arc<Pod>]) {
             if members.len() > room {
                 endpoints.set(OVER_CAPACITY, "truncated");
             }
-            for (ip, one) in members.into_iter().take(room) {
+            for ((ip, _), one) in members.into_iter().take(room) {
                 subset.entry(field).or_default().push(with_target(json!({"ip": ip}), one));
                 room -= 1;
             }

@@ -23,7 +23,7 @@ use crate::client::api::exactly;
 use crate::client::view::{
     EndpointSlice, Index, ObjectRef, Pod, SERVICE_NAME_LABEL, Service, ServicePort, TargetPort,
 };
-use crate::client::{Api, Cache, Context, Controller, Error, Next, Work};
+use crate::client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
 use crate::registry::Part;
 
 /// Endpoints of one slice, as upstream.
@@ -85,8 +85,7 @@ impl Controller for EndpointSlices {
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let Some(service) = self.services.subject(key) else { return Ok(Next::Await) };
-        let foreign = service.spec.selector.is_empty() || service.spec.kind == "ExternalName";
-        if foreign || service.meta.is_deleting() {
+        if service.spec.selector.is_empty() || service.spec.kind == "ExternalName" {
             return Ok(Next::Await);
         }
         let mut pods = self.pods.in_namespace(&service.meta.namespace);
@@ -94,8 +93,24 @@ impl Controller for EndpointSlices {
         let slices = self.slices.by(Index::Service, &key.to_string());
         let actions = plan(&service, &pods, &slices);
         let writes = actions.into_iter().map(|action| carry_out(action, api));
-        try_join_all(writes).await?;
+        try_join_all(writes).await.inspect_err(|error| {
+            report(
+                &service,
+                "FailedToUpdateEndpointSlices",
+                "Error updating Endpoint Slices for Service",
+                error,
+                api,
+            );
+        })?;
         Ok(Next::Await)
+    }
+}
+
+/// Tells of a failed write, unless the next run will mend it.
+fn report(service: &Service, reason: &str, what: &str, error: &Error, api: &Api) {
+    if !error.is_routine() {
+        let message = format!("{what} {}: {error}", service.meta.key());
+        api.report(&ObjectRef::to(service), Severity::Warning, reason, message);
     }
 }
 
@@ -125,15 +140,21 @@ fn plan(service: &Service, pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice>]) -> 
             families.iter().any(|one| one == family) || (families.is_empty() && family == "IPv4");
         let own = slices.iter().filter(|slice| {
             slice.address_type == family
+                && !slice.meta.is_deleting()
                 && slice.meta.labels.get(MANAGED_BY_LABEL).is_some_and(|name| name == MANAGER)
         });
-        let own: Vec<&Arc<EndpointSlice>> = own.collect();
+        // Those of an earlier Service of the name would not go with this one.
+        let (own, stale): (Vec<_>, Vec<_>) =
+            own.partition(|slice| wanted && slice.meta.is_controlled_by(&service.meta.uid));
         if wanted {
             plan_family(service, family, pods, own, &mut actions);
-        } else {
-            actions.extend(own.into_iter().cloned().map(Action::Delete));
+        }
+        if !service.meta.is_deleting() {
+            actions.extend(stale.into_iter().cloned().map(Action::Delete));
         }
     }
+    // A finalizer may hold the Service for long: its slices stay true, but none comes back.
+    actions.retain(|action| !(service.meta.is_deleting() && matches!(action, Action::Create(_))));
     actions
 }
 
@@ -181,9 +202,10 @@ fn plan_family(
     actions.extend(spare.into_iter().cloned().map(Action::Delete));
 }
 
-type Endpoints = BTreeMap<String, Value>;
+/// By address and pod: pods in the host's network share an address, and an old pod may still show one.
+type Endpoints = BTreeMap<(String, String), Value>;
 
-/// The endpoints of one address family, apart by the ports they resolve to, each by its address.
+/// The endpoints of one address family, apart by the ports they resolve to.
 fn grouped(
     service: &Service,
     family: &str,
@@ -196,7 +218,7 @@ fn grouped(
         let resolved = service.spec.ports.iter().filter_map(|port| resolve(port, pod));
         let ports = Value::from(resolved.collect::<Vec<_>>());
         let group = groups.entry(ports.to_string()).or_insert_with(|| (ports, BTreeMap::new()));
-        group.1.insert(ip.clone(), endpoint(service, pod, ip));
+        group.1.insert((ip.clone(), pod.meta.name.clone()), endpoint(service, pod, ip));
     }
     groups
 }
@@ -206,9 +228,10 @@ fn grouped(
 fn fill(present: &[&Arc<EndpointSlice>], mut endpoints: Endpoints) -> Vec<Vec<Value>> {
     let mut slices: Vec<Vec<Value>> = Vec::new();
     for slice in present {
-        let address = |one: &Value| one["addresses"][0].as_str().map(str::to_owned);
-        let addresses = slice.endpoints.iter().filter_map(address);
-        let kept = addresses.filter_map(|ip| endpoints.remove(&ip));
+        let kept = slice.endpoints.iter().filter_map(|one| {
+            let (ip, pod) = (one["addresses"][0].as_str()?, one["targetRef"]["name"].as_str()?);
+            endpoints.remove(&(ip.to_owned(), pod.to_owned()))
+        });
         slices.push(kept.take(SLICE_MAX).collect());
     }
     let mut rest = endpoints.into_values();
@@ -426,6 +449,30 @@ mod tests {
         let mut sizes: Vec<usize> = slices.iter().map(|slice| slice.endpoints.len()).collect();
         sizes.sort_unstable();
         assert_eq!(sizes, [1, 2]);
+    }
+
+    #[test]
+    fn a_pod_does_not_hide_another_at_its_address() {
+        let unready = json!({"status": {"podIP": "10.0.0.1", "conditions": []}});
+        let slices = settle(&[pod(1, 80, json!({})), pod(2, 80, unready)], Vec::new());
+        assert_eq!(slices[0].endpoints.len(), 2);
+    }
+
+    #[test]
+    fn slices_are_replaced_unless_their_service_is_terminating() {
+        let (mut service, mut slices) = (service(), settle(&[pod(1, 80, json!({}))], Vec::new()));
+        let mut successor = service.clone();
+        successor.meta.uid = "later".into();
+        assert!(matches!(
+            plan(&successor, &[], &slices)[..],
+            [Action::Create(_), Action::Delete(_)]
+        ));
+        service.meta.deleted = Some(jiff::Timestamp::UNIX_EPOCH);
+        assert!(matches!(plan(&service, &[], &slices)[..], [Action::Change(..)]));
+        Arc::make_mut(&mut slices[0]).meta.deleted = service.meta.deleted;
+        assert!(plan(&service, &[], &slices).is_empty());
+        service.meta.deleted = None;
+        assert!(matches!(plan(&service, &[], &slices)[..], [Action::Create(_)]));
     }
 
     #[test]
