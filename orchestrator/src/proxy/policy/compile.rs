@@ -60,7 +60,7 @@ pub(super) struct Allow {
     pub(super) ports: Vec<Port>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Peer {
     Any,
     Set(usize),
@@ -167,8 +167,11 @@ impl Rules {
         };
         let open = [(Protocol::Udp, "dns"), (Protocol::Tcp, "dns-tcp")].into_iter().filter(is_open);
         let ports: Vec<_> = open.map(|(protocol, _)| Port::NameServer(protocol)).collect();
-        let allow = Allow { subjects: allow.subjects, peers: vec![Peer::Any], ports };
-        (selected && !allow.ports.is_empty()).then_some(allow)
+        // A block may hold its address, while its socket is at another port than 53.
+        let blocks = allow.peers.iter().filter(|peer| matches!(peer, Peer::Addresses(_)));
+        let peers = if selected { vec![Peer::Any] } else { blocks.cloned().collect() };
+        let allow = Allow { subjects: allow.subjects, peers, ports };
+        (!allow.peers.is_empty() && !allow.ports.is_empty()).then_some(allow)
     }
 }
 

@@ -44,6 +44,11 @@ fn the_name_server_is_allowed_where_coredns_would_be() {
         (peer("kube-dns"), json!([{"port": 53, "protocol": "UDP"}]), true),
         (peer("kube-dns"), json!([{"port": "dns", "protocol": "UDP"}]), true),
         (peer("kube-dns"), json!([{"port": 53, "protocol": "TCP"}]), false),
+        (
+            json!([{"ipBlock": {"cidr": "0.0.0.0/0"}}]),
+            json!([{"port": 53, "protocol": "UDP"}]),
+            true,
+        ),
         (peer("other"), json!([]), false),
         (json!([{"podSelector": {}}]), json!([]), false),
     ] {
