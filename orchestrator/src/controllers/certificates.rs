@@ -123,9 +123,11 @@ fn decision(object: &Object) -> Option<&Value> {
 }
 
 fn is_old(object: &Object, now: Timestamp) -> bool {
-    let (since, kept) = match decision(object) {
-        Some(decided) => (decided["lastUpdateTime"].as_str().and_then(time::parse), KEPT_DECIDED),
-        None => (object.creation_timestamp(), KEPT_PENDING),
+    let updated = |condition: &Value| condition["lastUpdateTime"].as_str().and_then(time::parse);
+    let (since, kept) = match (decision(object), object.condition("Approved")) {
+        (Some(decided), _) => (updated(decided), KEPT_DECIDED),
+        (None, Some(approved)) => (updated(approved), KEPT_PENDING),
+        (None, None) => (object.creation_timestamp(), KEPT_PENDING),
     };
     since.is_some_and(|since| now.duration_since(since) > kept)
 }
@@ -161,4 +163,23 @@ fn checked(object: &Object) -> Result<Request, String> {
         }
         _ => return Ok(request),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signer_has_a_day_from_the_approval() {
+        let hour = |nth| Timestamp::UNIX_EPOCH + SignedDuration::from_hours(nth);
+        let first_old = |request: &Object| (0..99).find(|nth| is_old(request, hour(*nth)));
+        let mut request = Object::new(&CSR, &Key::cluster("a"));
+        request.set("/metadata/creationTimestamp", time::seconds(hour(0)));
+        assert_eq!(first_old(&request), Some(25));
+        request
+            .set_condition(json!({"type": "Approved", "lastUpdateTime": time::seconds(hour(20))}));
+        assert_eq!(first_old(&request), Some(45));
+        request.set("/status/certificate", bytes::encode(b"issued"));
+        assert_eq!(first_old(&request), Some(22));
+    }
 }

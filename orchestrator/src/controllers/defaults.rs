@@ -51,53 +51,41 @@ impl Controller for Defaults {
         if self.namespaces.get(key).is_none_or(|namespace| ending(&namespace)) {
             return Ok(Next::Await);
         }
-        let account = Key::namespaced(&key.name, ACCOUNT);
-        if api.get(&SERVICE_ACCOUNT, &account).await?.is_none() {
-            let object = json!({
-                "apiVersion": "v1", "kind": "ServiceAccount",
-                "metadata": {"name": ACCOUNT, "namespace": key.name},
-            });
-            create(api, &SERVICE_ACCOUNT, object).await?;
-        }
+        // A quota may refuse either.
+        let account = ensure_account(&Key::namespaced(&key.name, ACCOUNT), api).await;
         self.publish_root_ca(&Key::namespaced(&key.name, ROOT_CA), api).await?;
-        Ok(Next::Await)
+        account.map(|()| Next::Await)
     }
+}
+
+async fn ensure_account(key: &Key, api: &Api) -> Result<(), Error> {
+    if api.get(&SERVICE_ACCOUNT, key).await?.is_none() {
+        api.create(&SERVICE_ACCOUNT, Object::new(&SERVICE_ACCOUNT, key).into_value()).await?;
+    }
+    Ok(())
 }
 
 impl Defaults {
     async fn publish_root_ca(&self, key: &Key, api: &Api) -> Result<(), Error> {
-        let data = json!({"ca.crt": self.root_ca});
-        match api.get(&CONFIG_MAP, key).await? {
-            None => {
-                let object = json!({
-                    "apiVersion": "v1", "kind": "ConfigMap",
-                    "metadata": {
-                        "name": key.name, "namespace": key.namespace,
-                        "annotations": {"kubernetes.io/description": DESCRIPTION},
-                    },
-                    "data": data,
-                });
-                create(api, &CONFIG_MAP, object).await
+        let fill = |map: &mut Object| {
+            map.set("/data", json!({"ca.crt": self.root_ca}));
+            if map.annotation(DESCRIBED).is_none_or(str::is_empty) {
+                map.set_annotation(DESCRIBED, DESCRIPTION);
             }
-            Some(map) if map.get("/data") == Some(&data) => Ok(()),
-            Some(_) => {
-                let restore = |map: &mut Object| {
-                    map.set("/data", data.clone());
-                    Ok(())
-                };
-                api.modify(&CONFIG_MAP, key, Part::Main, restore).await.map(drop)
+            Ok(())
+        };
+        match api.modify(&CONFIG_MAP, key, Part::Main, fill).await {
+            Err(Error::Refused(status)) if status.is_not_found() => {
+                let mut map = Object::new(&CONFIG_MAP, key);
+                fill(&mut map)?;
+                api.create(&CONFIG_MAP, map.into_value()).await.map(drop)
             }
+            done => done.map(drop),
         }
     }
 }
 
+const DESCRIBED: &str = "kubernetes.io/description";
 const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when \
-using internal endpoints such as the internal service IP or kubernetes.default.svc.";
-
-/// Creates what nobody else should have made meanwhile; if somebody has, that is as good.
-async fn create(api: &Api, kind: &Kind, object: serde_json::Value) -> Result<(), Error> {
-    match api.create(kind, object).await {
-        Err(Error::Refused(status)) if status.is_already_exists() => Ok(()),
-        done => done.map(drop),
-    }
-}
+using internal endpoints such as the internal service IP or kubernetes.default.svc. No other usage \
+is guaranteed across distributions of Kubernetes clusters.";

@@ -1,15 +1,24 @@
 //! Secrets of the type `kubernetes.io/service-account-token`: filled with a token that does not
-//! expire, and deleted with their account.
+//! expire, and deleted with their account. Those of bootstrap tokens are deleted when they expire.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::Config;
 use crate::api::kinds::secret::{ACCOUNT_NAME, ACCOUNT_TOKEN, ACCOUNT_UID};
 use crate::api::kinds::{SECRET, SERVICE_ACCOUNT};
-use crate::api::{Key, Object, Status, bytes};
+use crate::api::{Key, Object, Status, bytes, time};
 use crate::client::api::exactly;
 use crate::client::{AnyCache, Api, Context, Controller, Error, Next, Work};
 use crate::registry::{Part, token};
+
+/// What a run looks at.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Task {
+    Secret(Key),
+    /// A deleted token, and the name and uid of the account that may still list it.
+    Deleted(Key, String, String),
+}
 
 /// See the module's text.
 pub(super) struct Tokens {
@@ -18,27 +27,47 @@ pub(super) struct Tokens {
 }
 
 impl Tokens {
-    pub(super) fn new(context: &Context, config: Config) -> (Self, Work<Key>) {
+    pub(super) fn new(context: &Context, config: Config) -> (Self, Work<Task>) {
         let (work, secrets) = (Work::default(), context.caches.any(&SECRET));
-        super::follow(&*secrets, &work);
+        let queue = work.clone();
+        secrets.subscribe_meta(Box::new(move |old, new| {
+            if let Some(new) = new {
+                queue.add(Task::Secret(new.key()));
+            } else if let Some(old) = old
+                && let Some((name, uid)) =
+                    old.annotation(ACCOUNT_NAME).zip(old.annotation(ACCOUNT_UID))
+            {
+                queue.add(Task::Deleted(old.key(), name.to_owned(), uid.to_owned()));
+            }
+        }));
         let (queue, all) = (work.clone(), Arc::clone(&secrets));
         context.caches.any(&SERVICE_ACCOUNT).subscribe_meta(Box::new(move |old, _| {
             let secrets = old.into_iter().flat_map(|account| all.keys_in(&account.namespace));
-            secrets.for_each(|key| queue.add(key));
+            secrets.for_each(|key| queue.add(Task::Secret(key)));
         }));
         (Self { secrets, config }, work)
     }
 }
 
 impl Controller for Tokens {
-    type Key = Key;
+    type Key = Task;
     const NAME: &'static str = "tokens-controller";
 
-    fn keys(&self) -> Vec<Key> {
-        self.secrets.keys()
+    fn keys(&self) -> Vec<Task> {
+        self.secrets.keys().into_iter().map(Task::Secret).collect()
     }
 
-    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+    async fn reconcile(&self, task: &Task, api: &Api) -> Result<Next, Error> {
+        match task {
+            Task::Secret(key) => Ok(self.fill(key, api).await?.sooner(expire(key, api).await?)),
+            Task::Deleted(key, ..) if self.secrets.meta(key).is_some() => Ok(Next::Await),
+            Task::Deleted(key, name, uid) => unlist(key, name, uid, api).await,
+        }
+    }
+}
+
+impl Tokens {
+    async fn fill(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         if self.secrets.meta(key).is_none_or(|meta| meta.annotation(ACCOUNT_NAME).is_none()) {
             return Ok(Next::Await);
         }
@@ -71,5 +100,38 @@ impl Controller for Tokens {
         };
         api.modify(&SECRET, key, Part::Main, fill).await?;
         Ok(Next::Await)
+    }
+}
+
+async fn unlist(secret: &Key, name: &str, uid: &str, api: &Api) -> Result<Next, Error> {
+    let change = |account: &mut Object| {
+        let listed = account.items("/secrets").iter().find(|one| one["name"] == secret.name);
+        if let Some(entry) = listed.filter(|_| account.uid() == uid).cloned() {
+            account.set_item("/secrets", &entry, false);
+        }
+        Ok(())
+    };
+    let account = Key { name: name.into(), ..secret.clone() };
+    match api.modify(&SERVICE_ACCOUNT, &account, Part::Main, change).await {
+        Err(Error::Refused(status)) if status.is_not_found() => Ok(Next::Await),
+        done => done.map(|_| Next::Await),
+    }
+}
+
+/// Deletes a bootstrap token whose expiration is past, or is no time.
+async fn expire(key: &Key, api: &Api) -> Result<Next, Error> {
+    if key.namespace.as_deref() != Some("kube-system") || !key.name.starts_with("bootstrap-token-")
+    {
+        return Ok(Next::Await);
+    }
+    let Some(secret) = api.get(&SECRET, key).await? else { return Ok(Next::Await) };
+    let end = bytes::decode(secret.text("/data/expiration").unwrap_or("")).unwrap_or_default();
+    if end.is_empty() || secret.text("/type") != Some("bootstrap.kubernetes.io/token") {
+        return Ok(Next::Await);
+    }
+    let end = time::parse(&String::from_utf8_lossy(&end));
+    match end.and_then(|end| Duration::try_from(end.duration_since(api.now())).ok()) {
+        Some(left) => Ok(Next::After(left)),
+        None => api.delete(&SECRET, key, &exactly(secret.uid())).await.map(|()| Next::Await),
     }
 }
