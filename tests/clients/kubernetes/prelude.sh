@@ -25,3 +25,15 @@ start_box() {
 
 # resize POD RESOURCES: of its container `c`.
 resize() { kubectl patch pod "$1" --subresource=resize -p "{\"spec\":{\"containers\":[{\"name\":\"c\",\"resources\":$2}]}}" >/dev/null; }
+
+# put API_VERSION KIND METADATA [FIELDS]: applies an object, given in YAML's flow style.
+put() { printf 'apiVersion: %s\nkind: %s\nmetadata: {%s}\n%s\n' "$1" "$2" "$3" "${4-}" | kubectl apply --server-side -f - >/dev/null; }
+
+# merge OBJECT PATCH [FLAGS]
+merge() { kubectl patch "$1" --type=merge -p "$2" "${@:3}" >/dev/null; }
+
+# show OBJECT JSONPATH [FLAGS]
+show() { kubectl get "$1" -o "jsonpath=$2" "${@:3}"; }
+
+# owner OBJECT [BLOCKS]: the `ownerReferences` of a dependent.
+owner() { echo "ownerReferences: [{$(show "$1" 'apiVersion: {.apiVersion}, kind: {.kind}, name: {.metadata.name}, uid: {.metadata.uid}'), blockOwnerDeletion: ${2-false}}]"; }

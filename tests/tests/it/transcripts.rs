@@ -75,6 +75,11 @@ fn autoscaling() {
 }
 
 #[test]
+fn controllers() {
+    play("controllers", "kubectl");
+}
+
+#[test]
 fn csi() {
     play("csi", "csi-driver");
 }
