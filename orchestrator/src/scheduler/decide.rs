@@ -8,7 +8,7 @@
 //! | part | weight | likes |
 //! |---|---|---|
 //! | least allocated | 1 | what stays free |
-//! | balanced | 1 | cpu and memory used alike |
+//! | balanced | 1 | cpu and memory used more alike with the pod than without |
 //! | taints | 3 | few `PreferNoSchedule` taints the pod does not endure |
 //! | node affinity | 2 | the pod's preferred terms |
 //! | spread | 2 | its soft spread constraints; without any constraint, few pods of its owner |
@@ -24,6 +24,7 @@ use super::pending::Change;
 use super::snapshot::{HostPort, Requests, Snapshot, Traits, scored};
 use super::spread::Spreading;
 use super::volumes::Claims;
+use crate::api::resources::scalar;
 use crate::client::view::{Effect, Pod, Taint};
 
 const WEIGHT_TAINTS: i64 = 3;
@@ -37,8 +38,6 @@ const FULL: i64 = 100;
 pub enum Reason {
     /// It is cordoned.
     Unschedulable,
-    /// The pod names another node.
-    NodeName,
     /// It has a taint the pod does not endure.
     Taint,
     /// Node selector or required affinity.
@@ -65,13 +64,16 @@ pub enum Reason {
     PodAntiAffinity,
     /// A pod near it avoids the pod.
     ExistingAntiAffinity,
+    /// It has no pod of lower priority to preempt.
+    NoVictims,
+    /// It could not run the pod if it were empty.
+    Unresolvable,
 }
 
 impl fmt::Display for Reason {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unschedulable => formatter.write_str("node(s) were unschedulable"),
-            Self::NodeName => formatter.write_str("node(s) didn't match the requested node name"),
             Self::Taint => formatter.write_str("node(s) had untolerated taint(s)"),
             Self::Affinity => {
                 formatter.write_str("node(s) didn't match Pod's node affinity/selector")
@@ -79,6 +81,8 @@ impl fmt::Display for Reason {
             Self::Ports => {
                 formatter.write_str("node(s) didn't have free ports for the requested pod ports")
             }
+            Self::NoVictims => formatter.write_str("No preemption victims found for incoming pod"),
+            Self::Unresolvable => formatter.write_str("Preemption is not helpful for scheduling"),
             Self::TooManyPods => formatter.write_str("Too many pods"),
             Self::Insufficient(resource) => write!(formatter, "Insufficient {resource}"),
             Self::ClaimInUse => formatter.write_str(
@@ -128,7 +132,7 @@ pub enum Waiting {
     /// It has a node, for which its claims are being bound.
     Volumes,
     /// Its gates are not lifted.
-    Gated(Vec<String>),
+    Gated,
     /// Part of it cannot be read, so nobody knows what it asks for.
     Malformed(String),
 }
@@ -149,11 +153,9 @@ impl fmt::Display for Waiting {
                 write!(formatter, "0/{nodes} nodes are available: {why}.")
             }
             Self::Volumes => formatter.write_str("waiting for volumes to be bound"),
-            Self::Gated(gates) => write!(
-                formatter,
-                "Scheduling is blocked due to non-empty scheduling gates: {}",
-                gates.join(", ")
-            ),
+            Self::Gated => {
+                formatter.write_str("Scheduling is blocked due to non-empty scheduling gates")
+            }
             Self::Malformed(why) => write!(formatter, "the pod cannot be read: {why}"),
         }
     }
@@ -163,7 +165,7 @@ impl Waiting {
     /// Whether such a change could change the answer.
     pub fn is_helped_by(&self, change: Change) -> bool {
         match self {
-            Self::Gated(_) | Self::Malformed(_) => false,
+            Self::Gated | Self::Malformed(_) => false,
             _ if change == Change::Nodes => true,
             Self::Claim { .. } | Self::Volumes => change == Change::Storage,
             Self::Nodes { reasons, .. } => reasons.keys().any(|one| one.is_helped_by(change)),
@@ -175,7 +177,8 @@ impl Reason {
     fn is_helped_by(&self, change: Change) -> bool {
         match self {
             Self::Unschedulable
-            | Self::NodeName
+            | Self::NoVictims
+            | Self::Unresolvable
             | Self::Taint
             | Self::Affinity
             | Self::SpreadLabel => false,
@@ -207,7 +210,7 @@ impl<'a> Ask<'a> {
             return Err(Waiting::Malformed(why.clone()));
         }
         if !pod.gates.is_empty() {
-            return Err(Waiting::Gated(pod.gates.clone()));
+            return Err(Waiting::Gated);
         }
         let unusable = |why| Waiting::Claim { nodes: snapshot.nodes().count(), why };
         Ok(Self {
@@ -229,27 +232,37 @@ pub fn decide(snapshot: &Snapshot, pod: &Pod) -> Result<usize, Waiting> {
     let mut nodes = 0;
     for slot in snapshot.nodes() {
         nodes += 1;
-        let before = reasons.len();
-        if filter(snapshot, slot, &ask, &mut reasons) {
-            feasible.push(slot);
-            debug_assert_eq!(before, reasons.len(), "a node that fits has no reason against it");
-        }
+        let against = filter(snapshot, slot, &ask);
+        feasible.extend(against.is_empty().then_some(slot));
+        against.into_iter().for_each(|reason| *reasons.entry(reason).or_insert(0) += 1);
     }
-    best(snapshot, &ask, &feasible).ok_or(Waiting::Nodes { nodes, reasons })
+    // Pods were preempted for that room.
+    let nominated = feasible.iter().copied().find(|slot| snapshot.names[*slot] == pod.nominated);
+    nominated.or_else(|| best(snapshot, &ask, &feasible)).ok_or(Waiting::Nodes { nodes, reasons })
 }
 
-/// Whether one node can run the pod.
-pub(super) fn fits(snapshot: &Snapshot, slot: usize, pod: &Pod) -> bool {
-    Ask::new(snapshot, pod).is_ok_and(|ask| filter(snapshot, slot, &ask, &mut BTreeMap::new()))
+/// Why one node cannot run the pod; empty if it can.
+pub(super) fn obstacles(snapshot: &Snapshot, slot: usize, pod: &Pod) -> Vec<Reason> {
+    Ask::new(snapshot, pod)
+        .map_or_else(|_| vec![Reason::Unresolvable], |ask| filter(snapshot, slot, &ask))
 }
 
-/// Whether a node can run the pod; counts why not.
-fn filter(
-    snapshot: &Snapshot,
-    slot: usize,
-    ask: &Ask<'_>,
-    reasons: &mut BTreeMap<Reason, usize>,
-) -> bool {
+/// The nodes on which other pods are what is in the way.
+pub(super) fn resolvable(snapshot: &Snapshot, pod: &Pod) -> Vec<usize> {
+    let Ok(ask) = Ask::new(snapshot, pod) else { return Vec::new() };
+    let resolves = |slot: &usize| {
+        filter(snapshot, *slot, &ask).iter().all(|reason| match reason {
+            Reason::Insufficient(name) => {
+                scalar(&pod.requests, name) <= snapshot.capacity(*slot, name)
+            }
+            Reason::PodAffinity => false,
+            _ => reason.is_helped_by(Change::Room),
+        })
+    };
+    snapshot.nodes().filter(resolves).collect()
+}
+
+fn filter(snapshot: &Snapshot, slot: usize, ask: &Ask<'_>) -> Vec<Reason> {
     let verdict = fits_traits(snapshot, slot, ask.pod).or_else(|| {
         let taken = |port: &HostPort| snapshot.ports[slot].iter().any(|one| one.conflicts(port));
         ask.ports.iter().any(taken).then_some(Reason::Ports)
@@ -267,11 +280,7 @@ fn filter(
                 .or_else(|| ask.affinities.filter(labels)),
         );
     }
-    let fits = against.is_empty();
-    for reason in against {
-        *reasons.entry(reason).or_insert(0) += 1;
-    }
-    fits
+    against
 }
 
 fn fits_traits(snapshot: &Snapshot, slot: usize, pod: &Pod) -> Option<Reason> {
@@ -316,9 +325,8 @@ fn lacking(snapshot: &Snapshot, slot: usize, requests: &Requests) -> Vec<Reason>
         }
     }
     for (name, &wanted) in &requests.extended {
-        let capacity = snapshot.traits[slot].extended.get(name).copied().unwrap_or(0);
         let used = snapshot.extended[slot].get(name).copied().unwrap_or(0);
-        if wanted > 0 && wanted > capacity - used {
+        if wanted > 0 && wanted > snapshot.capacity(slot, name) - used {
             reasons.push(Reason::Insufficient(name.clone()));
         }
     }
@@ -348,8 +356,10 @@ fn best(snapshot: &Snapshot, ask: &Ask<'_>, feasible: &[usize]) -> Option<usize>
     let total = |slot: usize| {
         let used = snapshot.scored[slot];
         let capacity = (snapshot.cpu.capacity[slot], snapshot.memory.capacity[slot]);
+        let before = (snapshot.cpu.used[slot], snapshot.memory.used[slot]);
+        let after = (before.0 + ask.requests.cpu_milli, before.1 + ask.requests.memory);
         least_allocated((used.0 + cpu, used.1 + memory), capacity)
-            + balanced((used.0 + cpu, used.1 + memory), capacity)
+            + (FULL / 2 + balanced(after, capacity) - balanced(before, capacity)) / 2
             + WEIGHT_TAINTS * (FULL - share(soft_taints(snapshot, slot, pod), taints_most))
             + WEIGHT_AFFINITY * share(liked(snapshot, slot, pod), liked_most)
             + WEIGHT_SPREAD * crowding(slot).map_or(0, |own| FULL - share(own, crowding_most))

@@ -49,6 +49,7 @@ use crate::registry::Part;
 
 /// Binds and explanations on their way to the store.
 const IN_FLIGHT_MAX: usize = 256;
+const UNSCHEDULABLE: &str = "Unschedulable";
 
 /// Runs the scheduler until the context's token ends.
 pub async fn run(context: Context) -> Result<(), Error> {
@@ -160,10 +161,27 @@ impl Scheduler {
     async fn act(&self, act: Act, pod: Arc<Pod>) {
         let prepared = match act {
             Act::Bind(node) => return self.bind(&pod, &node).await,
-            Act::Explain(why) => return self.explain(&pod, &why, "").await,
-            Act::BindVolumes(node, bindings) => Box::pin(self.bind_volumes(&node, &bindings)).await,
+            // It has said so since its creation.
+            Act::Explain(_, Waiting::Gated) => return,
+            Act::Explain(message, _) => {
+                return self.explain(&pod, UNSCHEDULABLE, message, "").await;
+            }
+            Act::BindVolumes(node, bindings) => {
+                let bound = Box::pin(self.bind_volumes(&node, &bindings)).await;
+                if let Err(error) = &bound {
+                    self.refused(&pod, r#"PreBind plugin "VolumeBinding""#, error).await;
+                }
+                bound
+            }
             Act::Preempt { node, victims, why } => {
-                self.explain(&pod, &why, &node).await;
+                let how = match victims.len() {
+                    0 => "not eligible due to a terminating pod on the nominated node.".to_owned(),
+                    count => format!(
+                        "found a potential placement for pod on node {node}, preempting {count} \
+                         victims"
+                    ),
+                };
+                self.explain(&pod, UNSCHEDULABLE, format!("{why} preemption: {how}"), &node).await;
                 Box::pin(self.preempt(&pod, &node, &victims)).await
             }
         };
@@ -195,7 +213,7 @@ impl Scheduler {
         let why = Condition {
             kind: "DisruptionTarget",
             status: "True",
-            reason: "PreemptionByScheduler",
+            reason: preemption::REASON,
             message: "default-scheduler: preempting to accommodate a higher priority pod",
         };
         for victim in victims.iter().filter(|victim| !victim.meta.is_deleting()) {
@@ -208,45 +226,45 @@ impl Scheduler {
 
     async fn bind(&self, pod: &Pod, node: &str) {
         let key = pod.meta.key();
-        match self.api.bind(&key, &pod.meta.uid, node).await {
-            Ok(_) => {
-                lock(&self.state).pending.remove(&key);
-                let message = format!("Successfully assigned {key} to {node}");
-                self.api.report(&ObjectRef::to(pod), Severity::Normal, "Scheduled", message);
+        // A bound pod leaves the queue when the cache shows it: by now its name may be another's.
+        let Err(error) = self.api.bind(&key, &pod.meta.uid, node).await else {
+            let message = format!("Successfully assigned {key} to {node}");
+            return self.api.report(&ObjectRef::to(pod), Severity::Normal, "Scheduled", message);
+        };
+        tracing::debug!(pod = %key, node, %error, "not bound");
+        self.refused(pod, r#"Bind plugin "DefaultBinder""#, &error).await;
+        let (mut state, now) = (lock(&self.state), Instant::now().into_std());
+        match self.pods.get(&key).filter(|seen| seen.meta.uid == pod.meta.uid) {
+            // It is bound after all, by a write whose answer was lost or by somebody else.
+            Some(seen) if !seen.node.is_empty() && !seen.is_terminal() => {
+                state.snapshot.place(&seen, &seen.node)
             }
-            Err(error) => {
-                tracing::debug!(pod = %key, node, %error, "not bound");
-                let mut state = lock(&self.state);
-                match self.pods.get(&key).filter(|now| now.meta.uid == pod.meta.uid) {
-                    // It is bound after all, by a write whose answer was lost or by somebody else.
-                    Some(now) if !now.node.is_empty() => state.snapshot.place(&now, &now.node),
-                    _ => {
-                        state.snapshot.remove_pod(&pod.meta.uid);
-                    }
-                }
-                state.pending.failed(&key, Instant::now().into_std());
-                self.woken.notify_one();
-            }
+            _ => _ = state.snapshot.remove_pod(&pod.meta.uid),
+        }
+        state.pending.failed(&key, now);
+        state.pending.wake(Help::Room, now);
+        self.woken.notify_one();
+    }
+
+    /// Tells of a write that failed for another reason than a lost race.
+    async fn refused(&self, pod: &Pod, step: &str, error: &Error) {
+        if !error.is_routine() {
+            Box::pin(self.explain(pod, "SchedulerError", format!("running {step}: {error}"), ""))
+                .await;
         }
     }
 
     /// Says on the pod and in an event why it waits, and on which node if room is being made for it.
-    async fn explain(&self, pod: &Pod, why: &Waiting, nominated: &str) {
-        let message = why.to_string();
-        let reason = match why {
-            Waiting::Gated(_) => "SchedulingGated",
-            Waiting::Nodes { .. }
-            | Waiting::Claim { .. }
-            | Waiting::Volumes
-            | Waiting::Malformed(_) => "Unschedulable",
-        };
+    async fn explain(&self, pod: &Pod, reason: &str, message: String, nominated: &str) {
         let says_so = pod.condition("PodScheduled").is_some_and(|one| {
             one.status == "False" && one.reason == reason && one.message == message
         });
-        if reason == "Unschedulable" {
-            let about = ObjectRef::to(pod);
-            self.api.report(&about, Severity::Warning, "FailedScheduling", message.clone());
-        }
+        self.api.report(
+            &ObjectRef::to(pod),
+            Severity::Warning,
+            "FailedScheduling",
+            message.clone(),
+        );
         if says_so && pod.nominated == nominated {
             return;
         }

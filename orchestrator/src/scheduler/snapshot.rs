@@ -281,6 +281,16 @@ impl Snapshot {
         }
     }
 
+    /// How much of a resource the pods of a node may request.
+    pub fn capacity(&self, slot: usize, resource: &str) -> i64 {
+        match resource {
+            "cpu" => self.cpu.capacity[slot],
+            "memory" => self.memory.capacity[slot],
+            "ephemeral-storage" => self.ephemeral.capacity[slot],
+            _ => self.traits[slot].extended.get(resource).copied().unwrap_or(0),
+        }
+    }
+
     /// Every placed pod, with its slot.
     pub fn placed(&self) -> impl Iterator<Item = (usize, &Pod)> {
         self.placed.values().map(|placed| (placed.slot, &*placed.pod))

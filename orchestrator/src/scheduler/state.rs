@@ -33,7 +33,7 @@ pub(super) enum Act {
     Bind(String),
     BindVolumes(String, Vec<Binding>),
     Preempt { node: String, victims: Vec<Arc<Pod>>, why: Waiting },
-    Explain(Waiting),
+    Explain(String, Waiting),
 }
 
 impl State {
@@ -52,7 +52,7 @@ impl State {
             Act::Bind(node) => (Some(node), None),
             Act::BindVolumes(node, _) => (Some(node), Some(Waiting::Volumes)),
             Act::Preempt { node, why, .. } => (Some(node), Some(why.clone())),
-            Act::Explain(why) => (None, Some(why.clone())),
+            Act::Explain(_, why) => (None, Some(why.clone())),
         };
         if was_nominated.is_some_and(|was| Some(&was) != node) {
             self.pending.wake(Help::Room, now);
@@ -152,17 +152,17 @@ fn act(snapshot: &mut Snapshot, pod: &Pod, nominated: &str) -> Act {
                 claims.bindings(&node, &snapshot.traits[slot].labels).expect("the node has passed");
             if bindings.is_empty() { Act::Bind(node) } else { Act::BindVolumes(node, bindings) }
         }
-        Err(why) => {
-            match why.is_helped_by(Help::Room).then(|| preempt(snapshot, pod, nominated)).flatten()
-            {
-                Some(found) => Act::Preempt {
+        Err(why @ (Waiting::Nodes { nodes: 1.., .. } | Waiting::Claim { nodes: 1.., .. })) => {
+            match preempt(snapshot, pod, nominated) {
+                Ok(found) => Act::Preempt {
                     node: snapshot.names[found.slot].clone(),
                     victims: found.victims,
                     why,
                 },
-                None => Act::Explain(why),
+                Err(futile) => Act::Explain(format!("{why} preemption: {futile}"), why),
             }
         }
+        Err(why) => Act::Explain(why.to_string(), why),
     }
 }
 

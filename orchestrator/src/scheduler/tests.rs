@@ -89,7 +89,7 @@ fn reasons_are_upstreams_words() {
         (
             vec![node("a", json!({}))],
             pod("p", json!({"spec": {"schedulingGates": [{"name": "later"}]}})),
-            "Scheduling is blocked due to non-empty scheduling gates: later",
+            "Scheduling is blocked due to non-empty scheduling gates",
         ),
         (
             vec![node("a", json!({}))],
@@ -152,6 +152,12 @@ fn wishes_outweigh_free_room() {
         "preferredDuringSchedulingIgnoredDuringExecution": [term]}}}}),
     );
     assert_eq!(told(&state, &picky), "a");
+}
+
+#[test]
+fn the_nominated_node_outweighs_the_scores() {
+    let state = snapshot(&["a", "b"].map(|name| node(name, json!({}))), &[]);
+    assert_eq!(told(&state, &pod("p", json!({"status": {"nominatedNodeName": "b"}}))), "b");
 }
 
 /// Numbers from a seed.
@@ -309,7 +315,14 @@ impl Naive {
         let free = |(used, all): (i64, i64)| if used > all { 0 } else { (all - used) * 100 / all };
         let full = |(used, all): (i64, i64)| (used * 100 / all).min(100);
         let least = (free(shares[0]) + free(shares[1])) / 2;
-        let balanced = 100 - (full(shares[0]) - full(shares[1])).abs() / 2;
+        let imbalance = |with: Option<&Pod>| {
+            let [cpu, memory] = ["cpu", "memory"].map(|resource| {
+                let used = self.on(name).chain(with).map(|one| Self::asked(one, resource)).sum();
+                full((used, Self::allocatable(node, resource)))
+            });
+            (cpu - memory).abs() / 2
+        };
+        let balanced = 50 + (50 + imbalance(None) - imbalance(Some(pod))) / 2;
         let soft = node.spec.taints.iter().filter(|taint| {
             taint.effect == Effect::PreferNoSchedule && !Self::tolerates(pod, taint)
         });
@@ -416,6 +429,6 @@ fn what_could_help_depends_on_the_reason() {
     assert!(
         full.is_err_and(|why| why.is_helped_by(Change::Room) && why.is_helped_by(Change::Nodes))
     );
-    let alone = Waiting::Gated(vec!["g".into()]);
+    let alone = Waiting::Gated;
     assert!(!alone.is_helped_by(Change::Room) && !alone.is_helped_by(Change::Nodes));
 }

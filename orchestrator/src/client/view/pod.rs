@@ -67,6 +67,8 @@ pub struct Pod {
     pub restarts: i64,
     /// Restarts of its init containers.
     pub init_restarts: i64,
+    /// When its node accepted it.
+    pub started: Option<Timestamp>,
     /// When the last container ended, if all have.
     pub finished: Option<Timestamp>,
     /// Containers that failed, init containers last.
@@ -384,6 +386,8 @@ struct RawStatus {
     phase: String,
     #[serde(deserialize_with = "or_default")]
     nominated_node_name: String,
+    #[serde(deserialize_with = "time")]
+    start_time: Option<Timestamp>,
     #[serde(deserialize_with = "or_default")]
     conditions: Vec<Condition>,
     #[serde(rename = "podIP", deserialize_with = "or_default")]
@@ -506,6 +510,7 @@ impl From<Raw> for Pod {
             addresses,
             restarts: status.container_statuses.iter().map(|one| one.restart_count).sum(),
             init_restarts: status.init_container_statuses.iter().map(|one| one.restart_count).sum(),
+            started: status.start_time,
             finished,
             failures,
         }

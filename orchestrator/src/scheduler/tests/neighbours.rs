@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{asks, node, pod, snapshot, told};
@@ -87,11 +88,17 @@ fn full_node() -> State {
     state
 }
 
+fn protect(state: &mut State, app: &str) {
+    let spec = json!({"selector": {"matchLabels": {"app": app}}});
+    let budget = serde_json::from_value(json!({"metadata": {"namespace": "ns"}, "spec": spec}));
+    state.snapshot.budgets.insert(Key::namespaced("ns", app), Arc::new(budget.expect("a budget")));
+}
+
 fn outcome(state: &mut State, pod: Pod) -> String {
     match state.schedule(&Arc::new(pod), Instant::now()) {
         Act::Preempt { victims, .. } => victims.iter().map(|one| one.meta.name.as_str()).collect(),
         Act::Bind(_) => "binds".to_owned(),
-        Act::Explain(_) | Act::BindVolumes(..) => "waits".to_owned(),
+        Act::Explain(..) | Act::BindVolumes(..) => "waits".to_owned(),
     }
 }
 
@@ -101,9 +108,7 @@ fn preemption_takes_the_least_important_pod_that_no_budget_protects() {
     assert_eq!(outcome(&mut full_node(), Pod { preempts: false, ..ranked("p", 9) }), "waits");
     assert_eq!(outcome(&mut full_node(), ranked("p", 9)), "low");
     let mut state = full_node();
-    let budget = json!({"metadata": {"namespace": "ns"}, "spec": {"selector": {"matchLabels": {"app": "low"}}}});
-    let budget = Arc::new(serde_json::from_value(budget).expect("a budget"));
-    state.snapshot.budgets.insert(Key::namespaced("ns", "b"), budget);
+    protect(&mut state, "low");
     assert_eq!(outcome(&mut state, ranked("p", 9)), "mid");
 }
 
@@ -114,4 +119,54 @@ fn the_room_that_was_made_is_kept_for_the_preemptor() {
     state.snapshot.remove_pod("low");
     assert_eq!(outcome(&mut state, ranked("low-again", 1)), "waits");
     assert_eq!(outcome(&mut state, ranked("p", 9)), "binds");
+}
+
+#[test]
+fn the_search_goes_on_until_a_node_breaks_no_budget() {
+    let mut state = State::default();
+    protect(&mut state, "kept");
+    for nth in 0..=100 {
+        let (name, app) = (nth.to_string(), if nth < 100 { "kept" } else { "free" });
+        state.snapshot.set_node(&node(&name, json!({"status": {"allocatable": {"pods": "1"}}})));
+        state.snapshot.place(&labelled(&name, app, json!({})).into(), &name);
+    }
+    assert_eq!(outcome(&mut state, ranked("p", 9)), "100");
+}
+
+#[test]
+fn of_equals_the_one_that_started_last_is_the_victim() {
+    let mut state = full_node();
+    for (name, second) in [("low", 2), ("mid", 1)] {
+        let started = Timestamp::from_second(second).ok();
+        state.snapshot.place(&Pod { started, ..ranked(name, 1) }.into(), "a");
+    }
+    assert_eq!(outcome(&mut state, ranked("p", 9)), "low");
+}
+
+#[test]
+fn a_preemptor_waits_only_for_pods_that_were_preempted() {
+    for (reason, victims) in [("PreemptionByScheduler", ""), ("EvictionByEvictionAPI", "low")] {
+        let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": reason});
+        let mut stopping =
+            pod("mid", json!({"spec": {"priority": 2}, "status": {"conditions": [condition]}}));
+        stopping.meta.deleted = Some(Timestamp::UNIX_EPOCH);
+        let mut state = full_node();
+        state.snapshot.place(&stopping.into(), "a");
+        assert_eq!(outcome(&mut state, Pod { nominated: "a".into(), ..ranked("p", 9) }), victims);
+    }
+}
+
+#[test]
+fn a_pending_pod_is_told_why_preemption_does_not_help() {
+    let asking = |cpu: u8, priority| Pod { priority, ..pod("p", asks(json!({"cpu": cpu}))) };
+    for (pod, why) in [
+        (asking(1, 1), "No preemption victims found for incoming pod"),
+        (asking(2, 2), "Insufficient cpu"),
+        (asking(3, 9), "Preemption is not helpful for scheduling"),
+    ] {
+        let act = full_node().schedule(&pod.into(), Instant::now());
+        let Act::Explain(message, _) = act else { panic!("{act:?}") };
+        let none = "0/1 nodes are available: 1";
+        assert_eq!(message, format!("{none} Insufficient cpu. preemption: {none} {why}."));
+    }
 }
