@@ -41,7 +41,8 @@ pub(super) fn candidates<T: View>(cache: &Cache<T>, owner: &Meta) -> Vec<Arc<T>>
 pub(super) fn sort<T: View>(owner: &Meta, selector: &LabelSelector, all: Vec<Arc<T>>) -> Claim<T> {
     let mut claim =
         Claim { owned: Vec::new(), adopt: Vec::new(), release: Vec::new(), finalizer: None };
-    for object in all {
+    // A copy in another namespace may still name the owner.
+    for object in all.into_iter().filter(|one| one.meta().namespace == owner.namespace) {
         let meta = object.meta();
         let selected = selector.matches_map(&meta.labels);
         let stays = owner.is_deleting() || meta.is_deleting();
@@ -58,18 +59,18 @@ pub(super) fn sort<T: View>(owner: &Meta, selector: &LabelSelector, all: Vec<Arc
 
 /// Carries adoption and release out; answers the owner's objects. The owner itself is read once
 /// more before it adopts: one that is deleted meanwhile must not gain what its deletion would then
-/// take along.
+/// take along, nor replace what it has orphaned.
 pub(super) async fn carry_out<T: View>(
     claim: Claim<T>,
     owner: &ObjectRef,
     kind: &Kind,
     api: &Api,
 ) -> Result<Vec<Arc<T>>, Error> {
-    let Claim { mut owned, mut adopt, release, finalizer } = claim;
+    let Claim { mut owned, adopt, release, finalizer } = claim;
     if !adopt.is_empty() {
         let live = api.get(&owner.kind, &owner.key).await?;
         if live.is_none_or(|live| live.uid() != owner.uid || live.is_deleting()) {
-            adopt.clear();
+            return Err(Status::modified(&owner.kind, &owner.key.name).into());
         }
     }
     for object in &adopt {
@@ -141,7 +142,10 @@ mod tests {
         let owner = Meta { uid: "me".into(), ..Meta::default() };
         let selector: LabelSelector =
             serde_json::from_value(json!({"matchLabels": {"app": "web"}})).expect("valid");
+        let mut copy = object("copy", "web", Some("me"), false);
+        Arc::make_mut(&mut copy).meta.namespace = "other".into();
         let all = vec![
+            copy,
             object("mine", "web", Some("me"), false),
             object("orphan", "web", None, false),
             object("dying-orphan", "web", None, true),

@@ -16,6 +16,8 @@ use crate::client::{Api, Error, Severity};
 
 /// Pods made or removed in one run.
 pub(super) const BURST: usize = 500;
+/// A pod that its node rejects at once is not replaced in a tight loop.
+pub(super) const LIFE_MIN: Duration = Duration::from_secs(1);
 /// Annotation by which a user says which pods are dear.
 pub(super) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
@@ -121,10 +123,19 @@ pub(super) fn available_in(pod: &Pod, min_ready_seconds: i64, now: Timestamp) ->
     u64::try_from(left).ok().filter(|left| *left > 0).map(Duration::from_secs)
 }
 
-/// The pods to remove: those of least [`rank`].
-pub(super) fn doomed(live: &[&Arc<Pod>], surplus: usize) -> Vec<Arc<Pod>> {
+/// Whether a pod has ended and is too young to be replaced.
+pub(super) fn ended_at_once(pod: &Pod, now: Timestamp) -> bool {
+    pod.is_terminal()
+        && pod.meta.created.is_some_and(|at| now.duration_since(at).unsigned_abs() < LIFE_MIN)
+}
+
+/// The pods to remove: those of least [`rank`]. `related` pods crowd a node as well.
+pub(super) fn doomed(live: &[&Arc<Pod>], related: &[Arc<Pod>], surplus: usize) -> Vec<Arc<Pod>> {
+    if surplus == 0 {
+        return Vec::new();
+    }
     let mut per_node: BTreeMap<&str, i64> = BTreeMap::new();
-    for pod in live {
+    for pod in live.iter().copied().chain(related).filter(|pod| pod.is_active()) {
         *per_node.entry(&pod.node).or_insert(0) += 1;
     }
     let mut order: Vec<&Arc<Pod>> = live.to_vec();

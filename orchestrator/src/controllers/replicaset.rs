@@ -11,12 +11,12 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::pods::{self, BURST, Trouble, available_in, doomed};
+use super::pods::{self, BURST, LIFE_MIN, Trouble, available_in, doomed, ended_at_once};
 use super::{claim, count, managed_by, work_of};
 use crate::api::kinds::{POD, REPLICA_SET};
 use crate::api::{Key, Object, time};
 use crate::client::view::{
-    ObjectRef, Pod, ReplicaSet, ReplicaSetStatus, ReplicationController, Typed,
+    Index, ObjectRef, Pod, ReplicaSet, ReplicaSetStatus, ReplicationController, Typed,
 };
 use crate::client::{Api, Cache, Context, Controller, Error, Next, Work};
 use crate::registry::Part;
@@ -65,6 +65,14 @@ impl<T: Replicated> Replicas<T> {
         }));
         (this, work)
     }
+
+    /// The pods of the other sets of the same Deployment.
+    fn related(&self, set: &ReplicaSet) -> Vec<Arc<Pod>> {
+        let Some(owner) = set.meta.controller() else { return Vec::new() };
+        let mut others = self.sets.by(Index::Owner, &owner.uid);
+        others.retain(|other| other.meta().uid != set.meta.uid);
+        others.iter().flat_map(|other| self.pods.by(Index::Owner, &other.meta().uid)).collect()
+    }
 }
 
 impl<T: Replicated> Controller for Replicas<T> {
@@ -79,9 +87,10 @@ impl<T: Replicated> Controller for Replicas<T> {
         let Some(object) = self.sets.subject(key) else { return Ok(Next::Await) };
         let (owner, set) = (ObjectRef::to(&*object), object.set());
         let all = claim::candidates(&self.pods, &set.meta);
-        let claim = claim::sort(&set.meta, &set.spec.selector, all);
+        let mut claim = claim::sort(&set.meta, &set.spec.selector, all);
+        claim.adopt.retain(|pod| pod.is_active());
         let owned = claim::carry_out(claim, &owner, &POD, api).await?;
-        let plan = plan(set, &owned, api.now());
+        let plan = plan(set, &owned, &self.related(set), api.now());
         let pod = |_| pods::of_template(&set.spec.template, &owner);
         let (_, trouble) = pods::create(&owner, plan.create, pod, api).await;
         let trouble = trouble.or(pods::delete(&plan.delete, &owner, api).await);
@@ -99,12 +108,12 @@ struct Plan {
     create: usize,
     delete: Vec<Arc<Pod>>,
     status: ReplicaSetStatus,
-    /// When a ready pod will have been ready for long enough.
+    /// When to look again although nothing changes.
     next: Option<Duration>,
 }
 
 /// The policy. `pods` are the set's own.
-fn plan(set: &ReplicaSet, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
+fn plan(set: &ReplicaSet, pods: &[Arc<Pod>], related: &[Arc<Pod>], now: Timestamp) -> Plan {
     let live: Vec<&Arc<Pod>> = pods.iter().filter(|pod| pod.is_active()).collect();
     let wanted = usize::try_from(set.spec.replicas).unwrap_or(0);
     let (missing, surplus) = (wanted.saturating_sub(live.len()), live.len().saturating_sub(wanted));
@@ -117,7 +126,8 @@ fn plan(set: &ReplicaSet, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
         ..ReplicaSetStatus::default()
     };
     let labels = set.spec.template.pointer("/metadata/labels").and_then(Value::as_object);
-    let mut next: Option<Duration> = None;
+    let rejected = pods.iter().filter(|pod| ended_at_once(pod, now)).count();
+    let mut next = (rejected > 0).then_some(LIFE_MIN);
     for pod in &live {
         let has = |(name, value): (&String, &Value)| {
             pod.meta.labels.get(name).map(String::as_str) == value.as_str()
@@ -133,8 +143,8 @@ fn plan(set: &ReplicaSet, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
     }
     let busy = set.meta.is_deleting();
     Plan {
-        create: if busy { 0 } else { missing.min(BURST) },
-        delete: if busy { Vec::new() } else { doomed(&live, surplus.min(BURST)) },
+        create: if busy { 0 } else { missing.saturating_sub(rejected).min(BURST) },
+        delete: if busy { Vec::new() } else { doomed(&live, related, surplus.min(BURST)) },
         status,
         next,
     }
@@ -229,7 +239,7 @@ mod tests {
             pod("failed", json!({"status": {"phase": "Failed"}})),
             pod("ending", json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}})),
         ];
-        let plan = plan(&set(3), &pods, at("2026-01-01T00:00:04Z"));
+        let plan = plan(&set(3), &pods, &[], at("2026-01-01T00:00:04Z"));
         assert_eq!((plan.create, plan.delete.len()), (2, 0));
         let status = &plan.status;
         assert_eq!((status.replicas, status.ready_replicas, status.available_replicas), (1, 1, 0));
@@ -265,7 +275,7 @@ mod tests {
             pod("unplaced", json!({"spec": {"nodeName": null}, "status": {"phase": "Pending"}})),
             pod("crowded", with(early, created(1))),
         ];
-        let doomed: Vec<String> = plan(&set(0), &pods, at("2026-01-01T00:02:00Z"))
+        let doomed: Vec<String> = plan(&set(0), &pods, &[], at("2026-01-01T00:02:00Z"))
             .delete
             .iter()
             .map(|pod| pod.meta.name.clone())
@@ -283,7 +293,7 @@ mod tests {
     fn a_set_that_is_deleted_touches_no_pod() {
         let mut ending = set(5);
         ending.meta.deleted = Some(at("2026-01-01T00:00:00Z"));
-        let plan = plan(&ending, &[], at("2026-01-01T00:00:00Z"));
+        let plan = plan(&ending, &[], &[], at("2026-01-01T00:00:00Z"));
         assert_eq!((plan.create, plan.delete.len()), (0, 0));
     }
 
@@ -295,5 +305,23 @@ mod tests {
         assert_eq!(pod["metadata"]["labels"]["tier"], "front");
         assert_eq!(pod["metadata"]["ownerReferences"][0]["apiVersion"], "apps/v1");
         assert_eq!(pod["spec"]["containers"], json!([]));
+    }
+
+    #[test]
+    fn a_pod_that_its_node_rejects_is_replaced_after_a_pause() {
+        let created = "2026-01-01T00:00:00Z";
+        let facts =
+            json!({"metadata": {"creationTimestamp": created}, "status": {"phase": "Failed"}});
+        let pods = [pod("rejected", facts)];
+        let early = plan(&set(1), &pods, &[], at(created));
+        assert_eq!((early.create, early.next), (0, Some(LIFE_MIN)));
+        assert_eq!(plan(&set(1), &pods, &[], at(created) + LIFE_MIN).create, 1);
+    }
+
+    #[test]
+    fn an_old_pod_goes_first_where_a_new_one_runs() {
+        let pods = [pod("a", json!({})), pod("b", json!({"spec": {"nodeName": "n2"}}))];
+        let plan = plan(&set(1), &pods, &[pod("new", json!({}))], Timestamp::UNIX_EPOCH);
+        assert_eq!(plan.delete[0].meta.name, "a");
     }
 }

@@ -1,17 +1,18 @@
 //! How long a Job waits after failures before it makes another pod: 10 s after the first, twice as
 //! long after each further one without a success in between.
-//!
-//! The pods themselves remember their ends, so that a restart of the controller forgets nothing.
 
-use std::sync::Arc;
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 
 use crate::client::view::Pod;
+use crate::controllers::count;
 
 const FIRST: SignedDuration = SignedDuration::from_secs(10);
 const LONGEST: SignedDuration = SignedDuration::from_mins(10);
+/// So many failures make the longest wait.
+const FAILURES_MAX: usize = 7;
 
 /// When a pod ended, as far as can be told.
 pub(super) fn ended_at(pod: &Pod) -> Timestamp {
@@ -32,14 +33,30 @@ pub(super) fn left(failures: i64, last: Timestamp, now: Timestamp) -> Option<Dur
     Duration::try_from(left).ok().filter(|left| !left.is_zero())
 }
 
-/// How much longer to wait after the failures since the last success.
-pub(super) fn left_after(
-    succeeded: &[&Arc<Pod>],
-    failed: &[&Arc<Pod>],
-    now: Timestamp,
-) -> Option<Duration> {
-    let success = succeeded.iter().map(|pod| ended_at(pod)).max();
-    let failures = failed.iter().map(|pod| ended_at(pod));
-    let since: Vec<Timestamp> = failures.filter(|at| Some(*at) > success).collect();
-    left(i64::try_from(since.len()).unwrap_or(i64::MAX), *since.iter().max()?, now)
+/// The failures of a Job since its last success. It outlasts their pods; after a restart of the
+/// controller it is rebuilt from those that still exist.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Backoff {
+    success: Option<Timestamp>,
+    /// With the uids of the pods, the latest first.
+    failures: Vec<(Timestamp, String)>,
+}
+
+impl Backoff {
+    /// Records a pod that has ended. To record it again changes nothing.
+    pub(super) fn record(&mut self, pod: &Pod) {
+        if pod.phase == "Succeeded" {
+            self.success = self.success.max(Some(ended_at(pod)));
+        } else if self.failures.iter().all(|(_, uid)| *uid != pod.meta.uid) {
+            self.failures.push((ended_at(pod), pod.meta.uid.clone()));
+            self.failures.sort_by_key(|(at, _)| Reverse(*at));
+            self.failures.truncate(FAILURES_MAX);
+        }
+        self.failures.retain(|(at, _)| Some(*at) > self.success);
+    }
+
+    /// How much longer to wait.
+    pub(super) fn left(&self, now: Timestamp) -> Option<Duration> {
+        left(count(self.failures.len()), self.failures.first()?.0, now)
+    }
 }

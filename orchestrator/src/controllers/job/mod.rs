@@ -11,13 +11,15 @@ mod policy;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
+use self::backoff::Backoff;
 use self::plan::{New, Plan};
 use super::{claim, managed_by, pods, set_counts, work_of};
 use crate::api::kinds::{JOB, POD};
@@ -44,12 +46,18 @@ const PREFIX_BYTES_MAX: usize = 58;
 pub(super) struct Jobs {
     jobs: Cache<Job>,
     pods: Cache<Pod>,
+    /// Of the Jobs that have not ended, with their uids.
+    backoffs: Mutex<BTreeMap<Key, (String, Backoff)>>,
 }
 
 impl Jobs {
     pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
         let work = Work::default();
-        let this = Self { jobs: context.caches.get(), pods: context.caches.get() };
+        let this = Self {
+            jobs: context.caches.get(),
+            pods: context.caches.get(),
+            backoffs: Mutex::default(),
+        };
         this.jobs.subscribe(work_of(&work));
         let jobs = this.jobs.clone();
         this.pods.subscribe(managed_by(&work, &JOB, move |pod: &Pod| {
@@ -58,6 +66,10 @@ impl Jobs {
             all.map(|job| job.meta.key()).collect()
         }));
         (this, work)
+    }
+
+    fn backoffs(&self) -> MutexGuard<'_, BTreeMap<Key, (String, Backoff)>> {
+        self.backoffs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -70,6 +82,7 @@ impl Controller for Jobs {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let known = self.backoffs().remove(key);
         let Some(job) = self.jobs.subject(key) else { return Ok(Next::Await) };
         if let Some(end) = job.end() {
             return forget(&job, end, api).await;
@@ -87,7 +100,9 @@ impl Controller for Jobs {
             // They are held from now on, which only the next picture shows.
             return Ok(Next::Await);
         }
-        let plan = plan::plan(&job, &pods, api.now());
+        let (_, mut backoff) = known.filter(|(uid, _)| *uid == job.meta.uid).unwrap_or_default();
+        let plan = plan::plan(&job, &pods, &mut backoff, api.now());
+        self.backoffs().insert(key.clone(), (job.meta.uid.clone(), backoff));
         let next = plan.next.map_or(Next::Await, Next::After);
         Act { job: &job, owner: &owner, api }.carry_out(plan).await?;
         Ok(next)
@@ -136,30 +151,15 @@ impl Act<'_> {
         let pod = |nth: usize| pod_for(job, owner, plan.create[nth]);
         let (made, trouble) = pods::create(owner, plan.create.len(), pod, api).await;
         plan.status.active -= super::count(plan.create.len() - made);
-        if self.write(&plan.status).await? {
+        if plan.status != job.status {
+            // Counters that were raised from an outdated status would lose or repeat pods.
+            api.update(job, Part::Status, |stored| fill_status(stored, &plan.status)).await?;
             for (severity, reason, message) in news(job, &plan.status) {
                 api.report(owner, severity, &reason, message);
             }
         }
         release(&plan.release, api).await?;
         trouble.map_or(Ok(()), |trouble| Err(trouble.error))
-    }
-
-    /// Writes the status; tells whether it differed.
-    async fn write(&self, status: &JobStatus) -> Result<bool, Error> {
-        if *status == self.job.status {
-            return Ok(false);
-        }
-        let change = |object: &mut Object| {
-            if object.uid() == self.owner.uid {
-                fill_status(object, status);
-            }
-            Ok(())
-        };
-        match self.api.modify(&JOB, &self.owner.key, Part::Status, change).await {
-            Err(Error::Refused(status)) if status.is_not_found() => Ok(false),
-            done => done.map(|_| true),
-        }
     }
 }
 

@@ -19,8 +19,9 @@ use jiff::Timestamp;
 
 use super::super::count;
 use super::super::pods::{BURST, doomed};
+use super::backoff::{self, Backoff};
 use super::policy::{self, Failure};
-use super::{FAILURES, FINALIZER, IGNORED_FAILURES, INDEX, backoff};
+use super::{FAILURES, FINALIZER, IGNORED_FAILURES, INDEX};
 use crate::api::indexes::Indexes;
 use crate::client::view::{Condition, Job, JobStatus, Pod, Uncounted};
 
@@ -68,8 +69,9 @@ impl End {
 }
 
 /// The policy. `pods` are the Job's own.
-pub(super) fn plan(job: &Job, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
+pub(super) fn plan(job: &Job, pods: &[Arc<Pod>], backoff: &mut Backoff, now: Timestamp) -> Plan {
     let tally = Tally::of(job, pods);
+    tally.ended().for_each(|pod| backoff.record(pod));
     let mut plan = Plan { status: tally.status.clone(), ..Plan::default() };
     if plan.status.start_time.is_none() && !job.spec.suspend {
         plan.status.start_time = Some(now);
@@ -81,7 +83,7 @@ pub(super) fn plan(job: &Job, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
     } else {
         plan.next = tally.deadline_in(&plan.status, now);
         if managed {
-            tally.fill(&mut plan, now);
+            tally.fill(&mut plan, backoff, now);
         }
     }
     let gone = || plan.stop.iter().chain(&plan.surplus);
@@ -219,27 +221,31 @@ impl<'a> Tally<'a> {
 
     fn sum_up(&mut self) {
         let waiting = &self.status.uncounted;
-        let new = |list: &[String], pod: &Pod| !list.contains(&pod.meta.uid);
+        // A deleted pod that was noted as failed may still succeed.
+        let new = |pod: &Pod| {
+            !waiting.failed.iter().chain(&waiting.succeeded).any(|uid| *uid == pod.meta.uid)
+        };
         let held = || self.pods.iter().filter(|pod| is_held(pod) && self.is_countable(pod));
         let counts = |pod: &Pod| policy::judge(self.job, pod) != Failure::Ignore;
-        let failed = held()
-            .filter(|pod| self.has_failed(pod) && new(&waiting.failed, pod) && counts(pod))
-            .count();
-        let succeeded =
-            held().filter(|pod| pod.phase == "Succeeded" && new(&waiting.succeeded, pod)).count();
+        let failed = held().filter(|pod| self.has_failed(pod) && new(pod) && counts(pod)).count();
+        let succeeded = held().filter(|pod| pod.phase == "Succeeded" && new(pod)).count();
         let sums = [
             self.status.succeeded + count(waiting.succeeded.len() + succeeded),
             self.status.failed + count(waiting.failed.len() + failed),
         ];
         if let Some(completions) = self.job.spec.completions.filter(|_| self.job.is_indexed()) {
-            let of = |all: &mut dyn Iterator<Item = &Arc<Pod>>| {
-                all.filter_map(|pod| self.index(pod)).collect::<Indexes>()
+            // The first outcome of an index stands: a status that gives it both is refused.
+            let with = |text: &str, ends: &dyn Fn(&Pod) -> bool, except: &Indexes| {
+                let indexes = held().filter(|pod| ends(pod)).filter_map(|pod| self.index(pod));
+                Indexes::below(text, completions)
+                    .or(&indexes.filter(|index| !except.contains(*index)).collect())
             };
-            let completed = of(&mut held().filter(|pod| pod.phase == "Succeeded"));
-            let broken = of(&mut held().filter(|pod| self.breaks_its_index(pod)));
-            let before = |text: &str| Indexes::below(text, completions);
-            self.completed = before(&self.status.completed_indexes).or(&completed);
-            self.broken = before(self.status.failed_indexes.as_deref().unwrap_or("")).or(&broken);
+            let failed = self.status.failed_indexes.as_deref().unwrap_or("");
+            let (succeeded, lost) =
+                (&self.status.completed_indexes, Indexes::below(failed, completions));
+            let completed = with(succeeded, &|pod| pod.phase == "Succeeded", &lost);
+            self.broken = with(failed, &|pod| self.breaks_its_index(pod), &completed);
+            self.completed = completed;
         }
         [self.succeeded, self.failed] = sums;
         if self.job.is_indexed() {
@@ -344,7 +350,7 @@ impl<'a> Tally<'a> {
     }
 
     /// Removes what is too much or creates what is missing, never both in one run.
-    fn fill(&self, plan: &mut Plan, now: Timestamp) {
+    fn fill(&self, plan: &mut Plan, backoff: &Backoff, now: Timestamp) {
         let spec = &self.job.spec;
         let active = count(self.active.len());
         let wanted = match spec.completions {
@@ -367,7 +373,7 @@ impl<'a> Tally<'a> {
         if spec.backoff_limit_per_index.is_some() {
             plan.create = self.new_by_index(missing, now, &mut wait);
         } else {
-            wait = self.backoff(now);
+            wait = backoff.left(now);
             if wait.is_none() {
                 plan.create = self.new_pods(missing);
             }
@@ -376,11 +382,13 @@ impl<'a> Tally<'a> {
         plan.next = [plan.next, wait].into_iter().flatten().min();
     }
 
-    fn backoff(&self, now: Timestamp) -> Option<Duration> {
-        let pods = || self.pods.iter().filter(|pod| self.is_countable(pod));
-        let succeeded: Vec<_> = pods().filter(|pod| pod.phase == "Succeeded").collect();
-        let failed: Vec<_> = pods().filter(|pod| self.has_failed(pod)).collect();
-        backoff::left_after(&succeeded, &failed, now)
+    /// The pods that have ended, without those that the controller removed as surplus.
+    fn ended(&self) -> impl Iterator<Item = &Arc<Pod>> {
+        self.pods.iter().filter(|pod| {
+            (pod.phase == "Succeeded" || self.has_failed(pod))
+                && (is_held(pod) || !pod.meta.is_deleting())
+                && self.is_countable(pod)
+        })
     }
 
     /// Active pods to remove: those whose index is not wanted or has another pod, and as many more as
@@ -394,14 +402,14 @@ impl<'a> Tally<'a> {
             }
             for (index, pods) in by_index {
                 let spare = pods.len() - usize::from(index.is_some());
-                let spare = doomed(&pods, spare);
+                let spare = doomed(&pods, &[], spare);
                 left.extend(
                     pods.into_iter().filter(|pod| !spare.iter().any(|one| Arc::ptr_eq(one, pod))),
                 );
                 gone.extend(spare);
             }
         }
-        gone.extend(doomed(&left, at_least.saturating_sub(gone.len())));
+        gone.extend(doomed(&left, &[], at_least.saturating_sub(gone.len())));
         if !self.job.spec.suspend {
             gone.truncate(BURST);
         }
@@ -480,13 +488,17 @@ impl<'a> Tally<'a> {
         let by_index = self.job.spec.backoff_limit_per_index.is_some();
         let waiting = if by_index { self.last_failures() } else { BTreeMap::new() };
         let failing = end.is_some_and(|end| !end.success);
-        let mut completed = Vec::new();
         let mut held: Vec<&Arc<Pod>> = self.pods.iter().filter(|pod| is_held(pod)).collect();
         held.sort_by_key(|pod| self.index(pod));
         let Uncounted { succeeded, failed } = &mut plan.status.uncounted;
         for pod in held {
-            if completed.len() + succeeded.len() + failed.len() >= UNCOUNTED_MAX {
-                break;
+            let uid = &pod.meta.uid;
+            if failed.contains(uid) || succeeded.contains(uid) {
+                plan.release.push(Arc::clone(pod));
+                continue;
+            }
+            if plan.release.len().max(succeeded.len() + failed.len()) >= UNCOUNTED_MAX {
+                continue;
             }
             let has_failed = self.has_failed(pod);
             let last = self.index(pod).and_then(|index| waiting.get(&index));
@@ -496,24 +508,18 @@ impl<'a> Tally<'a> {
                 continue;
             }
             plan.release.push(Arc::clone(pod));
-            let uid = &pod.meta.uid;
-            if failed.contains(uid) || succeeded.contains(uid) || !self.is_countable(pod) {
+            if !self.is_countable(pod) {
                 continue;
             }
             if pod.phase == "Succeeded" {
-                match self.index(pod).filter(|_| self.job.is_indexed()) {
-                    Some(index) => completed.push(index),
-                    None => succeeded.push(uid.clone()),
-                }
+                succeeded.extend((!self.job.is_indexed()).then(|| uid.clone()));
             } else if (has_failed || failing) && policy::judge(self.job, pod) != Failure::Ignore {
                 failed.push(uid.clone());
             }
         }
-        if let Some(completions) = self.job.spec.completions.filter(|_| self.job.is_indexed()) {
-            let before = Indexes::below(&self.job.status.completed_indexes, completions);
-            let all = before.or(&completed.into_iter().collect());
-            plan.status.succeeded = all.count();
-            plan.status.completed_indexes = all.to_string();
+        if self.job.is_indexed() {
+            plan.status.succeeded = self.succeeded;
+            plan.status.completed_indexes = self.completed.to_string();
             plan.status.failed_indexes = by_index.then(|| self.broken.to_string());
         }
     }

@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::super::dice::Dice;
+use super::backoff::Backoff;
 use super::plan::{self, Plan};
 use super::{FINALIZER, INDEX, fill_status, news, pod_for};
 use crate::api::Object;
@@ -20,6 +21,7 @@ use crate::client::view::{Job, ObjectRef, Pod};
 struct World {
     job: Value,
     pods: BTreeMap<String, Value>,
+    backoff: Backoff,
     born: usize,
     second: i64,
     log: Vec<String>,
@@ -34,7 +36,14 @@ impl World {
         json_patch::merge(&mut full, &spec);
         let metadata = json!({"name": "j", "namespace": "ns", "uid": "u"});
         let job = json!({"metadata": metadata, "spec": full, "status": {}});
-        Self { job, pods: BTreeMap::new(), born: 0, second: 1000, log: Vec::new() }
+        Self {
+            job,
+            pods: BTreeMap::new(),
+            backoff: Backoff::default(),
+            born: 0,
+            second: 1000,
+            log: Vec::new(),
+        }
     }
 
     fn now(&self) -> Timestamp {
@@ -45,11 +54,12 @@ impl World {
         serde_json::from_value(self.job.clone()).expect("a valid Job")
     }
 
-    fn plan(&self) -> Plan {
+    fn plan(&mut self) -> Plan {
         let pods = self.pods.values().cloned();
         let pods: Vec<Arc<Pod>> =
             pods.map(|pod| Arc::new(serde_json::from_value(pod).expect("a valid pod"))).collect();
-        plan::plan(&self.job(), &pods, self.now())
+        let (job, now) = (self.job(), self.now());
+        plan::plan(&job, &pods, &mut self.backoff, now)
     }
 
     /// One run, of which only the first `writes` take place. Tells whether there were any.
@@ -386,4 +396,53 @@ fn nothing_is_counted_twice_or_forgotten_wherever_the_controller_dies() {
         let held = |pod: &Value| pod["metadata"]["finalizers"].to_string().contains(FINALIZER);
         assert!(!world.pods.values().any(held), "seed {seed}");
     }
+}
+
+#[test]
+fn a_crash_with_a_full_list_of_uncounted_pods_holds_nothing_up() {
+    let mut world = World::new(json!({"completions": 501, "parallelism": 501}));
+    world.settle();
+    world.running().iter().for_each(|name| world.end(name, "Succeeded", 0));
+    world.run(2);
+    assert_eq!(world.job().status.uncounted.succeeded.len(), 500);
+    world.settle();
+    assert_eq!(world.status("succeeded"), 501);
+}
+
+#[test]
+fn a_deleted_pod_that_succeeds_after_it_was_noted_stays_a_failure() {
+    let indexed = json!({"completions": 1, "completionMode": "Indexed", "backoffLimitPerIndex": 0});
+    for spec in [json!({"completions": 1}), indexed] {
+        let mut world = World::new(spec);
+        world.settle();
+        world.delete("p1");
+        world.run(2);
+        world.end("p1", "Succeeded", 0);
+        world.settle();
+        assert_eq!((world.status("failed"), world.status("succeeded")), (json!(1), Value::Null));
+        assert!(world.job().condition("SuccessCriteriaMet").is_none());
+    }
+}
+
+#[test]
+fn the_back_off_outlasts_deleted_pods() {
+    let mut world = World::new(json!({"completions": 1}));
+    for (name, seconds) in [("p1", 10_u32), ("p2", 20)] {
+        world.settle();
+        world.delete(name);
+        world.settle();
+        assert!(world.pods.is_empty());
+        assert_eq!(world.plan().next.map(|wait| wait.as_secs()), Some(seconds.into()));
+        world.second += i64::from(seconds);
+    }
+}
+
+#[test]
+fn pods_that_stop_for_a_suspension_do_not_delay_the_resumption() {
+    let mut world = World::new(json!({"completions": 1}));
+    for suspend in [false, true, false] {
+        world.job["spec"]["suspend"] = suspend.into();
+        world.run(usize::MAX);
+    }
+    assert_eq!(world.running(), ["p2"]);
 }

@@ -86,7 +86,7 @@ impl Claims<'_> {
     /// Gives the claims of some pods their owners, and makes those that waiting pods lack.
     pub(super) async fn tend(&self, pods: &[Arc<Pod>]) -> Result<(), Error> {
         for pod in pods.iter().filter(|pod| ordinal(self.set, &pod.meta).is_some()) {
-            if pod.phase == "Pending" && !pod.meta.is_deleting() {
+            if pod.phase == "Pending" && !pod.meta.is_deleting() && is_wanted(self.set, &pod.meta) {
                 self.create(&pod.meta.name).await?;
             }
             for (template, _) in templates(self.set) {
@@ -132,14 +132,15 @@ impl Claims<'_> {
         }
     }
 
+    /// The claims of a pod that exist.
+    pub(super) fn of(&self, pod: &str) -> impl Iterator<Item = Arc<PersistentVolumeClaim>> {
+        templates(self.set).filter_map(move |(template, _)| self.get(&name(template, pod)))
+    }
+
     /// Whether a new pod must wait until the disks of its predecessor are gone.
     pub(super) fn are_going(&self, pod: &str) -> bool {
-        let mut claims =
-            templates(self.set).filter_map(|(template, _)| self.get(&name(template, pod)));
-        claims.any(|claim| {
-            let of_pod = |one: &Owner| one.kind == POD.kind && one.name == pod;
-            claim.meta.is_deleting() || claim.meta.owners.iter().any(of_pod)
-        })
+        let of_pod = |one: &Owner| one.kind == POD.kind && one.name == pod;
+        self.of(pod).any(|claim| claim.meta.owners.iter().any(of_pod))
     }
 
     /// Makes the claims that a pod lacks.
@@ -149,17 +150,17 @@ impl Claims<'_> {
             let (name, claim) = (name(one, pod), claim_for(self.set, one, template, pod));
             async move {
                 let made = self.api.create(&PERSISTENT_VOLUME_CLAIM, claim).await;
-                let what =
-                    format!("create Claim {name} Pod {pod} in StatefulSet {}", self.owner.key.name);
+                let whose = format!("Pod {pod} in StatefulSet {}", self.owner.key.name);
                 match made {
                     Err(Error::Refused(status)) if status.is_already_exists() => Ok(()),
                     Err(error) => {
-                        let message = format!("{what} failed error: {error}");
+                        let message =
+                            format!("Create Claim {name} for {whose} failed error: {error}");
                         self.api.report(self.owner, Severity::Warning, "FailedCreate", message);
                         Err(error)
                     }
                     Ok(_) => {
-                        let message = format!("{what} success");
+                        let message = format!("Create Claim {name} {whose} success");
                         self.api.report(self.owner, Severity::Normal, "SuccessfulCreate", message);
                         Ok(())
                     }
@@ -187,6 +188,8 @@ fn claim_for(set: &StatefulSet, template: &str, claim: &Value, pod: &str) -> Val
             "namespace": set.meta.namespace,
             "labels": labels,
             "annotations": claim.pointer("/metadata/annotations"),
+            "finalizers": claim.pointer("/metadata/finalizers"),
+            "ownerReferences": claim.pointer("/metadata/ownerReferences"),
         },
         "spec": claim["spec"],
     })
@@ -259,11 +262,14 @@ mod tests {
 
     #[test]
     fn a_claim_is_the_template_with_the_labels_of_the_set() {
-        let template =
-            json!({"metadata": {"name": "data", "labels": {"a": "b"}}, "spec": {"x": 1}});
+        let template = json!({"spec": {"x": 1}, "metadata": {
+            "labels": {"a": "b"}, "finalizers": ["a.b/c"], "ownerReferences": [{"uid": "o"}],
+        }});
         let claim = claim_for(&set("Retain", "Retain"), "data", &template, "db-0");
         assert_eq!(claim["metadata"]["name"], "data-db-0");
         assert_eq!(claim["metadata"]["labels"], json!({"a": "b", "app": "db"}));
-        assert_eq!(claim["spec"], template["spec"]);
+        for pointer in ["/spec", "/metadata/finalizers", "/metadata/ownerReferences"] {
+            assert_eq!(claim.pointer(pointer), template.pointer(pointer));
+        }
     }
 }

@@ -145,7 +145,7 @@ impl Act<'_> {
 
     async fn delete(&self, pod: &Pod) -> Result<(), Error> {
         let deleted = self.api.delete(&POD, &pod.meta.key(), &exactly(&pod.meta.uid)).await;
-        self.tell(("delete", "Delete"), &pod.meta.name, deleted)
+        self.tell("Delete", &pod.meta.name, deleted)
     }
 
     /// Puts the name of a pod on it that was adopted.
@@ -159,7 +159,7 @@ impl Act<'_> {
             Ok(())
         };
         let updated = self.api.modify(&POD, &pod.meta.key(), Part::Main, change).await;
-        self.tell(("update", "Update"), &pod.meta.name, updated.map(drop))
+        self.tell("Update", &pod.meta.name, updated.map(drop))
     }
 
     async fn create(&self, new: New) -> Result<(), Error> {
@@ -169,25 +169,29 @@ impl Act<'_> {
         if self.claims.are_going(&name) {
             return Ok(());
         }
+        if let Some(claim) = self.claims.of(&name).find(|claim| claim.meta.is_deleting()) {
+            let why = format!("pvc {} is being deleted", claim.meta.name);
+            return self.tell("Create", &name, Err(Error::Malformed(why)));
+        }
         self.claims.create(&name).await?;
         match self.api.create(&POD, pod).await {
             // The cache was late, or somebody else has taken the name.
             Err(Error::Refused(status)) if status.is_already_exists() => Err(status.into()),
-            made => self.tell(("create", "Create"), &name, made.map(drop)),
+            made => self.tell("Create", &name, made.map(drop)),
         }
     }
 
-    fn tell(&self, verb: (&str, &str), pod: &str, done: Result<(), Error>) -> Result<(), Error> {
-        let (set, (verb, name)) = (&self.owner.key.name, verb);
+    fn tell(&self, verb: &str, pod: &str, done: Result<(), Error>) -> Result<(), Error> {
+        let set = &self.owner.key.name;
         let (severity, reason, message) = match &done {
             Ok(()) => {
                 let message = format!("{verb} Pod {pod} in StatefulSet {set} successful");
-                (Severity::Normal, format!("Successful{name}"), message)
+                (Severity::Normal, format!("Successful{verb}"), message)
             }
             Err(error) => {
                 let message =
                     format!("{verb} Pod {pod} in StatefulSet {set} failed error: {error}");
-                (Severity::Warning, format!("Failed{name}"), message)
+                (Severity::Warning, format!("Failed{verb}"), message)
             }
         };
         self.api.report(self.owner, severity, &reason, message);
@@ -235,9 +239,6 @@ fn pod_for(
 ) -> Value {
     let mut pod = pods::of_template(&history::template_of(revision), owner);
     let name = format!("{}-{ordinal}", set.meta.name);
-    if let Some(metadata) = pod["metadata"].as_object_mut() {
-        metadata.remove("generateName");
-    }
     for (pointer, text) in [
         ("/metadata/name".to_owned(), name.clone()),
         ("/spec/hostname".to_owned(), name.clone()),

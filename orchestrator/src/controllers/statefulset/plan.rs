@@ -13,12 +13,9 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::super::count;
-use super::super::pods::{BURST, available_in};
+use super::super::pods::{BURST, LIFE_MIN, available_in, ended_at_once};
 use super::{NAME_LABEL, REVISION_LABEL};
 use crate::client::view::{Meta, Pod, StatefulSet, StatefulSetStatus};
-
-/// A pod that its node rejects at once is not replaced in a tight loop.
-const LIFE_MIN: Duration = Duration::from_secs(1);
 
 /// What one run does.
 #[derive(Debug, Default)]
@@ -183,11 +180,7 @@ impl<'a> Members<'a> {
                 continue;
             };
             if pod.is_terminal() {
-                if pod
-                    .meta
-                    .created
-                    .is_some_and(|at| self.now.duration_since(at).unsigned_abs() < LIFE_MIN)
-                {
+                if ended_at_once(pod, self.now) {
                     plan.next = plan.next.into_iter().chain([LIFE_MIN]).min();
                 } else {
                     // Its successor comes when the name is free.

@@ -132,6 +132,7 @@ fn pods_come_one_by_one_and_go_from_the_last() {
         (&json!("db-1"), &json!("peers"))
     );
     assert_eq!(pod["metadata"]["labels"]["apps.kubernetes.io/pod-index"], "1");
+    assert_eq!(pod["metadata"]["generateName"], "db-");
     let status = world.set().status;
     assert_eq!((status.replicas, status.ready_replicas, status.current_replicas), (2, 2, 2));
 
@@ -250,12 +251,14 @@ fn each_claim_is_a_volume_of_the_pod() {
     assert_eq!(pod["spec"]["volumes"], json!([data, {"name": "tmp", "emptyDir": {}}]));
 }
 
-/// Goal: whatever happens to pods and to what is asked, pods come in order, and in the end all are there.
+/// Goal: whatever happens to pods and to what is asked, no ordinal gets a second pod
+/// ([`World::run`] checks it), pods come in order if they are to, and in the end all are there.
 #[test]
-fn in_order_each_waits_for_those_before() {
+fn each_ordinal_has_one_pod_whatever_happens() {
     for seed in 0..200 {
         let mut dice = Dice::new(seed);
-        let mut world = World::new(3, &json!({}));
+        let policy = if seed % 2 == 0 { "OrderedReady" } else { "Parallel" };
+        let mut world = World::new(3, &json!({"podManagementPolicy": policy}));
         for _ in 0..150 {
             let names: Vec<String> = world.pods.keys().cloned().collect();
             let one = names.get(dice.roll(names.len().max(1)));
@@ -280,7 +283,15 @@ fn in_order_each_waits_for_those_before() {
             };
             let before: Vec<(String, bool)> =
                 world.pods.iter().map(|(name, pod)| (name.clone(), well(pod))).collect();
+            let status = world.set["status"].clone();
             let (created, deleted) = world.run();
+            if dice.roll(4) == 0 {
+                // The controller dies before it writes the status.
+                world.set["status"] = status;
+            }
+            if policy == "Parallel" {
+                continue;
+            }
             assert!(created.len() + deleted.len() <= 1, "seed {seed}: one after the other");
             for name in &created {
                 let lower = before.iter().filter(|(other, _)| other < name);
