@@ -7,13 +7,13 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use self::plan::{Plan, zone};
+use self::plan::{Edit, Plan, zone};
 use super::{managed_by, work_of};
 use crate::api::kinds::{CRON_JOB, JOB};
 use crate::api::lifecycle::Propagation;
@@ -30,15 +30,24 @@ const DUE: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 pub(super) struct CronJobs {
     crons: Cache<CronJob>,
     jobs: Cache<Job>,
+    edits: Mutex<BTreeMap<Key, Edit>>,
 }
 
 impl CronJobs {
     pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
         let work = Work::default();
-        let this = Self { crons: context.caches.get(), jobs: context.caches.get() };
+        let this = Self {
+            crons: context.caches.get(),
+            jobs: context.caches.get(),
+            edits: Mutex::default(),
+        };
         this.crons.subscribe(work_of(&work));
         this.jobs.subscribe(managed_by(&work, &CRON_JOB, |_| Vec::new()));
         (this, work)
+    }
+
+    fn edits(&self) -> MutexGuard<'_, BTreeMap<Key, Edit>> {
+        self.edits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Jobs that the status names and that are gone. The store is asked, because a cache may be late
@@ -70,11 +79,20 @@ impl Controller for CronJobs {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let Some(cron) = self.crons.subject(key) else { return Ok(Next::Await) };
+        let Some(cron) = self.crons.subject(key) else {
+            self.edits().remove(key);
+            return Ok(Next::Await);
+        };
         let mut jobs = self.jobs.by(Index::Owner, &cron.meta.uid);
         jobs.retain(|job| job.meta.is_controlled_by(&cron.meta.uid));
         let gone = self.gone(&cron, &jobs, api).await?;
-        let plan = plan::plan(&cron, &jobs, &gone, api.now());
+        let plan = plan::plan(
+            &cron,
+            &jobs,
+            &gone,
+            self.edits().entry(key.clone()).or_default(),
+            api.now(),
+        );
         let next = plan.next.map_or(Next::Await, Next::After);
         Act { cron: &cron, owner: &ObjectRef::to(&*cron), api }.carry_out(plan).await?;
         Ok(next)
@@ -90,13 +108,15 @@ struct Act<'a> {
 
 impl Act<'_> {
     async fn carry_out(&self, plan: Plan) -> Result<(), Error> {
-        let Plan { mut status, delete, create, news, .. } = plan;
+        let Plan { mut status, replace, delete, create, news, .. } = plan;
         for (severity, reason, message) in news {
             self.api.report(self.owner, severity, reason, message);
         }
+        self.delete(&replace).await?;
+        // An old Job that cannot be deleted holds up no new one.
         let mut done = self.delete(&delete).await;
-        if let (Ok(()), Some(due)) = (&done, create) {
-            done = self.create(due, &mut status).await;
+        if let Some(due) = create {
+            done = self.create(due, &mut status).await.and(done);
         }
         self.write(&status).await?;
         done

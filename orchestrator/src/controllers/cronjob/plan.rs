@@ -21,7 +21,9 @@ const SKEW: SignedDuration = SignedDuration::from_millis(100);
 pub(super) struct Plan {
     /// What people want to hear of.
     pub(super) news: Vec<(Severity, &'static str, String)>,
-    /// Jobs that go: old ones, and those that another replaces.
+    /// Active Jobs that must go before the next begins.
+    pub(super) replace: Vec<Arc<Job>>,
+    /// Jobs beyond the history limits.
     pub(super) delete: Vec<Arc<Job>>,
     /// When the Job was due that begins now.
     pub(super) create: Option<Timestamp>,
@@ -29,6 +31,22 @@ pub(super) struct Plan {
     pub(super) status: CronJobStatus,
     /// When the next one is due.
     pub(super) next: Option<Duration>,
+}
+
+/// When the schedule of a CronJob was last edited. A new schedule does not apply to the past.
+#[derive(Debug, Default)]
+pub(super) struct Edit {
+    seen: Option<(String, Option<String>)>,
+    at: Option<Timestamp>,
+}
+
+impl Edit {
+    fn observe(&mut self, cron: &CronJob, now: Timestamp) {
+        let before = self.seen.replace((cron.spec.schedule.clone(), cron.spec.time_zone.clone()));
+        if before.is_some() && before != self.seen {
+            self.at = Some(now);
+        }
+    }
 }
 
 /// The time zone of the schedule.
@@ -46,8 +64,11 @@ pub(super) fn plan(
     cron: &CronJob,
     jobs: &[Arc<Job>],
     gone: &BTreeSet<String>,
+    edit: &mut Edit,
     now: Timestamp,
 ) -> Plan {
+    edit.observe(cron, now);
+    let last = cron.status.last_schedule_time.or(cron.meta.created).max(edit.at).unwrap_or(now);
     let mut plan = Plan { status: cron.status.clone(), ..Plan::default() };
     plan.review(jobs, gone);
     let complete = |job: &&Arc<Job>| job.condition("Complete").is_some();
@@ -56,11 +77,13 @@ pub(super) fn plan(
     plan.clean(jobs.iter().filter(failed), cron.spec.failed_jobs_history_limit);
     if !cron.meta.is_deleting() && !cron.spec.suspend {
         match schedule(cron) {
-            Ok(schedule) => plan.look(cron, &schedule, jobs, now),
+            Ok(schedule) => plan.look(cron, &schedule, jobs, last, now),
             Err((reason, message)) => plan.warn(reason, message),
         }
     }
-    let known = |uid: &String| plan.status.active.iter().any(|one| one.uid == *uid);
+    let known = |uid: &String| {
+        plan.status.active.iter().chain(&cron.status.active).any(|one| one.uid == *uid)
+    };
     let strange = jobs.iter().filter(|job| job.end().is_none() && !known(&job.meta.uid));
     let strange: Vec<_> = strange.map(|job| job.meta.name.clone()).collect();
     for name in strange {
@@ -119,11 +142,17 @@ impl Plan {
         self.delete.extend(ended.into_iter().cloned());
     }
 
-    /// Finds out whether a Job is due.
-    fn look(&mut self, cron: &CronJob, schedule: &Schedule, jobs: &[Arc<Job>], now: Timestamp) {
-        self.next = next(cron, schedule, now);
+    /// Finds out whether a Job has become due after `last`.
+    fn look(
+        &mut self,
+        cron: &CronJob,
+        schedule: &Schedule,
+        jobs: &[Arc<Job>],
+        last: Timestamp,
+        now: Timestamp,
+    ) {
+        self.next = next(schedule, last, now);
         let late = cron.spec.starting_deadline_seconds.map(SignedDuration::from_secs);
-        let last = cron.status.last_schedule_time.or(cron.meta.created).unwrap_or(now);
         // What is older can no longer begin.
         let since =
             late.and_then(|late| now.checked_sub(late).ok()).map_or(last, |at| last.max(at));
@@ -168,7 +197,7 @@ impl Plan {
             "Replace" => {
                 let replaced = std::mem::take(active);
                 let is_one = |job: &&Arc<Job>| replaced.iter().any(|one| one.uid == job.meta.uid);
-                self.delete.extend(jobs.iter().filter(is_one).cloned());
+                self.replace.extend(jobs.iter().filter(is_one).cloned());
             }
             _ => {}
         }
@@ -205,8 +234,7 @@ impl Due {
 }
 
 /// How long until the next run is due.
-fn next(cron: &CronJob, schedule: &Schedule, now: Timestamp) -> Option<Duration> {
-    let since = cron.status.last_schedule_time.or(cron.meta.created).unwrap_or(now);
+fn next(schedule: &Schedule, since: Timestamp, now: Timestamp) -> Option<Duration> {
     let last = match Due::of(schedule, since, now) {
         Ok(Due { last: Some(last), .. }) => last,
         Ok(Due { missed: 0, .. }) => since,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-use super::plan::{self, Plan};
+use super::plan::{self, Edit, Plan};
 use super::{DUE, fill_status, job_for};
 use crate::api::{Object, time};
 use crate::client::view::{CronJob, Job, ObjectRef, Reference};
@@ -15,6 +15,7 @@ use crate::client::view::{CronJob, Job, ObjectRef, Reference};
 struct World {
     cron: Value,
     jobs: BTreeMap<String, Value>,
+    edit: Edit,
     now: Timestamp,
     log: Vec<&'static str>,
 }
@@ -30,28 +31,28 @@ impl World {
         });
         let cron = json!({"metadata": metadata, "spec": spec, "status": {}});
         let now = "2026-01-01T00:01:00Z".parse().expect("a valid time");
-        Self { cron, jobs: BTreeMap::new(), now, log: Vec::new() }
+        Self { cron, jobs: BTreeMap::new(), edit: Edit::default(), now, log: Vec::new() }
     }
 
     fn cron(&self) -> CronJob {
         serde_json::from_value(self.cron.clone()).expect("a valid CronJob")
     }
 
-    fn plan(&self) -> Plan {
+    fn plan(&mut self) -> Plan {
         let cron = self.cron();
         let jobs = self.jobs.values().cloned();
         let jobs: Vec<Arc<Job>> =
             jobs.map(|one| Arc::new(serde_json::from_value(one).expect("a valid Job"))).collect();
         let active = cron.status.active.iter().map(|one| one.uid.clone());
         let gone: BTreeSet<String> = active.filter(|uid| !self.jobs.contains_key(uid)).collect();
-        plan::plan(&cron, &jobs, &gone, self.now)
+        plan::plan(&cron, &jobs, &gone, &mut self.edit, self.now)
     }
 
     /// One run, which may be cut off before the status is written; tells which Job began.
     fn run(&mut self, told: bool) -> Option<String> {
-        let Plan { mut status, create, delete, news, .. } = self.plan();
+        let Plan { mut status, create, replace, delete, news, .. } = self.plan();
         self.log.extend(news.iter().map(|(_, reason, _)| *reason));
-        for job in delete {
+        for job in replace.iter().chain(&delete) {
             self.jobs.remove(&job.meta.name);
         }
         let name = create.map(|due| {
@@ -152,6 +153,7 @@ fn what_still_runs_is_borne_or_not() {
         world.wait(10);
         assert_eq!(world.run(true), second, "{policy}");
         assert_eq!((world.active(), world.jobs.len()), (active, active), "{policy}");
+        assert!(!world.log.contains(&"UnexpectedJob"), "{policy}");
     }
 }
 
@@ -176,12 +178,24 @@ fn strange_zones_and_jobs_are_told() {
     assert_eq!(world.run(true), None);
     world.jobs.insert("by-hand".into(), json!({"metadata": {"name": "by-hand", "uid": "by-hand"}}));
     world.cron["spec"]["timeZone"] = "Asia/Kolkata".into();
-    world.cron["spec"]["schedule"] = "40 5 * * *".into();
-    let name = world.run(true).expect("ten past midnight in Greenwich");
+    world.cron["spec"]["schedule"] = "50 5 * * *".into();
+    world.sleep();
+    let name = world.run(true).expect("twenty past midnight in Greenwich");
     let annotations = &world.jobs[&name]["metadata"]["annotations"];
-    assert_eq!(annotations[DUE], "2026-01-01T05:40:00+05:30");
+    assert_eq!(annotations[DUE], "2026-01-01T05:50:00+05:30");
     assert_eq!(world.log, ["UnknownTimeZone", "UnexpectedJob"]);
     world.jobs.remove(&name);
     world.run(true);
     assert_eq!((world.log[2], world.active()), ("MissingJob", 0));
+}
+
+#[test]
+fn a_new_schedule_does_not_apply_to_the_past() {
+    let mut world = World::new(&json!({"schedule": "0 23 * * *"}));
+    world.run(true);
+    world.wait(12 * 60);
+    world.cron["spec"]["schedule"] = "0 3 * * *".into();
+    assert_eq!([world.run(true), world.run(true)], [None, None]);
+    world.sleep();
+    assert_eq!(world.run(true), at(27 * 60));
 }
