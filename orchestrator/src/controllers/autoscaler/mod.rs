@@ -245,6 +245,8 @@ impl Run<'_> {
             }
         }
         self.next.set("/status/currentMetrics", statuses);
+        let all = self.next.items("/spec/metrics").len();
+        let invalid = format!("invalid metrics ({} invalid out of {all})", all - proposals.len());
         let largest = proposals.into_iter().rev().max_by_key(|one| one.replicas);
         let largest = largest.filter(|one| failure.is_none() || one.replicas >= current);
         if let Some(Proposal { name, .. }) = &largest {
@@ -252,6 +254,8 @@ impl Run<'_> {
                 format!("the HPA was able to successfully calculate a replica count from {name}");
             self.set(ACTIVE, true, ("ValidMetricFound", &message));
         } else if let Some((reason, why)) = failure {
+            let message = format!("{invalid}, first error is: {why:#}");
+            self.report(Severity::Warning, "FailedComputeMetricsReplicas", message);
             self.set(
                 ACTIVE,
                 false,

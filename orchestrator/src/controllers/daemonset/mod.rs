@@ -147,7 +147,7 @@ impl DaemonSets {
             let (node, failed) = (pod.target_node().unwrap_or(""), pod.phase == "Failed");
             let (severity, reason, word, what) = if failed {
                 let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-                failures.count(&set.meta.uid, node, api.now());
+                failures.count(&set.meta, node, api.now());
                 (Severity::Warning, "FailedDaemonPod", "failed", "kill")
             } else {
                 (Severity::Normal, "SucceededDaemonPod", "succeeded", "delete")

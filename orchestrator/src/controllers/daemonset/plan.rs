@@ -171,7 +171,7 @@ impl<'a> Sight<'a> {
             return;
         }
         let (ended, running): (Vec<_>, Vec<_>) = live.partition(|pod| pod.is_terminal());
-        let wait = failures.left(&self.set.meta.uid, node, self.now);
+        let wait = failures.left(&self.set.meta, node, self.now);
         for pod in ended {
             if let Some(wait) = wait.filter(|_| pod.phase == "Failed") {
                 plan.next = Some(plan.next.map_or(wait, |next| next.min(wait)));

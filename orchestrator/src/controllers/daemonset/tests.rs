@@ -72,7 +72,7 @@ impl World {
         let set: DaemonSet = serde_json::from_value(self.set.clone()).expect("a valid set");
         let template = template_for(&set, &self.hash);
         for pod in plan.ended.iter().filter(|pod| pod.phase == "Failed") {
-            self.failures.count("u", pod.target_node().expect("it has a node"), now);
+            self.failures.count(&set.meta, pod.target_node().expect("it has a node"), now);
         }
         for node in &plan.create {
             let mut pod = pod_for(&template, &ObjectRef::to(&set), node);

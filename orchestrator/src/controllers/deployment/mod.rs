@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use self::rollout::{NewSet, Plan, Set};
 use super::template::{self, HASH_LABEL};
-use super::{claim, set_counts, work_of};
+use super::{claim, managed_by, set_counts, work_of};
 use crate::api::kinds::{DEPLOYMENT, REPLICA_SET};
 use crate::api::{Key, Object};
 use crate::client::api::exactly;
@@ -38,24 +38,12 @@ impl Deployments {
             pods: context.caches.get(),
         };
         this.deployments.subscribe(work_of(&work));
-        let (queue, deployments) = (work.clone(), this.deployments.clone());
-        this.sets.subscribe(move |change| {
-            for set in change.sides() {
-                let namespace = &set.meta.namespace;
-                match set.meta.controller() {
-                    Some(owner) if owner.kind == DEPLOYMENT.kind => {
-                        queue.add(Key::namespaced(namespace, &owner.name));
-                    }
-                    Some(_) => {}
-                    None => {
-                        let selects =
-                            |one: &Arc<Deployment>| one.spec.selector.matches_map(&set.meta.labels);
-                        let all = deployments.in_namespace(namespace);
-                        all.into_iter().filter(selects).for_each(|one| queue.add(one.meta.key()));
-                    }
-                }
-            }
-        });
+        let deployments = this.deployments.clone();
+        this.sets.subscribe(managed_by(&work, &DEPLOYMENT, move |set: &ReplicaSet| {
+            let selects = |one: &Arc<Deployment>| one.spec.selector.matches_map(&set.meta.labels);
+            let all = deployments.in_namespace(&set.meta.namespace).into_iter().filter(selects);
+            all.map(|one| one.meta.key()).collect()
+        }));
         // `Recreate` waits for the last old pod, which no ReplicaSet's status tells.
         let (queue, sets) = (work.clone(), this.sets.clone());
         this.pods.subscribe(move |change| {
@@ -149,21 +137,27 @@ impl Act<'_> {
 
     async fn create(&self, new: &NewSet) -> Result<(), Error> {
         let set = set_for(self.deployment, self.owner, new);
-        let name = set["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+        let name = &new.name;
         match self.api.create(&REPLICA_SET, set).await {
             Ok(_) => {
                 if new.replicas > 0 {
-                    self.say_scaled(&name, 0, new.replicas);
+                    self.say_scaled(name, 0, new.replicas);
                 }
                 Ok(())
             }
             Err(Error::Refused(status)) if status.is_already_exists() => {
-                self.step_aside(&name).await?;
+                self.step_aside(name).await?;
                 Err(status.into())
             }
             Err(error) => {
                 let message = format!("Failed to create new replica set \"{name}\": {error}");
-                self.api.report(self.owner, Severity::Warning, "ReplicaSetCreateError", message);
+                self.api.report(
+                    self.owner,
+                    Severity::Warning,
+                    status::CREATE_ERROR,
+                    message.clone(),
+                );
+                self.status(&status::refused(self.deployment, message, self.api.now())).await?;
                 Err(error)
             }
         }
@@ -261,7 +255,7 @@ fn set_for(deployment: &Deployment, owner: &ObjectRef, new: &NewSet) -> Value {
         "apiVersion": "apps/v1",
         "kind": "ReplicaSet",
         "metadata": {
-            "name": format!("{}-{}", deployment.meta.name, new.hash),
+            "name": new.name,
             "namespace": deployment.meta.namespace,
             "labels": template["metadata"]["labels"],
             "annotations": new.annotations,

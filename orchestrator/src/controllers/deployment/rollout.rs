@@ -17,12 +17,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::template;
+use crate::api::validate::names::SUBDOMAIN_MAX;
 use crate::client::view::{Deployment, ReplicaSet, Share};
 
 /// The Deployment's revision that a set was last; rises with each roll-out and rollback.
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 /// Earlier revisions of a set that came back by a rollback.
 const HISTORY: &str = "deployment.kubernetes.io/revision-history";
+const HISTORY_BYTES_MAX: usize = 2000;
 /// `spec.replicas` of the Deployment when the set was last scaled.
 const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
 /// The same plus the surge.
@@ -88,6 +90,7 @@ pub(super) struct Plan {
 /// A set to create.
 #[derive(Debug, PartialEq)]
 pub(super) struct NewSet {
+    pub(super) name: String,
     /// The template's hash.
     pub(super) hash: String,
     /// Pods it begins with.
@@ -241,7 +244,11 @@ fn recreate(plan: &mut Plan, deployment: &Deployment, bounds: Bounds, old_pods: 
         plan.old.iter_mut().for_each(|set| set.replicas = 0);
         return;
     }
-    if old_pods || plan.old.iter().any(|old| old.set.status.replicas > 0) {
+    // A set that has not seen its zero yet may be creating pods.
+    let busy = |set: &ReplicaSet| {
+        set.status.replicas > 0 || set.status.observed_generation < set.meta.generation
+    };
+    if old_pods || plan.old.iter().any(|old| busy(&old.set)) {
         return;
     }
     let up_to = rolls_up_to(plan, deployment, bounds);
@@ -263,7 +270,8 @@ fn ensure_new(plan: &mut Plan, deployment: &Deployment, replicas: i64) {
     plan.revision = Some(revision);
     let collisions = deployment.status.collision_count.unwrap_or(0);
     let hash = template::hash(&deployment.spec.template, collisions);
-    plan.create = Some(NewSet { hash, replicas, annotations });
+    let name = format!("{:.*}-{hash}", SUBDOMAIN_MAX - 1 - hash.len(), deployment.meta.name);
+    plan.create = Some(NewSet { name, hash, replicas, annotations });
 }
 
 fn next_revision(plan: &Plan) -> i64 {
@@ -280,10 +288,15 @@ fn annotate_new(plan: &mut Plan, deployment: &Deployment) {
     if was.is_none_or(|was| was < next) {
         new.annotations.insert(REVISION.to_owned(), next.to_string());
         if let Some(was) = was {
-            let history = match new.set.meta.annotation(HISTORY) {
+            let mut history = match new.set.meta.annotation(HISTORY) {
                 Some(history) if !history.is_empty() => format!("{history},{was}"),
                 _ => was.to_string(),
             };
+            while history.len() > HISTORY_BYTES_MAX
+                && let Some(comma) = history.find(',')
+            {
+                history.drain(..=comma);
+            }
             new.annotations.insert(HISTORY.to_owned(), history);
         }
     }

@@ -15,6 +15,7 @@ const PROGRESSING: &str = "Progressing";
 const FAILURE: &str = "ReplicaFailure";
 const DONE: &str = "NewReplicaSetAvailable";
 const TIMED_OUT: &str = "ProgressDeadlineExceeded";
+pub(super) const CREATE_ERROR: &str = "ReplicaSetCreateError";
 const PAUSED: &str = "DeploymentPaused";
 
 /// The status after a run, and when the progress deadline falls due.
@@ -42,6 +43,24 @@ pub(super) fn status(
         u64::try_from(at - now.as_second() + 1).ok().map(Duration::from_secs)
     });
     (status, wake.filter(|wait| !wait.is_zero()))
+}
+
+/// The status when the new ReplicaSet was refused.
+pub(super) fn refused(
+    deployment: &Deployment,
+    message: String,
+    now: Timestamp,
+) -> DeploymentStatus {
+    let mut status = deployment.status.clone();
+    if has_deadline(deployment) {
+        set(&mut status.conditions, condition(PROGRESSING, "False", CREATE_ERROR, message), now);
+    }
+    status
+}
+
+/// The largest number stands for none.
+fn has_deadline(deployment: &Deployment) -> bool {
+    deployment.spec.progress_deadline_seconds.is_some_and(|seconds| seconds < i64::from(i32::MAX))
 }
 
 fn counts(deployment: &Deployment, plan: &Plan) -> DeploymentStatus {
@@ -83,7 +102,7 @@ fn available(deployment: &Deployment, status: &DeploymentStatus) -> Condition {
 }
 
 fn progress(deployment: &Deployment, plan: &Plan, status: &mut DeploymentStatus, now: Timestamp) {
-    if deployment.spec.progress_deadline_seconds.is_none() {
+    if !has_deadline(deployment) {
         status.conditions.retain(|one| one.kind != PROGRESSING);
         return;
     }
@@ -102,8 +121,7 @@ fn progress(deployment: &Deployment, plan: &Plan, status: &mut DeploymentStatus,
         set(&mut status.conditions, resumed, now);
     }
     if let Some(create) = &plan.create {
-        let name = format!("{}-{}", deployment.meta.name, create.hash);
-        let message = format!("Created new replica set \"{name}\"");
+        let message = format!("Created new replica set {:?}", create.name);
         replace(&mut status.conditions, "NewReplicaSetCreated", message, now);
         return;
     }

@@ -268,7 +268,10 @@ fn recreate_waits_for_the_last_old_pod() {
     world.run(true);
     world.pods(&|_| true);
     world.run(true);
+    Arc::make_mut(&mut world.sets[0]).meta.generation = 1;
+    world.run(false);
     assert_eq!(world.take_log(), ["a 2 to 0"]);
+    Arc::make_mut(&mut world.sets[0]).status.observed_generation = 1;
     assert_eq!(world.condition("Available").1, "MinimumReplicasUnavailable");
     world.settle(2, 0);
     assert_eq!(world.take_log(), ["create b 2"]);
@@ -309,4 +312,31 @@ fn the_set_of_a_template_is_found_by_the_template() {
     assert_eq!(set["metadata"]["name"], format!("web-{}", create.hash));
     assert_eq!(set["spec"]["selector"]["matchLabels"][super::HASH_LABEL], create.hash.as_str());
     assert!(template::same(&set["spec"]["template"], &deployment.spec.template));
+}
+
+#[test]
+fn the_name_and_the_history_of_a_set_are_bounded() {
+    const HISTORY: &str = "deployment.kubernetes.io/revision-history";
+    let mut world = World::new(deployment(1, "a", json!({})));
+    world.deployment.meta.name = "n".repeat(253);
+    world.settle(2, 0);
+    Arc::make_mut(&mut world.sets[0])
+        .meta
+        .annotations
+        .insert(HISTORY.into(), ["9"; 1000].join(","));
+    for image in ["b", "a"] {
+        world.set_image(image);
+        world.settle(2, 0);
+    }
+    let meta = &world.sets[0].meta;
+    assert_eq!(meta.name.len(), 253);
+    assert_eq!(meta.annotations[HISTORY], "9,".repeat(999) + "1");
+}
+
+#[test]
+fn the_largest_deadline_is_none() {
+    let mut world = World::new(deployment(1, "a", json!({})));
+    world.deployment.spec.progress_deadline_seconds = Some(i32::MAX.into());
+    world.settle(1, 0);
+    assert!(world.deployment.status.conditions.iter().all(|one| one.kind != "Progressing"));
 }
