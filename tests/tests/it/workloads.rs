@@ -1,6 +1,7 @@
 //! Jobs, StatefulSets, DaemonSets and CronJobs with real containers and the real kubectl, while the
 //! cluster is killed again and again.
 
+use std::collections::BTreeSet;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -41,6 +42,27 @@ spec:
       containers: [{name: c, image: "testbox:v1", args: [http]}]
 ---
 apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: writer}
+spec:
+  replicas: 2
+  podManagementPolicy: Parallel
+  selector: {matchLabels: {app: writer}}
+  template:
+    metadata: {labels: {app: writer}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      volumes: [{name: out, hostPath: {path: OUT, type: DirectoryOrCreate}}]
+      containers:
+      - name: c
+        image: busybox:test
+        volumeMounts: [{name: out, mountPath: /out}]
+        command:
+        - sh
+        - -c
+        - read id </proc/sys/kernel/random/uuid; while echo $id >>/out/$HOSTNAME; do sleep 0.1; done
+---
+apiVersion: apps/v1
 kind: DaemonSet
 metadata: {name: log}
 spec:
@@ -71,15 +93,23 @@ fn workloads_run_whatever_happens_to_the_cluster() {
     }
     let mut cluster = Cluster::up("workloads");
     let manifest = cluster.dir().join("workloads.yaml");
-    std::fs::write(&manifest, MANIFEST).expect("the folder is ours");
+    let image = crate::streams::busybox(cluster.dir());
+    let import = cluster.orchestrator(&["image", "import", &image.to_string_lossy()]);
+    assert!(import.status.success(), "{import:?}");
+    let out = cluster.dir().join("out");
+    std::fs::write(&manifest, MANIFEST.replace("OUT", &out.to_string_lossy()))
+        .expect("the folder is ours");
     cluster.kubectl(&format!("apply -f {}", manifest.display()));
+    each_ordinal_had_one_writer(&cluster, 1);
     for nth in 0..4 {
+        cluster.kubectl("delete pods -l app=writer --wait=false");
         std::thread::sleep(Duration::from_millis(500 + 300 * nth));
         cluster.process.kill();
         cluster.up_again();
     }
     cluster.kubectl("wait job/count --for=condition=complete --timeout=120s");
     every_index_ran_once(&cluster);
+    each_ordinal_had_one_writer(&cluster, 2);
     cluster.kubectl("rollout status statefulset/db --timeout=60s");
     cluster.kubectl("rollout status daemonset/log --timeout=60s");
     pods_have_names_for_life(&cluster);
@@ -128,6 +158,20 @@ fn a_budget_holds(cluster: &mut Cluster) {
     let mut staying = cluster.items("pods");
     staying.retain(|pod| pod["metadata"]["deletionTimestamp"].is_null());
     assert!(staying.len() >= 2, "{staying:?}");
+}
+
+/// Each container keeps appending an id of its own to the file of its ordinal, so two at once
+/// would interleave. Waits until so many have written to each file.
+fn each_ordinal_had_one_writer(cluster: &Cluster, containers: usize) {
+    cluster.eventually_items("pods", "the containers have written", |_| {
+        ["out/writer-0", "out/writer-1"].iter().all(|file| {
+            let text = std::fs::read_to_string(cluster.dir().join(file)).unwrap_or_default();
+            let mut ids: Vec<&str> = text.lines().collect();
+            ids.dedup();
+            assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), ids.len(), "{file}: {ids:?}");
+            ids.len() >= containers
+        })
+    });
 }
 
 fn every_index_ran_once(cluster: &Cluster) {
