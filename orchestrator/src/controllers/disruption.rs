@@ -1,4 +1,5 @@
-//! The status of PodDisruptionBudgets: how many of their pods may be evicted now.
+//! The status of PodDisruptionBudgets: how many of their pods may be evicted now. And the
+//! `DisruptionTarget` condition of pods that were not deleted after all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use serde_json::json;
 use super::{count, work_of};
 use crate::api::kinds::{DEPLOYMENT, REPLICA_SET};
 use crate::api::{Key, Object, time};
-use crate::client::condition::set_budget_condition;
+use crate::client::condition::{Condition, set_budget_condition, set_pod_condition};
 use crate::client::view::{ObjectRef, Pod, PodDisruptionBudget, Share};
 use crate::client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
 use crate::registry::Part;
@@ -19,6 +20,10 @@ use crate::registry::Part;
 const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
 /// How soon a budget is looked at again that waits for that, or cannot be computed.
 const RECHECK: Duration = Duration::from_secs(10);
+const UNMANAGED: &str = "Pods selected by this PodDisruptionBudget were found to be unmanaged. As a \
+    result, the status of the PDB cannot be calculated correctly, which may result in undefined \
+    behavior. To account for these pods please set \".spec.minAvailable\" field of the PDB to an \
+    integer value.";
 
 /// See the module's text.
 pub(super) struct Disruptions {
@@ -56,19 +61,25 @@ impl Controller for Disruptions {
         self.pods.wait_for(budget.meta.revision).await;
         let mut pods = self.pods.in_namespace(&budget.meta.namespace);
         pods.retain(|pod| budget.selects(&pod.meta));
+        let say = |severity, reason: &str, message: &str| {
+            api.report(&ObjectRef::to(&*budget), severity, reason, message.to_owned());
+        };
+        if pods.is_empty() {
+            say(Severity::Normal, "NoPods", "No matching pods found");
+        }
         let expected = match (&budget.spec.max_unavailable, &budget.spec.min_available) {
             (None, None) => Ok(0),
             (None, Some(Share::Count(_))) => Ok(count(pods.len())),
-            _ => replicas(&pods, api).await.map_err(|error| error.to_string()),
+            _ => {
+                if pods.iter().any(|pod| pod.meta.controller().is_none()) {
+                    say(Severity::Warning, "UnmanagedPods", UNMANAGED);
+                }
+                replicas(&pods, api).await.map_err(|error| error.to_string())
+            }
         };
         if let Err(why) = &expected {
             let message = format!("Failed to calculate the number of expected pods: {why}");
-            api.report(
-                &ObjectRef::to(&*budget),
-                Severity::Warning,
-                "CalculateExpectedPodCountFailed",
-                message,
-            );
+            say(Severity::Warning, "CalculateExpectedPodCountFailed", &message);
         }
         let now = api.now();
         let write = |stored: &mut Object| match &expected {
@@ -92,8 +103,11 @@ async fn replicas(pods: &[Arc<Pod>], api: &Api) -> Result<i64, Error> {
         let unknown =
             || Error::Malformed(format!("found no controllers for pod {:?}", pod.meta.name));
         let beside = |name: &str| Key::namespaced(&pod.meta.namespace, name);
-        let kind = kinds.of(&owner.api_version, &owner.kind);
-        let kind = kind.filter(|kind| kind.subresource("scale").is_some()).ok_or_else(unknown)?;
+        let kind = kinds.of(&owner.api_version, &owner.kind).ok_or_else(unknown)?;
+        if kind.subresource("scale").is_none() {
+            let why = format!("{} does not implement the scale subresource", kind.resource());
+            return Err(Error::Malformed(why));
+        }
         let found = api.get(kind, &beside(&owner.name)).await?;
         let mut found = found.filter(|found| found.uid() == owner.uid).ok_or_else(unknown)?;
         if let Some(above) = found
@@ -142,6 +156,52 @@ fn report(
         Ok(if expected > 0 { (healthy - desired).max(0) } else { 0 }),
         now,
     );
+}
+
+/// Resets the condition of a pod whose disruptor died before it could delete it. A Job's failure
+/// policy would otherwise take the pod's own failure for a disruption.
+pub(super) struct StaleTargets(Cache<Pod>);
+
+impl StaleTargets {
+    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
+        let (work, this) = (Work::default(), Self(context.caches.get()));
+        let queue = work.clone();
+        this.0.subscribe(move |change| {
+            if change.new.is_some_and(|pod| targeted_at(pod).is_some()) {
+                queue.add(change.key.clone());
+            }
+        });
+        (this, work)
+    }
+}
+
+fn targeted_at(pod: &Pod) -> Option<Timestamp> {
+    let target = pod.condition("DisruptionTarget")?;
+    let awaits_deletion =
+        pod.is_active() && target.is_true() && target.reason != "TerminationByKubelet";
+    awaits_deletion.then(|| target.transition.unwrap_or_default())
+}
+
+impl Controller for StaleTargets {
+    type Key = Key;
+    const NAME: &'static str = Disruptions::NAME;
+
+    fn keys(&self) -> Vec<Key> {
+        let all = self.0.list().into_iter();
+        all.filter(|pod| targeted_at(pod).is_some()).map(|pod| pod.meta.key()).collect()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let Some(pod) = self.0.subject(key) else { return Ok(Next::Await) };
+        let (Some(at), now) = (targeted_at(&pod), api.now()) else { return Ok(Next::Await) };
+        if let Ok(left) = Duration::try_from(DELETION_TIMEOUT - now.duration_since(at)) {
+            return Ok(Next::After(left));
+        }
+        let stays =
+            Condition { kind: "DisruptionTarget", status: "False", reason: "", message: "" };
+        api.update(&*pod, Part::Status, |stored| set_pod_condition(stored, stays, now)).await?;
+        Ok(Next::Await)
+    }
 }
 
 #[cfg(test)]

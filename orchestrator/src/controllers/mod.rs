@@ -135,6 +135,7 @@ pub async fn run_with(context: Context, config: Config, patience: Patience) -> R
         ready(&context, aggregation::Aggregation::new),
         ready(&context, |context| certificates::Certificates::new(context, config.signer.clone())),
         ready(&context, disruption::Disruptions::new),
+        ready(&context, disruption::StaleTargets::new),
         ready(&context, endpointslice::legacy::Endpoints::new),
         ready(&context, quota::Quotas::new),
         ready(&context, garbage::Garbage::new),

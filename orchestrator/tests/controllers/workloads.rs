@@ -1,8 +1,9 @@
 //! Jobs, StatefulSets, DaemonSets and their like, from their first pod to their last.
 
 use orchestrator::api::kinds::{
-    CONTROLLER_REVISION, CRON_JOB, DAEMON_SET, JOB, PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM,
-    POD, REPLICATION_CONTROLLER, STATEFUL_SET,
+    CONTROLLER_REVISION, CRON_JOB, DAEMON_SET, DEPLOYMENT, EVENT, JOB, PERSISTENT_VOLUME,
+    PERSISTENT_VOLUME_CLAIM, POD, POD_DISRUPTION_BUDGET, REPLICATION_CONTROLLER, RESOURCE_QUOTA,
+    STATEFUL_SET, VALIDATING_ADMISSION_POLICY, VALIDATING_ADMISSION_POLICY_BINDING,
 };
 use orchestrator::api::{Key, Object};
 use orchestrator::registry::{Part, Propagation};
@@ -34,12 +35,24 @@ fn program(code: &str, more: Value) -> Value {
     spec
 }
 
-fn job(name: &str, spec: Value) -> Value {
+fn object(name: &str, spec: Value) -> Value {
     json!({"metadata": {"name": name, "namespace": "default"}, "spec": spec})
 }
 
 fn is_true(object: &Object, condition: &str) -> bool {
     object.condition(condition).is_some_and(|one| one["status"] == "True")
+}
+
+fn bare_pod(name: &str, mut spec: Value) -> Value {
+    spec["containers"] = json!([{"name": "c", "image": "a:1"}]);
+    let mut pod = object(name, spec);
+    pod["metadata"]["labels"] = json!({"app": name});
+    pod
+}
+
+async fn until_event(cluster: &Cluster, text: &str) {
+    let says = |event: &Object| event.text("/message").is_some_and(|all| all.contains(text));
+    cluster.until(text, &EVENT, |events| events.iter().any(says)).await;
 }
 
 fn update(object: &mut Object) {
@@ -50,7 +63,7 @@ fn update(object: &mut Object) {
 async fn a_job_counts_each_index_once() {
     let cluster = Cluster::start(1).await;
     let spec = json!({"completions": 7, "parallelism": 3, "completionMode": "Indexed"});
-    cluster.create(&JOB, job("sum", program("0", spec))).await;
+    cluster.create(&JOB, object("sum", program("0", spec))).await;
     cluster.until_one("it is complete", &JOB, &key("sum"), |job| is_true(job, "Complete")).await;
     let done = cluster.get(&JOB, &key("sum")).await.expect("it is there");
     let status = done.get("/status").expect("it has one");
@@ -62,7 +75,7 @@ async fn a_job_counts_each_index_once() {
     cluster.delete(&JOB, &key("sum"), Propagation::Background).await;
     cluster.until("its pods go with it", &POD, <[_]>::is_empty).await;
 
-    cluster.create(&JOB, job("vain", program("1", json!({"backoffLimit": 0})))).await;
+    cluster.create(&JOB, object("vain", program("1", json!({"backoffLimit": 0})))).await;
     cluster.until_one("it has failed", &JOB, &key("vain"), |job| is_true(job, "Failed")).await;
     let failed = cluster.get(&JOB, &key("vain")).await.expect("it is there");
     assert_eq!(failed.int("/status/failed"), Some(1));
@@ -72,7 +85,7 @@ async fn a_job_counts_each_index_once() {
     );
 
     let brief = program("0", json!({"ttlSecondsAfterFinished": 0}));
-    cluster.create(&JOB, job("brief", brief)).await;
+    cluster.create(&JOB, object("brief", brief)).await;
     cluster.until("it takes itself away", &JOB, |jobs| jobs.len() == 1).await;
     cluster.stop().await;
 }
@@ -174,7 +187,7 @@ async fn a_cron_job_makes_jobs() {
     let cluster = Cluster::start(1).await;
     let template = json!({"spec": program("0", json!({}))});
     let spec = json!({"schedule": "@every 1s", "jobTemplate": template});
-    cluster.create(&CRON_JOB, job("tick", spec)).await;
+    cluster.create(&CRON_JOB, object("tick", spec)).await;
     cluster
         .until_one("a Job was complete", &CRON_JOB, &key("tick"), |cron| {
             cron.text("/status/lastSuccessfulTime").is_some()
@@ -189,6 +202,13 @@ async fn a_cron_job_makes_jobs() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replication_controller_replicates() {
     let cluster = Cluster::start(1).await;
+    let mut ended = bare_pod("web", json!({"restartPolicy": "Never"}));
+    ended["metadata"]["annotations"] = json!({EXIT_CODE: "0"});
+    cluster.create(&POD, ended).await;
+    let succeeded = |pod: &Object| pod.text("/status/phase") == Some("Succeeded");
+    cluster.until_one("it has ended", &POD, &key("web"), succeeded).await;
+    let revision = cluster.registry.newest_revision().await.expect("the store answers");
+    cluster.context.caches.get::<super::Pod>().wait_for(revision).await;
     let mut web = workload("web", json!({"replicas": 2}));
     web["spec"]["selector"] = json!({"app": "web"});
     cluster.create(&REPLICATION_CONTROLLER, web).await;
@@ -202,6 +222,121 @@ async fn a_replication_controller_replicates() {
         pod.controller().map(|one| (one.api_version.to_owned(), one.kind.to_owned()))
     };
     let wanted = Some(("v1".to_owned(), "ReplicationController".to_owned()));
-    assert!(cluster.list(&POD).await.iter().all(|pod| owner(pod) == wanted));
+    assert!(cluster.list(&POD).await.iter().all(|pod| (owner(pod) == wanted) != succeeded(pod)));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stateful_set_tells_of_a_claim_that_is_being_deleted() {
+    let cluster = Cluster::start(0).await;
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": 1}}});
+    let mut claim = object("data-db-0", spec.clone());
+    claim["metadata"]["finalizers"] = json!(["example.com/backup"]);
+    cluster.create(&PERSISTENT_VOLUME_CLAIM, claim).await;
+    let templates = json!({"volumeClaimTemplates": [object("data", spec)]});
+    cluster.create(&STATEFUL_SET, workload("db", templates)).await;
+    until_event(&cluster, "Create Pod db-0 in StatefulSet db successful").await;
+    cluster.delete(&PERSISTENT_VOLUME_CLAIM, &key("data-db-0"), Propagation::Background).await;
+    until_event(&cluster, "\"data-db-0\" is being deleted").await;
+    cluster.delete(&POD, &key("db-0"), Propagation::Background).await;
+    until_event(&cluster, "failed error: pvc data-db-0 is being deleted").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deployment_tells_of_a_replica_set_that_is_refused() {
+    let cluster = Cluster::start(1).await;
+    let quota = object("none", json!({"hard": {"count/replicasets.apps": "0"}}));
+    cluster.create(&RESOURCE_QUOTA, quota).await;
+    cluster.create(&DEPLOYMENT, workload("web", json!({}))).await;
+    let refused = |one: &Object| {
+        one.condition("Progressing").is_some_and(|one| one["reason"] == "ReplicaSetCreateError")
+    };
+    cluster.until_one("it says so", &DEPLOYMENT, &key("web"), refused).await;
+    cluster.delete(&RESOURCE_QUOTA, &key("none"), Propagation::Background).await;
+    cluster
+        .until_one("it goes on", &DEPLOYMENT, &key("web"), |one| is_true(one, "Progressing"))
+        .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_budget_tells_what_it_cannot_count() {
+    let cluster = Cluster::start(1).await;
+    let budget = object("all", json!({"maxUnavailable": 1, "selector": {}}));
+    cluster.create(&POD_DISRUPTION_BUDGET, budget).await;
+    until_event(&cluster, "No matching pods found").await;
+    cluster.create(&POD, bare_pod("p", json!({}))).await;
+    until_event(&cluster, "found to be unmanaged").await;
+    cluster.create(&DAEMON_SET, workload("log", json!({}))).await;
+    until_event(&cluster, "daemonsets.apps does not implement the scale subresource").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pod_that_was_not_deleted_is_no_longer_a_disruption_target() {
+    let (cluster, target) = (Cluster::start(0).await, "DisruptionTarget");
+    cluster.create(&POD, bare_pod("p", json!({}))).await;
+    let old =
+        json!({"type": target, "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"});
+    cluster
+        .modify(&POD, &key("p"), Part::Status, |pod| {
+            pod.set_condition(old.clone());
+        })
+        .await;
+    let reset = |pod: &Object| pod.condition(target).is_some_and(|one| one["status"] == "False");
+    cluster.until_one("it is reset", &POD, &key("p"), reset).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pod_waits_for_its_gates_and_for_the_node_of_its_volume() {
+    let cluster = Cluster::start(1).await;
+    let (modes, size) = (json!(["ReadWriteOnce"]), json!({"storage": "1Gi"}));
+    let on = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]});
+    let volume = json!({"metadata": {"name": "disk"}, "spec": {
+        "accessModes": modes, "capacity": size, "local": {"path": "/unused"},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on]}]}},
+    }});
+    cluster.create(&PERSISTENT_VOLUME, volume).await;
+    let claim = object("data", json!({"accessModes": modes, "resources": {"requests": size}}));
+    cluster.create(&PERSISTENT_VOLUME_CLAIM, claim).await;
+    let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+    let spec = json!({"volumes": volumes, "schedulingGates": [{"name": "later"}]});
+    let gated = cluster.create(&POD, bare_pod("p", spec)).await;
+    cluster.create(&POD, bare_pod("next", json!({}))).await;
+    until_event(&cluster, "assigned default/next").await;
+    assert_eq!(
+        cluster.get(&POD, &key("p")).await.and_then(|pod| pod.resource_version()),
+        gated.resource_version()
+    );
+    cluster
+        .modify(&POD, &key("p"), Part::Main, |pod| drop(pod.remove("/spec/schedulingGates")))
+        .await;
+    until_event(&cluster, "didn't match PersistentVolume's node affinity").await;
+    cluster.add_node("n1").await;
+    until_event(&cluster, "assigned default/p to n1").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pod_tells_of_a_binding_that_is_refused() {
+    let cluster = Cluster::start(1).await;
+    let rule = json!({
+        "apiGroups": [""], "apiVersions": ["v1"], "operations": ["*"], "resources": ["pods/binding"],
+    });
+    let policy = json!({"metadata": {"name": "no"}, "spec": {
+        "matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "false"}],
+    }});
+    cluster.create(&VALIDATING_ADMISSION_POLICY, policy).await;
+    let (binding, spec) = (
+        &VALIDATING_ADMISSION_POLICY_BINDING,
+        json!({"policyName": "no", "validationActions": ["Deny"]}),
+    );
+    cluster.create(binding, json!({"metadata": {"name": "no"}, "spec": spec})).await;
+    cluster.create(&POD, bare_pod("p", json!({}))).await;
+    until_event(&cluster, "running Bind plugin").await;
+    cluster.delete(binding, &Key::cluster("no"), Propagation::Background).await;
+    until_event(&cluster, "assigned default/p").await;
     cluster.stop().await;
 }
