@@ -62,6 +62,8 @@ fn json(body: &[u8], notes: &mut Notes) -> Result<Value, String> {
 fn yaml(body: &[u8], notes: &mut Notes) -> Result<Value, String> {
     let options = serde_saphyr::options! {
         duplicate_keys: serde_saphyr::DuplicateKeyPolicy::PassThrough,
+        // As upstream, which reads YAML 1.1: file modes are written `0644`.
+        legacy_octal_numbers: true,
         budget: serde_saphyr::budget! {
             max_depth: DEPTH_MAX,
             // What JSON may hold: a value takes a byte at least, and two events.

@@ -52,14 +52,13 @@ impl Strategy for CronJobs {
     }
 
     fn warnings(&self, cron: &Object) -> Vec<String> {
-        let mut warnings: Vec<String> = name_warning(cron).into_iter().collect();
-        let job = cron.get("/spec/jobTemplate/spec").cloned().unwrap_or_default();
-        warnings.extend(job_warnings(&job, "spec.jobTemplate.spec"));
-        warnings
+        name_warning(cron).into_iter().collect()
     }
 
     fn spec_warnings(&self, object: &Object) -> Vec<String> {
-        pod::warnings(object, "/spec/jobTemplate/spec/template")
+        let job = &object.as_value()["spec"]["jobTemplate"]["spec"];
+        let many = job_warnings(job, "spec.jobTemplate.spec");
+        many.into_iter().chain(pod::warnings(object, "/spec/jobTemplate/spec/template")).collect()
     }
 
     fn layout(&self) -> Layout {

@@ -16,6 +16,7 @@ use crate::api::validate::error::{Causes, Path, entries, items, text};
 use crate::api::validate::{Limits, meta, names};
 
 const GROUP: &str = "storage.k8s.io";
+const ERROR_BYTES_MAX: usize = 1024;
 const NODE_ID_MAX: usize = 256;
 const UPDATE_PERIOD_MIN_S: i64 = 10;
 /// Life of a token that a driver asks for, in seconds.
@@ -318,6 +319,7 @@ impl Strategy for Attachments {
         for field in ["attachError", "detachError"] {
             let (error, path) =
                 (&after.as_value()["status"][field], Path::root("status").child(field));
+            causes.max_bytes(error, "message", &path, ERROR_BYTES_MAX);
             causes.between(error, "errorCode", &path, 0..=i32::MAX.into());
         }
     }

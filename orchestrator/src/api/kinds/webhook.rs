@@ -243,7 +243,8 @@ fn resources(rule: &Value, path: &Path, causes: &mut Causes) {
         let why = "if '*/*' is present, must not specify other resources";
         causes.invalid(path, said.to_vec(), why);
     }
-    if all.contains(&"*") && all.iter().any(|one| *one != "*" && !one.contains('/')) {
+    // Upstream looks only at the last one.
+    if all.contains(&"*") && all.iter().rfind(|one| !one.contains('/')) != Some(&"*") {
         let why = "if '*' is present, must not specify other resources without subresources";
         causes.invalid(path, said.to_vec(), why);
     }

@@ -135,11 +135,13 @@ fn is_directive(value: &Value) -> bool {
 fn plain(value: Value) -> Value {
     match value {
         Value::Object(fields) => Value::Object(plain_map(fields)),
-        Value::Array(items) => {
-            items.into_iter().filter(|item| !is_directive(item)).map(plain).collect()
-        }
+        Value::Array(items) => Value::Array(plain_list(items)),
         other => other,
     }
+}
+
+fn plain_list(items: Vec<Value>) -> Vec<Value> {
+    items.into_iter().filter(|item| !is_directive(item)).map(plain).collect()
 }
 
 fn plain_map(fields: Fields) -> Fields {
@@ -207,7 +209,8 @@ fn set_orders(of: Type<'_>, original: &mut Fields, patch: &mut Fields) -> Result
         let merged = match (present, items) {
             (None, None) => continue,
             (Some(present), None) => present,
-            (None, Some(items)) => merge_list(&how, Vec::new(), items)?,
+            // Not merged with each other: ports of two protocols have one merge key.
+            (None, Some(items)) => plain_list(items),
             (Some(present), Some(items)) => merge_list(&how, present, items)?,
         };
         let order = Places::of(how.key, &order);

@@ -18,8 +18,6 @@ const MANAGER_BYTES_MAX: usize = 63;
 
 /// Fills in what the writer left open.
 pub(super) fn apply(spec: &mut Fields) {
-    // Pods that are placed all at once or not at all: off by default in Kubernetes, and dropped then.
-
     let open = |field: &str| spec.get(field).is_none_or(Value::is_null);
     let by_index = !open("backoffLimitPerIndex");
     let policy = !open("podFailurePolicy");

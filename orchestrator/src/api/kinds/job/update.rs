@@ -64,7 +64,8 @@ fn check_template(before: &Object, after: &Object, path: &Path, causes: &mut Cau
     let (mut old, new) = (template(before), template(after));
     let suspended = before.get("/spec/suspend") == Some(&Value::Bool(true));
     let idle = before.text("/status/startTime").is_none() || is_true(before, "Suspended");
-    if suspended && idle && before.int("/status/active").unwrap_or(0) == 0 {
+    let is_mutable = suspended && idle && before.int("/status/active").unwrap_or(0) == 0;
+    if is_mutable {
         DIRECTIVES.iter().for_each(|pointer| take_over(&mut old, &new, pointer));
         for list in ["containers", "initContainers"] {
             let names = |template: &Value| {
@@ -77,7 +78,9 @@ fn check_template(before: &Object, after: &Object, path: &Path, causes: &mut Cau
         }
     }
     if !schema::same(TEMPLATE, Some(&old), Some(&new)) {
-        causes.invalid(path, new, "field is immutable");
+        let (path, value) =
+            if is_mutable { (&path.child("spec"), &new["spec"]) } else { (path, &new) };
+        causes.invalid(path, value.clone(), "field is immutable");
     }
 }
 
@@ -133,7 +136,7 @@ mod tests {
         let resources = json!({"spec": {"template": {"spec": {"containers": cpu}}}});
         assert!(said(suspended.clone(), &resources).is_empty());
         let image = json!({"spec": {"template": {"spec": {"containers": [{"name": "c"}]}}}});
-        assert_eq!(said(suspended, &image), ["spec.template"]);
+        assert_eq!(said(suspended, &image), ["spec.template.spec"]);
         let started = json!({"spec": {"suspend": true}, "status": {"startTime": "t", "active": 1}});
         assert_eq!(said(started, &placed), ["spec.template"]);
     }
