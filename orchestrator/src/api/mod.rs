@@ -30,6 +30,7 @@ pub mod table;
 pub mod time;
 pub mod user;
 pub mod validate;
+pub mod warnings;
 pub mod x509;
 
 pub use self::cidr::Cidr;

@@ -227,29 +227,8 @@ fn number(text: &str, bounds: &Bounds) -> Result<u32, String> {
 /// Reads a duration such as `1h30m`, in whole seconds and of one at least.
 fn every(text: &str) -> Result<SignedDuration, String> {
     let wrong = || format!("failed to parse duration {text}: time: invalid duration {text:?}");
-    let (sign, mut rest) = match text.strip_prefix(['+', '-']) {
-        Some(rest) if text.starts_with('-') => (-1.0, rest),
-        Some(rest) => (1.0, rest),
-        None => (1.0, text),
-    };
-    let (mut seconds, mut open) = (0.0, rest != "0");
-    while open {
-        let digit = |one: char| one.is_ascii_digit() || one == '.';
-        let (number, after) = rest.split_at(rest.find(|one: char| !digit(one)).ok_or_else(wrong)?);
-        let (unit, after) = after.split_at(after.find(digit).unwrap_or(after.len()));
-        let factor = match unit {
-            "ns" => 1e-9,
-            "us" | "µs" | "μs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return Err(wrong()),
-        };
-        seconds += number.parse::<f64>().map_err(|_| wrong())? * factor;
-        (rest, open) = (after, !after.is_empty());
-    }
-    let span = SignedDuration::try_from_secs_f64((sign * seconds).max(1.0).floor());
+    let seconds = super::time::duration_seconds(text).ok_or_else(wrong)?;
+    let span = SignedDuration::try_from_secs_f64(seconds.max(1.0).floor());
     span.map_err(|_| wrong())
 }
 

@@ -134,12 +134,6 @@ impl Status {
         Self::new(405, "MethodNotAllowed", WHY).with(Details::default())
     }
 
-    /// 405: the verb is not served here.
-    pub fn method_not_allowed(kind: &Kind, verb: &str) -> Self {
-        let message = format!("{verb} is not supported on resources of kind {:?}", kind.resource());
-        Self::new(405, "MethodNotAllowed", message).with(about(kind, ""))
-    }
-
     /// 406: nothing the client accepts can be given.
     pub fn not_acceptable(accepted: &[&str]) -> Self {
         let message =

@@ -8,6 +8,33 @@ pub fn parse(text: &str) -> Option<Timestamp> {
     text.parse().ok()
 }
 
+/// Reads a duration as Go writes it, such as `1h30m`, in seconds.
+pub fn duration_seconds(text: &str) -> Option<f64> {
+    let (sign, mut rest) = match text.strip_prefix(['+', '-']) {
+        Some(rest) if text.starts_with('-') => (-1.0, rest),
+        Some(rest) => (1.0, rest),
+        None => (1.0, text),
+    };
+    let (mut seconds, mut open) = (0.0, rest != "0");
+    while open {
+        let digit = |one: char| one.is_ascii_digit() || one == '.';
+        let (number, after) = rest.split_at(rest.find(|one: char| !digit(one))?);
+        let (unit, after) = after.split_at(after.find(digit).unwrap_or(after.len()));
+        let factor = match unit {
+            "ns" => 1e-9,
+            "us" | "µs" | "μs" => 1e-6,
+            "ms" => 1e-3,
+            "s" => 1.0,
+            "m" => 60.0,
+            "h" => 3600.0,
+            _ => return None,
+        };
+        seconds += number.parse::<f64>().ok()? * factor;
+        (rest, open) = (after, !after.is_empty());
+    }
+    Some(sign * seconds)
+}
+
 /// `2026-01-02T03:04:05Z`.
 pub fn seconds(at: Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()

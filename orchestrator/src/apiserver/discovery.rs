@@ -9,13 +9,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::aggregator::Remotes;
 use super::{resource_metrics, review};
-use crate::api::kinds::{Kind, Kinds, group_version};
+use crate::api::kinds::{COMPONENT_STATUS, Kind, Kinds, group_version, maturity};
 
 /// A document with the tag that names its content.
 #[derive(Debug, Clone)]
@@ -133,16 +134,6 @@ fn by_priority(mut groups: Vec<Group>, remotes: &Remotes) -> Vec<Group> {
     groups
 }
 
-/// Orders versions: `v2`, `v1`, `v2beta1`, `v1alpha2`, `v1alpha1`, and last those of another form.
-fn maturity(version: &str) -> Option<(u8, u32, u32)> {
-    let numbers = version.strip_prefix('v')?;
-    let staged = [(0, "alpha"), (1, "beta")]
-        .into_iter()
-        .find_map(|(stage, word)| Some((stage, numbers.split_once(word)?)));
-    let (stage, (major, minor)) = staged.unwrap_or((2, (numbers, "0")));
-    Some((stage, major.parse().ok()?, minor.parse().ok()?))
-}
-
 fn core_versions() -> Document {
     Document::new(&json!({
         "kind": "APIVersions",
@@ -174,14 +165,24 @@ fn group_entry(name: &str, groups: &[Group]) -> Value {
     json!({"name": name, "preferredVersion": versions[0], "versions": versions})
 }
 
+/// The kinds that are served in a version of a group, stored or not.
+pub(crate) fn in_group<'a>(
+    kinds: &'a Kinds,
+    group: &'a str,
+    version: &'a str,
+) -> impl Iterator<Item = &'a Kind> {
+    kinds
+        .in_group(group, version)
+        .filter(|kind| kind.served)
+        .chain(review::in_group(group, version))
+        .chain(resource_metrics::in_group(group, version))
+        .chain(((group, version) == ("", "v1")).then(|| &*COMPONENT_STATUS))
+}
+
 /// The legacy list of one group and version.
 fn resource_list(kinds: &Kinds, group: &str, version: &str) -> Value {
     let mut resources = Vec::new();
-    for kind in kinds
-        .in_group(group, version)
-        .chain(review::in_group(group, version))
-        .chain(resource_metrics::in_group(group, version))
-    {
+    for kind in in_group(kinds, group, version) {
         resources.push(resource_entry(kind));
         for sub in &kind.subresources {
             let mut entry = json!({
@@ -215,6 +216,12 @@ fn resource_entry(kind: &Kind) -> Value {
         "kind": kind.kind,
         "verbs": kind.verbs,
     });
+    // What is not stored cannot be watched.
+    if kind.verbs.contains(&"watch") {
+        let stored = kind.stored();
+        let hash = Sha256::digest(format!("{}/{}/{}", stored.group, stored.version, stored.kind));
+        entry["storageVersionHash"] = BASE64_STANDARD.encode(&hash[..8]).into();
+    }
     if !kind.short_names.is_empty() {
         entry["shortNames"] = json!(kind.short_names);
     }

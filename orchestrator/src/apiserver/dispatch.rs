@@ -9,16 +9,16 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use http::header::ACCEPT;
+use http::header::{ACCEPT, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use rustls::pki_types::UnixTime;
 use serde_json::json;
+use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
@@ -34,16 +34,12 @@ use super::pools::Pools;
 use super::respond::{self, Body, Spelling};
 use super::review::Review;
 use super::route::{Query, Route, Target, route};
-use super::{VERSION, body, describe, impersonate, resource, token};
+use super::{VERSION, body, describe, health, impersonate, options, resource, token};
 use crate::api::rbac::Attributes;
 use crate::api::{FieldSelector, Status, user};
-use crate::limits::REQUEST_TIMEOUT;
 use crate::registry::annotations::Annotations;
-use crate::registry::{Actor, Registry};
+use crate::registry::{Actor, Registry, Warnings};
 use crate::streams::upgrade::Upgrade;
-
-/// How long the store may take to answer a readiness check.
-const READY_WITHIN: Duration = Duration::from_secs(2);
 
 /// All that answers share.
 pub(crate) struct Server {
@@ -71,13 +67,25 @@ pub(crate) struct Ask {
     pub(crate) upgrade: Option<Upgrade>,
     /// Empty for a request that [stays](resource::stays).
     pub(crate) body: Bytes,
+    /// They go with the answer, also if that is a refusal.
+    pub(crate) warnings: Warnings,
 }
 
 impl Ask {
     /// The form of the answer among those possible here, or a 406.
     pub(crate) fn form(&self, forms: &[Form]) -> Result<(Form, Spelling), Status> {
         let Negotiated { form, media, .. } = negotiated(&self.headers, forms)?;
-        Ok((form, Spelling { media, pretty: self.query.flag("pretty") }))
+        Ok((form, Spelling { media, pretty: self.is_pretty() }))
+    }
+
+    /// Browsers and command-line tools get indented JSON unless they ask otherwise.
+    fn is_pretty(&self) -> bool {
+        if self.query.all("pretty").next().is_some() {
+            return self.query.flag("pretty");
+        }
+        let agent =
+            self.headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or("");
+        ["curl", "Wget", "Mozilla/5.0"].iter().any(|name| agent.starts_with(name))
     }
 }
 
@@ -86,8 +94,9 @@ impl Handler for Server {
         let (parts, body) = request.into_parts();
         let about = format!("{} {}", parts.method, parts.uri.path());
         let head_only = parts.method == Method::HEAD;
-        let mut record = None;
-        let answer = AssertUnwindSafe(self.answer(peer, parts, body, &mut record)).catch_unwind();
+        let (mut record, warnings) = (None, Warnings::default());
+        let answer =
+            AssertUnwindSafe(self.answer(peer, parts, body, &mut record, &warnings)).catch_unwind();
         let outcome = match self.audit {
             Some(_) => Annotations::default().collect(Box::pin(answer)).await,
             None => answer.await,
@@ -96,7 +105,7 @@ impl Handler for Server {
             tracing::error!(request = about, "a request handler panicked");
             Err(Status::internal("the request handler failed"))
         });
-        let response = outcome.unwrap_or_else(|status| {
+        let mut response = outcome.unwrap_or_else(|status| {
             if status.code >= 500 {
                 tracing::warn!(request = about, code = status.code, "{}", status.message);
             }
@@ -105,6 +114,7 @@ impl Handler for Server {
             }
             respond::refusal(&status)
         });
+        respond::warn(&mut response, &warnings.take());
         let response = if head_only { respond::without_body(response) } else { response };
         match record {
             Some(record) => record.follow(response),
@@ -133,16 +143,19 @@ impl Server {
         mut head: Parts,
         body: Incoming,
         record: &mut Option<Record>,
+        warnings: &Warnings,
     ) -> Result<Response<Body>, Status> {
         let path = head.uri.path().to_owned();
         let route = route(&path);
+        let query = Query::parse(head.uri.query().unwrap_or(""))
+            .ok_or_else(|| Status::bad_request("the query string holds a bad escape"))?;
         match &route {
-            Route::Health if is_read(&head.method) => return Ok(self.health(&path).await),
+            Route::Health if is_read(&head.method) => {
+                return Ok(Box::pin(health::probe(self, &path, &query)).await);
+            }
             Route::Version if is_read(&head.method) => return Ok(version()),
             _ => {}
         }
-        let query = Query::parse(head.uri.query().unwrap_or(""))
-            .ok_or_else(|| Status::bad_request("the query string holds a bad escape"))?;
         let verb = verb(&route, &head.method, &query)?;
         let selected = self.selected(&route, verb, &query);
         let wanted = attributes(&route, verb, &path, &selected);
@@ -166,7 +179,7 @@ impl Server {
         if let Some(rest) = &target.rest {
             return Box::pin(super::proxy::answer(self, &target, rest, head, body)).await;
         }
-        let mut ask = Ask {
+        let ask = Ask {
             actor,
             verb,
             target,
@@ -174,6 +187,7 @@ impl Server {
             upgrade: Upgrade::take(&mut head),
             headers: head.headers,
             body: Bytes::new(),
+            warnings: warnings.clone(),
         };
         if resource::stays(&ask) {
             if let Some(record) = record {
@@ -182,7 +196,20 @@ impl Server {
             let place = self.pools.place_to_stay()?;
             return Box::pin(resource::answer(self, ask, Some(place))).await;
         }
-        let answer = tokio::time::timeout(REQUEST_TIMEOUT, async {
+        self.answer_in_time(ask, body, record).await
+    }
+
+    /// Answers a request that has a deadline.
+    async fn answer_in_time(
+        &self,
+        mut ask: Ask,
+        body: Incoming,
+        record: &mut Option<Record>,
+    ) -> Result<Response<Body>, Status> {
+        let deadline = Instant::now() + options::timeout(&ask.query)?;
+        let late =
+            |_| Status::timeout("Timeout: request did not complete within the allotted timeout");
+        let answer = timeout_at(deadline, async {
             // The whole body before any refusal: a client that is still sending may never look.
             let (body, _room) = body::read(body, &self.pools).await?;
             let _place = match self.pools.place(ask.verb) {
@@ -194,14 +221,14 @@ impl Server {
                 record.received(&ask.headers, &body);
             }
             ask.body = body;
-            match Review::at(&ask.target) {
-                Some(review) => self.pools.work(bytes, Box::pin(review.answer(self, ask))).await,
-                None => self.pools.work(bytes, Box::pin(resource::answer(self, ask, None))).await,
-            }
+            let answer = match Review::at(&ask.target) {
+                Some(review) => review.answer(self, ask).boxed(),
+                None => resource::answer(self, ask, None).boxed(),
+            };
+            // Work on a large body blocks this task, which cannot look at the deadline meanwhile.
+            self.pools.work(bytes, timeout_at(deadline, answer)).await.map_err(late)?
         });
-        answer.await.unwrap_or_else(|_| {
-            Err(Status::timeout("Timeout: request did not complete within the allotted timeout"))
-        })
+        answer.await.map_err(late)?
     }
 
     /// In whose name a request is made. Its audit record begins here, also if that is nobody.
@@ -252,30 +279,6 @@ impl Server {
             self.authorizer.require(actor, &Attributes { verb: "create", ..wanted }).await?;
         }
         Ok(())
-    }
-
-    /// `livez` and `healthz` say that requests are answered; `readyz` that the store answers too.
-    async fn health(&self, path: &str) -> Response<Body> {
-        const TEXT: &str = "text/plain; charset=utf-8";
-        let mut checks = path.trim_start_matches('/').split('/');
-        let (which, check) = (checks.next().unwrap_or(""), checks.next());
-        if !matches!(check, None | Some("" | "ping" | "etcd")) {
-            return respond::bytes(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
-        }
-        let ask_store = check == Some("etcd") || (which == "readyz" && check.is_none());
-        if ask_store {
-            let asked = tokio::time::timeout(READY_WITHIN, self.registry.store().status()).await;
-            if !matches!(asked, Ok(Ok(_))) {
-                let text = "[+]ping ok\n[-]etcd failed: the store does not answer\n";
-                return respond::bytes(StatusCode::INTERNAL_SERVER_ERROR, TEXT, text);
-            }
-        }
-        let roles = tokio::time::timeout(READY_WITHIN, self.authorizer.bootstrapped());
-        if which == "readyz" && check.is_none() && roles.await.is_err() {
-            let text = "[+]ping ok\n[+]etcd ok\n[-]poststarthook/rbac/bootstrap-roles failed\n";
-            return respond::bytes(StatusCode::INTERNAL_SERVER_ERROR, TEXT, text);
-        }
-        respond::bytes(StatusCode::OK, TEXT, "ok")
     }
 }
 

@@ -115,7 +115,7 @@ impl Text {
                 }
                 None => {
                     let end = self.listing.end().expect("told after the last object");
-                    self.shape.end_list(end, &mut text);
+                    self.shape.end_list(&self.kind, end, &mut text);
                     self.complete = true;
                 }
             }

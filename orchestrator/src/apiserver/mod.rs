@@ -25,6 +25,7 @@ mod discovery;
 mod dispatch;
 mod documents;
 pub(crate) mod eviction;
+mod health;
 mod identity;
 mod impersonate;
 mod list;

@@ -50,8 +50,10 @@ pub(crate) fn negotiate(accept: Option<&str>, forms: &[Form]) -> Option<Negotiat
         return Some(Negotiated { form: Form::Object, media: JSON, beta: false });
     }
     let mut clauses: Vec<Clause<'_>> = accept.split(',').filter_map(Clause::parse).collect();
-    // Stable: clauses of equal weight keep the client's order.
-    clauses.sort_by_key(|clause| std::cmp::Reverse(clause.weight));
+    // Of equal weight, wildcards come last and the others keep the client's order.
+    clauses.sort_by_key(|clause| {
+        (std::cmp::Reverse(clause.weight), clause.media.matches('*').count())
+    });
     clauses.iter().filter(|clause| clause.weight > 0).find_map(|clause| clause.serve(forms))
 }
 

@@ -3,14 +3,17 @@
 //! An option that is understood is honoured; one that is not built is refused. What Kubernetes
 //! refuses, it refuses with 422 and the name of the option, and so do we.
 
-use serde_json::Value;
+use std::time::Duration;
+
+use serde_json::{Value, json};
 
 use super::body;
 use super::dispatch::Ask;
 use super::route::Query;
-use crate::api::schema::FieldValidation;
+use crate::api::schema::{self, FieldValidation};
 use crate::api::validate::error::Path;
-use crate::api::{FieldSelector, Kind, LabelSelector, Selector, Status};
+use crate::api::{FieldSelector, Kind, LabelSelector, Selector, Status, time};
+use crate::limits::REQUEST_TIMEOUT;
 use crate::registry::{
     DeleteOptions, ListOptions, Match, Preconditions, Propagation, WatchOptions, WriteOptions,
 };
@@ -23,9 +26,21 @@ const DELETE: &str = "DeleteOptions";
 /// Asks to remove what is stored in an object's place though it is no object.
 const IGNORE_READ_ERROR: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
 
+/// How long a request may take: `timeout` can only shorten the limit.
+pub(crate) fn timeout(query: &Query) -> Result<Duration, Status> {
+    let Some(text) = query.get("timeout") else { return Ok(REQUEST_TIMEOUT) };
+    let seconds = time::duration_seconds(text).ok_or_else(|| {
+        Status::bad_request(format!(
+            "invalid timeout specified in the request URL - time: invalid duration {text:?}"
+        ))
+    })?;
+    let asked = Duration::try_from_secs_f64(seconds).ok().filter(|asked| !asked.is_zero());
+    Ok(asked.map_or(REQUEST_TIMEOUT, |asked| asked.min(REQUEST_TIMEOUT)))
+}
+
 /// [`write()`] for a whole request: without a field manager, the product in its `User-Agent` is one.
 pub(crate) fn write_of(ask: &Ask, what: &str) -> Result<WriteOptions, Status> {
-    let mut options = write(&ask.query, what)?;
+    let mut options = WriteOptions { warnings: ask.warnings.clone(), ..write(&ask.query, what)? };
     options.field_manager.get_or_insert_with(|| {
         let agent = ask.headers.get(http::header::USER_AGENT).and_then(|one| one.to_str().ok());
         let product = agent.and_then(|agent| agent.split('/').next()).filter(|one| !one.is_empty());
@@ -117,7 +132,7 @@ pub(crate) fn list(kind: &Kind, query: &Query) -> Result<ListOptions, Status> {
 ///
 /// | `sendInitialEvents` | `resourceVersion` | begins with |
 /// |---|---|---|
-/// | not given | none, or `0` | all present objects |
+/// | not given | none, or `0` | all present objects, and a bookmark behind them |
 /// | not given, or `false` | N | changes after N |
 /// | `false` | none, or `0` | changes from now on |
 /// | `true` | none, `0` or N | all present objects, as of N or later, and a bookmark behind them |
@@ -148,7 +163,7 @@ pub(crate) fn watch(kind: &Kind, query: &Query) -> Result<WatchOptions, Status> 
         selector: selector(kind, query)?,
         since: (!present).then_some(revision),
         at_least: revision,
-        tell_complete: initial == Some(true) && bookmarks,
+        tell_complete: present && bookmarks,
         bookmarks,
         cached: true,
     })
@@ -167,25 +182,25 @@ fn selector(kind: &Kind, query: &Query) -> Result<Selector, Status> {
 }
 
 /// Options of a deletion: a `DeleteOptions` body, or else the query.
-pub(crate) fn delete(ask: &Ask) -> Result<DeleteOptions, Status> {
-    let mut options = if ask.body.is_empty() {
-        DeleteOptions {
-            grace_period_seconds: grace_from_query(&ask.query)?,
-            propagation: ask
-                .query
-                .get("propagationPolicy")
-                .map(propagation)
-                .transpose()?
-                .or_else(|| orphan_from_query(&ask.query)),
-            dry_run: dry_run(DELETE, ask.query.all("dryRun"))?,
-            ignore_read_error: ask.query.flag(IGNORE_READ_ERROR),
-            ..DeleteOptions::default()
-        }
+pub(crate) fn delete(kind: &Kind, ask: &Ask) -> Result<DeleteOptions, Status> {
+    let mut sent = if ask.body.is_empty() {
+        delete_query(ask)?
     } else {
-        let media = body::media_type(&ask.headers);
-        let (value, _) = body::decode(&media, &ask.body)?;
-        delete_body(&value)?
+        body::decode(&body::media_type(&ask.headers), &ask.body)?.0
     };
+    if !sent.is_null() {
+        schema::unknown_fields(schema::DELETE_OPTIONS, &mut sent).map_err(Status::bad_request)?;
+    }
+    let mut options = DeleteOptions { warnings: ask.warnings.clone(), ..delete_body(&sent)? };
+    if options.ignore_read_error && ask.target.name.is_none() {
+        let why = "is not allowed with DELETECOLLECTION, try again after removing the option";
+        return Err(Status::invalid_options(DELETE, |causes| {
+            causes.invalid(&Path::root(IGNORE_READ_ERROR), true, why)
+        }));
+    }
+    if let Some(warning) = kind.strategy().delete_warning(&options) {
+        ask.warnings.add(warning);
+    }
     options.dry_run |= dry_run(DELETE, ask.query.all("dryRun"))?;
     if options.grace_period_seconds.is_some_and(|seconds| seconds < 0) {
         // As upstream: less than nothing means one second.
@@ -194,13 +209,20 @@ pub(crate) fn delete(ask: &Ask) -> Result<DeleteOptions, Status> {
     Ok(options)
 }
 
-fn orphan_from_query(query: &Query) -> Option<Propagation> {
-    query.get("orphanDependents")?;
-    Some(if query.flag("orphanDependents") { Propagation::Orphan } else { Propagation::Background })
-}
-
-fn grace_from_query(query: &Query) -> Result<Option<i64>, Status> {
-    query.number("gracePeriodSeconds").map_err(|why| Status::bad_request(why.to_string()))
+/// The body that the query of a deletion stands for.
+fn delete_query(ask: &Ask) -> Result<Value, Status> {
+    let query = &ask.query;
+    let grace =
+        query.number("gracePeriodSeconds").map_err(|why| Status::bad_request(why.to_string()))?;
+    // Of a collection, `resourceVersion` is that of the list.
+    let precondition = |name| query.get(name).filter(|_| ask.target.name.is_some());
+    Ok(json!({
+        "gracePeriodSeconds": grace,
+        "propagationPolicy": query.get("propagationPolicy"),
+        "orphanDependents": query.get("orphanDependents").map(|_| query.flag("orphanDependents")),
+        "preconditions": {"uid": precondition("uid"), "resourceVersion": precondition("resourceVersion")},
+        IGNORE_READ_ERROR: query.flag(IGNORE_READ_ERROR),
+    }))
 }
 
 pub(super) fn delete_body(value: &Value) -> Result<DeleteOptions, Status> {
@@ -235,6 +257,7 @@ pub(super) fn delete_body(value: &Value) -> Result<DeleteOptions, Status> {
         },
         dry_run: dry_run(DELETE, dry.iter().map(|one| one.as_str().unwrap_or_default()))?,
         ignore_read_error: value.get(IGNORE_READ_ERROR).and_then(Value::as_bool).unwrap_or(false),
+        ..DeleteOptions::default()
     })
 }
 
@@ -254,7 +277,7 @@ fn propagation(text: &str) -> Result<Propagation, Status> {
 
 fn dry_run<'a>(what: &str, values: impl Iterator<Item = &'a str>) -> Result<bool, Status> {
     let mut dry = false;
-    for value in values.filter(|value| !value.is_empty()) {
+    for value in values {
         if value != "All" {
             return Err(unsupported(what, "dryRun", [value], &["All"]));
         }
@@ -275,8 +298,6 @@ fn forbidden(option: &str, why: &str) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
     use crate::api::kinds;
 

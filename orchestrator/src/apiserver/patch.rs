@@ -4,7 +4,7 @@ use http::{Response, StatusCode};
 
 use super::dispatch::{Ask, Server};
 use super::present::Shape;
-use super::resource::{key, with_warnings};
+use super::resource::{key, terminating};
 use super::respond::{self, Body};
 use super::{body, options};
 use crate::api::patch::Patch;
@@ -40,7 +40,7 @@ pub(super) async fn answer(
             server.registry.patch(&ask.actor, kind, &key, part, &patch, &options).await?,
         )
     };
-    Ok(with_warnings(respond::value(code, &shape.one(kind, object), shape.spelling), &options))
+    Ok(respond::value(code, &shape.one(part.kind(kind), object), shape.spelling))
 }
 
 fn document(kind: &Kind, media: &str, ask: &Ask, options: &WriteOptions) -> Result<Patch, Status> {
@@ -92,7 +92,7 @@ async fn apply(
 
 pub(super) async fn may_create(server: &Server, kind: &Kind, ask: &Ask) -> Result<(), Status> {
     if !kind.verbs.contains(&"create") {
-        return Err(Status::method_not_allowed(kind, "create"));
+        return Err(terminating(kind, ask));
     }
     let [namespace, name] =
         [&ask.target.namespace, &ask.target.name].map(|part| part.as_deref().unwrap_or_default());

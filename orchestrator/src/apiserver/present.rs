@@ -1,11 +1,12 @@
 //! Objects and lists in the form a client asked for.
 
+use http::{Response, StatusCode};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::dispatch::{Ask, negotiated};
 use super::negotiate::Form;
-use super::respond::Spelling;
+use super::respond::{self, Body, Spelling};
 use crate::api::table::{self, Include};
 use crate::api::{Kind, Object, Status};
 use crate::registry::protobuf::encode;
@@ -56,7 +57,7 @@ impl Shape {
     /// What the request asks for among the forms of a part of an object, or of a collection.
     pub(crate) fn of_part(ask: &Ask, kind: &Kind, part: Part) -> Result<Self, Status> {
         let all = [Form::Protobuf, Form::Object, Form::Table, Form::Partial];
-        let forms = if part == Part::Scale { &all[..2] } else { &all };
+        let forms = if part == Part::Scale { &all[..3] } else { &all };
         Self::of(ask, if encode::knows(kind) { forms } else { &forms[1..] })
     }
 
@@ -87,6 +88,26 @@ impl Shape {
         value
     }
 
+    /// Answers the get of `name`, or a list, with objects that are not stored.
+    pub(crate) fn computed(
+        &self,
+        kind: &Kind,
+        name: Option<&str>,
+        mut found: impl Iterator<Item = Object>,
+    ) -> Result<Response<Body>, Status> {
+        if let Some(name) = name {
+            let one = found.next().ok_or_else(|| Status::not_found(kind, name))?;
+            return Ok(respond::value(StatusCode::OK, &self.one(kind, one), self.spelling));
+        }
+        let mut body = Vec::new();
+        self.begin_list(kind, &mut body);
+        for (nth, one) in found.enumerate() {
+            self.element(kind, Item::Decoded(one), nth == 0, &mut body);
+        }
+        self.end_list(kind, &ListEnd::default(), &mut body);
+        Ok(respond::bytes(StatusCode::OK, self.spelling.media, body))
+    }
+
     /// Writes a list up to its first element.
     pub(crate) fn begin_list(&self, kind: &Kind, to: &mut Vec<u8>) {
         let (elements, mut around) = match self.form {
@@ -96,7 +117,7 @@ impl Shape {
                 json!({"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1"}),
             ),
             Form::Object | Form::Protobuf | Form::Discovery => {
-                ("items", json!({"kind": kind.list_kind(), "apiVersion": kind.api_version()}))
+                ("items", json!({"kind": kind.list_kind, "apiVersion": kind.api_version()}))
             }
         };
         let fields = around.as_object_mut().expect("made as an object");
@@ -146,11 +167,16 @@ impl Shape {
     }
 
     /// Writes what follows the last element of a list.
-    pub(crate) fn end_list(&self, end: &ListEnd, to: &mut Vec<u8>) {
+    pub(crate) fn end_list(&self, kind: &Kind, end: &ListEnd, to: &mut Vec<u8>) {
         let pretty = self.spelling.pretty;
         let (before, after) = if pretty { ("\n  ],\n  ", "\n}") } else { ("],", "}") };
         to.extend_from_slice(format!("{before}\"metadata\":").as_bytes());
-        self.spell(&list_metadata(end), 1, to);
+        let mut metadata = list_metadata(end);
+        if self.form == Form::Object && kind.strategy().custom().is_some() {
+            // Untyped clients read the field without looking whether it is there.
+            metadata["continue"] = end.continue_token.as_deref().unwrap_or("").into();
+        }
+        self.spell(&metadata, 1, to);
         to.extend_from_slice(after.as_bytes());
     }
 
@@ -189,7 +215,10 @@ pub(crate) fn list_metadata(end: &ListEnd) -> Value {
 }
 
 fn version_only(revision: Option<i64>) -> Value {
-    json!({"resourceVersion": revision.map(|revision| revision.to_string()).unwrap_or_default()})
+    match revision {
+        Some(revision @ 1..) => json!({"resourceVersion": revision.to_string()}),
+        _ => json!({}),
+    }
 }
 
 /// An item of a list does not repeat what the list says of all.
@@ -229,7 +258,7 @@ mod tests {
         for nth in 0..count {
             shape.element(&kinds::POD, Item::Decoded(pod()), nth == 0, &mut text);
         }
-        shape.end_list(end, &mut text);
+        shape.end_list(&kinds::POD, end, &mut text);
         String::from_utf8(text).expect("UTF-8")
     }
 

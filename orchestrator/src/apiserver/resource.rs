@@ -11,10 +11,11 @@ use super::negotiate::Form;
 use super::options;
 use super::pools::Share;
 use super::respond::{self, Body};
-use super::{body, list, log, patch, present, stream, watch};
-use crate::api::kinds::NAMESPACE;
+use super::{body, health, list, log, patch, present, stream, watch};
+use crate::api::kinds::{COMPONENT_STATUS, NAMESPACE};
+use crate::api::rbac::Attributes;
 use crate::api::{Key, Kind, Object, Status, schema, status};
-use crate::registry::{Deleted, Item, Part, WriteOptions};
+use crate::registry::{Deleted, Item, Part, WriteOptions, fill_type, parse_revision};
 
 /// Whether the answer may last as long as the client likes.
 pub(crate) fn stays(ask: &Ask) -> bool {
@@ -31,17 +32,25 @@ pub(crate) async fn answer(
 ) -> Result<Response<Body>, Status> {
     let target = &ask.target;
     let kinds = server.registry.catalog().now();
-    let Some(kind) = kinds.find(&target.group, &target.version, &target.resource) else {
+    let place = (&*target.group, &*target.version, &*target.resource);
+    let is_health = place == ("", "v1", "componentstatuses");
+    let kind =
+        if is_health { Some(&*COMPONENT_STATUS) } else { kinds.find(place.0, place.1, place.2) };
+    let Some(kind) = kind.filter(|kind| kind.served) else {
         let kind =
             super::resource_metrics::find(server, target).ok_or_else(Status::no_such_path)?;
         check_scope(kind, &ask)?;
         return Box::pin(super::resource_metrics::answer(server, kind, &ask)).await;
     };
     check_scope(kind, &ask)?;
+    if let Some(warning) = kind.strategy().deprecation() {
+        ask.warnings.add(warning);
+    }
     let Some(subresource) = target.subresource.clone() else {
-        let mut answer = whole(server, kind, ask, slot).await?;
-        respond::warn(&mut answer, kind.strategy().deprecation().map(str::to_owned).as_slice());
-        return Ok(answer);
+        if is_health {
+            return Box::pin(health::components(server, &ask)).await;
+        }
+        return whole(server, kind, ask, slot).await;
     };
     let known = kind.subresource(&subresource).ok_or_else(Status::no_such_path)?;
     if !known.verbs.contains(&ask.verb) {
@@ -80,7 +89,17 @@ fn check_scope(kind: &Kind, ask: &Ask) -> Result<(), Status> {
         "update" | "patch" => target.name.is_some(),
         _ => !everywhere,
     };
-    if sound && kind.verbs.contains(&ask.verb) { Ok(()) } else { Err(Status::no_such_method()) }
+    match ask.verb {
+        verb if sound && kind.verbs.contains(&verb) => Ok(()),
+        "create" if sound && kind.strategy().custom().is_some() => Err(terminating(kind, ask)),
+        _ => Err(Status::no_such_method()),
+    }
+}
+
+/// The refusal to create an object whose definition is being deleted.
+pub(super) fn terminating(kind: &Kind, ask: &Ask) -> Status {
+    let why = "create not allowed while custom resource definition is terminating";
+    Status::forbidden(kind, ask.target.name.as_deref().unwrap_or(""), why)
 }
 
 async fn whole(
@@ -134,8 +153,19 @@ async fn get(
     ask: &Ask,
 ) -> Result<Response<Body>, Status> {
     let shape = present::Shape::of_part(ask, kind, part)?;
+    if ask.query.flag("export") {
+        return Err(Status::bad_request(
+            "the export parameter, deprecated since v1.14, is no longer supported",
+        ));
+    }
+    if let at_least @ 1.. = parse_revision(ask.query.get("resourceVersion").unwrap_or(""))? {
+        let newest = server.registry.newest_revision().await?;
+        if newest < at_least {
+            return Err(Status::too_large_revision(at_least, newest));
+        }
+    }
     let object = server.registry.get_part(kind, &key(kind, ask)?, part).await?;
-    Ok(respond::value(StatusCode::OK, &shape.one(kind, object), shape.spelling))
+    Ok(respond::value(StatusCode::OK, &shape.one(part.kind(kind), object), shape.spelling))
 }
 
 /// The namespace a collection is limited to.
@@ -146,13 +176,12 @@ fn namespace<'a>(kind: &Kind, ask: &'a Ask) -> Option<&'a str> {
 async fn create(server: &Server, kind: &Kind, ask: Ask) -> Result<Response<Body>, Status> {
     let shape = present::Shape::of_part(&ask, kind, Part::Main)?;
     let options = options::write_of(&ask, "CreateOptions")?;
-    let mut object = object(kind, &ask, &options, &Wanted::new(kind))?;
+    let mut object = object(kind, &ask, &options, Part::Main)?;
     if let Some(namespace) = namespace(kind, &ask) {
         object.set("/metadata/namespace", namespace);
     }
     let created = server.registry.create(&ask.actor, kind, object, &options).await?;
-    let answer = respond::value(StatusCode::CREATED, &shape.one(kind, created), shape.spelling);
-    Ok(with_warnings(answer, &options))
+    Ok(respond::value(StatusCode::CREATED, &shape.one(kind, created), shape.spelling))
 }
 
 async fn update(
@@ -163,11 +192,7 @@ async fn update(
 ) -> Result<Response<Body>, Status> {
     let shape = present::Shape::of_part(&ask, kind, part)?;
     let options = options::write_of(&ask, "UpdateOptions")?;
-    let wanted = match part {
-        Part::Scale => Wanted::scale(),
-        _ => Wanted::new(kind),
-    };
-    let object = object(kind, &ask, &options, &wanted)?;
+    let object = object(kind, &ask, &options, part)?;
     let key = key(kind, &ask)?;
     if object.name().is_empty() {
         return Err(Status::nameless(&key.name));
@@ -187,34 +212,35 @@ async fn update(
     {
         Err(status) if status.is_not_found() && creates => {
             patch::may_create(server, kind, &ask).await?;
-            let mut object = self::object(kind, &ask, &options, &wanted)?;
+            let mut object = self::object(kind, &ask, &options, part)?;
             object.copy(&Object::new(kind, &key), "/metadata/namespace");
             (StatusCode::CREATED, registry.create_by_update(actor, kind, object, &options).await?)
         }
         updated => (StatusCode::OK, updated?),
     };
-    let answer = respond::value(code, &shape.one(kind, updated), shape.spelling);
-    Ok(with_warnings(answer, &options))
+    Ok(respond::value(code, &shape.one(part.kind(kind), updated), shape.spelling))
 }
 
 async fn delete(server: &Server, kind: &Kind, ask: Ask) -> Result<Response<Body>, Status> {
     let shape = present::Shape::of_part(&ask, kind, Part::Main)?;
-    let options = options::delete(&ask)?;
+    let options = options::delete(kind, &ask)?;
     let key = key(kind, &ask)?;
+    if options.ignore_read_error {
+        const VERB: &str = "unsafe-delete-ignore-read-errors";
+        let wanted = Attributes::on(VERB, kind, key.namespace.as_deref().unwrap_or(""), &key.name);
+        let decision = server.authorizer.decide(&ask.actor, &wanted).await?;
+        if !decision.allowed {
+            let why = format!("not permitted to do {VERB:?}, reason: {}", decision.reason);
+            return Err(Status::forbidden(kind, &key.name, &why));
+        }
+    }
     let answer = match server.registry.delete(&ask.actor, kind, &key, &options).await? {
         Deleted::Gone(object) if !kind.returns_deleted => {
             status::deleted(kind, object.name(), object.uid())
         }
         Deleted::Gone(object) | Deleted::Waiting(object) => shape.one(kind, object),
     };
-    let mut answer = respond::value(StatusCode::OK, &answer, shape.spelling);
-    if kind == &*crate::api::kinds::JOB && options.propagation.is_none() {
-        let orphans = "child pods are preserved by default when jobs are deleted; set \
-            propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress \
-            this warning";
-        respond::warn(&mut answer, &[orphans.to_owned()]);
-    }
-    Ok(answer)
+    Ok(respond::value(StatusCode::OK, &answer, shape.spelling))
 }
 
 async fn delete_collection(
@@ -223,7 +249,7 @@ async fn delete_collection(
     ask: Ask,
 ) -> Result<Response<Body>, Status> {
     let shape = present::Shape::of(&ask, &[Form::Object, Form::Table, Form::Partial])?;
-    let options = options::delete(&ask)?;
+    let options = options::delete(kind, &ask)?;
     let which = options::list(kind, &ask.query)?;
     let namespace = namespace(kind, &ask);
     let _turn = server.pools.list().await;
@@ -233,87 +259,45 @@ async fn delete_collection(
         |object| shape.element(kind, Item::Decoded(object), std::mem::take(&mut first), &mut text);
     let (actor, registry) = (&ask.actor, &server.registry);
     let end = registry.delete_collection(actor, kind, namespace, &options, &which, gone).await?;
-    shape.end_list(&end, &mut text);
+    shape.end_list(kind, &end, &mut text);
     Ok(respond::bytes(StatusCode::OK, shape.spelling.media, text))
 }
 
 /// The object in the body of a `POST` that stores none.
 pub(super) fn posted(kind: &Kind, ask: &Ask) -> Result<(Object, WriteOptions), Status> {
     let options = options::write(&ask.query, "CreateOptions")?;
-    Ok((object(kind, ask, &options, &Wanted::new(kind))?, options))
+    Ok((object(kind, ask, &options, Part::Main)?, options))
 }
 
-/// What a path takes.
-struct Wanted<'a> {
-    /// The kind, when it takes a whole object of one.
-    of: Option<&'a Kind>,
-    definition: &'a str,
-    api_version: String,
-    kind: &'a str,
-}
-
-impl<'a> Wanted<'a> {
-    fn new(kind: &'a Kind) -> Self {
-        let (definition, api_version) = (&*kind.definition, kind.api_version());
-        Self { of: Some(kind), definition, api_version, kind: &kind.kind }
+/// Checks the type of an object. Kind and version may be left out and are then those of the path.
+fn check_type(wanted: &Kind, object: &mut Object) -> Result<(), Status> {
+    let (kind, api_version) = (object.kind(), object.api_version());
+    if !kind.is_empty() && kind != wanted.kind {
+        return Err(Status::bad_request(format!(
+            "{kind} in version {:?} cannot be handled as a {1}: the path takes a {1}",
+            api_version.rsplit('/').next().unwrap_or_default(),
+            wanted.kind,
+        )));
     }
-
-    fn scale() -> Self {
-        let definition = schema::SCALE;
-        let api_version = "autoscaling/v1".to_owned();
-        Self { of: None, definition, api_version, kind: "Scale" }
+    // Upstream still takes the evictions of kubectl before 1.22.
+    if wanted.kind == "Eviction" && api_version == "policy/v1beta1" {
+        object.remove("/apiVersion");
     }
-
-    /// Checks type and fields. Kind and version may be left out and are then those of the path.
-    fn check(&self, object: &mut Object) -> Result<Vec<String>, Status> {
-        let last = |version: &str| version.rsplit('/').next().unwrap_or_default().to_owned();
-        let (kind, api_version) = (object.kind(), object.api_version());
-        if !kind.is_empty() && kind != self.kind {
-            return Err(Status::bad_request(format!(
-                "{kind} in version {:?} cannot be handled as a {1}: the path takes a {1}",
-                last(api_version),
-                self.kind,
-            )));
-        }
-        // Upstream still takes the evictions of kubectl before 1.22.
-        let older = self.kind == "Eviction" && api_version == "policy/v1beta1";
-        if !api_version.is_empty() && api_version != self.api_version && !older {
-            return Err(Status::bad_request(format!(
-                "the API version in the data ({api_version}) does not match the expected API \
-                 version ({})",
-                self.api_version
-            )));
-        }
-        object.set("/kind", self.kind);
-        object.set("/apiVersion", self.api_version.as_str());
-        let unknown = match self.of {
-            Some(kind) => schema::unknown_fields_of(kind, object.as_value_mut()),
-            None => schema::unknown_fields(self.definition, object.as_value_mut()),
-        };
-        unknown.map_err(|why| self.refusal(&why))
-    }
-
-    fn refusal(&self, why: &str) -> Status {
-        let version = self.api_version.rsplit('/').next().unwrap_or_default();
-        schema::refusal(version, self.kind, why)
-    }
+    fill_type(wanted, object)
 }
 
 /// The object in a body, which must be what the path says it is.
-fn object(
-    kind: &Kind,
-    ask: &Ask,
-    options: &WriteOptions,
-    wanted: &Wanted<'_>,
-) -> Result<Object, Status> {
+fn object(kind: &Kind, ask: &Ask, options: &WriteOptions, part: Part) -> Result<Object, Status> {
     let media = body::media_type(&ask.headers);
     let (value, twice) = body::decode(&media, &ask.body)?;
     let mut object = Object::from_value(value)
         .ok_or_else(|| Status::bad_request("the body of the request must be one object"))?;
-    let unknown = wanted.check(&mut object)?;
+    let wanted = part.kind(kind);
+    check_type(wanted, &mut object)?;
+    let refusal = |why: String| schema::refusal(&wanted.version, &wanted.kind, &why);
+    let unknown = schema::unknown_fields_of(wanted, object.as_value_mut()).map_err(refusal)?;
     let complaints = body::complaints(&media, &ask.body, twice, unknown);
-    let warnings =
-        options.field_validation.judge(complaints).map_err(|why| wanted.refusal(&why))?;
+    let warnings = options.field_validation.judge(complaints).map_err(refusal)?;
     warnings.into_iter().for_each(|warning| options.warnings.add(warning));
     let inside = object.namespace().filter(|namespace| !namespace.is_empty());
     let on_path = namespace(kind, ask);
@@ -330,9 +314,4 @@ fn object(
         _ => {}
     }
     Ok(object)
-}
-
-pub(super) fn with_warnings(mut answer: Response<Body>, options: &WriteOptions) -> Response<Body> {
-    respond::warn(&mut answer, &options.warnings.take());
-    answer
 }

@@ -15,7 +15,7 @@ use super::aggregator::Remotes;
 use super::dispatch::{Ask, Server};
 use super::negotiate::Form;
 use super::present::Shape;
-use super::respond::{self, Body};
+use super::respond::Body;
 use super::route::Target;
 use super::{backend, options, resource};
 use crate::api::kinds::{NODE, POD, Resource, Strategy};
@@ -23,7 +23,7 @@ use crate::api::quantity::Format;
 use crate::api::table::{self, Layout, column};
 use crate::api::validate::error::{list, text};
 use crate::api::{Key, Kind, Object, Quantity, Status};
-use crate::registry::{Item, ListEnd, ListOptions};
+use crate::registry::ListOptions;
 
 const GROUP: &str = "metrics.k8s.io";
 const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
@@ -103,18 +103,8 @@ pub(super) async fn answer(
         .collect()
         .boxed()
         .await;
-    let mut found = subjects.iter().filter_map(|one| measure(kind, one, &summaries[&one.node]));
-    if let Some(name) = &ask.target.name {
-        let one = found.next().ok_or_else(|| Status::not_found(kind, name))?;
-        return Ok(respond::value(StatusCode::OK, &shape.one(kind, one), shape.spelling));
-    }
-    let mut body = Vec::new();
-    shape.begin_list(kind, &mut body);
-    for (nth, one) in found.enumerate() {
-        shape.element(kind, Item::Decoded(one), nth == 0, &mut body);
-    }
-    shape.end_list(&ListEnd::default(), &mut body);
-    Ok(respond::bytes(StatusCode::OK, shape.spelling.media, body))
+    let found = subjects.iter().filter_map(|one| measure(kind, one, &summaries[&one.node]));
+    shape.computed(kind, ask.target.name.as_deref(), found)
 }
 
 /// A node or a pod that is asked about.

@@ -111,13 +111,12 @@ pub(crate) fn names(header: &HeaderValue, tag: &str) -> bool {
     header.to_str().is_ok_and(|list| list.split(',').any(|one| one.trim() == tag))
 }
 
-/// Adds `Warning` headers, which kubectl prints. Text that no header can carry is left out
-/// character by character.
+/// Adds `Warning` headers, which kubectl prints. Control characters are left out.
 pub(crate) fn warn(response: &mut Response<Body>, warnings: &[String]) {
     for warning in warnings {
         let quoted: String = warning
             .chars()
-            .filter(|letter| letter.is_ascii_graphic() || *letter == ' ')
+            .filter(|letter| !letter.is_control())
             .flat_map(|letter| {
                 (matches!(letter, '"' | '\\')).then_some('\\').into_iter().chain([letter])
             })

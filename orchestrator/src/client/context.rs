@@ -90,7 +90,10 @@ impl Context {
     {
         let stop = self.token();
         match &self.identity {
-            None => work(stop).await,
+            None => {
+                let _running = self.registry.register(component);
+                work(stop).await
+            }
             Some(identity) => {
                 let store = self.registry.store().clone();
                 Election::new(store, component, identity).run(&stop, work).await

@@ -47,7 +47,7 @@ impl Registry {
         check_name(key, &object)?;
         if !object.uid().is_empty() {
             let why = format!(
-                "uid mismatch: the provided object specified UID {}, and no existing object was found",
+                "uid mismatch: the provided object specified uid {}, and no existing object was found",
                 object.uid()
             );
             return Err(Status::conflict(kind, &key.name, &why));

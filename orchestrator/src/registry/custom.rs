@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Actor, Event, Part, Registry, Watch, WatchOptions};
 use crate::api::kinds::{CUSTOM_RESOURCE_DEFINITION, custom};
-use crate::api::{Kind, Kinds, Object, Status, time};
+use crate::api::{Key, Kind, Kinds, Object, Status, time};
 
 /// Pause after the store refused.
 const RETRY: Duration = Duration::from_secs(1);
@@ -25,6 +25,8 @@ pub struct Definitions {
     tells: bool,
     /// What each of them has added, by name.
     added: BTreeMap<String, Added>,
+    /// Those whose names are taken.
+    refused: BTreeSet<String>,
     changes: Option<Watch>,
 }
 
@@ -33,14 +35,20 @@ struct Added {
     kinds: Vec<Kind>,
     /// Generation of the definition, which also counts its deletion.
     generation: i64,
+    uid: String,
 }
 
 impl Definitions {
     /// Serves the kinds of all definitions that there are. They are told so if `tells`.
     pub async fn read(registry: &Registry, tells: bool) -> Result<Self, Status> {
         let registry = registry.clone();
-        let mut definitions =
-            Self { registry, tells: false, added: BTreeMap::new(), changes: None };
+        let mut definitions = Self {
+            registry,
+            tells: false,
+            added: BTreeMap::new(),
+            refused: BTreeSet::new(),
+            changes: None,
+        };
         definitions.list().await?;
         // They are told in a second pass: a webhook that refuses must not keep the server from starting.
         Ok(Self { tells, changes: definitions.changes.filter(|_| !tells), ..definitions })
@@ -49,6 +57,7 @@ impl Definitions {
     async fn list(&mut self) -> Result<(), Status> {
         let options = WatchOptions { tell_complete: true, ..WatchOptions::default() };
         let mut changes = self.registry.watch(&CUSTOM_RESOURCE_DEFINITION, None, options).await?;
+        self.refused.clear();
         let (mut seen, mut told) = (BTreeSet::new(), Ok(()));
         while let Some(event) = changes.recv().await.transpose()? {
             match event {
@@ -84,11 +93,31 @@ impl Definitions {
         let Some(changes) = &mut self.changes else { return self.list().await };
         match changes.recv().await.transpose()? {
             Some(Event::Added(definition) | Event::Modified(definition)) => {
+                let is_renamed = custom::is_established(&definition)
+                    && definition.get("/spec/names") != definition.get("/status/acceptedNames");
                 self.serve(&definition).await?;
+                if is_renamed {
+                    self.retry_refused().await?;
+                }
             }
-            Some(Event::Deleted(definition)) => self.forget(definition.name()),
+            Some(Event::Deleted(definition)) => {
+                self.forget(definition.name());
+                self.retry_refused().await?;
+            }
             Some(Event::Bookmark(_) | Event::Complete(_)) => {}
             None => self.changes = None,
+        }
+        Ok(())
+    }
+
+    /// Names may have become free.
+    async fn retry_refused(&mut self) -> Result<(), Status> {
+        for name in std::mem::take(&mut self.refused) {
+            if let Some(definition) =
+                self.registry.find(&CUSTOM_RESOURCE_DEFINITION, &Key::cluster(name)).await?
+            {
+                self.serve(&definition).await?;
+            }
         }
         Ok(())
     }
@@ -105,13 +134,20 @@ impl Definitions {
         let before = self.added.get(name);
         let own = before.map_or(&[][..], |added| &added.kinds);
         let conflict = conflict(definition, &self.registry.catalog().now(), own);
-        if conflict.is_none() && before.is_none_or(|added| added.generation != generation) {
+        if conflict.is_some() {
+            self.refused.insert(name.to_owned());
+        } else if before
+            .is_none_or(|added| added.generation != generation || added.uid != definition.uid())
+        {
             let kinds = custom::kinds_of(definition);
             for gone in own.iter().filter(|kind| !kinds.contains(kind)) {
                 self.registry.catalog().remove(gone);
             }
             kinds.iter().cloned().for_each(|kind| self.registry.catalog().insert(kind));
-            self.added.insert(name.to_owned(), Added { kinds, generation });
+            self.added.insert(
+                name.to_owned(),
+                Added { kinds, generation, uid: definition.uid().to_owned() },
+            );
         }
         if self.tells { self.tell(definition, conflict).await } else { Ok(()) }
     }
@@ -148,7 +184,7 @@ fn conflict(definition: &Object, served: &Kinds, own: &[Kind]) -> Option<Conflic
         };
         others.iter().any(same)
     };
-    let is_kind = |name: &str| others.iter().any(|one| one.kind == name || one.list_kind() == name);
+    let is_kind = |name: &str| others.iter().any(|one| one.kind == name || one.list_kind == name);
     let named = |field: &str| definition.text(&format!("/spec/names/{field}")).unwrap_or("");
     let conflict =
         |field: &str, is_taken: bool, reason| is_taken.then(|| (reason, named(field).into()));

@@ -4,14 +4,12 @@ use futures_util::StreamExt;
 
 use super::commit::{Change, Outcome};
 use super::options::{Actor, Deleted, ListEnd, ListOptions};
-use super::write::Write;
+use super::write::{ATTEMPTS_MAX, Write};
 use super::{Attempt, Part, Registry, WriteOptions, allocate, codec};
 use crate::api::lifecycle::{self, DeleteOptions, Deletion};
 use crate::api::{Key, Kind, Object, Status};
 use crate::etcd::Entry;
 
-/// Writers that race for one object: the loser of so many rounds is told of the conflict.
-const ATTEMPTS_MAX: usize = 64;
 /// Objects of a collection that are deleted at once.
 const AT_ONCE: usize = 16;
 
@@ -31,7 +29,11 @@ impl Registry {
                 Err(_) if options.ignore_read_error => bare(kind, key, &entry),
                 read => read?,
             };
-            let how = WriteOptions { dry_run: options.dry_run, ..WriteOptions::default() };
+            let how = WriteOptions {
+                dry_run: options.dry_run,
+                warnings: options.warnings.clone(),
+                ..WriteOptions::default()
+            };
             let attempt = Attempt {
                 actor,
                 kind,
@@ -65,8 +67,7 @@ impl Registry {
                     tracing::debug!(kind = kind.kind, %key, user = actor.user, "deleted");
                     let mut object = after.unwrap_or(&current).clone();
                     object.set_resource_version(revision);
-                    // A pod is always deleted gracefully, even if that takes no time.
-                    if after.is_none() && kind == &*crate::api::kinds::POD {
+                    if after.is_none() && kind.strategy().is_graceful() {
                         lifecycle::mark(&mut object, 0, super::now());
                     }
                     let object = self.present(own, object).await?;

@@ -19,6 +19,7 @@ mod claim;
 mod class;
 pub mod codec;
 mod commit;
+mod components;
 mod convert;
 mod create;
 pub mod custom;
@@ -54,6 +55,7 @@ pub use self::options::{
     Actor, Config, Deleted, List, ListEnd, ListOptions, Match, Warnings, WatchOptions, WriteOptions,
 };
 pub use self::watch::{Event, Watch};
+pub(crate) use self::write::fill_type;
 pub use crate::api::lifecycle::{DeleteOptions, Part, Preconditions, Propagation};
 use crate::api::lifecycle::{SUFFIX_ALPHABET, SUFFIX_LENGTH, generated_name, scale};
 use crate::api::validate::Limits;
@@ -77,6 +79,7 @@ struct Shared {
     caches: cache::Caches,
     namespaces: Mutex<admission::ActiveNamespaces>,
     limited: quota::Limited,
+    components: components::Local,
     event_lease: tokio::sync::Mutex<Option<leases::Shared>>,
 }
 
@@ -91,6 +94,7 @@ impl Registry {
                 hooks: dynamic::Latest::default(),
                 clients: Mutex::default(),
                 limited: quota::Limited::default(),
+                components: Mutex::default(),
                 store,
                 config,
                 catalog,

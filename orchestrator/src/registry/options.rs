@@ -1,11 +1,11 @@
 //! Who asks, what for, and under which conditions.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::api::schema::FieldValidation;
 use crate::api::user::{AUTHENTICATED, NODE_PREFIX, NODES};
+pub use crate::api::warnings::Warnings;
 use crate::api::{Object, Selector};
 
 /// Who writes: a person, a program or a component. Its JSON is Kubernetes' `UserInfo`.
@@ -44,31 +44,6 @@ impl Actor {
     /// Whether the user is in a group.
     pub fn is_in(&self, group: &str) -> bool {
         self.groups.iter().any(|one| one == group)
-    }
-}
-
-/// What the warnings of one request may take of the head of its answer.
-const WARNINGS_BYTES_MAX: usize = 16 << 10;
-
-/// Collects `Warning` headers for whoever asked. Clones share one list.
-#[derive(Debug, Clone, Default)]
-pub struct Warnings(Arc<Mutex<Vec<String>>>);
-
-impl Warnings {
-    /// Adds a warning unless it is there.
-    pub fn add(&self, text: impl Into<String>) {
-        let mut all = self.0.lock().expect("no code panics while it holds the list");
-        let text = text.into();
-        if !all.contains(&text)
-            && all.iter().chain([&text]).map(String::len).sum::<usize>() <= WARNINGS_BYTES_MAX
-        {
-            all.push(text);
-        }
-    }
-
-    /// Takes all warnings out.
-    pub fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().expect("no code panics while it holds the list"))
     }
 }
 

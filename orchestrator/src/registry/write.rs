@@ -21,8 +21,9 @@ use crate::api::validate::error::Causes;
 use crate::api::{Key, Kind, Object, Status, patch, schema, validate};
 use crate::etcd::Entry;
 
-/// Writers that race for one object: the loser of so many rounds is told of the conflict.
-pub(super) const ATTEMPTS_MAX: usize = 64;
+/// Writers that race for one object: the loser of so many rounds is told of the conflict. Each round
+/// has one winner, so there are several for each write that can be in flight.
+pub(super) const ATTEMPTS_MAX: usize = 5 * crate::limits::WRITES_MAX;
 
 /// One request to write.
 #[derive(Clone, Copy)]
@@ -90,10 +91,8 @@ impl Registry {
         mut object: Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        if part != Part::Scale {
-            fill_type(kind, &mut object)?;
-            options.warn(schema::check(kind, &mut object, options.field_validation)?);
-        }
+        fill_type(part.kind(kind), &mut object)?;
+        options.warn(schema::check(part.kind(kind), &mut object, options.field_validation)?);
         check_name(key, &object)?;
 
         let write = Write { registry: self, actor, kind, part, options };
@@ -110,20 +109,15 @@ impl Registry {
         change: &Patch,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        let definition = match part {
-            Part::Scale => schema::SCALE,
-            _ => &kind.definition,
-        };
+        let sent = part.kind(kind);
         let mut apply = |current: &Object| {
-            let mut next = patch::apply(definition, current, change)?;
+            let mut next = patch::apply(&sent.definition, current, change)?;
             if next.name().is_empty() {
                 return Err(Status::nameless(&key.name));
             }
             check_name(key, &next)?;
-            if part != Part::Scale {
-                fill_type(kind, &mut next)?;
-                options.warn(check_patched(kind, &mut next, change, options.field_validation)?);
-            }
+            fill_type(sent, &mut next)?;
+            options.warn(check_patched(sent, &mut next, change, options.field_validation)?);
             Ok(next)
         };
         let write = Write { registry: self, actor, kind, part, options };
@@ -326,6 +320,7 @@ impl Write<'_> {
                 if !kind.has_generation || next.generation() != current.generation() {
                     options.warn(kind.strategy().spec_warnings(next));
                 }
+                options.warn(kind.strategy().update_warnings(current, next));
                 options.warn(inactive(kind));
             }
             Part::Status => options.warn(kind.strategy().status_warnings(next)),
@@ -383,7 +378,7 @@ pub(super) fn inactive(kind: &Kind) -> Vec<String> {
 }
 
 /// Fills in or checks what the object says of its own type.
-pub(super) fn fill_type(kind: &Kind, object: &mut Object) -> Result<(), Status> {
+pub(crate) fn fill_type(kind: &Kind, object: &mut Object) -> Result<(), Status> {
     let (version, own) = (kind.api_version(), object.api_version());
     if !own.is_empty() && own != version {
         return Err(Status::bad_request(format!(
@@ -450,7 +445,7 @@ fn check_wanted(kind: &Kind, part: Part, current: &Object, wanted: &Object) -> R
         causes.into_result(kind, name)?;
     }
     match wanted.text("/metadata/resourceVersion").unwrap_or("") {
-        "" | "0" if !kind.strategy().updates_unconditionally() && part == Part::Main => {
+        "" | "0" if !kind.strategy().updates_unconditionally() && part != Part::Scale => {
             let cause = validate::invalid_value(
                 "metadata.resourceVersion",
                 &0.into(),

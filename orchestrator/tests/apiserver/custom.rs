@@ -73,7 +73,7 @@ async fn a_defined_kind_is_like_any_other() {
     api.end().await;
 }
 
-/// Goal: names of a group belong to who defined them first.
+/// Goal: names of a group belong to who defined them first, until that definition is gone.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_taken_name_is_refused() {
     let Some(api) = Api::start().await else { return };
@@ -82,5 +82,9 @@ async fn a_taken_name_is_refused() {
     assert!(api.feed(&["create", "-f", "-"], &other).await.ok);
     let refused = ["wait", "--for=condition=NamesAccepted=False", "--timeout=30s"];
     api.do_(&[&refused[..], &["crd/tables.stable.example.com"]].concat()).await;
+    let first = "crd/crontabs.stable.example.com";
+    api.do_(&["delete", first, "--wait=false"]).await;
+    api.do_(&["patch", first, "--type=merge", "-p", r#"{"metadata":{"finalizers":null}}"#]).await;
+    api.do_(&["wait", "--for=condition=Established", "crd/tables.stable.example.com"]).await;
     api.end().await;
 }

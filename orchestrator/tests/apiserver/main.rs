@@ -13,6 +13,7 @@ mod custom;
 mod differential;
 mod definitions;
 mod identities;
+mod health;
 mod hook;
 mod expressions;
 mod webhooks;

@@ -21,6 +21,7 @@ fn answer(head: &http::request::Parts, review: &Value) -> Value {
         "/inject" => add("/spec/containers/-", json!({"name": "sidecar", "image": "s:1"})),
         "/replicas" => add("/spec/replicas", json!(7)),
         "/deny" => json!({"allowed": false, "status": {"code": 403, "message": "not today"}}),
+        "/advise" => json!({"allowed": false, "warnings": ["naïve"]}),
         "/convert" => {
             let objects = request["objects"].as_array().into_iter().flatten().map(|one| {
                 let size = one.get("size").or_else(|| one.get("length"));
@@ -51,6 +52,28 @@ fn configuration(kind: &str, hooks: &[[&str; 4]]) -> String {
         "{head}\nkind: {kind}WebhookConfiguration\nwebhooks:{}",
         hooks.collect::<Vec<_>>().concat()
     )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_ends_at_its_timeout_and_a_refusal_has_warnings() {
+    let Some(api) = Api::start().await else { return };
+    let hook = Hook::start(answer, None).await;
+    api.line("create secret generic a").await;
+    let hooks = [
+        ["silent", "CREATE", "secrets", "timeoutSeconds: 30"],
+        ["advise", "DELETE", "secrets", ""],
+    ];
+    api.apply(&[], &hook.fill(&configuration("Validating", &hooks))).await.succeeded();
+    // A large body is worked on in another way.
+    for bytes in [1, 100_000] {
+        let secret = json!({"metadata": {"name": "b"}, "stringData": {"a": "x".repeat(bytes)}});
+        let path = "/api/v1/namespaces/default/secrets?timeout=300ms";
+        let said = api.feed(&["create", "--raw", path, "-f", "-"], &secret.to_string()).await;
+        assert!(said.err.contains("within the allotted timeout"), "{}", said.err);
+    }
+    let refused = api.fail(&["delete", "secret", "a"]).await;
+    assert!(refused.starts_with("Warning: naïve\n"), "{refused}");
+    api.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -185,7 +185,7 @@ async fn writers_do_not_overwrite_each_other() {
 
     // Concurrent edits by function all take effect.
     let key = in_a("c");
-    let edits = (0..20).map(|nth| {
+    let edits = (0..80).map(|nth| {
         let (registry, actor, key) = (&world.registry, &world.actor, &key);
         async move {
             let field = format!("/data/n{nth}");
@@ -200,7 +200,7 @@ async fn writers_do_not_overwrite_each_other() {
         done.expect("each edit is written in the end");
     }
     let all = world.registry.get(&kinds::CONFIG_MAP, &key).await.expect("there");
-    assert_eq!(all.get("/data").and_then(Value::as_object).map(|data| data.len()), Some(21));
+    assert_eq!(all.get("/data").and_then(Value::as_object).map(|data| data.len()), Some(81));
 
     // A write that changes nothing is none.
     let same = world.update(&kinds::CONFIG_MAP, Part::Main, all.clone()).await.expect("allowed");

@@ -106,6 +106,8 @@ pub struct Resource {
     pub version: String,
     /// Name of the kind, as in `kind: Pod`.
     pub kind: String,
+    /// `kind` of a list of its objects.
+    pub list_kind: String,
     /// Name in paths.
     pub plural: String,
     /// Singular name that clients accept.
@@ -116,6 +118,8 @@ pub struct Resource {
     pub categories: Vec<String>,
     /// Objects live in a namespace.
     pub namespaced: bool,
+    /// Clients can use it. The storage version of a custom resource need not be served.
+    pub served: bool,
     /// What may be done with it.
     pub verbs: &'static [&'static str],
     /// Parts with paths of their own, in the order of their names.
@@ -164,11 +168,13 @@ impl Resource {
             group: group.into(),
             version: "v1".into(),
             kind: kind.into(),
+            list_kind: format!("{kind}List"),
             plural: plural.into(),
             singular: kind.to_lowercase(),
             short_names: Vec::new(),
             categories: Vec::new(),
             namespaced: true,
+            served: true,
             verbs: ALL_VERBS,
             subresources: Vec::new(),
             storage: plural.into(),
@@ -296,11 +302,6 @@ impl Resource {
         qualified(&self.kind, &self.group)
     }
 
-    /// `kind` of a list of its objects.
-    pub fn list_kind(&self) -> String {
-        format!("{}List", self.kind)
-    }
-
     /// A sub-resource by name.
     pub fn subresource(&self, name: &str) -> Option<&Subresource> {
         self.subresources.iter().find(|sub| sub.name == name)
@@ -320,4 +321,14 @@ pub fn group_version(group: &str, version: &str) -> String {
 /// `deployments.apps`, and plain `pods` for the core group.
 pub fn qualified(name: &str, group: &str) -> String {
     if group.is_empty() { name.to_owned() } else { format!("{name}.{group}") }
+}
+
+/// Orders versions: `v2`, `v1`, `v2beta1`, `v1alpha2`, `v1alpha1`, and last those of another form.
+pub fn maturity(version: &str) -> Option<(u8, u32, u32)> {
+    let numbers = version.strip_prefix('v')?;
+    let staged = [(0, "alpha"), (1, "beta")]
+        .into_iter()
+        .find_map(|(stage, word)| Some((stage, numbers.split_once(word)?)));
+    let (stage, (major, minor)) = staged.unwrap_or((2, (numbers, "0")));
+    Some((stage, major.parse().ok()?, minor.parse().ok()?))
 }

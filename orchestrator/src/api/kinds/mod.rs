@@ -7,6 +7,7 @@
 pub mod certificates;
 mod admission_policy;
 pub mod api_service;
+mod component_status;
 mod config_map;
 mod controller_revision;
 mod cron_job;
@@ -43,6 +44,7 @@ mod resource_quota;
 mod role;
 mod role_binding;
 mod runtime_class;
+mod scale;
 pub mod secret;
 mod service;
 mod service_account;
@@ -60,8 +62,10 @@ mod workload;
 
 use std::sync::LazyLock;
 
-pub use self::kind::{Kind, Resource, Subresource, group_version, qualified};
+pub use self::component_status::COMPONENT_STATUS;
+pub use self::kind::{Kind, Resource, Subresource, group_version, maturity, qualified};
 pub use self::pod::of_template as pod_of_template;
+pub use self::scale::SCALE;
 pub use self::set::Kinds;
 pub use self::strategy::{ClassChoice, Strategy};
 pub use self::webhook::GROUP as ADMISSION_GROUP;

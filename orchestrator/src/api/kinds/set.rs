@@ -35,10 +35,10 @@ impl Kinds {
         self.0.iter().filter(move |kind| kind.group == group && kind.version == version)
     }
 
-    /// The groups with their versions, each once, in order of priority.
+    /// The groups with their served versions, each once, in order of priority.
     pub fn groups(&self) -> Vec<(String, String)> {
         let mut groups = Vec::new();
-        for kind in &self.0 {
+        for kind in self.iter().filter(|kind| kind.served) {
             let one = (kind.group.to_string(), kind.version.to_string());
             if !groups.contains(&one) {
                 groups.push(one);

@@ -81,7 +81,7 @@ pub trait Strategy: Send + Sync + 'static {
     }
 
     /// The warning for everybody who uses a deprecated kind.
-    fn deprecation(&self) -> Option<&'static str> {
+    fn deprecation(&self) -> Option<&str> {
         None
     }
 
@@ -189,6 +189,11 @@ pub trait Strategy: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// What the writer of a valid change should know beyond that.
+    fn update_warnings(&self, _before: &Object, _after: &Object) -> Vec<String> {
+        Vec::new()
+    }
+
     /// What the writer of a valid status should know.
     fn status_warnings(&self, _object: &Object) -> Vec<String> {
         Vec::new()
@@ -229,6 +234,16 @@ pub trait Strategy: Send + Sync + 'static {
     /// Why an object cannot be deleted, if that is so.
     fn undeletable(&self, _object: &Object) -> Option<&'static str> {
         None
+    }
+
+    /// The warning for whoever deletes with these options.
+    fn delete_warning(&self, _options: &DeleteOptions) -> Option<&'static str> {
+        None
+    }
+
+    /// Whether objects are marked as deleted even where they go at once.
+    fn is_graceful(&self) -> bool {
+        false
     }
 
     /// Seconds that the object gets to stop.

@@ -6,6 +6,7 @@ use crate::api::kinds::Kind;
 use crate::api::object::Object;
 use crate::api::status::Status;
 use crate::api::time;
+use crate::api::warnings::Warnings;
 
 /// Finalizer that holds an owner until what it owns is gone.
 pub const FOREGROUND: &str = "foregroundDeletion";
@@ -47,6 +48,8 @@ pub struct DeleteOptions {
     pub dry_run: bool,
     /// Remove the object even if what is stored is no object, whatever would have held it.
     pub ignore_read_error: bool,
+    /// Where warnings for the client go.
+    pub warnings: Warnings,
 }
 
 /// What a delete does.
@@ -116,12 +119,10 @@ pub fn decide(
 }
 
 fn set_propagation(object: &mut Object, propagation: Propagation) {
-    object.remove_finalizer(FOREGROUND);
-    object.remove_finalizer(ORPHAN);
-    match propagation {
-        Propagation::Background => {}
-        Propagation::Foreground => object.add_finalizer(FOREGROUND),
-        Propagation::Orphan => object.add_finalizer(ORPHAN),
+    for (finalizer, policy) in
+        [(FOREGROUND, Propagation::Foreground), (ORPHAN, Propagation::Orphan)]
+    {
+        object.set_item("/metadata/finalizers", &finalizer.into(), policy == propagation);
     }
 }
 
@@ -131,6 +132,7 @@ pub(crate) fn mark(object: &mut Object, grace: i64, now: Timestamp) {
         Some(end) if grace < running => {
             // The clock started at the first delete.
             let end = end - SignedDuration::from_secs(running - grace);
+            let (end, grace) = if end < now { (now, grace.min(1)) } else { (end, grace) };
             object.set("/metadata/deletionTimestamp", time::seconds(end));
             object.set("/metadata/deletionGracePeriodSeconds", grace);
         }
@@ -187,6 +189,8 @@ mod tests {
         let shorter = DeleteOptions { grace_period_seconds: Some(5), ..Default::default() };
         let second = marked(run(&kinds::POD, &first, &shorter));
         assert_eq!(second.deletion_timestamp(), Some(at(1005)));
+        let late = marked(decide(&kinds::POD, &first, &shorter, at(1020)).expect("allowed"));
+        assert_eq!(late.deletion_timestamp(), Some(at(1020)), "never in the past");
         let longer = DeleteOptions { grace_period_seconds: Some(60), ..Default::default() };
         assert_eq!(run(&kinds::POD, &first, &longer), Deletion::Wait);
 

@@ -17,7 +17,7 @@ pub use self::delete::{
     DeleteOptions, Deletion, FOREGROUND, ORPHAN, Preconditions, Propagation, decide,
 };
 pub(crate) use self::delete::{GRACE_MAX_S, mark};
-use super::kinds::Kind;
+use super::kinds::{Kind, SCALE};
 use super::object::Object;
 use super::status::Status;
 use super::{schema, time};
@@ -43,6 +43,11 @@ pub enum Part {
 }
 
 impl Part {
+    /// The kind of what is sent to this part of a `parent`.
+    pub fn kind(self, parent: &Kind) -> &Kind {
+        if self == Self::Scale { &SCALE } else { parent }
+    }
+
     /// Name of the sub-resource; empty for the object itself.
     pub fn name(self) -> &'static str {
         match self {
@@ -73,7 +78,8 @@ pub fn generated_name(prefix: &str, suffix: &str) -> String {
 
 /// Gives an object that is to be created what the server decides.
 pub fn begin(kind: &Kind, object: &mut Object, uid: &str, now: Timestamp) -> Result<(), Status> {
-    if object.text("/metadata/resourceVersion").is_some_and(|version| !version.is_empty()) {
+    if object.text("/metadata/resourceVersion").is_some_and(|version| !matches!(version, "" | "0"))
+    {
         return Err(Status::bad_request(
             "resourceVersion should not be set on objects to be created",
         ));
@@ -134,8 +140,8 @@ pub fn merge(kind: &Kind, part: Part, current: &Object, wanted: Object) -> Objec
             kind.strategy().merge_part(part, current, &wanted)
         }
         Part::Finalize => {
-            let mut next = current.clone();
-            next.copy(&wanted, "/spec/finalizers");
+            let mut next = wanted;
+            next.copy(current, "/status");
             next
         }
     };
@@ -198,10 +204,11 @@ pub fn scale(kind: &Kind, object: &Object) -> Object {
         "apiVersion": "autoscaling/v1", "kind": "Scale",
         "metadata": {},
         "spec": {"replicas": object.int(wanted).unwrap_or(0)},
-        "status": {
-            "replicas": object.int(present).unwrap_or(0), "selector": selector,
-        },
+        "status": {"replicas": object.int(present).unwrap_or(0)},
     });
+    if !selector.is_empty() {
+        scale["status"]["selector"] = selector.into();
+    }
     for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
         if let Some(value) = metadata(field) {
             scale["metadata"][field] = value;

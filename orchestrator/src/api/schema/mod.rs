@@ -30,6 +30,8 @@ static DATA: &[u8] = include_bytes!("definitions.json.gz");
 pub const METADATA: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 /// The definition of what the `scale` sub-resource takes and gives.
 pub const SCALE: &str = "io.k8s.api.autoscaling.v1.Scale";
+/// The definition of the body of a deletion.
+pub const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
 
 /// Definitions that no kind refers to but requests and answers carry.
 const ROOTS: [&str; 16] = [

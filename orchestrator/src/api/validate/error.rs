@@ -118,6 +118,14 @@ impl Causes {
         self.push(invalid_value(&field.0, &value.into(), why));
     }
 
+    /// The value has another type or format than its schema says.
+    pub(crate) fn mistyped(&mut self, field: &Path, value: &str, why: &str) {
+        self.push(Cause {
+            reason: "FieldValueTypeInvalid",
+            ..invalid_value(&field.0, &value.into(), why)
+        });
+    }
+
     /// The field as a whole is not as it must be.
     pub(crate) fn wrong(&mut self, field: &Path, why: &str) {
         self.push(cause("FieldValueInvalid", &field.0, format!("Invalid value: {why}")));

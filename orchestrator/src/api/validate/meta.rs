@@ -112,7 +112,8 @@ fn owners(object: &Object, path: &Path, causes: &mut Causes) {
     }
 }
 
-fn is_unqualified(finalizer: &str) -> bool {
+/// Whether a finalizer has no domain, and is not one of Kubernetes' own.
+pub(crate) fn is_unqualified(finalizer: &str) -> bool {
     !finalizer.contains('/') && !["kubernetes", ORPHAN, FOREGROUND].contains(&finalizer)
 }
 

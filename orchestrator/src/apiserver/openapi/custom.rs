@@ -16,7 +16,7 @@ pub(super) fn definition(kinds: &Kinds, name: &str, published: &Published) -> Op
     let mut model = kinds::CONFIG_MAP.definition.clone();
     if kind.definition != name {
         let item = json!({"$ref": format!("#/definitions/{}", kind.definition)});
-        let gvk = json!({"group": kind.group, "version": kind.version, "kind": kind.list_kind()});
+        let gvk = json!({"group": kind.group, "version": kind.version, "kind": kind.list_kind});
         model.push_str("List");
         schema = json!({
             "type": "object", "required": ["items"], "x-kubernetes-group-version-kind": [gvk],

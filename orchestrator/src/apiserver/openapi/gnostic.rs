@@ -94,6 +94,8 @@ fn path(to: &mut Message, path: &Value) {
 }
 
 fn operation(to: &mut Message, operation: &Value) {
+    to.texts(1, &operation["tags"]);
+    to.text(5, &operation["operationId"]);
     to.texts(6, &operation["produces"]);
     to.texts(7, &operation["consumes"]);
     parameters(to, 8, operation);

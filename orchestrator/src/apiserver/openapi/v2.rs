@@ -6,7 +6,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{REFERENCE, all_paths, schemas};
+use super::{Paths, REFERENCE, discovery, schemas};
 use crate::api::Kinds;
 use crate::api::schema::Published;
 
@@ -14,8 +14,11 @@ const REFERENCE_V2: &str = "#/definitions/";
 
 /// The document as JSON.
 pub(super) fn document(kinds: &Kinds, published: &Published) -> Value {
-    let (mut paths, wanted) = all_paths(kinds);
-    for path in paths.values_mut().filter_map(Value::as_object_mut) {
+    let mut paths = Paths::default();
+    for (group, version) in discovery::groups(kinds) {
+        discovery::in_group(kinds, &group, &version).for_each(|kind| paths.add(kind));
+    }
+    for path in paths.items.values_mut().filter_map(Value::as_object_mut) {
         if let Some(parameters) = path.get_mut("parameters") {
             flatten(parameters);
         }
@@ -23,7 +26,7 @@ pub(super) fn document(kinds: &Kinds, published: &Published) -> Value {
             convert_operation(operation);
         }
     }
-    let mut definitions = schemas(kinds, wanted, published);
+    let mut definitions = schemas(kinds, paths.definitions, published);
     for kind in kinds.iter().filter(|kind| kind.strategy().custom().is_some()) {
         if let Some(schema) = definitions.get_mut(&kind.definition) {
             super::custom::to_v2(schema, true);
@@ -34,7 +37,7 @@ pub(super) fn document(kinds: &Kinds, published: &Published) -> Value {
     json!({
         "swagger": "2.0",
         "info": {"title": "Kubernetes", "version": crate::apiserver::VERSION},
-        "paths": paths,
+        "paths": paths.items,
         "definitions": definitions,
     })
 }
@@ -62,7 +65,9 @@ fn convert_operation(operation: &mut Value) {
         let (media, mut schema) = content(&mut body);
         convert_schema(&mut schema);
         operation.insert("consumes".into(), json!(media));
-        parameters.push(json!({"name": "body", "in": "body", "required": true, "schema": schema}));
+        let required = body["required"] == true;
+        parameters
+            .push(json!({"name": "body", "in": "body", "required": required, "schema": schema}));
     }
     if !parameters.is_empty() {
         operation.insert("parameters".into(), Value::Array(parameters));

@@ -38,7 +38,7 @@ pub(crate) fn enveloped(api_version: &str, kind: &str, bare: &[u8]) -> Vec<u8> {
 pub(crate) fn list_head(kind: &Kind, metadata: &Value, items_bytes: usize) -> Vec<u8> {
     let mut head = Vec::new();
     field(1, &LIST_META, metadata, &mut head);
-    [envelope(&kind.api_version(), &kind.list_kind(), head.len() + items_bytes), head].concat()
+    [envelope(&kind.api_version(), &kind.list_kind, head.len() + items_bytes), head].concat()
 }
 
 pub(crate) fn list_item(bare: &[u8], to: &mut Vec<u8>) {

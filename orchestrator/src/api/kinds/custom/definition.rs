@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::path::JsonPath;
 use crate::api::defaults::{fill, inner, made};
 use crate::api::kinds::{Resource, Strategy, webhook};
 use crate::api::object::Object;
@@ -64,7 +63,18 @@ impl Strategy for Definitions {
     }
 
     fn mark_deleted(&self, definition: &mut Object) {
-        definition.add_finalizer(FINALIZER);
+        if definition.condition("Terminating").is_none() {
+            definition.add_finalizer(FINALIZER);
+            definition.set_condition(json!({
+                "type": "Terminating", "status": "True", "reason": "InstanceDeletionPending",
+                "message": "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon",
+                "lastTransitionTime": definition.get("/metadata/deletionTimestamp"),
+            }));
+        }
+    }
+
+    fn updates_unconditionally(&self) -> bool {
+        false
     }
 
     fn validate(&self, definition: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
@@ -144,6 +154,14 @@ fn versions(spec: &Value, path: &Path, causes: &mut Causes) {
         let wrong = names::dns_1035_label(name);
         if !wrong.is_empty() {
             causes.invalid(&path.child("name"), name, &wrong.join(","));
+        }
+        if version["deprecated"] != true && version["deprecationWarning"].is_string() {
+            causes.reject(
+                version,
+                "deprecationWarning",
+                &path,
+                "can only be set for deprecated versions",
+            );
         }
         let field = path.child("schema").child("openAPIV3Schema");
         match version.pointer("/schema/openAPIV3Schema") {
@@ -260,8 +278,13 @@ fn printed(column: &Value, path: &Path, causes: &mut Causes) {
     }
     match text(column, "jsonPath") {
         "" => causes.required(&path.child("jsonPath"), ""),
-        said if JsonPath::parse(said).is_none() => {
-            causes.invalid(&path.child("jsonPath"), said, "is not a valid JSON path");
+        // A path that cannot be read leaves its cells empty.
+        said if !said.starts_with('.') => {
+            causes.invalid(
+                &path.child("jsonPath"),
+                said,
+                "must be a simple json path starting with .",
+            );
         }
         _ => {}
     }
@@ -292,11 +315,11 @@ fn check_names(all: &Value, path: &Path, causes: &mut Causes) {
             causes.required(&path, "");
             continue;
         }
-        let wrong = names::dns_1035_label(&said.to_lowercase());
+        let is_kind = matches!(field, "kind" | "listKind");
+        let wrong = names::dns_1035_label(&if is_kind { said.to_lowercase() } else { said.into() });
         if !wrong.is_empty() {
             let why =
                 format!("may have mixed case, but should otherwise match: {}", wrong.join(","));
-            let is_kind = field.to_lowercase().ends_with("kind");
             causes.invalid(&path, said, if is_kind { &why } else { &wrong[0] });
         }
     }

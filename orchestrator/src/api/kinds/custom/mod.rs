@@ -23,12 +23,12 @@ pub use self::definition::{FINALIZER, is_established};
 use self::path::JsonPath;
 use self::rules::Rules;
 use self::structure::Structure;
-use super::{Kind, Resource, Strategy};
+use super::{Kind, Resource, Strategy, maturity};
 use crate::api::LabelSelector;
 use crate::api::object::Object;
 use crate::api::schema::METADATA;
-use crate::api::validate::Limits;
-use crate::api::validate::error::{Causes, text};
+use crate::api::validate::error::{Causes, Path, text};
+use crate::api::validate::{Limits, meta};
 use crate::api::{schema, time};
 
 /// The kinds that a definition adds, the one that is stored first.
@@ -62,6 +62,7 @@ pub struct Custom {
     rules: OnceLock<Option<Rules>>,
     conversion_webhook: Option<Value>,
     selectable: Vec<(String, String)>,
+    deprecation: Option<String>,
 }
 
 #[derive(Debug)]
@@ -93,6 +94,7 @@ impl Custom {
             }
         });
         let mut resource = resource(definition, text(version, "name"));
+        resource.served = version["served"] == true;
         if parts.is_some_and(|parts| parts.get("status").is_some()) {
             resource = resource.with_status();
         }
@@ -112,6 +114,7 @@ impl Custom {
             .collect();
         Self {
             rules: OnceLock::new(),
+            deprecation: deprecation(definition, version, &resource),
             conversion_webhook: definition.get("/spec/conversion/webhook").cloned(),
             selectable,
             versions,
@@ -131,6 +134,24 @@ impl Custom {
     /// The fields that its objects can be selected by, each with its JSON pointer.
     pub fn selectable_fields(&self) -> impl Iterator<Item = (&str, &str)> {
         self.selectable.iter().map(|(name, pointer)| (&**name, &**pointer))
+    }
+
+    /// Checks the schema, and that the numbers of replicas fit a Scale.
+    fn check(&self, object: &Object, causes: &mut Causes) {
+        self.structure.check(object.as_value(), causes);
+        for pointer in self.scale.iter().flat_map(|scale| [&scale.wanted, &scale.present]) {
+            let Some(value) = object.get(pointer).filter(|value| !value.is_null()) else {
+                continue;
+            };
+            let why = match value.as_i64() {
+                None | Some(..0) => "should be a non-negative integer",
+                Some(count) if count > i64::from(i32::MAX) => {
+                    "should be less than or equal to 2147483647"
+                }
+                Some(_) => continue,
+            };
+            causes.invalid(&Path::root(&pointer.replace('/', ".")), value.clone(), why);
+        }
     }
 
     fn check_rules(&self, before: Option<&Object>, after: &Object, causes: &mut Causes) {
@@ -161,6 +182,7 @@ fn resource(definition: &Object, version: &str) -> Resource {
     let mut resource = Resource {
         version: version.to_owned(),
         singular: text("names/singular"),
+        list_kind: text("names/listKind"),
         short_names: texts("shortNames"),
         categories: texts("categories"),
         namespaced: text("scope") == "Namespaced",
@@ -174,6 +196,35 @@ fn resource(definition: &Object, version: &str) -> Resource {
         resource.verbs = super::kind::WITHOUT_CREATE;
     }
     Resource { group, kind, plural, ..resource }
+}
+
+/// The warning of a deprecated version. By default it names the best version that is newer.
+fn deprecation(definition: &Object, version: &Value, resource: &Resource) -> Option<String> {
+    if version["deprecated"] != true {
+        return None;
+    }
+    if let Some(own) = version["deprecationWarning"].as_str() {
+        return Some(own.to_owned());
+    }
+    let Resource { group, version, kind, .. } = resource;
+    let all = definition.items("/spec/versions").iter();
+    let usable = all.filter(|one| one["served"] == true && one["deprecated"] != true);
+    let best = usable.map(|one| text(one, "name")).max_by_key(|name| maturity(name));
+    let newer = best.filter(|name| maturity(name) > maturity(version));
+    let advice = newer.map(|name| format!("; use {group}/{name} {kind}")).unwrap_or_default();
+    Some(format!("{group}/{version} {kind} is deprecated{advice}"))
+}
+
+/// Built-in kinds refuse such finalizers.
+fn finalizer_warnings<'a>(added: impl Iterator<Item = &'a str>) -> Vec<String> {
+    let warning = |name: &str| {
+        let path = if name.contains('.') { " including a path (/)" } else { "" };
+        format!(
+            "metadata.finalizers: {name:?}: prefer a domain-qualified finalizer name{path} to avoid \
+             accidental conflicts with other finalizer writers"
+        )
+    };
+    added.filter(|name| meta::is_unqualified(name)).map(warning).collect()
 }
 
 fn columns(version: &Value) -> Vec<Column> {
@@ -281,7 +332,7 @@ impl Strategy for Custom {
     }
 
     fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        self.structure.check(object.as_value(), causes);
+        self.check(object, causes);
     }
 
     fn validate_create(&self, object: &Object, causes: &mut Causes) {
@@ -294,7 +345,19 @@ impl Strategy for Custom {
 
     fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
         self.check_rules(Some(before), after, causes);
-        self.structure.check(after.as_value(), causes);
+        self.check(after, causes);
+    }
+
+    fn warnings(&self, object: &Object) -> Vec<String> {
+        finalizer_warnings(object.finalizers())
+    }
+
+    fn update_warnings(&self, before: &Object, after: &Object) -> Vec<String> {
+        finalizer_warnings(after.finalizers().filter(|name| !before.has_finalizer(name)))
+    }
+
+    fn deprecation(&self) -> Option<&str> {
+        self.deprecation.as_deref()
     }
 
     fn updates_unconditionally(&self) -> bool {

@@ -1,20 +1,20 @@
 //! Paths to values of an object, as columns of custom resources name them: `.spec.replicas`,
 //! `.status.conditions[?(@.type=="Ready")].status`.
 
+use std::cmp::Ordering;
+
 use serde_json::Value;
 
 #[derive(Debug, Clone, PartialEq)]
 enum Step {
     Field(String),
-    /// From the end when negative.
-    Item(i64),
+    /// Items from one index up to another, which count from the end when negative.
+    Slice(i64, Option<i64>),
     All,
-    /// Items of which a value is, or is not, this one.
-    Where {
-        path: JsonPath,
-        value: Value,
-        equal: bool,
-    },
+    /// The value and everything within it.
+    Descend,
+    /// Items that have a value at the path, for which the comparison holds.
+    Where(JsonPath, Option<(&'static str, Value)>),
 }
 
 /// See the module's text.
@@ -24,11 +24,16 @@ pub(super) struct JsonPath(Vec<Step>);
 impl JsonPath {
     /// Reads a path. `None` for what is none, or asks for more than columns can.
     pub(super) fn parse(text: &str) -> Option<Self> {
+        // A second descent would search the object once for each of its values.
+        if text.matches("..").count() > 1 {
+            return None;
+        }
         let mut steps = Vec::new();
-        let mut rest = text.strip_prefix('$').unwrap_or(text);
+        let mut rest = text.strip_prefix('$').unwrap_or(text).trim_end();
         while !rest.is_empty() {
             let (step, left) = match rest.strip_prefix('[') {
                 Some(inside) => bracket(inside)?,
+                None if rest.starts_with("..") => (Step::Descend, &rest[1..]),
                 None => field(rest.strip_prefix('.')?)?,
             };
             steps.push(step);
@@ -48,20 +53,42 @@ fn follow<'a>(steps: &[Step], value: &'a Value) -> Option<&'a Value> {
     let next = |value| follow(rest, value);
     match step {
         Step::Field(name) => value.get(name).and_then(next),
-        Step::Item(nth) => {
+        Step::Slice(from, to) => {
             let items = value.as_array()?;
-            let nth = if *nth < 0 { nth.checked_add_unsigned(items.len() as u64)? } else { *nth };
-            items.get(usize::try_from(nth).ok()?).and_then(next)
+            let length = i64::try_from(items.len()).ok()?;
+            let index = |nth: i64| usize::try_from(if nth < 0 { nth + length } else { nth }).ok();
+            items.get(index(*from)?..index(to.unwrap_or(length))?)?.iter().find_map(next)
         }
-        Step::All => match value {
-            Value::Array(items) => items.iter().find_map(next),
-            Value::Object(fields) => fields.values().find_map(next),
-            _ => None,
-        },
-        Step::Where { path, value: wanted, equal } => {
-            let fits = |item: &&Value| (path.first(item) == Some(wanted)) == *equal;
-            value.as_array()?.iter().filter(fits).find_map(next)
+        Step::All => children(value).find_map(next),
+        Step::Descend => {
+            next(value).or_else(|| children(value).find_map(|child| follow(steps, child)))
         }
+        Step::Where(path, comparison) => {
+            let passes = |found| {
+                comparison.as_ref().is_none_or(|(operator, other)| holds(found, operator, other))
+            };
+            value
+                .as_array()?
+                .iter()
+                .filter(|item| path.first(item).is_some_and(passes))
+                .find_map(next)
+        }
+    }
+}
+
+fn children(value: &Value) -> impl Iterator<Item = &Value> {
+    let fields = value.as_object().into_iter().flat_map(serde_json::Map::values);
+    fields.chain(value.as_array().into_iter().flatten())
+}
+
+fn holds(left: &Value, operator: &str, right: &Value) -> bool {
+    match (operator, (left.as_f64(), left.as_str()).partial_cmp(&(right.as_f64(), right.as_str())))
+    {
+        ("==", _) => left == right,
+        ("!=", _) => left != right,
+        (_, Some(Ordering::Less)) => operator.starts_with('<'),
+        (_, Some(Ordering::Greater)) => operator.starts_with('>'),
+        _ => operator.ends_with('='),
     }
 }
 
@@ -92,22 +119,43 @@ fn field(text: &str) -> Option<(Step, &str)> {
 fn bracket(text: &str) -> Option<(Step, &str)> {
     if let Some(filter) = text.strip_prefix("?(") {
         let (filter, rest) = filter.split_once(")]")?;
-        let (path, value, equal) = match filter.split_once("!=") {
-            Some((path, value)) => (path, value, false),
-            None => filter.split_once("==").map(|(path, value)| (path, value, true))?,
-        };
-        let path = JsonPath::parse(path.trim().strip_prefix('@')?)?;
-        let value = quoted(value.trim())
-            .map_or_else(|| value.trim().parse().ok(), |text| Some(text.into()));
-        return Some((Step::Where { path, value: value?, equal }, rest));
+        return Some((condition(filter)?, rest));
     }
     let (inside, rest) = text.split_once(']')?;
     let step = match (quoted(inside), inside) {
         (Some(name), _) => Step::Field(name.to_owned()),
         (None, "*") => Step::All,
-        (None, number) => Step::Item(number.parse().ok()?),
+        // A cell shows one value: that of the first index of a union.
+        (None, indexes) => slice(indexes.split(',').next()?)?,
     };
     Some((step, rest))
+}
+
+fn condition(text: &str) -> Option<Step> {
+    let (path, rest) = text.split_at(text.find(['!', '<', '=', '>']).unwrap_or(text.len()));
+    let path = JsonPath::parse(path.trim().strip_prefix('@')?)?;
+    if rest.is_empty() {
+        return Some(Step::Where(path, None));
+    }
+    let operator =
+        ["==", "!=", "<=", ">=", "<", ">"].into_iter().find(|one| rest.starts_with(one))?;
+    let value = rest[operator.len()..].trim();
+    let value = quoted(value).map_or_else(|| value.parse().ok(), |text| Some(text.into()))?;
+    Some(Step::Where(path, Some((operator, value))))
+}
+
+fn slice(text: &str) -> Option<Step> {
+    let mut bounds = text.split(':');
+    let from: i64 = match bounds.next()? {
+        "" => 0,
+        number => number.parse().ok()?,
+    };
+    let to = match bounds.next() {
+        None => from.checked_add(1).filter(|to| *to != 0),
+        Some("") => None,
+        Some(number) => Some(number.parse().ok()?),
+    };
+    Some(Step::Slice(from, to))
 }
 
 fn quoted(text: &str) -> Option<&str> {
@@ -146,7 +194,7 @@ mod tests {
             let parsed = JsonPath::parse(path).expect(path);
             assert_eq!(parsed.first(&object).cloned(), wanted, "{path}");
         }
-        for bad in ["spec", ".", ".a[", ".a[b]", ".a[?(@.b)]", "..a"] {
+        for bad in ["spec", ".", ".a[", ".a[b]", ".a[?(@.b=1)]", "..a..b"] {
             assert_eq!(JsonPath::parse(bad), None, "{bad}");
         }
     }
@@ -154,7 +202,7 @@ mod tests {
     #[test]
     fn no_text_makes_the_reader_panic() {
         let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
-        proptest!(config, |(text in "[.\\[\\]?(@='!*a\\\\\"0-9é-]*")| {
+        proptest!(config, |(text in "[.\\[\\]?(@='!<:,*a\\\\\"0-9é-]*")| {
             if let Some(path) = JsonPath::parse(&text) {
                 path.first(&json!({"a": [{"a": 1}]}));
             }

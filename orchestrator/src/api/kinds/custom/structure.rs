@@ -12,6 +12,7 @@ use serde_json::{Map, Value};
 
 use crate::api::schema::{METADATA, unknown_fields};
 use crate::api::validate::error::{Causes, Path};
+use crate::api::validate::meta;
 
 /// Fields that every object and every embedded object has.
 pub(super) const OF_ALL: [&str; 3] = ["apiVersion", "kind", "metadata"];
@@ -30,7 +31,8 @@ pub(super) struct Structure {
 }
 
 impl Structure {
-    pub(super) fn new(schema: Value) -> Self {
+    pub(super) fn new(mut schema: Value) -> Self {
+        whole_numbers(&mut schema);
         Self { schema, patterns: Mutex::default() }
     }
 
@@ -42,13 +44,21 @@ impl Structure {
     /// Drops the fields that the schema does not know, and answers where they were.
     pub(super) fn prune(&self, object: &mut Map<String, Value>) -> Vec<String> {
         let mut unknown = Vec::new();
-        prune_fields(Some(&self.schema), object, "", true, &mut unknown);
+        prune_fields(
+            Some(&self.schema),
+            object,
+            "",
+            true,
+            flag(&self.schema, PRESERVE),
+            &mut unknown,
+        );
         unknown
     }
 
     /// Fills in what the writer left open.
     pub(super) fn default(&self, object: &mut Map<String, Value>) {
         default_fields(&self.schema, object);
+        object.values_mut().for_each(whole_numbers);
     }
 
     /// Complains about values that the schema does not allow.
@@ -59,7 +69,7 @@ impl Structure {
     /// Complains about a default that its own schema would prune or refuse.
     pub(super) fn check_default(schema: &Value, path: &Path, causes: &mut Causes) {
         let (default, mut unknown) = (&schema["default"], Vec::new());
-        prune(Some(schema), &mut default.clone(), "", &mut unknown);
+        prune(Some(schema), &mut default.clone(), "", false, &mut unknown);
         // The fields of metadata need not be declared.
         if !unknown.is_empty() && !path.as_str().contains("[metadata]") {
             causes.invalid(path, default.clone(), "must not have unknown fields");
@@ -74,7 +84,7 @@ impl Structure {
         if let Some(wanted) = wrong_type(schema, value) {
             let said = type_of(value);
             let why = format!("{path} in body must be of type {wanted}: {said:?}");
-            causes.invalid(&place(path), said, &why);
+            causes.mistyped(&place(path), said, &why);
             return;
         }
         self.of_any_type(schema, value, path, causes);
@@ -141,6 +151,11 @@ impl Structure {
                 Some(other) => causes.invalid(&field, other.clone(), "must be a string"),
             }
         }
+        if let Some(metadata) = fields.get("metadata").filter(|_| flag(schema, EMBEDDED)) {
+            let field = place(&below(path, "metadata"));
+            meta::labels(metadata, "labels", &field, causes);
+            meta::annotations(metadata, &field, causes);
+        }
         let count = fields.len();
         if let Some(max) = bound(schema, "maxProperties").filter(|max| count > *max) {
             causes.too_many(&place(path), count, max);
@@ -172,8 +187,8 @@ impl Structure {
         let identity = |item: &Value| match (text(schema, "x-kubernetes-list-type"), keys) {
             ("set", _) => Some(item.clone()),
             ("map", Some(keys)) => {
-                let own = |key: &Value| item.get(key.as_str()?).cloned();
-                Some(keys.iter().map(|key| own(key).unwrap_or_default()).collect())
+                let keys = keys.iter().filter_map(Value::as_str);
+                Some(keys.filter_map(|key| Some((key, item.get(key)?.clone()))).collect())
             }
             _ => None,
         };
@@ -200,7 +215,7 @@ impl Structure {
         }
         let format = text(schema, "format");
         if !super::formats::allows(format, said) {
-            causes.invalid(
+            causes.mistyped(
                 &place(path),
                 said,
                 &format!("{path} in body must be of type {format}: {said:?}"),
@@ -309,33 +324,61 @@ fn number(schema: &Value, value: &Value, path: &str, causes: &mut Causes) {
         }
     }
     if let Some(factor) = schema.get("multipleOf").and_then(Value::as_f64)
-        && (said / factor).fract() != 0.0
+        && !is_multiple(said, factor)
     {
         let why = format!("{path} in body should be a multiple of {factor}");
         causes.invalid(&place(path), value.clone(), &why);
     }
 }
 
+/// Decimal fractions are inexact: 0.3 is a multiple of 0.1.
+fn is_multiple(number: f64, factor: f64) -> bool {
+    let times = number / factor;
+    let tolerance = if factor.fract() == 0.0 { 0.0 } else { 1e-9 };
+    (times - times.round()).abs() <= tolerance * times.abs()
+}
+
+/// Writes `1.0` as `1`, as Go does: its clients cannot read the former into an integer.
+fn whole_numbers(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(whole_numbers),
+        Value::Object(fields) => fields.values_mut().for_each(whole_numbers),
+        Value::Number(number) if number.is_f64() => {
+            if let Some(whole) = number.as_f64().and_then(|one| one.to_string().parse::<i64>().ok())
+            {
+                *number = whole.into();
+            }
+        }
+        _ => {}
+    }
+}
+
 // ---- which fields stay ----
 
-/// Without a schema nothing is known, and all fields go.
-fn prune(schema: Option<&Value>, value: &mut Value, path: &str, unknown: &mut Vec<String>) {
+/// Without a schema nothing is known, and all fields go. The items of a list that preserves unknown
+/// fields `preserve` them too.
+fn prune(
+    schema: Option<&Value>,
+    value: &mut Value,
+    path: &str,
+    preserve: bool,
+    unknown: &mut Vec<String>,
+) {
+    let preserve = preserve || schema.is_some_and(|schema| flag(schema, PRESERVE));
     match value {
         Value::Object(fields) => {
             let embedded = schema.is_some_and(|all| flag(all, EMBEDDED));
-            prune_fields(schema, fields, path, embedded, unknown);
+            prune_fields(schema, fields, path, embedded, preserve, unknown);
             if let Some(metadata) = fields.get_mut("metadata").filter(|_| embedded) {
                 let more = unknown_fields(METADATA, metadata).unwrap_or_default();
                 let more = more.iter().take(COMPLAINTS_MAX.saturating_sub(unknown.len()));
                 unknown.extend(more.map(|field| format!("{path}.metadata.{field}")));
             }
         }
-        Value::Array(_)
-            if schema.is_some_and(|all| flag(all, PRESERVE) && all.get("items").is_none()) => {}
         Value::Array(items) => {
             let schema = schema.and_then(|schema| schema.get("items"));
             for (nth, item) in items.iter_mut().enumerate() {
-                prune(schema, item, &format!("{path}[{nth}]"), unknown);
+                prune(schema, item, &format!("{path}[{nth}]"), preserve, unknown);
             }
         }
         _ => {}
@@ -347,9 +390,9 @@ fn prune_fields(
     fields: &mut Map<String, Value>,
     path: &str,
     is_object: bool,
+    preserve: bool,
     unknown: &mut Vec<String>,
 ) {
-    let all = schema.is_some_and(|schema| flag(schema, PRESERVE));
     fields.retain(|name, value| {
         if is_object && OF_ALL.contains(&name.as_str()) {
             return true;
@@ -360,10 +403,12 @@ fn prune_fields(
                 flag(schema, "nullable") || schema.get("default").is_some()
             }
             Some(schema) => {
-                prune(Some(schema), value, &path, unknown);
+                prune(Some(schema), value, &path, false, unknown);
                 true
             }
-            None if all || schema.is_some_and(|schema| flag(schema, "additionalProperties")) => {
+            None if preserve
+                || schema.is_some_and(|schema| flag(schema, "additionalProperties")) =>
+            {
                 true
             }
             None => {
@@ -379,6 +424,9 @@ fn prune_fields(
 // ---- what is filled in ----
 
 fn default(schema: &Value, value: &mut Value) {
+    if value.is_null() && !flag(schema, "nullable") {
+        *value = schema["default"].clone();
+    }
     match value {
         Value::Object(fields) => default_fields(schema, fields),
         Value::Array(items) => {
@@ -394,14 +442,8 @@ fn default(schema: &Value, value: &mut Value) {
 fn default_fields(schema: &Value, fields: &mut Map<String, Value>) {
     let known = schema.get("properties").and_then(Value::as_object);
     for (name, schema) in known.into_iter().flatten() {
-        let Some(wanted) = schema.get("default") else { continue };
-        let open = match fields.get(name) {
-            None => true,
-            Some(Value::Null) => !flag(schema, "nullable"),
-            Some(_) => false,
-        };
-        if open {
-            fields.insert(name.clone(), wanted.clone());
+        if let Some(wanted) = schema.get("default") {
+            fields.entry(name).or_insert_with(|| wanted.clone());
         }
     }
     for (name, value) in fields.iter_mut() {

@@ -13,6 +13,7 @@ use serde_json::Value;
 pub(super) use self::spec::{apply_parts, check as check_spec, warnings as job_warnings};
 use super::workload::{containers, int, name_warning, selected, selector, spec};
 use super::{Resource, Strategy, pod};
+use crate::api::lifecycle::DeleteOptions;
 use crate::api::object::Object;
 use crate::api::table::{Layout, age, column, name, wide};
 use crate::api::time;
@@ -99,9 +100,7 @@ impl Strategy for Jobs {
     }
 
     fn warnings(&self, job: &Object) -> Vec<String> {
-        let mut warnings: Vec<String> = name_warning(job).into_iter().collect();
-        warnings.extend(job_warnings(&spec(job), "spec"));
-        warnings
+        name_warning(job).into_iter().collect()
     }
 
     /// As it was before owners took along what they own, and never changed since.
@@ -109,12 +108,20 @@ impl Strategy for Jobs {
         true
     }
 
+    fn delete_warning(&self, options: &DeleteOptions) -> Option<&'static str> {
+        options.propagation.is_none().then_some(
+"child pods are preserved by default when jobs are deleted; set \
+             propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress \
+             this warning")
+    }
+
     fn selectable(&self) -> &'static [(&'static str, &'static str)] {
         &[("status.successful", "/status/succeeded")]
     }
 
     fn spec_warnings(&self, object: &Object) -> Vec<String> {
-        pod::warnings(object, "/spec/template")
+        let many = job_warnings(&object.as_value()["spec"], "spec");
+        many.into_iter().chain(pod::warnings(object, "/spec/template")).collect()
     }
 
     fn layout(&self) -> Layout {

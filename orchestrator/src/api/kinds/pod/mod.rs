@@ -148,6 +148,10 @@ impl Strategy for Pods {
         }
     }
 
+    fn is_graceful(&self) -> bool {
+        true
+    }
+
     fn selectable(&self) -> &'static [(&'static str, &'static str)] {
         &[
             ("spec.nodeName", "/spec/nodeName"),

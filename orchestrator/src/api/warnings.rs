@@ -1,0 +1,28 @@
+//! The `Warning` headers of one request.
+
+use std::sync::{Arc, Mutex};
+
+/// What the warnings of one request may take of the head of its answer.
+const WARNINGS_BYTES_MAX: usize = 16 << 10;
+
+/// Collects `Warning` headers for whoever asked. Clones share one list.
+#[derive(Debug, Clone, Default)]
+pub struct Warnings(Arc<Mutex<Vec<String>>>);
+
+impl Warnings {
+    /// Adds a warning unless it is there.
+    pub fn add(&self, text: impl Into<String>) {
+        let mut all = self.0.lock().expect("no code panics while it holds the list");
+        let text = text.into();
+        if !all.contains(&text)
+            && all.iter().chain([&text]).map(String::len).sum::<usize>() <= WARNINGS_BYTES_MAX
+        {
+            all.push(text);
+        }
+    }
+
+    /// Takes all warnings out.
+    pub fn take(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock().expect("no code panics while it holds the list"))
+    }
+}
