@@ -35,6 +35,39 @@ pub fn duration_seconds(text: &str) -> Option<f64> {
     Some(sign * seconds)
 }
 
+/// Puts a duration of OpenAPI, which may also be `7d` or `2 hours`, into Go's syntax.
+pub fn openapi_duration(text: &str) -> Option<String> {
+    /// Abbreviations, the start of the word, and nanoseconds.
+    const UNITS: [(&[&str], &str, u64); 8] = [
+        (&["ns"], "nano", 1),
+        (&["us", "µs"], "micro", 1_000),
+        (&["ms"], "milli", 1_000_000),
+        (&["s"], "sec", SECOND),
+        (&["m"], "min", 60 * SECOND),
+        (&["h", "hr"], "hour", 3600 * SECOND),
+        (&["d"], "day", 24 * 3600 * SECOND),
+        (&["w", "wk"], "week", 7 * 24 * 3600 * SECOND),
+    ];
+    const SECOND: u64 = 1_000_000_000;
+    if duration_seconds(text).is_some() {
+        return Some(text.to_owned());
+    }
+    let (mut rest, mut total) = (text, None::<u64>);
+    while let Some(start) = rest.find(|one: char| one.is_ascii_digit()) {
+        let after = rest[start..].trim_start_matches(|one: char| one.is_ascii_digit());
+        let count: u64 = rest[start..rest.len() - after.len()].parse().ok()?;
+        let word =
+            after.trim_start().split(|one: char| !one.is_alphabetic()).next()?.to_lowercase();
+        if let Some((.., each)) =
+            UNITS.iter().find(|(short, long, _)| short.contains(&&*word) || word.starts_with(long))
+        {
+            total = Some(total.unwrap_or(0).saturating_add(count.saturating_mul(*each)));
+        }
+        rest = after;
+    }
+    Some(format!("{}ns", total?))
+}
+
 /// `2026-01-02T03:04:05Z`.
 pub fn seconds(at: Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()

@@ -12,8 +12,9 @@ use kube_cel::cel::common::ast::{CallExpr, Expr};
 use kube_cel::cel::{Context, ExecutionError, IdedExpr};
 
 use super::eval::{STEP, no_such_key, select};
+use super::url::{self, Url};
 use super::value::{self, as_optional, optional};
-use super::{Error, Evaluator, Outcome, Value, authorizer};
+use super::{Error, Evaluator, Outcome, Value, authorizer, duration};
 
 static LIBRARY: LazyLock<Context<'static>> = LazyLock::new(|| Context::default().with_all());
 
@@ -69,11 +70,26 @@ impl Evaluator<'_> {
             _ => {
                 args.iter().try_for_each(|arg| self.charge_size(arg))?;
                 self.charge(surcharge(name, args))?;
-                let result = library(name, method, args)?;
+                let result = self.call_library(name, method, args)?;
                 self.charge_size(&result)?;
                 result
             }
         })
+    }
+
+    /// Calls the libraries, or what stands in for them where they differ from Go's.
+    fn call_library(&mut self, name: &str, method: bool, args: &[Value]) -> Outcome {
+        if let [Value::Opaque(one)] = args
+            && let Some(url) = one.downcast_ref::<Url>().filter(|_| method)
+        {
+            self.charge(url.0.len())?;
+            return url.get(name);
+        }
+        match (name, args) {
+            ("url", [Value::String(text)]) => url::parse(text),
+            ("duration", [Value::String(text)]) => duration::parse(text),
+            _ => library(name, method, args),
+        }
     }
 
     fn equal(&mut self, a: &Value, b: &Value) -> Outcome<bool> {

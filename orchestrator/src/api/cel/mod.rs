@@ -7,11 +7,13 @@
 mod authorizer;
 mod check;
 mod compile;
+mod duration;
 mod eval;
 mod functions;
 mod overloads;
 mod source;
 mod types;
+mod url;
 mod value;
 
 pub(crate) use kube_cel::cel::Value;

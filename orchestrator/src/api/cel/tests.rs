@@ -7,9 +7,11 @@ use super::*;
 fn holds(text: &str) -> Outcome<bool> {
     let schema = json!({"properties": {
         "set": {"x-kubernetes-list-type": "set"}, "at": {"format": "date-time"}, "n": {"type": "number"},
+        "span": {"format": "duration"},
     }});
     let object = json!({
         "set": [1, 2], "list": [1, 2], "at": "2020-01-01T00:00:00Z", "n": 1, "a-b": {"x": "ü"}, "namespace": "a",
+        "span": "1w 2 Hours",
     });
     let program = Program::compile(text, &["self", "Object"]);
     let mut evaluator = Evaluator::new(BUDGET, &[]);
@@ -39,6 +41,10 @@ fn true_expressions() {
         "quantity('1Gi').isGreaterThan(quantity('1G')) && cidr('10.0.0.0/8').containsIP('10.1.1.1')",
         "url('https://a:1/b').getHostname() == 'a' && sets.contains(self.list, [1]) && isIP('::1')",
         "format.dns1123Label().validate('A').hasValue() && ip('::1').family() == 6",
+        "url('http://localhost:80').getScheme() == 'http' && url('https://u:p@[::1]:443').getPort() == '443'",
+        "url('https://a?b=/').getEscapedPath() == '' && url('/a b:c').getEscapedPath() == '/a%20b:c'",
+        "url('/a').getHost() == '' && url('h://[::1]').getHostname() == '::1' && url('/?a=b').getQuery() == {'a': ['b']}",
+        "self.span == duration('170h') && duration('1000µs') == duration('1ms')",
         "type(ip('::1')) == net.IP",
         "Object{spec: Object.spec{a: 1}} == {'spec': {'a': 1}}",
     ].into_iter().map(|text| (text, holds(text))).filter(|(_, outcome)| *outcome != Ok(true)).collect();
@@ -52,6 +58,7 @@ fn failing_expressions() {
     for (text, why) in [
         ("self.m", "no such key: m"),
         ("1 + 'a' == 1", "no such overload"),
+        ("duration('1h30') > duration('1s')", "type conversion error"),
         ("1", "must evaluate to bool"),
         ("other.a", "compilation failed: undeclared reference to 'other'"),
         ("self.frob()", "compilation failed: undeclared reference to 'frob'"),

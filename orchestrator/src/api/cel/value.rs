@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kube_cel::cel::objects::{Key, KeyRef, Map, Opaque, OptionalValue};
 use serde_json::Value as Json;
 
-use super::{Error, Evaluator, Outcome, Value, functions};
+use super::{Error, Evaluator, Outcome, Value, duration, functions};
 use crate::api::bytes;
 
 impl Evaluator<'_> {
@@ -69,7 +69,7 @@ fn formatted(text: &str, schema: &Json) -> Option<Value> {
     let read = |function, text: &str| functions::library(function, false, &[text.into()]).ok();
     match schema["format"].as_str()? {
         "byte" => bytes::decode(text).ok().map(Value::from),
-        "duration" => read("duration", text),
+        "duration" => duration::parse_format(text),
         "date-time" => read("timestamp", text),
         "date" => read("timestamp", &format!("{text}T00:00:00Z")),
         _ => None,

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 use crate::api::validate::names;
-use crate::api::{bytes, pattern};
+use crate::api::{bytes, pattern, time};
 
 /// Whether a text has a match; the pattern is compiled at its first use.
 macro_rules! is_match {
@@ -34,10 +34,7 @@ pub(super) fn allows(format: &str, text: &str) -> bool {
                 && is_match!(time, r"^([01]\d|2[0-3])(:[0-5]\d){2}(.\d+)?([Zz]|[+-]\d\d:\d\d)$")
         }),
         // One number with a unit anywhere is enough upstream.
-        "duration" => is_match!(
-            text,
-            r"(?i)^[+-]?0$|\d\.?\s*(([nuµm]?s|m|hr?|d|wk?)([^a-z]|$)|nano|micro|milli|sec|min|hour|day|week)"
-        ),
+        "duration" => time::openapi_duration(text).is_some(),
         "email" => {
             is_match!(text.trim(), r#"^([^<>]*<)?("[^"]+"|[^ @<>,;:"]+)@[^ @<>,;"]+>?( \(.*\))?$"#)
         }
