@@ -55,11 +55,29 @@ impl Registry {
         self.convert(from, to, object.clone()).await.map(Cow::Owned)
     }
 
+    /// An object in another version with no field defaulted or pruned, for it may be half an object.
+    pub(super) async fn convert_partial(
+        &self,
+        from: &Kind,
+        to: &Kind,
+        mut object: Object,
+    ) -> Result<Object, Status> {
+        if from == to || to.strategy().custom().is_none() {
+            return self.convert(from, to, object).await;
+        }
+        if let Some(webhook) = webhook(to) {
+            return Ok(Box::pin(self.review(webhook, to, vec![object])).await?.remove(0));
+        }
+        object.set("/apiVersion", to.api_version());
+        Ok(object)
+    }
+
     /// An object as it is stored, in the version that is asked for.
     pub(super) async fn present(&self, kind: &Kind, mut stored: Object) -> Result<Object, Status> {
         if let Some(webhook) = webhook(kind).filter(|_| stored.api_version() != kind.api_version())
         {
-            stored = Box::pin(self.review(webhook, kind, vec![stored])).await?.remove(0);
+            let objects = self.defaulted(kind, vec![stored]);
+            stored = Box::pin(self.review(webhook, kind, objects)).await?.remove(0);
         }
         Ok(codec::present(kind, stored))
     }
@@ -76,6 +94,7 @@ impl Registry {
         let (objects, entries): (Vec<_>, Vec<_>) =
             decoded.filter(|(object, _)| object.api_version() != kind.api_version()).unzip();
         if !objects.is_empty() {
+            let objects = self.defaulted(kind, objects);
             let converted = Box::pin(self.review(webhook, kind, objects)).await?;
             entries
                 .into_iter()
@@ -83,6 +102,16 @@ impl Registry {
                 .for_each(|(entry, one)| entry.value = codec::encode(&one));
         }
         Ok(())
+    }
+
+    /// Fills in the defaults that their own versions have got since the objects were written.
+    fn defaulted(&self, kind: &Kind, mut objects: Vec<Object>) -> Vec<Object> {
+        for version in self.versions(kind) {
+            let name = version.api_version();
+            let own = objects.iter_mut().filter(|object| object.api_version() == name);
+            own.for_each(|object| version.strategy().default(object));
+        }
+        objects
     }
 
     async fn review(

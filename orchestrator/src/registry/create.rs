@@ -28,7 +28,7 @@ impl Registry {
         options.warn(schema::check(kind, &mut object, options.field_validation)?);
         normalize(kind, &mut object);
         options.warn(Vec::from_iter(lifecycle::drop_repeated_owners(&mut object)));
-        write.own_created(&mut object).await?;
+        write.own_created(&mut object).await;
         Box::pin(write.create(object)).await
     }
 

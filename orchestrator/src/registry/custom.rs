@@ -25,7 +25,7 @@ pub struct Definitions {
     tells: bool,
     /// What each of them has added, by name.
     added: BTreeMap<String, Added>,
-    /// Those whose names are taken.
+    /// Those whose names may be taken.
     refused: BTreeSet<String>,
     changes: Option<Watch>,
 }
@@ -63,7 +63,12 @@ impl Definitions {
             match event {
                 Event::Added(definition) | Event::Modified(definition) => {
                     seen.insert(definition.name().to_owned());
-                    told = told.and(self.serve(&definition).await);
+                    // Those that hold their names come first.
+                    if definition.get("/spec/names") == definition.get("/status/acceptedNames") {
+                        told = told.and(self.serve(&definition).await);
+                    } else {
+                        self.refused.insert(definition.name().to_owned());
+                    }
                 }
                 Event::Deleted(definition) => self.forget(definition.name()),
                 Event::Bookmark(_) => {}
@@ -74,7 +79,7 @@ impl Definitions {
             self.added.keys().filter(|name| !seen.contains(*name)).cloned().collect();
         gone.iter().for_each(|name| self.forget(name));
         self.changes = Some(changes);
-        told
+        told.and(self.retry_refused().await)
     }
 
     /// Follows the definitions until `stop`.
@@ -112,14 +117,15 @@ impl Definitions {
 
     /// Names may have become free.
     async fn retry_refused(&mut self) -> Result<(), Status> {
+        let mut told = Ok(());
         for name in std::mem::take(&mut self.refused) {
             if let Some(definition) =
                 self.registry.find(&CUSTOM_RESOURCE_DEFINITION, &Key::cluster(name)).await?
             {
-                self.serve(&definition).await?;
+                told = told.and(self.serve(&definition).await);
             }
         }
-        Ok(())
+        told
     }
 
     fn forget(&mut self, name: &str) {

@@ -21,40 +21,36 @@ const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
 impl Write<'_> {
     /// Records the writer as the owner of a new object.
-    pub(super) async fn own_created(&self, object: &mut Object) -> Result<(), Status> {
+    pub(super) async fn own_created(&self, object: &mut Object) {
         let managers = Managers::sent(object).unwrap_or_default();
-        self.record(managers, &self.empty(), object).await
+        self.record(managers, &self.empty(), object).await;
     }
 
     /// Records the writer as the owner of what it changes. An object without managers stays so
     /// until somebody applies.
-    pub(super) async fn own_updated(&self, old: &Object, new: &mut Object) -> Result<(), Status> {
+    pub(super) async fn own_updated(&self, old: &Object, new: &mut Object) {
         if old == new {
-            return Ok(());
+            return;
         }
         let sent = if self.part == Part::Main { Managers::sent(new) } else { None };
         match sent.or_else(|| Managers::read(old)).filter(|managers| !managers.0.is_empty()) {
             Some(managers) => self.record(managers, old, new).await,
-            None => {
-                new.remove(MANAGED_FIELDS);
-                Ok(())
-            }
+            None => drop(new.remove(MANAGED_FIELDS)),
         }
     }
 
-    async fn record(
-        &self,
-        mut managers: Managers,
-        old: &Object,
-        new: &mut Object,
-    ) -> Result<(), Status> {
+    async fn record(&self, mut managers: Managers, old: &Object, new: &mut Object) {
         self.reconcile(&mut managers);
         let comparison = self.compare(self.kind, old, new);
-        self.take(&mut managers, old, new, &comparison).await?;
+        if let Err(error) = self.take(&mut managers, old, new, &comparison).await {
+            // A conversion webhook that is gone must not keep a finalizer from being removed.
+            tracing::warn!(%error, name = new.name(), "managedFields stay as they were");
+            new.copy(old, MANAGED_FIELDS);
+            return;
+        }
         self.add_update(&mut managers, self.manager(), comparison.changed);
         managers.cap_updaters();
         managers.write(new);
-        Ok(())
     }
 
     /// What applying `config` makes of `live`, which is `None` where the object is to be created.
@@ -81,11 +77,14 @@ impl Write<'_> {
         let merged = object(of.merge(live.as_value(), config.as_value()));
         let owners: Vec<&Entry> = managers.0.values().chain([&entry]).collect();
         let mut new = self.prune(merged, &last, &owners).await?;
+        let overwritten = self.compare(self.kind, &live, &new).changed;
         // Before the comparison: `labels: {}`, or `cpu: 1` for "1", changes nothing.
         let checked = schema::unknown_fields_of(self.kind, new.as_value_mut());
         checked.map_err(|why| schema::refusal(&self.kind.version, &self.kind.kind, &why))?;
 
-        let comparison = self.compare(self.kind, &live, &new);
+        let mut comparison = self.compare(self.kind, &live, &new);
+        // An empty value is stored as none, yet it replaces what another manager has written.
+        comparison.changed.extend(overwritten.intersection(&comparison.removed));
         let mut taken = self.take(&mut managers, &live, &new, &comparison).await?;
         if new != live {
             entry.time = time::seconds(super::now());
@@ -185,14 +184,14 @@ impl Write<'_> {
             let alike = owners.iter().filter(|owner| owner.api_version == *version);
             alike.for_each(|owner| owned.extend(owner.fields.clone()));
             let all = self.seen_as(&kind, &merged).await?;
-            let rest = self.registry.convert(&at, &kind, pruned).await?;
+            let rest = self.registry.convert_partial(&at, &kind, pruned).await?;
             pruned =
                 identified(Type::of(&kind).restore_owned(all.as_value(), rest.as_value(), owned));
             at = kind;
         }
-        let pruned = self.registry.convert(&at, &first, pruned).await?;
+        let pruned = self.registry.convert_partial(&at, &first, pruned).await?;
         let pruned = of.restore_unowned(whole.as_value(), pruned.as_value(), &last.fields);
-        self.registry.convert(&first, self.kind, object(pruned)).await
+        self.registry.convert_partial(&first, self.kind, object(pruned)).await
     }
 
     /// Takes what changed or went from its owners, and answers who owned what changed.
@@ -293,7 +292,10 @@ impl Write<'_> {
         kind: &Kind,
         object: &'o Object,
     ) -> Result<Cow<'o, Object>, Status> {
-        self.registry.converted(self.kind, kind, object).await
+        if kind == self.kind {
+            return Ok(Cow::Borrowed(object));
+        }
+        self.registry.convert_partial(self.kind, kind, object.clone()).await.map(Cow::Owned)
     }
 }
 

@@ -232,10 +232,10 @@ impl Write<'_> {
         match applied {
             Some(Some(managers)) => next.set(MANAGED_FIELDS, managers),
             Some(None) => drop(next.remove(MANAGED_FIELDS)),
-            None if kind == hub => self.own_updated(current, &mut next).await?,
+            None if kind == hub => self.own_updated(current, &mut next).await,
             None => {
                 let mut written = registry.convert(hub, kind, next.clone()).await?;
-                self.own_updated(&live, &mut written).await?;
+                self.own_updated(&live, &mut written).await;
                 next.copy(&written, MANAGED_FIELDS);
             }
         }

@@ -82,3 +82,16 @@ async fn client_side_apply_is_taken_over_and_goes_on() {
     api.apply(&["--field-manager=other"], &next).await.failed("\"before-first-apply\" using v1");
     api.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_list_conflicts_with_the_items_of_another_manager() {
+    let Some(api) = Api::start().await else { return };
+    let account = |secrets| {
+        format!(
+            "apiVersion: v1\nkind: ServiceAccount\nmetadata: {{name: a}}\nimagePullSecrets: {secrets}"
+        )
+    };
+    api.apply(&["--field-manager=first"], &account("[{name: s}]")).await.succeeded();
+    api.apply(&[], &account("[]")).await.failed("conflict with \"first\": .imagePullSecrets");
+    api.end().await;
+}

@@ -16,6 +16,7 @@ mod identities;
 mod health;
 mod hook;
 mod expressions;
+mod versions;
 mod webhooks;
 mod ingress;
 mod kinds;

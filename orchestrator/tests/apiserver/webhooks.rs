@@ -206,5 +206,7 @@ async fn versions_are_converted_by_a_webhook_and_selected_by_their_fields() {
     api.kubectl(&["get", "ropes.v2.example.com"])
         .await
         .failed("conversion webhook for example.com/v1, Kind=Rope failed");
+    // Its manager wrote the other version.
+    api.line("label ropes.v1.example.com b still=writable").await;
     api.end().await;
 }

@@ -75,10 +75,24 @@ pub fn update(
         let mut known = Causes::default();
         meta::check(kind, before, &mut known);
         strategy.validate(before, None, limits, &mut known);
-        let known = known.into_vec();
-        causes.retain(|cause| !known.contains(cause));
+        ratchet(&mut causes, known.into_vec());
     }
     causes
+}
+
+/// Drops the causes that the object had before, also where their item has moved in its list.
+fn ratchet(causes: &mut Vec<Cause>, known: Vec<Cause>) {
+    let (same, gone): (Vec<_>, Vec<_>) = known.into_iter().partition(|one| causes.contains(one));
+    let without_indexes = |cause: &Cause| {
+        let steps = cause.field.split(['[', ']']).filter(|step| step.parse::<usize>().is_err());
+        (steps.collect::<String>(), cause.message.replace(&cause.field, ""))
+    };
+    let mut gone: Vec<_> = gone.iter().map(without_indexes).collect();
+    causes.retain(|cause| !same.contains(cause));
+    causes.retain(|cause| {
+        let cause = without_indexes(cause);
+        gone.iter().position(|one| *one == cause).map(|nth| gone.swap_remove(nth)).is_none()
+    });
 }
 
 /// What is wrong with a write in the version `kind`, beyond the rules of the stored version.
