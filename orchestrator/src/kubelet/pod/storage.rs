@@ -1,24 +1,29 @@
 //! Whether a pod uses more local disk than it may. Pure; upstream's rules, order and messages.
 //!
-//! Counted are what containers write into their own file systems, their logs, and volumes of the kind
-//! `emptyDir` on disk. The pod that exceeds a limit is evicted.
+//! Counted are what containers write into their own file systems, their logs, volumes of the kind
+//! `emptyDir` on disk, and the files that the kubelet mounts. The pod that exceeds a limit
+//! is evicted.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, PodSpec, Volume};
 
 use crate::api::Quantity;
+use crate::api::resources::{PodResources, scalar};
 
+const RESOURCE: &str = "ephemeral-storage";
 /// Pods of this priority or more are critical, and never evicted for their disk.
 const CRITICAL: i32 = 2_000_000_000;
 
 /// Bytes in use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// By container: its writable layer and its logs.
+    /// By container: its writable layer, its logs and the volumes that its image declares.
     pub containers: BTreeMap<String, i64>,
     /// By volume.
     pub volumes: BTreeMap<String, i64>,
+    /// `/etc/hosts` and its neighbours, and termination messages.
+    pub files: i64,
 }
 
 /// The volumes that count.
@@ -33,8 +38,7 @@ pub fn volumes(spec: &PodSpec) -> impl Iterator<Item = &Volume> {
 /// Whether there is any limit to watch.
 pub fn is_limited(spec: &PodSpec) -> bool {
     spec.priority.unwrap_or(0) < CRITICAL
-        && (volumes(spec).any(|volume| volume_limit(volume).is_some())
-            || spec.containers.iter().any(|container| container_limit(container).is_some()))
+        && (volumes(spec).any(|volume| volume_limit(volume).is_some()) || pod_limit(spec).is_some())
 }
 
 /// The first limit that is exceeded, as the message of the eviction.
@@ -50,17 +54,18 @@ pub fn exceeded(spec: &PodSpec, usage: &Usage) -> Option<String> {
             ));
         }
     }
-    let limits: Vec<i64> =
-        spec.containers.iter().filter_map(|one| Some(container_limit(one)?.0)).collect();
     let total: i64 = usage.containers.values().chain(usage.volumes.values()).sum();
-    let limit: i64 = limits.iter().sum();
-    if !limits.is_empty() && total > limit {
+    if let Some(limit) = pod_limit(spec)
+        && total + usage.files > limit
+    {
         return Some(format!(
             "Pod ephemeral local storage usage exceeds the total limit of containers {}. ",
             text(limit)
         ));
     }
-    spec.containers.iter().find_map(|container| {
+    let init = spec.init_containers.iter().flatten();
+    let sidecars = init.filter(|one| one.restart_policy.as_deref() == Some("Always"));
+    spec.containers.iter().chain(sidecars).find_map(|container| {
         let (limit, text) = container_limit(container)?;
         let used = usage.containers.get(&container.name).copied().unwrap_or(0);
         let name = &container.name;
@@ -76,12 +81,17 @@ fn limit(text: &str) -> Option<(i64, &str)> {
     (bytes > 0).then_some((bytes, text))
 }
 
+fn pod_limit(spec: &PodSpec) -> Option<i64> {
+    let bytes = scalar(&PodResources::from(spec).limits(), RESOURCE);
+    (bytes > 0).then_some(bytes)
+}
+
 fn volume_limit(volume: &Volume) -> Option<(i64, &str)> {
     limit(&volume.empty_dir.as_ref()?.size_limit.as_ref()?.0)
 }
 
 fn container_limit(container: &Container) -> Option<(i64, &str)> {
-    limit(&container.resources.as_ref()?.limits.as_ref()?.get("ephemeral-storage")?.0)
+    limit(&container.resources.as_ref()?.limits.as_ref()?.get(RESOURCE)?.0)
 }
 
 /// Bytes with the largest binary unit that leaves a whole number.
@@ -117,7 +127,7 @@ mod tests {
         let with = |a: i64, b: i64, v: i64| {
             let containers = BTreeMap::from([("a".to_owned(), a), ("b".to_owned(), b)]);
             let volumes = BTreeMap::from([("v".to_owned(), v)]);
-            exceeded(&spec, &Usage { containers, volumes }).unwrap_or_default()
+            exceeded(&spec, &Usage { containers, volumes, files: 0 }).unwrap_or_default()
         };
         assert_eq!(with(1 << 20, 1000, 500_000), "");
         let volume = "Usage of EmptyDir volume \"v\" exceeds the limit \"500k\". ";

@@ -1,4 +1,4 @@
-//! Measuring what a pod has on the node's disk, for those that have a limit.
+//! Measuring what a pod has on the node's disk if it has a limit, and reclaiming it when the pod ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
@@ -16,6 +16,7 @@ use crate::client::Severity;
 const EVERY: Duration = Duration::from_secs(10);
 /// What an evicted pod has to say farewell.
 const GRACE_MS: i64 = 1_000;
+const EVICTED: &str = "Evicted";
 
 /// The next measurement, if one is due at all.
 pub(super) type Measuring = JoinSet<Usage>;
@@ -31,13 +32,18 @@ impl Worker {
             self.measuring.abort_all();
         } else if self.measuring.is_empty() {
             let (containers, volumes) = self.places();
+            let files = self.files();
             self.measuring.spawn(async move {
                 tokio::time::sleep(EVERY).await;
                 let sum = |places: Places| {
                     places.into_iter().map(|(name, paths)| (name, bytes(&paths))).collect()
                 };
-                off_thread(move || Usage { containers: sum(containers), volumes: sum(volumes) })
-                    .await
+                off_thread(move || Usage {
+                    containers: sum(containers),
+                    volumes: sum(volumes),
+                    files: bytes(&files),
+                })
+                .await
             });
         }
     }
@@ -49,11 +55,29 @@ impl Worker {
                 let logs = self.log_file(&one.name, 0);
                 logs.parent().map(Path::to_path_buf).into_iter().collect()
             });
-            paths.push(self.dir.join("containers").join(id).join("upper"));
+            let bundle = self.dir.join("containers").join(id);
+            paths.extend([bundle.join("upper"), bundle.join("volumes")]);
         }
         let on_disk = self.pod.spec.iter().flat_map(volumes);
         let place = |name: &String| vec![self.dir.join("volumes").join(name)];
         (containers, on_disk.map(|volume| (volume.name.clone(), place(&volume.name))).collect())
+    }
+
+    /// Where the files are that the kubelet mounts into containers.
+    fn files(&self) -> [PathBuf; 2] {
+        ["etc", "messages"].map(|name| self.dir.join(name))
+    }
+
+    /// Removes the `emptyDir` volumes of a pod that has ended; of an evicted one, all that it wrote.
+    pub(super) async fn reclaim_disk(&mut self) {
+        let (containers, volumes) = self.places();
+        let mut paths: Vec<PathBuf> = volumes.into_values().flatten().collect();
+        if self.memory.failed.as_ref().is_some_and(|failure| failure.reason == EVICTED) {
+            paths.extend(containers.into_values().flatten().chain(self.files()));
+        }
+        if let Err(error) = off_thread(move || remove_all(&paths)).await {
+            tracing::warn!(pod = %self.key, %error, "the pod's files are left");
+        }
     }
 
     /// Evicts the pod if it uses more than it may.
@@ -61,10 +85,20 @@ impl Worker {
         let Some(message) = self.pod.spec.as_ref().and_then(|spec| exceeded(spec, usage)) else {
             return;
         };
-        self.event(Severity::Warning, "Evicted", message.clone());
-        let reason = "Evicted".to_owned();
+        self.event(Severity::Warning, EVICTED, message.clone());
+        let reason = EVICTED.to_owned();
         self.memory.failed = Some(Failure { reason, message, grace_ms: Some(GRACE_MS) });
     }
+}
+
+/// Removes those of the directories that exist.
+pub(super) fn remove_all(paths: &[PathBuf]) -> Result<(), String> {
+    paths.iter().try_for_each(|path| match std::fs::remove_dir_all(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(format!("{}: {error}", path.display()))
+        }
+        _ => Ok(()),
+    })
 }
 
 /// What directories take on disk; a file with several names counts once.

@@ -275,7 +275,10 @@ impl Worker {
             }
             Action::Kill { id } => self.signal(&id, SIGKILL).await,
             Action::Forget { id } => self.forget(&id).await,
-            Action::ReleaseSandbox => self.release_sandbox().await,
+            Action::ReleaseSandbox => {
+                self.release_sandbox().await;
+                self.reclaim_disk().await;
+            }
             Action::Remove => {
                 let told = self.told.borrow().clone();
                 if told.stop && !told.gone && self.object.deletion_timestamp().is_none() {

@@ -253,18 +253,7 @@ impl Worker {
     pub(super) async fn remove_traces(&self) -> Result<(), String> {
         let dir = self.dir.clone();
         let logs = self.shared.log_dir(&self.key, &self.uid);
-        off_thread(move || {
-            for path in [dir, logs] {
-                match std::fs::remove_dir_all(&path) {
-                    Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                        return Err(format!("{}: {error}", path.display()));
-                    }
-                    _ => {}
-                }
-            }
-            Ok(())
-        })
-        .await
+        off_thread(move || super::disk::remove_all(&[dir, logs])).await
     }
 }
 

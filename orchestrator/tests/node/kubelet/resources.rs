@@ -1,4 +1,4 @@
-//! What the kubelet reads from cgroups and writes to them while a pod runs, in either version.
+//! Usage and limits of a running pod: in cgroups of either version, and on disk.
 
 use orchestrator::registry::Part;
 
@@ -20,6 +20,14 @@ impl Node {
         let generation = sent.expect("may be resized").generation();
         self.wait("p", "seen", |pod| pod.int("/status/observedGeneration") == Some(generation))
             .await
+    }
+
+    /// Waits until the pod has ended and a file of its directory is gone.
+    async fn reclaimed(&self, name: &str, phase: &str, file: &str) -> Object {
+        let dir = self.dir.path().join("pods").join(self.pod(name).await.uid());
+        let done =
+            |pod: &Object| pod.text("/status/phase") == Some(phase) && !dir.join(file).exists();
+        self.wait(name, "reclaimed", done).await
     }
 
     /// Bytes of memory and microseconds of CPU, of the pod and of its first container.
@@ -79,6 +87,52 @@ fn usage_is_measured_and_limits_change_in_place() {
         let shrunk =
             node.wait("p", "resized", |pod| pod.condition("PodResizeInProgress").is_none()).await;
         assert_eq!(node.limits(&shrunk), [[60 * MIB, 10_000]; 2]);
+        node.end().await;
+    });
+}
+
+/// CVE-2020-8557 (`/etc/hosts` was not counted) and CVE-2025-0426 (checkpoints on request).
+#[test]
+fn a_pod_cannot_write_past_its_storage_limit_unnoticed() {
+    in_private_network(|| async {
+        let node = Node::start("disk").await;
+        let text = "x".repeat(120_000);
+        let writer = |file: &str, limit: &str| {
+            let mut one = testbox("c", &["write", file, &text, "then", "sleep", "600"]);
+            one["resources"] = json!({"limits": {"ephemeral-storage": limit}});
+            one
+        };
+        node.create("within", json!({"containers": [writer("/file", "200Ki")]})).await;
+        node.running("within").await;
+        assert_eq!(node.logs("/checkpoint/default/within/c").await.0, 501);
+
+        for (name, file) in [("hosts", "/etc/hosts"), ("message", "/dev/termination-log")] {
+            node.create(name, json!({"containers": [writer(file, "100Ki")]})).await;
+        }
+        let (mut sidecar, main) = (writer("/file", "100Ki"), writer("/dev/null", "1Mi"));
+        sidecar["name"] = "side".into();
+        sidecar["restartPolicy"] = "Always".into();
+        node.create("sidecar", json!({"initContainers": [sidecar], "containers": [main]})).await;
+
+        let mut job = testbox("c", &["write", "/v/file", "text"]);
+        job["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+        let volumes = json!([{"name": "v", "emptyDir": {}}]);
+        let spec = json!({"containers": [job], "volumes": volumes, "restartPolicy": "Never"});
+        node.create("job", spec).await;
+        node.reclaimed("job", "Succeeded", "volumes/v").await;
+
+        let total = "total limit of containers 100Ki";
+        for (name, why, file) in [
+            ("hosts", total, "etc/hosts"),
+            ("message", total, "messages/c-0"),
+            ("sidecar", "side exceeded", "containers/side-0/upper"),
+        ] {
+            let pod = node.reclaimed(name, "Failed", file).await;
+            assert_eq!(pod.text("/status/reason"), Some("Evicted"));
+            let message = pod.text("/status/message").unwrap_or_default();
+            assert!(message.contains(why), "{name}: {message}");
+        }
+        assert_eq!(node.pod("within").await.text("/status/phase"), Some("Running"));
         node.end().await;
     });
 }
