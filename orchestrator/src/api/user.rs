@@ -16,6 +16,9 @@ pub const NODES: &str = "system:nodes";
 /// What the user name of a node begins with.
 pub const NODE_PREFIX: &str = "system:node:";
 
+/// The key of a user's extra that tells one of their credentials from another.
+pub const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
+
 const ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
 /// The user name of a service account.

@@ -3,7 +3,7 @@
 use x509_parser::pem::Pem;
 use x509_parser::prelude::{
     FromDer as _, GeneralName, ParsedCriAttribute, ParsedExtension, X509Certificate,
-    X509CertificationRequest,
+    X509CertificationRequest, X509Name,
 };
 
 use super::bytes;
@@ -19,6 +19,12 @@ pub fn blocks(text: &[u8]) -> Result<Vec<Pem>, String> {
 /// Reads a certificate.
 pub fn certificate(der: &[u8]) -> Option<X509Certificate<'_>> {
     X509Certificate::from_der(der).ok().map(|(_, certificate)| certificate)
+}
+
+/// The common name of a subject. Of several the last counts, as it does for an approver that is
+/// written in Go.
+pub fn common_name(subject: &X509Name<'_>) -> Option<String> {
+    subject.iter_common_name().last()?.as_str().ok().map(str::to_owned)
 }
 
 /// One PEM block.
@@ -66,9 +72,8 @@ impl Request {
         }
         let organizations =
             info.subject.iter_organization().map(|one| one.as_str().map(str::to_owned));
-        let user = info.subject.iter_common_name().next().and_then(|name| name.as_str().ok());
         let mut request = Self {
-            common_name: user.unwrap_or_default().to_owned(),
+            common_name: common_name(&info.subject).unwrap_or_default(),
             organizations: organizations
                 .collect::<Result<_, _>>()
                 .map_err(|error| error.to_string())?,

@@ -34,9 +34,16 @@ pub(super) fn user(token: &str, secret: &Object, now: Timestamp) -> Option<Actor
         && Sha256::digest(format!("{id}.{}", data("token-secret"))) == Sha256::digest(token)
         && (expires.is_empty() || time::parse(&expires).is_some_and(|end| now < end))
         && data("usage-bootstrap-authentication") == "true"
-        && groups.iter().all(|group| group.starts_with(&format!("{GROUP}:")));
+        && groups.iter().all(|group| is_extra_group(group));
     groups.insert(GROUP);
     good.then(|| Actor::new(&format!("system:bootstrap:{id}"), &Vec::from_iter(groups)))
+}
+
+fn is_extra_group(group: &str) -> bool {
+    let name = group.strip_prefix(&format!("{GROUP}:")).unwrap_or_default();
+    (1..=256).contains(&name.len())
+        && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b':' | b'-'))
+        && !name.ends_with([':', '-'])
 }
 
 #[cfg(test)]
@@ -51,6 +58,7 @@ mod tests {
         for (change, good) in [
             (("auth-extra-groups", "system:bootstrappers:a"), true),
             (("auth-extra-groups", "system:masters"), false),
+            (("auth-extra-groups", "system:bootstrappers:A"), false),
             (("expiration", "1971-01-01T00:00:00Z"), true),
             (("expiration", "1969-01-01T00:00:00Z"), false),
             (("expiration", "soon"), false),

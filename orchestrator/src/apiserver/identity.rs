@@ -17,10 +17,13 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
 use sha2::{Digest as _, Sha256};
-use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::api::user::AUTHENTICATED;
+use crate::api::user::{ANONYMOUS, AUTHENTICATED, CREDENTIAL_ID, UNAUTHENTICATED};
+use crate::api::x509;
 use crate::registry::Actor;
+
+/// The attribute of a subject that holds the user's uid.
+const UID: &str = "1.3.6.1.4.1.57683.2";
 
 /// The certificates that this server believes.
 pub(crate) struct Authenticator {
@@ -89,7 +92,7 @@ pub enum BadAuthority {
 }
 
 pub(super) fn authenticated(mut user: Actor) -> Actor {
-    if !user.is_in(AUTHENTICATED) {
+    if user.user != ANONYMOUS && !user.is_in(AUTHENTICATED) && !user.is_in(UNAUTHENTICATED) {
         user.groups.push(AUTHENTICATED.to_owned());
     }
     user
@@ -97,9 +100,15 @@ pub(super) fn authenticated(mut user: Actor) -> Actor {
 
 /// User and expiry from a certificate. One without a common name stands for nobody.
 fn subject(certificate: &CertificateDer<'_>) -> Option<(Actor, u64)> {
-    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+    let parsed = x509::certificate(certificate)?;
     let names = parsed.subject();
-    let name = names.iter_common_name().next()?.as_str().ok()?.to_owned();
+    let name = x509::common_name(names)?;
+    let mut uids = names.iter_attributes().filter(|one| one.attr_type().to_id_string() == UID);
+    let uid = match (uids.next(), uids.next()) {
+        (None, _) => String::new(),
+        (Some(only), None) => only.as_str().ok().filter(|uid| !uid.is_empty())?.to_owned(),
+        _ => return None,
+    };
     let groups = names
         .iter_organization()
         .map(|group| group.as_str().map(str::to_owned))
@@ -107,9 +116,8 @@ fn subject(certificate: &CertificateDer<'_>) -> Option<(Actor, u64)> {
         .ok()?;
     let until = u64::try_from(parsed.validity().not_after.timestamp()).ok()?;
     let id = format!("X509SHA256={}", super::discovery::hex(&Sha256::digest(certificate)));
-    let extra = [("authentication.kubernetes.io/credential-id".to_owned(), vec![id])].into();
-    (!name.is_empty())
-        .then(|| (authenticated(Actor { user: name, groups, extra, ..Actor::default() }), until))
+    let extra = [(CREDENTIAL_ID.to_owned(), vec![id])].into();
+    (!name.is_empty()).then(|| (authenticated(Actor { user: name, uid, groups, extra }), until))
 }
 
 /// Accepts any certificate whose key the client holds; [`Authenticator::certificate`] judges it.
@@ -219,5 +227,17 @@ mod tests {
         let good = authenticator.certificate(&[client(&ours, "jane", "dev")], now());
         let late = UnixTime::since_unix_epoch(Duration::from_hours(24 * 365 * 4000));
         assert_eq!((good.user(late), Proof::Absent.user(now())), (None, None));
+    }
+
+    #[test]
+    fn request_and_certificate_name_the_last_common_name() {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+        params.distinguished_name.push(DnType::CommonName, "boss");
+        params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 3]), ANONYMOUS);
+        params.distinguished_name.push(DnType::from_oid(&[1, 3, 6, 1, 4, 1, 57683, 2]), "7");
+        let request = params.serialize_request(&key).expect("signs");
+        assert_eq!(x509::Request::from_der(request.der()).expect("reads").common_name, ANONYMOUS);
+        let (user, _) = subject(params.self_signed(&key).expect("signs").der()).expect("named");
+        assert_eq!((&*user.user, &*user.uid, user.groups.len()), (ANONYMOUS, "7", 0));
     }
 }

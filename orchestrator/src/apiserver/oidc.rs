@@ -10,6 +10,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 use tokio::time::Instant;
 
+use crate::api::user::CREDENTIAL_ID;
 use crate::api::validate::error::{list, text};
 use crate::pki::jwt::{self, Jwt};
 use crate::registry::Actor;
@@ -151,16 +152,27 @@ impl OidcConfig {
             _ if self.username_claim == "email" && unverified => "email not verified".into(),
             Some((claim, _)) => format!("required claim {claim} value does not match"),
             None => {
-                let groups = self.groups_claim.iter().flat_map(|claim| jwt::texts(&claims[claim]));
-                let groups = groups.map(|group| format!("{}{group}", self.groups_prefix)).collect();
-                return Ok(Actor {
-                    user: format!("{}{name}", self.username_prefix),
-                    groups,
-                    ..Actor::default()
-                });
+                let groups = self.groups(claims)?;
+                let id = claims["jti"].as_str().filter(|id| !id.is_empty());
+                let id = id.map(|id| (CREDENTIAL_ID.to_owned(), vec![format!("JTI={id}")]));
+                let (user, extra) =
+                    (format!("{}{name}", self.username_prefix), id.into_iter().collect());
+                return Ok(Actor { user, groups, extra, ..Actor::default() });
             }
         };
         Err(refusal)
+    }
+
+    fn groups(&self, claims: &Value) -> Result<Vec<String>, String> {
+        let Some(claim) = &self.groups_claim else { return Ok(Vec::new()) };
+        let all = match &claims[claim] {
+            all @ (Value::Array(_) | Value::Null) => list(all),
+            one => std::slice::from_ref(one),
+        };
+        let named = all.iter().map(|one| Some(format!("{}{}", self.groups_prefix, one.as_str()?)));
+        named
+            .collect::<Option<_>>()
+            .ok_or_else(|| format!("parse groups claim {claim:?}: not a list of strings"))
     }
 }
 
@@ -183,7 +195,13 @@ mod tests {
         let good =
             json!({"aud": ["x", "k"], "exp": 11, "email": "a@b.c", "teams": "dev", "hd": "b.c"});
         assert_eq!(config.user(&good, 10.0), Ok(Actor::new("a@b.c", &["o:dev"])));
-        let wrong = json!({"aud": "x", "exp": 9, "nbf": 999, "email": "", "email_verified": false, "hd": null});
+        let mut numbered = good.clone();
+        numbered["jti"] = "7".into();
+        assert_eq!(config.user(&numbered, 10.0).expect("good").extra[CREDENTIAL_ID], ["JTI=7"]);
+        let wrong = json!({
+            "aud": "x", "exp": 9, "nbf": 999, "email": "", "email_verified": false, "hd": null,
+            "teams": ["dev", 1],
+        });
         for (claim, value) in wrong.as_object().expect("an object") {
             let mut claims = good.clone();
             claims[claim] = value.clone();

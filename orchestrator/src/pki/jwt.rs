@@ -108,7 +108,9 @@ impl<'a> Jwt<'a> {
             UnparsedPublicKey::new(algorithm, uncompressed).verify(message, &self.signature).ok()
         };
         let rsa = |algorithm| {
-            let key = RsaPublicKeyComponents { n: number("n")?, e: number("e")? };
+            // Providers written in Java publish a sign byte, which ring refuses.
+            let n: Vec<u8> = number("n")?.into_iter().skip_while(|byte| *byte == 0).collect();
+            let key = RsaPublicKeyComponents { n, e: number("e")? };
             key.verify(algorithm, message, &self.signature).ok()
         };
         match (key["kty"].as_str()?, self.algorithm()) {
@@ -152,5 +154,24 @@ mod tests {
         let unsigned = [&BASE64.encode(r#"{"alg":"none"}"#), parts[1], ""].join(".");
         assert!(!good(&changed, &old) && !good(&unsigned, &old));
         assert!(SigningKeys::from_pem("").is_none());
+    }
+
+    /// Method: key and signature are OpenSSL's.
+    #[test]
+    fn an_rsa_modulus_may_have_a_sign_byte() {
+        let modulus = "\
+            AI5Rmq97zAHQlcJPERG14I4HKYclfHT8_MTAG8p46Qe4C_QQqAZAvA8Wf_zc1DdofSp5tck-Zr-ntYhoOouSAp\
+            8NOI0hSumqSoznubFnXOghQhBn0ccGIazZ5-F0BKhm7_Wbhp0xbtaNbmoeiVBcurq-GJ-SJy947frGcLyLRUb0\
+            jrITcCyclY6TLpOW1Vrf-OyYtqTIzz6x4GcGfhHhGnrTUhdMOo8r7mn0I5ixOpDi9DC1lLZrRdscTCHm-QI_Wm\
+            UIyNLpOYN3Kq6wlgIV29TFlLCLL12iwU_I_LQyJV7o6r9CtC7gwI2NM4q5XANf8XsVVfB_4i4Akwgo_AQF9c0";
+        let token = "\
+            eyJhbGciOiJSUzI1NiJ9.e30.fa0v51wZab10wGuE0irgKHwMtsHpqS1sQrqSQFi-hQcFHWfJ7v5jJzXM3D3KK\
+            ggd0yCbpyeE46FiSf1lKgXDIbecZPxgFiRrBczjQYdFa40vuMqHWqjdSsGGcj7907b1CMyNq1tZhPL8SOuyrdN\
+            Kel_uKqE6xctKOnt6YEAuXonW4vudamc_15lJPTPnwr-DkuZeK82LxzT8TC6z-lT8MWOkreWzfOJCzE1q9pjac\
+            KnjbSAb7hUBDaHeQHy43sp_e2LFwdwWXkjcOZHeCNBKVzxH-ouq8XvrGlZ_6j6I8_1a5YNmnSfKTHszA9LGewJ\
+            0NMEG_VxDQl67bjwy0bJlQQ";
+        let keys = [json!({"kty": "RSA", "n": modulus, "e": "AQAB"})];
+        let good = |token: &str| Jwt::parse(token).expect("a token").verify(&keys).is_some();
+        assert!(good(token) && !good(&token.replace(".e30.", ".W10.")));
     }
 }
