@@ -57,6 +57,9 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Milliseconds for which a client may leave its socket unread: long enough for a stopped terminal.
 pub const UNREAD_MS_MAX: u32 = 900_000;
+/// Time for a client to read the rest of a stream that has ended. A socket that is closed earlier
+/// answers the next ping with a reset, and what is still on its way is lost.
+pub const LINGER: Duration = Duration::from_secs(120);
 /// Bytes of one WebSocket message, as upstream.
 pub const MESSAGE_BYTES_MAX: usize = 32 << 20;
 /// Bytes of a SPDY control frame, and of its header block once inflated.

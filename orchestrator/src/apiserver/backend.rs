@@ -26,12 +26,13 @@ use super::dispatch::Server;
 use super::pools::Share;
 use super::respond::{self, Body};
 use crate::api::{Object, Status};
+use crate::limits::LINGER;
 use crate::streams::upgrade::Upgrade;
 
 /// How long a backend may take to accept a connection, and a kubelet to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// How long a client may take to close its side of a stream.
-pub(super) const CLOSE_WITHIN: Duration = Duration::from_secs(5);
+/// How long a backend may take to close a stream that its client has left.
+const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 /// Where kubelets listen unless their Node says otherwise.
 const KUBELET_PORT: u16 = 10250;
 /// How much of a kubelet's refusal is repeated.
@@ -169,15 +170,15 @@ impl Exchange {
     }
 }
 
-/// Copies both ways until both ends are done. A client gets a moment to close its own.
+/// Copies both ways until one end is done, and the other has had time to follow.
 async fn splice(client: impl AsyncRead + AsyncWrite, backend: impl AsyncRead + AsyncWrite) {
     let (from_client, to_client) = tokio::io::split(client);
     let (from_backend, to_backend) = tokio::io::split(backend);
     let (up, down) = (copy(from_client, to_backend), copy(from_backend, to_client));
     tokio::pin!(up, down);
     tokio::select! {
-        () = &mut up => down.await,
-        () = &mut down => drop(tokio::time::timeout(CLOSE_WITHIN, up).await),
+        () = &mut up => drop(tokio::time::timeout(CLOSE_WITHIN, down).await),
+        () = &mut down => drop(tokio::time::timeout(LINGER, up).await),
     }
 }
 
@@ -213,5 +214,17 @@ impl http_body::Body for Relay {
             self.connection = None;
         }
         Pin::new(&mut self.body).poll_frame(context).map_err(std::io::Error::other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_backend_that_never_closes_does_not_outlast_its_client() {
+        let (backend, _open) = tokio::io::duplex(1);
+        let session = splice(tokio::io::empty(), backend);
+        tokio::time::timeout(LINGER, session).await.expect("it ends");
     }
 }

@@ -120,23 +120,24 @@ pub(super) fn over_websocket(
 /// One stream, as it is or as text.
 const TEXT_PROTOCOLS: [&str; 2] = ["binary.k8s.io", "base64.binary.k8s.io"];
 
-async fn send_frames(socket: WebSocket, mut body: Body, message: fn(Bytes) -> Message) {
-    let (mut sink, mut stream) = socket.split();
+async fn send_frames(mut socket: WebSocket, mut body: Body, message: fn(Bytes) -> Message) {
+    let (mut sink, mut stream) = (&mut socket).split();
     let sending = async {
         while let Some(Ok(frame)) = body.frame().await {
             let Ok(bytes) = frame.into_data() else { continue };
-            sink.send(message(bytes)).await?;
+            if sink.send(message(bytes)).await.is_err() {
+                break;
+            }
         }
-        sink.close().await
     };
     // Reading answers the client's pings, and tells when it leaves.
     let listening = async { while let Some(Ok(_)) = stream.next().await {} };
-    tokio::pin!(listening);
     tokio::select! {
-        _ = sending => {}
-        () = &mut listening => return,
+        () = sending => {}
+        () = listening => return,
     }
-    let _ = tokio::time::timeout(backend::CLOSE_WITHIN, listening).await;
+    drop((sink, stream));
+    upgrade::close(socket).await;
 }
 
 #[cfg(test)]

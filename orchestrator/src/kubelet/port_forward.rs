@@ -9,6 +9,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::num::NonZeroU16;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{SinkExt as _, StreamExt as _};
@@ -34,6 +35,8 @@ const PORTS_MAX: usize = 32;
 /// What is moved at once, and how many such chunks may wait.
 const CHUNK: usize = 32 << 10;
 const QUEUED_MAX: usize = 4;
+/// How long a connection outlasts its client.
+const FLUSH: Duration = Duration::from_secs(1);
 
 /// The pod whose ports are forwarded.
 pub(super) struct Pod {
@@ -54,7 +57,8 @@ pub(super) fn accept(pod: Pod, head: &Parts, upgrade: Upgrade) -> Result<Respons
         return Ok(upgrade.accept(headers, TUNNEL_PROTOCOL, serve)?);
     }
     let ports = ports(head.uri.query().unwrap_or_default())?;
-    let protocol = Protocol::negotiate(upgrade::offered(headers)).ok_or(upgrade::NO_PROTOCOL)?;
+    let protocol =
+        Protocol::negotiate_ports(upgrade::offered(headers)).ok_or(upgrade::NO_PROTOCOL)?;
     let serve = move |socket| over_channels(pod, ports, protocol, socket);
     Ok(upgrade.accept(headers, protocol.name, serve)?)
 }
@@ -137,9 +141,9 @@ async fn over_channels(
     pod: Arc<Pod>,
     ports: Vec<NonZeroU16>,
     protocol: Protocol,
-    socket: WebSocket,
+    mut socket: WebSocket,
 ) {
-    let (mut sink, mut stream) = socket.split();
+    let (mut sink, mut stream) = (&mut socket).split();
     let (output, mut queued) = mpsc::channel::<Message>(QUEUED_MAX);
     let (mut tasks, mut inputs) = (JoinSet::new(), BTreeMap::new());
     for (port, data) in ports.into_iter().zip((0..).step_by(2)) {
@@ -162,10 +166,9 @@ async fn over_channels(
     }
     drop(output);
     let writing = async {
-        while let Some(message) = queued.recv().await {
-            sink.send(message).await?;
-        }
-        sink.close().await
+        while let Some(message) = queued.recv().await
+            && sink.send(message).await.is_ok()
+        {}
     };
     let reading = async {
         while let Some(Ok(message)) = stream.next().await {
@@ -178,9 +181,12 @@ async fn over_channels(
         }
     };
     tokio::select! {
-        _ = writing => {}
+        () = writing => {}
         () = reading => {}
     }
+    // What a client has sent before it left still reaches the pod.
+    drop((sink, stream, inputs, queued));
+    let _ = tokio::join!(upgrade::close(socket), tokio::time::timeout(FLUSH, tasks.join_all()));
 }
 
 /// The streams of one connection, until both are there.

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde_json::Value;
 
-use super::pod::plan::newest;
+use super::pod::plan::{ended, newest};
 use super::shim::{ContainerPhase, State};
 use crate::api::{Key, Object};
 
@@ -30,7 +30,9 @@ pub(super) struct Attempt {
     pub(super) uid: String,
     /// The latest attempt that was started.
     pub(super) latest: Option<u32>,
-    /// Why there is none.
+    /// The one that the status shows as `lastState`.
+    pub(super) previous: Option<u32>,
+    /// Why none was started.
     pub(super) waiting: String,
 }
 
@@ -83,11 +85,18 @@ impl Running {
         .flat_map(|list| entry.object.items(list))
         .find(|one| one.get("name").and_then(Value::as_str) == Some(container))
         .and_then(|one| one.pointer("/state/waiting/reason"))
-        .and_then(Value::as_str)
-        .unwrap_or("ContainerCreating");
+        .and_then(Value::as_str);
+        let latest = newest(&entry.state, container).map(|(_, one)| one);
+        let awaits_restart = latest.and_then(|one| ended(&one.phase)).and(waiting).is_some();
+        let waiting = match waiting.unwrap_or("ContainerCreating") {
+            "ErrImagePull" => "image can't be pulled",
+            "ImagePullBackOff" => "trying and failing to pull image",
+            reason => reason,
+        };
         Some(Attempt {
             uid: entry.object.uid().to_owned(),
-            latest: newest(&entry.state, container).map(|(_, one)| one.attempt),
+            latest: latest.map(|one| one.attempt),
+            previous: latest.and_then(|one| one.attempt.checked_sub((!awaits_restart).into())),
             waiting: waiting.to_owned(),
         })
     }

@@ -40,7 +40,7 @@ use super::running::Running;
 use super::shim::Shim;
 use super::stats::{self, Stats};
 use super::streaming::{self, Wish};
-use crate::api::Key;
+use crate::api::{Key, x509};
 use crate::streams::upgrade::{Afterwards, Upgrade};
 
 /// Connections beyond this many at once wait to be accepted.
@@ -56,7 +56,7 @@ const LINE_MAX: usize = 1 << 20;
 
 /// How long anybody but the apiserver may hold a connection.
 const SCRAPE: Duration = Duration::from_secs(15);
-const UPGRADE_REQUIRED: &str = "you must upgrade the connection";
+const UPGRADE_REQUIRED: &str = "Upgrade request required";
 
 type Body = BoxBody<Bytes, io::Error>;
 
@@ -155,7 +155,7 @@ impl Server {
             .get_ref()
             .1
             .peer_certificates()
-            .and_then(|chain| common_name(chain.first()?))
+            .and_then(|chain| x509::common_name(x509::certificate(chain.first()?)?.subject()))
             .is_some_and(|name| self.shared.config.tls.admitted.contains(&name));
         let afterwards = Afterwards::default();
         let later = afterwards.clone();
@@ -283,11 +283,7 @@ impl Server {
             let message = format!("container \"{container}\" in pod \"{pod}\" is not on this node");
             return text(StatusCode::NOT_FOUND, message);
         };
-        let wanted = match (attempt.latest, query.previous) {
-            (Some(latest), false) => Some(latest),
-            (Some(latest), true) => latest.checked_sub(1),
-            (None, _) => None,
-        };
+        let wanted = if query.previous { attempt.previous } else { attempt.latest };
         let Some(wanted) = wanted else {
             let message = if query.previous {
                 format!("previous terminated container \"{container}\" in pod \"{pod}\" not found")
@@ -455,12 +451,6 @@ impl LogReader {
         }
         Ok(lines.count)
     }
-}
-
-fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let name = parsed.subject().iter_common_name().next()?.as_str().ok()?.to_owned();
-    Some(name)
 }
 
 /// The answer to a handshake.

@@ -15,6 +15,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
 use super::logs::decode;
 use super::shim::{ExecRequest, Pipe, Session, Shim, Terminal, WindowSize, read};
+use crate::limits::LINGER;
 use crate::streams::channels::{End, Input, Output, Protocol, SPDY_PROTOCOLS, Size};
 use crate::streams::spdy::remote_command;
 use crate::streams::upgrade::{self, MessageSink, MessageStream, Messages, Upgrade};
@@ -25,8 +26,9 @@ const CHUNK: usize = 32 << 10;
 const FIRST_SIZE: Duration = Duration::from_millis(250);
 /// A sign of life for the client, which cannot be answered while its input is not taken.
 const ALIVE: Duration = Duration::from_secs(20);
-/// How long a client may take to say good-bye.
-const FAREWELL: Duration = Duration::from_secs(5);
+/// How long a program may go on with the input of a client that has left: before the fifth version
+/// of the protocol, leaving is the only way to end the input.
+const GRACE: Duration = Duration::from_secs(15);
 
 /// What somebody asked for, in the parameters of upstream's kubelets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -159,9 +161,16 @@ impl Conversation {
         // What is read from a container's terminal here is missing in its log.
         let stdout = stdout.filter(|_| wish.stdout || !attached);
         let early = self.early.take();
+        let stream = &mut self.stream;
+        let left = async {
+            inward(protocol, stream, stdin, terminal, early).await;
+            if wish.stdin && !wish.tty && !attached {
+                tokio::time::sleep(GRACE).await;
+            }
+        };
         tokio::select! {
             end = outward(protocol, wish, &mut self.sink, [stdout, stderr], code) => end,
-            () = inward(protocol, &mut self.stream, stdin, terminal, early) => None,
+            () = left => None,
         }
     }
 
@@ -176,7 +185,7 @@ impl Conversation {
         }
         let rest = async { while let Some(Ok(_)) = self.stream.next().await {} };
         // Who does not answer is cut off.
-        let _ = timeout(FAREWELL, rest).await;
+        let _ = timeout(LINGER, rest).await;
     }
 }
 
@@ -196,6 +205,8 @@ async fn outward(
     let mut alive = interval_at(Instant::now() + ALIVE, ALIVE);
     tokio::pin!(code);
     let follows = wish.command.is_empty() && (wish.stdout || wish.stderr);
+    // Output for a client that is gone is dropped, so that the program can finish its input.
+    let mut gone = false;
     let end = loop {
         // The container may have closed them before anybody came.
         if follows && stdout.is_none() && stderr.is_none() {
@@ -206,14 +217,21 @@ async fn outward(
             length = read(&mut stdout, &mut chunks.0) => (Output::Stdout, &chunks.0[..length]),
             length = read(&mut stderr, &mut chunks.1) => (Output::Stderr, &chunks.1[..length]),
             _ = alive.tick() => {
-                sink.send(Message::Pong(bytes::Bytes::new())).await.ok()?;
+                if gone {
+                    return None;
+                }
+                gone = sink.send(Message::Pong(bytes::Bytes::new())).await.is_err();
                 continue;
             }
         };
-        if !bytes.is_empty() && wish.hears(channel) {
-            sink.send(protocol.output(channel, bytes)).await.ok()?;
+        if !bytes.is_empty() && wish.hears(channel) && !gone {
+            gone = sink.send(protocol.output(channel, bytes)).await.is_err();
+            alive.reset();
         }
     };
+    if gone {
+        return None;
+    }
     // It wrote all this before it ended. What it left running may hold the pipes for ever.
     for (channel, pipe) in [(Output::Stdout, stdout), (Output::Stderr, stderr)] {
         let Some(mut pipe) = pipe.filter(|_| wish.hears(channel)) else { continue };

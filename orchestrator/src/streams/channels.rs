@@ -97,6 +97,12 @@ impl Protocol {
         names.find_map(|name| PROTOCOLS.into_iter().find(|known| known.name == name))
     }
 
+    /// The same for `port-forward`, which has no fifth version: a client would end its input by a
+    /// signal that means nothing there.
+    pub(crate) fn negotiate_ports<'a>(asked: impl Iterator<Item = &'a str>) -> Option<Self> {
+        Self::negotiate(asked.filter(|name| *name != PROTOCOLS[0].name))
+    }
+
     /// A message with a program's output.
     pub(crate) fn output(self, channel: Output, bytes: &[u8]) -> Message {
         self.message(channel as u8, bytes)
@@ -204,6 +210,8 @@ mod tests {
             choose(&["v9.x", "v4.channel.k8s.io", "channel.k8s.io"]),
             Some("v4.channel.k8s.io")
         );
+        let both = ["v5.channel.k8s.io", "v4.channel.k8s.io"];
+        assert_eq!(Protocol::negotiate_ports(both.into_iter()), Some(named(both[1])));
         assert_eq!(choose(&[]), Some(""));
         assert_eq!(choose(&["SPDY/3.1+portforward.k8s.io"]), None);
     }

@@ -17,13 +17,15 @@ use http::request::Parts;
 use http::{Response, StatusCode};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
+use tokio::io::AsyncWriteExt as _;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
-use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::spdy::{Connection, Transport};
-use crate::limits::MESSAGE_BYTES_MAX;
+use crate::limits::{LINGER, MESSAGE_BYTES_MAX};
 
 /// The refusal of a WebSocket whose sub-protocols are all unknown.
 pub(crate) const NO_PROTOCOL: &str = "none of the sub-protocols asked for is spoken here";
@@ -179,6 +181,16 @@ impl Upgrade {
         });
         Ok(response)
     }
+}
+
+/// Ends a WebSocket in order, so that nothing on its way is lost.
+pub(crate) async fn close(mut socket: WebSocket) {
+    let closing = async {
+        socket.close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() })).await.ok()?;
+        socket.get_mut().shutdown().await.ok()?;
+        tokio::io::copy(socket.get_mut(), &mut tokio::io::sink()).await.ok()
+    };
+    let _ = tokio::time::timeout(LINGER, closing).await;
 }
 
 /// The sub-protocols of WebSocket that a client offers.

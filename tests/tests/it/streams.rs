@@ -23,6 +23,7 @@ fn programs_run_in_containers_for_kubectl() {
     assert!(import.status.success(), "{}", text(&import));
     cluster.kubectl("run box --image=busybox:test --restart=Never -- sleep 3600");
     cluster.kubectl("wait pod/box --for=condition=Ready --timeout=60s");
+    let slow = slow_reader(&cluster);
 
     for websockets in ["true", "false"] {
         exec_tells_output_and_exit_code(&cluster, websockets);
@@ -31,6 +32,8 @@ fn programs_run_in_containers_for_kubectl() {
     files_are_copied_both_ways(&cluster);
     run_attaches_and_cleans_up(&cluster);
     a_client_that_leaves_takes_its_program_along(&cluster);
+    a_program_finishes_the_input_of_a_client_that_has_left(&cluster);
+    the_previous_log_is_that_of_the_last_crash(&cluster);
     refusals_say_why(&cluster);
     logs_come_in_frames(&cluster);
     serve_files(&cluster);
@@ -38,6 +41,7 @@ fn programs_run_in_containers_for_kubectl() {
         ports_are_forwarded(&cluster, websockets);
     }
     requests_are_proxied(&cluster);
+    assert_eq!(slow.join().expect("it reads"), 100_000);
     cluster.purge();
 }
 
@@ -159,6 +163,38 @@ fn a_client_that_leaves_takes_its_program_along(cluster: &Cluster) {
     client.kill().expect("it runs");
     client.wait().expect("it ends");
     eventually("the program is gone", || (!runs()).then_some(()));
+}
+
+/// Counts the lines of a program that has ended three of kubectl's pings before they are read.
+fn slow_reader(cluster: &Cluster) -> std::thread::JoinHandle<usize> {
+    let mut command = cluster.kubectl_command("exec box -- busybox seq 100000");
+    std::thread::spawn(move || {
+        let client = command.stdout(Stdio::piped()).spawn().expect("starts");
+        std::thread::sleep(std::time::Duration::from_secs(16));
+        text(&client.wait_with_output().expect("it ends")).lines().count()
+    })
+}
+
+fn a_program_finishes_the_input_of_a_client_that_has_left(cluster: &Cluster) {
+    let made = |name| {
+        cluster.try_kubectl(&format!("exec box -- ls /tmp/{name}")).status.success().then_some(())
+    };
+    let mut command = cluster.kubectl_command("exec -i box -- sh -c");
+    command.arg("mkdir /tmp/begun; cat; busybox seq 100000 && mkdir /tmp/done");
+    let mut client = command.stdin(Stdio::piped()).spawn().expect("starts");
+    eventually("the program runs", || made("begun"));
+    client.kill().expect("it runs");
+    client.wait().expect("it ends");
+    eventually("the program has finished", || made("done"));
+}
+
+fn the_previous_log_is_that_of_the_last_crash(cluster: &Cluster) {
+    cluster.kubectl("run crash --image=busybox:test -- cat /proc/sys/kernel/random/uuid");
+    eventually("it waits for its restart", || {
+        let [previous, latest] =
+            ["logs -p crash", "logs crash"].map(|line| cluster.try_kubectl(line).stdout);
+        (!latest.is_empty() && previous == latest).then_some(())
+    });
 }
 
 fn refusals_say_why(cluster: &Cluster) {
