@@ -34,7 +34,7 @@ use super::pools::Pools;
 use super::respond::{self, Body, Spelling};
 use super::review::Review;
 use super::route::{Query, Route, Target, route};
-use super::{VERSION, body, describe, health, impersonate, options, resource, token};
+use super::{VERSION, body, describe, health, impersonate, options, proxy, resource, token};
 use crate::api::rbac::Attributes;
 use crate::api::{FieldSelector, Status, user};
 use crate::registry::annotations::Annotations;
@@ -162,6 +162,7 @@ impl Server {
         let actor = self.recognise(peer, &mut head, &route, &wanted, record).await?;
         self.authorize(&actor, wanted).await?;
         if let Some(remote) = self.aggregator.find(&route) {
+            proxy::name_client(&mut head.headers, peer.address);
             return Box::pin(aggregator::answer(self, &remote, &actor, head, body)).await;
         }
         let target = match route {
@@ -175,9 +176,10 @@ impl Server {
                 return describe::answer(&documents, &other, &head, &path, &query).await;
             }
         };
-        super::connect::admit(self, &actor, &target, &query).await?;
+        super::connect::admit(self, &actor, &target, &query, warnings).await?;
         if let Some(rest) = &target.rest {
-            return Box::pin(super::proxy::answer(self, &target, rest, head, body)).await;
+            proxy::name_client(&mut head.headers, peer.address);
+            return Box::pin(proxy::answer(self, &target, rest, head, body)).await;
         }
         let ask = Ask {
             actor,
@@ -190,9 +192,6 @@ impl Server {
             warnings: warnings.clone(),
         };
         if resource::stays(&ask) {
-            if let Some(record) = record {
-                record.stays = true;
-            }
             let place = self.pools.place_to_stay()?;
             return Box::pin(resource::answer(self, ask, Some(place))).await;
         }

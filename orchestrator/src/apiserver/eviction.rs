@@ -10,9 +10,9 @@ use super::options;
 use crate::api::kinds::{POD, POD_DISRUPTION_BUDGET};
 use crate::api::status::Cause;
 use crate::api::validate::error::{entries, text};
-use crate::api::{Key, LabelSelector, Object, Status, lifecycle, time};
+use crate::api::{Key, LabelSelector, Object, Status, lifecycle, time, user};
 use crate::client::condition::{Condition, set_budget_condition, set_pod_condition};
-use crate::registry::{DeleteOptions, ListOptions, Part, Registry};
+use crate::registry::{Actor, DeleteOptions, ListOptions, Part, Registry};
 
 /// Evictions that a budget remembers.
 const DISRUPTED_MAX: usize = 2000;
@@ -35,11 +35,11 @@ pub(super) async fn evict(
         let pod = registry.get(&POD, &key).await?;
         // No disruption is taken for a delete whose preconditions do not hold.
         lifecycle::decide(&POD, &pod, &options, Timestamp::now())?;
-        let unchanged = charge(registry, ask, &pod, options.dry_run).await?;
+        let unchanged = charge(registry, &pod, options.dry_run).await?;
         if options.dry_run {
             return Ok(());
         }
-        match remove(registry, ask, &pod, unchanged, options.clone()).await {
+        match remove(&registry.admitted(), ask, &pod, unchanged, options.clone()).await {
             Err(status) if status.is_conflict() && unchanged => {}
             done => return done,
         }
@@ -49,12 +49,7 @@ pub(super) async fn evict(
 
 /// Takes a disruption from the pod's budget, where one is needed. True if none is needed only as
 /// long as the pod stays as it is.
-async fn charge(
-    registry: &Registry,
-    ask: &Ask,
-    pod: &Object,
-    dry_run: bool,
-) -> Result<bool, Status> {
+async fn charge(registry: &Registry, pod: &Object, dry_run: bool) -> Result<bool, Status> {
     if pod.is_deleting()
         || matches!(pod.text("/status/phase"), Some("Succeeded" | "Failed" | "Pending"))
     {
@@ -82,7 +77,8 @@ async fn charge(
     if dry_run {
         take(&mut budget)?;
     } else {
-        registry.modify(&ask.actor, kind, &budget.key(), Part::Status, take).await?;
+        let server = Actor::new("system:apiserver", &[user::MASTERS]);
+        registry.modify(&server, kind, &budget.key(), Part::Status, take).await?;
     }
     Ok(false)
 }

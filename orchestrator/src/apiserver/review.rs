@@ -9,15 +9,15 @@ use super::negotiate::Form;
 use super::respond::{self, Body};
 use super::route::Target;
 use super::{eviction, resource, token};
-use crate::api::kinds::{Resource, Strategy};
+use crate::api::kinds::{POD, Resource, SERVICE_ACCOUNT, Strategy};
 use crate::api::rbac::Attributes;
 use crate::api::status::{aggregate, success};
 use crate::api::table::texts;
 use crate::api::time;
 use crate::api::validate::error::{Causes, Path, list, text};
-use crate::api::{Kind, Object, Status};
-use crate::registry::Actor;
+use crate::api::{FieldSelector, Key, Kind, Object, Status};
 use crate::registry::token::{ISSUER, Rejection};
+use crate::registry::{Actor, WriteOptions};
 
 /// What can be asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,20 +89,42 @@ impl Review {
         }
     }
 
+    /// Admission of what is posted for a pod or an account. Reviews pass none.
+    async fn admit(
+        self,
+        server: &Server,
+        ask: &Ask,
+        mut sent: Object,
+        options: &WriteOptions,
+    ) -> Result<Object, Status> {
+        let (Ask { actor, target, .. }, registry) = (ask, &server.registry);
+        let (kind, subresource) = match (self, target.subresource.as_deref()) {
+            (Self::Binding, None) => (Kind::new(self), ""),
+            (_, None) => return Ok(sent),
+            (Self::TokenRequest, Some(part)) => (SERVICE_ACCOUNT.clone(), part),
+            (_, Some(part)) => (POD.clone(), part),
+        };
+        let name = target.name.clone().unwrap_or_else(|| sent.name().to_owned());
+        let key = Key { namespace: target.namespace.clone(), name };
+        sent.set("/metadata/namespace", key.namespace.clone());
+        registry.check_namespace(&kind, &Object::new(&kind, &key)).await?;
+        if self != Self::TokenRequest {
+            server.authorizer.restrict_pod(actor, &key, self == Self::Eviction).await?;
+        }
+        if subresource == "binding" {
+            // Hooks see it where it is carried out, as they see the scheduler's.
+            return Ok(sent);
+        }
+        Box::pin(registry.admit_subresource(actor, &kind, &key, subresource, sent, options)).await
+    }
+
     pub(crate) async fn answer(self, server: &Server, ask: Ask) -> Result<Response<Body>, Status> {
         if ask.verb != "create" || ask.target.name.is_some() != ask.target.subresource.is_some() {
             return Err(Status::no_such_method());
         }
         let ((_, spelling), kind) = (ask.form(&[Form::Object])?, Kind::new(self));
         let (object, options) = resource::posted(&kind, &ask)?;
-        // A binding is admitted where it is carried out, as the scheduler's are.
-        let mut object = match self {
-            Self::Binding => object,
-            _ => {
-                super::connect::admit_sent(server, &ask.actor, &ask.target, object, &options)
-                    .await?
-            }
-        };
+        let mut object = Box::pin(self.admit(server, &ask, object, &options)).await?;
         object.fields_mut().entry("metadata").or_insert_with(|| json!({}));
         match self {
             Self::TokenRequest => token::issue(server, &ask, &kind, &mut object).await?,
@@ -115,7 +137,6 @@ impl Review {
                     let why = "name in URL does not match name in Binding object";
                     return Err(Status::bad_request(why));
                 }
-                object.set("/metadata/namespace", ask.target.namespace.clone());
                 server.registry.create_binding(&ask.actor, object.clone(), &options).await?;
                 *object.as_value_mut() = success(201);
             }
@@ -146,7 +167,7 @@ async fn authenticate(server: &Server, review: &Object) -> Result<Value, Status>
     if audiences.is_empty() {
         audiences.push(ISSUER.to_owned());
     }
-    match server.bearers.review(token, &audiences).await {
+    match server.bearers.review(token.trim(), &audiences).await {
         Ok((user, common)) => Ok(json!({"authenticated": true, "user": user, "audiences": common})),
         Err(Rejection::Invalid(why)) => {
             let errors = ["invalid bearer token".to_owned(), why];
@@ -161,10 +182,14 @@ async fn rules(server: &Server, user: &Actor, review: &Object) -> Result<Value, 
     if namespace.is_empty() {
         return Err(Status::bad_request("no namespace on request"));
     }
-    let (rules, errors) = server.authorizer.rules(user, namespace).await?;
+    let (rules, mut errors) = server.authorizer.rules(user, namespace).await?;
+    let incomplete = user.node().is_some();
+    if incomplete {
+        errors.insert(0, "node authorizer does not support user rule resolution".into());
+    }
     let (objects, paths): (Vec<_>, Vec<_>) = rules.iter().partition(|rule| rule.paths.is_empty());
     let mut status =
-        json!({"resourceRules": objects, "nonResourceRules": paths, "incomplete": false});
+        json!({"resourceRules": objects, "nonResourceRules": paths, "incomplete": incomplete});
     if !errors.is_empty() {
         status["evaluationError"] = aggregate(&errors).into();
     }
@@ -192,6 +217,22 @@ fn check(review: &Object, user: &Actor, local: Option<&str>) -> Causes {
     if !review.name().is_empty() {
         causes.reject(review.as_value(), "metadata", &Path::root(""), "must be empty");
     }
+    for field in ["fieldSelector", "labelSelector"] {
+        let Some(selector) = resource.get(field).filter(|one| !one.is_null()) else { continue };
+        let path = path.child("resourceAttributes").child(field);
+        match (text(selector, "rawSelector"), list(&selector["requirements"])) {
+            ("", []) => {
+                let why =
+                    format!("when {path} is specified, requirements or rawSelector is required");
+                causes.required(&path.child("requirements"), &why);
+            }
+            ("", _) | (_, []) => {}
+            (raw, _) => {
+                let why = "may not specified at the same time as requirements";
+                causes.invalid(&path.child("rawSelector"), raw, why);
+            }
+        }
+    }
     let namespace = text(resource, "namespace");
     if local.is_some() && !other.is_null() {
         let why = "disallowed on this kind of request";
@@ -206,6 +247,8 @@ fn check(review: &Object, user: &Actor, local: Option<&str>) -> Causes {
 async fn access(server: &Server, user: &Actor, spec: &Value) -> Result<Value, Status> {
     let other = Some(&spec["nonResourceAttributes"]).filter(|other| !other.is_null());
     let field = |name| text(other.unwrap_or_else(|| &spec["resourceAttributes"]), name);
+    let selector = &spec["resourceAttributes"]["fieldSelector"];
+    let raw = FieldSelector::parse(&POD, text(selector, "rawSelector")).unwrap_or_default();
     let wanted = Attributes {
         verb: field("verb"),
         group: field("group"),
@@ -213,7 +256,7 @@ async fn access(server: &Server, user: &Actor, spec: &Value) -> Result<Value, St
         subresource: field("subresource"),
         namespace: field("namespace"),
         name: field("name"),
-        node: selected_node(&spec["resourceAttributes"]["fieldSelector"]).unwrap_or_default(),
+        node: selected_node(selector).or_else(|| raw.required("spec.nodeName")).unwrap_or_default(),
         path: other.map(|_| field("path")),
     };
     let decision = server.authorizer.decide(user, &wanted).await?;

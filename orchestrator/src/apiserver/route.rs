@@ -46,7 +46,8 @@ pub(crate) struct Target {
     pub(crate) namespace: Option<String>,
     pub(crate) name: Option<String>,
     pub(crate) subresource: Option<String>,
-    /// What follows a `proxy` subresource, as it was written: empty, or beginning with a slash.
+    /// What follows a `proxy` subresource, or any of an extension server's: empty, or beginning
+    /// with a slash.
     pub(crate) rest: Option<String>,
     /// The path has the deprecated form `/api/v1/watch/pods`.
     pub(crate) watch: bool,
@@ -122,7 +123,8 @@ fn target(group: &str, version: &str, rest: &[&str]) -> Route {
     found.resource = (*resource).to_owned();
     found.name = after.first().map(|name| (*name).to_owned());
     found.subresource = after.get(1).map(|name| (*name).to_owned());
-    if after.len() > 2 || (found.watch && found.subresource.is_some()) {
+    found.rest = (after.len() > 2).then(|| format!("/{}", after[2..].join("/")));
+    if (found.rest.is_some() && group.is_empty()) || (found.watch && found.subresource.is_some()) {
         return Route::Unknown;
     }
     Route::Resource(found)
@@ -193,9 +195,9 @@ impl Query {
 
     /// Whether a flag is set: present and neither `0` nor `false`, which Python writes `False`.
     pub(crate) fn flag(&self, name: &str) -> bool {
-        self.0
-            .iter()
-            .any(|(key, value)| key == name && !value.eq_ignore_ascii_case("false") && value != "0")
+        self.all(name)
+            .next()
+            .is_some_and(|value| !value.eq_ignore_ascii_case("false") && value != "0")
     }
 
     /// A number, with the name of the parameter if it is none.
@@ -281,7 +283,8 @@ mod tests {
 
     #[test]
     fn queries() {
-        let query = Query::parse("a=1&b=x%3Dy&watch&c=&a=2&d=p+q").expect("well formed");
+        let query =
+            Query::parse("a=1&b=x%3Dy&watch&nope=0&nope=1&c=&a=2&d=p+q").expect("well formed");
         assert_eq!(query.get("a"), Some("1"));
         assert_eq!(query.get("b"), Some("x=y"));
         assert_eq!(query.get("c"), None);

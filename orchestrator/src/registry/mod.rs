@@ -67,6 +67,7 @@ use crate::etcd::{Range, Store, StoreError};
 pub struct Registry {
     shared: Arc<Shared>,
     validator: Option<Arc<dyn Validator>>,
+    calls_hooks: bool,
 }
 
 #[derive(Debug)]
@@ -90,6 +91,7 @@ impl Registry {
         let event_lease = tokio::sync::Mutex::default();
         Self {
             validator: None,
+            calls_hooks: true,
             shared: Arc::new(Shared {
                 hooks: dynamic::Latest::default(),
                 clients: Mutex::default(),

@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::annotations::annotate;
 use super::{Actor, Registry};
 use crate::api::kinds::{NODE, POD, SECRET, SERVICE_ACCOUNT};
 use crate::api::status::quoted;
@@ -139,9 +140,11 @@ impl Registry {
             private["warnafter"] = accepted_until.into();
             accepted_until = now.as_second() + EXTENDED_SECONDS;
         }
+        let id = super::new_uid();
+        annotate("authentication.kubernetes.io/issued-credential-id", &format!("JTI={id}"));
         let token = keys.sign(&json!({
             "iss": ISSUER, "sub": user::of_account(namespace, account.name()),
-            "aud": request.audiences, "jti": super::new_uid(),
+            "aud": request.audiences, "jti": id,
             "iat": now.as_second(), "nbf": now.as_second(), "exp": accepted_until,
             PRIVATE: private,
         }));

@@ -30,6 +30,11 @@ impl Api {
         serde_json::from_str(&said.out).unwrap_or_else(|_| panic!("{path}: {}", said.err))
     }
 
+    /// The command that posts an object to a path.
+    pub(super) fn posting(&self, path: &str, object: &Value) -> String {
+        format!("{} --raw {path}", self.manifest(&object.to_string()))
+    }
+
     /// The status of a TokenReview.
     pub(super) async fn review(&self, token: &str, audiences: &[&str]) -> Value {
         let review = json!({"spec": {"token": token, "audiences": audiences}});
@@ -52,9 +57,16 @@ async fn a_token_lasts_as_long_as_what_it_is_bound_to() {
     let me = api.may("admin", &format!("--token={token} auth whoami")).await;
     assert!(me.contains("kubernetes-admin"), "the certificate comes first: {me}");
 
-    let keys = api.may("nobody", &format!("--token={token} get --raw /openid/v1/jwks")).await;
-    let keys: Value = serde_json::from_str(&keys).expect("JSON");
+    assert_eq!(api.review(&format!("{token}\n"), &[]).await["authenticated"], true);
+
+    let read = async |path: &str| -> Value {
+        let text = api.may("nobody", &format!("--token={token} get --raw {path}")).await;
+        serde_json::from_str(&text).expect("JSON")
+    };
     let parsed = Jwt::parse(&token).expect("a JWT");
+    let provider = read("/.well-known/openid-configuration").await;
+    let path = provider["jwks_uri"].as_str().and_then(|uri| uri.strip_prefix(parsed.issuer()));
+    let keys = read(path.expect("at the issuer")).await;
     let mut claims = parsed.verify(keys["keys"].as_array().expect("keys")).expect("signed").clone();
     claims["exp"] = json!(1_000_000);
     let expired = super::pki(api.folder.path().join("pki")).token_keys.sign(&claims);
@@ -135,5 +147,81 @@ async fn each_part_of_another_identity_takes_permission() {
     api.may_not("jane", "get --raw /api --as=ann --as-uid=1", r#""uids""#).await;
     let me = api.may("admin", "auth whoami --as=system:serviceaccount:a:b").await;
     assert!(me.contains("system:serviceaccounts:a system:authenticated"), "{me}");
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_update_or_an_apply_that_creates_takes_the_verb_create() {
+    let Some(api) = Api::start().await else { return };
+    api.line("create role r --verb=get,update,patch --resource=endpoints").await;
+    api.line("create rolebinding r --role=r --user=jane").await;
+    let put = "replace --raw /api/v1/namespaces/default/endpoints/a";
+    let lines = [("a", put), ("b", "apply --server-side")].map(|(name, how)| {
+        let object = json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": name}});
+        api.manifest(&object.to_string()).replacen("create", how, 1)
+    });
+    for line in &lines {
+        api.may_not("jane", line, r#"cannot create resource "endpoints""#).await;
+    }
+    api.line("create role c --verb=create --resource=endpoints").await;
+    api.line("create rolebinding c --role=c --user=jane").await;
+    for line in &lines {
+        api.may("jane", line).await;
+    }
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_role_is_the_sum_of_those_that_it_selects() {
+    let Some(api) = Api::start().await else { return };
+    let controllers = api.control();
+    api.line("create clusterrole part --verb=create --resource=clusterroles").await;
+    api.line("label clusterrole part a=b").await;
+    api.line("create clusterrole sum --aggregation-rule=a=b").await;
+    api.line("create clusterrolebinding sum --clusterrole=sum --user=jane").await;
+    api.until("auth can-i create clusterroles --as=jane", "yes").await;
+    api.may_not(
+        "jane",
+        "create clusterrole own --aggregation-rule=c=d",
+        "cluster-admin privileges",
+    )
+    .await;
+    drop(controllers);
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_part_of_a_claims_status_takes_its_own_permission() {
+    let Some(api) = Api::start().await else { return };
+    let claim = "apiVersion: resource.k8s.io/v1\nkind: ResourceClaim\nmetadata: {name: c}\n\
+        spec: {devices: {requests: [{name: r, exactly: {deviceClassName: gpu}}]}}";
+    api.line(&api.manifest(claim)).await;
+    let grant = async |part: &str, verb: &str| {
+        let rules = json!([{
+            "apiGroups": ["resource.k8s.io"], "verbs": ["get", verb],
+            "resources": [format!("resourceclaims/{part}")],
+        }]);
+        let role = json!({"metadata": {"name": part}, "rules": rules});
+        api.post("/apis/rbac.authorization.k8s.io/v1/clusterroles", role).await;
+        api.line(&format!("create clusterrolebinding {part} --clusterrole={part} --user=jane"))
+            .await;
+    };
+    let patch = |status: Value| {
+        format!("patch resourceclaim c --subresource=status -p {}", json!({"status": status}))
+    };
+    let allocate = |admin: bool| {
+        let result = json!({"request": "r", "driver": "a.b", "pool": "p", "device": "d", "adminAccess": admin});
+        patch(json!({"allocation": {"devices": {"results": [result]}}}))
+    };
+    api.may_not("admin", &allocate(true), "admin access to devices requires").await;
+    grant("status", "patch").await;
+    let report = patch(json!({"devices": [{"driver": "a.b", "pool": "p", "device": "d"}]}));
+    for (line, part, verb) in
+        [(allocate(false), "binding", "patch"), (report, "driver", "arbitrary-node:patch")]
+    {
+        api.may_not("jane", &line, &format!("resourceclaims/{part}")).await;
+        grant(part, verb).await;
+        api.may("jane", &line).await;
+    }
     api.end().await;
 }

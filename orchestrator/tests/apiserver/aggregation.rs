@@ -1,5 +1,7 @@
 //! An extension API server behind an `APIService`.
 
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
 use serde_json::{Value, json};
 
 use super::hook::{Hook, SERVICE};
@@ -17,6 +19,11 @@ spec:
 /// Serves one kind, whose objects show the headers of the request.
 fn answer(head: &http::request::Parts, _: &Value) -> Value {
     if head.uri.path() == "/apis/example.com/v1" {
+        // Four replicas hang: probed one after another, they would take 28 seconds.
+        static PROBES: AtomicUsize = AtomicUsize::new(0);
+        if PROBES.fetch_add(1, SeqCst) < 4 {
+            return Value::Null;
+        }
         let echoes =
             json!({"name": "echoes", "kind": "Echo", "namespaced": false, "verbs": ["get"]});
         return json!({"kind": "APIResourceList", "groupVersion": "example.com/v1", "resources": [echoes]});
@@ -42,7 +49,7 @@ async fn requests_are_authorized_and_proxied_with_their_user() {
     let path = "/apis/example.com/v1/echoes/e";
     api.kubectl(&["get", "--raw", path]).await.failed("ServiceUnavailable");
     api.apply(&[], SERVICE).await.succeeded();
-    api.line("wait --for=condition=Available apiservice/v1.example.com").await;
+    api.line("wait --timeout=27s --for=condition=Available apiservice/v1.example.com").await;
     assert!(api.line("api-resources").await.contains("echoes"));
 
     let get = ["get", "echoes", "e", "-o", "jsonpath={.headers}"];
@@ -55,7 +62,11 @@ async fn requests_are_authorized_and_proxied_with_their_user() {
         "{headers}"
     );
     let pki = pki(api.folder.path().join("pki"));
-    let echoed = tls::ask(&pki, api.address, "GET", path, "X-Remote-Group: claimed\r\n\r\n").await;
+    let claims = "X-Remote-Group: claimed\r\nX-Forwarded-For: 10.0.0.1\r\n\r\n";
+    let echoed = tls::ask(&pki, api.address, "GET", &format!("{path}/part/of/it"), claims).await;
+    assert!(echoed.contains("10.0.0.1, 127.0.0.1"), "{echoed}");
+    api.may_not("admin", "get --raw /apis/apps/v1/nodes/n/proxy/x", "could not find the requested")
+        .await;
     assert!(echoed.contains("system:masters") && !echoed.contains("claimed"), "{echoed}");
     api.kubectl(&["get", "echoes", "moved"]).await.failed("attempted to redirect");
     api.end().await;

@@ -1,6 +1,26 @@
 //! CEL: admission policies, and the validation rules of custom resources.
 
+use serde_json::{Value, json};
+
 use super::{Api, WEB};
+
+impl Api {
+    /// Sets the one policy, `p`, which denies all operations on a resource by an expression.
+    pub(super) async fn policy(&self, resource: &str, expression: &str, more: Value) {
+        let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["*"], "resources": [resource]});
+        let mut spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": expression}]});
+        json_patch::merge(&mut spec, &more);
+        let head = "apiVersion: admissionregistration.k8s.io/v1\nmetadata: {name: p}";
+        let both = format!(
+            "{head}\nkind: ValidatingAdmissionPolicy\nspec: {spec}\n---\n{head}\n\
+             kind: ValidatingAdmissionPolicyBinding\nspec: {{policyName: p, validationActions: [Deny]}}"
+        );
+        self.apply(&["--validate=false"], &both).await.succeeded();
+    }
+}
+
+const ONLY_WARN: &str =
+    r#"patch validatingadmissionpolicybinding p -p {"spec":{"validationActions":["Warn"]}}"#;
 
 const POLICIES: &str = r#"
 apiVersion: admissionregistration.k8s.io/v1
@@ -69,6 +89,56 @@ async fn policies_mutate_deny_and_warn() {
     let said =
         api.as_user("jane", &["patch", "validatingadmissionpolicy/few", "-p", secrets]).await;
     said.failed("must have \"get\" permission");
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn policies_see_subresources_as_they_are_asked_for() {
+    const CORE: &str = "/api/v1/namespaces/default";
+    let Some(api) = Api::start().await else { return };
+    api.line("run p --image=x").await;
+    let get = |part| format!("get --raw {CORE}/pods/p/{part}");
+    let sent = json!({"metadata": {"name": "p"}, "target": {"name": "n1"}});
+    for (resource, expression, line) in [
+        ("pods/portforward", "!(22 in object.ports)", get("portforward?ports=80,22")),
+        ("pods/proxy", "object.path != '/admin'", get("proxy/%61dmin")),
+        ("bindings", "object.target.name != 'n1'", api.posting(&format!("{CORE}/bindings"), &sent)),
+    ] {
+        api.policy(resource, expression, json!({})).await;
+        api.may_not("admin", &line, "failed expression").await;
+    }
+    let unlabelled = json!({"matchExpressions": [{"key": "a", "operator": "DoesNotExist"}]});
+    let select = |field: &str| json!({"matchConstraints": {field: unlabelled}});
+    api.policy("namespaces/status", "false", select("namespaceSelector")).await;
+    let label =
+        r#"patch namespace default --subresource=status -p {"metadata":{"labels":{"a":"b"}}}"#;
+    api.may_not("admin", label, "failed expression").await;
+
+    // A connection has no labels, and an eviction is neither an update nor a deletion.
+    api.policy("pods/*", "request.operation == 'CREATE'", select("objectSelector")).await;
+    api.may_not("admin", &get("exec"), "does not have a host assigned").await;
+    api.may_not("admin", "delete pod p", "failed expression").await;
+    api.line(&api.posting(&format!("{CORE}/pods/p/eviction"), &sent)).await;
+    api.policy("pods/exec", "false", json!({})).await;
+    api.line(ONLY_WARN).await;
+    api.may_not("admin", &get("exec"), "Warning: Validation failed").await;
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_policy_that_cannot_be_evaluated_refuses() {
+    let Some(api) = Api::start().await else { return };
+    let create = "create secret generic s";
+    api.policy("secrets", "true", json!({"paramKind": {"apiVersion": "a.b/v1", "kind": "C"}}))
+        .await;
+    api.may_not("admin", create, "failed to find resource referenced by paramKind").await;
+    let annotation = json!({"key": "k", "valueExpression": "string(object.data.absent)"});
+    api.policy("secrets", "true", json!({"auditAnnotations": [annotation]})).await;
+    api.line(ONLY_WARN).await;
+    api.may_not("admin", create, "resulted in error").await;
+    api.apply(&[], &POLICIES.replace("replicas + 1", "replicas / 0")).await.succeeded();
+    api.may_not("admin", "create deployment d --image=x", "deployment: policy 'more' with binding")
+        .await;
     api.end().await;
 }
 

@@ -125,11 +125,19 @@ async fn the_audit_log_tells_as_much_as_its_policy_asks() {
     api.may_not("nobody", "get --raw /api/v1/secrets", "logged in").await;
     api.may("admin", "label namespace default pod-security.kubernetes.io/audit=restricted").await;
     api.may("admin", "run p --image=x").await;
+    api.line("create serviceaccount robot").await;
+    api.line("create token robot").await;
+    let validations = json!({"validations": [{"expression": "false"}, {"expression": "1 == 2"}]});
+    api.policy("secrets", "", validations).await;
+    api.line(r#"patch validatingadmissionpolicybinding p -p {"spec":{"validationActions":["Deny","Audit"]}}"#).await;
+    api.may_not("admin", "create secret generic t", "failed expression: false").await;
     api.end().await;
     let log = std::fs::read_to_string(file.path()).expect("reads");
     let events: Vec<Value> =
         log.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
-    let [secret, denied, stranger, pod] = events.as_slice() else { panic!("{log}") };
+    let [secret, denied, stranger, pod, _, token, refused] = events.as_slice() else {
+        panic!("{log}")
+    };
     assert_eq!((&secret["objectRef"]["name"], secret.get("requestObject")), (&json!("s"), None));
     assert_eq!(secret["sourceIPs"], json!(["127.0.0.1"]));
     assert_eq!(denied["user"]["username"], "kubernetes-admin");
@@ -139,4 +147,11 @@ async fn the_audit_log_tells_as_much_as_its_policy_asks() {
     assert_eq!(pod["requestObject"]["kind"], "Pod");
     assert_eq!(pod["responseObject"]["status"]["phase"], "Pending");
     assert!(pod["annotations"]["pod-security.kubernetes.io/audit-violations"].is_string());
+    assert_eq!(
+        pod["annotations"]["pod-security.kubernetes.io/enforce-policy"],
+        "privileged:latest"
+    );
+    assert!(token["annotations"]["authentication.kubernetes.io/issued-credential-id"].is_string());
+    let failures = &refused["annotations"]["validation.policy.admission.k8s.io/validation_failure"];
+    assert!(failures.as_str().is_some_and(|all| all.contains(r#""expressionIndex":1"#)), "{log}");
 }

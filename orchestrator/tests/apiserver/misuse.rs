@@ -143,3 +143,81 @@ async fn a_refused_upgrade_leaves_no_way_to_the_kubelet() {
     }
     api.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_role_lets_a_node_take_pods_or_devices() {
+    let Some(api) = Api::start().await else { return };
+    let node = |line: &str| format!("{line} --as=system:node:n1 --as-group=system:nodes");
+    api.may_not("admin", &node("get endpointslices"), "forbidden").await;
+    assert!(api.attempt("admin", &node("auth can-i --list")).await.err.contains("incomplete"));
+    let review = |selector| {
+        let wanted = json!({"verb": "list", "resource": "pods", "fieldSelector": selector});
+        let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+        node(&api.posting(path, &json!({"spec": {"resourceAttributes": wanted}})))
+    };
+    api.may_not("admin", &review(json!({})), "requirements or rawSelector is required").await;
+    let own = api.line(&review(json!({"rawSelector": "spec.nodeName=n1"}))).await;
+    assert!(own.contains(r#""allowed":true"#), "{own}");
+    let slice = |name: &str| {
+        let spec = json!({"nodeName": name, "driver": "a.b", "pool": {"name": "p", "resourceSliceCount": 1}});
+        api.posting(
+            "/apis/resource.k8s.io/v1/resourceslices",
+            &json!({"metadata": {"name": name}, "spec": spec}),
+        )
+    };
+    api.line(&node(&slice("n1"))).await;
+    api.line(&node("get resourceslice n1")).await;
+
+    api.line("create clusterrolebinding all --clusterrole=cluster-admin --group=system:nodes")
+        .await;
+    let spec = json!({"nodeName": "n1", "resourceClaims": [{"name": "c", "resourceClaimTemplateName": "t"}]});
+    api.line(&format!("run own --image=x --overrides={}", json!({"spec": spec}))).await;
+    api.line("run p --image=x").await;
+    let status =
+        json!({"status": {"resourceClaimStatuses": [{"name": "c", "resourceClaimName": "x"}]}});
+    let sent = json!({"metadata": {"name": "p"}, "target": {"name": "n1"}});
+    let post = |part| api.posting(&format!("/api/v1/namespaces/default/pods/p/{part}"), &sent);
+    for (line, refusal) in [
+        (slice("n2"), "same NodeName"),
+        (post("binding"), "unexpected pod subresource"),
+        (post("eviction"), "can only evict"),
+        (format!("patch pod own --subresource=status -p {status}"), "claim statuses"),
+    ] {
+        api.may_not("admin", &node(&line), refusal).await;
+    }
+    api.may_not("admin", &node("create configmap m").replace("n1", ""), "could not determine node")
+        .await;
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_ephemeral_container_passes_the_same_admission_as_others() {
+    let Some(api) = Api::start().await else { return };
+    let account = "apiVersion: v1\nkind: ServiceAccount\nsecrets: [{name: own}]\n\
+        metadata: {name: default, annotations: {kubernetes.io/enforce-mountable-secrets: 'true'}}";
+    api.line(&api.manifest(account)).await;
+    api.line("label namespace default pod-security.kubernetes.io/enforce=baseline").await;
+    api.line("run p --image=x").await;
+    api.policy(
+        "pods/ephemeralcontainers",
+        "object.spec.ephemeralContainers.all(c, c.image == 'x')",
+        json!({}),
+    )
+    .await;
+    let custom = api.folder.path().join("custom.json");
+    let debug = format!("debug p --image=x --profile=baseline --custom={}", custom.display());
+    let from = |name| json!({"envFrom": [{"secretRef": {"name": name}}]});
+    let key = json!({"name": "A", "valueFrom": {"secretKeyRef": {"name": "other", "key": "k"}}});
+    for (container, refusal) in [
+        (from("other"), "does not reference that secret"),
+        (json!({"env": [key]}), "does not reference that secret"),
+        (json!({"securityContext": {"privileged": true}}), "violates PodSecurity"),
+    ] {
+        std::fs::write(&custom, container.to_string()).expect("writes");
+        api.may_not("admin", &debug, refusal).await;
+    }
+    std::fs::write(&custom, from("own").to_string()).expect("writes");
+    api.may_not("admin", &format!("{debug} --image=y"), "failed expression").await;
+    api.line(&debug).await;
+    api.end().await;
+}

@@ -87,3 +87,15 @@ async fn a_namespace_holds_its_pods_to_a_standard() {
     assert!(said.ok && said.err.contains("would violate PodSecurity"), "{}", said.err);
     api.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_namespace_that_is_missing_or_ending_takes_nothing_new() {
+    let Some(api) = Api::start().await else { return };
+    let run = r#"-n a run p --image=x --overrides={"spec":{"serviceAccountName":"robot"}}"#;
+    api.may_not("admin", run, r#"namespaces "a" not found"#).await;
+    api.line("create namespace a").await;
+    api.line("-n a create serviceaccount robot").await;
+    api.line("delete namespace a --wait=false").await;
+    api.may_not("admin", "-n a create token robot", "being terminated").await;
+    api.end().await;
+}

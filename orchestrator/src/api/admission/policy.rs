@@ -106,6 +106,9 @@ pub(crate) struct Policy {
     pub(crate) mutations: Vec<(Program, bool)>,
 }
 
+/// The key and value of an audit annotation, or why its expression has failed.
+type Annotation<'a> = Result<(&'a str, String), String>;
+
 /// Why a policy is against a request.
 #[derive(Debug)]
 pub(crate) struct Denial {
@@ -114,11 +117,13 @@ pub(crate) struct Denial {
     pub(crate) reason: &'static str,
     /// An expression failed, so that the failure policy decides.
     pub(crate) is_error: bool,
+    /// Which validation has failed.
+    pub(crate) index: usize,
 }
 
 impl Denial {
     pub(crate) fn error(message: String) -> Self {
-        Self { message, code: 422, reason: "Invalid", is_error: true }
+        Self { message, code: 422, reason: "Invalid", is_error: true, index: 0 }
     }
 }
 
@@ -150,29 +155,30 @@ impl Policy {
     }
 
     /// What speaks against a request, and its audit annotations.
-    pub(crate) fn validate(&self, input: Input<'_>) -> (Vec<Denial>, Vec<(&str, String)>) {
+    pub(crate) fn validate(&self, input: Input<'_>) -> (Vec<Denial>, Vec<Annotation<'_>>) {
         match self.conditions.hold(input) {
             Ok(true) => {}
             other => return (other.err().map(Denial::error).into_iter().collect(), Vec::new()),
         }
         let mut evaluator = input.evaluator(cel::BUDGET, &self.variables);
         let (mut denials, mut annotations) = (Vec::new(), Vec::new());
-        for ((program, message), spec) in
-            self.validations.iter().zip(list(&self.spec["validations"]))
+        for (index, ((program, message), spec)) in
+            self.validations.iter().zip(list(&self.spec["validations"])).enumerate()
         {
-            match evaluator.holds(program) {
-                Ok(true) => {}
-                Ok(false) => denials.push(denial(spec, evaluator.message(message.as_ref()))),
-                Err(error) => denials.push(Denial::error(failure(program, &error))),
-            }
+            let denial = match evaluator.holds(program) {
+                Ok(true) => continue,
+                Ok(false) => denial(spec, evaluator.message(message.as_ref())),
+                Err(error) => Denial::error(failure(program, &error)),
+            };
+            denials.push(Denial { index, ..denial });
         }
         for (key, program) in &self.annotations {
             match evaluator.run(program) {
                 Ok(cel::Value::String(text)) if !text.trim().is_empty() => {
-                    annotations.push((key.as_str(), text.trim().to_owned()))
+                    annotations.push(Ok((key.as_str(), text.trim().to_owned())))
                 }
                 Ok(_) => {}
-                Err(error) => denials.push(Denial::error(failure(program, &error))),
+                Err(error) => annotations.push(Err(failure(program, &error))),
             }
         }
         (denials, annotations)
@@ -217,7 +223,7 @@ fn denial(validation: &Value, computed: Option<String>) -> Denial {
         "RequestEntityTooLarge" => (413, "RequestEntityTooLarge"),
         _ => (422, "Invalid"),
     };
-    Denial { message, code, reason, is_error: false }
+    Denial { message, code, reason, is_error: false, index: 0 }
 }
 
 fn compile(spec: &Value, one: &Value, field: &str) -> Program {

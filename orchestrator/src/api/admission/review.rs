@@ -69,9 +69,12 @@ fn is_strict(review: &Value) -> bool {
 /// The operations of the JSON patch in an admission response.
 pub(crate) fn patch(asked: &Value, response: &Value, mutating: bool) -> Result<Vec<Value>, String> {
     let encoded = text(response, "patch");
+    // A faulty patch must not turn a refusal into a failure, which may be ignored.
+    let refuses = response["allowed"] != true;
     if is_strict(asked) {
         match (mutating, !encoded.is_empty(), response["patchType"].as_str()) {
             (_, false, None) | (true, true, Some("JSONPatch")) => Ok(()),
+            (true, true, Some(_)) if refuses => Ok(()),
             (false, true, _) => Err("validating webhook may not return response.patch"),
             (false, false, _) => Err("validating webhook may not return response.patchType"),
             (true, true, None) => Err("webhook returned response.patch but not response.patchType"),
@@ -79,7 +82,7 @@ pub(crate) fn patch(asked: &Value, response: &Value, mutating: bool) -> Result<V
             (true, true, _) => Err("unsupported patch type"),
         }?;
     }
-    if encoded.is_empty() || !mutating {
+    if encoded.is_empty() || !mutating || refuses {
         return Ok(Vec::new());
     }
     let json = bytes::decode(encoded).map_err(|why| why.to_string())?;
@@ -111,4 +114,21 @@ pub(crate) fn refusal(webhook: &str, status: &Value) -> Status {
 
 fn reason(of: &Value) -> &'static str {
     REASONS.into_iter().find(|known| of["reason"] == *known).unwrap_or("")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_patch_of_a_refusal_is_not_read() {
+        let asked = json!({"apiVersion": "admission.k8s.io/v1"});
+        for (kind, allowed) in
+            [("JSONPatch", true), ("JSONPatch", false), ("x", true), ("x", false)]
+        {
+            let response =
+                json!({"allowed": allowed, "patchType": kind, "patch": bytes::encode(b"{}")});
+            assert_eq!(patch(&asked, &response, true).is_err(), allowed, "{response}");
+        }
+    }
 }

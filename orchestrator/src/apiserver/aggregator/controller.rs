@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
 use futures_util::FutureExt as _;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_ok};
 use http_body_util::{BodyExt as _, Limited};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
@@ -26,6 +26,8 @@ use crate::registry::{Actor, DeleteOptions, ListOptions, Part, WatchOptions, Wri
 const PROBE_EVERY: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_secs(2);
 const PROBE_WITHIN: Duration = Duration::from_secs(5);
+/// Requests of one probe. One answer is enough: a replica that is down is no outage.
+const ATTEMPTS: usize = 5;
 const DISCOVERY_BYTES_MAX: usize = 8 << 20;
 /// Marks the `APIServices` that are made here.
 const AUTOMANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
@@ -106,9 +108,10 @@ async fn probe(server: &Server, spec: &Value) -> Probe {
     };
     let path = format!("/apis/{}/{}", text(spec, "group"), text(spec, "version"));
     let which = format!("service/{} in {:?}", text(service, "name"), text(service, "namespace"));
-    let found = timeout(PROBE_WITHIN, discover(server, spec, &path)).await;
+    let attempts = select_ok([(); ATTEMPTS].map(|()| discover(server, spec, &path).boxed()));
+    let found = timeout(PROBE_WITHIN, attempts).await;
     let (resources, reason, message) = match found.unwrap_or_else(|late| Err(late.into())) {
-        Ok(resources) => (Some(resources), "Passed", "all checks passed".into()),
+        Ok((resources, _)) => (Some(resources), "Passed", "all checks passed".into()),
         Err(why) if why.downcast_ref().is_some_and(Status::is_not_found) => {
             (None, "ServiceNotFound", format!("{which} is not present"))
         }

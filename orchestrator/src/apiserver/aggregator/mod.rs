@@ -157,11 +157,8 @@ async fn send(
     Ok(Box::pin(Exchange::over(Box::pin(handshake).await?, request)).await?)
 }
 
-/// Says who asks, in the place of whatever the client has said of that.
+/// Says who asks. What the client has said of that is not [forwarded](proxy::forwarded).
 fn introduce(actor: &Actor, headers: &mut HeaderMap) -> anyhow::Result<()> {
-    let claimed: Vec<_> =
-        headers.keys().filter(|name| name.as_str().starts_with("x-remote-")).cloned().collect();
-    claimed.iter().for_each(|name| drop(headers.remove(name)));
     let mut add = |name: &str, value: &str| {
         headers.try_append(
             HeaderName::try_from(format!("x-remote-{name}"))?,

@@ -6,7 +6,6 @@ use std::io::Write;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use http::header::USER_AGENT;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response};
 use http_body_util::BodyExt as _;
@@ -51,15 +50,24 @@ impl Audit {
         if verdict.level == Level::None {
             return None;
         }
-        let agent =
-            head.headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or("");
+        let header = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
+        let agent = header("user-agent").unwrap_or("");
+        let id = header("audit-id").filter(|id| !id.is_empty());
+        // What proxies claim, then what is known.
+        let claimed = ["x-forwarded-for", "x-real-ip"]
+            .into_iter()
+            .filter_map(header)
+            .flat_map(|list| list.split(','));
+        let mut sources: Vec<_> =
+            claimed.filter_map(|one| one.trim().parse().ok()).chain(source).collect();
+        sources.dedup();
         let mut event = json!({
             "kind": "Event", "apiVersion": API_VERSION, "level": verdict.level,
-            "auditID": uuid::Uuid::new_v4().to_string(),
+            "auditID": id.map_or_else(|| uuid::Uuid::new_v4().to_string(), str::to_owned),
             "requestURI": head.uri.path_and_query().map(ToString::to_string),
             "verb": wanted.verb,
             "user": sender.map_or_else(|| json!({}), |sender| json!(sender)),
-            "sourceIPs": source.as_slice(),
+            "sourceIPs": sources,
             "userAgent": agent.get(..USER_AGENT_MAX).unwrap_or(agent),
             "requestReceivedTimestamp": time::micros(Timestamp::now()),
         });
@@ -76,8 +84,9 @@ impl Audit {
             event["objectRef"] = fields.into_iter().filter(|(_, text)| !text.is_empty()).collect();
         }
         let (audit, annotations) = (Arc::clone(self), Annotations::current());
-        let mut record =
-            Record { audit, verdict, event, annotations, stays: false, response: None };
+        let stays = wanted.verb == "watch"
+            || matches!(wanted.subresource, "attach" | "exec" | "log" | "portforward" | "proxy");
+        let mut record = Record { audit, verdict, event, annotations, stays, response: None };
         record.write(Stage::RequestReceived);
         Some(record)
     }
@@ -90,8 +99,8 @@ pub(super) struct Record {
     verdict: Verdict,
     event: Value,
     annotations: Annotations,
-    /// The answer may last as long as the client likes.
-    pub(super) stays: bool,
+    /// The answer is no object, and may last as long as the client likes.
+    stays: bool,
     /// The answer so far, where it is to be written.
     response: Option<Vec<u8>>,
 }
@@ -170,6 +179,8 @@ impl Record {
                 .into_iter()
                 .flatten()
                 .for_each(strip);
+            let rows = object.get_mut("rows").and_then(Value::as_array_mut).into_iter().flatten();
+            rows.filter_map(|row| row.get_mut("object")).for_each(strip);
         }
         self.event[field] = object;
     }
@@ -198,6 +209,49 @@ impl Drop for Record {
         }) {
             self.attach("responseObject", object);
         }
+        if self.event.get("responseStatus").is_none() {
+            self.event["responseStatus"] =
+                json!({"metadata": {}, "code": 200, "message": "Connection closed early"});
+        }
         self.write(Stage::ResponseComplete);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The events of one request from 10.0.0.3, which gets this answer if any.
+    async fn events(subresource: &str, answer: Option<&'static str>) -> Vec<Value> {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitManagedFields: true, \
+                      rules: [{level: RequestResponse}]}";
+        let audit = Audit::new(policy, Box::new(file.reopen().expect("opens"))).expect("a policy");
+        let request = http::Request::get("/")
+            .header("audit-id", "7")
+            .header("x-forwarded-for", "10.0.0.1, x, 10.0.0.2");
+        let head = request.body(()).expect("a request").into_parts().0;
+        let wanted = Attributes { subresource, ..Attributes::default() };
+        let record = Arc::new(audit).begin(&head, "10.0.0.3".parse().ok(), None, (&wanted, "v1"));
+        if let Some((record, answer)) = record.zip(answer) {
+            let answer = record.follow(Response::new(crate::apiserver::respond::whole(answer)));
+            answer.into_body().collect().await.expect("reads");
+        }
+        let log = std::fs::read_to_string(file.path()).expect("reads");
+        log.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
+    }
+
+    #[tokio::test]
+    async fn events_tell_the_origin_and_nothing_that_a_pod_has_said() {
+        let table = Some(r#"{"rows": [{"object": {"metadata": {"managedFields": []}}}]}"#);
+        let last = events("", table).await.remove(1);
+        assert_eq!(last["auditID"], "7");
+        assert_eq!(last["sourceIPs"], json!(["10.0.0.1", "10.0.0.2", "10.0.0.3"]));
+        assert_eq!(last["responseObject"]["rows"][0]["object"]["metadata"], json!({}));
+        assert_eq!(events("proxy", table).await[2].get("responseObject"), None);
+        assert_eq!(
+            events("", None).await[1]["responseStatus"]["message"],
+            "Connection closed early"
+        );
     }
 }

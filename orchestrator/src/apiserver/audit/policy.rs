@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::api::rbac::{Attributes, path_matches};
+use crate::api::validate::names;
 use crate::registry::Actor;
 
 /// How much of a request is written.
@@ -79,6 +80,13 @@ impl Policy {
         for (nth, rule) in policy.rules.iter().enumerate() {
             let unnamed =
                 |one: &Resources| one.resources.is_empty() && !one.resource_names.is_empty();
+            let no_group = |one: &Resources| {
+                !matches!(&*one.group, "" | "*") && !names::dns_subdomain(&one.group).is_empty()
+            };
+            let no_path = |path: &String| {
+                let start = path.strip_suffix('*').unwrap_or(path);
+                path != "*" && (!start.starts_with('/') || start.contains('*'))
+            };
             let why = match rule.level {
                 None => "level: Required value",
                 _ if rule.is_about_objects() && !rule.paths.is_empty() => {
@@ -86,6 +94,10 @@ impl Policy {
                 }
                 _ if rule.resources.iter().any(unnamed) => {
                     "using resourceNames requires at least one resource"
+                }
+                _ if rule.resources.iter().any(no_group) => "a group must be a DNS subdomain",
+                _ if rule.paths.iter().any(no_path) => {
+                    "non-resource URLs must begin with '/', and may have '*' only at their end"
                 }
                 _ => continue,
             };
@@ -142,5 +154,25 @@ impl Resources {
         (self.group == wanted.group || self.group == "*")
             && any(&self.resources, resource)
             && any(&self.resource_names, |own| own == wanted.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_that_could_match_nothing_is_refused() {
+        for (rule, good) in [
+            ("resources: [{group: apps}, {group: ''}, {group: '*'}]", true),
+            ("resources: [{group: apps/v1}]", false),
+            ("nonResourceURLs: ['*', /a*]", true),
+            ("nonResourceURLs: [healthz]", false),
+            ("nonResourceURLs: [/*/a]", false),
+        ] {
+            let head = "apiVersion: audit.k8s.io/v1\nkind: Policy";
+            let policy = Policy::parse(&format!("{head}\nrules: [{{level: Metadata, {rule}}}]"));
+            assert_eq!(policy.is_ok(), good, "{rule}");
+        }
     }
 }

@@ -3,7 +3,7 @@
 use futures_util::future::BoxFuture;
 
 use super::{Authorizer, node_restriction};
-use crate::api::kinds::{CLUSTER_ROLE, POD_CERTIFICATE_REQUEST, ROLE};
+use crate::api::kinds::{CLUSTER_ROLE, POD_CERTIFICATE_REQUEST, RESOURCE_CLAIM, ROLE};
 use crate::api::rbac::{self, Attributes, Rule};
 use crate::api::status::quoted;
 use crate::api::user::MASTERS;
@@ -49,6 +49,7 @@ impl Authorizer {
             ("rbac.authorization.k8s.io", true) if matters() => self.check_binding(attempt).await,
             ("rbac.authorization.k8s.io", false) if matters() => self.check_role(attempt).await,
             ("certificates.k8s.io", _) if matters() => self.check_signer(attempt).await,
+            _ if kind == &*RESOURCE_CLAIM => Box::pin(self.check_claim_status(attempt)).await,
             _ => Ok(()),
         }
     }

@@ -9,6 +9,7 @@
 
 mod admission;
 mod components;
+mod devices;
 mod node;
 mod node_restriction;
 mod signers;

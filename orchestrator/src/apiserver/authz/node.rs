@@ -5,7 +5,7 @@
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{Authorizer, Decision};
-use crate::api::kinds::{PERSISTENT_VOLUME, POD, VOLUME_ATTACHMENT};
+use crate::api::kinds::{PERSISTENT_VOLUME, POD};
 use crate::api::rbac::Attributes;
 use crate::api::validate::error::text;
 use crate::api::{Key, Object, Status, schema};
@@ -29,14 +29,17 @@ fn rule(node: &str, wanted: &Attributes<'_>) -> Rule {
     let own = wanted.verb == "create" || wanted.name == node;
     let group = wanted.group;
     match (group, wanted.full_resource().as_str(), wanted.verb) {
-        ("", "pods", "list" | "watch") if wanted.name.is_empty() => only_if(
+        ("", "pods", "list" | "watch") if wanted.name.is_empty() || wanted.node == node => only_if(
             wanted.node == node,
             "can only list/watch pods with spec.nodeName field selector",
         ),
         ("", "pods" | "secrets" | "configmaps", "get" | "list" | "watch")
         | ("", "serviceaccounts" | "persistentvolumeclaims" | "persistentvolumes", "get")
         | ("", "persistentvolumeclaims/status", "update" | "patch")
-        | ("", "serviceaccounts/token" | "pods/eviction", "create")
+        | ("", "serviceaccounts/token", "create")
+        | ("resource.k8s.io", "resourceclaims", "get")
+        | ("resource.k8s.io", "resourceslices", "get" | "update" | "patch" | "delete")
+        | ("certificates.k8s.io", "podcertificaterequests", "get")
         | ("storage.k8s.io", "volumeattachments", "get") => match wanted.name {
             "" => Rule::Refused("No Object name found"),
             _ => Rule::IfRelated,
@@ -56,6 +59,8 @@ fn rule(node: &str, wanted: &Attributes<'_>) -> Rule {
         }
         ("", "pods", "delete")
         | ("", "pods/status", "update" | "patch")
+        | ("", "pods/eviction", "create")
+        | ("resource.k8s.io", "resourceslices", "create")
         | ("", "endpoints", "get")
         | ("" | "events.k8s.io", "events", "create" | "update" | "patch")
         | ("authentication.k8s.io", "tokenreviews", "create")
@@ -73,8 +78,11 @@ fn rule(node: &str, wanted: &Attributes<'_>) -> Rule {
             wanted.node == node,
             "can only list/watch podcertificaterequests with nodeName field selector",
         ),
+        ("resource.k8s.io", "resourceslices", "list" | "watch") => only_if(
+            wanted.node == node,
+            "can only list/watch resourceslices with nodeName field selector",
+        ),
         ("", "services", verb)
-        | ("discovery.k8s.io", "endpointslices", verb)
         | ("storage.k8s.io", "csidrivers", verb)
         | ("node.k8s.io", "runtimeclasses", verb)
         | ("certificates.k8s.io", "certificatesigningrequests" | "clustertrustbundles", verb) => {
@@ -104,10 +112,15 @@ impl Authorizer {
     }
 
     async fn is_related(&self, node: &str, wanted: &Attributes<'_>) -> Result<bool, Status> {
-        let key = Key::cluster(wanted.name);
+        let namespace = (!wanted.namespace.is_empty()).then(|| wanted.namespace.to_owned());
+        let key = Key { namespace, name: wanted.name.to_owned() };
         match wanted.resource {
-            "volumeattachments" => {
-                let found = self.registry.find(&VOLUME_ATTACHMENT, &key).await?;
+            "volumeattachments" | "resourceslices" | "podcertificaterequests" => {
+                let kinds = self.registry.catalog().now();
+                let Some(kind) = kinds.find(wanted.group, "v1", wanted.resource) else {
+                    return Ok(false);
+                };
+                let found = self.registry.find(kind, &key).await?;
                 Ok(found.is_some_and(|found| found.text("/spec/nodeName") == Some(node)))
             }
             "persistentvolumes" => {
@@ -144,10 +157,17 @@ fn uses(pod: &Object, resource: &str, name: &str) -> bool {
     };
     match resource {
         "pods" => pod.name() == name,
+        _ if pod.annotation("kubernetes.io/config.mirror").is_some() => false,
+        "resourceclaims" => ["/spec/resourceClaims", "/status/resourceClaimStatuses"]
+            .iter()
+            .flat_map(|field| pod.items(field))
+            .any(|claim| claim["resourceClaimName"] == name),
         "serviceaccounts" => pod.text("/spec/serviceAccountName") == Some(name),
         "configmaps" => refers_to(Reference::ConfigMap(name.to_owned())),
         "secrets" => {
-            pod.items("/spec/imagePullSecrets").iter().any(|one| one["name"] == name)
+            let of_drivers =
+                pod.items("/spec/volumes").iter().map(|one| &one["csi"]["nodePublishSecretRef"]);
+            of_drivers.chain(pod.items("/spec/imagePullSecrets")).any(|one| one["name"] == name)
                 || refers_to(Reference::Secret(name.to_owned()))
         }
         "persistentvolumeclaims" => pod.items("/spec/volumes").iter().any(|volume| {
@@ -156,5 +176,24 @@ fn uses(pod: &Object, resource: &str, name: &str) -> bool {
                 || (volume.get("ephemeral").is_some() && made_for_it == name)
         }),
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_leads_to_what_it_names_unless_it_is_a_mirror() {
+        let mut pod = Object::new(&POD, &Key::namespaced("a", "p"));
+        pod.set(
+            "/spec/volumes",
+            serde_json::json!([{"csi": {"nodePublishSecretRef": {"name": "x"}}}]),
+        );
+        pod.set("/spec/resourceClaims", serde_json::json!([{"resourceClaimName": "x"}]));
+        let used = |pod: &Object, name| ["secrets", "resourceclaims"].map(|of| uses(pod, of, name));
+        assert_eq!((used(&pod, "x"), used(&pod, "y")), ([true; 2], [false; 2]));
+        pod.set_annotation("kubernetes.io/config.mirror", "");
+        assert_eq!(used(&pod, "x"), [false; 2]);
     }
 }

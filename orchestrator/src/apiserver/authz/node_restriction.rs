@@ -34,6 +34,12 @@ const OF_RESIZE: &[&str] = &[
     "/status/allocatedResources",
     "/status/allocatedResourceStatuses",
 ];
+/// What ties a pod to devices, whose claims its node may read.
+const OF_CLAIMS: &[&str] = &[
+    "/status/resourceClaimStatuses",
+    "/status/extendedResourceClaimStatus",
+    "/status/nodeAllocatableResourceClaimStatuses",
+];
 
 /// Why a node may not make a write, if it may not.
 pub(super) fn refusal(node: &str, attempt: &Attempt<'_>) -> Option<String> {
@@ -42,6 +48,12 @@ pub(super) fn refusal(node: &str, attempt: &Attempt<'_>) -> Option<String> {
         |what| format!("can only access {what} with the same name as the requesting node");
     let own = object.name() == node;
     match kind.resource().as_str() {
+        _ if node.is_empty() => {
+            Some(format!("could not determine node from user {:?}", attempt.actor.user))
+        }
+        "resourceslices.resource.k8s.io" if object.text("/spec/nodeName") != Some(node) => Some(
+            "can only write ResourceSlice with the same NodeName as the requesting node".into(),
+        ),
         "pods" => of_pod(node, attempt).map(|why| format!("node {node:?} {why}")),
         "nodes" => {
             of_node(node, attempt).map(|what| format!("node {node:?} is not allowed to {what}"))
@@ -76,6 +88,11 @@ fn of_pod(node: &str, attempt: &Attempt<'_>) -> Option<&'static str> {
         (_, None) => (!own).then_some("can only delete pods with spec.nodeName set to itself"),
         _ if !own || attempt.part != Part::Status => {
             Some("can only update pod status for pods with spec.nodeName set to itself")
+        }
+        (Some(before), Some(after))
+            if OF_CLAIMS.iter().any(|field| before.get(field) != after.get(field)) =>
+        {
+            Some("cannot update resource claim statuses")
         }
         (Some(before), Some(after)) => {
             before.labels().ne(after.labels()).then_some("cannot update labels through pod status")
@@ -112,6 +129,26 @@ fn is_reserved(label: &str) -> bool {
 }
 
 impl Authorizer {
+    /// A node binds no pod, and `evicts` only its own.
+    pub(crate) async fn restrict_pod(
+        &self,
+        actor: &Actor,
+        pod: &Key,
+        evicts: bool,
+    ) -> Result<(), Status> {
+        let Some(node) = actor.node() else { return Ok(()) };
+        let refuse = |why: &str| Err(Status::forbidden(&POD, &pod.name, why));
+        if !evicts {
+            return refuse(
+                "unexpected pod subresource \"binding\", only 'status' and 'eviction' are allowed",
+            );
+        }
+        if self.registry.get(&POD, pod).await?.text("/spec/nodeName") == Some(node) {
+            return Ok(());
+        }
+        refuse(&format!("node {node} can only evict pods with spec.nodeName set to itself"))
+    }
+
     /// A node asks only for the certificates that its pods mount, and says truly who they are.
     pub(super) async fn restrict_certificate(
         &self,

@@ -30,6 +30,7 @@ pub(super) async fn find(server: &Server, target: &Target) -> Result<Backend, St
     let number =
         |default| if port.is_empty() { Ok(default) } else { port.parse().map_err(|_| invalid()) };
     let (ip, port) = match (target.resource.as_str(), &target.namespace) {
+        _ if !target.group.is_empty() => return Err(Status::no_such_path()),
         ("pods", Some(namespace)) => {
             let pod = registry.get(&POD, &Key::namespaced(namespace, name)).await?;
             let mut containers = pod.items("/spec/containers").iter();

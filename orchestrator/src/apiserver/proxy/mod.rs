@@ -6,6 +6,8 @@
 mod location;
 mod rewrite;
 
+use std::net::IpAddr;
+
 use bytes::BytesMut;
 use futures_util::{StreamExt as _, stream};
 use http::header::{
@@ -81,6 +83,14 @@ pub(super) async fn answer(
     Ok(Response::from_parts(head, body))
 }
 
+/// Adds the client to `X-Forwarded-For`, whose last address a backend may then trust.
+pub(super) fn name_client(headers: &mut HeaderMap, client: Option<IpAddr>) {
+    let name = HeaderName::from_static("x-forwarded-for");
+    let claimed = headers.get_all(&name).iter().filter_map(|one| one.to_str().ok());
+    let all: Vec<_> = claimed.map(str::to_owned).chain(client.map(|ip| ip.to_string())).collect();
+    headers.insert(name, all.join(", ").try_into().expect("made of header values"));
+}
+
 /// The headers that a backend gets.
 pub(super) fn forwarded(mut headers: HeaderMap) -> HeaderMap {
     remove_hop_by_hop(&mut headers);
@@ -88,8 +98,10 @@ pub(super) fn forwarded(mut headers: HeaderMap) -> HeaderMap {
         // A compressed page could not be rewritten.
         headers.remove(ACCEPT_ENCODING);
     }
-    let is_credential =
-        |name: &HeaderName| name == AUTHORIZATION || name.as_str().starts_with("impersonate-");
+    let is_credential = |name: &HeaderName| {
+        name == AUTHORIZATION
+            || ["impersonate-", "x-remote-"].iter().any(|start| name.as_str().starts_with(start))
+    };
     let kept = headers.iter().filter(|(name, _)| !is_credential(name));
     kept.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
@@ -124,7 +136,8 @@ mod tests {
 
     #[test]
     fn a_backend_sees_neither_credentials_nor_what_is_about_the_connection() {
-        let names = ["authorization", "impersonate-user", "connection", "x-hop", "cookie"];
+        let names =
+            ["authorization", "impersonate-user", "x-remote-user", "connection", "x-hop", "cookie"];
         let header = |name| (HeaderName::from_static(name), HeaderValue::from_static("x-hop"));
         let left = forwarded(names.into_iter().map(header).collect());
         assert_eq!(left.keys().collect::<Vec<_>>(), ["cookie"]);

@@ -146,6 +146,12 @@ impl Registry {
         Self { validator: Some(validator), ..self.clone() }
     }
 
+    /// A handle without validator and hooks, for the writes that carry out an admitted request.
+    #[must_use]
+    pub fn admitted(&self) -> Self {
+        Self { validator: None, calls_hooks: false, ..self.clone() }
+    }
+
     /// The built-in checks of a write that is valid by itself.
     pub(super) async fn validate_admission(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
         certificates::check_subject(attempt)?;
@@ -157,6 +163,7 @@ impl Registry {
         Box::pin(self.check_admin_access(attempt)).await?;
         Box::pin(self.check_limit_ranges(attempt)).await?;
         Box::pin(self.check_pod_security(attempt)).await?;
+        self.check_ephemeral_secrets(attempt).await?;
         self.check_resize(attempt).await?;
         // A real write is charged to its quotas when it is committed.
         if attempt.options.dry_run {
@@ -173,6 +180,8 @@ impl Registry {
         kind: &Kind,
         object: &mut Object,
     ) -> Result<(), Status> {
+        // First, so that no other plugin and no hook complains of what a missing namespace lacks.
+        self.active_namespace(kind, object).await?;
         if kind == &*kinds::POD {
             self.apply_runtime_class(object).await?;
             self.apply_limit_ranges(object).await?;
@@ -226,6 +235,13 @@ impl Registry {
         }
         known.insert(name.to_owned(), entry.mod_revision);
         Ok(Some((path, entry.mod_revision)))
+    }
+
+    /// Refuses unless the namespace takes new objects, for a request that has no transaction to
+    /// compare it in.
+    pub async fn check_namespace(&self, kind: &Kind, object: &Object) -> Result<(), Status> {
+        self.forget_namespace(object);
+        self.active_namespace(kind, object).await.map(drop)
     }
 
     pub(super) fn forget_namespace(&self, object: &Object) {

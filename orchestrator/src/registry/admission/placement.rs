@@ -56,20 +56,32 @@ impl Registry {
         }
     }
 
-    /// A claim asks for administrative access to devices only in a namespace that allows it.
+    /// A claim asks for or gets administrative access to devices only in a namespace that allows it.
     pub(super) async fn check_admin_access(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
         const LABEL: &str = "resource.kubernetes.io/admin-access";
-        if attempt.kind.group != RESOURCE_CLAIM.group || attempt.before.is_some() {
+        let Some(claim) = attempt.after.filter(|_| attempt.kind.group == RESOURCE_CLAIM.group)
+        else {
             return Ok(());
-        }
-        let claim = attempt.object();
+        };
+        let granted = |claim: &Object| {
+            claim
+                .items("/status/allocation/devices/results")
+                .iter()
+                .position(|one| one["adminAccess"] == true)
+        };
         let mut requests = claim
             .items("/spec/devices/requests")
             .iter()
             .chain(claim.items("/spec/spec/devices/requests"));
-        let Some(nth) = requests.position(|one| one["exactly"]["adminAccess"] == true) else {
-            return Ok(());
+        let (field, nth) = match attempt.before.map(granted) {
+            None => (
+                "spec.devices.requests",
+                requests.position(|one| one["exactly"]["adminAccess"] == true),
+            ),
+            Some(None) => ("status.allocation.devices.results", granted(claim)),
+            Some(Some(_)) => return Ok(()),
         };
+        let Some(nth) = nth else { return Ok(()) };
         let mut causes = Causes::default();
         if self.get(&NAMESPACE, &Key::cluster(attempt.namespace())).await?.label(LABEL)
             != Some("true")
@@ -78,10 +90,7 @@ impl Registry {
                 "admin access to devices requires the `{LABEL}: true` label on the containing \
                  namespace"
             );
-            causes.forbidden(
-                &Path::root("spec.devices.requests").item(nth).child("adminAccess"),
-                &why,
-            );
+            causes.forbidden(&Path::root(field).item(nth).child("adminAccess"), &why);
         }
         causes.into_result(attempt.kind, claim.name())
     }

@@ -37,6 +37,9 @@ impl Registry {
             // A template could only have earned a warning.
             Err(_) => return Ok(()),
         };
+        if kind == &*POD {
+            annotate("pod-security.kubernetes.io/enforce-policy", &policy.enforce.to_string());
+        }
         if let Some(why) = verdict(policy.audit, pod) {
             annotate(
                 "pod-security.kubernetes.io/audit-violations",

@@ -2,12 +2,13 @@
 
 use serde_json::{Value, json};
 
+use super::Attempt;
 use crate::api::defaults::{each, made};
 use crate::api::kinds::{POD, SERVICE_ACCOUNT};
 use crate::api::validate::error::{list, text};
 use crate::api::{Key, Object, Status};
 use crate::registry::token::AUTOMOUNT_SECONDS;
-use crate::registry::{Registry, generate_name};
+use crate::registry::{Part, Registry, generate_name};
 
 const DEFAULT: &str = "default";
 const VOLUME_PREFIX: &str = "kube-api-access-";
@@ -30,6 +31,20 @@ impl Registry {
             pod.set("/spec/imagePullSecrets", secrets);
         }
         check_secrets(pod, &account).map_err(|why| Status::forbidden(&POD, pod.name(), &why))
+    }
+
+    /// Containers that are added later keep to the account's Secrets too.
+    pub(super) async fn check_ephemeral_secrets(
+        &self,
+        attempt: &Attempt<'_>,
+    ) -> Result<(), Status> {
+        if attempt.part != Part::EphemeralContainers {
+            return Ok(());
+        }
+        let (pod, mut added) = (attempt.object(), Object::new(&POD, &attempt.object().key()));
+        added.copy(pod, "/spec/ephemeralContainers");
+        let account = Box::pin(self.account_of(pod)).await?;
+        check_secrets(&added, &account).map_err(|why| attempt.forbidden(&why))
     }
 
     async fn account_of(&self, pod: &Object) -> Result<Object, Status> {
@@ -96,9 +111,11 @@ fn check_secrets(pod: &Object, account: &Object) -> Result<(), String> {
     for volume in pod.items("/spec/volumes") {
         secret("volume with", &volume["secret"]["secretName"])?;
     }
-    for (field, noun) in
-        [("/spec/initContainers", "init container"), ("/spec/containers", "container")]
-    {
+    for (field, noun) in [
+        ("/spec/initContainers", "init container"),
+        ("/spec/containers", "container"),
+        ("/spec/ephemeralContainers", "ephemeral container"),
+    ] {
         for container in pod.items(field) {
             let who = format!("{noun} {} with", text(container, "name"));
             for variable in list(&container["env"]) {

@@ -51,7 +51,7 @@ impl<'a> Write<'a> {
         key: &'a Key,
     ) -> Result<Option<Box<Admission<'a>>>, Status> {
         let Self { registry, actor, kind, options, .. } = *self;
-        if kind.group == ADMISSION_GROUP {
+        if kind.group == ADMISSION_GROUP || !registry.calls_hooks {
             return Ok(None);
         }
         let (hooks, attributes) =
@@ -170,14 +170,18 @@ impl Admission<'_> {
         old: Option<&Object>,
         new: Option<&Object>,
     ) -> Result<(), Status> {
-        let mut webhooks = Vec::new();
+        // Every policy warns and audits, also after another has refused.
+        let (mut webhooks, mut verdict) = (Vec::new(), Ok(()));
         for hook in &self.hooks.validating {
             let Some(call) = Box::pin(self.call(hook, old, new)).await? else { continue };
             match &hook.action {
-                Action::Policy(policy) => Box::pin(call.validate_by(policy)).await?,
+                Action::Policy(policy) => {
+                    verdict = verdict.and(Box::pin(call.validate_by(policy)).await)
+                }
                 Action::Webhook(_) => webhooks.push(async move { call.review(false).await }),
             }
         }
+        verdict?;
         join_all(webhooks).await.into_iter().try_for_each(|outcome| outcome.map(drop))
     }
 
@@ -190,12 +194,16 @@ impl Admission<'_> {
     ) -> Result<Option<&Kind>, Status> {
         let mut first = None;
         for criteria in &hook.criteria {
-            let selected = old.into_iter().chain(new).any(|one| criteria.objects.matches(one));
+            let selected = match self.attributes.operation {
+                // The options of a connection cannot have labels.
+                "CONNECT" => criteria.objects.is_everything(),
+                _ => old.into_iter().chain(new).any(|one| criteria.objects.matches(one)),
+            };
             let version = criteria.version(&self.attributes, &self.versions);
             let Some(version) = version.filter(|_| selected) else { return Ok(None) };
             if !criteria.namespaces.is_everything() {
                 let namespace = if *version == *NAMESPACE {
-                    new.or(old)
+                    new.filter(|_| self.attributes.subresource.is_empty()).or(old)
                 } else {
                     self.namespace_object().await?
                 };

@@ -9,7 +9,7 @@ use crate::api::cel::Check;
 use crate::api::managed::Type;
 use crate::api::status::Cause;
 use crate::api::validate::error::text;
-use crate::api::{FieldSelector, Key, LabelSelector, Object, Selector, Status, rbac, user};
+use crate::api::{FieldSelector, Key, Kind, LabelSelector, Object, Selector, Status, rbac, user};
 use crate::registry::annotations::annotate;
 use crate::registry::write::Write;
 use crate::registry::{Actor, ListOptions};
@@ -47,7 +47,9 @@ impl Write<'_> {
         };
         let of = policy.as_ref().and_then(|policy| policy.get("/spec/paramKind"));
         let kind = of.and_then(|of| kinds.of(text(of, "apiVersion"), text(of, "kind")));
-        let (group, resource) = kind.map_or(("*", "*"), |kind| (&kind.group, &kind.plural));
+        let group =
+            of.map_or("*", |of| text(of, "apiVersion").split_once('/').unwrap_or_default().0);
+        let resource = kind.map_or("*", |kind| &kind.plural);
         let verb = if name.is_empty() { "list" } else { "get" };
         let wanted =
             rbac::Attributes { verb, group, resource, namespace, name, ..Default::default() };
@@ -126,17 +128,16 @@ impl Call<'_> {
         let namespace = self.admission.namespace_object().await?;
         let actions = self.hook.spec["validationActions"].as_array();
         let does = |action: &str| actions.is_some_and(|all| all.iter().any(|one| one == action));
+        let mut verdict = Ok(());
         for params in self.params(policy).await? {
             let input = Input { namespace, params: params.as_ref(), ..self.input() };
             let (denials, annotations) = self.admission.evaluate(|| policy.validate(input)).await?;
-            for (key, value) in annotations {
-                annotate(&format!("{name}/{key}"), &value);
-            }
             for denial in denials.iter().filter(|one| !(one.is_error && self.hook.fails_open)) {
                 let message = &denial.message;
                 if does("Audit") {
                     self.admission.audit(json!({
-                        "message": message, "policy": name, "binding": binding, "validationActions": actions,
+                        "message": message, "policy": name, "binding": binding,
+                        "expressionIndex": denial.index, "validationActions": actions,
                     }));
                 }
                 if does("Warn") {
@@ -146,11 +147,20 @@ impl Call<'_> {
                     ));
                 }
                 if does("Deny") {
-                    return self.deny(policy, denial);
+                    verdict = verdict.and_then(|()| self.deny(policy, denial));
+                }
+            }
+            for annotation in annotations {
+                match annotation {
+                    Ok((key, value)) => annotate(&format!("{name}/{key}"), &value),
+                    // Whatever the actions of the binding are.
+                    Err(why) => {
+                        verdict = verdict.and_then(|()| self.deny(policy, &Denial::error(why)))
+                    }
                 }
             }
         }
-        Ok(())
+        verdict
     }
 
     pub(super) async fn mutate_by(&self, policy: &Policy) -> Result<Option<Object>, Status> {
@@ -189,6 +199,9 @@ impl Call<'_> {
             reason: denial.reason,
             ..self.admission.forbidden(&message)
         };
+        if !policy.mutations.is_empty() {
+            (status.code, status.message) = (403, message.clone());
+        }
         let cause = Cause { reason: "", message, field: String::new() };
         status.details.get_or_insert_default().causes.push(cause);
         Err(status)
@@ -196,26 +209,25 @@ impl Call<'_> {
 
     /// The policy is evaluated once for each of these.
     async fn params(&self, policy: &Policy) -> Result<Vec<Option<Object>>, Status> {
-        let (Some(kind), Some(reference)) =
-            (policy.spec.get("paramKind"), self.hook.spec.get("paramRef"))
-        else {
-            return Ok(vec![None]);
+        let Some(of) = policy.spec.get("paramKind") else { return Ok(vec![None]) };
+        let (version, name) = (text(of, "apiVersion"), text(of, "kind"));
+        let kinds = self.admission.registry.catalog().now();
+        let why = match (kinds.of(version, name), self.hook.spec.get("paramRef")) {
+            (None, _) => format!(
+                "failed to configure policy: failed to find resource referenced by paramKind: \
+                 '{version}, Kind={name}'"
+            ),
+            (_, None) => return Ok(vec![None]),
+            (Some(kind), Some(reference)) => match self.find_params(kind, reference).await {
+                Ok(found) => return Ok(found.into_iter().map(Some).collect()),
+                Err(why) => format!("failed to configure binding: {why}"),
+            },
         };
-        match self.find_params(kind, reference).await {
-            Ok(found) => Ok(found.into_iter().map(Some).collect()),
-            Err(why) => self
-                .deny(policy, &Denial::error(format!("failed to configure binding: {why}")))
-                .map(|()| Vec::new()),
-        }
+        self.deny(policy, &Denial::error(why)).map(|()| Vec::new())
     }
 
-    async fn find_params(&self, of: &Value, reference: &Value) -> Result<Vec<Object>, String> {
-        let (registry, version, name) =
-            (self.admission.registry, text(of, "apiVersion"), text(of, "kind"));
-        let kinds = registry.catalog().now();
-        let kind = kinds
-            .of(version, name)
-            .ok_or_else(|| format!("paramKind kind `{version}, Kind={name}` not known"))?;
+    async fn find_params(&self, kind: &Kind, reference: &Value) -> Result<Vec<Object>, String> {
+        let registry = self.admission.registry;
         let namespace = match (kind.namespaced, text(reference, "namespace")) {
             (false, "") => None,
             (false, _) => Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`")?,
