@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import shutil
 import signal
 import subprocess
 import tempfile
@@ -12,13 +13,14 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 NODE_ADDRESS = "198.51.100.1"
+STORE = f"https://{NODE_ADDRESS}:2379"
 
 
 class Cluster:
-    """The commands of one cluster."""
+    """The commands of one cluster, or of its second node."""
 
     def __init__(self, namespace: str, home: str, orchestrator: Path, log: Path) -> None:
-        self.home, self.orchestrator, self.log = home, orchestrator, log
+        self.namespace, self.home, self.orchestrator, self.log = namespace, home, orchestrator, log
         self.data = f"--data-dir={home}/data"
         self.process: subprocess.Popen[bytes] | None = None
         self.enter = ["nsenter", f"--net=/run/netns/{namespace}", "--"]
@@ -27,14 +29,17 @@ class Cluster:
     def start(self, log: Path, *command: str | Path) -> subprocess.Popen[bytes]:
         env = {"PATH": os.environ["PATH"], "HOME": self.home, "TMPDIR": self.home, "GOGC": "300"}
         with log.open("wb") as out:
-            line = [*self.enter, *command, self.kubeconfig]
+            line = [*self.enter, *command]
             return subprocess.Popen(line, stdin=subprocess.DEVNULL, stdout=out, stderr=out, env=env, process_group=0)
 
     def run(self, *command: str | Path) -> None:
         subprocess.run([*self.enter, *command], check=True, stdout=subprocess.DEVNULL)
 
     def up(self, *flags: str) -> None:
-        self.process = self.start(self.log, self.orchestrator, "up", self.data, *flags)
+        self.launch("up", self.kubeconfig, *flags)
+
+    def launch(self, *command: str) -> None:
+        self.process = self.start(self.log, self.orchestrator, *command, self.data)
         deadline = time.monotonic() + 120
         while "is ready" not in self.log.read_text():
             if self.process.poll() is not None or time.monotonic() > deadline:
@@ -60,21 +65,44 @@ def end(process: subprocess.Popen[bytes]) -> None:
 
 
 @contextlib.contextmanager
-def started(orchestrator: Path, log: Path, *flags: str) -> Iterator[Cluster]:
+def machine(orchestrator: Path, log: Path) -> Iterator[Cluster]:
+    """A network namespace and a folder."""
     namespace = f"cluster-{os.getpid()}-{log.stem}"
     with contextlib.ExitStack() as undo:
         home = undo.enter_context(tempfile.TemporaryDirectory(prefix="cluster."))
         cluster = Cluster(namespace, home, orchestrator, log)
         subprocess.run(["ip", "netns", "add", namespace], check=True)
         undo.callback(subprocess.run, ["ip", "netns", "delete", namespace])
-        # The node's address, on a link that leads nowhere.
+        cluster.run(*"ip link set lo up".split())
+        undo.callback(cluster.down, "--purge", cluster.kubeconfig)
+        yield cluster
+
+
+@contextlib.contextmanager
+def started(orchestrator: Path, log: Path, *flags: str) -> Iterator[Cluster]:
+    with machine(orchestrator, log) as cluster:
+        # The node's address, on a link that leads nowhere or to a second node.
         cluster.run(*"ip link add eth0 type veth peer name peer0".split())
         cluster.run(*f"ip address add {NODE_ADDRESS}/24 dev eth0".split())
-        for link in ("lo", "eth0", "peer0"):
+        for link in ("eth0", "peer0"):
             cluster.run("ip", "link", "set", link, "up")
-        undo.callback(cluster.down, "--purge", cluster.kubeconfig)
         cluster.up(*flags)
         yield cluster
+
+
+@contextlib.contextmanager
+def second_node(cluster: Cluster, images: Path) -> Iterator[None]:
+    """A kubelet at the other end of the link of a cluster whose store listens at STORE."""
+    with machine(cluster.orchestrator, cluster.log.with_stem("second")) as node:
+        cluster.run(*f"ip link set peer0 netns {node.namespace}".split())
+        node.run(*"ip address add 198.51.100.2/24 dev peer0".split())
+        node.run(*"ip link set peer0 up".split())
+        node.import_images(images)  # makes the data directory
+        pki = shutil.copytree(f"{cluster.home}/data/pki", f"{node.home}/data/pki")
+        store = [f"--store-endpoints={STORE}", f"--store-cacert={pki}/store-ca.crt"]
+        store += [f"--store-cert={pki}/store-client.crt", f"--store-key={pki}/store-client.key"]
+        node.launch("kubelet", "--node-name=second", "--cluster-cidr=10.244.1.0/24", *store)
+        yield
 
 
 def release_build() -> Path:
