@@ -129,8 +129,10 @@ impl Paths {
         operation["x-kubernetes-action"] = verb.action.into();
         operation["x-kubernetes-group-version-kind"] =
             json!({"group": gvk[0], "version": gvk[1], "kind": gvk[2]});
-        operation["parameters"] =
-            verb.query.iter().flat_map(|some| some.split(' ')).map(query_parameter).collect();
+        if !verb.query.is_empty() {
+            operation["parameters"] =
+                verb.query.iter().flat_map(|some| some.split(' ')).map(query_parameter).collect();
+        }
         self.items.entry(path).or_insert_with(|| path_item(path))[verb.method] = operation;
     }
 
@@ -187,7 +189,8 @@ fn path_item(path: &str) -> Value {
     let names = path.rsplit('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
     let parameter =
         |name| json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}});
-    json!({"parameters": names.map(parameter).collect::<Value>()})
+    let parameters: Vec<Value> = names.map(parameter).collect();
+    if parameters.is_empty() { json!({}) } else { json!({"parameters": parameters}) }
 }
 
 /// `rbac.authorization` as `RbacAuthorization`.
