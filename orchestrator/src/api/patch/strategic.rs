@@ -108,7 +108,9 @@ fn merge_map(of: Type<'_>, original: &mut Fields, mut patch: Fields) -> Result<(
         }
         let how = of.field(&name);
         match (original.get_mut(&name), value) {
-            (Some(Value::Object(present)), Value::Object(value)) if !how.replace => {
+            (Some(Value::Object(present)), Value::Object(value))
+                if !how.replace || value.contains_key(PATCH) =>
+            {
                 merge_map(how.inner, present, value)?;
             }
             (Some(Value::Array(present)), Value::Array(items)) if how.merge => {

@@ -148,6 +148,14 @@ fn lists_without_a_strategy_are_replaced() {
 }
 
 #[test]
+fn a_map_that_is_always_replaced_may_say_so() {
+    let mut budget = json!({"spec": {"selector": {"matchLabels": {"a": "1"}}}});
+    let patch = json!({"spec": {"selector": {"$patch": "replace", "matchLabels": {"b": "2"}}}});
+    merge("io.k8s.api.policy.v1.PodDisruptionBudget", &mut budget, patch).expect("merges");
+    assert_eq!(budget["spec"]["selector"], json!({"matchLabels": {"b": "2"}}));
+}
+
+#[test]
 fn bad_patches_are_refused() {
     for spec in [
         json!({"containers": [{"image": "no name"}]}),
