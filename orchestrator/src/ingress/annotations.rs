@@ -26,7 +26,7 @@ const RESTRICTING: [&str; 7] =
 /// How the requests of one Ingress are handled.
 #[derive(Debug, Default)]
 pub(super) struct Options {
-    pub(super) regex: bool,
+    regex: bool,
     pub(super) rewrite: Option<String>,
     pub(super) app_root: Option<HeaderValue>,
     pub(super) redirect: Option<(StatusCode, HeaderValue)>,
@@ -119,14 +119,19 @@ impl<'a> Reader<'a> {
 }
 
 impl Options {
+    /// Whether a path is a regular expression: by `use-regex`, or because it is rewritten.
+    pub(super) fn is_regex(&self, path: &str) -> bool {
+        self.regex || self.rewrite.as_ref().is_some_and(|to| to != path)
+    }
+
     pub(super) fn parse(annotations: &BTreeMap<String, String>) -> Result<Self, String> {
         let read = &mut Reader::new(annotations);
         let rewrite = read.with("rewrite-target", rewrite_target)?;
-        let timeout = read.seconds("proxy-read-timeout")?.max(read.seconds("proxy-send-timeout")?);
+        let timeout = read.seconds("proxy-read-timeout")?.unwrap_or(Duration::from_secs(60));
         let allowed = read.with("whitelist-source-range", ranges)?;
         let connect_timeout = read.seconds("proxy-connect-timeout")?;
         let options = Self {
-            regex: read.flag("use-regex", false)? || rewrite.is_some(),
+            regex: read.flag("use-regex", false)?,
             rewrite,
             app_root: read.value("app-root")?,
             redirect: redirect(read)?,
@@ -135,7 +140,7 @@ impl Options {
             protocol: read.with("backend-protocol", Protocol::parse)?,
             body_bytes_max: read.with("proxy-body-size", size)?.filter(|bytes| *bytes > 0),
             connect_timeout: connect_timeout.unwrap_or(Duration::from_secs(5)),
-            timeout: timeout.unwrap_or(Duration::from_secs(60)),
+            timeout: timeout.max(read.seconds("proxy-send-timeout")?.unwrap_or_default()),
             upstream_host: read.value("upstream-vhost")?,
             forwarded_prefix: read.value("x-forwarded-prefix")?,
             allowed: read.with("allowlist-source-range", ranges)?.or(allowed),

@@ -138,6 +138,7 @@ impl Builder {
         table: &mut Table,
     ) -> Result<Vec<(&'static str, String)>, Status> {
         let (Ingress { meta, spec, .. }, mut warnings) = (&*ingress.source, Vec::new());
+        let mut certificates = Vec::new();
         for tls in spec.tls.as_deref().unwrap_or_default() {
             let mut certificate = None;
             if let Some(name) = &tls.secret_name {
@@ -154,6 +155,15 @@ impl Builder {
                 hosts.extend(ingress.rules.iter().map(|rule| &rule.host));
             }
             hosts.into_iter().for_each(|host| table.secure(host, certificate.clone()));
+            certificates.extend(certificate);
+        }
+        // A host that no entry lists takes a certificate that is valid for it.
+        for host in ingress.rules.iter().map(|rule| &rule.host) {
+            if !table.has_tls(host, &ingress.source)
+                && let Some(valid) = certificates.iter().find(|one| tls::is_valid_for(one, host))
+            {
+                table.secure(host, Some(Arc::clone(valid)));
+            }
         }
         Ok(warnings)
     }

@@ -35,7 +35,8 @@ impl Cors {
             let yes = HeaderValue::from_static("true");
             headers.push((header::ACCESS_CONTROL_ALLOW_CREDENTIALS, yes));
         }
-        let origins = read.text("cors-allow-origin").filter(|list| *list != "*").map(|list| {
+        let restricts = |list: &&str| list.split(',').all(|one| one.trim() != "*");
+        let origins = read.text("cors-allow-origin").filter(restricts).map(|list| {
             let pattern = |one: &str| regex::escape(one.trim()).replacen(r"\*", "[a-z0-9-]+", 1);
             let patterns: Vec<_> = list.split(',').map(pattern).collect();
             Regex::new(&format!("(?i)^(?:{})$", patterns.join("|")))

@@ -55,6 +55,10 @@ pub(super) async fn handle(
     response
 }
 
+/// The value of `X-Forwarded-Prefix`, with the groups of the path filled in.
+#[derive(Clone)]
+struct ForwardedPrefix(HeaderValue);
+
 struct Routed {
     route: Arc<Route>,
     /// As the client wrote it.
@@ -78,7 +82,8 @@ fn find(table: &Table, client: &Client, head: &mut Parts) -> Result<Routed, Stat
     }
     let target = head.uri.path_and_query().ok_or(BAD)?;
     let to_https = client.scheme == Scheme::Http
-        && (options.force_ssl_redirect || options.ssl_redirect && table.has_tls(&name))
+        && (options.force_ssl_redirect
+            || options.ssl_redirect && table.has_tls(&name, &route.ingress.source))
         && !path.bytes.starts_with(ACME);
     let redirect = if to_https {
         let location = match table.https_port {
@@ -94,6 +99,15 @@ fn find(table: &Table, client: &Client, head: &mut Parts) -> Result<Routed, Stat
         root.map(|root| (StatusCode::FOUND, root.clone()))
     };
     let pattern = &route.rule.path;
+    if let Some(to) = &options.forwarded_prefix {
+        let prefix = match to.to_str().ok().filter(|to| to.contains('$')) {
+            Some(to) => {
+                pattern.rewrite(&path.bytes, to).and_then(|it| it.parse().ok()).ok_or(BAD)?
+            }
+            None => to.clone(),
+        };
+        head.extensions.insert(ForwardedPrefix(prefix));
+    }
     let rewritten = match &options.rewrite {
         Some(to) if !pattern.text.is_empty() && *to != pattern.text => {
             Some(pattern.rewrite(&path.bytes, to).ok_or(BAD)?)
@@ -150,6 +164,9 @@ async fn proxy(
     let upgrade = headers::upgrade(&head.headers).filter(|_| !protocol.http2);
     let upgrade = upgrade.zip(head.extensions.remove::<OnUpgrade>());
     headers::forward(&mut head.headers, host, client, options);
+    if let Some(ForwardedPrefix(prefix)) = head.extensions.remove() {
+        head.headers.insert("x-forwarded-prefix", prefix);
+    }
     if let Some((wanted, _)) = &upgrade {
         head.headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         head.headers.insert(header::UPGRADE, wanted.clone());
@@ -221,7 +238,7 @@ fn absolute(head: &mut Parts, protocol: Protocol) -> Option<Uri> {
 fn affinity_cookie(route: &Route, client: &Client, id: &str) -> Option<HeaderValue> {
     let (options, own) = (&route.ingress.options, route.rule.path.text.as_str());
     let affinity = options.affinity.as_ref()?;
-    let own = if options.regex || own.is_empty() { "/" } else { own };
+    let own = if options.is_regex(own) || own.is_empty() { "/" } else { own };
     let (name, path) = (&affinity.name, affinity.path.as_deref().unwrap_or(own));
     let secure = if affinity.secure || client.scheme == Scheme::Https { "; Secure" } else { "" };
     format!("{name}={id}; Path={path}{}{secure}; HttpOnly", affinity.attributes).parse().ok()

@@ -72,9 +72,6 @@ pub(super) fn forward(
     headers.insert(const { HeaderName::from_static("x-forwarded-host") }, host);
     headers.insert(const { HeaderName::from_static("x-forwarded-port") }, port.clone());
     headers.insert(const { HeaderName::from_static("x-forwarded-proto") }, scheme);
-    if let Some(prefix) = &options.forwarded_prefix {
-        headers.insert("x-forwarded-prefix", prefix.clone());
-    }
 }
 
 /// HTTP/1 has all cookies in one header, and must announce a body.

@@ -9,6 +9,8 @@ use rustls::sign::CertifiedKey;
 use super::annotations::Options;
 use super::basic_auth::Users;
 use super::path::Pattern;
+use super::scheme_of;
+use super::server::Scheme;
 use super::upstream::{Backend, Endpoint};
 use crate::client::view::Ingress;
 
@@ -47,7 +49,7 @@ impl Compiled {
             }
             for path in rule.http.iter().flat_map(|http| &http.paths) {
                 let text = path.path.as_deref().unwrap_or_default();
-                match Pattern::new(text, &path.path_type, options.regex) {
+                match Pattern::new(text, &path.path_type, options.is_regex(text)) {
                     Ok(pattern) => add(host, pattern, &path.backend),
                     Err(why) => error = Some(why),
                 }
@@ -121,8 +123,12 @@ impl Table {
         routes.find(|route| route.rule.path.matches(path))
     }
 
-    pub(super) fn has_tls(&self, host: &str) -> bool {
-        names(host).any(|name| !name.is_empty() && self.certificates.contains_key(name))
+    /// Whether a host is meant for HTTPS. A wildcard says nothing about an Ingress without TLS.
+    pub(super) fn has_tls(&self, host: &str, ingress: &Ingress) -> bool {
+        let counts = |name: &&str| *name == host || scheme_of(ingress) == Scheme::Https;
+        names(host)
+            .filter(counts)
+            .any(|name| !name.is_empty() && self.certificates.contains_key(name))
     }
 
     pub(super) fn certificate(&self, host: &str) -> Option<Arc<CertifiedKey>> {

@@ -93,6 +93,30 @@ fn a_restriction_that_cannot_be_enforced_closes_the_paths() {
 }
 
 #[test]
+fn annotations_change_no_more_than_they_say() {
+    let annotations = [
+        ("rewrite-target", "/api"),
+        ("proxy-send-timeout", "10"),
+        ("enable-cors", "true"),
+        ("cors-allow-origin", "http://a.test, *"),
+    ];
+    let ingress = compile(&annotations, "", "Prefix", "/api");
+    assert!(!ingress.rules[0].path.matches(b"/api-docs"));
+    assert_eq!(ingress.options.timeout.as_secs(), 60);
+    let cors = ingress.options.cors.as_ref().expect("enabled");
+    assert_eq!(cors.origin(&HeaderMap::new()).expect("any"), "*");
+}
+
+#[test]
+fn the_wildcard_certificate_of_another_ingress_redirects_nothing() {
+    let (mut table, plain) = (Table::default(), compile(&[], "b.test", "Prefix", "/"));
+    table.secure("*.test", None);
+    assert!(!table.has_tls("b.test", &plain.source));
+    table.secure("b.test", None);
+    assert!(table.has_tls("b.test", &plain.source));
+}
+
+#[test]
 fn a_canary_goes_by_header_then_cookie_then_weight() {
     let annotations = [
         ("canary", "true"),

@@ -6,13 +6,19 @@ use std::{fmt, io};
 use rustls::ServerConfig;
 use rustls::crypto::ring::{Ticketer, default_provider};
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
 use super::table::Table;
+
+pub(super) fn is_valid_for(certificate: &CertifiedKey, host: &str) -> bool {
+    let leaf = certificate.end_entity_cert().and_then(ParsedCertificate::try_from);
+    let both = leaf.ok().zip(ServerName::try_from(host).ok());
+    both.is_some_and(|(leaf, name)| rustls::client::verify_server_name(&leaf, &name).is_ok())
+}
 
 /// Reads a chain and its key from PEM, and checks that they belong together.
 pub(super) fn certificate(chain: &str, key: &str) -> Result<Arc<CertifiedKey>, String> {

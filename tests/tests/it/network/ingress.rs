@@ -65,15 +65,15 @@ fn requests_arrive_whole(cluster: &Cluster) {
 }
 
 fn certificates_are_reloaded(cluster: &Cluster) {
-    ingress(cluster, "safe --rule=safe.test/*=echo:80,tls=safe", "");
+    ingress(cluster, "safe --rule=safe.test/*=echo:80,tls=safe --rule=unlisted.test/*=echo:80", "");
     answers(cluster, "safe.test/a?b", &["308", "location: https://safe.test/a?b"]);
     answers(cluster, "--insecure https://safe.test", &["HTTP/2 200"]);
     shows(cluster, "events --for ingress/safe", "Secret \"safe\": not found");
     for authority in ["first.pem", "second.pem"] {
         let dir = cluster.dir();
         Authority::new(&dir.join(authority)).sign(&dir.join("safe"), |params| {
-            let name = "safe.test".try_into().expect("a name");
-            params.subject_alt_names = vec![rcgen::SanType::DnsName(name)];
+            let names = ["safe.test", "unlisted.test"].map(|name| name.try_into().expect("a name"));
+            params.subject_alt_names = names.map(rcgen::SanType::DnsName).into();
         });
         let make = "create secret tls safe --cert=safe.pem --key=safe.key --dry-run=client -o json";
         let secret = run(cluster.kubectl_command(make).current_dir(dir));
@@ -81,6 +81,7 @@ fn certificates_are_reloaded(cluster: &Cluster) {
         run(cluster.kubectl_command("apply -f secret.json").current_dir(dir));
         answers(cluster, &format!("--cacert {authority} https://safe.test"), &["proto=https\n"]);
     }
+    answers(cluster, "--cacert second.pem https://unlisted.test", &["proto=https\n"]);
 }
 
 fn annotations_apply(cluster: &Cluster) {
@@ -97,8 +98,14 @@ fn annotations_apply(cluster: &Cluster) {
     ] {
         ingress(cluster, &format!("{name} --rule={name}.test/*=echo:80"), annotations);
     }
+    ingress(
+        cluster,
+        "apps --rule=apps.test/(a|b)/(.+)*=echo:80",
+        "rewrite-target=/$2 x-forwarded-prefix=/$1",
+    );
     for (args, parts) in [
         ("rewrite.test/old?a", &["url=/new?a\n", "\nhost=inner\n"][..]),
+        ("apps.test/b/c", &["url=/c\n", "x-forwarded-prefix=/b\n"]),
         ("rewrite.test", &["302 Found", "location: /app"]),
         ("moved.test/a", &["301 Moved", "location: http://echo.test/a"]),
         ("limits.test -d a", &["200 OK"]),
