@@ -8,16 +8,22 @@
 //! logged in", and not a broken connection. One good proof is enough, as upstream: the certificate
 //! is looked at first, then the token.
 
+// The same source as the store's, whose crate only `up` may name.
+#[path = "../../../store/src/tls/version1.rs"]
+mod version1;
+
 use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::CryptoProvider;
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
 use sha2::{Digest as _, Sha256};
+use x509_parser::time::ASN1Time;
 
+use self::version1::Version1;
 use crate::api::user::{ANONYMOUS, AUTHENTICATED, CREDENTIAL_ID, UNAUTHENTICATED};
 use crate::api::x509;
 use crate::registry::Actor;
@@ -28,6 +34,8 @@ const UID: &str = "1.3.6.1.4.1.57683.2";
 /// The certificates that this server believes.
 pub(crate) struct Authenticator {
     authority: Arc<dyn ClientCertVerifier>,
+    bundle: Vec<CertificateDer<'static>>,
+    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Authenticator {
@@ -39,20 +47,26 @@ impl Authenticator {
         for certificate in client_ca {
             roots.add(certificate.clone())?;
         }
+        let algorithms = provider.signature_verification_algorithms;
         let authority =
             WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
-        Ok(Self { authority })
+        Ok(Self { authority, bundle: client_ca.to_vec(), algorithms })
     }
 
     /// The verifier for the handshake: see the top of this file.
     pub(crate) fn handshake(&self) -> Arc<dyn ClientCertVerifier> {
-        Arc::new(AnyCertificate(self.authority.clone()))
+        Arc::new(AnyCertificate(self.authority.clone(), self.algorithms))
     }
 
     /// Checks the chain a connection was opened with, once per connection.
     pub(crate) fn certificate(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Proof {
         let Some((own, between)) = chain.split_first() else { return Proof::Absent };
-        if self.authority.verify_client_cert(own, between, now).is_err() {
+        let is_trusted = match Version1::read(own) {
+            Some(old) => ASN1Time::from_timestamp(now.as_secs().cast_signed())
+                .is_ok_and(|now| old.judge(&self.bundle, self.algorithms, now).is_ok()),
+            None => self.authority.verify_client_cert(own, between, now).is_ok(),
+        };
+        if !is_trusted {
             return Proof::Wrong;
         }
         subject(own).map_or(Proof::Wrong, |(user, until)| Proof::Good { user, until })
@@ -122,7 +136,7 @@ fn subject(certificate: &CertificateDer<'_>) -> Option<(Actor, u64)> {
 
 /// Accepts any certificate whose key the client holds; [`Authenticator::certificate`] judges it.
 #[derive(Debug)]
-struct AnyCertificate(Arc<dyn ClientCertVerifier>);
+struct AnyCertificate(Arc<dyn ClientCertVerifier>, WebPkiSupportedAlgorithms);
 
 impl ClientCertVerifier for AnyCertificate {
     fn client_auth_mandatory(&self) -> bool {
@@ -148,7 +162,10 @@ impl ClientCertVerifier for AnyCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
+        match Version1::read(certificate) {
+            Some(old) => old.verify_tls12(message, signature, self.1),
+            None => self.0.verify_tls12_signature(message, certificate, signature),
+        }
     }
 
     fn verify_tls13_signature(
@@ -157,7 +174,10 @@ impl ClientCertVerifier for AnyCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
+        match Version1::read(certificate) {
+            Some(old) => old.verify_tls13(message, signature, self.1),
+            None => self.0.verify_tls13_signature(message, certificate, signature),
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -155,3 +155,24 @@ async fn the_audit_log_tells_as_much_as_its_policy_asks() {
     let failures = &refused["annotations"]["validation.policy.admission.k8s.io/validation_failure"];
     assert!(failures.as_str().is_some_and(|all| all.contains(r#""expressionIndex":1"#)), "{log}");
 }
+
+/// Method: the usual recipe, which gives X.509 version 1 before OpenSSL 3.2.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_certificate_without_extensions_names_a_user() {
+    let Some(api) = Api::start().await else { return };
+    let folder = api.folder.path();
+    let openssl = |line: &str| {
+        tests::world::run(
+            std::process::Command::new("openssl").current_dir(folder).args(line.split(' ')),
+        )
+    };
+    openssl("req -new -newkey rsa:2048 -nodes -keyout ann.key -subj /CN=ann -out ann.csr");
+    let files = super::user_files(&folder.join("ann.crt"), &folder.join("ann.key"));
+    api.kubeconfig("ann", &super::pki(folder.join("pki")).ca_pem, &files);
+    let whoami = "auth whoami -o jsonpath={.status.userInfo.username}";
+    openssl("x509 -req -in ann.csr -out ann.crt -CA pki/ca.crt -CAkey pki/ca.key -set_serial 1");
+    assert_eq!(api.may("ann", whoami).await, "ann");
+    openssl("x509 -req -in ann.csr -out ann.crt -signkey ann.key");
+    api.attempt("ann", whoami).await.failed("You must be logged in");
+    api.end().await;
+}
