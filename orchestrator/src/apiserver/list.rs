@@ -107,7 +107,7 @@ impl Text {
         if self.written == 0 && !self.complete {
             self.shape.begin_list(&self.kind, &mut text);
         }
-        while !self.complete && text.len() < FRAME_BYTES {
+        while !self.complete && (self.written == 0 || text.len() < FRAME_BYTES) {
             match self.listing.next_item().await? {
                 Some(object) => {
                     self.shape.element(&self.kind, object, self.written == 0, &mut text);

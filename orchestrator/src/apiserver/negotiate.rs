@@ -6,7 +6,7 @@
 //! is 406. Objects and lists of built-in kinds also come in protobuf. Clauses of CBOR, and of
 //! metadata alone in protobuf, are passed over: every client lists JSON after them.
 //!
-//! JSON is a subset of YAML, so a client that accepts only YAML gets JSON text under that name.
+//! Objects and lists can be had in YAML. Other documents are JSON under that name, which is YAML too.
 
 /// What the answer holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(crate) const OFFERED: &[&str] =
 
 pub(crate) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 const JSON: &str = "application/json";
-const YAML: &str = "application/yaml";
+pub(crate) const YAML: &str = "application/yaml";
 
 /// Picks the best clause of `accept` that one of `forms` serves, `None` for a 406.
 ///

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::dispatch::{Ask, negotiated};
-use super::negotiate::Form;
+use super::negotiate::{Form, YAML};
 use super::respond::{self, Body, Spelling};
 use crate::api::table::{self, Include};
 use crate::api::{Kind, Object, Status};
@@ -124,6 +124,9 @@ impl Shape {
         fields.remove(elements);
         fields.remove("metadata");
         self.set_version(&mut around);
+        if self.spelling.media == YAML {
+            return to.extend([respond::yaml(&around), format!("{elements}:").into()].concat());
+        }
         self.spell(&around, 0, to);
         to.truncate(to.len() - if self.spelling.pretty { "\n}".len() } else { "}".len() });
         let before = if self.spelling.pretty { ",\n  " } else { "," };
@@ -141,15 +144,18 @@ impl Shape {
 
     /// Writes one element of a list. Only custom resources repeat what the list says of all.
     pub(crate) fn element(&self, kind: &Kind, one: Item, first: bool, to: &mut Vec<u8>) {
-        if !first {
-            to.push(b',');
+        let yaml = self.spelling.media == YAML;
+        match (yaml, first) {
+            (true, true) => to.push(b'\n'),
+            (false, false) => to.push(b','),
+            _ => {}
         }
-        if self.spelling.pretty {
+        if self.spelling.pretty && !yaml {
             to.extend_from_slice(b"\n    ");
         }
         let typed = kind.strategy().custom().is_some();
         let mut element = match (self.form, one) {
-            (Form::Object, Item::Encoded(encoded)) if !self.spelling.pretty => {
+            (Form::Object, Item::Encoded(encoded)) if !self.spelling.pretty && !yaml => {
                 return encoded.write_json(typed, to);
             }
             (Form::Table, one) => {
@@ -163,19 +169,29 @@ impl Shape {
             (Form::Object | Form::Protobuf | Form::Discovery, one) => item(one.into_object()),
         };
         self.set_version(&mut element);
+        if yaml {
+            return to.extend(respond::yaml(&Value::Array(vec![element])));
+        }
         self.spell(&element, 2, to);
     }
 
     /// Writes what follows the last element of a list.
     pub(crate) fn end_list(&self, kind: &Kind, end: &ListEnd, to: &mut Vec<u8>) {
-        let pretty = self.spelling.pretty;
-        let (before, after) = if pretty { ("\n  ],\n  ", "\n}") } else { ("],", "}") };
-        to.extend_from_slice(format!("{before}\"metadata\":").as_bytes());
         let mut metadata = list_metadata(end);
         if self.form == Form::Object && kind.strategy().custom().is_some() {
             // Untyped clients read the field without looking whether it is there.
             metadata["continue"] = end.continue_token.as_deref().unwrap_or("").into();
         }
+        if self.spelling.media == YAML {
+            // The head is never sent alone, so that of an empty list is still here.
+            if to.ends_with(b":") {
+                to.extend_from_slice(b" []\n");
+            }
+            return to.extend(respond::yaml(&json!({"metadata": metadata})));
+        }
+        let pretty = self.spelling.pretty;
+        let (before, after) = if pretty { ("\n  ],\n  ", "\n}") } else { ("],", "}") };
+        to.extend_from_slice(format!("{before}\"metadata\":").as_bytes());
         self.spell(&metadata, 1, to);
         to.extend_from_slice(after.as_bytes());
     }
@@ -249,6 +265,10 @@ mod tests {
         let mut pod = Object::new(&kinds::POD, &Key::namespaced("a", "p"));
         pod.set_resource_version(7);
         pod.set("/spec/nodeName", "n1");
+        pod.set(
+            "/spec/args",
+            ["no", "0644", " a:\n\n", "\u{85}\0", "", "a  b ".repeat(40).as_str()],
+        );
         pod
     }
 
@@ -289,6 +309,19 @@ mod tests {
         let text = list(pretty, 2, &end);
         assert_eq!(serde_json::from_str::<Value>(&text).expect("JSON"), value);
         assert!(text.contains("\n    {\n      \"metadata\": {\n"), "{text}");
+    }
+
+    #[test]
+    fn a_list_says_the_same_in_yaml() {
+        for (form, count) in [(Form::Object, 0), (Form::Object, 2), (Form::Table, 1)] {
+            let [json, yaml] = [Spelling::JSON.media, YAML].map(|media| {
+                let spelling = Spelling { media, pretty: true };
+                let text = list(Shape { spelling, ..shape(form) }, count, &ListEnd::default());
+                assert_eq!(text.starts_with("apiVersion: "), media == YAML, "{text}");
+                crate::apiserver::body::decode(media, text.as_bytes()).expect(&text).0
+            });
+            assert_eq!(json, yaml);
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use http_body_util::{BodyExt as _, Full};
 use serde_json::Value;
 
 use super::discovery::Document;
-use super::negotiate::PROTOBUF;
+use super::negotiate::{PROTOBUF, YAML};
 use crate::api::Status;
 use crate::registry::protobuf;
 
@@ -37,7 +37,7 @@ pub(crate) fn whole(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
-/// An object in JSON or in protobuf.
+/// An object in JSON, YAML or protobuf.
 pub(crate) fn value(code: StatusCode, value: &Value, spelling: Spelling) -> Response<Body> {
     if spelling.media == PROTOBUF {
         return match protobuf::encode::object(value) {
@@ -45,8 +45,18 @@ pub(crate) fn value(code: StatusCode, value: &Value, spelling: Spelling) -> Resp
             None => self::value(code, value, Spelling::JSON),
         };
     }
+    if spelling.media == YAML {
+        return bytes(code, YAML, yaml(value));
+    }
     let encode = if spelling.pretty { serde_json::to_vec_pretty } else { serde_json::to_vec };
     bytes(code, spelling.media, encode(value).expect("a JSON value serialises"))
+}
+
+/// A value in block style, with a final line break.
+pub(crate) fn yaml(value: &Value) -> Vec<u8> {
+    // The writer recurses with large frames.
+    let text = stacker::maybe_grow(1 << 20, 8 << 20, || serde_saphyr::to_string(value));
+    text.expect("a JSON value serialises").into_bytes()
 }
 
 /// A body of the given media type.

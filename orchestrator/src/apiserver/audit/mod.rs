@@ -101,8 +101,8 @@ pub(super) struct Record {
     annotations: Annotations,
     /// The answer is no object, and may last as long as the client likes.
     stays: bool,
-    /// The answer so far, where it is to be written.
-    response: Option<Vec<u8>>,
+    /// The media type and the answer so far, where it is to be written.
+    response: Option<(String, Vec<u8>)>,
 }
 
 impl Record {
@@ -145,7 +145,7 @@ impl Record {
         } else if self.verdict.level == Level::RequestResponse
             && self.event.get("objectRef").is_some()
         {
-            self.response = Some(Vec::new());
+            self.response = Some((body::media_type(answer.headers()), Vec::new()));
         } else {
             return answer;
         }
@@ -157,11 +157,14 @@ impl Record {
     }
 
     fn sent(&mut self, data: &[u8]) {
-        if self.response.take_if(|so_far| so_far.len() + data.len() > RESPONSE_BYTES_MAX).is_some()
+        if self
+            .response
+            .take_if(|(_, so_far)| so_far.len() + data.len() > RESPONSE_BYTES_MAX)
+            .is_some()
         {
             self.annotations.insert("audit.k8s.io/truncated", "true");
         }
-        if let Some(so_far) = &mut self.response {
+        if let Some((_, so_far)) = &mut self.response {
             so_far.extend(data);
         }
     }
@@ -204,9 +207,9 @@ impl Record {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        if let Some(object) = self.response.take().and_then(|text| {
-            serde_json::from_slice(&crate::registry::codec::text(&text).ok()?).ok()
-        }) {
+        if let Some((media, bytes)) = self.response.take()
+            && let Ok((object, _)) = body::decode(&media, &bytes)
+        {
             self.attach("responseObject", object);
         }
         if self.event.get("responseStatus").is_none() {
