@@ -182,7 +182,10 @@ pub(crate) fn in_group<'a>(
 /// The legacy list of one group and version.
 fn resource_list(kinds: &Kinds, group: &str, version: &str) -> Value {
     let mut resources = Vec::new();
-    for kind in in_group(kinds, group, version) {
+    // `kubectl get all` shows them in this order.
+    let mut served: Vec<_> = in_group(kinds, group, version).collect();
+    served.sort_by(|a, b| a.plural.cmp(&b.plural));
+    for kind in served {
         resources.push(resource_entry(kind));
         for sub in &kind.subresources {
             let mut entry = json!({
@@ -321,6 +324,8 @@ mod tests {
                 (format!("/apis/{}/{}", kind.group, kind.version), "/apis")
             };
             let legacy = parse(discovery.legacy(&path));
+            let names = legacy["resources"].as_array().expect("a list").iter();
+            assert!(names.map(|one| one["name"].as_str()?.split('/').next()).is_sorted(), "{path}");
             let entry = |list: &Value, name: &str| {
                 let list = list.as_array().expect("a list");
                 list.iter()

@@ -223,5 +223,7 @@ async fn each_part_of_a_claims_status_takes_its_own_permission() {
         grant(part, verb).await;
         api.may("jane", &line).await;
     }
+    let release = format!("{} -o jsonpath={{.status.devices}}", patch(json!({"allocation": null})));
+    assert_eq!(api.may("jane", &release).await, "");
     api.end().await;
 }

@@ -23,6 +23,7 @@ async fn a_schema_is_structural_and_its_rules_are_affordable() {
             "minimum: 1",
             "[spec].type: Required value: must not be empty for specified object fields",
         ),
+        ("type: string, $schema: a", "$schema is not supported"),
         ("type: array", "[spec].items: Required value"),
         ("type: string, oneOf: [{type: string}]", "oneOf[0].type: Forbidden"),
         ("type: string, pattern: '(?=a)'", "must be a valid regular expression"),
@@ -41,6 +42,8 @@ async fn a_schema_is_structural_and_its_rules_are_affordable() {
     for (_, why) in cases {
         assert!(said.err.contains(why), "{why}: {}", said.err);
     }
+    let map = "type: object, additionalProperties: {type: object, required: [a], default: {}}";
+    api.may("admin", &api.manifest(&definition(&[("v1", true)], map))).await;
     api.end().await;
 }
 

@@ -34,7 +34,7 @@ impl Authorizer {
         let drivers: BTreeSet<_> = changed.map(|one| text(one, "driver")).collect();
         let verbs =
             [OF_ANY_NODE, if is_on_its_node(actor, after) { OF_OWN_NODE } else { &[] }].concat();
-        for name in drivers {
+        for name in drivers.into_iter().filter(|_| after.get("/status/allocation").is_some()) {
             let driver = Attributes {
                 subresource: "driver",
                 namespace: attempt.namespace(),

@@ -11,8 +11,15 @@ const LIST_TYPE: &str = "x-kubernetes-list-type";
 const LIST_KEYS: &str = "x-kubernetes-list-map-keys";
 const MAP_TYPE: &str = "x-kubernetes-map-type";
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
-const UNSUPPORTED: [&str; 6] =
-    ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"];
+const UNSUPPORTED: [&str; 7] = [
+    "id",
+    "$schema",
+    "additionalItems",
+    "patternProperties",
+    "definitions",
+    "dependencies",
+    "$ref",
+];
 /// Keywords that a branch may not have, by what the complaint says that they must be.
 const NOT_IN_BRANCHES: [(&str, &[&str]); 3] = [
     ("empty", &["type", "title", "description", LIST_KEYS, "x-kubernetes-validations"]),
@@ -119,7 +126,8 @@ fn node(schema: &Value, place: &str, path: &Path, causes: &mut Causes) {
     for (path, one) in branches(schema, path) {
         branch(one, &path, causes);
     }
-    if !schema["default"].is_null() {
+    // Upstream does not look at the defaults within the values of a map.
+    if !schema["default"].is_null() && !path.as_str().contains(".additionalProperties") {
         Structure::check_default(schema, &path.child("default"), causes);
     }
 }

@@ -132,7 +132,7 @@ pub(super) fn check_status(before: &Object, after: &Object, causes: &mut Causes)
     let results = list(&status["allocation"]["devices"]["results"]);
     for (path, device) in set(status, "devices", usize::MAX, &ID, path, causes) {
         common::device_id(device, &path, causes);
-        // What is said of a device that was given back is left for its driver to remove.
+        // An entry that was there before is not judged again.
         if !list(&old["devices"]).iter().take(LIST_MAX).any(|one| one == device)
             && !results
                 .iter()

@@ -107,6 +107,13 @@ impl Strategy for Devices {
         super::strategy::SPEC_AND_METADATA
     }
 
+    /// A claim that gives its devices back loses what their drivers have said of them.
+    fn prepare_status(&self, before: &Object, after: &mut Object, _: Timestamp) {
+        if before.get("/status/allocation").is_some() && after.get("/status/allocation").is_none() {
+            after.remove("/status/devices");
+        }
+    }
+
     fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
         match self {
             Self::Claims => claim::check_status(before, after, causes),

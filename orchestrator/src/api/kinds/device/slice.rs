@@ -234,10 +234,10 @@ fn range(range: &Value, default: &str, capacity: &str, path: &Path, causes: &mut
     if let Some((field, value)) = all.iter().find(|(_, value)| amount(value).is_negative()) {
         return refuse(field, value, "must be greater than or equal to 0");
     }
+    let whole = all.iter().all(|(_, one)| Quantity::from_units(amount(one).units()) == amount(one));
+    let count = |one| if whole { amount(one).units() } else { amount(one).milli() };
     for value in [default, max].into_iter().filter(|value| !value.is_empty()) {
-        if (amount(value).units() - amount(min).units()).checked_rem(amount(step).units())
-            != Some(0)
-        {
+        if (count(value) - count(min)).checked_rem(count(step)) != Some(0) {
             refuse(
                 "step",
                 value,
