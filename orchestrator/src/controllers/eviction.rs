@@ -3,24 +3,18 @@
 //! A `NoExecute` taint removes the pods that do not tolerate it: at once, or when the
 //! `tolerationSeconds` of the first matching toleration is over, counted from when pod and taint met.
 //! A taint that goes before that takes the threat with it.
-//!
-//! Whoever evicts marks the pod as a `DisruptionTarget` first. A mark that no deletion follows is
-//! taken back here, so that a Job does not take a later failure for a disruption.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 use super::work_of;
 use crate::api::Key;
-use crate::client::condition::{Condition, set_pod_condition};
+use crate::client::condition::Condition;
 use crate::client::view::{Effect, Index, Node, ObjectRef, Pod, Taint};
 use crate::client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
-use crate::registry::Part;
-
-const MARK_STALE: SignedDuration = SignedDuration::from_mins(2);
 
 /// See the module's text.
 pub(super) struct Evictions {
@@ -86,8 +80,7 @@ impl Controller for Evictions {
         let taints =
             self.taints.lock().unwrap_or_else(PoisonError::into_inner).get(&pod.node).cloned();
         match endures_until(&pod, &taints.unwrap_or_default(), now) {
-            None if pod.is_terminal() => Ok(Next::Await),
-            None => clear_stale_mark(&pod, api).await,
+            None => Ok(Next::Await),
             Some(until) if until > now => {
                 let left = u64::try_from(until.as_second() - now.as_second()).unwrap_or(0);
                 Ok(Next::After(Duration::from_secs(left.max(1))))
@@ -124,19 +117,6 @@ fn endures_until(pod: &Pod, taints: &[Taint], now: Timestamp) -> Option<Timestam
         )
     };
     taints.iter().filter(hard).filter_map(until).min()
-}
-
-async fn clear_stale_mark(pod: &Pod, api: &Api) -> Result<Next, Error> {
-    let mark = pod
-        .condition("DisruptionTarget")
-        .filter(|one| one.is_true() && one.reason != "TerminationByKubelet");
-    let Some(since) = mark.and_then(|mark| mark.transition) else { return Ok(Next::Await) };
-    if let Ok(left) = Duration::try_from(MARK_STALE - api.now().duration_since(since)) {
-        return Ok(Next::After(left));
-    }
-    let cleared = Condition { kind: "DisruptionTarget", status: "False", reason: "", message: "" };
-    api.update(pod, Part::Status, |stored| set_pod_condition(stored, cleared, api.now())).await?;
-    Ok(Next::Await)
 }
 
 #[cfg(test)]
