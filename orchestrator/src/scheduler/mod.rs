@@ -136,6 +136,8 @@ impl Scheduler {
     /// Takes back what an earlier term of leadership assumed and did not finish.
     fn recover(&self) {
         let mut state = lock(&self.state);
+        // These may wait for victims or volumes whose writes were given up.
+        state.pending.wake(Help::Nodes, Instant::now().into_std());
         for key in state.pending.recover() {
             if let Some(pod) = self.pods.get(&key).filter(|pod| pod.node.is_empty()) {
                 state.snapshot.remove_pod(&pod.meta.uid);

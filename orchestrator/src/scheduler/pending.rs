@@ -69,8 +69,12 @@ pub struct Pending {
 }
 
 impl Pending {
-    /// Takes a new pod in, or one whose wishes changed.
+    /// Takes a new pod in, or one whose wishes changed. One that is being bound is not decided
+    /// a second time, unless that fails.
     pub fn add(&mut self, key: &Key, priority: i32) {
+        if self.deciding(key).is_some() {
+            return;
+        }
         let arrival = self.arrivals;
         self.arrivals += 1;
         self.detach(key);
@@ -80,7 +84,6 @@ impl Pending {
             rests_until: None,
             state: State::Active,
         });
-        // Whoever decides about the old wishes finds on its return that they are out of date.
         entry.state = State::Active;
         entry.attempts = 0;
         entry.rests_until = None;
@@ -104,6 +107,9 @@ impl Pending {
         let (_, key) = self.active.pop_first()?;
         let entry = self.pods.get_mut(&key).expect("an active pod is pending");
         entry.state = State::Deciding;
+        // Should it come back, it goes behind those that have not been tried yet.
+        entry.place.1 = self.arrivals;
+        self.arrivals += 1;
         Some(key)
     }
 
@@ -277,15 +283,27 @@ mod tests {
     }
 
     #[test]
-    fn news_during_a_decision_win_over_its_result() {
+    fn a_pod_that_changes_while_it_is_bound_is_not_decided_twice() {
         let (mut pending, now) = (Pending::default(), Instant::now());
         pending.add(&key("a"), 0);
         pending.pop(now);
         pending.add(&key("a"), 0);
-        pending.waits(&key("a"), no_room(), now);
-        assert_eq!(pending.pop(now), Some(key("a")), "the new wishes are still to be decided");
+        assert_eq!(pending.pop(now), None);
+        pending.failed(&key("a"), now);
+        assert_eq!(pending.pop(now + REST_MAX), Some(key("a")));
         pending.remove(&key("a"));
         pending.failed(&key("a"), now);
         assert!(pending.is_empty() && pending.wake_at().is_none());
+    }
+
+    #[test]
+    fn a_pod_that_was_tried_in_vain_starves_no_later_one() {
+        let (mut pending, now) = (Pending::default(), Instant::now());
+        pending.add(&key("big"), 0);
+        pending.add(&key("small"), 0);
+        pending.pop(now);
+        pending.waits(&key("big"), no_room(), now);
+        pending.wake(Change::Room, now + REST_MAX);
+        assert_eq!(pending.pop(now + REST_MAX), Some(key("small")));
     }
 }
