@@ -59,6 +59,12 @@ impl Attachments {
         caches.any(&CSI_DRIVER).subscribe_meta(Box::new(move |_, _| {
             volumes.keys().into_iter().for_each(|key| queue.add(key))
         }));
+        let (queue, volumes) = (work.clone(), this.volumes.clone());
+        caches.any(&NODE).subscribe_meta(Box::new(move |old, new| {
+            if old.map(|one| &one.uid) != new.map(|one| &one.uid) {
+                volumes.keys().into_iter().for_each(|key| queue.add(key));
+            }
+        }));
         (this, work)
     }
 
@@ -129,15 +135,19 @@ async fn settle(
             .items("/spec/taints")
             .iter()
             .any(|taint| taint["key"] == "node.kubernetes.io/out-of-service");
-        if !needed && !dead && node.items("/status/volumesInUse").contains(&name) {
-            return Ok(Next::After(RECHECK));
-        }
+        let held =
+            |node: &Object| !needed && !dead && node.items("/status/volumesInUse").contains(&name);
         let entry = json!({"name": name, "devicePath": ""});
+        // In one write, so that the kubelet either has marked it in use or will not see it attached.
         let show = |node: &mut Object| {
-            node.set_item("/status/volumesAttached", &entry, needed && one.is_attached());
+            if !held(node) {
+                node.set_item("/status/volumesAttached", &entry, needed && one.is_attached());
+            }
             Ok(())
         };
-        api.modify(&NODE, &key, Part::Status, show).await?;
+        if held(&api.modify(&NODE, &key, Part::Status, show).await?) {
+            return Ok(Next::After(RECHECK));
+        }
     }
     if !needed && !one.meta.is_deleting() {
         api.delete(&VOLUME_ATTACHMENT, &one.meta.key(), &exactly(&one.meta.uid)).await?;

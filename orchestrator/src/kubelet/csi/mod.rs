@@ -230,9 +230,11 @@ impl Csi {
                 .inspect_err(|why| settle(Err(format!("{why:#}"))))?,
         };
         let again = published.again;
+        // Before the pod starts, which may need the room.
+        let expanded = Box::pin(operation.expand(user, mount)).await;
         settle(Ok(published));
         self.changes.send_replace(());
-        Box::pin(operation.expand(user, mount)).await?;
+        expanded?;
         Ok(again.map_or(Next::Await, |at| Next::After(at - Instant::now())))
     }
 }

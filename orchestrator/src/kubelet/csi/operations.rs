@@ -121,8 +121,14 @@ impl Operation<'_> {
         root.record(&point, self.volume)?;
         if attach {
             // First, so that what is seen attached stays so.
-            self.mark_in_use(true).await?;
+            let node = self.mark_in_use(true).await?;
             publish.publish_context = self.attachment().await?;
+            // Its controller withdraws a volume here before it has it detached.
+            let mut attached = node.items("/status/volumesAttached").iter();
+            ensure!(
+                attached.any(|one| one["name"] == self.volume.unique_name()),
+                "volume is not yet attached according to node status"
+            );
         }
         if !driver.can(rpc::STAGE_UNSTAGE_VOLUME) {
             return Ok(());
@@ -158,13 +164,12 @@ impl Operation<'_> {
         }
     }
 
-    async fn mark_in_use(&self, used: bool) -> anyhow::Result<()> {
+    async fn mark_in_use(&self, used: bool) -> anyhow::Result<Object> {
         let mark = |node: &mut Object| {
             node.set_item("/status/volumesInUse", &self.volume.unique_name().into(), used);
             Ok(())
         };
-        self.api.modify(&NODE, &Key::cluster(&self.csi.node), Part::Status, mark).await?;
-        Ok(())
+        Ok(self.api.modify(&NODE, &Key::cluster(&self.csi.node), Part::Status, mark).await?)
     }
 
     pub(super) async fn unpublish(&self, user: &User) -> anyhow::Result<()> {
@@ -179,8 +184,7 @@ impl Operation<'_> {
     pub(super) async fn unstage(&self) -> anyhow::Result<()> {
         let (root, point) = (&self.csi.root, staging(self.volume));
         if root.is_recorded(&point) {
-            // A mount that is broken cannot be looked at, and is there.
-            if root.0.join(&point).try_exists().unwrap_or(true) {
+            if root.has(&point)? {
                 self.undo("NodeUnstageVolume", &point).await?;
             }
             self.mark_in_use(false).await?;

@@ -70,7 +70,7 @@ impl Csi {
             return self.deregister(socket, api).await;
         }
         let info = rpc::call(socket, "/pluginregistration.Registration/GetInfo", ()).await?;
-        let driver = Box::pin(self.install(info, api)).await;
+        let driver = Box::pin(self.install(socket, info, api)).await;
         let error = driver.as_ref().err().map(|why| format!("{why:#}")).unwrap_or_default();
         let status = RegistrationStatus { plugin_registered: driver.is_ok(), error };
         let told =
@@ -92,14 +92,15 @@ impl Csi {
         Ok(())
     }
 
-    async fn install(&self, info: PluginInfo, api: &Api) -> anyhow::Result<Driver> {
+    async fn install(&self, socket: &Path, info: PluginInfo, api: &Api) -> anyhow::Result<Driver> {
         let PluginInfo { kind, name, endpoint, supported_versions } = info;
         ensure!(kind == "CSIPlugin", "no handler registered for plugin type: {kind}");
         let current =
             supported_versions.iter().any(|one| one.trim_start_matches('v').starts_with("1."));
         ensure!(current, "CSI driver {name} supports no version 1.x: {supported_versions:?}");
-        let mut driver =
-            Driver { name, endpoint: self.root.on_node(&endpoint), capabilities: Vec::new() };
+        let endpoint =
+            if endpoint.is_empty() { socket.into() } else { self.root.on_node(&endpoint) };
+        let mut driver = Driver { name, endpoint, capabilities: Vec::new() };
         let can: NodeGetCapabilitiesResponse = driver.call("NodeGetCapabilities", ()).await?;
         driver
             .capabilities

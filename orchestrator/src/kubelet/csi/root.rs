@@ -61,6 +61,13 @@ impl Root {
         }
     }
 
+    /// Whether a mount point is there. It is not looked at: that hangs if its server is gone.
+    pub(super) fn has(&self, point: &str) -> io::Result<bool> {
+        let path = self.0.join(point);
+        let beside = std::fs::read_dir(path.parent().unwrap_or(&self.0))?;
+        Ok(beside.collect::<io::Result<Vec<_>>>()?.iter().any(|entry| entry.path() == path))
+    }
+
     /// Makes it a shared mount, so that what a driver mounts in its container reaches the node.
     pub(super) fn prepare(&self) -> io::Result<()> {
         for part in [REGISTRY, "plugins", "pods"] {

@@ -1,7 +1,7 @@
 //! A volume's group: what a pod's `fsGroup` makes of the files in it.
 
 use std::fs::{Metadata, Permissions};
-use std::io;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::{PermissionsExt, lchown};
 use std::path::Path;
 
@@ -15,6 +15,12 @@ pub(super) enum Access {
 }
 
 const SET_GROUP_ID: u32 = 0o2000;
+const REFUSALS: [ErrorKind; 4] = [
+    ErrorKind::PermissionDenied,
+    ErrorKind::ReadOnlyFilesystem,
+    ErrorKind::Unsupported,
+    ErrorKind::InvalidInput,
+];
 
 /// Gives everything below `root`, and `root` last, to `group`. Permissions are only ever added: a
 /// file of mode 0400 becomes readable for the group, one of 0644 stays as it is.
@@ -25,11 +31,17 @@ pub(super) fn give(root: &Path, group: u32, access: Access) -> io::Result<()> {
             give(&entry?.path(), group, access)?;
         }
     }
-    lchown(root, None, Some(group))?;
-    match mode(&metadata, access) {
-        Some(mode) => std::fs::set_permissions(root, Permissions::from_mode(mode)),
-        None => Ok(()),
+    let set = |mode| std::fs::set_permissions(root, Permissions::from_mode(mode));
+    for done in [lchown(root, None, Some(group)), mode(&metadata, access).map_or(Ok(()), set)] {
+        match done {
+            // As upstream: a network file system may not let root do it.
+            Err(error) if REFUSALS.contains(&error.kind()) => {
+                tracing::debug!(path = %root.display(), %error, "fsGroup is not applied");
+            }
+            done => done?,
+        }
     }
+    Ok(())
 }
 
 /// The permissions a file needs; none for a link, which has none of its own.
