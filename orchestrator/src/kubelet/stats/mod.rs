@@ -28,9 +28,13 @@ const FRESH: Duration = Duration::from_secs(5);
 const WINDOW_MIN: Duration = Duration::from_secs(1);
 const WINDOW_MAX: Duration = Duration::from_secs(90);
 
-/// The last sample. Those who ask take turns.
+/// Those who ask take turns.
 #[derive(Default)]
-pub(super) struct Stats(Mutex<Option<Arc<Sample>>>);
+pub(super) struct Stats {
+    last: Mutex<Option<Arc<Sample>>>,
+    /// Held while the pods' files are counted, which goes on when a client has given up.
+    walk: Arc<Mutex<()>>,
+}
 
 struct Sample {
     taken: Instant,
@@ -57,7 +61,7 @@ struct Pod {
 impl Stats {
     /// The Summary API. Without `full` it tells of processors and memory only.
     pub(super) async fn summary(&self, shared: &Arc<Shared>, full: bool) -> String {
-        let mut last = self.0.lock().await;
+        let mut last = self.last.lock().await;
         let sample = match last.clone().filter(|last| last.taken.elapsed() < WINDOW_MAX) {
             Some(last) if last.taken.elapsed() < FRESH => last,
             Some(last) => Sample::take(shared, Some(last)).await,
@@ -70,7 +74,8 @@ impl Stats {
         *last = Some(Arc::clone(&sample));
         drop(last);
         let shared = Arc::clone(shared);
-        off_thread(move || render::summary(&sample, &shared, full).to_string()).await
+        let walk = if full { Some(Arc::clone(&self.walk).lock_owned().await) } else { None };
+        off_thread(move || render::summary(&sample, &shared, walk.is_some()).to_string()).await
     }
 }
 
