@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::{SinkExt as _, StreamExt as _};
+use futures_util::{FutureExt as _, SinkExt as _, StreamExt as _};
 use http::Response;
 use http::request::Parts;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -37,6 +37,11 @@ const CHUNK: usize = 32 << 10;
 const QUEUED_MAX: usize = 4;
 /// How long a connection outlasts its client.
 const FLUSH: Duration = Duration::from_secs(1);
+/// How long a pod may go on sending after a half-close, which is also all that kubectl tells of a
+/// connection that has broken.
+const HALF_CLOSED: Duration = Duration::from_secs(10);
+/// While a pod reads nothing, only a write finds out that the client is gone.
+const PING_EVERY: Duration = Duration::from_secs(20);
 
 /// The pod whose ports are forwarded.
 pub(super) struct Pod {
@@ -121,7 +126,7 @@ async fn copy<T>(
         drop(input);
         // A connection that has failed ends the other direction.
         let _ = writer.shutdown().await;
-        std::future::pending().await
+        tokio::time::sleep(HALF_CLOSED).await;
     };
     let outward = async {
         let mut buffer = BytesMut::with_capacity(CHUNK);
@@ -219,10 +224,24 @@ struct Session {
 async fn over_spdy(pod: Arc<Pod>, mut connection: Connection) {
     let replies = connection.replies.clone();
     let (pairs, forwards, tasks) = Default::default();
-    let mut session = Session { pod, replies, pairs, forwards, tasks };
-    while let Some(frame) = connection.next().await
-        && session.handle(frame).await.is_ok()
-    {}
+    let mut session = Session { pod, replies: replies.clone(), pairs, forwards, tasks };
+    let reading = async {
+        while let Some(frame) = connection.next().await
+            && session.handle(frame).await.is_ok()
+        {}
+    };
+    let pinging = async {
+        while tokio::time::sleep(PING_EVERY).then(|()| replies.send(Reply::Ping(2))).await.is_ok() {
+        }
+    };
+    tokio::select! {
+        () = reading => {}
+        () = pinging => {}
+    }
+    // What a client has sent before it left still reaches the pod.
+    session.forwards.clear();
+    let flushed = async { while session.tasks.join_next().await.is_some() {} };
+    let _ = tokio::time::timeout(FLUSH, flushed).await;
 }
 
 type Sent = Result<(), mpsc::error::SendError<Reply>>;
@@ -308,5 +327,15 @@ mod tests {
         for wrong in ["", "port=", "port=0", "port=65536", "port=http"] {
             assert!(read(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_the_pod_leaves_open_ends_after_its_client() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let stream = TcpStream::connect(listener.local_addr().expect("bound")).await;
+        let (_, input) = mpsc::channel(1);
+        let (output, _client) = mpsc::channel(1);
+        let copying = copy(stream.expect("connected"), input, &output, drop);
+        tokio::time::timeout(HALF_CLOSED * 3, copying).await.expect("it ends");
     }
 }
