@@ -10,12 +10,16 @@ pub const BODY_BYTES_MAX: usize = 3 << 20;
 pub const HEADERS_BYTES_MAX: u32 = 256 << 10;
 /// Nesting of objects and lists: what `serde_json` reads, in requests and in the store. 400.
 pub const DEPTH_MAX: usize = 127;
+/// Nesting of messages in protobuf. 400.
+pub const PROTOBUF_DEPTH_MAX: usize = 96;
 /// Values that the aliases of one YAML document may stand for. 400.
 pub const YAML_REPLAYED_MAX: usize = 100_000;
 /// Operations of one JSON patch, as upstream. 413.
 pub const PATCH_OPERATIONS_MAX: usize = 10_000;
 /// Bytes that one JSON patch may copy, or move to a deeper place. 422.
 pub const PATCH_COPIED_BYTES_MAX: usize = BODY_BYTES_MAX;
+/// Bytes of a webhook's answer; that of a conversion is a page of objects. The call fails.
+pub const WEBHOOK_ANSWER_BYTES_MAX: usize = 64 << 20;
 /// Time for a request that is no watch and no stream, its upload included. 504.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -31,6 +35,17 @@ pub const RESERVED_MAX: usize = 100;
 pub const LONG_RUNNING_MAX: usize = 10_000;
 /// KiB of all request bodies: some thirty of the largest.
 pub const BODIES_KIB_MAX: usize = 96 << 10;
+
+// Beyond these a request waits.
+
+/// A body of so many bytes may take long to work on: far more than most objects have.
+pub const LARGE_BODY_BYTES: usize = 64 << 10;
+/// Large bodies that are worked on at one time. More would only share the processors.
+pub const LARGE_BODIES_MAX: usize = 2;
+/// KiB of large bodies whose requests have begun. Decoded, they take many times as much.
+pub const DECODED_KIB_MAX: usize = 12 << 10;
+/// Connections to one kubelet, and so its streams and followed logs.
+pub const KUBELET_CONNECTIONS_MAX: usize = 256;
 
 // Lists and watches. A list may have any length, since it is never whole in memory.
 

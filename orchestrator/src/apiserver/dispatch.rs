@@ -167,6 +167,9 @@ impl Server {
         }
         let target = match route {
             Route::Resource(target) => target,
+            Route::Unknown if path == "/metrics" => {
+                return Err(Status::not_implemented("the metrics of the API server are not built"));
+            }
             Route::Unknown if verb == "get" => {
                 return token::document(self, &path).ok_or_else(Status::no_such_path);
             }
@@ -224,8 +227,7 @@ impl Server {
                 Some(review) => review.answer(self, ask).boxed(),
                 None => resource::answer(self, ask, None).boxed(),
             };
-            // Work on a large body blocks this task, which cannot look at the deadline meanwhile.
-            self.pools.work(bytes, timeout_at(deadline, answer)).await.map_err(late)?
+            self.pools.work(bytes, answer).await
         });
         answer.await.map_err(late)?
     }

@@ -8,20 +8,19 @@
 //!
 //! Lists and large bodies are worked on a few at a time; the others wait for their turn.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::ready;
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::PollSemaphore;
 
 use crate::api::Status;
 use crate::limits::{
-    BODIES_KIB_MAX, LISTS_MAX, LONG_RUNNING_MAX, READS_MAX, RESERVED_MAX, WRITES_MAX,
+    BODIES_KIB_MAX, DECODED_KIB_MAX, LARGE_BODIES_MAX, LARGE_BODY_BYTES, LISTS_MAX,
+    LONG_RUNNING_MAX, READS_MAX, RESERVED_MAX, WRITES_MAX,
 };
-
-/// A body of so many bytes may take long to work on: far more than most objects have.
-const LARGE_BYTES: usize = 64 << 10;
-/// Large bodies that are worked on at one time. More would only share the processors.
-const LARGE_MAX: usize = 2;
 
 /// A part of a pool, given back when it is dropped.
 pub(crate) type Share = OwnedSemaphorePermit;
@@ -34,7 +33,8 @@ pub(crate) struct Pools {
     staying: Arc<Semaphore>,
     bodies: Arc<Semaphore>,
     lists: Arc<Semaphore>,
-    large: Semaphore,
+    decoded: Semaphore,
+    large: Arc<Semaphore>,
 }
 
 impl Pools {
@@ -47,7 +47,8 @@ impl Pools {
             staying: pool(LONG_RUNNING_MAX),
             bodies: pool(BODIES_KIB_MAX),
             lists: pool(LISTS_MAX),
-            large: Semaphore::new(LARGE_MAX),
+            decoded: Semaphore::new(DECODED_KIB_MAX),
+            large: pool(LARGE_BODIES_MAX),
         }
     }
 
@@ -87,14 +88,21 @@ impl Pools {
     }
 
     /// Works on a request with a body of so many bytes. Where that may take long it happens beside
-    /// the threads that serve all connections, so that none of them waits.
+    /// the threads that serve all connections, so that none of them waits. A request that waits, as
+    /// for a webhook, gives up its turn meanwhile.
     pub(crate) async fn work<T>(&self, body_bytes: usize, request: impl Future<Output = T>) -> T {
         let runtime = Handle::current();
-        if body_bytes < LARGE_BYTES || runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
+        if body_bytes < LARGE_BODY_BYTES || runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
             return request.await;
         }
-        let _turn = self.large.acquire().await.expect("no pool is ever closed");
-        tokio::task::block_in_place(|| runtime.block_on(request))
+        let kib = u32::try_from(body_bytes >> 10).expect("a body is bounded");
+        let _room = self.decoded.acquire_many(kib).await.expect("no pool is ever closed");
+        let (mut turns, mut request) = (PollSemaphore::new(Arc::clone(&self.large)), pin!(request));
+        let in_turns = std::future::poll_fn(|context| {
+            let _turn = ready!(turns.poll_acquire(context));
+            tokio::task::block_in_place(|| request.as_mut().poll(context))
+        });
+        in_turns.await
     }
 }
 
@@ -123,12 +131,30 @@ mod tests {
                 begin.send(()).expect("somebody waits for it");
                 served.recv_timeout(Duration::from_secs(20))
             };
-            Pools::new().work(LARGE_BYTES, work).await
+            Pools::new().work(LARGE_BODY_BYTES, work).await
         });
         begun.await.expect("the work begins");
         let other = tokio::spawn(async move { serve.send(()) });
         assert_eq!(long.await.expect("no panic"), Ok(()), "another request was served meanwhile");
         other.await.expect("no panic").expect("the work waited for it");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn large_bodies_that_wait_hold_up_no_other() {
+        let (pools, count) = (Pools::new(), LARGE_BODIES_MAX + 1);
+        let all_begun = tokio::sync::Barrier::new(count);
+        let request = || tokio::time::timeout(Duration::from_secs(20), all_begun.wait());
+        let requests = (0..count).map(|_| pools.work(LARGE_BODY_BYTES, request()));
+        assert!(futures_util::future::join_all(requests).await.iter().all(Result::is_ok));
+    }
+
+    #[test]
+    fn watches_and_reads_have_limits_of_their_own() {
+        let pools = Pools::new();
+        let watches: Vec<Share> = std::iter::from_fn(|| pools.place_to_stay().ok()).collect();
+        let reads: Vec<Share> = std::iter::from_fn(|| pools.place("list").ok()).collect();
+        assert_eq!((watches.len(), reads.len()), (LONG_RUNNING_MAX, READS_MAX));
+        assert_eq!(pools.place_to_stay().expect_err("full").code, 429);
     }
 
     #[test]

@@ -12,13 +12,12 @@ use serde_json::Value;
 use super::Registry;
 use crate::api::validate::error::text;
 use crate::api::{Key, Status, bytes, kinds};
+use crate::limits::WEBHOOK_ANSWER_BYTES_MAX;
 use crate::pki::bundle;
 
 /// Clients that are kept, each with its connections.
 const CLIENTS_MAX: usize = 256;
 const IDLE_CONNECTIONS_MAX: usize = 25;
-/// A conversion answers a page of objects.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// A Service as it is dialled.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -122,8 +121,8 @@ async fn read(mut response: reqwest::Response) -> anyhow::Result<Value> {
     while let Some(chunk) = response.chunk().await? {
         body.extend_from_slice(&chunk);
         ensure!(
-            body.len() <= ANSWER_BYTES_MAX,
-            "the answer has more than {ANSWER_BYTES_MAX} bytes"
+            body.len() <= WEBHOOK_ANSWER_BYTES_MAX,
+            "the answer has more than {WEBHOOK_ANSWER_BYTES_MAX} bytes"
         );
     }
     if !response.status().is_success() {

@@ -39,9 +39,6 @@ use wire::{Payload, Reader};
 /// The first bytes of every object in this encoding; no JSON text begins with them.
 pub(super) const MAGIC: &[u8; 4] = b"k8s\0";
 
-/// Schemas of custom resources recurse; the bound keeps the walk from overflowing the stack.
-const DEPTH_MAX: usize = 96;
-
 static TABLE: LazyLock<Table> = LazyLock::new(|| Table::parse(include_str!("table.txt")));
 
 /// Why a body could not be read.
@@ -94,7 +91,7 @@ pub(crate) fn decode(body: &[u8]) -> Result<Value, Malformed> {
         return Err(Malformed::UnknownKind { api_version, kind });
     };
     let mut object = Map::new();
-    fill(message, raw, &mut object, DEPTH_MAX)?;
+    fill(message, raw, &mut object, crate::limits::PROTOBUF_DEPTH_MAX)?;
     object.insert("apiVersion".into(), Value::String(api_version));
     object.insert("kind".into(), Value::String(kind));
     // Embedded JSON adds its own levels, and the whole must be readable once it is stored.
