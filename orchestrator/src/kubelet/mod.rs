@@ -19,6 +19,7 @@ pub mod images;
 mod configs;
 mod csi;
 mod local_path;
+mod log_reader;
 mod logs;
 pub mod network;
 mod node;

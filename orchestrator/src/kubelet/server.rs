@@ -19,12 +19,10 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use jiff::Timestamp;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
-use tokio::io::{AsyncBufReadExt, AsyncSeekExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -34,25 +32,18 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 use super::Shared;
-use super::logs::{Filter, Lines, Query, entry};
+use super::log_reader::LogReader;
+use super::logs::Query;
 use super::port_forward::{self, Pod};
-use super::running::Running;
 use super::shim::Shim;
 use super::stats::{self, Stats};
 use super::streaming::{self, Wish};
 use crate::api::{Key, x509};
+use crate::limits::KUBELET_CONNECTIONS_MAX;
 use crate::streams::upgrade::{Afterwards, Upgrade};
 
-/// Connections beyond this many at once wait to be accepted.
-const CONNECTIONS_MAX: usize = 256;
 /// A client that does not finish the handshake within this long is dropped.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// How often a followed log is looked at once everything in it is told.
-const FOLLOW_STEP: Duration = Duration::from_millis(50);
-/// Log text is handed over in pieces of about this size.
-const CHUNK: usize = 32 << 10;
-/// Longer lines than any writer of ours makes end the reading.
-const LINE_MAX: usize = 1 << 20;
 
 /// How long anybody but the apiserver may hold a connection.
 const SCRAPE: Duration = Duration::from_secs(15);
@@ -122,7 +113,7 @@ impl Server {
         let server = Arc::new(self);
         let mut connections = JoinSet::new();
         loop {
-            let room = connections.len() < CONNECTIONS_MAX;
+            let room = connections.len() < KUBELET_CONNECTIONS_MAX;
             tokio::select! {
                 () = stop.cancelled() => return,
                 Some(_) = connections.join_next(), if !connections.is_empty() => {}
@@ -333,124 +324,6 @@ fn driven(
 /// Where a pod's logs are.
 pub(super) fn log_directory(root: &Path, namespace: &str, pod: &str, uid: &str) -> PathBuf {
     root.join(format!("{namespace}_{pod}_{uid}"))
-}
-
-struct LogReader {
-    path: PathBuf,
-    query: Query,
-    running: Arc<Running>,
-    key: Key,
-    container: String,
-    attempt: u32,
-}
-
-impl LogReader {
-    async fn send(self, pieces: &mpsc::Sender<io::Result<Bytes>>) -> io::Result<()> {
-        let now = Timestamp::now();
-        let lines = if self.query.tail_lines.is_some() { self.count(now).await? } else { 0 };
-        let mut filter = Filter::new(&self.query, now, lines);
-        for old in (1..=4).rev() {
-            let mut name = self.path.clone().into_os_string();
-            name.push(format!(".{old}"));
-            if let Ok(file) = tokio::fs::File::open(name).await {
-                let mut reader = BufReader::new(file);
-                if !self.drain(&mut reader, &mut filter, pieces).await? {
-                    return Ok(());
-                }
-            }
-        }
-        let mut reader = BufReader::new(tokio::fs::File::open(&self.path).await?);
-        loop {
-            // Asked before reading: what was written before the end is read after it.
-            let alive = self.running.is_running(&self.key, &self.container, self.attempt);
-            if !self.drain(&mut reader, &mut filter, pieces).await? {
-                return Ok(());
-            }
-            if let Some(next) = self.rotated(&reader).await? {
-                if !self.drain(&mut reader, &mut filter, pieces).await? {
-                    return Ok(());
-                }
-                reader = BufReader::new(next);
-                continue;
-            }
-            if !self.query.follow || !alive {
-                return Ok(());
-            }
-            tokio::select! {
-                () = pieces.closed() => return Ok(()),
-                () = tokio::time::sleep(FOLLOW_STEP) => {}
-            }
-        }
-    }
-
-    /// The file now at the path, if the one being read was set aside.
-    async fn rotated(
-        &self,
-        reader: &BufReader<tokio::fs::File>,
-    ) -> io::Result<Option<tokio::fs::File>> {
-        use std::os::unix::fs::MetadataExt;
-        let Ok(there) = tokio::fs::metadata(&self.path).await else { return Ok(None) };
-        if there.ino() == reader.get_ref().metadata().await?.ino() {
-            return Ok(None);
-        }
-        tokio::fs::File::open(&self.path).await.map(Some)
-    }
-
-    /// Hands over every whole line there is; says whether more may be given out.
-    async fn drain(
-        &self,
-        reader: &mut BufReader<tokio::fs::File>,
-        filter: &mut Filter,
-        pieces: &mpsc::Sender<io::Result<Bytes>>,
-    ) -> io::Result<bool> {
-        let mut out = Vec::new();
-        let mut line = Vec::new();
-        loop {
-            line.clear();
-            let length = reader.read_until(b'\n', &mut line).await?;
-            let whole = line.last() == Some(&b'\n');
-            if !whole || length > LINE_MAX {
-                // The writer is in the middle of a line: take it up again from its start.
-                let back = i64::try_from(length).unwrap_or(0);
-                if back > 0 {
-                    reader.seek(io::SeekFrom::Current(-back)).await?;
-                }
-                break;
-            }
-            line.pop();
-            let more = entry(&line).is_none_or(|entry| filter.render(&entry, &mut out));
-            if !more || out.len() >= CHUNK {
-                let piece = Bytes::from(std::mem::take(&mut out));
-                if pieces.send(Ok(piece)).await.is_err() || !more {
-                    return Ok(false);
-                }
-            }
-        }
-        Ok(out.is_empty() || pieces.send(Ok(Bytes::from(out))).await.is_ok())
-    }
-
-    /// Counts the lines that the time and the stream asked for let through.
-    async fn count(&self, now: Timestamp) -> io::Result<u64> {
-        let filter = Filter::new(&self.query, now, 0);
-        let mut lines = Lines::default();
-        for old in (0..=4).rev() {
-            let mut name = self.path.clone().into_os_string();
-            if old > 0 {
-                name.push(format!(".{old}"));
-            }
-            let Ok(file) = tokio::fs::File::open(name).await else { continue };
-            let mut reader = BufReader::new(file);
-            let mut line = Vec::new();
-            while reader.read_until(b'\n', &mut line).await? > 0 {
-                let text = line.strip_suffix(b"\n").unwrap_or(&line);
-                if let Some(one) = entry(text).filter(|one| filter.admits(one)) {
-                    lines.see(&one);
-                }
-                line.clear();
-            }
-        }
-        Ok(lines.count)
-    }
 }
 
 /// The answer to a handshake.

@@ -95,21 +95,22 @@ impl LogFile {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        let old = |number: u32| {
-            let mut name = self.path.clone().into_os_string();
-            name.push(format!(".{number}"));
-            PathBuf::from(name)
-        };
-        for number in (1..OLD_FILES).rev() {
-            match std::fs::rename(old(number), old(number + 1)) {
+        let names: Vec<PathBuf> = files(&self.path).collect();
+        for pair in names.windows(2).rev() {
+            match std::fs::rename(&pair[0], &pair[1]) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
         }
-        std::fs::rename(&self.path, old(1))?;
         *self = Self::open(&self.path)?;
         Ok(())
     }
+}
+
+/// The names of a log's files, the newest first.
+pub(in crate::kubelet) fn files(path: &Path) -> impl Iterator<Item = PathBuf> {
+    let old = (1..=OLD_FILES).map(|number| path.with_added_extension(number.to_string()));
+    std::iter::once(path.to_owned()).chain(old)
 }
 
 /// Appends one entry in CRI format.

@@ -40,6 +40,7 @@ mod session;
 mod workdir;
 
 pub use client::{Shim, ShimError, Watch};
+pub(super) use log::files as log_files;
 pub use protocol::{
     ContainerPhase, ContainerState, ExecRequest, Sandbox, StartRequest, State, Tmpfs, WindowSize,
 };
