@@ -26,10 +26,11 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use nix::sys::socket::{setsockopt, sockopt};
 use rustls::pki_types::UnixTime;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::identity::Authenticator;
@@ -115,7 +116,7 @@ impl<H: Handler> Door<H> {
         let _ = stream.set_nodelay(true);
         let _ = setsockopt(&stream, sockopt::TcpUserTimeout, &UNREAD_MS_MAX);
         let shaken = tokio::select! {
-            shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(stream)) => shaken,
+            shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.handshake(stream)) => shaken,
             () = place.lost() => return Err("others needed the place".to_owned()),
         };
         let stream = shaken
@@ -126,6 +127,21 @@ impl<H: Handler> Door<H> {
         let mut peer = Peer::new(proof, place);
         peer.address = stream.get_ref().0.peer_addr().ok().map(|address| address.ip());
         serve(stream, peer, Arc::clone(&self.handler), stop).await
+    }
+
+    /// Begins TLS, or tells a client that speaks plain HTTP what is wrong.
+    async fn handshake(&self, mut stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        let mut first = [0];
+        stream.peek(&mut first).await?;
+        if !first[0].is_ascii_uppercase() {
+            return self.acceptor.accept(stream).await;
+        }
+        let why = "Client sent an HTTP request to an HTTPS server.";
+        stream.write_all(format!("HTTP/1.0 400 Bad Request\r\n\r\n{why}\n").as_bytes()).await?;
+        stream.shutdown().await?;
+        // Closing with the request unread would reset the connection.
+        tokio::io::copy(&mut stream.take(HEADERS_BYTES_MAX.into()), &mut tokio::io::sink()).await?;
+        Err(io::Error::other(why))
     }
 }
 
