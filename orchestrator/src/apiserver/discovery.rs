@@ -238,7 +238,7 @@ fn aggregated_list(kinds: &Kinds, remotes: &Remotes, groups: &[Group]) -> Docume
     let mut items: Vec<Value> = Vec::new();
     for one @ (group, version) in groups {
         let list = match remotes.get(one) {
-            Some(remote) => remote.resources.clone(),
+            Some(remote) => remote.served.as_ref().map(|served| served.resources.clone()),
             None => Some(resource_list(kinds, group, version)),
         };
         let entry = json!({

@@ -32,7 +32,7 @@ impl Documents {
 
     /// OpenAPI in its third version.
     pub(crate) fn openapi(&self) -> &OpenApi {
-        self.openapi.get_or_init(|| OpenApi::build(&self.kinds))
+        self.openapi.get_or_init(|| OpenApi::build(&self.kinds, &self.remotes))
     }
 
     /// OpenAPI in its second version.

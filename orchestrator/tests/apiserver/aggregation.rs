@@ -28,6 +28,17 @@ fn answer(head: &http::request::Parts, _: &Value) -> Value {
             json!({"name": "echoes", "kind": "Echo", "namespaced": false, "verbs": ["get"]});
         return json!({"kind": "APIResourceList", "groupVersion": "example.com/v1", "resources": [echoes]});
     }
+    if head.uri.path() == "/openapi/v3" {
+        return json!({"paths": {"apis/example.com/v1": {}}});
+    }
+    if head.uri.path() == "/openapi/v3/apis/example.com/v1" {
+        let name = "x-kubernetes-group-version-kind";
+        let kind = json!({"group": "example.com", "version": "v1", "kind": "Echo"});
+        return json!({
+            "paths": {"/apis/example.com/v1/echoes/{name}": {"get": {name: kind}}},
+            "components": {"schemas": {"Echo": {"description": "Says it again.", name: [kind]}}},
+        });
+    }
     if head.uri.path().ends_with("/moved") {
         return "/version".into();
     }
@@ -51,6 +62,7 @@ async fn requests_are_authorized_and_proxied_with_their_user() {
     api.apply(&[], SERVICE).await.succeeded();
     api.line("wait --timeout=27s --for=condition=Available apiservice/v1.example.com").await;
     assert!(api.line("api-resources").await.contains("echoes"));
+    assert!(api.line("explain echoes").await.contains("Says it again."));
 
     let get = ["get", "echoes", "e", "-o", "jsonpath={.headers}"];
     api.as_user("jane", &get).await.failed("Forbidden");

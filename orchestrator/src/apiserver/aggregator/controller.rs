@@ -13,7 +13,7 @@ use http_body_util::{BodyExt as _, Limited};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::{Remote, Remotes};
+use super::{Remote, Remotes, Served};
 use crate::api::kinds::{API_SERVICE, CONFIG_MAP, api_service};
 use crate::api::user::MASTERS;
 use crate::api::validate::error::text;
@@ -57,23 +57,15 @@ fn actor() -> Actor {
 async fn round(server: &Server) -> Result<(), Status> {
     let (registry, mut kinds) = (&server.registry, server.registry.catalog().follow());
     let all = registry.list(&API_SERVICE, None, &ListOptions::default()).await?;
+    // A new group is unavailable until it is probed: a 404 would say that its objects are gone.
+    let known = server.aggregator.remotes();
+    let so_far = all.items.iter().map(|api| known.get(&group_version(api)));
+    publish(server, &all.items, so_far.map(|one| one.and_then(|one| one.served.clone())));
     let probes =
         join_all(all.items.iter().map(|api| probe(server, &api.as_value()["spec"]).boxed())).await;
-    let mut remotes = Remotes::new();
-    for (api, probe) in all.items.iter().zip(&probes) {
-        let spec = api.as_value()["spec"].clone();
-        // Who could take this group away could never give it back.
-        if spec.get("service").is_some() && spec["group"] != API_SERVICE.group {
-            remotes.insert(
-                group_version(api),
-                Arc::new(Remote { spec, resources: probe.resources.clone() }),
-            );
-        }
-    }
-    let (any, well) = (!remotes.is_empty(), remotes.values().all(|one| one.resources.is_some()));
-    if *server.aggregator.remotes() != remotes {
-        server.aggregator.remotes.send_replace(Arc::new(remotes));
-    }
+    publish(server, &all.items, probes.iter().map(|probe| probe.served.clone()));
+    let remotes = server.aggregator.remotes();
+    let (any, well) = (!remotes.is_empty(), remotes.values().all(|one| one.served.is_some()));
     for (api, probe) in all.items.iter().zip(&probes) {
         tell(server, api, probe).await?;
     }
@@ -90,13 +82,28 @@ async fn round(server: &Server) -> Result<(), Status> {
     Ok(())
 }
 
+/// Has requests proxied by what each of `apis` was found to serve.
+fn publish(server: &Server, apis: &[Object], found: impl Iterator<Item = Option<Served>>) {
+    let mut remotes = Remotes::new();
+    for (api, served) in apis.iter().zip(found) {
+        let spec = &api.as_value()["spec"];
+        // Who could take this group away could never give it back.
+        if spec.get("service").is_some() && spec["group"] != API_SERVICE.group {
+            remotes.insert(group_version(api), Arc::new(Remote { spec: spec.clone(), served }));
+        }
+    }
+    if *server.aggregator.remotes() != remotes {
+        server.aggregator.remotes.send_replace(Arc::new(remotes));
+    }
+}
+
 fn group_version(api: &Object) -> (String, String) {
     ["/spec/group", "/spec/version"].map(|field| api.text(field).unwrap_or("").to_owned()).into()
 }
 
 struct Probe {
     /// `None` for what is not available.
-    resources: Option<Value>,
+    served: Option<Served>,
     reason: &'static str,
     message: String,
 }
@@ -104,14 +111,17 @@ struct Probe {
 async fn probe(server: &Server, spec: &Value) -> Probe {
     let Some(service) = spec.get("service") else {
         let (reason, message) = api_service::LOCAL;
-        return Probe { resources: Some(Value::Null), reason, message: message.into() };
+        return Probe { served: Some(Served::default()), reason, message: message.into() };
     };
     let path = format!("/apis/{}/{}", text(spec, "group"), text(spec, "version"));
     let which = format!("service/{} in {:?}", text(service, "name"), text(service, "namespace"));
-    let attempts = select_ok([(); ATTEMPTS].map(|()| discover(server, spec, &path).boxed()));
-    let found = timeout(PROBE_WITHIN, attempts).await;
-    let (resources, reason, message) = match found.unwrap_or_else(|late| Err(late.into())) {
-        Ok((resources, _)) => (Some(resources), "Passed", "all checks passed".into()),
+    let (resources, index) =
+        tokio::join!(discover(server, spec, &path), discover(server, spec, "/openapi/v3"));
+    let openapi = index.is_ok_and(|index| index["paths"].get(&path[1..]).is_some());
+    let (served, reason, message) = match resources {
+        Ok(resources) => {
+            (Some(Served { resources, openapi }), "Passed", "all checks passed".into())
+        }
         Err(why) if why.downcast_ref().is_some_and(Status::is_not_found) => {
             (None, "ServiceNotFound", format!("{which} is not present"))
         }
@@ -121,10 +131,15 @@ async fn probe(server: &Server, spec: &Value) -> Probe {
             format!("failing or missing response from {path} of {which}: {why:#}"),
         ),
     };
-    Probe { resources, reason, message }
+    Probe { served, reason, message }
 }
 
 async fn discover(server: &Server, spec: &Value, path: &str) -> anyhow::Result<Value> {
+    let attempts = select_ok([(); ATTEMPTS].map(|()| get(server, spec, path).boxed()));
+    Ok(timeout(PROBE_WITHIN, attempts).await??.0)
+}
+
+async fn get(server: &Server, spec: &Value, path: &str) -> anyhow::Result<Value> {
     let request = http::Request::get(path).body(respond::whole(""))?;
     let response = super::send(server, spec, &actor(), request).await?.relay(server, None, None);
     ensure!(response.status().is_success(), "bad status: {}", response.status());
@@ -133,7 +148,7 @@ async fn discover(server: &Server, spec: &Value, path: &str) -> anyhow::Result<V
 }
 
 async fn tell(server: &Server, api: &Object, probe: &Probe) -> Result<(), Status> {
-    let status = if probe.resources.is_some() { "True" } else { "False" };
+    let status = if probe.served.is_some() { "True" } else { "False" };
     let old = api.condition("Available").filter(|old| old["status"] == status);
     if old.is_some_and(|old| old["message"] == probe.message) {
         return Ok(());

@@ -52,8 +52,17 @@ pub struct FrontProxy {
 pub(crate) struct Remote {
     /// That of its `APIService`.
     pub(super) spec: Value,
-    /// Its legacy discovery, while it is available.
-    pub(super) resources: Option<Value>,
+    /// `None` while it is not available.
+    pub(super) served: Option<Served>,
+}
+
+/// What an extension server tells of a version of a group.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Served {
+    /// Its legacy discovery.
+    pub(super) resources: Value,
+    /// It has a document below `/openapi/v3`.
+    pub(super) openapi: bool,
 }
 
 /// By group and version.
@@ -82,15 +91,16 @@ impl Aggregator {
 
     /// The server that answers a path, unless it is this one.
     pub(super) fn find(&self, route: &Route) -> Option<Arc<Remote>> {
-        let (Route::Resources { group, version } | Route::Resource(Target { group, version, .. })) =
-            route
-        else {
-            return None;
+        let (group, version) = match route {
+            Route::Resources { group, version }
+            | Route::Resource(Target { group, version, .. }) => (group.as_str(), version.as_str()),
+            Route::OpenApiDocument(name) => name.strip_prefix("apis/")?.split_once('/')?,
+            _ => return None,
         };
         let remotes = self.remotes.borrow();
         remotes
             .iter()
-            .find(|(key, _)| key.0 == *group && key.1 == *version)
+            .find(|(key, _)| key.0 == group && key.1 == version)
             .map(|(_, one)| Arc::clone(one))
     }
 }
@@ -103,7 +113,7 @@ pub(super) async fn answer(
     mut head: Parts,
     body: Incoming,
 ) -> Result<Response<Body>, Status> {
-    if remote.resources.is_none() {
+    if remote.served.is_none() {
         // Without `Retry-After`, which would keep every client's discovery waiting.
         return Err(Status::new(503, "ServiceUnavailable", "service unavailable"));
     }

@@ -25,6 +25,7 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
 use self::paths::Paths;
+use super::aggregator::Remotes;
 use super::discovery::{self, Document, hex};
 use crate::api::Kinds;
 use crate::api::schema::Published;
@@ -102,19 +103,28 @@ impl OpenApi {
         self.documents.get(path)
     }
 
-    pub(crate) fn build(kinds: &Arc<Kinds>) -> Self {
+    pub(crate) fn build(kinds: &Arc<Kinds>, remotes: &Remotes) -> Self {
         let of_group = |(group, version): (String, String)| {
             (root(&group, &version), Compressed::of_group(kinds, group, version))
         };
         let documents: BTreeMap<String, Compressed> =
             discovery::groups(kinds).into_iter().map(of_group).collect();
-        let paths: Map<String, Value> = documents
+        let mut paths: Map<String, Value> = documents
             .iter()
             .map(|(path, document)| {
                 let url = format!("/openapi/v3/{path}?hash={}", document.hash);
                 (path.clone(), json!({"serverRelativeURL": url}))
             })
             .collect();
+        for ((group, version), remote) in remotes {
+            let path = root(group, version);
+            paths.remove(&path);
+            if remote.served.as_ref().is_some_and(|served| served.openapi) {
+                // Without a hash, which could be out of date until the next probe.
+                let link = json!({"serverRelativeURL": format!("/openapi/v3/{path}")});
+                paths.insert(path, link);
+            }
+        }
         Self { index: Document::new(&json!({"paths": paths})), documents }
     }
 }
