@@ -124,11 +124,7 @@ impl Registry {
 
     /// The watch cache of a kind, which is started if it does not run.
     fn cache(&self, kind: &Kind) -> Option<Arc<cache::Cache>> {
-        // A webhook that fails must fail each reader, and no cache for all.
-        if convert::webhook(kind).is_some() {
-            return None;
-        }
-        self.shared.caches.get(kind).or_else(|| self.shared.caches.start(self.store(), kind))
+        self.shared.caches.get(kind).or_else(|| self.shared.caches.start(self, kind))
     }
 
     /// The store's revision; for another than 0, that one if the store can still be read at it.

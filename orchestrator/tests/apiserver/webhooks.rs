@@ -203,10 +203,31 @@ async fn versions_are_converted_by_a_webhook_and_selected_by_their_fields() {
     let left = api.line(&format!("get --raw {watch}&resourceVersion={first}")).await;
     assert!(left.contains("DELETED") && left.contains(r#""length":1"#), "{left}");
     drop(hook);
+    // The cache cannot convert this change, and must not answer without it.
+    api.line("label ropes.v1.example.com a new=label").await;
     api.kubectl(&["get", "ropes.v2.example.com"])
         .await
         .failed("conversion webhook for example.com/v1, Kind=Rope failed");
     // Its manager wrote the other version.
     api.line("label ropes.v1.example.com b still=writable").await;
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watchers_share_one_conversion_of_each_change() {
+    let Some(api) = Api::start().await else { return };
+    let hook = Hook::start(answer, None).await;
+    api.apply(&[], &format!("{SERVICE}\n---{}", hook.fill(ROPES))).await.succeeded();
+    api.line("wait --for=condition=Established crd/ropes.example.com").await;
+    let watch = "get --raw /apis/example.com/v2/ropes?watch=1&timeoutSeconds=2";
+    api.line(watch).await;
+    let since = api.registry().newest_revision().await.expect("a store");
+    let rope = "apiVersion: example.com/v1\nkind: Rope\nmetadata: {name: a}\nsize: 1";
+    api.apply(&[], rope).await.succeeded();
+    for _ in 0..2 {
+        let events = api.line(&format!("{watch}&resourceVersion={since}")).await;
+        assert!(events.contains(r#""length":1"#), "{events}");
+    }
+    assert_eq!(hook.seen.lock().expect("no panic").len(), 1);
     api.end().await;
 }

@@ -5,14 +5,15 @@
 //! has reported that much progress.
 //!
 //! The cache is never needed. It starts with the first watch or long list of its kind, and ends when
-//! nobody uses it, when the store is lost, or when all caches together grow too large. What it cannot
-//! answer at that moment, [`Listing`](super::Listing) and [`Watch`](super::Watch) read from the store.
+//! nobody uses it, when the store is lost, when a conversion webhook fails, or when all caches together
+//! grow too large. What it cannot answer at that moment, [`Listing`](super::Listing) and
+//! [`Watch`](super::Watch) read from the store.
 
 mod state;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,8 +22,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 
 pub(super) use self::state::{Change, State};
-use super::{Encoded, codec, key};
-use crate::api::{Kind, Object};
+use super::{Encoded, Registry, Shared, codec, convert, key};
+use crate::api::{Kind, Object, Status};
 use crate::etcd::{Entry, EventKind, Range, Store, StoreError, WatchBatch, WatchFrom};
 use crate::limits::CACHE_BYTES_MAX;
 
@@ -33,8 +34,9 @@ const WAITS: (usize, Duration) = (10, Duration::from_millis(100));
 /// Pauses before a cache starts again that lost the store, and one that was too large.
 const PAUSE_LOST: Duration = Duration::from_secs(1);
 const PAUSE_FULL: Duration = Duration::from_secs(600);
-/// Objects of one read of the first list.
+/// Objects of one read of the first list, and where a webhook gets them in one call.
 const PAGE: i64 = 100;
+const PAGE_CONVERTED: i64 = 16;
 
 /// The caches of one registry, whose tasks end with it.
 #[derive(Debug, Default)]
@@ -56,11 +58,11 @@ impl Caches {
     }
 
     /// The same, started if need be and may be.
-    pub(super) fn start(&self, store: &Store, kind: &Kind) -> Option<Arc<Cache>> {
+    pub(super) fn start(&self, registry: &Registry, kind: &Kind) -> Option<Arc<Cache>> {
         let mut running = lock(&self.running);
         running.retain(|_, (_, task)| task.try_join_next().is_none());
         if !running.get(kind).is_some_and(|(cache, _)| cache.kind.is(kind)) {
-            let (feeder, mut task) = (Feeder::new(store, kind, &self.bytes), JoinSet::new());
+            let (feeder, mut task) = (Feeder::new(registry, kind), JoinSet::new());
             let cache = Arc::clone(&feeder.cache);
             task.spawn(feeder.run());
             running.insert(kind.clone(), (cache, task));
@@ -128,6 +130,8 @@ impl Cache {
 
 /// Keeps a cache up to date, and empties it when it ends.
 struct Feeder {
+    /// The registry owns this task.
+    registry: Weak<Shared>,
     store: Store,
     cache: Arc<Cache>,
     progress: watch::Sender<i64>,
@@ -141,12 +145,14 @@ struct Feeder {
 enum Failure {
     #[error(transparent)]
     Store(#[from] StoreError),
+    #[error(transparent)]
+    Conversion(#[from] Status),
     #[error("the caches hold more than {CACHE_BYTES_MAX} bytes")]
     Full,
 }
 
 impl Feeder {
-    fn new(store: &Store, kind: &Kind, all_bytes: &Arc<AtomicUsize>) -> Self {
+    fn new(registry: &Registry, kind: &Kind) -> Self {
         let (progress, changed) = (watch::Sender::new(0), watch::Sender::new(0));
         let cache = Arc::new(Cache {
             kind: kind.clone(),
@@ -158,11 +164,12 @@ impl Feeder {
             written: AtomicI64::new(0),
         });
         Self {
-            store: store.clone(),
+            registry: Arc::downgrade(&registry.shared),
+            store: registry.store().clone(),
             cache,
             progress,
             changed,
-            all_bytes: all_bytes.clone(),
+            all_bytes: Arc::clone(&registry.shared.caches.bytes),
             bytes: 0,
         }
     }
@@ -171,26 +178,30 @@ impl Feeder {
         let Err(failure) = self.follow().await else { return };
         let kind = self.cache.kind.clone();
         drop(self);
-        let full = matches!(failure, Failure::Full);
-        if full {
-            tracing::warn!(?kind, "served without a watch cache: {failure}");
-        } else {
-            tracing::debug!(?kind, "the watch cache has lost the store: {failure}");
-        }
-        sleep(if full { PAUSE_FULL } else { PAUSE_LOST }).await;
+        let pause = match failure {
+            Failure::Store(_) => {
+                tracing::debug!(?kind, "the watch cache has lost the store: {failure}");
+                return sleep(PAUSE_LOST).await;
+            }
+            Failure::Conversion(_) => PERIOD,
+            Failure::Full => PAUSE_FULL,
+        };
+        tracing::warn!(?kind, "served without a watch cache: {failure}");
+        sleep(pause).await;
     }
 
     /// Returns when nobody uses the cache.
     async fn follow(&mut self) -> Result<(), Failure> {
         let all = Range::prefix(key::prefix(&self.cache.kind, None));
-        let mut mark = self.load(Range { limit: PAGE, ..all.clone() }).await?;
+        let limit = convert::webhook(&self.cache.kind).map_or(PAGE, |_| PAGE_CONVERTED);
+        let mut mark = self.load(Range { limit, ..all.clone() }).await?;
         let (key, range_end, start_revision) = (all.key, all.range_end, mark + 1);
         let from = WatchFrom { key, range_end, start_revision, ..WatchFrom::default() };
         let mut changes = self.store.watch(from).await?;
         let mut periods = interval_at(Instant::now() + PERIOD, PERIOD);
         loop {
             tokio::select! {
-                batch = changes.recv() => self.apply(&batch.ok_or(StoreError::Overrun)??)?,
+                batch = changes.recv() => self.apply(batch.ok_or(StoreError::Overrun)??).await?,
                 () = self.cache.behind.notified() => changes.request_progress(),
                 _ = periods.tick() => {
                     // Beside this task and the map, each reader holds it.
@@ -208,7 +219,8 @@ impl Feeder {
 
     async fn load(&mut self, mut range: Range) -> Result<i64, Failure> {
         loop {
-            let page = self.store.page(&mut range).await?;
+            let mut page = self.store.page(&mut range).await?;
+            self.convert(page.entries.iter_mut().collect()).await?;
             if range.revision == 0 {
                 range.revision = page.revision;
             }
@@ -229,7 +241,8 @@ impl Feeder {
         Ok(range.revision)
     }
 
-    fn apply(&mut self, batch: &WatchBatch) -> Result<(), Failure> {
+    async fn apply(&mut self, mut batch: WatchBatch) -> Result<(), Failure> {
+        self.convert(batch.events.iter_mut().map(|event| &mut event.entry).collect()).await?;
         let put =
             batch.events.iter().map(|event| (event.kind == EventKind::Put).then_some(&event.entry));
         let objects: Vec<_> = put.map(|entry| self.encode(entry?)).collect();
@@ -244,6 +257,12 @@ impl Feeder {
         }
         self.progress.send_modify(|reached| *reached = batch.revision.max(*reached));
         self.count_bytes()
+    }
+
+    async fn convert(&self, entries: Vec<&mut Entry>) -> Result<(), Status> {
+        let shared = self.registry.upgrade().ok_or_else(|| Status::unavailable("shutting down"))?;
+        let registry = Registry { shared, validator: None, calls_hooks: false };
+        registry.convert_entries(&self.cache.kind, entries).await
     }
 
     fn encode(&self, entry: &Entry) -> Option<Arc<Encoded>> {
@@ -274,4 +293,43 @@ fn own_key(entry: &Entry) -> Bytes {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::Key;
+    use crate::api::kinds::SECRET;
+    use crate::etcd::WatchEvent;
+
+    fn created(revision: i64, bytes: usize) -> WatchBatch {
+        let mut object = Object::new(&SECRET, &Key::namespaced("a", revision.to_string()));
+        object.set_annotation("fill", &"x".repeat(bytes));
+        let entry = Entry {
+            key: key::object(&SECRET, &object.key()).into(),
+            value: codec::encode(&object),
+            create_revision: revision,
+            mod_revision: revision,
+            version: 1,
+            lease: 0,
+        };
+        WatchBatch {
+            revision,
+            events: vec![WatchEvent { kind: EventKind::Put, entry, prev: None }],
+        }
+    }
+
+    #[tokio::test]
+    async fn the_cache_that_exceeds_the_limit_ends_and_frees_its_share() {
+        let unused = tonic::transport::Endpoint::from_static("http://127.0.0.1:0").connect_lazy();
+        let registry = Registry::new(Store::from_channel(unused), Default::default());
+        let (all, of_others) = (&registry.shared.caches.bytes, CACHE_BYTES_MAX - 10_000);
+        all.store(of_others, Relaxed);
+        let mut feeder = Feeder::new(&registry, &SECRET);
+        let cache = Arc::clone(&feeder.cache);
+        feeder.apply(created(1, 100)).await.expect("there is room");
+        assert!(matches!(feeder.apply(created(2, 10_000)).await, Err(Failure::Full)));
+        drop(feeder);
+        assert_eq!((all.load(Relaxed), cache.runs()), (of_others, false));
+    }
 }
