@@ -4,6 +4,7 @@
 //! [`Api`] remembers which revision of which kind its writes made, so that the controller loop can
 //! wait until the caches show them (the revision barrier, see `controller.rs`).
 
+use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use jiff::Timestamp;
@@ -48,7 +49,7 @@ impl Error {
 struct Written {
     revisions: Vec<(Kind, i64)>,
     /// Kinds of writes whose outcome nobody told.
-    doubtful: Vec<Kind>,
+    doubtful: BTreeSet<Kind>,
 }
 
 /// A component's writes; see the module's text.
@@ -61,7 +62,7 @@ pub struct Api {
 
 impl Api {
     pub(super) fn new(context: Context, component: &'static str) -> Self {
-        let actor = Actor::system(&format!("system:{component}"));
+        let actor = Actor::component(component);
         Self { context, component, actor, written: Mutex::default() }
     }
 
@@ -180,7 +181,7 @@ impl Api {
         let done =
             registry.delete_collection(&self.actor, kind, namespace, options, which, drop).await;
         if done.is_err() {
-            self.written().doubtful.push(kind.clone());
+            self.written().doubtful.insert(kind.clone());
         }
         Ok(done.map(drop)?)
     }
@@ -206,7 +207,7 @@ impl Api {
                     None => revisions.push((kind.clone(), revision)),
                 }
             }
-            Err(status) if status.code >= 500 => self.written().doubtful.push(kind.clone()),
+            Err(status) if status.code >= 500 => _ = self.written().doubtful.insert(kind.clone()),
             Err(_) => {}
         }
         Ok(made?)

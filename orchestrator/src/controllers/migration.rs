@@ -93,7 +93,7 @@ impl Controller for Migrations {
 async fn migrate(kind: &Kind, api: &Api) -> Result<(), Error> {
     let (Context { registry, caches, .. }, name) = (api.context(), Key::cluster(kind.resource()));
     let definition = api.get(&DEFINITION, &name).await?;
-    let (cache, actor) = (caches.any(kind), Actor::system(&format!("system:{}", Migrations::NAME)));
+    let (cache, actor) = (caches.any(kind), Actor::component(Migrations::NAME));
     let fresh = tokio::time::timeout(RECHECK, cache.wait_for(registry.newest_revision().await?));
     fresh.await.map_err(|_| Status::unavailable("the objects have not been read yet"))?;
     for key in cache.keys() {

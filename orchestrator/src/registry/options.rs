@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::api::schema::FieldValidation;
-use crate::api::user::{AUTHENTICATED, NODE_PREFIX, NODES};
+use crate::api::user::{self, AUTHENTICATED, NODE_PREFIX, NODES};
 pub use crate::api::warnings::Warnings;
 use crate::api::{Object, Selector};
 
@@ -34,6 +34,23 @@ impl Actor {
     /// A component of ours, such as `system:kube-scheduler`.
     pub fn system(user: &str) -> Self {
         Self::new(user, &[AUTHENTICATED])
+    }
+
+    /// The user that upstream's component of this name is: webhooks and policies exempt them by it.
+    pub fn component(name: &str) -> Self {
+        let account = match name {
+            "kube-scheduler" | "kubelet" => return Self::system(&format!("system:{name}")),
+            "tokens-controller" => return Self::system("system:kube-controller-manager"),
+            "daemonset-controller" => "daemon-set-controller",
+            "job-orphan-controller" => "job-controller",
+            "persistentvolume-controller" => "persistent-volume-binder",
+            "taint-eviction-controller" => "node-controller",
+            "validatingadmissionpolicy-status" => "validatingadmissionpolicy-status-controller",
+            same => same,
+        };
+        let mut groups = user::account_groups("kube-system");
+        groups.push(AUTHENTICATED.to_owned());
+        Self { user: user::of_account("kube-system", account), groups, ..Self::default() }
     }
 
     /// The name of the node that the user is.

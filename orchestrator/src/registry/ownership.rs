@@ -267,7 +267,7 @@ impl Write<'_> {
 
     /// A component that names no manager is one itself.
     fn manager(&self) -> &str {
-        let user = &self.actor.user;
+        let user = self.actor.user.trim_start_matches("system:serviceaccount:kube-system:");
         self.options.field_manager.as_deref().unwrap_or_else(|| user.trim_start_matches("system:"))
     }
 

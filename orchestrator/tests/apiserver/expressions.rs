@@ -204,3 +204,27 @@ async fn rules_hold_for_values_and_for_changes() {
     range("{name: a, min: 3, max: 3}").await.failed("failed rule");
     api.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_policy_knows_controllers_by_their_service_accounts() {
+    let Some(api) = Api::start().await else { return };
+    let only = "request.userInfo.username == 'system:serviceaccount:kube-system:replicaset-controller' \
+                && 'system:serviceaccounts:kube-system' in request.userInfo.groups";
+    api.policy("pods", only, json!({})).await;
+    api.may_not("admin", "run p --image=i", "denied request").await;
+    let controllers = api.control();
+    api.line("create deployment d --image=i").await;
+    api.until("get pods -o jsonpath={..managedFields[0].manager}", "replicaset-controller").await;
+    drop(controllers);
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_policy_can_forbid_external_addresses() {
+    let Some(api) = Api::start().await else { return };
+    api.policy("services", "!has(object.spec.externalIPs)", json!({})).await;
+    api.line("create service clusterip s --tcp=80").await;
+    let claim = r#"patch service s -p {"spec":{"externalIPs":["192.0.2.1"]}}"#;
+    api.may_not("admin", claim, "denied request").await;
+    api.end().await;
+}
