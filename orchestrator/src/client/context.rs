@@ -12,13 +12,7 @@ use super::cache::{AnyCache, Cache};
 use super::election::Election;
 use super::events::Recorder;
 use super::reflector::Reflector;
-use super::view::rbac::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
-use super::view::{
-    ClusterTrustBundle, ControllerRevision, CronJob, DaemonSet, Deployment, EndpointSlice, Ingress,
-    IngressClass, Job, Lease, Namespace, NetworkPolicy, Node, Object, PersistentVolume,
-    PersistentVolumeClaim, Pod, PodDisruptionBudget, ReplicaSet, ReplicationController, Service,
-    StatefulSet, StorageClass, Typed, View, VolumeAttachment,
-};
+use super::view::{self, Typed, View};
 use crate::api::Kind;
 use crate::etcd::Store;
 use crate::registry::Registry;
@@ -129,9 +123,6 @@ struct Inner {
     slots: Mutex<BTreeMap<String, Slot>>,
 }
 
-/// Starts the cache of a kind, or finds it.
-type Start = fn(&Caches, &Kind) -> Arc<dyn AnyCache>;
-
 /// One cache under both of its faces.
 struct Slot {
     typed: Arc<dyn Any + Send + Sync>,
@@ -151,39 +142,8 @@ impl Caches {
 
     /// The cache of any kind, by metadata alone.
     pub fn any(&self, kind: &Kind) -> Arc<dyn AnyCache> {
-        let starts: [(&Kind, Start); _] = [
-            (Pod::kind(), Self::any_of::<Pod>),
-            (PodDisruptionBudget::kind(), Self::any_of::<PodDisruptionBudget>),
-            (Node::kind(), Self::any_of::<Node>),
-            (PersistentVolume::kind(), Self::any_of::<PersistentVolume>),
-            (StorageClass::kind(), Self::any_of::<StorageClass>),
-            (VolumeAttachment::kind(), Self::any_of::<VolumeAttachment>),
-            (Namespace::kind(), Self::any_of::<Namespace>),
-            (Service::kind(), Self::any_of::<Service>),
-            (EndpointSlice::kind(), Self::any_of::<EndpointSlice>),
-            (Ingress::kind(), Self::any_of::<Ingress>),
-            (IngressClass::kind(), Self::any_of::<IngressClass>),
-            (NetworkPolicy::kind(), Self::any_of::<NetworkPolicy>),
-            (Lease::kind(), Self::any_of::<Lease>),
-            (ClusterTrustBundle::kind(), Self::any_of::<ClusterTrustBundle>),
-            (Role::kind(), Self::any_of::<Role>),
-            (ClusterRole::kind(), Self::any_of::<ClusterRole>),
-            (RoleBinding::kind(), Self::any_of::<RoleBinding>),
-            (ClusterRoleBinding::kind(), Self::any_of::<ClusterRoleBinding>),
-            (ReplicaSet::kind(), Self::any_of::<ReplicaSet>),
-            (Deployment::kind(), Self::any_of::<Deployment>),
-            (Job::kind(), Self::any_of::<Job>),
-            (CronJob::kind(), Self::any_of::<CronJob>),
-            (StatefulSet::kind(), Self::any_of::<StatefulSet>),
-            (DaemonSet::kind(), Self::any_of::<DaemonSet>),
-            (ControllerRevision::kind(), Self::any_of::<ControllerRevision>),
-            (ReplicationController::kind(), Self::any_of::<ReplicationController>),
-            (PersistentVolumeClaim::kind(), Self::any_of::<PersistentVolumeClaim>),
-        ];
         // A kind with a view has one cache for both faces, whoever asks first.
-        let kind = kind.stored();
-        let typed = starts.iter().find(|(one, _)| *one == kind);
-        typed.map_or(Self::any_of::<Object> as Start, |(_, start)| *start)(self, kind)
+        view::cache(self, kind.stored())
     }
 
     /// Returns once every kind that the component has asked for so far has been listed.
@@ -209,7 +169,7 @@ impl Caches {
         slots.get(&kind.storage).map(|slot| Arc::clone(&slot.any))
     }
 
-    fn any_of<T: View>(&self, kind: &Kind) -> Arc<dyn AnyCache> {
+    pub(super) fn any_of<T: View>(&self, kind: &Kind) -> Arc<dyn AnyCache> {
         self.with_slot::<T, _>(kind, |slot| Arc::clone(&slot.any))
     }
 
@@ -230,5 +190,23 @@ impl Caches {
         let (end, stop) = (tasks.token(), tasks.token().child_token());
         tasks.spawn_until(stop.clone(), "reflector", root, reflector.run(stop.clone(), end));
         Slot { typed: Arc::new(cache.clone()), any: Arc::new(cache), stop }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_kind_that_is_never_listed_stops_only_those_who_name_it() {
+        let absent = tonic::transport::Endpoint::from_static("http://127.0.0.1:0").connect_lazy();
+        let (store, tasks) = (Store::from_channel(absent), Tasks::new());
+        let shared = Context::new(Registry::new(store, Default::default()), &tasks, &tasks);
+        let (reader, other) = (shared.separate(), shared.separate());
+        reader.caches.get::<view::Pod>();
+        assert_eq!(reader.caches.synced().now_or_never(), None);
+        assert_eq!(other.caches.synced().now_or_never(), Some(()));
     }
 }

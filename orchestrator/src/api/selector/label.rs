@@ -108,6 +108,11 @@ impl From<Written> for LabelSelector {
     }
 }
 
+/// Whether labels match a selector that is a plain map, as that of a Service.
+pub fn map_matches(selector: &BTreeMap<String, String>, labels: &BTreeMap<String, String>) -> bool {
+    selector.iter().all(|(key, value)| labels.get(key) == Some(value))
+}
+
 impl LabelSelector {
     /// Whether nothing is left out.
     pub fn is_everything(&self) -> bool {

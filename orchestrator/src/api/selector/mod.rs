@@ -4,7 +4,7 @@ mod field;
 mod label;
 
 pub use self::field::FieldSelector;
-pub use self::label::{LabelSelector, Operator, Requirement};
+pub use self::label::{LabelSelector, Operator, Requirement, map_matches};
 
 use super::kinds::Kind;
 use super::object::Object;

@@ -52,10 +52,13 @@ pub use self::workload::{
     Share, Strategy,
 };
 
+use std::sync::Arc;
+
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
+use super::{AnyCache, Caches};
 use crate::api::kinds::{self, Kind};
 use crate::api::schema;
 
@@ -122,6 +125,14 @@ macro_rules! typed {
                 &kinds::$kind
             }
         })*
+
+        /// The cache of a kind, which holds the kind's view if it has one.
+        pub(super) fn cache(caches: &Caches, kind: &Kind) -> Arc<dyn AnyCache> {
+            $(if kind == <$view>::kind() {
+                return caches.any_of::<$view>(kind);
+            })*
+            caches.any_of::<Object>(kind)
+        }
     };
 }
 

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 
 use super::work_of;
 use crate::api::kinds::ENDPOINT_SLICE;
+use crate::api::selector::map_matches;
 use crate::api::{Key, Object};
 use crate::client::api::exactly;
 use crate::client::view::{
@@ -71,8 +72,7 @@ impl EndpointSlices {
 
 fn selects(service: &Service, pod: &Pod) -> bool {
     let labels = &service.spec.selector;
-    !labels.is_empty()
-        && labels.iter().all(|(name, value)| pod.meta.labels.get(name) == Some(value))
+    !labels.is_empty() && map_matches(labels, &pod.meta.labels)
 }
 
 impl Controller for EndpointSlices {

@@ -3,8 +3,8 @@
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
-use super::oci::{CPU_PERIOD_US, PIDS_MAX, amount};
-use crate::api::quantity::Quantity;
+use super::oci::{CPU_PERIOD_US, PIDS_MAX};
+use crate::api::resources::{PodResources, scalar};
 
 /// The least and the most that the kernel takes.
 pub const SHARES_MIN: u64 = 2;
@@ -42,19 +42,17 @@ impl PodLimits {
 
     /// The settings for a pod.
     pub fn of(spec: &PodSpec) -> Self {
-        let limit = |name: &'static str| {
-            let of = move |container: &Container| amount(container, "limits", name);
-            let all = containers(spec).all(|one| of(one).is_some_and(|limit| !limit.is_zero()));
-            move |read: fn(Quantity) -> i64| all.then(|| sum(spec, name, read, of))
-        };
-        let request = |container: &Container| {
-            amount(container, "requests", "cpu").or_else(|| amount(container, "limits", "cpu"))
+        let resources = PodResources::from(spec);
+        let limit = |name: &str| {
+            let mut all = resources.containers.iter().chain(&resources.init_containers);
+            all.all(|one| scalar(&one.resources.limits, name) > 0)
+                .then(|| scalar(&resources.limits(), name))
         };
         let quota = |milli: i64| (milli.saturating_mul(CPU_PERIOD_US) / 1000).max(1000);
         Self {
-            cpu_shares: shares(sum(spec, "cpu", Quantity::milli, request)),
-            cpu_quota_us: limit("cpu")(Quantity::milli).map(quota),
-            memory: limit("memory")(Quantity::units),
+            cpu_shares: shares(scalar(&resources.requests(), "cpu")),
+            cpu_quota_us: limit("cpu").map(quota),
+            memory: limit("memory"),
             pids: PIDS_MAX,
         }
     }
@@ -80,30 +78,6 @@ pub fn container_weight(shares: u64) -> u64 {
 /// Main and init containers.
 pub fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     spec.containers.iter().chain(spec.init_containers.iter().flatten())
-}
-
-/// What all containers need at the same time, or the largest step of the start, whichever is more; and
-/// what the pod itself costs.
-fn sum(
-    spec: &PodSpec,
-    name: &str,
-    read: fn(Quantity) -> i64,
-    of: impl Fn(&Container) -> Option<Quantity>,
-) -> i64 {
-    let of = |container: &Container| of(container).map_or(0, read);
-    let (mut sidecars, mut step) = (0_i64, 0);
-    for container in spec.init_containers.iter().flatten() {
-        let own = of(container);
-        if container.restart_policy.as_deref() == Some("Always") {
-            sidecars = sidecars.saturating_add(own);
-            step = step.max(sidecars);
-        } else {
-            step = step.max(sidecars.saturating_add(own));
-        }
-    }
-    let running = spec.containers.iter().fold(sidecars, |sum, one| sum.saturating_add(of(one)));
-    let overhead = spec.overhead.as_ref().and_then(|all| Quantity::parse(&all.get(name)?.0));
-    running.max(step).saturating_add(overhead.map_or(0, read))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, PodSpec, Volume};
 
-use crate::api::Quantity;
+use crate::api::quantity::{Format, Quantity};
 use crate::api::resources::{PodResources, scalar};
 
 const RESOURCE: &str = "ephemeral-storage";
@@ -60,7 +60,7 @@ pub fn exceeded(spec: &PodSpec, usage: &Usage) -> Option<String> {
     {
         return Some(format!(
             "Pod ephemeral local storage usage exceeds the total limit of containers {}. ",
-            text(limit)
+            Quantity::from_units(limit).to_text(Format::Binary)
         ));
     }
     let init = spec.init_containers.iter().flatten();
@@ -92,17 +92,6 @@ fn volume_limit(volume: &Volume) -> Option<(i64, &str)> {
 
 fn container_limit(container: &Container) -> Option<(i64, &str)> {
     limit(&container.resources.as_ref()?.limits.as_ref()?.get(RESOURCE)?.0)
-}
-
-/// Bytes with the largest binary unit that leaves a whole number.
-fn text(bytes: i64) -> String {
-    let units = ["", "Ki", "Mi", "Gi", "Ti", "Pi"];
-    let (mut amount, mut unit) = (bytes, 0);
-    while amount != 0 && amount % 1024 == 0 && unit + 1 < units.len() {
-        amount /= 1024;
-        unit += 1;
-    }
-    format!("{amount}{}", units[unit])
 }
 
 #[cfg(test)]
