@@ -47,6 +47,16 @@ pub struct Container {
     pub restart_policy: String,
 }
 
+/// The status of a container, as far as resources go.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Granted {
+    /// The requests that its node has agreed to.
+    pub allocated_resources: Amounts,
+    /// What is in force.
+    pub resources: Resources,
+}
+
 /// The spec of a pod, as far as resources go.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -193,6 +203,39 @@ impl PodResources {
     /// Of a pod. What cannot be read counts as nothing: validation has refused it.
     pub fn of(pod: &Object) -> Self {
         pod.get("/spec").and_then(|spec| Self::deserialize(spec).ok()).unwrap_or_default()
+    }
+
+    /// [`Self::held`] of a pod.
+    pub fn held_by(pod: &Object) -> Resources {
+        let both = |one, other| pod.items(one).iter().chain(pod.items(other));
+        let mut statuses: BTreeMap<_, _> =
+            both("/status/containerStatuses", "/status/initContainerStatuses")
+                .map(|one| (one["name"].as_str(), Granted::deserialize(one).unwrap_or_default()))
+                .collect();
+        let granted = both("/spec/containers", "/spec/initContainers")
+            .map(|one| statuses.remove(&one["name"].as_str()).unwrap_or_default());
+        Self::of(pod).held(&granted.collect::<Vec<_>>())
+    }
+
+    /// What the pod counts for: the most of what it asks for, what its node has agreed to and what
+    /// is in force, so that shrinking frees nothing until it is done. `granted` is in the order of
+    /// the containers, then the init containers.
+    pub fn held(mut self, granted: &[Granted]) -> Resources {
+        let mut most = Resources { requests: self.requests(), limits: self.limits() };
+        for in_force in [false, true] {
+            let containers = self.containers.iter_mut().chain(&mut self.init_containers);
+            for (Container { resources, .. }, granted) in containers.zip(granted) {
+                if in_force {
+                    resources.requests.extend(granted.resources.requests.clone());
+                    resources.limits.extend(granted.resources.limits.clone());
+                } else {
+                    resources.requests.extend(granted.allocated_resources.clone());
+                }
+            }
+            raise(&mut most.requests, &self.requests());
+        }
+        raise(&mut most.limits, &self.limits());
+        most
     }
 
     /// What the pod requests of its node: the larger of what its containers request together and

@@ -29,8 +29,10 @@ impl Quotas {
         };
         let of_pods = recount.clone();
         context.caches.get::<Pod>().subscribe(move |change| {
-            let state = |pod: &Arc<Pod>| (pod.is_terminal(), pod.meta.generation);
-            if change.old.map(state) != change.new.map(state) {
+            let ended = |pod: &Arc<Pod>| pod.is_terminal();
+            // A pod that was resized counts by its status too.
+            if change.latest().meta.generation > 1 || change.old.map(ended) != change.new.map(ended)
+            {
                 of_pods(&change.latest().meta.namespace);
             }
         });

@@ -5,6 +5,7 @@
 //! again. Nothing lowers the bound when objects go; instead the objects are counted anew before a
 //! write is refused. So a quota holds from the moment at which it is written, room is free from the
 //! moment of a delete, and neither waits for a controller. `status.used` is only a report.
+//! As upstream, a node's late report of a resize that was taken back is never refused.
 //!
 //! In a namespace without quotas a write reads nothing: its transaction compares that there is none.
 

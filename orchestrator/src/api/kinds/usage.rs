@@ -86,13 +86,11 @@ fn of_pod(pod: &Object, now: Timestamp) -> Amounts {
         return Amounts::new();
     }
     let (resources, mut usage) =
-        (PodResources::of(pod), Amounts::from([("pods".into(), count(1))]));
-    for (name, amount) in resources.requests() {
+        (PodResources::held_by(pod), Amounts::from([("pods".into(), count(1))]));
+    for (name, amount) in resources.requests {
         usage.extend([(format!("requests.{name}"), amount), (name, amount)]);
     }
-    usage.extend(
-        resources.limits().iter().map(|(name, amount)| (format!("limits.{name}"), *amount)),
-    );
+    usage.extend(resources.limits.iter().map(|(name, amount)| (format!("limits.{name}"), *amount)));
     usage.retain(|name, _| is_about(name, &POD));
     usage
 }
@@ -246,5 +244,13 @@ mod tests {
         ] {
             assert_eq!(in_scope(&quota, &POD, &object(spec)), within);
         }
+    }
+
+    #[test]
+    fn a_pod_that_shrinks_counts_until_its_node_has_followed() {
+        let sized = |name, cpu| json!({"name": name, "resources": {"requests": {"cpu": cpu}, "limits": {"cpu": cpu}}});
+        let mut pod = object(json!({"containers": [sized("a", "1"), sized("b", "2")]}));
+        pod.set("/status/containerStatuses", [sized("b", "1"), sized("a", "3")]);
+        assert_eq!(shown(&POD, &pod), "count/pods=1 cpu=4 limits.cpu=4 pods=1 requests.cpu=4");
     }
 }

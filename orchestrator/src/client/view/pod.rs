@@ -9,8 +9,8 @@ use super::storage::{ClaimUse, RawVolume};
 use super::topology::{PodAffinity, Spread};
 use super::workload::Condition;
 use super::{Index, Meta, View, or_default, time};
-use crate::api::resources::{self, Amounts, PodResources, Resources};
-use crate::api::selector::{Operator, Requirement};
+use crate::api::resources::{self, Amounts, Granted, PodResources, Resources};
+use crate::api::selector::{Operator, Requirement, map_matches};
 
 /// The one field of nodes that terms can name.
 pub const NAME_FIELD: &str = "metadata.name";
@@ -237,7 +237,7 @@ impl Pod {
 
     /// Whether its node selector and its required affinity allow a node.
     pub fn selects_node(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
-        self.node_selector.iter().all(|(key, value)| labels.get(key) == Some(value))
+        map_matches(&self.node_selector, labels)
             && self
                 .affinity
                 .node_affinity
@@ -417,6 +417,8 @@ struct RawContainerStatus {
     state: RawState,
     #[serde(default, deserialize_with = "or_default")]
     allocated_resources: Amounts,
+    #[serde(default, deserialize_with = "or_default")]
+    resources: Resources,
 }
 
 #[derive(Default, Deserialize)]
@@ -435,6 +437,14 @@ struct RawEnd {
 }
 
 impl RawStatus {
+    fn granted(&self, container: &str) -> Granted {
+        let mut all = self.container_statuses.iter().chain(&self.init_container_statuses);
+        all.find(|one| one.name == container).map_or_else(Granted::default, |one| Granted {
+            allocated_resources: one.allocated_resources.clone(),
+            resources: one.resources.clone(),
+        })
+    }
+
     /// When the last of the containers that run together ended, if all have.
     fn finished(&self, sidecars: &[String]) -> Option<Timestamp> {
         let beside = self.init_container_statuses.iter().filter(|one| sidecars.contains(&one.name));
@@ -457,14 +467,9 @@ impl RawStatus {
 
 impl From<Raw> for Pod {
     fn from(raw: Raw) -> Self {
-        let Raw { metadata, mut spec, status } = raw;
-        // A pod that shrinks frees nothing until its node has agreed.
-        for one in spec.containers.iter_mut().chain(&mut spec.init_containers) {
-            let mut all = status.container_statuses.iter().chain(&status.init_container_statuses);
-            if let Some(status) = all.find(|status| status.name == one.name) {
-                resources::raise(&mut one.resources.requests, &status.allocated_resources);
-            }
-        }
+        let Raw { metadata, spec, status } = raw;
+        let granted = spec.containers.iter().chain(&spec.init_containers);
+        let granted: Vec<Granted> = granted.map(|one| status.granted(&one.name)).collect();
         let sidecars = spec.init_containers.iter().filter(|one| one.restart_policy == "Always");
         let beside: Vec<String> = sidecars.clone().map(|one| one.name.clone()).collect();
         let (finished, failures) = (status.finished(&beside), status.failures());
@@ -486,7 +491,7 @@ impl From<Raw> for Pod {
             resources: spec.resources,
         };
         Self {
-            requests: resources.requests(),
+            requests: resources.held(&granted).requests,
             claims: spec.volumes.into_iter().filter_map(|one| one.claim(&metadata.name)).collect(),
             meta: metadata,
             node: spec.node_name,
