@@ -13,6 +13,12 @@ pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
 fn translate(pattern: &str) -> String {
     let (mut ours, mut rest, mut in_class) = (String::new(), pattern, false);
     while let Some(first) = rest.chars().next() {
+        if let Some(quoted) = rest.strip_prefix("\\Q") {
+            let literal;
+            (literal, rest) = quoted.split_once("\\E").unwrap_or((quoted, ""));
+            ours.push_str(&regex::escape(literal));
+            continue;
+        }
         let through = |end: &str| rest.find(end).map_or(rest.len(), |at| at + end.len());
         let length = match first {
             '\\' if ["\\p{", "\\P{", "\\x{"].iter().any(|one| rest.starts_with(one)) => {
@@ -48,7 +54,9 @@ fn translate(pattern: &str) -> String {
 
 /// Why Go refuses a pattern too. Others that do not compile may only be too large, or in a corner of its syntax.
 pub(crate) fn syntax_error(pattern: &str) -> Option<String> {
-    const SHARED: [&str; 5] = [
+    const SHARED: [&str; 7] = [
+        "invalid character class range",
+        "invalid repetition count range",
         "unclosed group",
         "unopened group",
         "unclosed character class",
@@ -68,12 +76,20 @@ mod tests {
         for (pattern, yes, no) in [
             (r"^[\w-.]{1,253}$", "a-b.c", "ä"),
             (r"^\${a}$", "${a}", "$a"),
+            (r"^\Qa.[\E.$", "a.[b", "ab[b"),
             (r"^[[a]+$", "[a", "b"),
             (r"^[[:alpha:]&&]+\p{L}$", "a&ä", "1ä"),
             (r"^[^]]\<$", "a<", "]<"),
         ] {
             let compiled = super::compile(pattern).expect("valid");
             assert!(compiled.is_match(yes) && !compiled.is_match(no), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn what_go_refuses_is_refused() {
+        for pattern in ["(a", "(?!a)", "[z-a]", "a{2,1}"] {
+            assert!(super::syntax_error(pattern).is_some(), "{pattern}");
         }
     }
 }
