@@ -23,7 +23,7 @@ INVALID = "Bad value/!/%"
 # Fields whose keys the writer chooses.
 MAPS = set(
     "labels annotations matchLabels nodeSelector data binaryData limits requests hard max capacity attributes counters "
-    "userAnnotations allocatedResources allocatedResourceStatuses podFixed".split()
+    "userAnnotations unverifiedUserAnnotations allocatedResources allocatedResourceStatuses podFixed".split()
 )
 SCALABLE = {"Deployment", "ReplicaSet", "StatefulSet", "ReplicationController"}
 
@@ -114,6 +114,10 @@ class Kind:
         yield Step(f"POST {self.collection}", body)
         for version in ["", "1", "$version"]:
             yield Step(f"PUT {one}", merge(body, {"metadata": {"resourceVersion": version}}))
+        yield from (Step(**vars(step) | {"keep": True}) for step in self.changes(one, selected))
+        yield Step(f"GET {selected}&watch=1&timeoutSeconds=1&resourceVersion=$version", mutation="watch")
+
+    def changes(self, one: str, selected: str) -> Iterator[Step]:
         yield Step(f"PATCH {one}", {"metadata": {"labels": {"apidiff": "a"}}})
         yield Step(f"PATCH {one}", {"metadata": {"annotations": {"a": "b"}}}, "application/strategic-merge-patch+json")
         yield Step(f"PATCH {one}/status?dryRun=All", {"metadata": {"labels": {"a": "b"}, "annotations": {"c": "d"}}})
@@ -200,7 +204,7 @@ def replacements(pointer: Pointer, value: Json) -> list[Json]:
         r"\d{4}-.*Z": [value.replace("2020", "2021")],
         r"(\d+\.){3}\d+": [value + "1", "", "other", "0.0.0.0", "192.0.2.01", "2001:DB8::1"],
         r"(\d+\.){3}\d+/\d+": ["198.51.100.0/24", "", "other", "192.0.2.1/24", "2001:DB8::/64"],
-        r"LS0t.*|.*=": ["Yg==", ""],
+        r"LS0t.*|MH.*|.*=": ["Yg==", ""],
     }
     texts = ["other", "", INVALID, "a.b", "../a", "x" * 300]
     return next((others for form, others in forms.items() if re.fullmatch(form, value)), texts)

@@ -9,8 +9,8 @@ use super::{GROUP, check_signer, signer};
 use crate::api::defaults::{fill, made};
 use crate::api::kinds::{Resource, Strategy};
 use crate::api::table::{Layout, column, joined, name};
-use crate::api::validate::error::{Causes, Path, entries, items, text};
-use crate::api::validate::{Limits, condition, names};
+use crate::api::validate::error::{Causes, Path, entries, text};
+use crate::api::validate::{condition, names};
 use crate::api::x509::{self, CERTIFICATE, Request};
 use crate::api::{Object, bytes, time};
 
@@ -49,7 +49,7 @@ impl Strategy for PodRequests {
         ]
     }
 
-    fn validate(&self, request: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+    fn validate_create(&self, request: &Object, causes: &mut Causes) {
         let (spec, path) = (&request.as_value()["spec"], Path::root("spec"));
         check_signer(signer(request), causes);
         check_annotations(spec, &path, causes);
@@ -84,7 +84,9 @@ impl Strategy for PodRequests {
 
     fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
         let (status, path) = (&after.as_value()["status"], Path::root("status"));
-        for (nth, (path, one)) in items(status, "conditions", &path).enumerate() {
+        for (nth, one) in after.items("/status/conditions").iter().enumerate() {
+            // With upstream's dot before the index.
+            let path = path.child("conditions").child(&format!("[{nth}]"));
             causes.supported(&path.child("type"), one.get("type"), &DECISIONS);
             causes.supported(&path.child("status"), one.get("status"), &["True"]);
             if nth > 0 {
