@@ -26,12 +26,18 @@ const FAILURES_MAX: usize = 8;
 
 #[test]
 fn oldest_kubectl() {
-    play("kubectl", "kubectl-oldest");
+    play("kubectl", "kubectl-1.17");
+}
+
+/// It has every command, but still streams over SPDY and asks for the beta of aggregated discovery.
+#[test]
+fn older_kubectl() {
+    play("kubectl", "kubectl-1.29");
 }
 
 #[test]
 fn newest_kubectl() {
-    play("kubectl", "kubectl-newest");
+    play("kubectl", "kubectl-1.37");
 }
 
 #[test]
