@@ -24,3 +24,4 @@ pub mod tasks;
 pub mod kubelet;
 mod streams;
 pub mod fuzzing;
+mod heap;

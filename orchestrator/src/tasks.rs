@@ -76,7 +76,8 @@ impl Tasks {
         root: &Self,
         part: impl Future<Output = Result<(), E>> + Send + 'static,
     ) {
-        let root = root.clone();
+        // Boxed, or the task would have room for it twice: as captured and as awaited.
+        let (root, part) = (root.clone(), Box::pin(part));
         self.tracker.spawn(async move {
             let failure = match AssertUnwindSafe(part).catch_unwind().await {
                 Ok(Ok(())) if token.is_cancelled() => return,

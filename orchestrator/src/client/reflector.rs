@@ -48,7 +48,7 @@ impl<T: View> Reflector<T> {
         stop: CancellationToken,
         end: CancellationToken,
     ) -> Result<(), StoreError> {
-        let ended = stop.run_until_cancelled(self.follow()).await;
+        let ended = stop.run_until_cancelled(Box::pin(self.follow())).await;
         if ended.is_none() && !end.is_cancelled() {
             self.cache.replace(Vec::new(), i64::MAX);
         }

@@ -16,8 +16,8 @@ use crate::pki::{Pki, Role};
 
 /// How long a remote store may take to answer for the first time.
 const REACH_TIMEOUT: Duration = Duration::from_secs(10);
-/// The embedded store's page cache. A cluster's objects fit; the rest of the machine is for pods.
-const CACHE_BYTES: usize = 16 << 20;
+/// The embedded store's page cache. History fills any size in time, and the kernel caches the file too.
+const CACHE_BYTES: usize = 4 << 20;
 
 /// A store in use.
 pub(super) struct Backend {
