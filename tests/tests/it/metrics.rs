@@ -186,8 +186,9 @@ fn numbers_follow_what_happens() {
         "etcd_mvcc_db_total_size_in_bytes",
         "etcd_mvcc_db_total_size_in_use_in_bytes",
         "process_resident_memory_bytes",
-        "process_cpu_seconds_total",
     ] {
         assert!(value(name) > 0.0, "{name}");
     }
+    // The kernel counts in ticks of 10 ms, which these few requests need not fill.
+    assert!((0.0..60.0).contains(&value("process_cpu_seconds_total")));
 }
