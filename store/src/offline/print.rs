@@ -115,14 +115,14 @@ pub(super) fn bytes(bytes: u64) -> String {
         scale *= 1000;
         unit += 1;
     }
-    // Rounded half up, in tenths where there is one digit only.
+    // Rounded twice, as etcdutl does: half up to tenths, then half to even. 659,456 is 660 kB.
     let tenths = (u128::from(bytes) * 10 + u128::from(scale) / 2) / u128::from(scale);
     if bytes < 10 {
         format!("{bytes} B")
     } else if tenths < 100 {
         format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit])
     } else {
-        let whole = (u128::from(bytes) + u128::from(scale) / 2) / u128::from(scale);
+        let whole = (tenths + 4 + tenths / 10 % 2) / 10;
         format!("{whole} {}", UNITS[unit])
     }
 }
@@ -141,6 +141,8 @@ mod tests {
                 "1.5 MB", "18 EB"
             ]
         );
+        let halves = [659_449, 659_456, 660_549, 660_550, 999_500];
+        assert_eq!(halves.map(bytes), ["659 kB", "660 kB", "660 kB", "661 kB", "1000 kB"]);
     }
 
     /// As `etcdutl` 3.7.3 printed it.
