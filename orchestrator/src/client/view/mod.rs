@@ -104,7 +104,9 @@ pub(super) fn read<T: View>(kind: &Kind, stored: &[u8]) -> T {
             let mut value: Value = serde_json::from_slice(stored).unwrap_or_default();
             let why = schema::salvage(&kind.definition, &mut value);
             let bare = json!({"metadata": value["metadata"]});
-            let read = T::deserialize(&value).or_else(|_| T::deserialize(&bare));
+            // From text again: reading a `Value` would compile every view a second time.
+            let again = |value: &Value| serde_json::from_slice::<T>(value.to_string().as_bytes());
+            let read = again(&value).or_else(|_| again(&bare));
             let mut object = read.unwrap_or_default();
             object.meta_mut().malformed = Some(why.unwrap_or_else(|| error.to_string()));
             object
