@@ -32,6 +32,7 @@
 //! | [`migration`] | objects stored in today's version, when a StorageVersionMigration asks |
 
 mod aggregation;
+mod apiserver;
 mod autoscaler;
 mod certificates;
 mod claim;
@@ -129,7 +130,7 @@ pub async fn run_with(context: Context, config: Config, patience: Patience) -> R
         ready(&context, job::orphans::Orphans::new),
         ready(&context, endpointslice::EndpointSlices::new),
         ready(&context, ip_address::IpAddresses::new),
-        ready(&context, namespace::Namespaces::new),
+        ready(&context, |context| namespace::Namespaces::new(context, config.clone())),
         ready(&context, |context| defaults::Defaults::new(context, root_ca)),
         ready(&context, |context| tokens::Tokens::new(context, config.clone())),
         ready(&context, aggregation::Aggregation::new),

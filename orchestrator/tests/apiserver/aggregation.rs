@@ -1,5 +1,6 @@
 //! An extension API server behind an `APIService`.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use serde_json::{Value, json};
@@ -81,5 +82,67 @@ async fn requests_are_authorized_and_proxied_with_their_user() {
         .await;
     assert!(echoed.contains("system:masters") && !echoed.contains("claimed"), "{echoed}");
     api.kubectl(&["get", "echoes", "moved"]).await.failed("attempted to redirect");
+    api.end().await;
+}
+
+/// What [`keep`] has, by path below `namespaces/`. An object called `held` has a finalizer.
+static KEPT: Mutex<Vec<&str>> = Mutex::new(Vec::new());
+
+/// Serves notes, which can be deleted as a collection, and memos, which cannot.
+fn keep(head: &http::request::Parts, _: &Value) -> Value {
+    let Some(path) = head.uri.path().strip_prefix("/apis/example.com/v1/namespaces/") else {
+        let resource = |name, verbs: &[&str]| json!({"name": name, "kind": name, "namespaced": true, "verbs": verbs});
+        return json!({"kind": "APIResourceList", "groupVersion": "example.com/v1", "resources": [
+            resource("notes", &["list", "delete", "deletecollection"]),
+            resource("memos", &["list", "delete"]),
+            resource("readings", &["list"]),
+        ]});
+    };
+    assert_eq!(
+        head.headers["x-remote-user"],
+        "system:serviceaccount:kube-system:namespace-controller"
+    );
+    let mut kept = KEPT.lock().expect("no panic");
+    if head.method == http::Method::DELETE && !path.ends_with("/memos") {
+        kept.retain(|one| !one.starts_with(path) || one.ends_with("/held"));
+    }
+    let item = |name: &str| {
+        let finalizers = Vec::from_iter((name == "held").then_some("example.com/hold"));
+        json!({"metadata": {"name": name, "finalizers": finalizers}})
+    };
+    let names = kept.iter().filter_map(|one| one.strip_prefix(path)?.strip_prefix('/'));
+    json!({"items": names.map(item).collect::<Vec<_>>()})
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_namespace_ends_after_its_aggregated_objects() {
+    let Some(api) = Api::start().await else { return };
+    let _controllers = api.control();
+    *KEPT.lock().expect("no panic") = vec![
+        "a/notes/one",
+        "a/notes/held",
+        "a/memos/one",
+        "a/memos/two",
+        "a/readings/one",
+        "b/notes/one",
+    ];
+    let hook = Hook::start(keep, None).await;
+    api.apply(&[], &hook.fill(API_SERVICE)).await.succeeded();
+    api.line("wait --for=condition=Available=False apiservice/v1.example.com").await;
+    api.line("create namespace a").await;
+    api.line("delete namespace a --wait=false").await;
+    let holds = r#"get namespace a -o jsonpath={.status.conditions[?(@.status=="True")].message}"#;
+    let undiscovered = "Discovery failed for some groups, 1 failing: unable to retrieve the complete \
+                        list of server APIs: example.com/v1: service unavailable";
+    api.until(holds, undiscovered).await;
+
+    api.apply(&[], SERVICE).await.succeeded();
+    let held = "Some resources are remaining: notes.example.com has 1 resource instances \
+                Some content in the namespace has finalizers remaining: example.com/hold in 1 \
+                resource instances";
+    api.until(holds, held).await;
+    KEPT.lock().expect("no panic").retain(|one| *one != "a/notes/held");
+    api.until("get namespace a --ignore-not-found", "").await;
+    assert_eq!(*KEPT.lock().expect("no panic"), ["a/readings/one", "b/notes/one"]);
     api.end().await;
 }

@@ -9,8 +9,16 @@ use crate::api::table::{Layout, age, column, name};
 use crate::api::validate::error::{Causes, Path, items, text};
 use crate::api::validate::{Limits, names};
 
+const GROUP: &str = "apiregistration.k8s.io";
+
 /// Reason and message of the condition `Available` where there is no Service.
 pub const LOCAL: (&str, &str) = ("Local", "Local APIServices are always available");
+
+/// Whether another server serves its version of a group. That of `APIServices` is never given away:
+/// nobody could take it back.
+pub fn is_remote(api: &Object) -> bool {
+    api.get("/spec/service").is_some() && api.text("/spec/group") != Some(GROUP)
+}
 
 pub(super) struct ApiServices;
 
@@ -18,7 +26,7 @@ impl Strategy for ApiServices {
     fn resource(&self) -> Resource {
         Resource {
             definition: "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIService".into(),
-            ..Resource::new("apiregistration.k8s.io", "APIService", "apiservices")
+            ..Resource::new(GROUP, "APIService", "apiservices")
                 .category("api-extensions")
                 .cluster_wide()
                 .stored_at("apiregistration.k8s.io/apiservices")

@@ -85,12 +85,9 @@ async fn round(server: &Server) -> Result<(), Status> {
 /// Has requests proxied by what each of `apis` was found to serve.
 fn publish(server: &Server, apis: &[Object], found: impl Iterator<Item = Option<Served>>) {
     let mut remotes = Remotes::new();
-    for (api, served) in apis.iter().zip(found) {
-        let spec = &api.as_value()["spec"];
-        // Who could take this group away could never give it back.
-        if spec.get("service").is_some() && spec["group"] != API_SERVICE.group {
-            remotes.insert(group_version(api), Arc::new(Remote { spec: spec.clone(), served }));
-        }
+    for (api, served) in apis.iter().zip(found).filter(|(api, _)| api_service::is_remote(api)) {
+        let spec = api.as_value()["spec"].clone();
+        remotes.insert(group_version(api), Arc::new(Remote { spec, served }));
     }
     if *server.aggregator.remotes() != remotes {
         server.aggregator.remotes.send_replace(Arc::new(remotes));

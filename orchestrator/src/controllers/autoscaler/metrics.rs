@@ -1,16 +1,17 @@
 //! The five types of metrics: where each is read, and what it proposes.
 
 use anyhow::{Context as _, ensure};
+use http::Method;
 use jiff::SignedDuration;
 use serde_json::{Value, json};
 
-use super::client::Client;
 use super::replicas::{Goal, Reading, Readings, Workload, milli};
 use crate::api::quantity::Format;
 use crate::api::selector::LabelSelector;
 use crate::api::validate::error::{list, text};
 use crate::api::{Quantity, time};
 use crate::client::Api;
+use crate::controllers::apiserver::Client;
 
 /// What one metric says.
 pub(super) struct Proposal {
@@ -158,7 +159,7 @@ impl Meter<'_> {
         selector: &str,
     ) -> anyhow::Result<Vec<Value>> {
         const GROUP: &str = "custom.metrics.k8s.io";
-        let group = Box::pin(self.client.get(self.api, &[GROUP], &[])).await;
+        let group = Box::pin(self.client.ask(self.api, Method::GET, &[GROUP], &[])).await;
         let group = group.context("no custom metrics API (custom.metrics.k8s.io) registered")?;
         let root =
             [GROUP, text(&group["preferredVersion"], "version"), "namespaces", self.namespace];
@@ -177,7 +178,7 @@ impl Meter<'_> {
         path: &[&str],
         query: &[(&str, &str)],
     ) -> anyhow::Result<Vec<Value>> {
-        let answer = Box::pin(self.client.get(self.api, path, query)).await;
+        let answer = Box::pin(self.client.ask(self.api, Method::GET, path, query)).await;
         let answer =
             answer.with_context(|| format!("unable to fetch metrics from {which} metrics API"))?;
         let items = list(&answer["items"]);

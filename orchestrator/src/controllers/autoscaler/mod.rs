@@ -2,7 +2,6 @@
 //! ([`metrics`], [`replicas`]), and the largest, damped by [`behavior`], goes into the target's scale.
 
 mod behavior;
-mod client;
 mod metrics;
 mod replicas;
 #[cfg(test)]
@@ -18,6 +17,7 @@ use tokio::time::Instant;
 use self::behavior::{History, WITHIN_RANGE};
 use self::metrics::{Meter, Proposal};
 use self::replicas::Workload;
+use super::apiserver::Client;
 use super::{Config, set_counts};
 use crate::api::kinds::{HORIZONTAL_POD_AUTOSCALER as AUTOSCALER, POD};
 use crate::api::selector::LabelSelector;
@@ -37,7 +37,7 @@ const AT_ZERO: &str = "ScaledToZero";
 pub(super) struct Autoscalers {
     autoscalers: Arc<dyn AnyCache>,
     pods: Cache<Pod>,
-    client: client::Client,
+    client: Client,
     started: Instant,
     known: Mutex<BTreeMap<Key, Known>>,
 }
@@ -59,7 +59,7 @@ impl Autoscalers {
                 new.or(old).into_iter().for_each(|meta| queue.add(meta.key()));
             }
         }));
-        let (pods, client) = (context.caches.get(), client::Client::new(config));
+        let (pods, client) = (context.caches.get(), Client::new(config, Self::NAME));
         (Self { autoscalers, pods, client, started: Instant::now(), known: Mutex::default() }, work)
     }
 

@@ -1,17 +1,19 @@
-//! Reads the three metrics APIs. They are not in the store and other servers may serve them, so this
-//! controller asks the API server, as the service account that upstream's uses.
+//! A client of the API server, for what is not in the store: metrics and aggregated groups.
+//!
+//! It asks as a service account of `kube-system`, the one that upstream's controller uses.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
+use http::Method;
 use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::api::kinds::{ENDPOINT_SLICE, SERVICE_ACCOUNT};
+use crate::api::kinds::{ENDPOINT_SLICE, SERVICE, SERVICE_ACCOUNT};
 use crate::api::validate::error::text;
-use crate::api::{Key, Object};
+use crate::api::{Key, Object, Status};
 use crate::client::Api;
 use crate::controllers::Config;
 use crate::pki::bundle;
@@ -25,6 +27,7 @@ const SESSION: Duration = Duration::from_secs(60);
 
 pub(super) struct Client {
     config: Config,
+    account: &'static str,
     session: Mutex<Option<Session>>,
 }
 
@@ -37,14 +40,16 @@ struct Session {
 }
 
 impl Client {
-    pub(super) fn new(config: Config) -> Self {
-        Self { config, session: Mutex::default() }
+    pub(super) fn new(config: Config, account: &'static str) -> Self {
+        Self { config, account, session: Mutex::default() }
     }
 
-    /// What is at these segments below `/apis`. Empty parameters are left out.
-    pub(super) async fn get(
+    /// Asks for these segments below `/apis`. Empty parameters are left out. The error of a
+    /// refusal is a [`Status`].
+    pub(super) async fn ask(
         &self,
         api: &Api,
+        method: Method,
         path: &[&str],
         query: &[(&str, &str)],
     ) -> anyhow::Result<Value> {
@@ -54,7 +59,7 @@ impl Client {
             url.query_pairs_mut().append_pair(name, value);
         }
         let mut response = http
-            .get(url)
+            .request(method, url)
             .bearer_auth(token)
             .header(http::header::ACCEPT, "application/json")
             .send()
@@ -64,11 +69,13 @@ impl Client {
             body.extend_from_slice(&chunk);
             anyhow::ensure!(body.len() <= ANSWER_BYTES_MAX, "the answer is too large");
         }
-        match (response.status(), serde_json::from_slice::<Value>(&body)) {
-            (status, answer) if status.is_success() => Ok(answer?),
-            (_, Ok(refusal)) => bail!("{:.1024}", text(&refusal, "message")),
-            (status, Err(_)) => bail!("the server answered {status}"),
-        }
+        let status = response.status();
+        let message = match serde_json::from_slice::<Value>(&body) {
+            answer if status.is_success() => return Ok(answer?),
+            Ok(refusal) => format!("{:.1024}", text(&refusal, "message")),
+            Err(_) => format!("the server answered {status}"),
+        };
+        Err(Status::new(status.as_u16(), "", message).into())
     }
 
     async fn session(&self, api: &Api) -> anyhow::Result<Session> {
@@ -77,18 +84,15 @@ impl Client {
             return Ok(open.clone());
         }
         let registry = &api.context().registry;
-        let slice =
-            registry.get(&ENDPOINT_SLICE, &Key::namespaced("default", "kubernetes")).await?;
-        let place = slice.text("/endpoints/0/addresses/0").zip(slice.int("/ports/0/port"));
-        let (ip, port) = place.context("the API server has no endpoint")?;
+        let address = locate(api).await?;
         let http = reqwest::Client::builder()
             .tls_backend_preconfigured(bundle::client(self.config.root_ca.as_bytes())?)
-            .resolve(HOST, SocketAddr::new(ip.parse()?, 0))
+            .resolve(HOST, address)
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy()
             .timeout(ANSWER_WITHIN)
             .build()?;
-        let key = Key::namespaced("kube-system", "horizontal-pod-autoscaler");
+        let key = Key::namespaced("kube-system", self.account);
         let account = match api.get(&SERVICE_ACCOUNT, &key).await? {
             Some(account) => account,
             None => {
@@ -102,7 +106,25 @@ impl Client {
             bound_object_ref: None,
         };
         let (token, _) = registry.issue_token(&self.config.token_keys, &account, &request).await?;
-        let root = format!("https://{HOST}:{port}/apis").parse()?;
+        let root = format!("https://{HOST}:{}/apis", address.port()).parse()?;
         Ok(session.insert(Session { http, root, token, opened: Instant::now() }).clone())
     }
+}
+
+/// Where the Service `kubernetes` leads. An API server on loopback is no endpoint of it.
+async fn locate(api: &Api) -> anyhow::Result<SocketAddr> {
+    let key = Key::namespaced("default", "kubernetes");
+    let (ip, port) = match api.get(&ENDPOINT_SLICE, &key).await? {
+        Some(slice) => {
+            let ip = slice.text("/endpoints/0/addresses/0").and_then(|ip| ip.parse().ok());
+            (ip, slice.int("/ports/0/port"))
+        }
+        None => {
+            let service = api.get(&SERVICE, &key).await?;
+            let port = service.and_then(|service| service.int("/spec/ports/0/targetPort"));
+            (Some(Ipv4Addr::LOCALHOST.into()), port)
+        }
+    };
+    let (ip, port) = ip.zip(port).context("the API server has no endpoint")?;
+    Ok(SocketAddr::new(ip, port.try_into()?))
 }

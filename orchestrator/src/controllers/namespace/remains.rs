@@ -1,0 +1,97 @@
+//! What holds an ending namespace, and the conditions that say so in upstream's words.
+
+use std::collections::BTreeMap;
+
+/// Type, status, reason and message.
+pub(super) type Text = (&'static str, &'static str, &'static str, String);
+
+#[derive(Debug, Default)]
+pub(super) struct Remains {
+    /// Objects by `plural.group`.
+    objects: BTreeMap<String, usize>,
+    /// Objects by each of their finalizers.
+    finalizers: BTreeMap<String, usize>,
+    /// Why a resource could not be emptied.
+    pub(super) failures: Vec<String>,
+    /// Why a version of a group did not tell its resources.
+    pub(super) undiscovered: Vec<String>,
+}
+
+impl Remains {
+    /// Counts one object.
+    pub(super) fn count(&mut self, plural: &str, group: &str, finalizers: Vec<String>) {
+        *self.objects.entry(format!("{plural}.{group}")).or_default() += 1;
+        for finalizer in finalizers {
+            *self.finalizers.entry(finalizer).or_default() += 1;
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.objects.is_empty() && self.failures.is_empty() && self.undiscovered.is_empty()
+    }
+
+    pub(super) fn conditions(&self) -> [Text; 5] {
+        let fine =
+            |kind, reason, message: &str| -> Text { (kind, "False", reason, message.to_owned()) };
+        let unless = |fine: Text, reason, head: &str, mut items: Vec<String>| -> Text {
+            items.sort();
+            let message = format!("{head}: {}", items.join(", "));
+            if items.is_empty() { fine } else { (fine.0, "True", reason, message) }
+        };
+        let instances = |counts: &BTreeMap<String, usize>, word: &str| {
+            let line = |(name, count)| format!("{name} {word} {count} resource instances");
+            counts.iter().map(line).collect()
+        };
+        [
+            unless(
+                fine(
+                    "NamespaceDeletionDiscoveryFailure",
+                    "ResourcesDiscovered",
+                    "All resources successfully discovered",
+                ),
+                "DiscoveryFailed",
+                &format!(
+                    "Discovery failed for some groups, {} failing: unable to retrieve the \
+                     complete list of server APIs",
+                    self.undiscovered.len()
+                ),
+                self.undiscovered.clone(),
+            ),
+            fine(
+                "NamespaceDeletionGroupVersionParsingFailure",
+                "ParsedGroupVersions",
+                "All legacy kube types successfully parsed",
+            ),
+            unless(
+                fine(
+                    "NamespaceDeletionContentFailure",
+                    "ContentDeleted",
+                    "All content successfully deleted, may be waiting on finalization",
+                ),
+                "ContentDeletionFailed",
+                &format!("Failed to delete all resource types, {} remaining", self.failures.len()),
+                self.failures.clone(),
+            ),
+            unless(
+                fine(
+                    "NamespaceContentRemaining",
+                    "ContentRemoved",
+                    "All content successfully removed",
+                ),
+                "SomeResourcesRemain",
+                "Some resources are remaining",
+                instances(&self.objects, "has"),
+            ),
+            unless(
+                fine(
+                    "NamespaceFinalizersRemaining",
+                    "ContentHasNoFinalizers",
+                    "All content-preserving finalizers finished",
+                ),
+                "SomeFinalizersRemain",
+                "Some content in the namespace has finalizers remaining",
+                instances(&self.finalizers, "in"),
+            ),
+        ]
+    }
+}
