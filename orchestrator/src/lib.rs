@@ -24,4 +24,3 @@ pub mod tasks;
 pub mod kubelet;
 mod streams;
 pub mod fuzzing;
-mod heap;

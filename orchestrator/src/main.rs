@@ -7,19 +7,28 @@
 
 use std::process::ExitCode;
 
-/// Fewer cycles per request than glibc's allocator, and memory goes back to the system sooner.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// jemalloc's options. Most threads are idle most of the time, and what they hoard stays resident: so
+/// there is one arena for each core and not four, and a thread caches small blocks only.
+// SAFETY: jemalloc declares this symbol weakly, as a pointer to a C string, for programs to define.
+#[expect(unsafe_code, reason = "jemalloc reads its options before `main`")]
+#[unsafe(export_name = "_rjem_malloc_conf")]
+static OPTIONS: &u8 =
+    &c"narenas_ratio:1,tcache_max:1024,cache_oblivious:false,max_background_threads:1"
+        .to_bytes_with_nul()[0];
 
 fn main() -> ExitCode {
-    // The allocator asks for huge pages, which a dozen mostly idle threads never fill: half of the idle
-    // memory would be air. The setting is inherited, and containers shall have the system's own, so a
-    // shim takes it back. A kernel without it just uses more memory.
-    let _ = nix::sys::prctl::set_thp_disable(true);
     let mut args = std::env::args_os();
-    if args.nth(1).is_some_and(|role| role == "shim") {
-        let _ = nix::sys::prctl::set_thp_disable(false);
+    let is_shim = args.nth(1).is_some_and(|role| role == "shim");
+    // Where the system gives huge pages unasked, idle threads would never fill theirs. The setting is
+    // inherited, and containers shall have the system's own, so a shim takes it back.
+    let _ = nix::sys::prctl::set_thp_disable(!is_shim);
+    if is_shim {
         return orchestrator::cli::shim(args.collect());
     }
+    // Gives freed memory back while nothing allocates. If it cannot start, more stays resident.
+    let _ = tikv_jemalloc_ctl::background_thread::write(true);
     orchestrator::cli::main()
 }

@@ -68,7 +68,6 @@ pub fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     raise_open_files();
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
-        .on_thread_park(crate::heap::trim)
         .build()
         .context("cannot start worker threads")
 }
