@@ -45,7 +45,7 @@ impl Client {
     }
 
     /// Asks for these segments below `/apis`. Empty parameters are left out. The error of a
-    /// refusal is a [`Status`].
+    /// refusal is a [`Status`], and the answer to a deletion is null.
     pub(super) async fn ask(
         &self,
         api: &Api,
@@ -59,7 +59,7 @@ impl Client {
             url.query_pairs_mut().append_pair(name, value);
         }
         let mut response = http
-            .request(method, url)
+            .request(method.clone(), url)
             .bearer_auth(token)
             .header(http::header::ACCEPT, "application/json")
             .send()
@@ -71,6 +71,7 @@ impl Client {
         }
         let status = response.status();
         let message = match serde_json::from_slice::<Value>(&body) {
+            _ if status.is_success() && method == Method::DELETE => return Ok(Value::Null),
             answer if status.is_success() => return Ok(answer?),
             Ok(refusal) => format!("{:.1024}", text(&refusal, "message")),
             Err(_) => format!("the server answered {status}"),
@@ -84,10 +85,10 @@ impl Client {
             return Ok(open.clone());
         }
         let registry = &api.context().registry;
-        let address = locate(api).await?;
+        let addresses = locate(api).await?;
         let http = reqwest::Client::builder()
             .tls_backend_preconfigured(bundle::client(self.config.root_ca.as_bytes())?)
-            .resolve(HOST, address)
+            .resolve_to_addrs(HOST, &addresses)
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy()
             .timeout(ANSWER_WITHIN)
@@ -106,25 +107,22 @@ impl Client {
             bound_object_ref: None,
         };
         let (token, _) = registry.issue_token(&self.config.token_keys, &account, &request).await?;
-        let root = format!("https://{HOST}:{}/apis", address.port()).parse()?;
+        let root = format!("https://{HOST}:{}/apis", addresses[0].port()).parse()?;
         Ok(session.insert(Session { http, root, token, opened: Instant::now() }).clone())
     }
 }
 
-/// Where the Service `kubernetes` leads. An API server on loopback is no endpoint of it.
-async fn locate(api: &Api) -> anyhow::Result<SocketAddr> {
+/// Where the Service `kubernetes` leads, and the same port of loopback: an API server that listens only
+/// there cannot be an endpoint.
+async fn locate(api: &Api) -> anyhow::Result<Vec<SocketAddr>> {
     let key = Key::namespaced("default", "kubernetes");
-    let (ip, port) = match api.get(&ENDPOINT_SLICE, &key).await? {
-        Some(slice) => {
-            let ip = slice.text("/endpoints/0/addresses/0").and_then(|ip| ip.parse().ok());
-            (ip, slice.int("/ports/0/port"))
-        }
-        None => {
-            let service = api.get(&SERVICE, &key).await?;
-            let port = service.and_then(|service| service.int("/spec/ports/0/targetPort"));
-            (Some(Ipv4Addr::LOCALHOST.into()), port)
-        }
+    let slice = api.get(&ENDPOINT_SLICE, &key).await?;
+    let port = match &slice {
+        Some(slice) => slice.int("/ports/0/port"),
+        None => api.get(&SERVICE, &key).await?.and_then(|one| one.int("/spec/ports/0/targetPort")),
     };
-    let (ip, port) = ip.zip(port).context("the API server has no endpoint")?;
-    Ok(SocketAddr::new(ip, port.try_into()?))
+    let port = port.context("the API server has no endpoint")?.try_into()?;
+    let ip = slice.and_then(|slice| slice.text("/endpoints/0/addresses/0")?.parse().ok());
+    let ips = ip.into_iter().chain([Ipv4Addr::LOCALHOST.into()]);
+    Ok(ips.map(|ip| SocketAddr::new(ip, port)).collect())
 }

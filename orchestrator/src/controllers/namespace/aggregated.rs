@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use http::Method;
 use serde_json::Value;
@@ -13,26 +14,32 @@ use super::remains::Remains;
 use crate::api::kinds::{API_SERVICE, api_service};
 use crate::api::validate::error::{list, text};
 use crate::api::{Status, table};
-use crate::client::{Api, Error};
+use crate::client::view::Meta;
+use crate::client::{Api, Error, Next};
 use crate::controllers::apiserver::Client;
 use crate::registry::ListOptions;
 
+/// How long extension servers get to learn that a namespace ends, as upstream. They are not watched,
+/// so one that holds a namespace is also asked again after this time.
+const GRACE: Duration = Duration::from_secs(5);
 /// Objects of one resource that a run deletes one by one, and counts.
 const PAGE: [(&str, &str); 1] = [("limit", "500")];
 const IN_BACKGROUND: [(&str, &str); 1] = [("propagationPolicy", "Background")];
 
-/// Deletes what the aggregated groups have in a namespace, and adds what is left to `remains`.
+/// Deletes what the aggregated groups have in a namespace, and adds what is left to `remains`. The
+/// namespace must stay for as long as this asks for another run.
 pub(super) async fn empty(
     client: &Client,
     api: &Api,
-    namespace: &str,
+    namespace: &Meta,
     remains: &mut Remains,
-) -> Result<(), Error> {
+) -> Result<Next, Error> {
     let registry = &api.context().registry;
     let mut services = registry.list(&API_SERVICE, None, &ListOptions::default()).await?.items;
     services.retain(api_service::is_remote);
     // The versions of a group show the same objects: the preferred one is asked.
     services.sort_by_key(|one| Reverse(one.int("/spec/versionPriority")));
+    let is_early = namespace.deleted.is_some_and(|at| at > api.now() - GRACE);
     let mut seen = BTreeSet::new();
     for service in &services {
         let spec = &service.as_value()["spec"];
@@ -49,7 +56,7 @@ pub(super) async fn empty(
             if !seen.insert((group, plural.to_owned())) {
                 continue;
             }
-            let path = [group, version, "namespaces", namespace, plural];
+            let path = [group, version, "namespaces", &namespace.name, plural];
             match delete_all(client, api, &path, resource).await {
                 Ok(left) => list(&left["items"]).iter().for_each(|one| {
                     remains.count(
@@ -62,7 +69,8 @@ pub(super) async fn empty(
             }
         }
     }
-    Ok(())
+    let holds = !services.is_empty() && (!remains.is_empty() || (is_early && !seen.is_empty()));
+    Ok(if holds { Next::After(GRACE) } else { Next::Await })
 }
 
 /// Whether an entry of discovery is that of objects which go with their namespace.

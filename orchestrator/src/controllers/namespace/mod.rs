@@ -9,7 +9,6 @@ mod aggregated;
 mod remains;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use self::remains::Remains;
 use super::Config;
@@ -23,8 +22,6 @@ use crate::registry::{DeleteOptions, ListOptions, Part, Propagation};
 
 /// The finalizer that stands for the removal of the content.
 const FINALIZER: &str = "kubernetes";
-/// Extension servers are not watched: one that holds a namespace is asked again after so long.
-const ASK_AGAIN: Duration = Duration::from_secs(5);
 
 /// See the module's text.
 pub(super) struct Namespaces {
@@ -81,20 +78,34 @@ impl Controller for Namespaces {
         let Some(namespace) = self.namespaces.get(key).filter(|one| awaits_emptying(one)) else {
             return Ok(Next::Await);
         };
+        // An extension server may take so long that somebody lets the namespace go and makes it anew.
+        tokio::select! {
+            biased;
+            () = self.gone(&namespace) => Ok(Next::Await),
+            next = self.empty(&namespace, api) => next,
+        }
+    }
+}
+
+impl Namespaces {
+    async fn gone(&self, namespace: &Namespace) {
+        let (key, mut steps) = (namespace.meta.key(), self.namespaces.revisions());
+        while self.namespaces.get(&key).is_some_and(|now| now.meta.uid == namespace.meta.uid) {
+            steps.changed().await.expect("the cache holds the sender");
+        }
+    }
+
+    async fn empty(&self, namespace: &Namespace, api: &Api) -> Result<Next, Error> {
         // The registry admits nothing new to a namespace that ends, as a compare in the same
         // transaction. What was admitted before is in the caches once they reach its revision.
-        let content = self.content.kinds();
+        let (name, content) = (&namespace.meta.name, self.content.kinds());
         for cache in content.values() {
             cache.wait_for(namespace.meta.revision).await;
         }
-        let has_pods = content.get(&*POD).is_some_and(|pods| !pods.keys_in(&key.name).is_empty());
-        let mut remains = Remains::default();
-        if !has_pods {
-            Box::pin(aggregated::empty(&self.client, api, &key.name, &mut remains)).await?;
-        }
-        let mut next = Ok(if remains.is_empty() { Next::Await } else { Next::After(ASK_AGAIN) });
+        let has_pods = content.get(&*POD).is_some_and(|pods| !pods.keys_in(name).is_empty());
+        let (mut remains, mut outcome) = (Remains::default(), Ok(()));
         for (kind, cache) in content.iter() {
-            let keys = cache.keys_in(&key.name);
+            let keys = cache.keys_in(name);
             for meta in keys.iter().filter_map(|key| cache.meta(key)) {
                 remains.count(&kind.plural, &kind.group, meta.finalizers);
             }
@@ -102,15 +113,20 @@ impl Controller for Namespaces {
                 && let Err(error) = delete_each(kind, &**cache, &keys, api).await
             {
                 remains.failures.push(error.to_string());
-                next = Err(error);
+                outcome = Err(error);
             }
         }
-        explain(&namespace, &remains, api).await?;
-        if has_pods || !remains.is_empty() {
-            return next;
+        let next = if has_pods {
+            Next::Await
+        } else {
+            Box::pin(aggregated::empty(&self.client, api, &namespace.meta, &mut remains)).await?
+        };
+        explain(namespace, &remains, api).await?;
+        if has_pods || !remains.is_empty() || next != Next::Await {
+            return outcome.map(|()| next);
         }
-        api.delete_all(&EVENT, &key.name, &options(), &ListOptions::default()).await?;
-        finish(&namespace, api).await.map(|()| Next::Await)
+        api.delete_all(&EVENT, name, &options(), &ListOptions::default()).await?;
+        finish(namespace, api).await.map(|()| Next::Await)
     }
 }
 
