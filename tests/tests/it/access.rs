@@ -2,7 +2,7 @@
 
 use tests::cluster::Cluster;
 use tests::process::eventually;
-use tests::world::text;
+use tests::world::{run, text};
 
 #[test]
 fn a_pod_uses_the_api_as_its_service_account() {
@@ -30,7 +30,7 @@ fn a_pod_uses_the_api_as_its_service_account() {
             ],
         }],
     }});
-    cluster.kubectl(&format!("run p --image=testbox:v1 --overrides={spec}"));
+    run(cluster.kubectl_command("run p --image=testbox:v1 --overrides").arg(spec.to_string()));
     cluster.kubectl("wait pod/p --for=condition=Ready --timeout=60s");
     let inside = |args: &str| text(&cluster.try_kubectl(&format!("exec p -- /kubectl {args}")));
     let refused = inside("get secrets");

@@ -22,7 +22,7 @@ fn a_deployment_behind_a_service_from_up_to_purge() {
         return;
     }
     let mut cluster = Cluster::up("hello");
-    cluster.kubectl(&format!("apply -f {MANIFEST}"));
+    run(cluster.kubectl_command("apply -f").arg(MANIFEST));
     cluster.kubectl("rollout status deployment/hello --timeout=60s");
     let url = service_url(&cluster);
     all_pods_answer(&cluster, &url, 3);
@@ -37,7 +37,7 @@ fn a_deployment_behind_a_service_from_up_to_purge() {
     pods_outlive_the_orchestrator(&mut cluster, &url);
 
     let cgroup = cluster.cgroup_root(uid(&pods(&cluster)[0]));
-    cluster.kubectl(&format!("delete -f {MANIFEST} --timeout=60s"));
+    run(cluster.kubectl_command("delete --timeout=60s -f").arg(MANIFEST));
     cluster.eventually_items("pods", "the pods are gone", <[Value]>::is_empty);
     cluster.purge();
     nothing_is_left(&cluster, &cgroup);
