@@ -97,7 +97,7 @@ where
         waiting.push(Waiting::Event(Box::pin(silent.map(|()| Event::Silent))));
     }
     let pressure = Pressure::default();
-    let mut serving = Serving { connection, output, waiting, pressure, door, tasks };
+    let mut serving = Serving { connection, output, waiting, pressure, door, tasks, behind: false };
     poll_fn(|context| serving.poll(context)).await
 }
 
@@ -108,6 +108,9 @@ struct Serving<T> {
     pressure: Pressure,
     door: Door,
     tasks: crate::tasks::Tasks,
+    /// The last turn left requests in `h2`, which reads all that has come and queues without a bound.
+    /// Nothing is read until they are taken.
+    behind: bool,
 }
 
 /// What a connection waits for beside its socket.
@@ -140,12 +143,13 @@ impl Future for Waiting {
 impl<T: AsyncRead + AsyncWrite + Unpin> Serving<T> {
     /// One turn, and its output.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let behind = std::mem::take(&mut self.behind);
         let deaf = self.pressure.is_stuck(self.output.is_blocked());
-        self.output.ignore(deaf);
+        self.output.ignore(deaf || behind);
         self.output.hold();
         let turn = self.turn(context);
         let sent = self.output.release(context);
-        if deaf && sent.is_ready() {
+        if behind || (deaf && sent.is_ready()) {
             // What came meanwhile has woken nobody.
             context.waker().wake_by_ref();
         }
@@ -176,6 +180,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Serving<T> {
                 None => return Poll::Ready(Ok(())),
             }
         }
+        self.behind = true;
         context.waker().wake_by_ref();
         Poll::Pending
     }
