@@ -19,6 +19,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Output that is gathered before it goes out anyway: what one system call moves at a good price.
 const GATHERED_MAX: usize = 64 << 10;
 
+/// What is read in one turn. `h2` makes requests of all it gets, each thirty times its size on the wire.
+const READ_MAX: usize = 256 << 10;
+
 /// What a connection keeps allocated while it has nothing to send.
 const KEPT_BYTES: usize = 16 << 10;
 
@@ -34,12 +37,19 @@ struct Output<T> {
     held: bool,
     /// Nothing is read.
     deaf: bool,
+    /// Bytes read in this turn.
+    read: usize,
 }
 
 /// Both ends of a connection.
 pub(super) fn gather<T>(io: T) -> (Gather<T>, Held<T>) {
-    let output =
-        Arc::new(Mutex::new(Output { io, waiting: BytesMut::new(), held: false, deaf: false }));
+    let output = Arc::new(Mutex::new(Output {
+        io,
+        waiting: BytesMut::new(),
+        held: false,
+        deaf: false,
+        read: 0,
+    }));
     (Gather(Arc::clone(&output)), Held(output))
 }
 
@@ -48,9 +58,10 @@ fn lock<T>(output: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl<T: AsyncWrite + Unpin> Held<T> {
-    /// Gathers from now on.
+    /// Begins a turn: gathers from now on.
     pub(super) fn hold(&self) {
-        lock(&self.0).held = true;
+        let mut output = lock(&self.0);
+        (output.held, output.read) = (true, 0);
     }
 
     /// Whether the socket did not take all that was released.
@@ -105,7 +116,14 @@ impl<T: AsyncRead + Unpin> AsyncRead for Gather<T> {
             // Whoever drives the connection made it so, and knows when to look again.
             return Poll::Pending;
         }
-        Pin::new(&mut output.io).poll_read(context, buffer)
+        if output.read >= READ_MAX {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let before = buffer.filled().len();
+        let polled = Pin::new(&mut output.io).poll_read(context, buffer);
+        output.read += buffer.filled().len() - before;
+        polled
     }
 }
 
