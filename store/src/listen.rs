@@ -10,6 +10,7 @@ mod gather;
 mod http2;
 mod opening;
 mod pressure;
+mod resets;
 mod silence;
 
 use std::io;

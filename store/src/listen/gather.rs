@@ -6,7 +6,7 @@
 //! ([`Held::release`]).
 //!
 //! What is held is bounded: a writer that finds it full waits for the socket, as it would have
-//! without this.
+//! without this. So is what one turn reads.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -214,6 +214,20 @@ mod tests {
         assert!(io.read(&mut read).now_or_never().is_none());
         held.ignore(false);
         assert_eq!(io.read(&mut read).await.expect("it is there"), 9);
+    }
+
+    /// Goal: a turn reads a bounded part of what has come, and the next one goes on.
+    #[tokio::test]
+    async fn a_turn_reads_its_share() {
+        let (ours, mut theirs) = tokio::io::duplex(2 * READ_MAX);
+        let (mut io, held) = gather(ours);
+        theirs.write_all(&vec![7; 2 * READ_MAX]).await.expect("room");
+        let mut read = vec![0; READ_MAX];
+        for _ in 0..2 {
+            held.hold();
+            io.read_exact(&mut read).await.expect("it is there");
+            assert!(io.read(&mut read).now_or_never().is_none());
+        }
     }
 
     /// Keeps what is written until it is flushed, as TLS does when the socket is full.

@@ -18,11 +18,12 @@
 //! ([`Pressure`]).
 //!
 //! A client's reset ends the work for it, quick or not: whoever works looks for it while it waits.
+//! A flood of resets ends the connection ([`Resets`]).
 
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf as _, Bytes};
 use futures_util::FutureExt as _;
@@ -39,6 +40,7 @@ use tonic::body::Body;
 
 use super::gather::{Gather, Held, gather};
 use super::pressure::{Asked, Pressure};
+use super::resets::{RESET_STREAMS_MAX, Resets};
 use super::silence::silence;
 use super::{Door, Stopping};
 use crate::metered::Heard;
@@ -51,11 +53,6 @@ const CONNECTION_WINDOW: u32 = 16 << 20;
 /// All header fields of one request: a token is the largest of them. It also bounds how many pieces
 /// they may come in.
 const HEADERS_BYTES_MAX: u32 = 64 << 10;
-
-/// Streams that a client has opened and reset before they were looked at; more end the connection.
-/// A caller that gives up may take hundreds of calls back at once, and one that was never looked at
-/// costs little.
-const RESET_STREAMS_MAX: usize = 4096;
 
 /// Streams reset because of the client's own errors; more end the connection.
 const ERROR_STREAMS_MAX: usize = 1024;
@@ -96,8 +93,16 @@ where
         let silent = silence(pings, interval, connections.keepalive.timeout, heard);
         waiting.push(Waiting::Event(Box::pin(silent.map(|()| Event::Silent))));
     }
-    let pressure = Pressure::default();
-    let mut serving = Serving { connection, output, waiting, pressure, door, tasks, behind: false };
+    let mut serving = Serving {
+        connection,
+        output,
+        waiting,
+        pressure: Pressure::default(),
+        resets: Resets::default(),
+        door,
+        tasks,
+        behind: false,
+    };
     poll_fn(|context| serving.poll(context)).await
 }
 
@@ -106,6 +111,7 @@ struct Serving<T> {
     output: Held<T>,
     waiting: FuturesUnordered<Waiting>,
     pressure: Pressure,
+    resets: Resets,
     door: Door,
     tasks: crate::tasks::Tasks,
     /// The last turn left requests in `h2`, which reads all that has come and queues without a bound.
@@ -171,11 +177,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Serving<T> {
         // To ask for a request also moves what was answered on, from `h2` into the output.
         for _ in 0..TAKEN_MAX {
             match ready!(self.connection.poll_accept(context)) {
-                Some(Ok(asked)) => {
-                    if let Some(asked) = self.pressure.admit(asked, context) {
-                        self.start(asked, context);
-                    }
-                }
+                Some(Ok(asked)) => self.take(asked, context),
                 Some(Err(error)) => return Poll::Ready(Err(io::Error::other(error))),
                 None => return Poll::Ready(Ok(())),
             }
@@ -183,6 +185,18 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Serving<T> {
         self.behind = true;
         context.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Begins or parks a request, unless its client has given it up already.
+    fn take(&mut self, (request, mut respond): Asked, context: &mut Context<'_>) {
+        // Whoever waits with the request asks again, with a waker.
+        let reset = respond.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready();
+        self.resets.count(reset);
+        if self.resets.is_flood() {
+            self.connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
+        } else if !reset && let Some(asked) = self.pressure.admit((request, respond), context) {
+            self.start(asked, context);
+        }
     }
 
     /// Begins what was parked, while there is room.

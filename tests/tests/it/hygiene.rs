@@ -66,6 +66,7 @@ const GOAWAY: u8 = 7;
 const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
+const CANCEL: u32 = 8;
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).expect("a small frame").to_be_bytes();
@@ -165,23 +166,64 @@ fn half_tls_handshakes_are_cut() {
     serves(&server);
 }
 
+/// A request that is taken back in the same breath.
+fn abandoned(stream: u32) -> Vec<u8> {
+    let open = frame(HEADERS, END_HEADERS | END_STREAM, stream, &request_headers());
+    [open, frame(RST_STREAM, 0, stream, &CANCEL.to_be_bytes())].concat()
+}
+
 #[test]
 fn a_rapid_reset_ends_the_connection() {
     let (server, _dir) = server(&[]);
     let mut stream = http2(&server);
-    let headers = request_headers();
-    let mut refused = false;
-    for id in (1..200_000).step_by(2) {
-        let open = frame(HEADERS, END_HEADERS | END_STREAM, id, &headers);
-        let reset = frame(RST_STREAM, 0, id, &8_u32.to_be_bytes());
-        if stream.write_all(&[open, reset].concat()).is_err() {
-            refused = true;
-            break;
-        }
-    }
-    let told = await_frame(&mut stream, GOAWAY);
-    assert!(refused || told.is_some(), "streams are opened and reset without an end");
+    let refused = (1..200_000).step_by(2).any(|id| stream.write_all(&abandoned(id)).is_err());
+    assert!(refused || closes(&mut stream, SOON), "streams are opened and reset without an end");
     serves(&server);
+}
+
+/// A connection on which the server has sent its settings and acknowledged ours.
+fn settled(server: &Server) -> TcpStream {
+    let mut stream = http2(server);
+    for _ in 0..2 {
+        await_frame(&mut stream, SETTINGS).expect("the server speaks HTTP/2");
+    }
+    stream
+}
+
+/// Sends the frames, and waits until the server has read them; false if the connection ends first.
+/// Settings ask for that, because pings are limited.
+fn is_borne(stream: &mut TcpStream, frames: impl Iterator<Item = Vec<u8>>) -> bool {
+    let frames: Vec<u8> = frames.chain([frame(SETTINGS, 0, 0, &[])]).flatten().collect();
+    stream.write_all(&frames).is_ok() && await_frame(stream, SETTINGS).is_some()
+}
+
+/// The server keeps up with this client, so that the resets never pile up.
+#[test]
+fn a_paced_reset_ends_the_connection_too() {
+    let (server, _dir) = server(&[]);
+    let mut stream = settled(&server);
+    let mut ids = (1..).step_by(2);
+    let rounds =
+        (0..200).take_while(|_| is_borne(&mut stream, ids.by_ref().take(50).map(abandoned)));
+    let resets = 50 * rounds.count();
+    assert!((4000..4200).contains(&resets), "{resets} resets were borne");
+    assert!(closes(&mut stream, SOON));
+    serves(&server);
+}
+
+#[test]
+fn a_client_that_gives_up_every_other_call_keeps_its_connection() {
+    let (server, _dir) = server(&[]);
+    let mut stream = settled(&server);
+    let mut ids = (1..).step_by(4);
+    let pair =
+        |id| [abandoned(id), frame(HEADERS, END_HEADERS | END_STREAM, id + 2, &request_headers())];
+    for round in 0..200 {
+        assert!(
+            is_borne(&mut stream, ids.by_ref().take(50).flat_map(pair)),
+            "cut in round {round}"
+        );
+    }
 }
 
 #[test]
