@@ -117,7 +117,7 @@ fn keep(head: &http::request::Parts, _: &Value) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_namespace_ends_after_its_aggregated_objects() {
     let Some(api) = Api::start().await else { return };
-    let _controllers = api.control();
+    let controllers = api.control();
     *KEPT.lock().expect("no panic") = vec![
         "a/notes/one",
         "a/notes/held",
@@ -144,5 +144,6 @@ async fn a_namespace_ends_after_its_aggregated_objects() {
     KEPT.lock().expect("no panic").retain(|one| *one != "a/notes/held");
     api.until("get namespace a --ignore-not-found", "").await;
     assert_eq!(*KEPT.lock().expect("no panic"), ["a/readings/one", "b/notes/one"]);
+    drop(controllers);
     api.end().await;
 }
