@@ -1,5 +1,6 @@
 //! What can be done to the members of a cluster, be they processes ([`super::members`]) or simulated.
 
+use super::delay::Delays;
 use super::network::Loss;
 
 /// Milliseconds between heartbeats, and without one until an election: etcd's defaults.
@@ -43,6 +44,10 @@ pub trait Cluster: Send + Sync {
     fn lose(&self, links: &[(usize, usize)], loss: Loss);
     /// Loses none any more.
     fn reconnect(&self);
+    /// The delays of the connections between members; none where they cannot be delayed.
+    fn delays(&self) -> Option<&Delays> {
+        None
+    }
 
     /// The flags that tell a member who it is. One that has no data and is no founder joins the others.
     fn flags(&self, member: usize, is_founder: bool) -> Vec<String> {

@@ -10,8 +10,10 @@ use nix::sys::signal::Signal;
 
 use super::clock::Clock;
 use super::cluster::Cluster;
-use super::network::{Loss, Network, address};
+use super::delay::Delays;
+use super::network::{Loss, Network, PEER_PORT, address};
 use super::plan::Kind;
+use super::relay::{BEHIND_RELAY, Relay};
 use super::run::Options;
 use super::volume::Volume;
 use crate::process::Process;
@@ -32,7 +34,9 @@ pub struct Members {
     dir: PathBuf,
     seed: u64,
     /// None while a member is down on purpose.
-    processes: Mutex<Vec<Option<Process>>>,
+    processes: Mutex<Vec<Option<Running>>>,
+    /// Where connections shall be delayed. Then each member is behind a relay.
+    delays: Option<Delays>,
     /// A disk for each, where one shall break.
     volumes: Vec<Volume>,
     /// A clock for each, where they shall be wrong.
@@ -41,6 +45,11 @@ pub struct Members {
     is_made: AtomicBool,
     /// What they are connected by; it goes last.
     pub network: Network,
+}
+
+struct Running {
+    process: Process,
+    _relay: Option<Relay>,
 }
 
 impl Members {
@@ -60,6 +69,7 @@ impl Members {
             dir: dir.clone(),
             seed: *seed,
             processes: Mutex::new((0..*many).map(|_| None).collect()),
+            delays: options.faults.contains(&Kind::Delay).then(Delays::default),
             volumes: disks.map(|member| Volume::new(&dir.join(format!("n{member}")))).collect(),
             clocks: clocks.collect::<Result<_, _>>()?,
             is_made: AtomicBool::new(false),
@@ -79,22 +89,23 @@ impl Members {
         self.dir.join(format!("n{member}/data"))
     }
 
-    fn processes(&self) -> MutexGuard<'_, Vec<Option<Process>>> {
+    fn processes(&self) -> MutexGuard<'_, Vec<Option<Running>>> {
         self.processes.lock().expect("nobody panics holding it")
     }
 
     /// Sends a signal to a member that is up.
     fn signal(&self, member: usize, signal: Signal) {
-        self.processes()[member - 1].iter().for_each(|process| process.signal(signal));
+        self.processes()[member - 1].iter().for_each(|running| running.process.signal(signal));
     }
 
     fn command(&self, member: usize) -> Command {
+        let host = if self.delays.is_some() { BEHIND_RELAY.to_owned() } else { address(member) };
         // Whatever happens to this process, its members go with it.
         let mut command = self.network.command(member, "setpriv");
         command.arg("--pdeathsig=KILL").arg(&self.program).args([
             format!("--data-dir={}", self.data(member).display()),
             format!("--initial-cluster-token=jepsen-{}", self.seed),
-            format!("--listen-peer-urls={}", self.peer_url(member)),
+            format!("--listen-peer-urls=http://{host}:{PEER_PORT}"),
             format!("--listen-client-urls={}", self.url(member)),
         ]);
         command.args(self.flags(member, !self.is_made.load(Ordering::Relaxed))).args(&self.flags);
@@ -113,13 +124,15 @@ impl Cluster for Members {
     }
 
     fn peer_url(&self, member: usize) -> String {
-        format!("http://{}:2380", address(member))
+        format!("http://{}:{PEER_PORT}", address(member))
     }
 
     fn launch(&self, member: usize) {
         let mut command = self.command(member);
-        self.processes()[member - 1]
-            .get_or_insert_with(|| Process::start(&mut command, &self.log(member)));
+        self.processes()[member - 1].get_or_insert_with(|| Running {
+            _relay: self.delays.clone().map(|delays| Relay::start(&self.network, member, delays)),
+            process: Process::start(&mut command, &self.log(member)),
+        });
     }
 
     fn kill(&self, member: usize) {
@@ -140,7 +153,7 @@ impl Cluster for Members {
     fn ended(&self) -> Vec<(usize, Option<String>)> {
         let mut ended = Vec::new();
         for (member, slot) in (1..).zip(self.processes().iter_mut()) {
-            if let Some(status) = slot.as_mut().and_then(Process::ended) {
+            if let Some(status) = slot.as_mut().and_then(|running| running.process.ended()) {
                 *slot = None;
                 let was_asked = status.signal() == Some(Signal::SIGTERM as i32);
                 ended.push((member, (!was_asked).then(|| status.to_string())));
@@ -177,6 +190,10 @@ impl Cluster for Members {
 
     fn reconnect(&self) {
         self.network.heal();
+    }
+
+    fn delays(&self) -> Option<&Delays> {
+        self.delays.as_ref()
     }
 }
 

@@ -13,6 +13,7 @@
 //! - [`history`]: the words for what happened; [`recorder`] writes them, [`wire`] speaks etcd's API.
 //! - [`client`], [`work`]: who asks, and what.
 //! - [`cluster`]: what can be done to members; [`members`], [`network`], [`volume`], [`clock`]: to real ones.
+//! - [`delay`]: late delivery on single connections; [`relay`] puts it in front of a real member.
 //! - [`plan`], [`nemesis`], [`operator`], [`supervisor`]: what is done to them.
 //! - [`run`], [`progress`]: the order of it all.
 //! - [`check`], [`timeline`]: the verdict, and a page that shows where to look.
@@ -24,6 +25,8 @@ pub mod client;
 pub mod work;
 pub mod cluster;
 pub mod network;
+pub mod delay;
+mod relay;
 mod volume;
 mod clock;
 pub mod members;

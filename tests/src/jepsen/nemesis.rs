@@ -10,7 +10,7 @@ use super::client::{Client, Setting};
 use super::history::{Fault as Told, Record, Request};
 use super::network::Loss;
 use super::operator;
-use super::plan::{Fault, Shape, Step, Whom, group};
+use super::plan::{Delay, Fault, Shape, Step, Whom, group};
 use super::supervisor::Supervisor;
 
 /// How long it may take until a new member votes.
@@ -19,6 +19,8 @@ const REPLACEMENT: Duration = Duration::from_secs(60);
 const GIVING_UP: Duration = Duration::from_secs(15);
 /// The least time between two faults.
 const REST: Duration = Duration::from_millis(500);
+/// How long a member runs on after its links have become slow, so that answers to it are under way.
+const BEFORE_PAUSE: Duration = Duration::from_millis(250);
 
 /// Who disturbs a cluster.
 pub(super) struct Nemesis {
@@ -132,6 +134,9 @@ impl Nemesis {
                 cluster().reconnect();
                 format!("lose {percent} % between members")
             }
+            Fault::Delay(whom, ref delay) => {
+                self.delay(self.find(whom).await, delay, step.lasts).await
+            }
             Fault::Leader | Fault::Compact(_) | Fault::Defragment(_) | Fault::Snapshot(_) => {
                 self.chore(&step.fault, client).await
             }
@@ -176,6 +181,26 @@ impl Nemesis {
         }
         cluster.reconnect();
         format!("partition {shape:?} n{member}").to_lowercase()
+    }
+
+    /// Delays the connections around a member.
+    async fn delay(&self, member: usize, delay: &Delay, lasts: Duration) -> String {
+        let Delay { shape, percent, pause } = delay;
+        let cluster = &self.supervisor().cluster;
+        let delays = cluster.delays().expect("the cluster was started for this fault");
+        let (least, most) = (lasts * percent.start / 100, lasts * percent.end / 100);
+        let start = Instant::now();
+        delays.set(&shape.links(member, cluster.count()), least..most);
+        if *pause {
+            self.wait(start + BEFORE_PAUSE).await;
+            cluster.pause(member, true);
+            self.wait(start + least).await;
+            cluster.pause(member, false);
+        }
+        self.wait(start + lasts).await;
+        delays.clear();
+        let paused = if *pause { ", and pause it" } else { "" };
+        format!("delay {shape:?} n{member} by {least:.1?} to {most:.1?}{paused}").to_lowercase()
     }
 
     /// Does what an operator would, and says what came of it.

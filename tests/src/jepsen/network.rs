@@ -11,7 +11,9 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write as _;
+use std::net::IpAddr;
 use std::process::{Command, Stdio};
+use std::thread::JoinHandle;
 
 use nix::sched::{CloneFlags, setns};
 
@@ -32,9 +34,20 @@ pub enum Loss {
     Percent(u8),
 }
 
+/// Where members reach each other.
+pub(super) const PEER_PORT: u16 = 2380;
+
 /// Where a member is.
 pub fn address(member: usize) -> String {
     format!("10.77.0.{}", 10 + member)
+}
+
+/// The member that has an address; 0 for the clients'.
+pub(super) fn member_at(address: IpAddr) -> usize {
+    match address {
+        IpAddr::V4(address) => usize::from(address.octets()[3]).saturating_sub(10),
+        IpAddr::V6(_) => 0,
+    }
 }
 
 impl Network {
@@ -76,6 +89,19 @@ impl Network {
     /// A command that runs where a member is.
     pub fn command(&self, member: usize, program: &str) -> Command {
         self.members[member - 1].command(program)
+    }
+
+    /// Starts a thread where a member is.
+    pub(super) fn spawn(
+        &self,
+        member: usize,
+        main: impl FnOnce() + Send + 'static,
+    ) -> JoinHandle<()> {
+        let namespace = File::open(self.members[member - 1].path()).expect("the namespace is ours");
+        std::thread::spawn(move || {
+            setns(namespace, CloneFlags::CLONE_NEWNET).expect("root may enter it");
+            main();
+        })
     }
 
     /// Loses packets on links, each named by where it comes from and whither it goes.

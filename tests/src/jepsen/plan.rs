@@ -5,6 +5,7 @@
 //! those of the network and the clocks have a third lane. The leader is only known when the time has
 //! come, so a plan may name it without saying who it is.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -45,6 +46,8 @@ pub enum Kind {
     Defragment,
     /// Read a snapshot from a member
     Snapshot,
+    /// Delay each connection and direction by its own time, up to seconds; at times a member freezes too
+    Delay,
 }
 
 /// Who is meant.
@@ -104,6 +107,20 @@ pub enum Fault {
     Defragment(Whom),
     /// Read a snapshot from one.
     Snapshot(Whom),
+    /// Delay the connections on links around one.
+    Delay(Whom, Delay),
+}
+
+/// How connections are delayed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delay {
+    /// The links that are slow: those that a partition of this shape cuts.
+    pub shape: Shape,
+    /// What each connection draws its delay from, as a part of how long the fault lasts.
+    pub percent: Range<u32>,
+    /// The member is frozen until the first delayed packets arrive. It gives up no connection meanwhile,
+    /// which a member that runs does after two election timeouts of silence.
+    pub pause: bool,
 }
 
 /// A fault and its time.
@@ -119,6 +136,8 @@ pub struct Step {
 
 /// How long the cluster is left alone at the beginning.
 const QUIET: Duration = Duration::from_secs(1);
+/// How long links stay slow: several election timeouts.
+const DELAY_LASTS_MS: Range<u64> = 3000..5000;
 
 impl Kind {
     /// Its name on the command line.
@@ -144,7 +163,7 @@ impl Kind {
     /// Whether it makes sense with so many members.
     pub fn suits(self, members: usize) -> bool {
         match self {
-            Self::Partition | Self::Loss | Self::Leader => members > 1,
+            Self::Partition | Self::Loss | Self::Delay | Self::Leader => members > 1,
             // The others must be able to agree on it.
             Self::Replace => members > 2,
             _ => true,
@@ -163,9 +182,9 @@ pub fn draw(
     let mut random = StdRng::seed_from_u64(seed);
     let (chores, disturbances): (Vec<Kind>, Vec<Kind>) =
         kinds.iter().filter(|kind| kind.suits(members)).partition(|kind| kind.is_chore());
-    let (beside, disturbances): (Vec<Kind>, Vec<Kind>) = disturbances
-        .iter()
-        .partition(|kind| overlap && matches!(kind, Kind::Partition | Kind::Loss | Kind::Clock));
+    let overlaps = |kind| matches!(kind, Kind::Partition | Kind::Loss | Kind::Delay | Kind::Clock);
+    let (beside, disturbances): (Vec<Kind>, Vec<Kind>) =
+        disturbances.iter().partition(|kind| overlap && overlaps(**kind));
     [
         lane(&mut random, &disturbances, members, time, 300..4500),
         lane(&mut random, &chores, members, time, 0..1),
@@ -179,7 +198,7 @@ fn lane(
     kinds: &[Kind],
     members: usize,
     time: Duration,
-    lasts: std::ops::Range<u64>,
+    lasts: Range<u64>,
 ) -> Vec<Step> {
     let (mut steps, mut at) = (Vec::new(), QUIET);
     let mut round = Vec::new();
@@ -189,7 +208,8 @@ fn lane(
             round.shuffle(random);
         }
         let Some(kind) = round.pop() else { break };
-        let lasts = Duration::from_millis(random.random_range(lasts.clone()));
+        let lasts = if kind == Kind::Delay { DELAY_LASTS_MS } else { lasts.clone() };
+        let lasts = Duration::from_millis(random.random_range(lasts));
         if at + lasts >= time {
             break;
         }
@@ -219,16 +239,30 @@ fn fault(random: &mut StdRng, kind: Kind, members: usize) -> Fault {
         }
         Kind::Replace => Fault::Replace(whom),
         Kind::Pause => Fault::Pause(whom),
-        Kind::Partition => {
-            let shapes = [Shape::Alone, Shape::Mute, Shape::Deaf, Shape::Bridge, Shape::Halves];
-            Fault::Partition(whom, *shapes.choose(random).expect("there are some"))
-        }
+        Kind::Partition => Fault::Partition(whom, shape(random)),
+        Kind::Delay => delay(random, whom),
         Kind::Loss => Fault::Loss(random.random_range(5..50)),
         Kind::Leader => Fault::Leader,
         Kind::Compact => Fault::Compact(random.random_range(0..300)),
         Kind::Defragment => Fault::Defragment(whom),
         Kind::Snapshot => Fault::Snapshot(whom),
     }
+}
+
+fn shape(random: &mut StdRng) -> Shape {
+    let shapes = [Shape::Alone, Shape::Mute, Shape::Deaf, Shape::Bridge, Shape::Halves];
+    *shapes.choose(random).expect("there are some")
+}
+
+/// Half of the delays are aimed at the leader: it is replaced while it is frozen, and then gets the answers
+/// from before that ahead of anything newer.
+fn delay(random: &mut StdRng, whom: Whom) -> Fault {
+    if random.random_bool(0.5) {
+        let delay = Delay { shape: Shape::Deaf, percent: 65..80, pause: true };
+        return Fault::Delay(Whom::Leader, delay);
+    }
+    let percent = 0..random.random_range(5..=100);
+    Fault::Delay(whom, Delay { shape: shape(random), percent, pause: false })
 }
 
 /// One as a rule; now and then more than the cluster can do without, or all.
@@ -302,7 +336,11 @@ mod tests {
             let fault = &step.fault;
             matches!(
                 fault,
-                Fault::Partition(..) | Fault::Loss(_) | Fault::Leader | Fault::Replace(_)
+                Fault::Partition(..)
+                    | Fault::Loss(_)
+                    | Fault::Delay(..)
+                    | Fault::Leader
+                    | Fault::Replace(_)
             )
         }));
     }

@@ -11,6 +11,7 @@ use store::engine::{Devices, EngineConfig};
 use store::logging::in_full;
 use store::wal::memory::{Fault, MemoryDisk};
 use tests::jepsen::cluster::Cluster;
+use tests::jepsen::delay::Delays;
 use tests::jepsen::network::Loss;
 use tokio::sync::Notify;
 
@@ -215,5 +216,9 @@ impl Cluster for Members {
     fn reconnect(&self) {
         tracing::info!("lose no packets");
         self.network.set_losses(BTreeMap::new());
+    }
+
+    fn delays(&self) -> Option<&Delays> {
+        Some(&self.network.delays)
     }
 }

@@ -9,8 +9,9 @@ use std::io;
 use std::time::Duration;
 
 use rand::RngExt as _;
+use tests::jepsen::delay::{Delays, Link};
 use tests::jepsen::network::Loss;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::unix::{ReadHalf, WriteHalf};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
@@ -28,9 +29,6 @@ const RESET: u32 = 8;
 /// One way between members that are far apart: a round trip is longer than the heartbeat interval.
 const WIDE_MS: u64 = 52;
 
-/// From which process, and to which.
-type Link = (usize, usize);
-
 /// Where a connection of a process goes. Only the relay reaches members themselves.
 pub(crate) fn route(from: usize, to: &str) -> Option<String> {
     if to.ends_with(OWN) {
@@ -44,6 +42,7 @@ pub(crate) fn route(from: usize, to: &str) -> Option<String> {
 #[derive(Clone)]
 pub(crate) struct Network {
     losses: watch::Sender<BTreeMap<Link, Loss>>,
+    pub(crate) delays: Delays,
     /// For each process: sent when it ends.
     ends: Vec<watch::Sender<()>>,
     /// The longest that a healthy link takes.
@@ -56,6 +55,7 @@ impl Network {
     pub(crate) fn new(members: usize, is_wide: bool) -> Self {
         Self {
             losses: watch::Sender::default(),
+            delays: Delays::default(),
             ends: (0..=members).map(|_| watch::Sender::default()).collect(),
             latency_ms: random(|random| random.random_range(0..8)),
             distance_ms: if is_wide { WIDE_MS } else { 0 },
@@ -116,17 +116,11 @@ impl Network {
     }
 
     /// One direction. What was sent into a cut link arrives when it is healed, however late that is.
-    async fn carry(
-        &self,
-        link: Link,
-        mut from: ReadHalf<'_>,
-        mut to: WriteHalf<'_>,
-    ) -> io::Result<()> {
-        let (mut losses, mut packet) = (self.losses.subscribe(), Vec::with_capacity(16 << 10));
+    async fn carry(&self, link: Link, from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
+        let (mut losses, mut from) = (self.losses.subscribe(), self.delays.line(link, from));
         let distance = if link.0 == 0 || link.1 == 0 { 0 } else { self.distance_ms };
         loop {
-            packet.clear();
-            from.read_buf(&mut packet).await?;
+            let packet = from.next().await?;
             match distance + random(|random| random.random_range(0..=self.latency_ms)) {
                 0 => {}
                 millis => sleep(Duration::from_millis(millis)).await,

@@ -13,6 +13,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use tests::jepsen::history::History;
+use tests::jepsen::plan::Kind;
 use tests::jepsen::run::{self, Options};
 use tests::jepsen::{check, timeline};
 use tracing_subscriber::filter::{Targets, filter_fn};
@@ -34,13 +35,15 @@ pub(crate) fn draw(seed: u64) -> Options {
         T::value_variants().sample(random, many).cloned().collect()
     }
     let random = &mut StdRng::seed_from_u64(seed);
+    // Late answers matter in a cluster that is well otherwise, and other faults seldom leave it so.
+    let only_delays = seed % 7 == 2;
     Options {
         server: "simulation".into(),
         flags: Vec::new(),
         endpoints: Vec::new(),
         members: [3, 1, 3, 5, 2, 3, 4, 3, 5, 3][(seed % 10) as usize],
         workloads: some(random, 3),
-        faults: some(random, 4),
+        faults: if only_delays { vec![Kind::Delay] } else { some(random, 4) },
         overlap: random.random_bool(0.7),
         time: Duration::from_secs(25),
         rate: 20,
@@ -53,17 +56,10 @@ pub(crate) fn draw(seed: u64) -> Options {
 
 /// Runs it and says what was wrong, a line for each thing.
 pub(crate) fn simulate(options: &Options) -> Vec<String> {
-    prepare();
     let is_wide = options.seed % 13 == 12;
-    let main = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(async {
-            run::run_on(options, Arc::new(Members::start(options.members, is_wide))).await
-        })
-    };
-    // On a new thread: this one has keys for its hash maps from the real system.
-    let simulated = || scheduler::run(options.seed, options.members + 1, main);
-    let (outcome, schedule) = std::thread::scope(|scope| scope.spawn(simulated).join().unwrap());
+    let (outcome, schedule) = on_scheduler(options.seed, options.members, async || {
+        run::run_on(options, Arc::new(Members::start(options.members, is_wide))).await
+    });
     std::fs::write("schedule", format!("{schedule:016x}\n")).unwrap();
     let history = History::read(&run::history_in(&options.dir)).unwrap();
     let verdict = check::all(&history);
@@ -72,6 +68,23 @@ pub(crate) fn simulate(options: &Options) -> Vec<String> {
         format!("{:.3?}: {}: {}", Duration::from_nanos(one.at), one.guarantee, one.what)
     });
     outcome.err().into_iter().chain(violations).chain(verdict.inconclusive).collect()
+}
+
+/// Runs `main` in simulated time, as process 0 beside so many members. Returns the digest of the
+/// schedule too.
+pub(crate) fn on_scheduler<T: Send>(
+    seed: u64,
+    members: usize,
+    main: impl AsyncFnOnce() -> T + Send,
+) -> (T, u64) {
+    prepare();
+    let main = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(main())
+    };
+    // On a new thread: this one has keys for its hash maps from the real system.
+    let simulated = || scheduler::run(seed, members + 1, main);
+    std::thread::scope(|scope| scope.spawn(simulated).join().unwrap())
 }
 
 /// Keeps this thread, and all that it starts, on one core.
