@@ -22,6 +22,8 @@ pub enum Bug {
     ApplyTwice,
     /// A member raises its term without asking whether it could be elected.
     ForgetPreVote,
+    /// A leader takes a late answer to an old entry for a confirmation that it still leads.
+    ConfirmByLateAnswer,
 }
 
 #[cfg(feature = "seeded-bugs")]

@@ -6,8 +6,7 @@
 use super::leadership::Progress;
 use super::machine::{Machine, StateMachine};
 use super::types::Types;
-use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{Instant as _, Raft};
+use openraft::Raft;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +25,9 @@ pub(super) async fn watch<S: StateMachine>(
         let leading = raft.as_leader().ok().filter(|_| raft.is_leader());
         let acknowledged = match progress.alone() {
             true => Some(Duration::ZERO),
-            false => leading.as_ref().and_then(|me| Some(me.last_quorum_acked()?.elapsed())),
+            false => leading
+                .as_ref()
+                .and_then(|me| Some(progress.quorum_acked(me.term())?.sent.elapsed())),
         };
         // Nobody may have answered a leader since its election.
         if acknowledged.unwrap_or_else(|| progress.silence()) > election_timeout {
@@ -43,14 +44,4 @@ pub(super) async fn watch<S: StateMachine>(
             drop(raft.trigger().heartbeat().await);
         }
     }
-}
-
-/// How long a member has not answered this leader; nothing if it never has.
-pub(super) fn silence_of<S: StateMachine>(
-    raft: &Raft<Types, Machine<S>>,
-    id: u64,
-) -> Option<Duration> {
-    let metrics = raft.data_metrics();
-    let heard = *metrics.borrow_watched().heartbeat.as_ref()?.get(&id)?;
-    heard.map(|heard| heard.elapsed())
 }

@@ -3,7 +3,6 @@
 //! These run on the threads that serve connections; openraft's core is a message away. Only the Raft
 //! thread holds the member itself: when that ends, the questions that still come are refused.
 
-use super::contact::silence_of;
 use super::forward::{Handed, propose_here};
 use super::leadership::Progress;
 use super::machine::{Checkpoints, Contents, Failure, Machine, StateMachine, snapshot};
@@ -14,7 +13,7 @@ use super::peers::{
 use super::propose::Unavailable;
 use super::reads::leader_index;
 use super::snapshots::Arrivals;
-use super::types::{self, Batch, Types, from_wal, log_id, wal_id, wal_vote};
+use super::types::{self, Batch, LogId, Types, from_wal, log_id, wal_id, wal_vote};
 use crate::wal::Vote;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -27,6 +26,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use std::cmp::Reverse;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,12 +48,18 @@ fn stopped<E>(_: E) -> Unavailable {
     Unavailable::Stopped
 }
 
-/// Reads a message. One that cannot be read comes from a newer version, or is damaged.
-fn request(append: Append) -> Result<AppendEntriesRequest<Types>, types::Malformed> {
+/// Reads a message. One that cannot be read comes from a newer version, or is damaged; one with a gap
+/// comes from an older version, and openraft would append it.
+fn request(append: Append) -> Result<AppendEntriesRequest<Types>, Unavailable> {
+    let first = append.previous.map_or(0, |previous| previous.index + 1);
+    if !(first..).zip(&append.entries).all(|(index, entry)| entry.id.index == index) {
+        return Err(refuse("its entries do not follow one another"));
+    }
+    let entries = append.entries.into_iter().map(from_wal).collect::<Result<_, _>>();
     Ok(AppendEntriesRequest {
         vote: types::vote(append.vote),
         prev_log_id: append.previous.map(log_id),
-        entries: append.entries.into_iter().map(from_wal).collect::<Result<_, _>>()?,
+        entries: entries.map_err(refuse)?,
         leader_commit: append.committed.map(log_id),
     })
 }
@@ -73,8 +79,8 @@ fn voted(response: VoteResponse<Types>) -> Voted {
     }
 }
 
-fn told(malformed: types::Malformed) -> Unavailable {
-    tracing::error!(error = %malformed, "a message of the leader cannot be read");
+fn refuse(error: impl Display) -> Unavailable {
+    tracing::error!(%error, "a message of the leader cannot be read");
     Unavailable::Stopped
 }
 
@@ -110,7 +116,7 @@ impl<S: StateMachine> Inbound<S> {
         let ranked =
             others.filter(|id| wanted.is_none_or(|wanted| wanted == *id)).filter_map(|id| {
                 let silence =
-                    silence_of(&self.raft, id).filter(|time| *time <= self.election_timeout)?;
+                    self.progress.silence_of(id).filter(|time| *time <= self.election_timeout)?;
                 let matched = replication.get(&id)?.as_ref()?.index;
                 (matched + CAUGHT_UP_BEHIND_MAX >= self.progress.last()).then_some((
                     matched,
@@ -120,6 +126,27 @@ impl<S: StateMachine> Inbound<S> {
             });
         ranked.max().map(|(.., id)| id)
     }
+
+    /// Takes a snapshot's last entry as an empty append that commits it. If this member has that entry,
+    /// in its log or in its data, the answer comes once the entry is durable, and is the vote that the
+    /// member holds. If it has not, the answer is nothing.
+    async fn commit_through(
+        &self,
+        vote: Vote,
+        last: Option<LogId>,
+    ) -> Result<Option<Vote>, Failure> {
+        let request = AppendEntriesRequest {
+            vote: types::vote(vote),
+            prev_log_id: last,
+            entries: Vec::new(),
+            leader_commit: last,
+        };
+        Ok(match self.raft.append_entries(request).await? {
+            AppendEntriesResponse::Success => Some(vote),
+            AppendEntriesResponse::HigherVote(higher) => Some(wal_vote(&higher)),
+            AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => None,
+        })
+    }
 }
 
 impl<S: StateMachine> FromPeers for Inbound<S> {
@@ -127,7 +154,7 @@ impl<S: StateMachine> FromPeers for Inbound<S> {
         Box::pin(async move {
             let (previous, vote) = (append.previous, append.vote);
             let last = append.entries.last().map(|entry| entry.id).or(previous);
-            let request = request(append).map_err(told)?;
+            let request = request(append)?;
             let appended = match self.raft.append_entries(request).await.map_err(stopped)? {
                 AppendEntriesResponse::Success => Appended::Matched(last),
                 AppendEntriesResponse::PartialSuccess(upto) => {
@@ -153,7 +180,7 @@ impl<S: StateMachine> FromPeers for Inbound<S> {
     ) -> BoxStream<'static, Result<Appended, Unavailable>> {
         let progress = Arc::clone(&self.progress);
         // What cannot be read ends the stream; the leader sees that no answer comes.
-        let requests = appends.map(|append| request(append).map_err(told).ok());
+        let requests = appends.map(|append| request(append).ok());
         let requests = requests.take_while(|request| std::future::ready(request.is_some()));
         let requests = requests.filter_map(std::future::ready).inspect(move |request| {
             let leader = request.vote.leader_id;
@@ -198,9 +225,16 @@ impl<S: StateMachine> FromPeers for Inbound<S> {
         Box::pin(async move {
             let (vote, checkpoint, whole) = self.arrivals.take(pieces).await?;
             let snapshot = snapshot(&checkpoint, Contents::Whole(Box::new(whole)))?;
-            let installed = self.raft.install_full_snapshot(types::vote(vote), snapshot).await?;
+            let last = snapshot.meta.last_log_id;
+            // openraft mishandles a snapshot that this member does not need: it acknowledges one of
+            // committed entries before they are durable, and loses its place in a log that goes further.
+            let mut held = self.commit_through(vote, last).await?;
+            if held.is_none() {
+                self.raft.install_full_snapshot(types::vote(vote), snapshot).await?;
+                held = self.commit_through(vote, last).await?;
+            }
             self.progress.heard(vote.term, vote.node);
-            Ok(wal_vote(&installed.vote))
+            Ok(held.ok_or("it was not installed")?)
         })
     }
 
@@ -216,7 +250,7 @@ impl<S: StateMachine> FromPeers for Inbound<S> {
 
     fn read_index(&self) -> BoxFuture<'_, Result<Option<u64>, Unavailable>> {
         Box::pin(async move {
-            match leader_index(&self.raft).await {
+            match leader_index(&self.raft, &self.progress, self.election_timeout).await {
                 Ok(index) => Ok(Some(index)),
                 Err(Unavailable::Stopped) => Err(Unavailable::Stopped),
                 Err(_) => Ok(None),

@@ -9,6 +9,7 @@
 //! cut off from the others loses its leader after a while ([`Progress::lost`]), itself included, and
 //! has it back with the first word from it.
 
+use super::acks::{Acks, Stamp};
 use super::describe::DescribedMember;
 use super::forward::Unanswered;
 use super::snapshots::Sending;
@@ -59,6 +60,7 @@ pub(crate) struct Progress {
     ready: AtomicBool,
     /// This member is the only voter of the newest configuration.
     alone: AtomicBool,
+    purged: AtomicU64,
     last: AtomicU64,
     committed: AtomicU64,
     applied: AtomicU64,
@@ -74,6 +76,7 @@ pub(crate) struct Progress {
     /// This object's own zero, and the milliseconds from there to the last word from the leader.
     zero: Instant,
     heard: AtomicU64,
+    pub(super) acks: Acks,
     pub(super) unanswered: Unanswered,
     pub(super) sending: Arc<Sending>,
     /// The log up to here is not kept for a member that still lacks it, even if it is being sent.
@@ -102,6 +105,7 @@ impl Progress {
             leadership: watch::Sender::default(),
             ready: AtomicBool::new(false),
             alone: AtomicBool::new(false),
+            purged: AtomicU64::new(0),
             last: AtomicU64::new(0),
             committed: AtomicU64::new(0),
             applied: AtomicU64::new(0),
@@ -112,6 +116,7 @@ impl Progress {
             learner: AtomicBool::new(false),
             zero: Instant::now(),
             heard: AtomicU64::new(0),
+            acks: Acks::default(),
             unanswered: Unanswered::new(me, 0),
             sending: Arc::default(),
             abandoned: watch::Sender::default(),
@@ -187,6 +192,19 @@ impl Progress {
     /// How long the leader has not been heard.
     pub(super) fn silence(&self) -> Duration {
         Duration::from_millis(self.now() - self.heard.load(Ordering::Relaxed).min(self.now()))
+    }
+
+    /// How long a member has not answered this leader; nothing if it never has.
+    pub(super) fn silence_of(&self, member: u64) -> Option<Duration> {
+        self.acks.of(member, self.leadership().term).map(|acked| acked.sent.elapsed())
+    }
+
+    /// The newest stamp that a majority has acknowledged to this member as the leader of a term.
+    pub(super) fn quorum_acked(&self, term: u64) -> Option<Stamp> {
+        let members = self.newest();
+        let voters = members.iter().filter(|member| member.has_vote()).map(|voter| voter.id);
+        // In a later term the voters may be those of another leader's log.
+        self.acks.of_quorum(voters, self.me, term).filter(|_| self.leadership().term == term)
     }
 
     fn now(&self) -> u64 {
@@ -317,6 +335,15 @@ impl Progress {
 
     pub(crate) fn cut(&self, next: u64) {
         self.last.store(next, Ordering::Release);
+    }
+
+    /// The log has let go of the entries up to an index.
+    pub(super) fn purge(&self, index: u64) {
+        self.purged.fetch_max(index + 1, Ordering::AcqRel);
+    }
+
+    pub(super) fn is_purged(&self, index: u64) -> bool {
+        index < self.purged.load(Ordering::Acquire)
     }
 
     pub(crate) fn commit(&self, index: u64) {

@@ -105,6 +105,9 @@ impl LogStore {
         let state = wal.state();
         progress.restarted(state.vote.map_or(0, |vote| vote.term));
         progress.cut(state.last.map_or(0, |last| last.index + 1));
+        if let Some(purged) = state.purged {
+            progress.purge(purged.index);
+        }
         let shared = Shared { state, cache: Cache::default(), kept: Kept::default() };
         Self { wal, shared: Arc::new(Mutex::new(shared)), progress }
     }
@@ -272,6 +275,10 @@ impl RaftLogReader<Types> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
+        // Later entries would be sent as if they began at `start`. The network ends such a stream.
+        if self.progress.is_purged(start) {
+            return Ok(Vec::new());
+        }
         self.read(start, end, MESSAGE_BYTES_MAX, false)
     }
 
@@ -371,6 +378,7 @@ impl RaftLogStorage<Types> for LogStore {
         let mut shared = self.lock();
         shared.cache.purge(id.index);
         shared.kept.purge(id.index);
+        self.progress.purge(id.index);
         shared.state.purged = shared.state.purged.max(Some(id));
         shared.state.last = shared.state.last.max(Some(id));
         self.progress.cut(shared.state.last.map_or(0, |last| last.index + 1));

@@ -19,7 +19,6 @@ use openraft::{ChangeMembers, EntryPayload, Membership, Raft};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use super::contact::silence_of;
 use super::describe::{self, DescribedMember, Role};
 use super::leadership::Progress;
 use super::machine::{Machine, StateMachine};
@@ -208,7 +207,7 @@ impl<S: StateMachine> Changes<S> {
     /// Whether a member has answered lately.
     fn is_reached(&self, id: u64) -> bool {
         id == self.progress.me()
-            || silence_of(&self.raft, id).is_some_and(|time| time <= self.election_timeout)
+            || self.progress.silence_of(id).is_some_and(|time| time <= self.election_timeout)
     }
 
     /// How many entries of the log a member lacks.

@@ -11,7 +11,8 @@
 //! - [`types`]: what an entry is and how it is written; [`log_store`]: openraft's log on our
 //!   write-ahead log; [`machine`]: its state machine on ours, which is [`applier`].
 //! - [`propose`]: many commands, one entry; [`forward`]: into whose log it goes, and who is answered;
-//!   [`answers`]: one wake-up for many answers; [`reads`]: leave to read.
+//!   [`answers`]: one wake-up for many answers; [`reads`]: ReadIndex for linearizable reads;
+//!   [`acks`]: the acknowledgements that confirm a leader.
 //! - [`peers`]: what members say to each other; [`network`]: openraft's questions to them;
 //!   [`inbound`]: theirs to it; [`snapshots`]: the whole store, for one that the log no longer serves.
 //! - [`leadership`]: who leads; [`contact`]: whether he is still there; [`members`]: changing who they
@@ -24,6 +25,7 @@
 //! A single voter elects itself at once and then confirms reads without asking anyone. No socket is
 //! here: connections are other threads' ([`Peers`]).
 
+mod acks;
 mod answers;
 mod applier;
 mod contact;

@@ -2,17 +2,20 @@
 //!
 //! - Each peer has one stream of entries, pipelined. It is driven by whoever reads its answers, so it
 //!   ends with him: openraft lends it the reader of the log and wants that back at once.
+//! - Only the Raft thread may poll openraft's stream of requests. On another thread it could pair an old
+//!   vote with a later leader's commit index, and a follower would apply entries that were overwritten.
+//! - Each answer is credited to the message that it answers ([`super::acks`]).
 //! - Heartbeats are calls of their own, for they must not wait behind megabytes of entries.
 //! - A peer that cannot be reached is an error, and never a granted vote: so each call is written out,
 //!   also those that openraft has a body for.
 
+use super::acks::Stamp;
 use super::leadership::Progress;
 use super::machine::{Checkpoints, Contents};
 use super::peers::{Answers, Append, Appended, Candidacy, Peers, Place, Transfer, Voted};
 use super::snapshots;
 use super::types::{self, LogId, Peer, Types, Vote, log_id, to_wal, wal_id, wal_vote};
 use futures_util::{Stream, StreamExt};
-use openraft::OptionalSend;
 use openraft::alias::SnapshotOf;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -24,6 +27,8 @@ use openraft::raft::{
     StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
+use openraft::{LogIdOptionExt, OptionalSend};
+use std::collections::VecDeque;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -92,6 +97,14 @@ impl<P, C> Connection<P, C> {
     }
 }
 
+/// Notes a member's answer to the message with this stamp. A conflict, too, accepts the leader's vote.
+fn credit(progress: &Progress, member: u64, stamp: Stamp, answer: Appended) {
+    match answer {
+        Appended::Matched(_) | Appended::Conflict(_) => progress.acks.record(member, stamp),
+        Appended::Higher(_) => {}
+    }
+}
+
 fn unreachable(error: &super::peers::Unreachable) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::new(error))
 }
@@ -106,7 +119,11 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let append = append(&request);
         let last = append.entries.last().map(|entry| entry.id).or(append.previous);
-        match self.peers.append(&self.to(), append).await.map_err(|error| unreachable(&error))? {
+        let stamp = self.progress.acks.stamp(append.vote.term);
+        let appended = self.peers.append(&self.to(), append).await;
+        let appended = appended.map_err(|error| unreachable(&error))?;
+        credit(&self.progress, self.to.id, stamp, appended);
+        match appended {
             Appended::Matched(upto) if upto == last => Ok(AppendEntriesResponse::Success),
             Appended::Matched(upto) => Ok(AppendEntriesResponse::PartialSuccess(upto.map(log_id))),
             Appended::Conflict(_) => Ok(AppendEntriesResponse::Conflict),
@@ -132,6 +149,7 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
                 return Ok(Box::pin(futures_util::stream::empty()) as BoxStream<'s, _>);
             };
             let (outgoing, appends) = mpsc::channel(APPENDS_WAITING_MAX);
+            let unanswered = VecDeque::from([self.progress.acks.stamp(first.vote.leader_id.term)]);
             outgoing.try_send(append(&first)).expect("the queue is new");
             let opened = timeout(OPENING_DEADLINE, self.peers.replicate(&self.to(), appends)).await;
             let answers = match opened {
@@ -142,9 +160,12 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
                 }
             };
             let mut session = Session {
+                progress: &self.progress,
+                to: self.to.id,
                 input,
                 outgoing: Some(PollSender::new(outgoing)),
                 answers,
+                unanswered,
                 from: first.prev_log_id.map_or(0, |previous| previous.index),
                 matched: &mut self.matched,
                 abandoned: WatchStream::from_changes(self.progress.abandoned.subscribe()),
@@ -236,10 +257,14 @@ type Replicated = Result<StreamAppendResult<Types>, RPCError<Types>>;
 
 /// One stream of entries, as long as openraft reads its answers.
 struct Session<'a, S> {
+    progress: &'a Progress,
+    to: u64,
     input: S,
     /// Gone when the input has ended, or the transport.
     outgoing: Option<PollSender<Append>>,
     answers: Answers,
+    /// The stamps of the messages that are under way. Each gets one answer, in this order.
+    unanswered: VecDeque<Stamp>,
     /// The entry after which the stream began.
     from: u64,
     matched: &'a mut Option<u64>,
@@ -250,6 +275,8 @@ struct Session<'a, S> {
 impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'_, S> {
     /// Hands over what there is room for, and looks for an answer.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Replicated>> {
+        let end =
+            |why| Poll::Ready(Some(Err(RPCError::Unreachable(Unreachable::from_string(why)))));
         while let Some(outgoing) = &mut self.outgoing {
             let sent = match outgoing.poll_reserve(context) {
                 Poll::Pending => break,
@@ -257,21 +284,35 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'_, S> {
                 Poll::Ready(Ok(())) => match self.input.poll_next_unpin(context) {
                     Poll::Pending => break,
                     Poll::Ready(None) => false,
-                    Poll::Ready(Some(request)) => outgoing.send_item(append(&request)).is_ok(),
+                    // openraft has resumed a plan from before a purge. It would send empty appends for
+                    // ever; after an error it plans anew.
+                    Poll::Ready(Some(request))
+                        if self.progress.is_purged(request.prev_log_id.next_index()) =>
+                    {
+                        return end("it needs entries that are purged");
+                    }
+                    Poll::Ready(Some(request)) => {
+                        let stamp = self.progress.acks.stamp(request.vote.leader_id.term);
+                        self.unanswered.push_back(stamp);
+                        outgoing.send_item(append(&request)).is_ok()
+                    }
                 },
             };
             if !sent {
                 self.outgoing = None;
             }
         }
-        let end =
-            |why| Poll::Ready(Some(Err(RPCError::Unreachable(Unreachable::from_string(why)))));
         while let Poll::Ready(Some(abandoned)) = self.abandoned.poll_next_unpin(context) {
             if self.from.max(self.matched.unwrap_or(0)) < abandoned {
                 return end("it is too far behind");
             }
         }
         let answer = ready!(self.answers.poll_next_unpin(context));
+        if let Some(Ok(appended)) = answer
+            && let Some(stamp) = self.unanswered.pop_front()
+        {
+            credit(self.progress, self.to, stamp, appended);
+        }
         match answer {
             Some(Ok(Appended::Matched(Some(upto)))) => *self.matched = Some(upto.index),
             // openraft would send the same again at once. The member stops at the next heartbeat.
@@ -326,9 +367,12 @@ mod tests {
     fn a_stream_that_falls_too_far_behind_ends() {
         let (abandoned, changes) = tokio::sync::watch::channel(0);
         let mut session = Session {
+            progress: &Progress::new(1),
+            to: 2,
             input: pending(),
             outgoing: None,
             answers: pending().boxed(),
+            unanswered: VecDeque::new(),
             from: 3,
             matched: &mut Some(7),
             abandoned: WatchStream::from_changes(changes),

@@ -103,9 +103,9 @@ pub trait Peers: Clone + Send + Sync + 'static {
         append: Append,
     ) -> impl Future<Output = Result<Appended, Unreachable>> + Send;
 
-    /// Delivers messages in order, without waiting for the answers in between. Those come in the same
-    /// order; their stream ends after one that is not [`Appended::Matched`], or with an error, or some
-    /// time after the sender is dropped.
+    /// Delivers messages in order, without waiting for the answers in between. Each message gets one
+    /// answer, in the same order; their stream ends after one that is not [`Appended::Matched`], or with
+    /// an error, or some time after the sender is dropped.
     fn replicate(
         &self,
         to: &Place,

@@ -1,9 +1,9 @@
-//! Leave to read: up to where the log must be applied so that a read sees all that was acknowledged
-//! before it began.
+//! ReadIndex for linearizable reads: up to where the log must be applied so that a read sees all that
+//! was acknowledged before it began.
 //!
-//! Only the leader knows, and only once a majority has confirmed that it still leads. One such round
-//! serves all reads that wait when it begins; those that come meanwhile wait for the next. Reads wait
-//! out a change of leader as writes do: whoever cannot wait says so by a deadline.
+//! Only the leader knows, and only once a majority has confirmed that it still leads ([`super::acks`]).
+//! One such round serves all reads that wait when it begins; those that come meanwhile wait for the next.
+//! Reads wait out a change of leader as writes do: whoever cannot wait says so by a deadline.
 
 use super::answers::{Caller, Delivery};
 use super::leadership::Progress;
@@ -18,7 +18,7 @@ use openraft::{Raft, ReadPolicy};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// Reads that may wait for one confirmation.
 pub(super) const READS_WAITING_MAX: usize = 65_536;
@@ -29,9 +29,36 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Asks the others, as the leader: the index that a read must wait for.
 pub(super) async fn leader_index<S: StateMachine>(
     raft: &Raft<Types, Machine<S>>,
+    progress: &Progress,
+    election_timeout: Duration,
 ) -> Result<u64, Unavailable> {
+    let round = progress.acks.next_round();
+    let (term, index) = unconfirmed_index(raft).await?;
+    if Bug::ConfirmByLateAnswer.is_seeded() {
+        return Ok(index);
+    }
+    let is_confirmed = || progress.quorum_acked(term).is_some_and(|acked| acked.round >= round);
+    let mut acks = progress.acks.subscribe();
+    let confirmed = async {
+        while !is_confirmed() {
+            // The sender lives as long as `progress`.
+            drop(acks.changed().await);
+        }
+        index
+    };
+    timeout(election_timeout, confirmed).await.map_err(|_| Unavailable::NoLeader { leader: None })
+}
+
+/// Has openraft send heartbeats, and returns the leader's term and read index once openraft believes that
+/// a majority has answered. As a rule one has by then.
+async fn unconfirmed_index<S: StateMachine>(
+    raft: &Raft<Types, Machine<S>>,
+) -> Result<(u64, u64), Unavailable> {
     match raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
-        Ok(linearizer) => Ok(linearizer.read_log_id().index()),
+        Ok(linearizer) => {
+            let read = linearizer.read_log_id().log_id();
+            Ok((read.leader_id.term, read.index))
+        }
         Err(RaftError::Fatal(_)) => Err(Unavailable::Stopped),
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
             Err(Unavailable::NoLeader { leader: forward.leader_id })
@@ -47,6 +74,7 @@ pub(super) struct Reads<S: StateMachine, P> {
     pub(super) raft: Raft<Types, Machine<S>>,
     pub(super) progress: Arc<Progress>,
     pub(super) peers: P,
+    pub(super) election_timeout: Duration,
 }
 
 impl<S: StateMachine, P: Peers> Reads<S, P> {
@@ -101,7 +129,7 @@ impl<S: StateMachine, P: Peers> Reads<S, P> {
             _ if Bug::ReadWithoutQuorum.is_seeded() && self.raft.is_leader() => {
                 self.progress.committed()
             }
-            _ => leader_index(&self.raft).await?,
+            _ => leader_index(&self.raft, &self.progress, self.election_timeout).await?,
         };
         applied(&self.raft, index).await
     }

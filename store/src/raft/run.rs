@@ -180,18 +180,18 @@ impl Member {
             peers: peers.clone(),
             patience,
         };
-        let reads = Reads { raft: raft.clone(), progress: progress.clone(), peers };
+        let RaftConfig { segment_bytes, election_timeout, .. } = self.config;
+        let reads =
+            Reads { raft: raft.clone(), progress: progress.clone(), peers, election_timeout };
         let arrivals = Arc::default();
         let inbound: Arc<dyn FromPeers> = Arc::new(Inbound {
             raft: raft.clone(),
             progress: progress.clone(),
             checkpoints: checkpoints.clone(),
             arrivals: Arc::clone(&arrivals),
-            election_timeout: self.config.election_timeout,
+            election_timeout,
             patience,
         });
-        let (segment_bytes, election_timeout) =
-            (self.config.segment_bytes, self.config.election_timeout);
         let changes =
             Changes { raft: raft.clone(), progress: progress.clone(), election_timeout, patience };
         let helpers = [

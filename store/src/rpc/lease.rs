@@ -23,6 +23,9 @@ use crate::raft::{self, Place, Unavailable};
 /// Before it is asked again who counts leases, while nobody does.
 const LEADER_PAUSE: Duration = Duration::from_millis(20);
 
+/// Renewals of one stream that are under way together, and so share a confirmation of the leader.
+const RENEWALS_IN_FLIGHT_MAX: usize = 64;
+
 /// The lessor with a clock.
 #[derive(Debug)]
 pub(crate) struct Leases {
@@ -31,8 +34,6 @@ pub(crate) struct Leases {
     zero: tokio::time::Instant,
     /// A deadline may be nearer than the revoker thinks, or a lease has gone.
     changed: Notify,
-    /// When this member last began a round that confirmed it as the leader.
-    confirmed: Mutex<Option<Duration>>,
     /// For the metrics.
     renewed: AtomicU64,
     expired: AtomicU64,
@@ -45,7 +46,6 @@ impl Leases {
             lessor: Mutex::new(Lessor::new(checkpoints)),
             zero: tokio::time::Instant::now(),
             changed: Notify::new(),
-            confirmed: Mutex::default(),
             renewed: AtomicU64::new(0),
             expired: AtomicU64::new(0),
         }
@@ -247,29 +247,20 @@ impl pb::lease_server::Lease for LeaseService {
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let credentials = Credentials::of(&request);
-        let state = (Arc::clone(&self.0), credentials, request.into_inner());
-        let answers = stream::try_unfold(state, |(member, credentials, mut requests)| async move {
+        let (member, credentials) = (Arc::clone(&self.0), Arc::new(Credentials::of(&request)));
+        let state = (member.stopping.clone(), request.into_inner());
+        let requests = stream::try_unfold(state, |(stopping, mut requests)| async move {
             let request = tokio::select! {
                 request = requests.message() => request?,
-                () = member.stopping.cancelled() => {
-                    return Err(status::unavailable(Unavailable::Stopped));
-                }
+                () = stopping.cancelled() => return Err(status::unavailable(Unavailable::Stopped)),
             };
-            let Some(pb::LeaseKeepAliveRequest { id }) = request else { return Ok(None) };
-            member.recall(&credentials).await;
-            // Whoever keeps a lease alive keeps its keys.
-            let caller = member.recognise(&credentials)?;
-            member.allow(&caller, &Need::Login)?;
-            member.allow(&caller, &Need::Lease(Act::Write, LeaseId(id)))?;
-            // The header comes first: a client must not see a renewal at a revision at which the
-            // lease was gone.
-            let header = Some(member.header_now());
-            let ttl = member.renew(LeaseId(id)).await.map_err(status::unavailable)?;
-            let answer = pb::LeaseKeepAliveResponse { header, id, ttl };
-            Ok(Some((answer, (member, credentials, requests))))
+            Ok(request.map(|request| (request.id, (stopping, requests))))
         });
-        Ok(Response::new(answers.boxed()))
+        let answers = requests.map(move |id| {
+            let (member, credentials) = (Arc::clone(&member), Arc::clone(&credentials));
+            async move { member.keep_alive(&credentials, id?).await }
+        });
+        Ok(Response::new(answers.buffered(RENEWALS_IN_FLIGHT_MAX).boxed()))
     }
 
     async fn lease_time_to_live(
@@ -327,9 +318,27 @@ impl pb::lease_server::Lease for LeaseService {
 }
 
 impl Member {
+    /// Answers one request of a keep-alive stream.
+    async fn keep_alive(
+        &self,
+        credentials: &Credentials,
+        id: i64,
+    ) -> Result<pb::LeaseKeepAliveResponse, Status> {
+        self.recall(credentials).await;
+        // Whoever keeps a lease alive keeps its keys.
+        let caller = self.recognise(credentials)?;
+        self.allow(&caller, &Need::Login)?;
+        self.allow(&caller, &Need::Lease(Act::Write, LeaseId(id)))?;
+        // The header comes first: a client must not see a renewal at a revision at which the
+        // lease was gone.
+        let header = Some(self.header_now());
+        let ttl = self.renew(LeaseId(id)).await.map_err(status::unavailable)?;
+        Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
+    }
+
     /// Renews a lease here, after taking back a note of what was left of it.
     pub(super) async fn renew_here(&self, id: LeaseId) -> Result<i64, Unavailable> {
-        self.confirm_leadership(id).await?;
+        self.confirm_leadership().await?;
         let noted = self.leases.lock().has_note(id);
         if noted {
             self.raft.propose(Command::LeaseCheckpoint(vec![(id, 0)]).by(Sender::Store)).await?;
@@ -337,17 +346,11 @@ impl Member {
         self.leases.renew(id, self.deadline).await
     }
 
-    /// A leader that was frozen may have been replaced, and must not promise what the new one does not
-    /// know of. That one adds an election timeout to every lease, so a confirmation lasts for a part of
-    /// it. A lease that is not known may have been granted through a member that applied it sooner.
-    async fn confirm_leadership(&self, id: LeaseId) -> Result<(), Unavailable> {
+    /// A leader may have been replaced without knowing it, and must not promise what the new one does not
+    /// know of. So each renewal waits for a majority, as a linearizable read does. That also applies a
+    /// grant which another member has acknowledged already.
+    async fn confirm_leadership(&self) -> Result<(), Unavailable> {
         if self.raft.is_alone() {
-            return Ok(());
-        }
-        let confirmed = || self.leases.confirmed.lock().expect("nothing panics with the lock");
-        let began = self.leases.now();
-        let is_recent = confirmed().is_some_and(|at| began < at + self.election_timeout / 2);
-        if is_recent && self.leases.remaining(id).flatten().is_some() {
             return Ok(());
         }
         let term = self.raft.status().term;
@@ -356,7 +359,7 @@ impl Member {
         if !now.is_leader || now.term != term {
             return Err(Unavailable::NoLeader { leader: None });
         }
-        round.map(|()| *confirmed() = Some(began))
+        round
     }
 
     /// Renews a lease where leases are counted.
@@ -392,7 +395,10 @@ impl Member {
     async fn time_to_live(&self, id: LeaseId) -> Result<Option<Remaining>, Unavailable> {
         let told = async {
             loop {
-                if let Some(remaining) = self.leases.remaining(id) {
+                // The lessor stops counting a moment after this member has lost the lead.
+                if self.raft.status().is_leader
+                    && let Some(remaining) = self.leases.remaining(id)
+                {
                     return remaining;
                 }
                 if let Some(leader) = self.leader_elsewhere()

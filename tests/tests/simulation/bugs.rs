@@ -47,6 +47,12 @@ fn read_without_quorum() {
 }
 
 #[test]
+fn confirm_by_late_answer() {
+    let finding = "later requests see what earlier answers told";
+    is_found(Bug::ConfirmByLateAnswer, &[Kind::Delay], Workload::Register, finding);
+}
+
+#[test]
 fn skip_entry_after_restart() {
     is_found(
         Bug::SkipEntryAfterRestart,

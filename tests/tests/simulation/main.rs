@@ -21,6 +21,7 @@ mod disk;
 mod scheduler;
 mod syscalls;
 mod bugs;
+mod scripted;
 
 use std::ops::Range;
 use std::process::Command;
@@ -59,10 +60,15 @@ fn spawn(seed: u64) -> Simulated {
     Simulated { dir, findings }
 }
 
+/// In a child: its seed.
+fn child_seed() -> Option<u64> {
+    Some(std::env::var(CHILD).ok()?.parse().unwrap())
+}
+
 /// In a child: simulates the scenario of its seed, and returns true.
 fn is_child(scenario: impl FnOnce(u64) -> Options) -> bool {
-    let Ok(seed) = std::env::var(CHILD) else { return false };
-    let findings = scenario::simulate(&scenario(seed.parse().unwrap()));
+    let Some(seed) = child_seed() else { return false };
+    let findings = scenario::simulate(&scenario(seed));
     std::fs::write("findings", findings.join("\n")).unwrap();
     true
 }
