@@ -258,7 +258,7 @@ impl Pull {
         let diff_ids = diff_ids(&config.text)
             .map_err(|error| Failure::Unfit(format!("{}: {error}", config.digest)))?;
         // Before gigabytes come for nothing.
-        check_layers(&self.reference, manifest.layers.len(), diff_ids.len())?;
+        check_layers(&self.reference, manifest.layers.len(), &diff_ids)?;
         self.layers(&arrival, &repository, &manifest.layers, &diff_ids).await?;
         let layers = manifest.layers.into_iter().map(|one| (one.digest, one.size)).collect();
         let (config, config_text) = (config.digest, config.text);

@@ -61,11 +61,19 @@ impl Image {
         self.target.is_some()
     }
 
-    /// Names of its layers' directories, uppermost first: overlayfs's order.
+    /// Names of its layers' directories, each once and uppermost first, as overlayfs takes them.
     pub(super) fn directories(&self) -> impl Iterator<Item = String> {
-        let layers = self.parents.iter().chain(self.layers.iter().rev());
-        layers.map(|diff_id| layer_name(diff_id)).collect::<Vec<_>>().into_iter()
+        self.parents.iter().chain(distinct_layers(&self.layers)).map(|diff_id| layer_name(diff_id))
     }
+}
+
+/// The uppermost occurrence of each layer, uppermost first; `diff_ids` come lowest first.
+///
+/// Overlayfs refuses a directory that is named twice, and a lower occurrence changes nothing: the
+/// upper one covers each of its files, and hides all that its whiteouts and opaque directories hide.
+fn distinct_layers(diff_ids: &[String]) -> impl Iterator<Item = &String> {
+    let mut seen = BTreeSet::new();
+    diff_ids.iter().rev().filter(move |diff_id| seen.insert(*diff_id))
 }
 
 /// What a container takes from its image unless its own spec says otherwise.
@@ -258,7 +266,7 @@ impl ImageStore {
         self.root.join(LAYERS)
     }
 
-    /// Names of the image's layer directories, uppermost first: overlayfs's order.
+    /// Names of the image's layer directories, each once and uppermost first, as overlayfs takes them.
     pub fn layer_names(&self, image: &Image) -> Vec<String> {
         image.directories().collect()
     }
@@ -296,7 +304,7 @@ impl ImageStore {
         reference: &Reference,
         parts: Parts,
     ) -> Result<Image, ImageError> {
-        check_layers(reference, parts.layers.len(), parts.diff_ids.len())?;
+        check_layers(reference, parts.layers.len(), &parts.diff_ids)?;
         let config = self.blob(&parts.config);
         let config_size = std::fs::metadata(&config).map_err(at(&config))?.len();
         let image = Image {
@@ -370,7 +378,7 @@ impl ImageStore {
     /// Makes the layer of directories that the image's own layers do not describe, if one is needed.
     fn add_parents(&self, diff_ids: &[String]) -> Result<Option<String>, ImageError> {
         let layer = |id: &String| Layer { root: self.layer(id), implied: self.implied(id) };
-        let layers: Vec<Layer> = diff_ids.iter().rev().map(layer).collect();
+        let layers: Vec<Layer> = distinct_layers(diff_ids).map(layer).collect();
         let missing = parents::missing(&layers);
         if missing.is_empty() {
             return Ok(None);
@@ -447,17 +455,22 @@ pub(super) fn parents_id(diff_ids: &[String]) -> String {
     digest_of(diff_ids.join(" ").as_bytes())
 }
 
-/// Refuses what no container could mount; `ids` is the number of diff ids.
+/// Refuses what no container could mount; `layers` is their number in the manifest.
 pub(super) fn check_layers(
     reference: &Reference,
     layers: usize,
-    ids: usize,
+    diff_ids: &[String],
 ) -> Result<(), ImageError> {
-    if layers == ids && layers <= LAYERS_MAX {
-        return Ok(());
+    if layers != diff_ids.len() {
+        return Err(invalid(reference, format!("{layers} layers and {} diff ids", diff_ids.len())));
     }
-    let reason = format!("{layers} layers and {ids} diff ids (equal, and at most {LAYERS_MAX})");
-    Err(invalid(reference, reason))
+    let distinct = distinct_layers(diff_ids).count();
+    if distinct > LAYERS_MAX {
+        let reason =
+            format!("{distinct} different layers, and at most {LAYERS_MAX} can be mounted");
+        return Err(invalid(reference, reason));
+    }
+    Ok(())
 }
 
 /// A name with a digest means that very content, whatever tag it came by.

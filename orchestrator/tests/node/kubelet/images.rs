@@ -1,4 +1,4 @@
-//! Images from a registry that this file plays, as a pod meets them.
+//! Images from archives and from a registry that this file plays, as a pod meets them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -146,6 +146,76 @@ fn a_pod_pulls_with_its_secret_and_others_do_not_share_it() {
         }
         for name in ["first", "second", "stranger", "never"] {
             node.gone(name).await;
+        }
+        node.end().await;
+    });
+}
+
+/// A tar archive of these files.
+fn archive(files: &[(&str, &[u8])]) -> Vec<u8> {
+    let mut builder = tar::Builder::new(Vec::new());
+    for (name, body) in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(body.len() as u64);
+        header.set_mode(0o755);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(1);
+        builder.append_data(&mut header, name, *body).expect("a Vec takes bytes");
+    }
+    builder.into_inner().expect("a Vec takes bytes")
+}
+
+/// Imports `app:1`: the built-in program below these layers, with a volume at `/data`.
+fn import(node: &Node, layers: &[&[u8]]) {
+    let content = image(node);
+    let program = content.values().max_by_key(|blob| blob.len()).expect("the layer");
+    let layers = [&[program.as_slice()], layers].concat();
+    let ids: Vec<String> = layers.iter().map(|layer| digest(layer)).collect();
+    let config = json!({
+        "config": {"Entrypoint": ["/bin/testbox"], "Volumes": {"/data": {}}},
+        "rootfs": {"type": "layers", "diff_ids": ids},
+    })
+    .to_string();
+    let manifest = json!([{"Config": "config", "RepoTags": ["app:1"], "Layers": ids}]).to_string();
+    let mut files: BTreeMap<&str, &[u8]> = ids.iter().map(String::as_str).zip(layers).collect();
+    files.extend([("config", config.as_bytes()), ("manifest.json", manifest.as_bytes())]);
+    let saved = archive(&Vec::from_iter(files));
+    let store = ImageStore::open(node.dir.path().join("images")).expect("opens");
+    store.import_stream(saved.as_slice(), "the test", None).expect("is a good archive");
+}
+
+/// Goal: the files are those of all layers applied in order, in the root, in the volume that the
+/// image declares, and in a volume of the image.
+#[test]
+fn an_image_may_repeat_a_layer() {
+    in_private_network(|| async {
+        let node = Node::start("repeat").await;
+        let twice = archive(&[
+            ("data/changed", b"again"),
+            ("data/deleted", b"again"),
+            ("data/.wh.added", b""),
+            ("data/opaque/.wh..wh..opq", b""),
+        ]);
+        let between = archive(&[
+            ("data/changed", b"between"),
+            ("data/.wh.deleted", b""),
+            ("data/added", b"between"),
+            ("data/opaque/added", b"between"),
+            ("data/kept", b"between"),
+        ]);
+        import(&node, &[&twice, &between, &twice]);
+        let mounts = json!([{"name": "v", "mountPath": "/volume"}]);
+        let sleeper = json!({"name": "c", "image": "app:1", "args": ["sleep", "600"], "volumeMounts": mounts});
+        let volumes = json!([{"name": "v", "image": {"reference": "app:1"}}]);
+        node.create("p", json!({"containers": [sleeper], "volumes": volumes})).await;
+        let pid = pid_of(&node, &node.running("p").await);
+        for directory in ["data", "volume/data"] {
+            let read =
+                |name| std::fs::read_to_string(format!("/proc/{pid}/root/{directory}/{name}"));
+            let found = ["changed", "deleted", "added", "opaque/added", "kept"].map(read);
+            let found = found.map(|text| text.unwrap_or_else(|_| "absent".to_owned()));
+            assert_eq!(found, ["again", "again", "absent", "absent", "between"], "{directory}");
         }
         node.end().await;
     });

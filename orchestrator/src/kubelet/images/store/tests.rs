@@ -189,10 +189,19 @@ fn archives_of_docker_repeat_layers_by_links() {
     assert_eq!(names, ["docker.io/library/app:1", "docker.io/library/app:2"]);
     let name = Reference::parse("app:2").expect("a name");
     let image = store.find(&name).expect("readable").expect("is there");
-    let layers = store.layer_names(&image);
-    assert_eq!((layers.len(), &layers[0]), (3, &layers[2]));
+    assert_eq!(image.layers.len(), 3);
+    assert_eq!(store.layer_names(&image), [&one, &two].map(|tar| layer_name(&digest_of(tar))));
     assert_eq!(store.read_file(&image, "two").as_deref(), Some("2"));
     assert!(!image.is_pulled());
+}
+
+#[test]
+fn a_repeated_layer_counts_once_against_the_limit() {
+    let name = Reference::parse("app:1").expect("a name");
+    let ids = |distinct: usize| Vec::from_iter((0..200).map(|nth| (nth % distinct).to_string()));
+    assert!(check_layers(&name, 200, &ids(LAYERS_MAX)).is_ok());
+    assert!(check_layers(&name, 200, &ids(LAYERS_MAX + 1)).is_err());
+    assert!(check_layers(&name, 199, &ids(1)).is_err());
 }
 
 #[test]
