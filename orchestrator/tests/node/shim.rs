@@ -167,6 +167,21 @@ fn output_and_exit_codes_come_through() {
 }
 
 #[test]
+fn a_failed_mount_tells_its_cause_every_time_and_can_be_tried_again() {
+    in_private_network(|| async {
+        let pod = Pod::start("mount").await;
+        let container = json!({"name": "a", "args": ["exit", "0"]});
+        let mut request = pod.request("a", container.clone());
+        request.layers.push(request.layers[0].clone());
+        for _ in 0..2 {
+            let refused = pod.shim.start(request.clone()).await.expect_err("a layer repeats");
+            assert!(refused.to_string().contains("ELOOP"), "{refused}");
+        }
+        assert!(matches!(pod.run("a", container).await, ContainerPhase::Exited { code: 0, .. }));
+    });
+}
+
+#[test]
 fn long_lines_and_much_output_are_kept_in_order() {
     in_private_network(|| async {
         let pod = Pod::start("logs").await;

@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use libcontainer::container::builder::ContainerBuilder;
+use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
@@ -87,11 +88,17 @@ fn mount_root(bundle: &Path, request: &StartRequest) -> io::Result<()> {
     );
     let root = bundle.join("rootfs");
     let attempt = |options: &str| {
+        // A volatile mount leaves a mark here even if it fails. The kernel would answer every later
+        // attempt with EINVAL, whatever else is wrong.
+        let _ = std::fs::remove_dir_all(bundle.join("work/work"));
         mount(Some("overlay"), &root, Some("overlay"), MsFlags::empty(), Some(options))
     };
     // A container's root is thrown away with it: no need to sync it to disk at unmount. Kernels
     // before 5.10 do not know the option.
-    let mounted = attempt(&format!("{options},volatile")).or_else(|_| attempt(&options));
+    let mounted = match attempt(&format!("{options},volatile")) {
+        Err(Errno::EINVAL) => attempt(&options),
+        outcome => outcome,
+    };
     std::env::set_current_dir(here)?;
     mounted.map_err(|error| io::Error::other(format!("cannot mount the image: {error}")))
 }
