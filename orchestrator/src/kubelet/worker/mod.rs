@@ -15,6 +15,7 @@
 mod certificates;
 mod config;
 mod disk;
+mod exits;
 mod hooks;
 mod image;
 mod probing;
@@ -220,6 +221,9 @@ impl Worker {
         if stopping && !runs(&self.state) {
             return Some(End::Stopped);
         }
+        if Box::pin(self.await_exit_report()).await {
+            return None;
+        }
         self.tell().await;
         let wake = self.wake(planned.wake_ms, now);
         self.wait(wake).await
@@ -258,10 +262,10 @@ impl Worker {
         match action {
             Action::MakeSandbox => self.make_sandbox().await,
             Action::Start { name, attempt } => {
+                Box::pin(self.publish_exit(&name)).await;
                 if self.has_image(&name).await {
                     self.start(&name, attempt).await;
                     self.hook(&id(&name, attempt), Moment::PostStart);
-                    Box::pin(self.tell_short_run(&name, &id(&name, attempt))).await;
                 }
             }
             Action::BackOff { name } => self.tell_back_off(&name),
@@ -425,12 +429,7 @@ impl Worker {
             () = references => self.refresh().await,
             Some(()) = certificates => self.refresh().await,
             Some(()) = trust_bundles => self.refresh().await,
-            state = shim => match state {
-                Some(state) if state.version > self.state.version => self.state = state,
-                // Sent before the state that is known already was asked for.
-                Some(_) => {}
-                None => self.lost().await,
-            },
+            state = shim => self.update_state(state).await,
             Some(verdict) = self.probes.next() => self.judge(&verdict),
             Some(done) = self.hooks.next() => self.tell_hook(&done),
             Some(usage) = self.measuring.join_next() => {
@@ -444,6 +443,16 @@ impl Worker {
             () = clock => {}
         }
         None
+    }
+
+    /// Takes the next item of the shim's watch, which ends with the shim.
+    async fn update_state(&mut self, state: Option<State>) {
+        match state {
+            Some(state) if state.version > self.state.version => self.state = state,
+            // Sent before the state that is known already was asked for.
+            Some(_) => {}
+            None => self.lost().await,
+        }
     }
 
     fn hear(&mut self) {

@@ -11,7 +11,7 @@ use super::super::pod::resize::{IN_PROGRESS, PENDING};
 use super::super::pod::status::{Known, refused, status};
 use super::super::pod::support::unsupported;
 use super::super::probes::Answer;
-use super::super::shim::{ContainerPhase, State};
+use super::exits::has_unreported_exit;
 use super::hooks::{Done, Moment};
 use super::probing::Verdict;
 use super::{Worker, now_ms};
@@ -26,39 +26,14 @@ impl Worker {
     /// Writes the status if it differs from the last one written.
     pub(super) async fn tell(&mut self) {
         if !self.told.borrow().gone {
-            let new = self.picture(&self.state, None);
+            let new = self.picture();
             self.write(new).await;
         }
     }
 
-    /// Reports as running an interactive container that has exited before anybody looked.
-    /// `kubectl run -i` waits for the pod to be ready or to end, and one that restarts never ends.
-    pub(super) async fn tell_short_run(&mut self, name: &str, id: &str) {
-        let spec =
-            self.pod.spec.as_ref().filter(|spec| spec.restart_policy.as_deref() == Some("Always"));
-        let awaited = spec.iter().flat_map(|spec| &spec.containers).any(|one| {
-            one.name == name
-                && one.stdin == Some(true)
-                && one.readiness_probe.is_none()
-                && one.startup_probe.is_none()
-        });
-        if !awaited {
-            return;
-        }
-        let mut earlier = self.state.clone();
-        if let Some(one) = earlier.containers.get_mut(id)
-            && matches!(one.phase, ContainerPhase::Exited { .. })
-        {
-            one.phase = ContainerPhase::Running;
-            // Whoever acts on the report finds the container ended, and its log.
-            self.learn();
-            let status = self.picture(&earlier, Some(id));
-            self.write(status).await;
-        }
-    }
-
-    /// The status of the pod in this state. The container `unprobed` counts as started and ready.
-    fn picture(&self, state: &State, unprobed: Option<&str>) -> Value {
+    /// The status of the pod. A container whose exit code is not known yet is at least not ready.
+    fn picture(&self) -> Value {
+        let exited = |id: &str| self.state.containers.get(id).is_some_and(has_unreported_exit);
         let host_ip = self.shared.config.node_ip.to_string();
         let address = self.host_or_pod_address().map(|address| address.to_string());
         let spec = self.pod.spec.clone().unwrap_or_default();
@@ -75,11 +50,11 @@ impl Worker {
             name: &name,
             spec: &spec,
             wish: &self.wish,
-            state,
+            state: &self.state,
             memory: &self.memory,
             sandbox: self.sandbox_ms.is_some(),
-            ready: &|id| unprobed == Some(id) || self.probes.ready(id),
-            started: &|id| unprobed == Some(id) || self.probes.started(id),
+            ready: &|id| self.probes.ready(id) && !exited(id),
+            started: &|id| self.probes.started(id),
             starting: &|id| self.hooks.is_starting(id),
             messages: &messages,
             pod_ip: address.as_deref(),
