@@ -1,6 +1,6 @@
 //! Cgroups of pods: where they are, who is in them, whether memory killed somebody, and removal.
 //!
-//! libcontainer creates a container's directory and sets limits. What is above it (the pod's own
+//! libcontainer sets the limits in a container's directory. What is above it (the pod's own
 //! directory and that of its class, which pods share), what it leaves behind and what nobody else can
 //! find (processes of a shim that died) is handled here. Processors are shared by weight: among the
 //! pods of a class by what each asks for, and among classes by what their pods ask for together, so
@@ -94,6 +94,17 @@ pub fn create(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
     set_weight(cgroup, limits.cpu_shares)?;
     set_limits(cgroup, limits)?;
     weigh_class(cgroup)
+}
+
+/// On v2, makes a container's cgroup ahead of libcontainer, and returns its directory.
+pub(super) fn create_for_container(cgroup: &str) -> io::Result<PathBuf> {
+    let (root, cgroup) = (Path::new(MOUNT), relative(cgroup));
+    std::fs::create_dir_all(root.join(cgroup))?;
+    // libcontainer enables the controllers only for a cgroup that it makes itself.
+    for controller in std::fs::read_to_string(root.join("cgroup.controllers"))?.split_whitespace() {
+        hand_down(root, cgroup, controller);
+    }
+    Ok(root.join(cgroup))
 }
 
 /// Changes the limits of a container that runs.

@@ -18,6 +18,7 @@ pub mod host;
 pub mod images;
 mod configs;
 mod csi;
+mod device_filter;
 mod local_path;
 mod log_reader;
 mod logs;
@@ -46,6 +47,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use device_filter::DeviceFilter;
 pub use server::ServerTls;
 pub(crate) use source::{Change as PodChange, follow as follow_pods};
 pub use teardown::{Leftovers, teardown};
@@ -173,6 +175,8 @@ struct Shared {
     puller: Puller,
     network: Network,
     host: Host,
+    /// On cgroup v2.
+    device_filter: Option<DeviceFilter>,
     /// Labels of containers are enforced here.
     selinux: bool,
     running: Arc<Running>,
@@ -291,6 +295,10 @@ async fn prepare(
     let puller = Puller::new(images.clone(), config.images.clone());
     let configs = Configs::new(config.context.registry.store().clone());
     let (host, selinux) = (host::host(), host::selinux());
+    let device_filter = DeviceFilter::load();
+    if let Some(error) = device_filter.as_ref().and_then(DeviceFilter::error) {
+        tracing::warn!(%error, "only privileged containers can start");
+    }
     let csi = csi::Csi::new(&config);
     let (allocations, nodes) = (Allocations::default(), config.context.caches.get());
     let shared = Shared {
@@ -301,6 +309,7 @@ async fn prepare(
         puller,
         network,
         host,
+        device_filter,
         selinux,
         running,
         allocations,

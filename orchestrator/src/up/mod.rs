@@ -193,6 +193,9 @@ async fn settle(
     for finding in crate::kubelet::network::preflight(&footprint.bridge) {
         progress.warn(&finding.to_string());
     }
+    if let Some(error) = crate::kubelet::DeviceFilter::load().and_then(|filter| filter.error()) {
+        progress.warn(&format!("only privileged containers can start: {error}"));
+    }
     Ok(ranges)
 }
 

@@ -1,5 +1,6 @@
 //! The whole node agent on an embedded store: pods from the registry to running containers.
 
+mod devices;
 mod exits;
 mod images;
 mod probes;

@@ -12,6 +12,7 @@
 //! are tables.
 
 pub mod conditions;
+pub(super) mod devices;
 pub mod env;
 pub mod fields;
 pub mod limits;

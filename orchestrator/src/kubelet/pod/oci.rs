@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use serde_json::{Value, json};
 
+use super::devices;
 use super::env::{ConfigError, expand, find};
 use super::limits::PodLimits;
 use super::user::User;
@@ -68,7 +69,7 @@ pub struct Bind {
 /// Facts about the node that shape every container.
 #[derive(Debug, Clone)]
 pub struct Host {
-    /// Devices are guarded by no cgroup: `mknod` must not be possible.
+    /// The node runs cgroup v2 alone.
     pub cgroup_v2: bool,
     /// Capabilities this process itself has; no container can have more.
     pub capabilities: BTreeSet<String>,
@@ -253,9 +254,6 @@ fn capabilities(with: &Ingredients<'_>) -> Result<BTreeSet<String>, ConfigError>
     let host = with.host;
     let mut set: BTreeSet<String> =
         DEFAULT_CAPABILITIES.iter().map(|name| (*name).to_owned()).collect();
-    if host.cgroup_v2 {
-        set.remove("CAP_MKNOD");
-    }
     let wishes =
         with.container.security_context.as_ref().and_then(|context| context.capabilities.as_ref());
     let names = |list: Option<&Vec<String>>| -> Vec<String> {
@@ -356,40 +354,12 @@ fn resources(container: &Container) -> Value {
     let mut resources = json!({
         "cpu": cpu,
         "pids": {"limit": PIDS_MAX},
-        "devices": if is_privileged(container) { vec![json!({"allow": true, "access": "rwm"})] } else { devices() },
+        "devices": devices::oci_rules(is_privileged(container)),
     });
     if let Some(limit) = limits.memory {
         resources["memory"] = json!({"limit": limit});
     }
     resources
-}
-
-/// No device but the harmless ones every container has.
-fn devices() -> Vec<Value> {
-    let mut rules = vec![
-        json!({"allow": false, "access": "rwm"}),
-        json!({"allow": true, "type": "c", "access": "m"}),
-        json!({"allow": true, "type": "b", "access": "m"}),
-    ];
-    // null, zero, full, tty, random, urandom, ptmx, and all of devpts.
-    let allowed: [(i64, Option<i64>); 8] = [
-        (1, Some(3)),
-        (1, Some(5)),
-        (1, Some(7)),
-        (5, Some(0)),
-        (1, Some(8)),
-        (1, Some(9)),
-        (5, Some(2)),
-        (136, None),
-    ];
-    for (major, minor) in allowed {
-        let mut rule = json!({"allow": true, "type": "c", "major": major, "access": "rwm"});
-        if let Some(minor) = minor {
-            rule["minor"] = json!(minor);
-        }
-        rules.push(rule);
-    }
-    rules
 }
 
 /// Kubernetes' scores: who reserves more is killed later, and what the node needs last.

@@ -14,6 +14,7 @@
 
 mod certificates;
 mod config;
+mod devices;
 mod disk;
 mod exits;
 mod hooks;

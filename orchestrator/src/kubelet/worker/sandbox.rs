@@ -43,6 +43,7 @@ impl Worker {
                 self.watch = Some(watch);
                 self.sandbox_ms = Some(self.made_ms());
                 self.address = self.known_address();
+                self.filter_adopted_devices().await;
                 self.resume_resize();
                 // Drivers go on expanding and republishing. A failure shows when a container starts.
                 let _ = Box::pin(volumes::persistent::resolve(&self.shared, &self.object)).await;

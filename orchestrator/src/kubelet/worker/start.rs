@@ -124,6 +124,7 @@ impl Worker {
         let request = self.request(spec, container, attempt, &reference, image, &around).await?;
         let request = StartRequest { volume_use_files, ..request };
         let id = request.id.clone();
+        self.filter_devices(&container.name, &id).await.map_err(create_error)?;
         let outcome = self.shim.start(request).await;
         // The shim's word, not the watch's, which may lag.
         match self.shim.state().await {

@@ -7,7 +7,7 @@ use super::*;
 const MIB: i64 = 1 << 20;
 
 impl Node {
-    async fn resize(&self, cpu: &str, memory: &str) -> Object {
+    pub(super) async fn resize(&self, cpu: &str, memory: &str) -> Object {
         let change = |pod: &mut Object| {
             pod.set(
                 "/spec/containers/0/resources",
