@@ -50,7 +50,9 @@ fn confine(root: &Path) -> io::Result<()> {
     mount(Some("tmpfs"), root, Some("tmpfs"), MsFlags::empty(), Some("mode=755"))?;
     chdir(root)?;
     std::fs::write("pause", TESTBOX)?;
-    std::fs::set_permissions("pause", Permissions::from_mode(0o555))?;
+    // A program that its user cannot read cannot be traced by that user. A container of the same user
+    // could otherwise act through this process, which is outside its cgroup and its device filter.
+    std::fs::set_permissions("pause", Permissions::from_mode(0o111))?;
     mount(NONE, root, NONE, MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, NONE)?;
     pivot_root(".", ".")?;
     umount2(".", MntFlags::MNT_DETACH)?;

@@ -223,3 +223,21 @@ fn without_bpf_no_container_starts_unfiltered() {
         node.end().await;
     });
 }
+
+/// The pause process is in no container's cgroup: whoever could trace it would get past the filter.
+#[test]
+fn the_pause_process_cannot_be_traced_by_its_own_user() {
+    in_private_network(|| async {
+        let node = Node::start("devices-pause").await;
+        // Opening this file takes the permission to trace.
+        let containers = [testbox("c", &["cat", "/proc/1/environ"])];
+        let spec = json!({
+            "restartPolicy": "Never", "shareProcessNamespace": true, "containers": containers,
+            "securityContext": {"runAsUser": 65535, "runAsGroup": 65535},
+        });
+        node.create("p", spec).await;
+        let output = node.output("p", "c").await;
+        assert!(output.contains("Permission denied"), "{output:?}");
+        node.end().await;
+    });
+}
