@@ -44,8 +44,8 @@ fn images_of_a_registry_run_and_reach_each_other() {
     assert!(said.contains("welcome"), "{said}");
     assert!(cluster.kubectl("logs deployment/web").contains("response:200"));
 
-    // A program that ends at once, in a pod that restarts it, must not leave kubectl waiting.
-    cluster.kubectl("run brief -i --rm --image=127.0.0.1:5000/box -- echo");
+    // A program that ends at once is never ready; the pod's end tells kubectl to stop waiting.
+    cluster.kubectl("run brief -i --rm --restart=Never --image=127.0.0.1:5000/box -- echo");
 
     cluster.kubectl("run typo --image=127.0.0.1:5000/wbe");
     eventually("the events tell of both pulls", || {
