@@ -30,8 +30,12 @@ impl Worker {
     }
 
     /// Publishes a container's exit before it is restarted, which may take long.
+    ///
+    /// Only in a pod that always restarts: in others the API may hold a terminated container to that
+    /// state, and would refuse every status after a restart for a resize or by a rule.
     pub(super) async fn publish_exit(&mut self, name: &str) {
-        if is_running(&self.written, name) {
+        let policy = self.pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
+        if policy == Some("Always") && is_running(&self.written, name) {
             self.learn();
             self.tell().await;
         }
