@@ -121,11 +121,12 @@ fn durations(text: &str) -> String {
     masked + rest
 }
 
-/// The lease in the name of a lock's or an election's key.
+/// The lease in the name of a lock's or an election's key. Its id is random and is written without
+/// leading zeros, so it may be shorter than 16 digits.
 fn lease_keys(text: &str) -> String {
     let hex = |c: char| matches!(c, '0'..='9' | 'a'..='f');
     match text.rsplit_once('/') {
-        Some((head, tail)) if (15..=16).contains(&tail.len()) && tail.chars().all(hex) => {
+        Some((head, tail)) if (8..=16).contains(&tail.len()) && tail.chars().all(hex) => {
             format!("{head}/LEASE")
         }
         _ => text.to_string(),
@@ -144,4 +145,12 @@ fn table(text: &str) -> String {
         }
     }
     narrow
+}
+
+#[test]
+fn a_lease_id_with_leading_zeros_is_masked() {
+    for id in [i64::MAX, 0x00ab_cdef_0123_4567, 0x0000_0def_0123_4567] {
+        assert_eq!(line(&format!("l/{id:x}")), "l/LEASE");
+    }
+    assert_eq!(line("l/abc"), "l/abc");
 }
