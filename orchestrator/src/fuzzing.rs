@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::registry::{ContinueToken, protobuf};
-use crate::streams::spdy::{Decoder, Frame};
+use registry::{ContinueToken, protobuf};
+use streams::spdy::{Decoder, Frame};
 
 /// An object in protobuf with its envelope, if its kind has a message.
 pub fn encode_protobuf(object: &Value) -> Option<Vec<u8>> {
@@ -31,7 +31,7 @@ pub fn decode_spdy<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<String> {
     let (mut decoder, mut lines) = (Decoder::new(), Vec::new());
     for piece in pieces {
         decoder.push(piece);
-        while let Some(frame) = decoder.next().transpose() {
+        while let Some(frame) = decoder.next_frame().transpose() {
             match frame {
                 Ok(Frame::Data { id, bytes, fin }) => {
                     lines.extend(bytes.iter().map(|byte| format!("Data({id}, {byte})")));

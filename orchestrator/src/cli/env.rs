@@ -6,8 +6,9 @@ use std::path::Path;
 use anyhow::Context as _;
 
 use super::args;
-use crate::up::config::absolute;
-use crate::up::record::Record;
+use up::config::absolute;
+use up::record::Record;
+pub use up::root::quote;
 
 /// Prints one `export` line per variable, quoted for a shell.
 pub fn run(args: &args::Env) -> anyhow::Result<()> {
@@ -45,19 +46,10 @@ fn exports(record: &Record) -> String {
     lines
 }
 
-/// Plain words stay as they are; everything else goes into single quotes.
-pub fn quote(value: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-./:,=@%+".contains(&byte);
-    if !value.is_empty() && value.bytes().all(plain) {
-        return value.to_owned();
-    }
-    format!("'{}'", value.replace('\'', r"'\''"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::up::record::{KubeconfigEntry, StoreAccess};
+    use up::record::{KubeconfigEntry, StoreAccess};
 
     #[test]
     fn exports_are_safe_for_a_shell() {

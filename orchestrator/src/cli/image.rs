@@ -10,12 +10,11 @@ use anyhow::{Context as _, bail, ensure};
 
 use super::args::{self, Image};
 use super::root;
-use crate::kubelet::images::registry::{Keyring, Registries};
-use crate::kubelet::images::{
-    self, Cause, ImageError, ImageStore, Imported, Login, Progress, Puller, Reference, Sources,
-};
-use crate::up::config::absolute;
-use crate::up::data_dir::DataDir;
+use images::registry::Keyring;
+use images::{Cause, ImageError, ImageStore, Imported, Login, Progress, Puller, Reference};
+use up::config::absolute;
+pub use up::config::image_sources as sources;
+use up::data_dir::DataDir;
 
 /// How often the progress of a pull is shown.
 const TICK: Duration = Duration::from_millis(100);
@@ -89,7 +88,7 @@ fn pull(args: &args::ImagePull) -> anyhow::Result<()> {
     let logins = keyring.lookup(&reference).into_iter();
     let logins = logins.map(|credential| Login { credential, private: false }).collect();
     let pull = puller.pull(&reference, logins, Arc::clone(&progress));
-    let runtime = crate::up::runtime()?;
+    let runtime = up::runtime()?;
     let outcome = runtime.block_on(async {
         tokio::select! {
             outcome = pull => Some(outcome),
@@ -127,14 +126,6 @@ fn remove(store: &ImageStore, name: &str) -> anyhow::Result<()> {
         Err(ImageError::NotFound(_)) => Err(error.into()),
         outcome => Ok(outcome?),
     }
-}
-
-/// What the flags say about registries. The file is read now, so that a mistake in it shows at once.
-pub fn sources(args: &args::Registries) -> anyhow::Result<Sources> {
-    let file = args.private_registry.as_deref().map(absolute).transpose()?;
-    let mirrors_only = args.disable_default_registry_endpoint;
-    Registries::read(file.as_deref(), mirrors_only).map_err(anyhow::Error::msg)?;
-    Ok(Sources { registries: file, mirrors_only })
 }
 
 /// Shows how far a pull is, on a terminal; never returns.

@@ -7,8 +7,9 @@
 pub mod args;
 pub mod env;
 pub mod image;
-pub mod logging;
-pub mod root;
+
+pub use logging;
+pub use up::root;
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -16,8 +17,8 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 
-use crate::up::{self, alone};
 use args::{Args, Command};
+use up::alone;
 
 /// Runs the sub-command named by the process's arguments.
 pub fn main() -> ExitCode {
@@ -44,7 +45,7 @@ pub fn main() -> ExitCode {
 
 /// The hidden role that holds one pod's containers. No thread may exist when this is called.
 pub fn shim(args: Vec<OsString>) -> ExitCode {
-    crate::kubelet::shim::main(args)
+    shim::main(args)
 }
 
 fn run(command: Command) -> anyhow::Result<()> {

@@ -38,7 +38,7 @@ async fn long_lists_come_piece_by_piece() {
     const COUNT: usize = 700;
     let Some(api) = Api::start().await else { return };
     let store = Store::from_channel(api.node.connect());
-    let registry = Registry::new(store, orchestrator::registry::Config::default());
+    let registry = Registry::new(store, registry::Config::default());
     let (actor, options) = (Actor::system("tester"), WriteOptions::default());
     for nth in 0..COUNT {
         let made = json!({

@@ -60,7 +60,7 @@ impl Controller for Kubelet {
             return Ok(Next::Await);
         };
         if pod.meta.is_deleting() {
-            let mut now = orchestrator::client::api::exactly(&pod.meta.uid);
+            let mut now = client::api::exactly(&pod.meta.uid);
             now.grace_period_seconds = Some(0);
             api.delete(&POD, key, &now).await?;
         } else if let Some(code) = pod.meta.annotation(EXIT_CODE).filter(|_| !pod.is_terminal()) {
@@ -132,7 +132,7 @@ impl Cluster {
         });
         cluster.tasks.spawn("scheduler", &root, scheduler::run(context.clone()));
         let key = rcgen::KeyPair::generate().expect("a key").serialize_pem();
-        let token_keys = orchestrator::pki::jwt::SigningKeys::from_pem(&key).expect("usable");
+        let token_keys = pki::jwt::SigningKeys::from_pem(&key).expect("usable");
         let config =
             controllers::Config { root_ca: "the authority".to_owned(), signer: None, token_keys };
         cluster.tasks.spawn(

@@ -141,7 +141,7 @@ impl Drop for Pod {
 }
 
 fn effective(status: &str) -> BTreeSet<String> {
-    orchestrator::kubelet::host::capabilities(status)
+    kubelet::host::capabilities(status)
 }
 
 #[test]
@@ -410,7 +410,7 @@ fn a_pod_is_reachable_by_its_address_and_unheld_addresses_are_refused() {
         let kind = stray.expect_err("nobody holds it").kind();
         assert_eq!(kind, std::io::ErrorKind::HostUnreachable);
         network.detach("0000-aaaa").await.expect("detaches");
-        orchestrator::kubelet::network::remove("orch-test", &[]).await.expect("removes");
+        kubelet::network::remove("orch-test", &[]).await.expect("removes");
     });
 }
 

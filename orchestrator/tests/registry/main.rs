@@ -509,7 +509,7 @@ async fn derived_keys_are_repaired() {
     let options = WriteOptions::default();
     world.registry.bind(&world.actor, &in_a("p"), None, "n1", &options).await.expect("bound");
     let store = world.registry.store();
-    let break_it = orchestrator::etcd::Txn::new()
+    let break_it = etcd::Txn::new()
         .delete("/orchestrator/index/pods-by-node/n1/a/p")
         .put("/orchestrator/index/pods-by-node/n2/a/p", "{}");
     store.txn(break_it).await.expect("broken");
@@ -625,15 +625,17 @@ async fn sleeping_watchers_hold_up_nobody() {
 }
 
 /// A Deployment as kube-apiserver stores it: `kubectl create deployment` sends the same bytes.
-const DEPLOYMENT: &[u8] = include_bytes!("../../src/registry/protobuf/recorded/deployment.bin");
-const NAMESPACE: &[u8] = include_bytes!("../../src/registry/protobuf/recorded/namespace.bin");
+const DEPLOYMENT: &[u8] =
+    include_bytes!("../../crates/registry/src/protobuf/recorded/deployment.bin");
+const NAMESPACE: &[u8] =
+    include_bytes!("../../crates/registry/src/protobuf/recorded/namespace.bin");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_of_kube_apiserver_is_taken_over_unless_it_is_in_use() {
     let world = World::new().await;
     assert!(claim(world.registry.store()).await.is_ok(), "claimed by us before");
     let store = world.registry.store();
-    let txn = orchestrator::etcd::Txn::new;
+    let txn = etcd::Txn::new;
     let running = "/registry/masterleases/10.0.0.1";
     let foreign = txn()
         .delete("/orchestrator/format")

@@ -75,8 +75,7 @@ fn worker(limit: Limit) -> tokio::sync::mpsc::Sender<std::net::TcpStream> {
         let server = tonic::transport::Server::builder()
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(16 << 20)
-            .add_service(KvServer::new(limit))
-            .serve_with_incoming(sockets);
+            .serve_with_incoming(KvServer::new(limit), sockets);
         runtime.expect("a runtime starts").block_on(server).expect("the sockets can be served");
     });
     hand

@@ -1,0 +1,82 @@
+//! Dynamic admission: webhooks and policies, which users add to the write path.
+//!
+//! Here is what their objects mean: which requests they match, what a policy decides, what a
+//! webhook's answer says. `registry/dynamic/` fetches what they need and calls them.
+
+mod matching;
+mod policy;
+pub mod review;
+mod type_checking;
+
+use std::sync::Arc;
+
+use serde_json::Value;
+
+pub use self::matching::Attributes;
+pub(crate) use self::matching::Criteria;
+pub(crate) use self::policy::Conditions;
+pub use self::policy::{Denial, Input, Policy, declared};
+pub use self::type_checking::type_checking;
+use super::Object;
+
+/// One webhook, or one policy with one of its bindings.
+#[derive(Debug)]
+pub struct Hook {
+    /// Name of the webhook or the binding.
+    pub name: String,
+    /// The webhook, or the binding's `spec`.
+    pub spec: Value,
+    /// All must match. The first says in which version the hook sees objects.
+    pub criteria: Vec<Criteria>,
+    /// A hook that fails lets the request pass.
+    pub fails_open: bool,
+    /// It is called once more if a later one has changed the object.
+    pub reinvoked: bool,
+    pub action: Action,
+}
+
+/// What a hook is.
+#[derive(Debug)]
+pub enum Action {
+    Webhook(Conditions),
+    Policy(Arc<Policy>),
+}
+
+/// The hooks of one phase in the order of their calls: policies, then webhooks, each by name.
+pub fn hooks(policies: &[Object], bindings: &[Object], configurations: &[Object]) -> Vec<Hook> {
+    let hook = |name: &str, spec: &Value, rules: &Value, criteria, action| Hook {
+        name: name.to_owned(),
+        spec: spec.clone(),
+        criteria,
+        fails_open: rules["failurePolicy"] == "Ignore",
+        reinvoked: rules["reinvocationPolicy"] == "IfNeeded",
+        action,
+    };
+    let mut hooks = Vec::new();
+    for policy in policies.iter().map(Policy::compile).map(Arc::new) {
+        for binding in
+            bindings.iter().filter(|one| one.text("/spec/policyName") == Some(&policy.name))
+        {
+            let spec = &binding.as_value()["spec"];
+            let criteria = [&policy.spec["matchConstraints"], &spec["matchResources"]]
+                .map(Criteria::of_policy);
+            hooks.push(hook(
+                binding.name(),
+                spec,
+                &policy.spec,
+                criteria.into(),
+                Action::Policy(Arc::clone(&policy)),
+            ));
+        }
+    }
+    for spec in configurations.iter().flat_map(|one| one.items("/webhooks")) {
+        let (name, action) =
+            (spec["name"].as_str().unwrap_or(""), Action::Webhook(Conditions::compile(spec)));
+        hooks.push(hook(name, spec, spec, vec![Criteria::of_webhook(spec)], action));
+    }
+    hooks
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}

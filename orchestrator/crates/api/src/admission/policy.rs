@@ -1,0 +1,235 @@
+//! What the expressions of policies, and the match conditions of webhooks, make of a request.
+
+use serde_json::Value;
+
+use super::list;
+use crate::Object;
+use crate::cel::{self, Authorizer, Error, Evaluator, Program};
+use crate::managed::Type;
+use crate::patch::{self, Patch};
+use crate::status::aggregate;
+use crate::validate::error::text;
+
+/// The names that the expressions of a webhook or of a policy's `spec` may use.
+pub fn declared(spec: &Value) -> Vec<&'static str> {
+    let optional = [
+        ("paramKind", "params"),
+        ("variables", "variables"),
+        ("mutations", "Object"),
+        ("mutations", "JSONPatch"),
+    ];
+    let optional = optional.into_iter().filter_map(|(field, name)| spec.get(field).map(|_| name));
+    ["object", "oldObject", "request", "namespaceObject", "authorizer"]
+        .into_iter()
+        .chain(optional)
+        .collect()
+}
+
+/// What expressions see.
+#[derive(Clone, Copy)]
+pub struct Input<'a> {
+    /// An `AdmissionRequest` without its objects.
+    pub request: &'a Value,
+    pub object: Option<&'a Object>,
+    pub old: Option<&'a Object>,
+    pub namespace: Option<&'a Object>,
+    pub params: Option<&'a Object>,
+    pub authorizer: &'a Authorizer,
+}
+
+impl<'a> Input<'a> {
+    fn evaluator(&self, budget: usize, variables: &'a [(String, Program)]) -> Evaluator<'a> {
+        let (mut evaluator, request) = (Evaluator::new(budget, variables), self.request);
+        let objects = [
+            ("object", self.object),
+            ("oldObject", self.old),
+            ("namespaceObject", self.namespace),
+            ("params", self.params),
+        ];
+        let objects = objects.map(|(name, one)| (name, one.map_or(&Value::Null, Object::as_value)));
+        for (name, json) in objects.into_iter().chain([("request", request)]) {
+            let value = evaluator.import(json, &Value::Null);
+            evaluator.bind(name, value);
+        }
+        let resource = ["group", "resource"].map(|name| (name, text(&request["resource"], name)));
+        let rest = ["subResource", "namespace", "name"].map(|name| (name, text(request, name)));
+        let own =
+            resource.into_iter().chain(rest).map(|(name, one)| (name.to_lowercase(), one.into()));
+        evaluator.bind_authorizer(self.authorizer, own.collect());
+        evaluator
+    }
+}
+
+/// `matchConditions`.
+#[derive(Debug)]
+pub struct Conditions(Vec<Program>);
+
+impl Conditions {
+    pub(super) fn compile(spec: &Value) -> Self {
+        Self(
+            list(&spec["matchConditions"])
+                .iter()
+                .map(|one| compile(spec, one, "expression"))
+                .collect(),
+        )
+    }
+
+    /// Whether all hold. One that does not outweighs the errors of the others.
+    pub fn hold(&self, input: Input<'_>) -> Result<bool, String> {
+        if self.0.is_empty() {
+            return Ok(true);
+        }
+        let (mut evaluator, mut errors) =
+            (input.evaluator(cel::CONDITIONS_BUDGET, &[]), Vec::new());
+        for condition in &self.0 {
+            match evaluator.holds(condition) {
+                Ok(true) => {}
+                Ok(false) => return Ok(false),
+                Err(error) => errors.push(failure(condition, &error)),
+            }
+        }
+        if errors.is_empty() { Ok(true) } else { Err(aggregate(&errors)) }
+    }
+}
+
+/// A validating or a mutating admission policy.
+#[derive(Debug)]
+pub struct Policy {
+    pub name: String,
+    pub spec: Value,
+    pub conditions: Conditions,
+    variables: Vec<(String, Program)>,
+    /// Each with its `messageExpression`.
+    validations: Vec<(Program, Option<Program>)>,
+    annotations: Vec<(String, Program)>,
+    /// Each with whether it makes a JSON patch, and not an apply configuration.
+    pub mutations: Vec<(Program, bool)>,
+}
+
+/// The key and value of an audit annotation, or why its expression has failed.
+type Annotation<'a> = Result<(&'a str, String), String>;
+
+/// Why a policy is against a request.
+#[derive(Debug)]
+pub struct Denial {
+    pub message: String,
+    pub code: u16,
+    pub reason: &'static str,
+    /// An expression failed, so that the failure policy decides.
+    pub is_error: bool,
+    /// Which validation has failed.
+    pub index: usize,
+}
+
+impl Denial {
+    pub fn error(message: String) -> Self {
+        Self { message, code: 422, reason: "Invalid", is_error: true, index: 0 }
+    }
+}
+
+impl Policy {
+    pub(super) fn compile(policy: &Object) -> Self {
+        let spec = &policy.as_value()["spec"];
+        let named = |field: &str, name, expression| {
+            let all = list(&spec[field]).iter();
+            all.map(|one| (text(one, name).to_owned(), compile(spec, one, expression))).collect()
+        };
+        let validation = |one: &Value| {
+            let message =
+                one.get("messageExpression").map(|_| compile(spec, one, "messageExpression"));
+            (compile(spec, one, "expression"), message)
+        };
+        let mutation = |one: &Value| match one.get("jsonPatch") {
+            Some(patch) => (compile(spec, patch, "expression"), true),
+            None => (compile(spec, &one["applyConfiguration"], "expression"), false),
+        };
+        Self {
+            name: policy.name().to_owned(),
+            spec: spec.clone(),
+            conditions: Conditions::compile(spec),
+            variables: named("variables", "name", "expression"),
+            validations: list(&spec["validations"]).iter().map(validation).collect(),
+            annotations: named("auditAnnotations", "key", "valueExpression"),
+            mutations: list(&spec["mutations"]).iter().map(mutation).collect(),
+        }
+    }
+
+    /// What speaks against a request, and its audit annotations.
+    pub fn validate(&self, input: Input<'_>) -> (Vec<Denial>, Vec<Annotation<'_>>) {
+        match self.conditions.hold(input) {
+            Ok(true) => {}
+            other => return (other.err().map(Denial::error).into_iter().collect(), Vec::new()),
+        }
+        let mut evaluator = input.evaluator(cel::BUDGET, &self.variables);
+        let (mut denials, mut annotations) = (Vec::new(), Vec::new());
+        for (index, ((program, message), spec)) in
+            self.validations.iter().zip(list(&self.spec["validations"])).enumerate()
+        {
+            let denial = match evaluator.holds(program) {
+                Ok(true) => continue,
+                Ok(false) => denial(spec, evaluator.message(message.as_ref())),
+                Err(error) => Denial::error(failure(program, &error)),
+            };
+            denials.push(Denial { index, ..denial });
+        }
+        for (key, program) in &self.annotations {
+            match evaluator.run(program) {
+                Ok(cel::Value::String(text)) if !text.trim().is_empty() => {
+                    annotations.push(Ok((key.as_str(), text.trim().to_owned())))
+                }
+                Ok(_) => {}
+                Err(error) => annotations.push(Err(failure(program, &error))),
+            }
+        }
+        (denials, annotations)
+    }
+
+    /// What one of the mutations makes of an object of a type.
+    pub fn mutate(
+        &self,
+        nth: usize,
+        of: Type<'_>,
+        object: &Object,
+        input: Input<'_>,
+    ) -> Result<Object, String> {
+        let (program, is_patch) = &self.mutations[nth];
+        let mut evaluator =
+            Input { object: Some(object), ..input }.evaluator(cel::BUDGET, &self.variables);
+        let made = evaluator.run(program).and_then(|made| evaluator.export(&made));
+        let made = made.map_err(|error| failure(program, &error))?;
+        if *is_patch {
+            return match patch::apply("", object, &Patch::Json(made)) {
+                Err(status) if status.message.contains("test failed") => Ok(object.clone()),
+                patched => patched.map_err(|status| format!("JSON Patch: {status}")),
+            };
+        }
+        of.validate(&made).map_err(|why| format!("error applying patch: {why}"))?;
+        if let Some(path) = of.first_atomic(&made) {
+            let why = "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs";
+            return Err(format!("error applying patch: {why}: {path}"));
+        }
+        let merged = Object::from_value(of.merge(object.as_value(), &made));
+        merged.ok_or_else(|| "unsupported return type from ApplyConfiguration expression".into())
+    }
+}
+
+fn denial(validation: &Value, computed: Option<String>) -> Denial {
+    let message = computed.unwrap_or_else(|| match text(validation, "message").trim() {
+        "" => format!("failed expression: {}", text(validation, "expression").trim()),
+        message => message.to_owned(),
+    });
+    let (code, reason) = match text(validation, "reason") {
+        "Forbidden" => (403, "Forbidden"),
+        "RequestEntityTooLarge" => (413, "RequestEntityTooLarge"),
+        _ => (422, "Invalid"),
+    };
+    Denial { message, code, reason, is_error: false, index: 0 }
+}
+
+fn compile(spec: &Value, one: &Value, field: &str) -> Program {
+    Program::compile(text(one, field), &declared(spec))
+}
+
+fn failure(program: &Program, error: &Error) -> String {
+    format!("expression '{}' resulted in error: {error}", program.text)
+}

@@ -1,0 +1,134 @@
+//! The answers of webhooks: `AdmissionReview` and `ConversionReview`.
+
+use serde_json::{Value, json};
+
+use super::list;
+use crate::status::{Cause, Details};
+use crate::validate::error::text;
+use crate::{Status, bytes};
+
+/// The versions of both reviews.
+pub const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
+
+/// Reasons that clients act on. Any other of a webhook's is left out.
+const REASONS: [&str; 21] = [
+    "AlreadyExists",
+    "BadRequest",
+    "Conflict",
+    "Expired",
+    "Forbidden",
+    "Gone",
+    "InternalError",
+    "Invalid",
+    "NotFound",
+    "ServiceUnavailable",
+    "Timeout",
+    "TooManyRequests",
+    "Unauthorized",
+    "RequestEntityTooLarge",
+    "FieldValueDuplicate",
+    "FieldValueForbidden",
+    "FieldValueInvalid",
+    "FieldValueNotFound",
+    "FieldValueNotSupported",
+    "FieldValueRequired",
+    "FieldValueTooLong",
+];
+
+/// A review in the first version that both sides know.
+pub fn new(group: &str, kind: &str, versions: &Value, request: Value) -> Value {
+    let version =
+        list(versions).iter().filter_map(Value::as_str).find(|one| VERSIONS.contains(one));
+    let mut review =
+        json!({"apiVersion": format!("{group}/{}", version.unwrap_or("v1")), "kind": kind});
+    review["request"] = request;
+    review
+}
+
+/// The response in the answer to a review. `v1beta1` did not ask for type and identity.
+pub fn response(asked: &Value, answer: &Value) -> Result<Value, String> {
+    let response = answer
+        .get("response")
+        .filter(|one| one.is_object())
+        .ok_or("webhook response was absent")?;
+    let gvk = |review| format!("{}, Kind={}", text(review, "apiVersion"), text(review, "kind"));
+    let (expected, got) = (text(&asked["request"], "uid"), text(response, "uid"));
+    if is_strict(asked) && expected != got {
+        Err(format!("expected response.uid={expected:?}, got {got:?}"))
+    } else if is_strict(asked) && gvk(asked) != gvk(answer) {
+        Err(format!("expected webhook response of {}, got {}", gvk(asked), gvk(answer)))
+    } else {
+        Ok(response.clone())
+    }
+}
+
+fn is_strict(review: &Value) -> bool {
+    text(review, "apiVersion").ends_with("/v1")
+}
+
+/// The operations of the JSON patch in an admission response.
+pub fn patch(asked: &Value, response: &Value, mutating: bool) -> Result<Vec<Value>, String> {
+    let encoded = text(response, "patch");
+    // A faulty patch must not turn a refusal into a failure, which may be ignored.
+    let refuses = response["allowed"] != true;
+    if is_strict(asked) {
+        match (mutating, !encoded.is_empty(), response["patchType"].as_str()) {
+            (_, false, None) | (true, true, Some("JSONPatch")) => Ok(()),
+            (true, true, Some(_)) if refuses => Ok(()),
+            (false, true, _) => Err("validating webhook may not return response.patch"),
+            (false, false, _) => Err("validating webhook may not return response.patchType"),
+            (true, true, None) => Err("webhook returned response.patch but not response.patchType"),
+            (true, false, _) => Err("webhook returned response.patchType but not response.patch"),
+            (true, true, _) => Err("unsupported patch type"),
+        }?;
+    }
+    if encoded.is_empty() || !mutating || refuses {
+        return Ok(Vec::new());
+    }
+    let json = bytes::decode(encoded).map_err(|why| why.to_string())?;
+    let operations = serde_json::from_slice::<Option<_>>(&json).map(Option::unwrap_or_default);
+    operations.map_err(|why| format!("received undecodable patch in webhook response: {why}"))
+}
+
+/// What the writer is told of a webhook's refusal.
+pub fn refusal(webhook: &str, status: &Value) -> Status {
+    let why =
+        [text(status, "message"), text(status, "reason")].into_iter().find(|why| !why.is_empty());
+    let why = why.map_or_else(|| " without explanation".into(), |why| format!(": {why}"));
+    let code = status["code"].as_u64().and_then(|code| u16::try_from(code).ok());
+    let message = format!("admission webhook {webhook:?} denied the request{why}");
+    let refusal = Status::new(code.unwrap_or(0).max(400), reason(status), message);
+    let Some(details) = status.get("details") else { return refusal };
+    let cause = |one| Cause {
+        reason: reason(one),
+        message: text(one, "message").into(),
+        field: text(one, "field").into(),
+    };
+    let [name, group, kind, uid] =
+        ["name", "group", "kind", "uid"].map(|one| text(details, one).to_owned());
+    let retry_after_seconds =
+        details["retryAfterSeconds"].as_u64().and_then(|one| one.try_into().ok());
+    let causes = list(&details["causes"]).iter().map(cause).collect();
+    refusal.with(Details { name, group, kind, uid, causes, retry_after_seconds })
+}
+
+fn reason(of: &Value) -> &'static str {
+    REASONS.into_iter().find(|known| of["reason"] == *known).unwrap_or("")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_patch_of_a_refusal_is_not_read() {
+        let asked = json!({"apiVersion": "admission.k8s.io/v1"});
+        for (kind, allowed) in
+            [("JSONPatch", true), ("JSONPatch", false), ("x", true), ("x", false)]
+        {
+            let response =
+                json!({"allowed": allowed, "patchType": kind, "patch": bytes::encode(b"{}")});
+            assert_eq!(patch(&asked, &response, true).is_err(), allowed, "{response}");
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! The `authorizer` of admission: `authorizer.group('').resource('pods').check('get').allowed()`.
+//!
+//! Expressions cannot wait. A check without an answer fails and is noted; the caller finds the
+//! answers and evaluates again.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use kube_cel::cel::objects::Opaque;
+
+use super::eval::STEP;
+use super::{Error, Evaluator, Outcome, Value, value};
+
+pub(super) const FUNCTIONS: [&str; 14] = [
+    "path",
+    "group",
+    "resource",
+    "subresource",
+    "namespace",
+    "name",
+    "fieldSelector",
+    "labelSelector",
+    "serviceAccount",
+    "check",
+    "allowed",
+    "reason",
+    "errored",
+    "error",
+];
+/// Two fit one expression, as upstream.
+const CHECK_COST: usize = 350_000 * STEP;
+
+/// The arguments of one check, by the functions that took them. `check` has the verb,
+/// `serviceAccount` has `NAMESPACE:NAME`.
+pub type Check = BTreeMap<String, String>;
+
+/// The checks of one request, and the reason of each that is allowed.
+#[derive(Debug, Default)]
+pub struct Authorizer(Mutex<BTreeMap<Check, Option<(bool, String)>>>);
+
+impl Authorizer {
+    /// A check that has no answer yet.
+    pub fn open(&self) -> Option<Check> {
+        self.checks().iter().find(|(_, answer)| answer.is_none()).map(|(check, _)| check.clone())
+    }
+
+    pub fn answer(&self, check: Check, allowed: bool, reason: String) {
+        self.checks().insert(check, Some((allowed, reason)));
+    }
+
+    fn checks(&self) -> MutexGuard<'_, BTreeMap<Check, Option<(bool, String)>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Builder {
+    check: Check,
+    request_resource: Check,
+}
+
+impl Opaque for Builder {
+    fn runtime_type_name(&self) -> &str {
+        "kubernetes.authorization.Authorizer"
+    }
+}
+
+/// `authorizer.requestResource`.
+pub(super) fn select(of: &Value, name: &str) -> Option<Value> {
+    let check = builder(of).filter(|_| name == "requestResource")?.request_resource.clone();
+    Some(Value::Opaque(Arc::new(Builder { check, ..Builder::default() })))
+}
+
+fn builder(value: &Value) -> Option<&Builder> {
+    if let Value::Opaque(opaque) = value { opaque.downcast_ref() } else { None }
+}
+
+impl<'a> Evaluator<'a> {
+    pub(crate) fn bind_authorizer(&mut self, authorizer: &'a Authorizer, request_resource: Check) {
+        self.authorizer = Some(authorizer);
+        self.bind(
+            "authorizer",
+            Value::Opaque(Arc::new(Builder { request_resource, ..Builder::default() })),
+        );
+    }
+
+    pub(super) fn authorize(&mut self, name: &str, args: &[Value]) -> Outcome {
+        let (receiver, text) = match args {
+            [decision] => return value::field(decision, name).cloned().ok_or(Error::Overload),
+            [receiver, Value::String(text)] if name != "serviceAccount" => {
+                (receiver, text.to_string())
+            }
+            [receiver, Value::String(namespace), Value::String(account)]
+                if name == "serviceAccount" =>
+            {
+                (receiver, format!("{namespace}:{account}"))
+            }
+            _ => return Err(Error::Overload),
+        };
+        let mut next = builder(receiver).ok_or(Error::Overload)?.clone();
+        next.check.insert(name.to_owned(), text);
+        self.charge(next.check.values().map(String::len).sum())?;
+        if name != "check" {
+            return Ok(Value::Opaque(Arc::new(next)));
+        }
+        self.charge(CHECK_COST)?;
+        let answer =
+            self.authorizer.and_then(|one| one.checks().entry(next.check).or_default().clone());
+        let (allowed, reason) =
+            answer.ok_or_else(|| Error::Failed("too many authorization checks".into()))?;
+        let decision = [
+            ("allowed", allowed.into()),
+            ("reason", reason.into()),
+            ("errored", false.into()),
+            ("error", "".into()),
+        ];
+        Ok(value::map(decision.map(|(name, value)| (name.into(), value))))
+    }
+}

@@ -1,0 +1,200 @@
+//! Static types, and how they follow from schemas.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use serde_json::{Value as Json, json};
+
+use crate::schema::{self, Shape};
+use crate::validate::error::{entries, list, text};
+
+/// What bounds a value whose schema does not: the largest request.
+const REQUEST_BYTES: u64 = 3 << 20;
+/// A type of more parts counts as `dyn`: an expression can double its type with each step.
+const PARTS_MAX: usize = 32;
+
+/// The type of an expression.
+#[derive(Debug, Clone)]
+pub struct Type {
+    pub(super) name: &'static str,
+    /// Of a list, a map or an optional.
+    pub(super) params: Vec<Self>,
+    /// Of an object.
+    pub(super) fields: Option<Arc<BTreeMap<String, Self>>>,
+    /// The most items or bytes that the schema allows.
+    pub(super) size_max: u64,
+    /// The shortest value in JSON.
+    bytes_min: u64,
+}
+
+impl Type {
+    /// Known at run time only.
+    pub(crate) const DYN: Self = Self::plain("dyn");
+
+    pub(super) const fn plain(name: &'static str) -> Self {
+        Self { name, params: Vec::new(), fields: None, size_max: 0, bytes_min: 2 }
+    }
+
+    pub(super) fn generic(name: &'static str, params: Vec<Self>) -> Self {
+        Some(Self { params, ..Self::plain(name) })
+            .filter(|one| one.parts() <= PARTS_MAX)
+            .unwrap_or(Self::DYN)
+    }
+
+    fn parts(&self) -> usize {
+        1 + self.params.iter().map(Self::parts).sum::<usize>()
+    }
+
+    pub fn object(fields: BTreeMap<String, Self>) -> Self {
+        Self { fields: Some(Arc::new(fields)), ..Self::plain("object") }
+    }
+
+    pub fn optional(self) -> Self {
+        Self::generic("optional_type", vec![self])
+    }
+
+    /// The content of an optional; any other type is itself.
+    pub(super) fn content(&self) -> &Self {
+        if self.name == "optional_type" { &self.params[0] } else { self }
+    }
+
+    /// Whether a value of this type can be of the named one.
+    pub(crate) fn may_be(&self, name: &str) -> bool {
+        self.name == name || self.name == "dyn"
+    }
+
+    /// How many values of it fit into a request.
+    pub(crate) fn count_max(&self) -> u64 {
+        REQUEST_BYTES / (self.bytes_min + 1)
+    }
+
+    /// The more general of two types, if one can stand for the other.
+    pub(super) fn unify(&self, other: &Self) -> Option<Self> {
+        let nullable = |one: &Self| {
+            let never = ["bool", "bytes", "double", "int", "list", "map", "string", "type", "uint"];
+            (!never.contains(&one.name)).then(|| one.clone())
+        };
+        match (self.name, other.name) {
+            ("dyn", _) | (_, "dyn") => Some(Self::DYN),
+            ("null", _) => nullable(other),
+            (_, "null") => nullable(self),
+            (ours, theirs) if ours != theirs => None,
+            _ => {
+                let params = self.params.iter().zip(&other.params).map(|(a, b)| a.unify(b));
+                Some(Self { params: params.collect::<Option<_>>()?, ..self.clone() })
+            }
+        }
+    }
+
+    /// Of the values of an OpenAPI schema. A `resource` also has a kind and a name.
+    pub(crate) fn of_schema(schema: &Json, resource: bool) -> Self {
+        let length = schema["maxLength"].as_u64();
+        let of_enum = list(&schema["enum"]).iter().filter_map(Json::as_str).map(str::len).max();
+        let letters = length.map(|letters| letters.saturating_mul(4));
+        let text_max = letters.or_else(|| Some(of_enum? as u64)).unwrap_or(REQUEST_BYTES - 2);
+        let collection = |name, mut params: Vec<Self>, each: &str, bound: &str, separators: u64| {
+            let each = Self::of_schema(&schema[each], false);
+            let fitting = (REQUEST_BYTES - 2) / (each.bytes_min + separators);
+            params.push(each);
+            Self {
+                size_max: schema[bound].as_u64().unwrap_or(fitting),
+                ..Self::generic(name, params)
+            }
+        };
+        let (name, bytes_min, size_max) = match (text(schema, "type"), text(schema, "format")) {
+            _ if schema["x-kubernetes-int-or-string"] == true => ("dyn", 1, text_max),
+            ("array", _) => return collection("list", Vec::new(), "items", "maxItems", 1),
+            ("object", _) if schema["additionalProperties"].is_object() => {
+                let key = vec![Self::plain("string")];
+                return collection("map", key, "additionalProperties", "maxProperties", 6);
+            }
+            ("object", _) => return Self::of_properties(schema, resource),
+            ("string", "byte") => ("bytes", 2, length.unwrap_or(text_max)),
+            ("string", "duration") => ("duration", 3, 32),
+            ("string", "date") => ("timestamp", 12, 12),
+            ("string", "date-time") => ("timestamp", 21, 32),
+            ("string", _) => ("string", 2, text_max),
+            ("boolean", _) => ("bool", 4, 0),
+            ("number", _) => ("double", 1, 0),
+            ("integer", _) => ("int", 1, 0),
+            _ => return Self::DYN,
+        };
+        Self { bytes_min, size_max, ..Self::plain(name) }
+    }
+
+    fn of_properties(schema: &Json, resource: bool) -> Self {
+        let (mut fields, mut bytes_min) = (BTreeMap::new(), 2);
+        for (name, property) in entries(schema, "properties") {
+            let field = Self::of_schema(property, false);
+            if list(&schema["required"]).iter().any(|one| one == name)
+                && property["default"].is_null()
+            {
+                bytes_min += name.len() as u64 + field.bytes_min + 4;
+            }
+            fields.insert(name.to_owned(), field);
+        }
+        if resource || schema["x-kubernetes-embedded-resource"] == true {
+            let strings = |names: [&str; 2], to: &mut BTreeMap<String, Self>| {
+                for name in names {
+                    to.entry(name.into())
+                        .or_insert_with(|| Self::of_schema(&json!({"type": "string"}), false));
+                }
+            };
+            let declared = fields.remove("metadata").and_then(|one| one.fields);
+            let mut metadata = Arc::unwrap_or_clone(declared.unwrap_or_default());
+            strings(["name", "generateName"], &mut metadata);
+            strings(["apiVersion", "kind"], &mut fields);
+            fields.insert("metadata".into(), Self::object(metadata));
+        }
+        Self { bytes_min, ..Self::object(fields) }
+    }
+
+    /// Of the objects of a kind, with all their metadata.
+    pub(crate) fn of_kind(kind: &crate::Kind) -> Self {
+        let Some(custom) = kind.strategy().custom() else {
+            return Self::of_definition(&kind.definition, &[]);
+        };
+        let own = Self::of_properties(custom.schema(), true).fields.unwrap_or_default();
+        let mut fields = Arc::unwrap_or_clone(own);
+        fields.insert("metadata".into(), Self::of_definition(schema::METADATA, &[]));
+        Self::object(fields)
+    }
+
+    /// `outer` are the definitions around it: one that contains itself ends there.
+    fn of_definition(name: &str, outer: &[&str]) -> Self {
+        let definition = schema::get(name).filter(|one| !one.opaque && !outer.contains(&name));
+        let Some(definition) = definition else { return Self::DYN };
+        let (outer, fields) = ([outer, &[name]].concat(), definition.fields.iter());
+        Self::object(
+            fields.map(|(name, one)| (name.clone(), Self::of_shape(&one.shape, &outer))).collect(),
+        )
+    }
+
+    fn of_shape(shape: &Shape, outer: &[&str]) -> Self {
+        match shape {
+            Shape::Text => Self::plain("string"),
+            Shape::Int32 | Shape::Int64 => Self::plain("int"),
+            Shape::Number => Self::plain("double"),
+            Shape::Boolean => Self::plain("bool"),
+            Shape::Time | Shape::MicroTime => Self::plain("timestamp"),
+            Shape::Bytes => Self::plain("bytes"),
+            Shape::Quantity | Shape::IntOrText | Shape::Any => Self::DYN,
+            Shape::Ref(name) => Self::of_definition(name, outer),
+            Shape::List(each) => Self::generic("list", vec![Self::of_shape(each, outer)]),
+            Shape::Map(each) => {
+                Self::generic("map", vec![Self::plain("string"), Self::of_shape(each, outer)])
+            }
+        }
+    }
+}
+
+impl fmt::Display for Type {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let params: Vec<String> = self.params.iter().map(Self::to_string).collect();
+        match params.as_slice() {
+            [] => formatter.write_str(self.name),
+            _ => write!(formatter, "{}({})", self.name, params.join(", ")),
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Between JSON and the values of CEL.
+
+use std::sync::Arc;
+
+use kube_cel::cel::objects::{Key, KeyRef, Map, Opaque, OptionalValue};
+use serde_json::Value as Json;
+
+use super::{Error, Evaluator, Outcome, Value, duration, functions};
+use crate::bytes;
+
+impl Evaluator<'_> {
+    /// JSON as an expression sees it. An OpenAPI schema, or null, tells what is a time, a duration,
+    /// bytes or a double, and which lists have no order.
+    pub(crate) fn import(&mut self, json: &Json, schema: &Json) -> Value {
+        match json {
+            Json::Null => Value::Null,
+            Json::Bool(truth) => Value::Bool(*truth),
+            Json::Number(number) => match number.as_i64().filter(|_| schema["type"] != "number") {
+                Some(whole) => Value::Int(whole),
+                None => Value::Float(number.as_f64().unwrap_or(f64::NAN)),
+            },
+            Json::String(text) => formatted(text, schema).unwrap_or_else(|| text.as_str().into()),
+            Json::Array(items) => {
+                let items: Arc<Vec<_>> = Arc::new(
+                    items.iter().map(|item| self.import(item, &schema["items"])).collect(),
+                );
+                if matches!(schema["x-kubernetes-list-type"].as_str(), Some("set" | "map")) {
+                    self.unordered.insert(Arc::as_ptr(&items).addr(), Arc::clone(&items));
+                }
+                Value::List(items)
+            }
+            Json::Object(fields) => map(fields.iter().filter_map(|(name, value)| {
+                let named = schema["properties"].get(name);
+                let schema = named.unwrap_or_else(|| &schema["additionalProperties"]);
+                // A field that is null is absent.
+                (named.is_none() || !value.is_null())
+                    .then(|| (name.as_str().into(), self.import(value, schema)))
+            })),
+        }
+    }
+
+    /// The result of an expression as JSON.
+    pub(crate) fn export(&mut self, value: &Value) -> Outcome<Json> {
+        self.charge_size(value)?;
+        json(value)
+    }
+}
+
+fn json(value: &Value) -> Outcome<Json> {
+    Ok(match value {
+        Value::Null => Json::Null,
+        Value::Bool(truth) => (*truth).into(),
+        Value::Int(number) => (*number).into(),
+        Value::UInt(number) => (*number).into(),
+        Value::Float(number) => (*number).into(),
+        Value::String(text) => text.as_str().into(),
+        Value::Bytes(raw) => bytes::encode(raw).into(),
+        Value::List(items) => items.iter().map(json).collect::<Outcome<_>>()?,
+        Value::Map(fields) => fields
+            .map
+            .iter()
+            .map(|(key, value)| Ok((key.to_string(), json(value)?)))
+            .collect::<Outcome<_>>()?,
+        other => json(&functions::library("string", false, std::slice::from_ref(other))?)?,
+    })
+}
+
+fn formatted(text: &str, schema: &Json) -> Option<Value> {
+    let read = |function, text: &str| functions::library(function, false, &[text.into()]).ok();
+    match schema["format"].as_str()? {
+        "byte" => bytes::decode(text).ok().map(Value::from),
+        "duration" => duration::parse_format(text),
+        "date-time" => read("timestamp", text),
+        "date" => read("timestamp", &format!("{text}T00:00:00Z")),
+        _ => None,
+    }
+}
+
+pub(super) fn map(entries: impl IntoIterator<Item = (Key, Value)>) -> Value {
+    Value::Map(Map { map: Arc::new(entries.into_iter().collect()) })
+}
+
+/// The entries of a map in the order of their keys, so that no result depends on hashes.
+pub(super) fn entries(map: &Map) -> Vec<(Key, Value)> {
+    let mut entries: Vec<_> = map.map.iter().map(|(key, one)| (key.clone(), one.clone())).collect();
+    entries.sort_by(|a, b| a.0.cmp(&b.0));
+    entries
+}
+
+pub(super) fn key(value: Value) -> Outcome<Key> {
+    value.try_into().map_err(|_| Error::Overload)
+}
+
+/// A field of an object.
+pub fn field<'a>(of: &'a Value, name: &str) -> Option<&'a Value> {
+    let Value::Map(fields) = of else { return None };
+    fields.get(&KeyRef::String(name))
+}
+
+/// The name of a field that is no identifier, or a reserved one, from how expressions spell it.
+pub(crate) fn unescape(name: &str) -> String {
+    let part = |(nth, part)| match (nth % 2, part) {
+        (1, "dot") => ".",
+        (1, "dash") => "-",
+        (1, "slash") => "/",
+        (1, "underscores") => "__",
+        _ => part,
+    };
+    name.split("__").enumerate().map(part).collect()
+}
+
+/// An optional value.
+pub fn optional(value: Option<Value>) -> Value {
+    Value::Opaque(Arc::new(value.map_or_else(OptionalValue::none, OptionalValue::of)))
+}
+
+/// The content of a value that is an optional.
+pub(super) fn as_optional(value: &Value) -> Option<Option<&Value>> {
+    let Value::Opaque(opaque) = value else { return None };
+    opaque.downcast_ref::<OptionalValue>().map(OptionalValue::value)
+}
+
+/// A type as a value.
+#[derive(Debug, PartialEq, Eq)]
+struct Type(String);
+
+impl Opaque for Type {
+    fn runtime_type_name(&self) -> &str {
+        "type"
+    }
+}
+
+const TIMESTAMP: &str = "google.protobuf.Timestamp";
+const DURATION: &str = "google.protobuf.Duration";
+
+pub(super) fn type_named(name: &str) -> Option<Value> {
+    let plain = ["bool", "bytes", "double", "int", "list", "map", "string", "type", "uint"];
+    let known = plain.contains(&name)
+        || ["null_type", "optional_type", "net.IP", "net.CIDR", TIMESTAMP, DURATION]
+            .contains(&name);
+    known.then(|| Value::Opaque(Arc::new(Type(name.to_owned()))))
+}
+
+pub(super) fn type_of(value: &Value) -> Value {
+    Value::Opaque(Arc::new(Type(match value {
+        Value::Float(_) => "double".into(),
+        Value::Null => "null_type".into(),
+        Value::Timestamp(_) => TIMESTAMP.into(),
+        Value::Duration(_) => DURATION.into(),
+        Value::Opaque(opaque) => opaque.runtime_type_name().into(),
+        other => other.type_of().to_string(),
+    })))
+}

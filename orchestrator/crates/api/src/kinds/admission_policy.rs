@@ -1,0 +1,366 @@
+//! Validating and mutating admission policies, and the bindings that put them into effect.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value};
+
+use super::webhook::{self, GROUP};
+use super::{Resource, Strategy};
+use crate::defaults::{each, fill_unset, inner, made};
+use crate::table::{Layout, age, column, name, number};
+use crate::validate::error::{Causes, Path, items, list, text};
+use crate::validate::{Limits, condition, meta, names};
+use crate::{LabelSelector, Object};
+
+const ANNOTATIONS_MAX: usize = 20;
+
+#[derive(PartialEq)]
+pub(super) enum Policies {
+    Mutating,
+    Validating,
+}
+
+pub(super) struct Bindings(pub(super) Policies);
+
+fn resource(kind: &'static str, plural: &'static str) -> Resource {
+    Resource::new(GROUP, kind, plural).category("api-extensions").cluster_wide().with_generation()
+}
+
+impl Strategy for Policies {
+    fn resource(&self) -> Resource {
+        match self {
+            Self::Mutating => resource("MutatingAdmissionPolicy", "mutatingadmissionpolicies"),
+            Self::Validating => {
+                resource("ValidatingAdmissionPolicy", "validatingadmissionpolicies").with_status()
+            }
+        }
+    }
+
+    fn default(&self, policy: &mut Object) {
+        let spec = made(policy.fields_mut(), "spec");
+        fill_unset(spec, "failurePolicy", "Fail");
+        inner(spec, "matchConstraints").map(default_resources);
+    }
+
+    fn updates_unconditionally(&self) -> bool {
+        false
+    }
+
+    fn validate(&self, policy: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        let (spec, path) = (&policy.as_value()["spec"], Path::root("spec"));
+        causes.supported(
+            &path.child("failurePolicy"),
+            spec.get("failurePolicy"),
+            &["Fail", "Ignore"],
+        );
+        if let Some(kind) = spec.get("paramKind") {
+            parameter_kind(kind, &path.child("paramKind"), causes);
+        }
+        let field = path.child("matchConstraints");
+        match spec.get("matchConstraints") {
+            None => causes.required(&field, ""),
+            Some(one) if one.get("resourceRules").is_none() => {
+                causes.required(&field.child("resourceRules"), "")
+            }
+            Some(one) => resources(one, &field, self, causes),
+        }
+        webhook::conditions(spec, &path, causes);
+        let known = variables(spec, &path, causes);
+        let expression = |one: &Value, field: &str, path: &Path, causes: &mut Causes| {
+            webhook::expression(spec, &known, text(one, field), &path.child(field), causes);
+        };
+        match self {
+            Self::Mutating => mutations(spec, &path, &expression, causes),
+            Self::Validating => validations(policy, &path, &expression, causes),
+        }
+    }
+
+    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+        condition::check_all(&after.as_value()["status"], &Path::root("status"), causes);
+        for (path, one) in items(
+            &after.as_value()["status"]["typeChecking"],
+            "expressionWarnings",
+            &Path::root("status.typeChecking"),
+        ) {
+            causes.needs(one, &["fieldRef", "warning"], &path);
+        }
+    }
+
+    fn kept_by_status(&self) -> &'static [&'static str] {
+        super::strategy::SPEC_AND_METADATA
+    }
+
+    fn layout(&self) -> Layout {
+        let columns = match self {
+            Self::Mutating => {
+                &const { [column("Name"), number("Mutations"), column("ParamKind"), column("Age")] }
+            }
+            Self::Validating => {
+                &const { [column("Name"), number("Validations"), column("ParamKind"), column("Age")] }
+            }
+        };
+        Layout {
+            columns,
+            cells: |policy, now| {
+                let count =
+                    policy.items("/spec/validations").len() + policy.items("/spec/mutations").len();
+                let kind = policy
+                    .get("/spec/paramKind")
+                    .map(|one| format!("{}/{}", text(one, "apiVersion"), text(one, "kind")));
+                vec![
+                    name(policy),
+                    count.into(),
+                    kind.as_deref().unwrap_or("<unset>").into(),
+                    age(policy, now),
+                ]
+            },
+        }
+    }
+}
+
+/// Checks the expression in a field of a value.
+type Expression<'a> = &'a dyn Fn(&Value, &str, &Path, &mut Causes);
+
+/// Checks the variables, each of which may use those before it, and answers their names.
+fn variables<'a>(spec: &'a Value, path: &Path, causes: &mut Causes) -> Vec<&'a str> {
+    let mut known = Vec::new();
+    for (path, variable) in items(spec, "variables", path) {
+        let (name, field) = (text(variable, "name"), path.child("name"));
+        let is_word = name.bytes().all(|one| one.is_ascii_alphanumeric() || one == b'_');
+        if name.trim().is_empty() {
+            causes.required(&field, "name is not specified");
+        } else if !is_word || name.starts_with(|first: char| first.is_ascii_digit()) {
+            causes.invalid(&field, name, "must be a valid CEL identifier");
+        }
+        webhook::expression(
+            spec,
+            &known,
+            text(variable, "expression"),
+            &path.child("expression"),
+            causes,
+        );
+        known.push(name);
+    }
+    known
+}
+
+fn validations(policy: &Object, path: &Path, expression: Expression<'_>, causes: &mut Causes) {
+    let (spec, lists) = (&policy.as_value()["spec"], ["validations", "auditAnnotations"]);
+    if lists.iter().all(|list| spec.get(list).is_none()) {
+        for list in lists {
+            causes.required(
+                &path.child(list),
+                "validations or auditAnnotations must contain at least one item",
+            );
+        }
+    }
+    for (path, one) in items(spec, "validations", path) {
+        expression(one, "expression", &path, causes);
+        if !text(one, "messageExpression").is_empty() {
+            expression(one, "messageExpression", &path, causes);
+        }
+        if text(one, "message").trim().contains(['\n', '\r']) {
+            causes.invalid(
+                &path.child("message"),
+                text(one, "message"),
+                "must not contain line breaks",
+            );
+        }
+        causes.supported(
+            &path.child("reason"),
+            one.get("reason"),
+            &["Forbidden", "Invalid", "RequestEntityTooLarge"],
+        );
+    }
+    let mut keys = BTreeSet::new();
+    for (path, one) in items(spec, "auditAnnotations", path) {
+        let key = format!("{}/{}", policy.name(), text(one, "key"));
+        causes.invalid_all(&path.child("key"), &key, names::qualified_name(&key));
+        expression(one, "valueExpression", &path, causes);
+        if !keys.insert(key) {
+            causes.duplicate(&path.child("key"), text(one, "key"));
+        }
+    }
+    if keys.len() > ANNOTATIONS_MAX {
+        causes.wrong(
+            &path.child("auditAnnotations"),
+            &format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations"),
+        );
+    }
+}
+
+fn mutations(spec: &Value, path: &Path, expression: Expression<'_>, causes: &mut Causes) {
+    if spec.get("mutations").is_none() {
+        causes.required(&path.child("mutations"), "mutations must contain at least one item");
+    }
+    for (path, one) in items(spec, "mutations", path) {
+        one_of(one, "patchType", &["ApplyConfiguration", "JSONPatch"], &path, causes);
+        let (wanted, other) = match text(one, "patchType") {
+            "JSONPatch" => ("jsonPatch", "applyConfiguration"),
+            "ApplyConfiguration" => ("applyConfiguration", "jsonPatch"),
+            _ => continue,
+        };
+        let when = format!("be specified when patchType is {}", text(one, "patchType"));
+        match one.get(wanted) {
+            Some(patch) => expression(patch, "expression", &path.child(wanted), causes),
+            None => causes.required(&path.child(wanted), &format!("must {when}")),
+        }
+        if one.get(other).is_some() {
+            causes.invalid(&path.child(other), format!("{{{other}}}"), &format!("must not {when}"));
+        }
+    }
+    one_of(spec, "reinvocationPolicy", &["IfNeeded", "Never"], path, causes);
+}
+
+impl Strategy for Bindings {
+    fn resource(&self) -> Resource {
+        match self.0 {
+            Policies::Mutating => {
+                resource("MutatingAdmissionPolicyBinding", "mutatingadmissionpolicybindings")
+            }
+            Policies::Validating => {
+                resource("ValidatingAdmissionPolicyBinding", "validatingadmissionpolicybindings")
+            }
+        }
+    }
+
+    fn default(&self, binding: &mut Object) {
+        inner(made(binding.fields_mut(), "spec"), "matchResources").map(default_resources);
+    }
+
+    fn updates_unconditionally(&self) -> bool {
+        false
+    }
+
+    fn validate(&self, binding: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        let (spec, path) = (&binding.as_value()["spec"], Path::root("spec"));
+        match text(spec, "policyName") {
+            "" => causes.required(&path.child("policyName"), ""),
+            name => causes.invalid_all(&path.child("policyName"), name, names::dns_subdomain(name)),
+        }
+        if let Some(reference) = spec.get("paramRef") {
+            parameters(reference, &path.child("paramRef"), causes);
+        }
+        if let Some(matched) = spec.get("matchResources") {
+            resources(matched, &path.child("matchResources"), &self.0, causes);
+        }
+        if self.0 == Policies::Validating {
+            actions(spec, &path, causes);
+        }
+    }
+
+    fn layout(&self) -> Layout {
+        Layout {
+            columns: &const { [column("Name"), column("PolicyName"), column("ParamRef"), column("Age")] },
+            cells: |binding, now| {
+                let namespace = binding.text("/spec/paramRef/namespace").unwrap_or("*");
+                let named =
+                    binding.text("/spec/paramRef/name").map(|name| format!("{namespace}/{name}"));
+                let selector =
+                    binding.get("/spec/paramRef/selector").and_then(LabelSelector::from_json);
+                let params = named.or_else(|| Some(selector?.to_text()));
+                let policy = binding.text("/spec/policyName").into();
+                vec![
+                    name(binding),
+                    policy,
+                    params.as_deref().unwrap_or("<unset>").into(),
+                    age(binding, now),
+                ]
+            },
+        }
+    }
+}
+
+fn parameters(reference: &Value, path: &Path, causes: &mut Causes) {
+    match (text(reference, "name"), reference.get("selector")) {
+        ("", None) => causes.required(path, "one of name or selector must be specified"),
+        ("", Some(selector)) => meta::selector(selector, &path.child("selector"), causes),
+        (name, None) => causes.invalid_all(&path.child("name"), name, names::path_segment(name)),
+        (_, Some(_)) => {
+            for field in ["name", "selector"] {
+                causes.forbidden(&path.child(field), "name and selector are mutually exclusive");
+            }
+        }
+    }
+    one_of(reference, "parameterNotFoundAction", &["Deny", "Allow"], path, causes);
+}
+
+fn actions(spec: &Value, path: &Path, causes: &mut Causes) {
+    let (mut seen, field) = (BTreeSet::new(), path.child("validationActions"));
+    for (path, action) in items(spec, "validationActions", path) {
+        causes.supported(&path, Some(action), &["Audit", "Deny", "Warn"]);
+        if !seen.insert(action.as_str().unwrap_or("")) {
+            causes.duplicate(&path, action.clone());
+        }
+    }
+    if seen.is_empty() {
+        causes.required(&field, "");
+    } else if seen.contains("Deny") && seen.contains("Warn") {
+        let why = "must not contain both Deny and Warn (repeating the same validation failure \
+                   information in the API response and headers serves no purpose)";
+        causes.invalid(&field, spec["validationActions"].clone(), why);
+    }
+}
+
+const RULES: [&str; 2] = ["resourceRules", "excludeResourceRules"];
+
+fn default_resources(matched: &mut Map<String, Value>) {
+    fill_unset(matched, "matchPolicy", "Equivalent");
+    made(matched, "namespaceSelector");
+    made(matched, "objectSelector");
+    for field in RULES {
+        each(matched, field).for_each(|rule| fill_unset(rule, "scope", "*"));
+    }
+}
+
+fn resources(matched: &Value, path: &Path, of: &Policies, causes: &mut Causes) {
+    causes.choice(matched, "matchPolicy", path, &["Equivalent", "Exact"]);
+    for field in ["namespaceSelector", "objectSelector"] {
+        meta::selector(&matched[field], &path.child(field), causes);
+    }
+    for (path, rule) in RULES.iter().flat_map(|field| items(matched, field, path)) {
+        webhook::rule(rule, &path, causes);
+        causes.format_each(rule, "resourceNames", &path, names::path_segment);
+        causes.unique(rule, "resourceNames", &path, &[]);
+    }
+    for (_, rule) in items(matched, RULES[0], path).filter(|_| *of == Policies::Mutating) {
+        for operation in list(&rule["operations"]) {
+            causes.supported(
+                &path.child("resourceRules.operations"),
+                Some(operation),
+                &["*", "CONNECT", "CREATE", "UPDATE"],
+            );
+        }
+    }
+}
+
+/// A field that is required, and one of some words.
+fn one_of(value: &Value, field: &str, known: &[&str], path: &Path, causes: &mut Causes) {
+    match text(value, field) {
+        "" => causes.required(&path.child(field), ""),
+        _ => causes.supported(&path.child(field), value.get(field), known),
+    }
+}
+
+fn parameter_kind(kind: &Value, path: &Path, causes: &mut Causes) {
+    let (whole, field) = (text(kind, "apiVersion"), path.child("apiVersion"));
+    match whole.split_once('/').unwrap_or(("", whole)) {
+        ("", "") => causes.required(&field, ""),
+        (_, version) if version.contains('/') => {
+            causes.invalid(&field, whole, &format!("unexpected GroupVersion string: {whole}"))
+        }
+        (group, version) => {
+            if !group.is_empty() {
+                causes.invalid_all(&field, group, names::joined(group, names::dns_subdomain, ","));
+            }
+            causes.invalid_all(&field, version, names::joined(version, names::dns_1035_label, ","));
+        }
+    }
+    causes.name(kind, "kind", path, |name| {
+        let wrong = names::joined(&name.to_lowercase(), names::dns_1035_label, ",");
+        wrong
+            .iter()
+            .map(|why| format!("may have mixed case, but should otherwise match: {why}"))
+            .collect()
+    });
+}

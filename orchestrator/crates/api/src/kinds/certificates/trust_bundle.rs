@@ -1,0 +1,102 @@
+//! `ClusterTrustBundles`: certificates of authorities, for pods to mount.
+
+use std::collections::BTreeMap;
+
+use super::{BY_SIGNER, GROUP, check_signer, signer};
+use crate::Object;
+use crate::kinds::{Resource, Strategy};
+use crate::table::{Layout, column, name, or_none};
+use crate::validate::error::{Causes, Path};
+use crate::validate::{Limits, names};
+use crate::x509::{self, CERTIFICATE};
+
+const BYTES_MAX: usize = 1 << 20;
+
+pub(in crate::kinds) struct TrustBundles;
+
+impl Strategy for TrustBundles {
+    fn resource(&self) -> Resource {
+        Resource::new(GROUP, "ClusterTrustBundle", "clustertrustbundles").cluster_wide()
+    }
+
+    fn updates_unconditionally(&self) -> bool {
+        false
+    }
+
+    /// The rest depends on the signer.
+    fn check_name(&self, _: &str) -> Vec<String> {
+        // It depends on the signer.
+        Vec::new()
+    }
+
+    fn validate(&self, bundle: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        let (name, signer) = (bundle.name(), signer(bundle));
+
+        if !name.is_empty() {
+            causes.invalid_all(&Path::root("metadata.name"), name, check_name(name, signer));
+        }
+        if !signer.is_empty() {
+            check_signer(signer, causes);
+        }
+        let (field, text) =
+            (Path::root("spec.trustBundle"), bundle.text("/spec/trustBundle").unwrap_or(""));
+        if text.len() > BYTES_MAX {
+            causes.too_long(&field, BYTES_MAX);
+        } else if let Err(why) = check_anchors(text) {
+            causes.invalid(&field, "<value omitted>", &why);
+        }
+    }
+
+    fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        causes.unchanged(before, after, "/spec/signerName");
+    }
+
+    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
+        BY_SIGNER
+    }
+
+    fn layout(&self) -> Layout {
+        LAYOUT
+    }
+}
+
+fn check_anchors(text: &str) -> Result<(), String> {
+    let (blocks, mut seen) = (x509::blocks(text.as_bytes())?, BTreeMap::new());
+    blocks.first().ok_or("at least one trust anchor must be provided")?;
+    for (nth, block) in blocks.iter().enumerate() {
+        return Err(
+            match (x509::certificate(&block.contents), seen.insert(&block.contents, nth)) {
+                _ if block.label != CERTIFICATE => {
+                    format!("entry {nth} has bad block type: {}", block.label)
+                }
+                (None, _) => format!("entry {nth} does not parse as X.509"),
+                (Some(one), _) if !one.is_ca() => {
+                    format!("entry {nth} does not have the CA bit set")
+                }
+                (_, Some(first)) => format!("duplicate trust anchor (indices [{first} {nth}])"),
+                _ => continue,
+            },
+        );
+    }
+    Ok(())
+}
+
+const LAYOUT: Layout = Layout {
+    columns: &[column("Name"), column("SignerName")],
+    cells: |object, _| vec![name(object), or_none(Some(signer(object)))],
+};
+
+/// The name of a bundle begins with that of its signer.
+pub(in crate::kinds) fn check_name(name: &str, signer: &str) -> Vec<String> {
+    let prefix = format!("{}:", signer.replace('/', ":"));
+    match (signer, name.strip_prefix(&prefix)) {
+        ("", _) if name.contains(':') => {
+            vec!["ClusterTrustBundle without signer name must not have \":\" in its name".into()]
+        }
+        ("", _) => names::dns_subdomain(name),
+        (_, Some(rest)) => names::dns_subdomain(rest),
+        (_, None) => vec![format!(
+            "ClusterTrustBundle for signerName {signer} must be named with prefix {prefix}"
+        )],
+    }
+}

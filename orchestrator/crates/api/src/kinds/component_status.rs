@@ -1,0 +1,41 @@
+//! `ComponentStatuses`: the health of the control plane, found out for each request.
+
+use std::sync::LazyLock;
+
+use super::{Kind, Resource, Strategy};
+use crate::table::{Layout, column, name};
+use crate::validate::error::text;
+
+/// The health of one component. It is not stored, and so not in the catalog.
+pub static COMPONENT_STATUS: LazyLock<Kind> = LazyLock::new(|| Kind::new(ComponentStatuses));
+
+struct ComponentStatuses;
+
+impl Strategy for ComponentStatuses {
+    fn resource(&self) -> Resource {
+        let resource = Resource::new("", "ComponentStatus", "componentstatuses");
+        Resource { verbs: &["get", "list"], ..resource.short("cs").cluster_wide() }
+    }
+
+    fn deprecation(&self) -> Option<&str> {
+        Some("v1 ComponentStatus is deprecated in v1.19+")
+    }
+
+    fn layout(&self) -> Layout {
+        LAYOUT
+    }
+}
+
+const LAYOUT: Layout = Layout {
+    columns: &[column("Name"), column("Status"), column("Message"), column("Error")],
+    cells: |component, _| {
+        let health = &component.as_value()["conditions"][0];
+        let status = if health["status"] == "True" { "Healthy" } else { "Unhealthy" };
+        vec![
+            name(component),
+            status.into(),
+            text(health, "message").into(),
+            text(health, "error").into(),
+        ]
+    },
+};

@@ -1,0 +1,416 @@
+//! `CustomResourceDefinitions`: kinds that somebody adds to the API.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use crate::defaults::{fill, inner, made};
+use crate::kinds::{Resource, Strategy, webhook};
+use crate::object::Object;
+use crate::table::{CREATED, Layout};
+use crate::validate::error::{Causes, Path, items, list, text};
+use crate::validate::{Limits, names};
+
+/// Keeps a definition until the objects of its kind are gone.
+pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
+const SELECTABLE_MAX: usize = 8;
+const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
+
+/// See the module's text.
+pub(in crate::kinds) struct Definitions;
+
+impl Strategy for Definitions {
+    fn resource(&self) -> Resource {
+        let (group, plural) = ("apiextensions.k8s.io", "customresourcedefinitions");
+        Resource {
+            definition: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.\
+                         CustomResourceDefinition"
+                .into(),
+            ..Resource::new(group, "CustomResourceDefinition", plural)
+                .short("crd")
+                .short("crds")
+                .category("api-extensions")
+                .cluster_wide()
+                .stored_at("apiextensions.k8s.io/customresourcedefinitions")
+                .with_generation()
+                .with_status()
+        }
+    }
+
+    fn default(&self, definition: &mut Object) {
+        let Some(spec) = inner(definition.fields_mut(), "spec") else { return };
+        let kind = spec.get("names").map_or("", |names| text(names, "kind")).to_owned();
+        let names = made(spec, "names");
+        if !kind.is_empty() {
+            fill(names, "singular", kind.to_lowercase());
+            fill(names, "listKind", format!("{kind}List"));
+        }
+        let conversion = made(spec, "conversion");
+        fill(conversion, "strategy", "None");
+        let client = inner(conversion, "webhook").and_then(|hook| inner(hook, "clientConfig"));
+        if let Some(service) = client.and_then(|client| inner(client, "service")) {
+            fill(service, "port", 443);
+        }
+    }
+
+    fn first_status(&self, definition: &Object) -> Option<Value> {
+        let versions = definition.items("/spec/versions").iter();
+        let stored = versions.filter(|one| one.get("storage").is_some_and(|set| set == true));
+        let stored: Vec<&str> = stored.map(|one| text(one, "name")).collect();
+        Some(json!({
+            "acceptedNames": {"kind": "", "plural": ""}, "conditions": [], "storedVersions": stored,
+        }))
+    }
+
+    fn mark_deleted(&self, definition: &mut Object) {
+        if definition.condition("Terminating").is_none() {
+            definition.add_finalizer(FINALIZER);
+            definition.set_condition(json!({
+                "type": "Terminating", "status": "True", "reason": "InstanceDeletionPending",
+                "message": "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon",
+                "lastTransitionTime": definition.get("/metadata/deletionTimestamp"),
+            }));
+        }
+    }
+
+    fn updates_unconditionally(&self) -> bool {
+        false
+    }
+
+    fn validate(&self, definition: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        check(definition, causes);
+    }
+
+    fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        if is_established(before) {
+            for field in ["/spec/scope", "/spec/names/kind"] {
+                causes.unchanged(before, after, field);
+            }
+        }
+        for field in ["/spec/group", "/spec/names/plural"] {
+            causes.unchanged(before, after, field);
+        }
+    }
+
+    fn layout(&self) -> Layout {
+        CREATED
+    }
+}
+
+/// Whether objects of the kind are served.
+pub fn is_established(definition: &Object) -> bool {
+    definition.condition("Established").is_some_and(|one| text(one, "status") == "True")
+}
+
+fn check(definition: &Object, causes: &mut Causes) {
+    let (path, none) = (Path::root("spec"), Value::Null);
+    let spec = definition.get("/spec").unwrap_or(&none);
+    let (group, field) = (text(spec, "group"), path.child("group"));
+    let wrong = names::dns_subdomain(group);
+    if group.is_empty() {
+        causes.required(&field, "");
+    } else if !wrong.is_empty() {
+        causes.invalid(&field, group, &wrong.join(","));
+    } else if !group.contains('.') {
+        causes.invalid(&field, group, "should be a domain with at least one dot");
+    }
+    let all = spec.get("names").unwrap_or(&none);
+    if definition.name() != format!("{}.{group}", text(all, "plural")) {
+        let why = "must be spec.names.plural+\".\"+spec.group";
+        causes.invalid(&Path::root("metadata.name"), definition.name(), why);
+    }
+    match text(spec, "scope") {
+        "" => causes.required(&path.child("scope"), ""),
+        scope => {
+            causes.supported(&path.child("scope"), Some(&scope.into()), &["Cluster", "Namespaced"])
+        }
+    }
+    if spec["preserveUnknownFields"] == true {
+        let why = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in \
+                   spec.versions[*].schema instead";
+        causes.invalid(&path.child("preserveUnknownFields"), true, why);
+    }
+    approval(definition, group, causes);
+    stored_versions(definition, causes);
+    versions(spec, &path, causes);
+    check_names(all, &path.child("names"), causes);
+    conversion(spec, &path.child("conversion"), causes);
+}
+
+fn versions(spec: &Value, path: &Path, causes: &mut Causes) {
+    let (mut seen, mut stored, mut unique) = (BTreeSet::new(), 0, true);
+    // A schema that all versions share is checked once, under the name that upstream has for it.
+    let mut schemas =
+        list(&spec["versions"]).iter().map(|one| one.pointer("/schema/openAPIV3Schema"));
+    let shared =
+        schemas.next().flatten().filter(|first| schemas.all(|other| other == Some(*first)));
+    if let Some(schema) = shared {
+        check_schema(schema, &path.child("validation.openAPIV3Schema"), causes);
+    }
+    for (path, version) in items(spec, "versions", path) {
+        let name = text(version, "name");
+        unique &= seen.insert(name);
+        stored += usize::from(version.get("storage").is_some_and(|set| set == true));
+        let wrong = names::dns_1035_label(name);
+        if !wrong.is_empty() {
+            causes.invalid(&path.child("name"), name, &wrong.join(","));
+        }
+        if version["deprecated"] != true && version["deprecationWarning"].is_string() {
+            causes.reject(
+                version,
+                "deprecationWarning",
+                &path,
+                "can only be set for deprecated versions",
+            );
+        }
+        let field = path.child("schema").child("openAPIV3Schema");
+        match version.pointer("/schema/openAPIV3Schema") {
+            None => causes.required(&field, ""),
+            Some(schema) => {
+                if shared.is_none() {
+                    check_schema(schema, &field, causes);
+                }
+                selectable(version, schema, &path, causes);
+            }
+        }
+        for (path, column) in items(version, "additionalPrinterColumns", &path) {
+            printed(column, &path, causes);
+        }
+        if let Some(scale) = version.pointer("/subresources/scale") {
+            scaled(scale, &path.child("subresources").child("scale"), causes);
+        }
+    }
+    let all = spec.get("versions").cloned().unwrap_or_default();
+    let path = path.child("versions");
+    if !unique {
+        causes.invalid(&path, all.clone(), "must contain unique version names");
+    }
+    if stored != 1 {
+        causes.invalid(&path, all, "must have exactly one version marked as storage version");
+    }
+}
+
+fn check_schema(schema: &Value, path: &Path, causes: &mut Causes) {
+    super::structural::validate(schema, path, causes);
+    super::rule_validation::validate(schema, path, causes);
+}
+
+/// A version stays in the definition while objects may be stored in it.
+fn stored_versions(definition: &Object, causes: &mut Causes) {
+    for (path, name) in
+        items(&definition.as_value()["status"], "storedVersions", &Path::root("status"))
+    {
+        let name = name.as_str().unwrap_or("");
+        if !definition.items("/spec/versions").iter().any(|version| version["name"] == name) {
+            let why = format!(
+                "missing from spec.versions; {name} was previously a storage version, and must remain \
+                 in spec.versions until a storage migration ensures no data remains persisted in \
+                 {name} and removes {name} from status.storedVersions"
+            );
+            causes.invalid(&path, name, &why);
+        }
+    }
+}
+
+/// Groups of the Kubernetes project say where their API was reviewed.
+fn approval(definition: &Object, group: &str, causes: &mut Causes) {
+    const KEY: &str = "api-approved.kubernetes.io";
+    const SEE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
+    if ![".k8s.io", ".kubernetes.io"].iter().any(|domain| format!(".{group}").ends_with(domain)) {
+        return;
+    }
+    let field = Path::root("metadata.annotations").key(KEY);
+    let why = format!("protected groups must have approval annotation {KEY:?}");
+    match definition.annotation(KEY).unwrap_or("") {
+        "" => causes.required(&field, &format!("{why}, {SEE}")),
+        said if said.starts_with("unapproved")
+            || url::Url::parse(said).is_ok_and(|url| url.has_host()) => {}
+        said => {
+            let with = r#"with either a URL or a reason starting with "unapproved""#;
+            causes.invalid(&field, said, &format!("{why} {with}, {SEE}"));
+        }
+    }
+}
+
+fn selectable(version: &Value, schema: &Value, path: &Path, causes: &mut Causes) {
+    let mut seen = BTreeSet::new();
+    for (path, field) in items(version, "selectableFields", path) {
+        let (said, path) = (text(field, "jsonPath"), path.child("jsonPath"));
+        let names = said.strip_prefix('.').filter(|names| !names.contains(['[', '/']));
+        let found =
+            names.and_then(|names| names.split('.').try_fold(schema, super::structure::property));
+        match found.map(|found| text(found, "type")) {
+            _ if said.is_empty() => causes.required(&path, ""),
+            None => {
+                causes.invalid(&path, said, "is an invalid path: does not refer to a valid field")
+            }
+            _ if said.starts_with(".metadata.") => {
+                causes.invalid(&path, said, "must not point to fields in metadata")
+            }
+            _ if !seen.insert(said) => causes.duplicate(&path, said),
+            Some("string" | "boolean" | "integer") => {}
+            Some(_) => {
+                let why = "must point to a field of type string, boolean or integer. Enum string \
+                           fields and strings with formats are allowed.";
+                causes.invalid(&path, said, why);
+            }
+        }
+    }
+    if seen.len() > SELECTABLE_MAX {
+        causes.too_many(&path.child("selectableFields"), seen.len(), SELECTABLE_MAX);
+    }
+}
+
+fn printed(column: &Value, path: &Path, causes: &mut Causes) {
+    if text(column, "name").is_empty() {
+        causes.required(&path.child("name"), "");
+    }
+    match text(column, "type") {
+        "" => {
+            let why = format!("must be one of {}", COLUMN_TYPES.join(","));
+            causes.required(&path.child("type"), &why);
+        }
+        kind if !COLUMN_TYPES.contains(&kind) => {
+            let why = format!("must be one of {}", COLUMN_TYPES.join(","));
+            causes.invalid(&path.child("type"), kind, &why);
+        }
+        _ => {}
+    }
+    match text(column, "jsonPath") {
+        "" => causes.required(&path.child("jsonPath"), ""),
+        // A path that cannot be read leaves its cells empty.
+        said if !said.starts_with('.') => {
+            causes.invalid(
+                &path.child("jsonPath"),
+                said,
+                "must be a simple json path starting with .",
+            );
+        }
+        _ => {}
+    }
+}
+
+fn scaled(scale: &Value, path: &Path, causes: &mut Causes) {
+    for (field, below) in [
+        ("specReplicasPath", ".spec."),
+        ("statusReplicasPath", ".status."),
+        ("labelSelectorPath", ".s"),
+    ] {
+        let said = text(scale, field);
+        if said.is_empty() && field != "labelSelectorPath" {
+            causes.required(&path.child(field), "");
+        } else if !said.is_empty() && !said.starts_with(below) {
+            let below =
+                if below == ".s" { ".spec or .status" } else { below.trim_end_matches('.') };
+            let why = format!("should be a json path under {below}");
+            causes.invalid(&path.child(field), said, &why);
+        }
+    }
+}
+
+fn check_names(all: &Value, path: &Path, causes: &mut Causes) {
+    for field in ["plural", "singular", "kind", "listKind"] {
+        let (said, path) = (text(all, field), path.child(field));
+        if said.is_empty() {
+            causes.required(&path, "");
+            continue;
+        }
+        let is_kind = matches!(field, "kind" | "listKind");
+        let wrong = names::dns_1035_label(&if is_kind { said.to_lowercase() } else { said.into() });
+        if !wrong.is_empty() {
+            let why =
+                format!("may have mixed case, but should otherwise match: {}", wrong.join(","));
+            causes.invalid(&path, said, if is_kind { &why } else { &wrong[0] });
+        }
+    }
+    if text(all, "kind") == text(all, "listKind") && !text(all, "kind").is_empty() {
+        let why = "kind and listKind may not be the same";
+        causes.invalid(&path.child("listKind"), text(all, "listKind"), why);
+    }
+    for field in ["shortNames", "categories"] {
+        for (path, one) in items(all, field, path) {
+            let said = one.as_str().unwrap_or("");
+            causes.invalid_all(&path, said, names::dns_1035_label(said));
+        }
+    }
+}
+
+fn conversion(spec: &Value, path: &Path, causes: &mut Causes) {
+    let Some(conversion) = spec.get("conversion") else { return };
+    let strategy = text(conversion, "strategy");
+    causes.supported(&path.child("strategy"), Some(&strategy.into()), &["None", "Webhook"]);
+    match conversion.get("webhook") {
+        None if strategy == "Webhook" => {
+            let why = "required when strategy is set to Webhook";
+            causes.required(&path.child("webhookClientConfig"), why);
+        }
+        Some(hook) if strategy == "Webhook" => {
+            let none = json!({});
+            let client = hook.get("clientConfig").unwrap_or(&none);
+            webhook::address(client, &path.child("webhookClientConfig"), causes);
+            webhook::reviews(
+                &hook["conversionReviewVersions"],
+                &path.child("conversionReviewVersions"),
+                causes,
+            );
+        }
+        Some(_) => {
+            let why = "should not be set when strategy is not set to Webhook";
+            causes.forbidden(&path.child("webhookClientConfig"), why);
+        }
+        None => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::validate::error::words;
+
+    fn definition() -> Value {
+        json!({
+            "metadata": {"name": "crontabs.example.com"},
+            "spec": {
+                "group": "example.com", "scope": "Namespaced",
+                "names": {"plural": "crontabs", "kind": "CronTab"},
+                "versions": [{
+                    "name": "v1", "served": true, "storage": true,
+                    "schema": {"openAPIV3Schema": {"type": "object"}},
+                }],
+            },
+        })
+    }
+
+    fn said(change: impl Fn(&mut Value)) -> Vec<String> {
+        let mut value = definition();
+        change(&mut value);
+        let mut definition = Object::from_value(value).expect("an object");
+        Definitions.default(&mut definition);
+        words(check, definition.into_value())
+    }
+
+    #[test]
+    fn a_definition_names_a_kind_and_a_version_to_store() {
+        assert!(said(|_| {}).is_empty());
+        let other = said(|value| value["metadata"]["name"] = json!("crontabs"));
+        assert_eq!(
+            other,
+            [
+                "metadata.name: Invalid value: \"crontabs\": must be spec.names.plural+\".\"+spec.group"
+            ]
+        );
+        let unstored = said(|value| value["spec"]["versions"][0]["storage"] = json!(false));
+        assert!(unstored[0].ends_with("must have exactly one version marked as storage version"));
+        let bare = said(|value| value["spec"] = json!({}));
+        assert!(bare.contains(&"spec.group: Required value".to_owned()), "{bare:?}");
+    }
+
+    #[test]
+    fn columns_are_paths_of_known_types() {
+        let column = json!({"name": "A", "type": "text", "jsonPath": "spec"});
+        let wrong = said(|value| {
+            value["spec"]["versions"][0]["additionalPrinterColumns"] = json!([column]);
+        });
+        assert_eq!(wrong.len(), 2, "{wrong:?}");
+    }
+}

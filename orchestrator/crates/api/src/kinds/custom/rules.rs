@@ -1,0 +1,224 @@
+//! The validation rules of a schema, `x-kubernetes-validations`.
+//!
+//! A rule sees the value at its place as `self`. One that names `oldSelf` is a *transition rule*: it
+//! runs where an update has a value before and after. Any other *ratchets*: a value that does not
+//! change may go on breaking it.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::structure::{below, place, property};
+use crate::cel::{self, Error, Evaluator, Program};
+use crate::validate::error::{Causes, text};
+
+pub(super) const RULES: &str = "x-kubernetes-validations";
+pub(super) const DECLARED: [&str; 2] = ["self", "oldSelf"];
+
+/// The rules at one place of a schema and below it.
+#[derive(Debug)]
+pub(super) struct Rules {
+    own: Vec<Rule>,
+    properties: Vec<(String, Self)>,
+    /// Of the items of a list, or the values of a map.
+    each: Option<Box<Self>>,
+}
+
+#[derive(Debug)]
+struct Rule {
+    spec: Value,
+    program: Program,
+    message: Option<Program>,
+}
+
+/// A value, and the same as expressions see it.
+type Seen<'v> = (&'v Value, &'v cel::Value);
+
+impl Rules {
+    /// `None` where there are none.
+    pub(super) fn compile(schema: &Value) -> Option<Self> {
+        let own: Vec<_> =
+            schema[RULES].as_array().into_iter().flatten().map(Rule::compile).collect();
+        let properties = schema["properties"].as_object().into_iter().flatten();
+        let properties: Vec<_> = properties
+            .filter_map(|(name, one)| Some((name.clone(), Self::compile(one)?)))
+            .collect();
+        let each = schema.get("items").or_else(|| schema.get("additionalProperties"));
+        let each = each.and_then(Self::compile).map(Box::new);
+        (!own.is_empty() || !properties.is_empty() || each.is_some()).then_some(Self {
+            own,
+            properties,
+            each,
+        })
+    }
+
+    /// Complains about each rule that an object breaks.
+    pub(super) fn check(
+        &self,
+        schema: &Value,
+        new: &Value,
+        old: Option<&Value>,
+        causes: &mut Causes,
+    ) {
+        let mut evaluator = Evaluator::new(cel::BUDGET, &[]);
+        let (new, old) = (visible(new), old.map(visible));
+        let seen = evaluator.import(&new, schema);
+        let seen_old = old.as_ref().map(|old| evaluator.import(old, schema));
+        let at = Place {
+            schema,
+            path: String::new(),
+            new: (&new, &seen),
+            old: old.as_ref().zip(seen_old.as_ref()),
+            unchanged: false,
+        };
+        self.walk(at, &mut evaluator, causes);
+    }
+
+    /// `None` when a cost limit ends all validation.
+    fn walk<'a>(
+        &'a self,
+        mut at: Place<'_>,
+        evaluator: &mut Evaluator<'a>,
+        causes: &mut Causes,
+    ) -> Option<()> {
+        if at.new.0.is_null() {
+            return Some(());
+        }
+        at.unchanged |= at.old.is_some_and(|old| old.0 == at.new.0);
+        self.own.iter().try_for_each(|rule| rule.check(&at, evaluator, causes))?;
+        for (name, rules) in &self.properties {
+            if let Some(field) = at.field(name, below(&at.path, name)) {
+                rules.walk(field, evaluator, causes)?;
+            }
+        }
+        let Some(each) = &self.each else { return Some(()) };
+        at.parts().into_iter().try_for_each(|part| each.walk(part, evaluator, causes))
+    }
+}
+
+/// Of the metadata, rules see the names.
+fn visible(object: &Value) -> Value {
+    let mut object = object.clone();
+    if let Some(metadata) = object["metadata"].as_object_mut() {
+        metadata.retain(|name, _| matches!(name.as_str(), "name" | "generateName"));
+    }
+    object
+}
+
+struct Place<'v> {
+    schema: &'v Value,
+    path: String,
+    new: Seen<'v>,
+    old: Option<Seen<'v>>,
+    /// It, or something around it, is as before.
+    unchanged: bool,
+}
+
+impl<'v> Place<'v> {
+    fn field(&self, name: &str, path: String) -> Option<Self> {
+        let field = |(json, seen): Seen<'v>| json.get(name).zip(cel::field(seen, name));
+        let (new, old) = (field(self.new)?, self.old.and_then(field));
+        Some(Self {
+            schema: property(self.schema, name)?,
+            path,
+            new,
+            old,
+            unchanged: self.unchanged,
+        })
+    }
+
+    /// The values of a map, or the items of a list, which have old ones only if they have keys.
+    fn parts(&self) -> Vec<Self> {
+        if let Value::Object(fields) = self.new.0 {
+            return fields
+                .keys()
+                .filter_map(|key| self.field(key, format!("{}[{key}]", self.path)))
+                .collect();
+        }
+        let items = |list: Seen<'v>| match list {
+            (Value::Array(json), cel::Value::List(seen)) => json.iter().zip(seen.iter()).collect(),
+            _ => Vec::new(),
+        };
+        let key = |item: &Value| {
+            let keys = self.schema["x-kubernetes-list-map-keys"].as_array()?.iter();
+            keys.map(|key| Some(item[key.as_str()?].to_string())).collect::<Option<Vec<_>>>()
+        };
+        let old = self.old.into_iter().flat_map(items);
+        let old: BTreeMap<_, _> = old.filter_map(|item| Some((key(item.0)?, item))).collect();
+        let part = |(nth, new): (usize, Seen<'v>)| Self {
+            schema: &self.schema["items"],
+            path: format!("{}[{nth}]", self.path),
+            new,
+            old: key(new.0).and_then(|key| old.get(&key).copied()),
+            unchanged: self.unchanged,
+        };
+        items(self.new).into_iter().enumerate().map(part).collect()
+    }
+}
+
+impl Rule {
+    fn compile(spec: &Value) -> Self {
+        let message = Some(text(spec, "messageExpression")).filter(|text| !text.is_empty());
+        let message = message.map(|text| Program::compile(text, &DECLARED));
+        Self {
+            spec: spec.clone(),
+            program: Program::compile(text(spec, "rule"), &DECLARED),
+            message,
+        }
+    }
+
+    fn check<'a>(
+        &'a self,
+        at: &Place<'_>,
+        evaluator: &mut Evaluator<'a>,
+        causes: &mut Causes,
+    ) -> Option<()> {
+        let mut old = at.old.map(|old| old.1.clone());
+        if self.spec["optionalOldSelf"] == true {
+            old = Some(cel::optional(old));
+        }
+        if if self.program.uses("oldSelf") { old.is_none() } else { at.unchanged } {
+            return Some(());
+        }
+        evaluator.bind("self", at.new.1.clone());
+        evaluator.bind("oldSelf", old.into());
+        let message = Some(text(&self.spec, "message").trim()).filter(|text| !text.is_empty());
+        let rule = message.unwrap_or(&self.program.text);
+        let error = match evaluator.holds(&self.program) {
+            Ok(true) => return Some(()),
+            Ok(false) => {
+                let why =
+                    evaluator.message(self.message.as_ref()).or_else(|| message.map(str::to_owned));
+                self.complain(at, &why.unwrap_or_else(|| format!("failed rule: {rule}")), causes);
+                return Some(());
+            }
+            Err(error) => error,
+        };
+        let why = match error {
+            Error::Failed(_) => format!("{error} evaluating rule: {rule}"),
+            Error::Overload => format!(
+                "'{error}': call arguments did not match a supported operator, function or macro \
+                 signature for rule: {rule}"
+            ),
+            Error::CallLimit => format!(
+                "'{error}': no further validation rules will be run due to call cost exceeds limit \
+                 for rule: {rule}"
+            ),
+            Error::Budget => error.to_string(),
+        };
+        causes.invalid(&place(&at.path), text(at.schema, "type"), &why);
+        matches!(error, Error::Failed(_) | Error::Overload).then_some(())
+    }
+
+    fn complain(&self, at: &Place<'_>, why: &str, causes: &mut Causes) {
+        let further = text(&self.spec, "fieldPath").replace("['", "[").replace("']", "]");
+        let (path, value) = (place((at.path.clone() + &further).trim_start_matches('.')), at.new.0);
+        match text(&self.spec, "reason") {
+            "FieldValueForbidden" => causes.forbidden(&path, why),
+            "FieldValueRequired" => causes.required(&path, why),
+            "FieldValueDuplicate" => causes.duplicate(&path, value.clone()),
+            _ if value.is_object() || value.is_array() => causes.wrong(&path, why),
+            _ => causes.invalid(&path, value.clone(), why),
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! DaemonSets: a pod on every node that fits.
+
+use serde_json::{Value, json};
+
+use super::workload::{
+    check_status, containers, counts, default_template, endless, int, is_none, selector,
+    selector_and_template, share, spec,
+};
+use super::{Resource, Strategy, pod};
+use crate::defaults::{fill, inner, made};
+use crate::object::Object;
+use crate::schema;
+use crate::table::{Layout, age, column, joined, name, number, wide};
+use crate::validate::Limits;
+use crate::validate::error::{Causes, Path, entries, text};
+
+/// Counts the templates a DaemonSet has had, as clients before ControllerRevisions expect.
+const GENERATION: &str = "deprecated.daemonset.template.generation";
+const TEMPLATE: &str = "io.k8s.api.core.v1.PodTemplateSpec";
+
+pub(super) struct DaemonSets;
+
+impl Strategy for DaemonSets {
+    fn resource(&self) -> Resource {
+        Resource::new("apps", "DaemonSet", "daemonsets")
+            .short("ds")
+            .category("all")
+            .with_generation()
+            .with_status()
+    }
+
+    fn prepare_create(&self, set: &mut Object) {
+        let given = set.annotation(GENERATION).and_then(|text| text.parse::<i64>().ok());
+        set.set_annotation(GENERATION, &given.unwrap_or(1).max(1).to_string());
+    }
+
+    fn default(&self, set: &mut Object) {
+        if set.annotation(GENERATION).is_none() {
+            set.set_annotation(GENERATION, "0");
+        }
+        let Some(spec) = inner(set.fields_mut(), "spec") else { return };
+        let strategy = made(spec, "updateStrategy");
+        fill(strategy, "type", "RollingUpdate");
+        if strategy["type"] == "RollingUpdate" {
+            let rolling = made(strategy, "rollingUpdate");
+            fill(rolling, "maxUnavailable", 1);
+            fill(rolling, "maxSurge", 0);
+        }
+        fill(spec, "revisionHistoryLimit", 10);
+        default_template(spec);
+    }
+
+    fn prepare_update(&self, before: &Object, after: &mut Object) {
+        let count = before.annotation(GENERATION).and_then(|text| text.parse::<i64>().ok());
+        let template = |set: &Object| {
+            let mut template = set.get("/spec").cloned().unwrap_or_default();
+            if let Some(spec) = template.as_object_mut() {
+                default_template(spec);
+            }
+            template.get("template").cloned()
+        };
+        let (old, new) = (template(before), template(after));
+        let changed = !schema::same(TEMPLATE, old.as_ref(), new.as_ref());
+        let count = count.unwrap_or(1) + i64::from(changed);
+        after.set_annotation(GENERATION, &count.to_string());
+    }
+
+    fn first_status(&self, _: &Object) -> Option<Value> {
+        let fields = [
+            "currentNumberScheduled",
+            "numberMisscheduled",
+            "desiredNumberScheduled",
+            "numberReady",
+        ];
+        Some(fields.iter().map(|field| ((*field).to_owned(), json!(0))).collect())
+    }
+
+    fn validate(&self, set: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        check(set, causes);
+    }
+
+    fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        causes.unchanged(before, after, "/spec/selector");
+    }
+
+    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        check_status(before, after, "readyReplicas", causes);
+    }
+
+    fn spec_warnings(&self, object: &Object) -> Vec<String> {
+        pod::warnings(object, "/spec/template")
+    }
+
+    fn layout(&self) -> Layout {
+        LAYOUT
+    }
+}
+
+fn check(set: &Object, causes: &mut Causes) {
+    let spec = spec(set);
+    let path = Path::root("spec");
+    selector_and_template(&spec, &path, "daemonset", causes);
+    endless(&spec, &path, "DaemonSet", causes);
+    counts(&spec, &path, &["minReadySeconds", "revisionHistoryLimit"], causes);
+    let (path, empty) = (path.child("updateStrategy"), json!({}));
+    let strategy = spec.get("updateStrategy").unwrap_or(&empty);
+    match (text(strategy, "type"), strategy.get("rollingUpdate")) {
+        ("OnDelete", _) => {}
+        ("RollingUpdate", Some(rolling)) => {
+            check_rolling(rolling, &path.child("rollingUpdate"), causes);
+        }
+        ("RollingUpdate", None) => causes.required(&path.child("rollingUpdate"), ""),
+        _ => causes.supported(&path, Some(strategy), &["RollingUpdate", "OnDelete"]),
+    }
+}
+
+/// Either a new pod comes before the old one goes, or after.
+fn check_rolling(rolling: &Value, path: &Path, causes: &mut Causes) {
+    let (unavailable, surge) = (rolling.get("maxUnavailable"), rolling.get("maxSurge"));
+    share(unavailable, &path.child("maxUnavailable"), true, causes);
+    share(surge, &path.child("maxSurge"), true, causes);
+    match (is_none(unavailable), is_none(surge)) {
+        (false, false) => {
+            let said = surge.cloned().unwrap_or_default();
+            let why = "may not be set when maxUnavailable is non-zero";
+            causes.invalid(&path.child("maxSurge"), said, why);
+        }
+        (true, true) => {
+            causes.required(&path.child("maxUnavailable"), "cannot be 0 when maxSurge is 0");
+        }
+        _ => {}
+    }
+}
+
+const LAYOUT: Layout = Layout {
+    columns: &[
+        column("Name"),
+        number("Desired"),
+        number("Current"),
+        number("Ready"),
+        number("Up-to-date"),
+        number("Available"),
+        column("Node Selector"),
+        column("Age"),
+        wide("Containers"),
+        wide("Images"),
+        wide("Selector"),
+    ],
+    cells: |set, now| {
+        let status = |field: &str| int(set, &format!("/status/{field}")).into();
+        let pod = set.get("/spec/template/spec").cloned().unwrap_or_default();
+        let nodes: Vec<String> = entries(&pod, "nodeSelector")
+            .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or("")))
+            .collect();
+        vec![
+            name(set),
+            status("desiredNumberScheduled"),
+            status("currentNumberScheduled"),
+            status("numberReady"),
+            status("updatedNumberScheduled"),
+            status("numberAvailable"),
+            joined(&nodes, "<none>"),
+            age(set, now),
+            containers(set, "name"),
+            containers(set, "image"),
+            selector(set),
+        ]
+    },
+};
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::validate::error::words;
+
+    fn set(more: &Value) -> Object {
+        let labels = json!({"app": "log"});
+        let template = json!({
+            "metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "i"}]},
+        });
+        let selector = json!({"matchLabels": labels});
+        let mut value = json!({"spec": {"selector": selector, "template": template}});
+        json_patch::merge(&mut value, more);
+        let mut set = Object::from_value(value).expect("an object");
+        DaemonSets.prepare_create(&mut set);
+        DaemonSets.default(&mut set);
+        set
+    }
+
+    #[test]
+    fn a_pod_goes_before_or_after_the_next_but_not_both() {
+        let said = |unavailable: Value, surge: Value| {
+            let rolling = json!({"maxUnavailable": unavailable, "maxSurge": surge});
+            let strategy = json!({"type": "RollingUpdate", "rollingUpdate": rolling});
+            let set = set(&json!({"spec": {"updateStrategy": strategy}}));
+            words(check, set.as_value().clone())
+        };
+        assert_eq!(said(json!(1), json!(0)), Vec::<String>::new());
+        assert!(said(json!(0), json!("10%")).is_empty());
+        assert_eq!(said(json!(1), json!(1)).len(), 1);
+        assert_eq!(
+            said(json!(0), json!("0%")),
+            ["spec.updateStrategy.rollingUpdate.maxUnavailable: Required value: cannot be 0 when \
+              maxSurge is 0"]
+        );
+    }
+
+    #[test]
+    fn templates_are_counted() {
+        let before = set(&json!({}));
+        assert_eq!(before.annotation(GENERATION), Some("1"));
+        let mut same = before.clone();
+        same.remove("/metadata/annotations");
+        DaemonSets.prepare_update(&before, &mut same);
+        assert_eq!(same.annotation(GENERATION), Some("1"));
+        let mut other = before.clone();
+        other.set("/spec/template/spec/containers/0/image", "j");
+        DaemonSets.prepare_update(&before, &mut other);
+        assert_eq!(other.annotation(GENERATION), Some("2"));
+    }
+}

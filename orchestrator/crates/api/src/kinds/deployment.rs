@@ -1,0 +1,244 @@
+//! Deployments: replicated pods with rolling updates.
+
+use serde_json::Value;
+
+use super::workload::{
+    check_status, containers, counts, default_template, endless, int, is_none, name_warning,
+    selector, selector_and_template, share, spec,
+};
+use super::{Resource, Strategy, pod};
+use crate::defaults::{fill, inner, made};
+use crate::object::Object;
+use crate::table::{Layout, age, column, name, wide};
+use crate::validate::Limits;
+use crate::validate::error::{Causes, Path, text};
+
+pub(super) struct Deployments;
+
+impl Strategy for Deployments {
+    fn resource(&self) -> Resource {
+        Resource::new("apps", "Deployment", "deployments")
+            .short("deploy")
+            .category("all")
+            .with_generation()
+            .with_scale()
+            .with_status()
+    }
+
+    fn default(&self, deployment: &mut Object) {
+        let Some(spec) = inner(deployment.fields_mut(), "spec") else { return };
+        fill(spec, "replicas", 1);
+        fill(spec, "revisionHistoryLimit", 10);
+        fill(spec, "progressDeadlineSeconds", 600);
+        let strategy = made(spec, "strategy");
+        fill(strategy, "type", "RollingUpdate");
+        if strategy["type"] == "RollingUpdate" {
+            let rolling = made(strategy, "rollingUpdate");
+            fill(rolling, "maxUnavailable", "25%");
+            fill(rolling, "maxSurge", "25%");
+        }
+        default_template(spec);
+    }
+
+    /// Who reports on a Deployment does not relabel it.
+    fn kept_by_status(&self) -> &'static [&'static str] {
+        &["/spec", "/metadata/labels"]
+    }
+
+    /// Annotations are copied to the ReplicaSets, so the controller has work to do.
+    fn wishes_by_metadata(&self, before: &Object, after: &Object) -> bool {
+        before.get("/metadata/annotations") != after.get("/metadata/annotations")
+    }
+
+    fn validate(&self, deployment: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        check(deployment, causes);
+    }
+
+    fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        causes.unchanged(before, after, "/spec/selector");
+    }
+
+    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        check_status(before, after, "readyReplicas", causes);
+    }
+
+    fn warnings(&self, object: &Object) -> Vec<String> {
+        name_warning(object).into_iter().collect()
+    }
+
+    fn spec_warnings(&self, object: &Object) -> Vec<String> {
+        pod::warnings(object, "/spec/template")
+    }
+
+    fn layout(&self) -> Layout {
+        LAYOUT
+    }
+}
+
+fn check(object: &Object, causes: &mut Causes) {
+    let spec = spec(object);
+    let path = Path::root("spec");
+    counts(&spec, &path, &["replicas", "minReadySeconds", "revisionHistoryLimit"], causes);
+    selector_and_template(&spec, &path, "deployment", causes);
+    endless(&spec, &path, "ReplicaSet", causes);
+    if let Some(strategy) = spec.get("strategy") {
+        check_strategy(strategy, &path.child("strategy"), causes);
+    }
+    let seconds = |field: &str| spec.get(field).and_then(Value::as_i64);
+    if let Some(deadline) = seconds("progressDeadlineSeconds") {
+        let path = path.child("progressDeadlineSeconds");
+        causes.not_negative(&path, Some(&deadline.into()));
+        if deadline <= seconds("minReadySeconds").unwrap_or(0) {
+            causes.invalid(&path, deadline, "must be greater than minReadySeconds");
+        }
+    }
+}
+
+fn check_strategy(strategy: &Value, path: &Path, causes: &mut Causes) {
+    let rolling = strategy.get("rollingUpdate");
+    match text(strategy, "type") {
+        "Recreate" if rolling.is_some() => {
+            let why = "may not be specified when strategy `type` is 'Recreate'";
+            causes.forbidden(&path.child("rollingUpdate"), why);
+        }
+        "RollingUpdate" => {
+            if let Some(rolling) = rolling {
+                check_rolling(rolling, &path.child("rollingUpdate"), causes);
+            }
+        }
+        "Recreate" => {}
+        _ => causes.unsupported(path, strategy, &["Recreate", "RollingUpdate"]),
+    }
+}
+
+fn check_rolling(rolling: &Value, path: &Path, causes: &mut Causes) {
+    let (unavailable, surge) = (rolling.get("maxUnavailable"), rolling.get("maxSurge"));
+    share(unavailable, &path.child("maxUnavailable"), true, causes);
+    share(surge, &path.child("maxSurge"), false, causes);
+    if is_none(unavailable) && is_none(surge) {
+        let said = unavailable.cloned().unwrap_or(Value::Null);
+        causes.invalid(&path.child("maxUnavailable"), said, "may not be 0 when `maxSurge` is 0");
+    }
+}
+
+const LAYOUT: Layout = Layout {
+    columns: &[
+        column("Name"),
+        column("Ready"),
+        column("Up-to-date"),
+        column("Available"),
+        column("Age"),
+        wide("Containers"),
+        wide("Images"),
+        wide("Selector"),
+    ],
+    cells: |object, now| {
+        let ready = int(object, "/status/readyReplicas");
+        let wanted = int(object, "/spec/replicas");
+        vec![
+            name(object),
+            format!("{ready}/{wanted}").into(),
+            int(object, "/status/updatedReplicas").into(),
+            int(object, "/status/availableReplicas").into(),
+            age(object, now),
+            containers(object, "name"),
+            containers(object, "image"),
+            selector(object),
+        ]
+    },
+};
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::kinds;
+    use crate::table::shown;
+    use crate::validate::error::words;
+
+    fn said(spec: Value) -> Vec<String> {
+        words(check, json!({"spec": spec}))
+    }
+
+    fn template(app: &str) -> Value {
+        json!({
+            "metadata": {"labels": {"app": app}},
+            "spec": {"containers": [{"name": "a", "image": "i"}], "restartPolicy": "Always"},
+        })
+    }
+
+    #[test]
+    fn the_selector_must_match_the_template() {
+        let selector = json!({"matchLabels": {"app": "web"}});
+        let good = json!({"selector": selector.clone(), "template": template("web")});
+        assert!(said(good).is_empty());
+        assert_eq!(
+            said(json!({"selector": selector, "template": template("db")})),
+            [
+                "spec.template.metadata.labels: Invalid value: {\"app\":\"db\"}: `selector` does not \
+              match template `labels`"
+            ]
+        );
+        let neither = said(json!({"template": template("web")}));
+        assert_eq!(neither[0], "spec.selector: Required value");
+        assert!(neither[1].ends_with("`selector` does not match template `labels`"));
+    }
+
+    #[test]
+    fn a_rolling_update_must_be_able_to_roll() {
+        let rolling = |unavailable: Value, surge: Value| {
+            said(json!({
+                "selector": {"matchLabels": {"app": "web"}}, "template": template("web"),
+                "strategy": {"type": "RollingUpdate", "rollingUpdate": {
+                    "maxUnavailable": unavailable, "maxSurge": surge,
+                }},
+            }))
+        };
+        assert!(rolling(json!("25%"), json!(0)).is_empty());
+        assert_eq!(
+            rolling(json!(0), json!("0%")),
+            ["spec.strategy.rollingUpdate.maxUnavailable: Invalid value: 0: may not be 0 when \
+              `maxSurge` is 0"]
+        );
+        assert_eq!(rolling(json!("x"), json!(1)).len(), 1);
+        assert_eq!(rolling(json!(-1), json!(1)).len(), 1);
+    }
+
+    #[test]
+    fn a_bare_deployment_rolls() {
+        let mut object = Object::from_value(json!({"spec": {"replicas": 0}})).expect("an object");
+        Deployments.default(&mut object);
+        let wanted = json!({"spec": {
+            "replicas": 0, "revisionHistoryLimit": 10, "progressDeadlineSeconds": 600,
+            "strategy": {
+                "type": "RollingUpdate",
+                "rollingUpdate": {"maxUnavailable": "25%", "maxSurge": "25%"},
+            },
+        }});
+        assert_eq!(object.as_value(), &wanted);
+    }
+
+    #[test]
+    fn a_deployment_that_recreates_has_no_rolling_update() {
+        let value = json!({"spec": {"strategy": {"type": "Recreate"}}});
+        let mut object = Object::from_value(value).expect("an object");
+        Deployments.default(&mut object);
+        assert_eq!(object.get("/spec/strategy"), Some(&json!({"type": "Recreate"})));
+    }
+
+    #[test]
+    fn workloads_count_replicas() {
+        let deployment = json!({
+            "spec": {
+                "replicas": 3, "selector": {"matchLabels": {"app": "web"}},
+                "template": {"spec": {"containers": [{"name": "a", "image": "i:1"}]}},
+            },
+            "status": {"readyReplicas": 2, "updatedReplicas": 3, "availableReplicas": 2},
+        });
+        assert_eq!(
+            shown(&kinds::DEPLOYMENT, deployment),
+            json!(["x", "2/3", 3, 2, "5m", "a", "i:1", "app=web"])
+        );
+    }
+}

@@ -1,0 +1,345 @@
+//! Events: reports of something that happened, gone after an hour.
+//!
+//! They have two forms, of which the older one is stored: `v1`, and `events.k8s.io/v1`. These differ
+//! in the names of fields only.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::{EVENT, Kind, Resource, Strategy};
+use crate::object::Object;
+use crate::table::{Layout, column, name, wide};
+use crate::time;
+use crate::validate::error::{Causes, Path, integer, text};
+use crate::validate::{Limits, names};
+
+/// Fields by their names in `v1` and in `events.k8s.io/v1`.
+const NAMES: [(&str, &str); 7] = [
+    ("involvedObject", "regarding"),
+    ("message", "note"),
+    ("source", "deprecatedSource"),
+    ("firstTimestamp", "deprecatedFirstTimestamp"),
+    ("lastTimestamp", "deprecatedLastTimestamp"),
+    ("count", "deprecatedCount"),
+    ("reportingComponent", "reportingController"),
+];
+
+/// The form that is stored.
+pub(super) struct Events;
+
+impl Strategy for Events {
+    fn resource(&self) -> Resource {
+        Resource::new("", "Event", "events").short("ev")
+    }
+
+    fn creates_on_update(&self) -> bool {
+        true
+    }
+
+    fn validate(&self, event: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        check(event, causes);
+    }
+
+    fn check_name(&self, name: &str) -> Vec<String> {
+        names::path_segment(name)
+    }
+
+    fn validate_version(&self, _: Option<&Object>, event: &Object, causes: &mut Causes) {
+        check_reporter(event.as_value(), "reportingComponent", causes);
+    }
+
+    fn expires(&self) -> bool {
+        true
+    }
+
+    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
+        &[
+            ("involvedObject.kind", "/involvedObject/kind"),
+            ("involvedObject.namespace", "/involvedObject/namespace"),
+            ("involvedObject.name", "/involvedObject/name"),
+            ("involvedObject.uid", "/involvedObject/uid"),
+            ("involvedObject.apiVersion", "/involvedObject/apiVersion"),
+            ("involvedObject.resourceVersion", "/involvedObject/resourceVersion"),
+            ("involvedObject.fieldPath", "/involvedObject/fieldPath"),
+            ("reason", "/reason"),
+            ("reportingComponent", "/reportingComponent"),
+            ("source", "/source/component"),
+            ("type", "/type"),
+        ]
+    }
+
+    fn layout(&self) -> Layout {
+        LAYOUT
+    }
+}
+
+/// The same reports under the names of their own group.
+pub(super) struct EventsV1;
+
+impl Strategy for EventsV1 {
+    fn resource(&self) -> Resource {
+        Resource::new("events.k8s.io", "Event", "events").short("ev")
+    }
+
+    fn stored(&self) -> Option<&Kind> {
+        Some(&EVENT)
+    }
+
+    fn present(&self, event: Object) -> Object {
+        rename(event, "events.k8s.io/v1", NAMES.into_iter())
+    }
+
+    fn to_stored(&self, event: Object) -> Object {
+        rename(event, "v1", NAMES.into_iter().map(|(stored, own)| (own, stored)))
+    }
+
+    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
+        &[
+            ("regarding.kind", "/regarding/kind"),
+            ("regarding.namespace", "/regarding/namespace"),
+            ("regarding.name", "/regarding/name"),
+            ("regarding.uid", "/regarding/uid"),
+            ("regarding.apiVersion", "/regarding/apiVersion"),
+            ("regarding.resourceVersion", "/regarding/resourceVersion"),
+            ("regarding.fieldPath", "/regarding/fieldPath"),
+            ("reason", "/reason"),
+            ("reportingController", "/reportingController"),
+            ("type", "/type"),
+        ]
+    }
+
+    fn validate_version(&self, before: Option<&Object>, after: &Object, causes: &mut Causes) {
+        check_reporter(after.as_value(), "reportingController", causes);
+        match before {
+            Some(before) => check_change(before, after, causes),
+            None => check_new(after.as_value(), causes),
+        }
+        if let Some(series) = after
+            .get("/series")
+            .filter(|new| before.and_then(|old| old.get("/series")) != Some(new))
+        {
+            if integer(series, "count") < 2 {
+                causes.invalid(&Path::root("series.count"), "", "should be at least 2");
+            }
+            causes.needs(series, &["lastObservedTime"], &Path::root("series"));
+        }
+    }
+
+    fn layout(&self) -> Layout {
+        LAYOUT
+    }
+}
+
+fn rename(
+    mut event: Object,
+    api_version: &str,
+    names: impl Iterator<Item = (&'static str, &'static str)>,
+) -> Object {
+    let fields = event.fields_mut();
+    for (from, to) in names {
+        if let Some(value) = fields.remove(from) {
+            fields.insert(to.to_owned(), value);
+        }
+    }
+    fields.insert("apiVersion".into(), api_version.into());
+    event
+}
+
+/// An event stands in the namespace of what it is about.
+fn check(object: &Object, causes: &mut Causes) {
+    let involved = object.text("/involvedObject/namespace").unwrap_or("");
+    let own = object.namespace().unwrap_or("");
+    let is_timed = object.get("/eventTime").is_some();
+    let fits = match involved {
+        "" => own == "default" || (is_timed && own == "kube-system"),
+        _ => is_timed || involved == own,
+    };
+    if !fits {
+        let path = Path::root("involvedObject").child("namespace");
+        causes.invalid(&path, involved, "does not match event.namespace");
+    }
+}
+
+/// An event with an `eventTime` says who did what. `controller` is the version's name for the field.
+fn check_reporter(event: &Value, controller: &str, causes: &mut Causes) {
+    if event["eventTime"].is_null() {
+        return;
+    }
+    let (name, path) = (text(event, "reportingComponent"), Path::root(controller));
+    if name.is_empty() {
+        causes.required(&path, "");
+    }
+    causes.invalid_all(&path, name, names::qualified_name(name));
+    causes.needs(event, &["reportingInstance", "action", "reason"], &Path::root(""));
+    for (field, max) in
+        [("reportingInstance", 128), ("action", 128), ("reason", 128), ("message", 1024)]
+    {
+        if text(event, field).len() > max {
+            causes.invalid(&Path::root(field), "", &format!("can have at most {max} characters"));
+        }
+    }
+}
+
+/// In `events.k8s.io` a new event has none of the deprecated fields.
+fn check_new(event: &Value, causes: &mut Causes) {
+    causes.optional_name(&event["metadata"], "name", &Path::root("metadata"), names::dns_subdomain);
+    causes.needs(event, &["eventTime"], &Path::root(""));
+    let kind = text(event, "type");
+    if kind != "Normal" && kind != "Warning" {
+        causes.invalid(&Path::root("type"), "", &format!("has invalid value: {kind}"));
+    }
+    for field in ["firstTimestamp", "lastTimestamp", "count", "source"] {
+        if event.get(field).is_some_and(|value| *value != json!({})) {
+            causes.invalid(&Path::root(field), "", "needs to be unset");
+        }
+    }
+}
+
+/// In `events.k8s.io` only the series of an event changes.
+fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
+    let fields: BTreeSet<&String> = before.fields().keys().chain(after.fields().keys()).collect();
+    for field in fields.into_iter().filter(|field| *field != "metadata" && *field != "series") {
+        causes.unchanged_at(
+            before,
+            after,
+            &format!("/{field}"),
+            &field.replace("Component", "Controller"),
+        );
+    }
+}
+
+const LAYOUT: Layout = Layout {
+    columns: &[
+        column("Last Seen"),
+        column("Type"),
+        column("Reason"),
+        column("Object"),
+        wide("Subobject"),
+        wide("Source"),
+        column("Message"),
+        wide("First Seen"),
+        wide("Count"),
+        wide("Name"),
+    ],
+    cells,
+};
+
+/// The same for both forms of an event, whose fields have two names each.
+fn cells(event: &Object, now: Timestamp) -> Vec<Value> {
+    let text = |older: &str, newer: &str| {
+        let said = |pointer| event.text(pointer).filter(|text| !text.is_empty());
+        said(older).or_else(|| said(newer)).unwrap_or("").to_owned()
+    };
+    let involved =
+        |field: &str| text(&format!("/involvedObject/{field}"), &format!("/regarding/{field}"));
+    let since = |at: &str| time::parse(at).map(|at| time::age(at, now));
+    let unknown = || "<unknown>".to_owned();
+    let first = since(&text("/firstTimestamp", "/deprecatedFirstTimestamp"))
+        .or_else(|| since(&text("/eventTime", "/eventTime")))
+        .unwrap_or_else(unknown);
+    let last = since(&text("/series/lastObservedTime", "/lastTimestamp"))
+        .or_else(|| since(&text("/lastTimestamp", "/deprecatedLastTimestamp")))
+        .unwrap_or_else(|| first.clone());
+    let count = ["/series/count", "/count", "/deprecatedCount"]
+        .into_iter()
+        .find_map(|pointer| event.int(pointer).filter(|count| *count > 0));
+    let source = [
+        text("/source/component", "/deprecatedSource/component"),
+        text("/source/host", "/deprecatedSource/host"),
+    ];
+    let reporter = [
+        text("/reportingComponent", "/reportingController"),
+        text("/reportingInstance", "/reportingInstance"),
+    ];
+    let mut source: Vec<String> = source
+        .into_iter()
+        .zip(reporter)
+        .map(|(old, new)| if old.is_empty() { new } else { old })
+        .collect();
+    source.pop_if(|instance| instance.is_empty());
+    vec![
+        last.into(),
+        text("/type", "/type").into(),
+        text("/reason", "/reason").into(),
+        format!("{}/{}", involved("kind").to_lowercase(), involved("name"))
+            .trim_end_matches('/')
+            .into(),
+        involved("fieldPath").into(),
+        source.join(", ").into(),
+        text("/message", "/note").trim().into(),
+        first.into(),
+        json!(count.unwrap_or(1)),
+        name(event),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kinds::EVENT_V1;
+    use crate::table::shown;
+    use crate::validate::error::fields;
+
+    #[test]
+    fn an_event_survives_the_trip() {
+        let event = json!({
+            "apiVersion": "v1", "kind": "Event", "message": "hello", "reason": "Started",
+            "involvedObject": {"kind": "Pod"}, "count": 2,
+        });
+        let stored = Object::from_value(event).expect("an object");
+        let shown = EventsV1.present(stored.clone());
+        assert_eq!(shown.text("/note"), Some("hello"));
+        assert_eq!(shown.api_version(), "events.k8s.io/v1");
+        assert_eq!(EventsV1.to_stored(shown), stored);
+    }
+
+    #[test]
+    fn events_stand_beside_what_they_are_about() {
+        let here = json!({
+            "metadata": {"namespace": "a"}, "involvedObject": {"namespace": "a", "name": "p"},
+        });
+        assert!(fields(check, here).is_empty());
+        let node = json!({"metadata": {"namespace": "default"}, "involvedObject": {"name": "n"}});
+        assert!(fields(check, node).is_empty());
+        let there = json!({
+            "metadata": {"namespace": "a"}, "involvedObject": {"namespace": "b", "name": "p"},
+        });
+        assert_eq!(fields(check, there), ["involvedObject.namespace"]);
+    }
+
+    #[test]
+    fn events_read_alike_in_both_forms() {
+        let older = json!({
+            "type": "Normal", "reason": "Started", "message": " up ",
+            "involvedObject": {"kind": "Pod", "name": "p", "fieldPath": "spec.containers{a}"},
+            "firstTimestamp": "2026-01-01T00:00:00Z", "lastTimestamp": "2026-01-01T00:04:30Z",
+            "count": 4, "source": {"component": "kubelet", "host": "n1"},
+        });
+        assert_eq!(
+            shown(&EVENT, older),
+            json!([
+                "30s",
+                "Normal",
+                "Started",
+                "pod/p",
+                "spec.containers{a}",
+                "kubelet, n1",
+                "up",
+                "5m",
+                4,
+                "x"
+            ])
+        );
+        let newer = json!({
+            "type": "Normal", "reason": "Started", "note": "up",
+            "regarding": {"kind": "Pod", "name": "p"},
+            "eventTime": "2026-01-01T00:04:00.000000Z", "reportingController": "scheduler",
+        });
+        assert_eq!(
+            shown(&EVENT_V1, newer),
+            json!(["60s", "Normal", "Started", "pod/p", "", "scheduler", "up", "60s", 1, "x"])
+        );
+    }
+}

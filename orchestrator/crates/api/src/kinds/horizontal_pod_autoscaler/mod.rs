@@ -1,0 +1,141 @@
+//! HorizontalPodAutoscalers: as many pods as their load asks for.
+//!
+//! They have two versions, of which the newer one is stored. `v1` knows one measure only, the use of
+//! processors; there the rest stands in annotations (see [`v1`]).
+
+mod columns;
+mod v1;
+mod validate;
+
+use serde_json::{Value, json};
+
+use super::{HORIZONTAL_POD_AUTOSCALER, Kind, Resource, Strategy};
+use crate::defaults::{Fields, fill, fill_unset, inner, made};
+use crate::object::Object;
+use crate::table::Layout;
+use crate::validate::Limits;
+use crate::validate::error::{Causes, Path};
+
+/// The form that is stored.
+pub(super) struct HorizontalPodAutoscalers;
+
+fn resource() -> Resource {
+    Resource::new("autoscaling", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
+        .short("hpa")
+        .category("all")
+        .with_generation()
+}
+
+impl Strategy for HorizontalPodAutoscalers {
+    fn resource(&self) -> Resource {
+        resource().version("v2").with_status()
+    }
+
+    fn default(&self, autoscaler: &mut Object) {
+        let Some(spec) = inner(autoscaler.fields_mut(), "spec") else { return };
+        fill(spec, "minReplicas", 1);
+        if spec.get("metrics").and_then(Value::as_array).is_none_or(Vec::is_empty) {
+            spec.insert("metrics".into(), json!([processor_use(USE_PERCENT)]));
+        }
+        if let Some(behavior) = inner(spec, "behavior") {
+            let pods = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
+            let double = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
+            let up = made(behavior, "scaleUp");
+            fill(up, "stabilizationWindowSeconds", 0);
+            rules(up, json!([pods, double]));
+            rules(made(behavior, "scaleDown"), json!([double]));
+        }
+    }
+
+    fn first_status(&self, _: &Object) -> Option<Value> {
+        Some(json!({"desiredReplicas": 0, "currentMetrics": null}))
+    }
+
+    fn validate(&self, scaler: &Object, before: Option<&Object>, _: Limits, causes: &mut Causes) {
+        validate::check(scaler, before, causes);
+    }
+
+    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+        let path = Path::root("status");
+        for (nth, condition) in after.items("/status/conditions").iter().enumerate() {
+            let path = path.child("conditions").item(nth).child("observedGeneration");
+            causes.not_negative(&path, condition.get("observedGeneration"));
+        }
+        for field in ["currentReplicas", "desiredReplicas"] {
+            causes.not_negative(&path.child(field), after.get(&format!("/status/{field}")));
+        }
+    }
+
+    fn layout(&self) -> Layout {
+        columns::LAYOUT
+    }
+}
+
+/// The share of the requested processors that pods use when nothing is said.
+const USE_PERCENT: i64 = 80;
+
+/// The metric for a share of the requested processors.
+fn processor_use(percent: i64) -> Value {
+    let target = json!({"type": "Utilization", "averageUtilization": percent});
+    json!({"type": "Resource", "resource": {"name": "cpu", "target": target}})
+}
+
+fn rules(rules: &mut Fields, policies: Value) {
+    fill_unset(rules, "selectPolicy", "Max");
+    fill(rules, "policies", policies);
+}
+
+/// The older form.
+pub(super) struct HorizontalPodAutoscalersV1;
+
+impl Strategy for HorizontalPodAutoscalersV1 {
+    fn resource(&self) -> Resource {
+        resource().with_status()
+    }
+
+    fn stored(&self) -> Option<&Kind> {
+        Some(&HORIZONTAL_POD_AUTOSCALER)
+    }
+
+    fn present(&self, autoscaler: Object) -> Object {
+        v1::from_v2(autoscaler)
+    }
+
+    fn to_stored(&self, autoscaler: Object) -> Object {
+        v1::to_v2(autoscaler)
+    }
+
+    fn default(&self, autoscaler: &mut Object) {
+        if let Some(spec) = inner(autoscaler.fields_mut(), "spec") {
+            fill(spec, "minReplicas", 1);
+        }
+    }
+
+    fn layout(&self) -> Layout {
+        columns::LAYOUT_V1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_open_is_filled_in_as_kubernetes_does() {
+        let spec = json!({"maxReplicas": 3, "behavior": {"scaleDown": {"selectPolicy": "Min"}}});
+        let mut autoscaler = Object::from_value(json!({"spec": spec})).expect("an object");
+        HorizontalPodAutoscalers.default(&mut autoscaler);
+        let double = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
+        let wanted = json!({
+            "minReplicas": 1, "maxReplicas": 3, "metrics": [processor_use(80)],
+            "behavior": {
+                "scaleUp": {
+                    "stabilizationWindowSeconds": 0, "selectPolicy": "Max",
+                    "policies": [{"type": "Pods", "value": 4, "periodSeconds": 15}, double],
+                },
+                "scaleDown": {"selectPolicy": "Min", "policies": [double]},
+            },
+        });
+        assert_eq!(autoscaler.get("/spec"), Some(&wanted));
+    }
+}

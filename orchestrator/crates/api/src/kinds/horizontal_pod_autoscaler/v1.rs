@@ -1,0 +1,393 @@
+//! The form of `autoscaling/v1`.
+//!
+//! It has fields for one measure, the use of processors. All others, how to scale, and what the
+//! controller says of them stand in annotations, as JSON. So nothing is lost on the way, and who
+//! writes this form can say everything.
+
+use serde_json::{Map, Value, json};
+
+use super::{USE_PERCENT, processor_use};
+use crate::object::{Object, escape};
+use crate::schema;
+
+const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
+const STATUSES: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
+const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
+const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
+/// Of older versions.
+const TOLERANCES: [&str; 2] = [
+    "autoscaling.alpha.kubernetes.io/scale-down-tolerance",
+    "autoscaling.alpha.kubernetes.io/scale-up-tolerance",
+];
+
+/// Where the fields of a metric stand in the two forms.
+struct Source {
+    /// The field for this type of metric.
+    name: &'static str,
+    /// Each field here, and a pointer to it in the newer form.
+    fields: &'static [(&'static str, &'static str)],
+    /// A quantity that is always there, zero when nothing is said.
+    always: Option<&'static str>,
+}
+
+const WISHES: [Source; 5] = [
+    Source {
+        name: "object",
+        fields: &[
+            ("target", "/describedObject"),
+            ("metricName", "/metric/name"),
+            ("selector", "/metric/selector"),
+            ("targetValue", "/target/value"),
+            ("averageValue", "/target/averageValue"),
+        ],
+        always: Some("targetValue"),
+    },
+    Source {
+        name: "pods",
+        fields: &[
+            ("metricName", "/metric/name"),
+            ("selector", "/metric/selector"),
+            ("targetAverageValue", "/target/averageValue"),
+        ],
+        always: Some("targetAverageValue"),
+    },
+    Source {
+        name: "resource",
+        fields: &[
+            ("name", "/name"),
+            ("targetAverageUtilization", "/target/averageUtilization"),
+            ("targetAverageValue", "/target/averageValue"),
+        ],
+        always: None,
+    },
+    Source {
+        name: "containerResource",
+        fields: &[
+            ("name", "/name"),
+            ("container", "/container"),
+            ("targetAverageUtilization", "/target/averageUtilization"),
+            ("targetAverageValue", "/target/averageValue"),
+        ],
+        always: None,
+    },
+    Source {
+        name: "external",
+        fields: &[
+            ("metricName", "/metric/name"),
+            ("metricSelector", "/metric/selector"),
+            ("targetValue", "/target/value"),
+            ("targetAverageValue", "/target/averageValue"),
+        ],
+        always: None,
+    },
+];
+
+const MEASURED: [Source; 5] = [
+    Source {
+        name: "object",
+        fields: &[
+            ("target", "/describedObject"),
+            ("metricName", "/metric/name"),
+            ("selector", "/metric/selector"),
+            ("currentValue", "/current/value"),
+            ("averageValue", "/current/averageValue"),
+        ],
+        always: Some("currentValue"),
+    },
+    Source {
+        name: "pods",
+        fields: &[
+            ("metricName", "/metric/name"),
+            ("selector", "/metric/selector"),
+            ("currentAverageValue", "/current/averageValue"),
+        ],
+        always: Some("currentAverageValue"),
+    },
+    Source {
+        name: "resource",
+        fields: &[
+            ("name", "/name"),
+            ("currentAverageUtilization", "/current/averageUtilization"),
+            ("currentAverageValue", "/current/averageValue"),
+        ],
+        always: Some("currentAverageValue"),
+    },
+    Source {
+        name: "containerResource",
+        fields: &[
+            ("name", "/name"),
+            ("container", "/container"),
+            ("currentAverageUtilization", "/current/averageUtilization"),
+            ("currentAverageValue", "/current/averageValue"),
+        ],
+        always: Some("currentAverageValue"),
+    },
+    Source {
+        name: "external",
+        fields: &[
+            ("metricName", "/metric/name"),
+            ("metricSelector", "/metric/selector"),
+            ("currentValue", "/current/value"),
+            ("currentAverageValue", "/current/averageValue"),
+        ],
+        always: Some("currentValue"),
+    },
+];
+
+/// From the form that is stored.
+pub(super) fn from_v2(mut autoscaler: Object) -> Object {
+    let mut take = |pointer: &str| match autoscaler.remove(pointer) {
+        Some(Value::Array(items)) => items,
+        _ => Vec::new(),
+    };
+    let (metrics, statuses) = (take("/spec/metrics"), take("/status/currentMetrics"));
+    let conditions = take("/status/conditions");
+    let behavior = autoscaler.remove("/spec/behavior");
+    forget_annotations(&mut autoscaler);
+    autoscaler.set("/apiVersion", "autoscaling/v1");
+
+    let wished = |metric: &Value| use_of_processors(metric, "/resource/target").cloned();
+    if let Some(percent) = metrics.iter().find_map(wished) {
+        autoscaler.set("/spec/targetCPUUtilizationPercentage", percent);
+    }
+    let others = metrics.iter().filter(|metric| wished(metric).is_none());
+    annotate(&mut autoscaler, METRICS, others.map(|metric| older(metric, &WISHES)).collect());
+    if let Some(behavior) = behavior {
+        autoscaler
+            .set_annotation(BEHAVIOR, &recased(&behavior, char::to_ascii_uppercase).to_string());
+    }
+    if autoscaler.get("/status").is_some() {
+        let measured = |metric| use_of_processors(metric, "/resource/current").cloned();
+        if let Some(percent) = statuses.iter().rev().find_map(measured) {
+            autoscaler.set("/status/currentCPUUtilizationPercentage", percent);
+        }
+        for field in ["/status/currentReplicas", "/status/desiredReplicas"] {
+            if autoscaler.get(field).is_none() {
+                autoscaler.set(field, 0);
+            }
+        }
+    }
+    let statuses = statuses.iter().map(|metric| older(metric, &MEASURED)).collect();
+    annotate(&mut autoscaler, STATUSES, statuses);
+    annotate(&mut autoscaler, CONDITIONS, conditions);
+    autoscaler
+}
+
+/// Into the form that is stored. An annotation that cannot be read says nothing.
+pub(super) fn to_v2(mut autoscaler: Object) -> Object {
+    let read = |name: &str| serde_json::from_str(autoscaler.annotation(name)?).ok();
+    let metrics = read(METRICS).and_then(|all| newer_all(&all, &WISHES, "MetricSpec"));
+    let statuses = read(STATUSES).and_then(|all| newer_all(&all, &MEASURED, "MetricStatus"));
+    let conditions = read(CONDITIONS).and_then(|all: Value| {
+        let all = all.as_array()?.iter();
+        all.map(|one| sound(one.clone(), "HorizontalPodAutoscalerCondition")).collect()
+    });
+    let behavior = read(BEHAVIOR).and_then(|all: Value| {
+        let behavior = recased(&all, char::to_ascii_lowercase);
+        sound(behavior, "HorizontalPodAutoscalerBehavior").filter(|all| *all != json!({}))
+    });
+    forget_annotations(&mut autoscaler);
+    autoscaler.set("/apiVersion", "autoscaling/v2");
+
+    let percent = autoscaler.remove("/spec/targetCPUUtilizationPercentage");
+    let percent = percent.as_ref().and_then(Value::as_i64);
+    let mut metrics: Vec<Value> = metrics.unwrap_or_default();
+    metrics.extend(percent.map(processor_use));
+    if metrics.is_empty() {
+        metrics.push(processor_use(USE_PERCENT));
+    }
+    autoscaler.set("/spec/metrics", metrics);
+    if let Some(behavior) = behavior {
+        autoscaler.set("/spec/behavior", behavior);
+    }
+    let measured = autoscaler.remove("/status/currentCPUUtilizationPercentage").map(|percent| {
+        let current = json!({"averageUtilization": percent});
+        vec![json!({"type": "Resource", "resource": {"name": "cpu", "current": current}})]
+    });
+    let status: [(_, Option<Vec<Value>>); 2] =
+        [("currentMetrics", statuses.or(measured)), ("conditions", conditions)];
+    for (field, value) in status {
+        if let Some(value) = value {
+            autoscaler.set(&format!("/status/{field}"), value);
+        }
+    }
+    autoscaler
+}
+
+/// The share in percent, if a metric is the one that this form has a field for.
+fn use_of_processors<'a>(metric: &'a Value, place: &str) -> Option<&'a Value> {
+    let is_cpu = metric.pointer("/resource/name").is_some_and(|name| name == "cpu");
+    let percent = metric.pointer(place)?.get("averageUtilization");
+    percent.filter(|_| is_cpu && metric["type"] == "Resource")
+}
+
+fn annotate(autoscaler: &mut Object, name: &str, items: Vec<Value>) {
+    if !items.is_empty() {
+        autoscaler.set_annotation(name, &Value::from(items).to_string());
+    }
+}
+
+fn forget_annotations(autoscaler: &mut Object) {
+    for name in [METRICS, STATUSES, CONDITIONS, BEHAVIOR].into_iter().chain(TOLERANCES) {
+        autoscaler.remove(&format!("/metadata/annotations/{}", escape(name)));
+    }
+    if autoscaler.get("/metadata/annotations") == Some(&json!({})) {
+        autoscaler.remove("/metadata/annotations");
+    }
+}
+
+/// A metric in the form of this version.
+fn older(metric: &Value, sources: &[Source]) -> Value {
+    let mut made = json!({"type": metric["type"]});
+    for source in sources {
+        let Some(said) = metric.get(source.name) else { continue };
+        let fields = source.fields.iter();
+        let fields =
+            fields.filter_map(|(own, place)| Some(((*own).into(), said.pointer(place)?.clone())));
+        let mut fields: Map<String, Value> = fields.collect();
+        if let Some(always) = source.always {
+            fields.entry(always).or_insert_with(|| "0".into());
+        }
+        made[source.name] = fields.into();
+    }
+    made
+}
+
+/// The metrics of an annotation in the form that is stored; nothing if one of them is none.
+fn newer_all(metrics: &Value, sources: &[Source], definition: &str) -> Option<Vec<Value>> {
+    metrics.as_array()?.iter().map(|one| sound(newer(one, sources)?, definition)).collect()
+}
+
+fn newer(metric: &Value, sources: &[Source]) -> Option<Value> {
+    let mut made = json!({"type": metric.get("type")?});
+    for source in sources {
+        let Some(said) = metric.get(source.name) else { continue };
+        let mut newer = Object::from_value(json!({}))?;
+        for (own, place) in source.fields {
+            if let Some(value) = said.get(own) {
+                newer.set(place, value.clone());
+            }
+        }
+        if newer.get("/target").is_some() {
+            complete_target(source.name, &mut newer);
+        }
+        made[source.name] = newer.into_value();
+    }
+    Some(made)
+}
+
+/// Says how a target is measured, which follows from the fields that it has.
+fn complete_target(source: &str, metric: &mut Object) {
+    let has = |field: &str| metric.get(&format!("/target/{field}")).is_some();
+    let kind = match source {
+        "object" if !has("averageValue") => "Value",
+        "resource" | "containerResource" if has("averageUtilization") => "Utilization",
+        "external" if has("value") => "Value",
+        _ => "AverageValue",
+    };
+    if source == "object" && has("averageValue") && metric.text("/target/value") == Some("0") {
+        // It stands there only because this form cannot leave it out.
+        metric.remove("/target/value");
+    }
+    metric.set("/target/type", kind);
+}
+
+/// A value of a definition of the newer form, unless it is of a wrong type.
+fn sound(mut value: Value, definition: &str) -> Option<Value> {
+    let definition = format!("io.k8s.api.autoscaling.v2.{definition}");
+    schema::unknown_fields(&definition, &mut value).ok()?;
+    Some(value)
+}
+
+/// The same with the first letter of every field changed: behaviour is annotated with the names that
+/// Kubernetes' own code has for it.
+fn recased(value: &Value, change: fn(&char) -> char) -> Value {
+    match value {
+        Value::Object(fields) => {
+            let renamed = |(name, value): (&String, &Value)| {
+                let mut letters = name.chars();
+                let first = letters.next().map(|letter| change(&letter));
+                (first.into_iter().chain(letters).collect(), recased(value, change))
+            };
+            Value::Object(fields.iter().map(renamed).collect())
+        }
+        Value::Array(items) => items.iter().map(|item| recased(item, change)).collect(),
+        other => other.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn object(value: Value) -> Object {
+        Object::from_value(value).expect("an object")
+    }
+
+    fn stored() -> Object {
+        let named = json!({"name": "requests", "selector": {"matchLabels": {"a": "b"}}});
+        let service = json!({"kind": "Service", "name": "s", "apiVersion": "v1"});
+        object(json!({
+            "apiVersion": "autoscaling/v2",
+            "metadata": {"name": "a", "annotations": {"own": "1"}},
+            "spec": {
+                "maxReplicas": 3,
+                "metrics": [
+                    {"type": "Object", "object": {
+                        "describedObject": service, "metric": named,
+                        "target": {"type": "Value", "value": "10"},
+                    }},
+                    {"type": "Object", "object": {
+                        "describedObject": service, "metric": {"name": "m"},
+                        "target": {"type": "AverageValue", "averageValue": "10"},
+                    }},
+                    {"type": "Pods", "pods": {
+                        "metric": named, "target": {"type": "AverageValue", "averageValue": "1k"},
+                    }},
+                    {"type": "Resource", "resource": {
+                        "name": "memory", "target": {"type": "AverageValue", "averageValue": "1Gi"},
+                    }},
+                    {"type": "ContainerResource", "containerResource": {
+                        "name": "cpu", "container": "c",
+                        "target": {"type": "Utilization", "averageUtilization": 60},
+                    }},
+                    {"type": "External", "external": {
+                        "metric": named, "target": {"type": "Value", "value": "30"},
+                    }},
+                    processor_use(50),
+                ],
+                "behavior": {"scaleDown": {"policies": [{"type": "Pods", "value": 1, "periodSeconds": 60}]}},
+            },
+            "status": {
+                "currentReplicas": 1, "desiredReplicas": 2,
+                "currentMetrics": [{"type": "Resource", "resource": {
+                    "name": "cpu", "current": {"averageUtilization": 40, "averageValue": "4m"},
+                }}],
+                "conditions": [{"type": "AbleToScale", "status": "True"}],
+            },
+        }))
+    }
+
+    #[test]
+    fn nothing_is_lost_on_the_way() {
+        let older = from_v2(stored());
+        assert_eq!(older.int("/spec/targetCPUUtilizationPercentage"), Some(50));
+        assert_eq!(older.int("/status/currentCPUUtilizationPercentage"), Some(40));
+        assert_eq!(older.annotations().count(), 5);
+        assert!(older.annotation(BEHAVIOR).is_some_and(|all| all.contains("\"PeriodSeconds\":60")));
+        assert_eq!(to_v2(older), stored());
+    }
+
+    #[test]
+    fn an_annotation_that_cannot_be_read_says_nothing() {
+        for text in ["", "{", "[1]", "[{\"type\":\"Pods\",\"pods\":{\"metricName\":1}}]"] {
+            let mut older = object(json!({"spec": {"maxReplicas": 3}}));
+            older.set_annotation(METRICS, text);
+            older.set_annotation(BEHAVIOR, text);
+            let newer = to_v2(older);
+            assert_eq!(newer.items("/spec/metrics"), [processor_use(80)], "{text}");
+            assert_eq!(newer.get("/spec/behavior"), None);
+            assert_eq!(newer.get("/metadata/annotations"), None);
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Leases: claims that must be renewed, for heartbeats and leadership.
+
+use serde_json::Value;
+
+use super::{Resource, Strategy};
+use crate::object::Object;
+use crate::table::{Layout, age, column, name};
+use crate::validate::Limits;
+use crate::validate::error::{Causes, Path};
+
+pub(super) struct Leases;
+
+impl Strategy for Leases {
+    fn resource(&self) -> Resource {
+        Resource::new("coordination.k8s.io", "Lease", "leases")
+    }
+
+    fn creates_on_update(&self) -> bool {
+        true
+    }
+
+    fn updates_unconditionally(&self) -> bool {
+        false
+    }
+
+    fn validate(&self, lease: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        let Some(spec) = lease.get("/spec") else { return };
+        let path = Path::root("spec");
+        if let Some(seconds) = spec.get("leaseDurationSeconds").and_then(Value::as_i64)
+            && seconds <= 0
+        {
+            causes.invalid(&path.child("leaseDurationSeconds"), seconds, "must be greater than 0");
+        }
+        causes.not_negative(&path.child("leaseTransitions"), spec.get("leaseTransitions"));
+    }
+
+    fn layout(&self) -> Layout {
+        LAYOUT
+    }
+}
+
+const LAYOUT: Layout = Layout {
+    columns: &[column("Name"), column("Holder"), column("Age")],
+    cells: |object, now| {
+        let holder = object.text("/spec/holderIdentity").unwrap_or("");
+        vec![name(object), holder.into(), age(object, now)]
+    },
+};

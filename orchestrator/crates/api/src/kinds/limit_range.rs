@@ -1,0 +1,235 @@
+//! `LimitRanges`: how little and how much one pod, container or claim of a namespace may ask for.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::{Resource, Strategy, pod, resource_quota};
+use crate::defaults::{Fields, each, inner, made};
+use crate::object::Object;
+use crate::quantity::Quantity;
+use crate::table::{CREATED, Layout};
+use crate::validate::error::{Causes, Path, entries, items, text};
+use crate::validate::{Limits, names};
+
+const AMOUNTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
+
+pub(super) struct LimitRanges;
+
+impl Strategy for LimitRanges {
+    fn resource(&self) -> Resource {
+        Resource::new("", "LimitRange", "limitranges").short("limits")
+    }
+
+    /// A default limit is the largest there may be, a default request the default limit.
+    fn default(&self, range: &mut Object) {
+        let Some(spec) = inner(range.fields_mut(), "spec") else { return };
+        for limit in each(spec, "limits") {
+            AMOUNTS.iter().for_each(|amounts| pod::round(limit, amounts));
+            if limit.get("type").is_some_and(|kind| kind == "Container") {
+                for (field, from) in
+                    [("default", "max"), ("defaultRequest", "default"), ("defaultRequest", "min")]
+                {
+                    complete(limit, field, from);
+                }
+            }
+        }
+    }
+
+    fn validate(&self, range: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        check(range, causes);
+    }
+
+    fn creates_on_update(&self) -> bool {
+        true
+    }
+
+    fn layout(&self) -> Layout {
+        CREATED
+    }
+}
+
+fn complete(limit: &mut Fields, field: &str, from: &str) {
+    let Some(Value::Object(from)) = limit.get(from).cloned() else { return };
+    let amounts = made(limit, field);
+    for (name, amount) in from {
+        amounts.entry(name).or_insert(amount);
+    }
+}
+
+fn check(range: &Object, causes: &mut Causes) {
+    let Some(spec) = range.get("/spec") else { return };
+    let mut seen = BTreeSet::new();
+    for (path, limit) in items(spec, "limits", &Path::root("spec")) {
+        let (kind, field) = (text(limit, "type"), path.child("type"));
+        let wrong = names::qualified_name(kind);
+        if wrong.is_empty()
+            && !kind.contains('/')
+            && !matches!(kind, "Pod" | "Container" | "PersistentVolumeClaim")
+        {
+            causes.invalid(&field, kind, "must be a standard limit type or fully qualified");
+        }
+        causes.invalid_all(&field, kind, wrong);
+        if !seen.insert(kind) {
+            causes.duplicate(&field, kind);
+        }
+        check_limit(limit, kind, &path, causes);
+    }
+}
+
+fn check_limit(limit: &Value, kind: &str, path: &Path, causes: &mut Causes) {
+    let mut resources = BTreeSet::new();
+    for field in AMOUNTS {
+        if kind == "Pod" && field.starts_with("default") {
+            if entries(limit, field).next().is_some() {
+                causes.forbidden(&path.child(field), "may not be specified when `type` is 'Pod'");
+            }
+            continue;
+        }
+        for (name, _) in entries(limit, field) {
+            resources.insert(name.as_str());
+            let path = path.child(field).key(name);
+            if matches!(kind, "Pod" | "Container") {
+                pod::resource_name(name, &path, causes);
+            } else {
+                causes.invalid_all(&path, name, resource_quota::resource_name(name));
+            }
+        }
+    }
+    let bounds = ["/min/storage", "/max/storage"];
+    if kind == "PersistentVolumeClaim" && bounds.iter().all(|one| limit.pointer(one).is_none()) {
+        let why = "either minimum or maximum storage value is required, but neither was provided";
+        causes.required(&path.child("limits"), why);
+    }
+    resources.into_iter().for_each(|resource| compare(limit, resource, path, causes));
+}
+
+/// The amounts of one resource must fit each other.
+fn compare(limit: &Value, resource: &str, path: &Path, causes: &mut Causes) {
+    let said = |field: &str| limit.get(field)?.get(resource);
+    let amount = |field: &str| said(field).and_then(Quantity::from_json);
+    let words = |field: &str| match said(field) {
+        Some(Value::String(text)) => text.clone(),
+        other => other.map(Value::to_string).unwrap_or_default(),
+    };
+    // The smaller, the larger, the field that is blamed, the value that is shown, and their names.
+    let order = [
+        ("min", "max", "min", "min", "min value", "max value"),
+        (
+            "min",
+            "defaultRequest",
+            "defaultRequest",
+            "defaultRequest",
+            "min value",
+            "default request value",
+        ),
+        (
+            "defaultRequest",
+            "max",
+            "defaultRequest",
+            "defaultRequest",
+            "default request value",
+            "max value",
+        ),
+        (
+            "defaultRequest",
+            "default",
+            "defaultRequest",
+            "defaultRequest",
+            "default request value",
+            "default limit value",
+        ),
+        ("min", "default", "default", "min", "min value", "default value"),
+        ("default", "max", "default", "max", "default value", "max value"),
+    ];
+    for (small, large, field, shown, first, second) in order {
+        if let (Some(smaller), Some(larger)) = (amount(small), amount(large))
+            && smaller > larger
+        {
+            let why = format!("{first} {} is greater than {second} {}", words(small), words(large));
+            causes.invalid(&path.child(field).key(resource), words(shown), &why);
+        }
+    }
+    let field = path.child("maxLimitRequestRatio").key(resource);
+    ratio(amount, &words("maxLimitRequestRatio"), &field, causes);
+    if !pod::overcommits(resource)
+        && let (Some(default), Some(request)) = (amount("default"), amount("defaultRequest"))
+        && default != request
+    {
+        let why = format!(
+            "default value {} must equal to defaultRequest value {} in {resource}",
+            words("default"),
+            words("defaultRequest")
+        );
+        causes.invalid(&path.child("defaultRequest").key(resource), words("defaultRequest"), &why);
+    }
+}
+
+/// How much larger a limit may be than its request.
+fn ratio(amount: impl Fn(&str) -> Option<Quantity>, said: &str, path: &Path, causes: &mut Causes) {
+    let Some(ratio) = amount("maxLimitRequestRatio") else { return };
+    if ratio < Quantity::from_units(1) {
+        causes.invalid(path, said, &format!("ratio {said} is less than 1"));
+    }
+    if let (Some(min), Some(max)) = (amount("min"), amount("max")) {
+        #[expect(clippy::cast_precision_loss, reason = "amounts are compared as upstream does")]
+        let [ratio, min, max] = [ratio, min, max].map(|amount| amount.milli() as f64);
+        if ratio / 1000.0 > max / min {
+            let why = format!("ratio {said} is greater than max/min = {:.6}", max / min);
+            causes.invalid(path, said, &why);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::validate::error::words;
+
+    #[test]
+    fn defaults_follow_from_bounds() {
+        let limit = json!({"type": "Container", "max": {"cpu": "2"}, "min": {"memory": "1Mi"}});
+        let mut range =
+            Object::from_value(json!({"spec": {"limits": [limit]}})).expect("an object");
+        LimitRanges.default(&mut range);
+        assert_eq!(range.get("/spec/limits/0/default"), Some(&json!({"cpu": "2"})));
+        let requests = json!({"cpu": "2", "memory": "1Mi"});
+        assert_eq!(range.get("/spec/limits/0/defaultRequest"), Some(&requests));
+    }
+
+    #[test]
+    fn bounds_fit_each_other() {
+        let said = |limit: Value| {
+            let all = words(check, json!({"spec": {"limits": [limit]}}));
+            all.iter().map(|one| one.replace("spec.limits[0].", "")).collect::<Vec<_>>()
+        };
+        let fine = json!({"type": "Pod", "min": {"cpu": "1"}, "max": {"cpu": "2"}});
+        assert!(said(fine).is_empty());
+        assert_eq!(
+            said(json!({"type": "Container", "min": {"cpu": "2"}, "max": {"cpu": "1"}})),
+            ["min[cpu]: Invalid value: \"2\": min value 2 is greater than max value 1"]
+        );
+        assert_eq!(
+            said(
+                json!({"type": "Pod", "default": {"cpu": "1"}, "maxLimitRequestRatio": {"cpu": "0"}})
+            ),
+            [
+                "default: Forbidden: may not be specified when `type` is 'Pod'",
+                "maxLimitRequestRatio[cpu]: Invalid value: \"0\": ratio 0 is less than 1",
+            ]
+        );
+        assert_eq!(
+            said(json!({"type": "PersistentVolumeClaim"})),
+            ["limits: Required value: either minimum or maximum storage value is required, but \
+              neither was provided"]
+        );
+        assert_eq!(
+            said(json!({"type": "Pod", "min": {"cpu": "1"}, "max": {"cpu": "2"},
+                "maxLimitRequestRatio": {"cpu": "3"}})),
+            ["maxLimitRequestRatio[cpu]: Invalid value: \"3\": ratio 3 is greater than max/min = \
+              2.000000"]
+        );
+    }
+}

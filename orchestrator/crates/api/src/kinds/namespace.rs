@@ -1,0 +1,116 @@
+//! Namespaces: spaces for names.
+
+use serde_json::{Value, json};
+
+use super::{Resource, Strategy};
+use crate::defaults::{fill, made};
+use crate::object::Object;
+use crate::pod_security::Policy;
+use crate::table::{Layout, age, column, name};
+use crate::validate::error::{Causes, Path};
+use crate::validate::{Limits, meta, names};
+
+/// Namespaces the cluster cannot do without.
+const IMMORTAL: [&str; 3] = ["default", "kube-system", "kube-public"];
+/// Keeps a namespace until its content is gone.
+const FINALIZER: &str = "kubernetes";
+
+pub(super) struct Namespaces;
+
+impl Strategy for Namespaces {
+    fn resource(&self) -> Resource {
+        Resource::new("", "Namespace", "namespaces")
+            .short("ns")
+            .cluster_wide()
+            .deleted_one_by_one()
+            .returned_when_deleted()
+            .with_status()
+            .part("finalize", "Namespace", &["update"])
+    }
+
+    fn default(&self, namespace: &mut Object) {
+        fill(made(namespace.fields_mut(), "status"), "phase", "Active");
+        let name = namespace.name().to_owned();
+        if !name.is_empty() {
+            namespace.set_label("kubernetes.io/metadata.name", &name);
+        }
+    }
+
+    fn first_status(&self, _: &Object) -> Option<Value> {
+        Some(json!({"phase": "Active"}))
+    }
+
+    fn prepare_create(&self, namespace: &mut Object) {
+        let mut all = namespace.items("/spec/finalizers").to_vec();
+        if !all.iter().any(|one| one == FINALIZER) {
+            all.push(FINALIZER.into());
+            namespace.set("/spec/finalizers", all);
+        }
+    }
+
+    /// The finalizers have a path of their own.
+    fn prepare_update(&self, before: &Object, after: &mut Object) {
+        after.copy(before, "/spec");
+    }
+
+    fn check_name(&self, name: &str) -> Vec<String> {
+        names::dns_label(name)
+    }
+
+    fn undeletable(&self, namespace: &Object) -> Option<&'static str> {
+        IMMORTAL.contains(&namespace.name()).then_some("this namespace may not be deleted")
+    }
+
+    fn is_held(&self, namespace: &Object) -> bool {
+        !namespace.items("/spec/finalizers").is_empty()
+    }
+
+    fn mark_deleted(&self, namespace: &mut Object) {
+        namespace.set("/status/phase", "Terminating");
+        namespace.remove("/metadata/deletionGracePeriodSeconds");
+    }
+
+    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
+        &[("status.phase", "/status/phase")]
+    }
+
+    fn validate(&self, namespace: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        Policy::read(namespace, causes);
+        for name in namespace.items("/spec/finalizers").iter().filter_map(Value::as_str) {
+            causes.invalid_all(&Path::root("spec.finalizers"), name, meta::finalizer(name));
+        }
+    }
+
+    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+        let (phase, when) =
+            if after.is_deleting() { ("Terminating", "not empty") } else { ("Active", "empty") };
+        if after.text("/status/phase") != Some(phase) {
+            let why = format!("may only be '{phase}' if `deletionTimestamp` is {when}");
+            causes.invalid(&Path::root("status.Phase"), after.text("/status/phase"), &why);
+        }
+    }
+
+    fn layout(&self) -> Layout {
+        LAYOUT
+    }
+}
+
+const LAYOUT: Layout = Layout {
+    columns: &[column("Name"), column("Status"), column("Age")],
+    cells: |object, now| {
+        vec![name(object), object.text("/status/phase").unwrap_or("").into(), age(object, now)]
+    },
+};
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Key, kinds};
+
+    #[test]
+    fn namespaces_name_themselves() {
+        let mut object = Object::new(&kinds::NAMESPACE, &Key::cluster("a"));
+        Namespaces.default(&mut object);
+        assert_eq!(object.label("kubernetes.io/metadata.name"), Some("a"));
+    }
+}

@@ -1,0 +1,175 @@
+//! Pods: containers that run together on one node.
+
+mod columns;
+mod defaults;
+mod prepare;
+mod subresources;
+mod validate;
+mod warnings;
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+pub use self::defaults::of_template;
+pub(super) use self::defaults::{apply_spec, round};
+pub(super) use self::validate::{
+    amounts, check_template, is_extended, is_native, node_selector, overcommits, placement,
+    resource_name, target_port,
+};
+pub(super) use self::warnings::warnings;
+use super::priority_class::is_default;
+use super::{ClassChoice, PRIORITY_CLASS, Resource, Strategy};
+use crate::lifecycle::{DeleteOptions, GRACE_MAX_S, Part};
+use crate::object::Object;
+use crate::table::Layout;
+use crate::validate::error::{Causes, Path, items, text};
+use crate::validate::{Limits, ip};
+
+/// Grace of a pod that names none.
+const GRACE_DEFAULT_S: i64 = 30;
+
+pub(super) struct Pods;
+
+impl Strategy for Pods {
+    fn resource(&self) -> Resource {
+        Resource::new("", "Pod", "pods")
+            .short("po")
+            .category("all")
+            .with_generation()
+            .returned_when_deleted()
+            .with_status()
+            .with_part("ephemeralcontainers")
+            .with_part("resize")
+            .part("attach", "PodAttachOptions", &["create", "get"])
+            .part("binding", "Binding", &["create"])
+            .action("eviction", "policy", "Eviction")
+            .part("exec", "PodExecOptions", &["create", "get"])
+            .part("log", "Pod", &["get"])
+            .part("portforward", "PodPortForwardOptions", &["create", "get"])
+            .with_proxy("PodProxyOptions")
+    }
+
+    fn default(&self, pod: &mut Object) {
+        defaults::apply(pod);
+    }
+
+    fn first_status(&self, _: &Object) -> Option<Value> {
+        Some(json!({"phase": "Pending"}))
+    }
+
+    fn prepare_create(&self, pod: &mut Object) {
+        prepare::create(pod);
+    }
+
+    fn prepare_update(&self, before: &Object, after: &mut Object) {
+        if after.get("/spec/resources").is_none() {
+            after.copy(before, "/spec/resources");
+        }
+    }
+
+    fn prepare_status(&self, before: &Object, after: &mut Object, _: Timestamp) {
+        prepare::status(before, after);
+    }
+
+    fn class(&self, pod: &Object) -> Option<ClassChoice> {
+        let named = pod.text("/spec/priorityClassName").is_some_and(|class| !class.is_empty());
+        let (field, is_default) = ("/spec/priorityClassName", is_default as fn(&Object) -> bool);
+        (!named).then_some(ClassChoice { of: &PRIORITY_CLASS, field, is_default })
+    }
+
+    fn kept_by_status(&self) -> &'static [&'static str] {
+        // Old kubelets spoil the references, and with them the garbage collection.
+        &["/spec", "/metadata/ownerReferences"]
+    }
+
+    fn validate(&self, pod: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        validate::check(pod, causes);
+    }
+
+    fn validate_create(&self, pod: &Object, causes: &mut Causes) {
+        validate::check_new(pod, causes);
+    }
+
+    fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        validate::check_change(before, after, causes);
+    }
+
+    fn merge_part(&self, part: Part, current: &Object, wanted: &Object) -> Object {
+        subresources::merge(part, current, wanted)
+    }
+
+    fn validate_part(&self, part: Part, before: &Object, after: &Object, causes: &mut Causes) {
+        subresources::check(part, before, after, causes);
+    }
+
+    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        validate::status::check(before, after, causes);
+    }
+
+    fn warnings(&self, pod: &Object) -> Vec<String> {
+        super::workload::label_warning(pod, "the Pod's hostname")
+            .into_iter()
+            .chain(warnings(pod, ""))
+            .collect()
+    }
+
+    fn status_warnings(&self, pod: &Object) -> Vec<String> {
+        let all = ["podIPs", "hostIPs"]
+            .map(|field| items(&pod.as_value()["status"], field, &Path::root("status")));
+        all.into_iter()
+            .flatten()
+            .filter_map(|(path, one)| ip::warning(path.child("ip").as_str(), text(one, "ip")))
+            .collect()
+    }
+
+    fn node<'a>(&self, pod: &'a Object) -> Option<&'a str> {
+        pod.text("/spec/nodeName").filter(|node| !node.is_empty())
+    }
+
+    /// Only a pod that may run somewhere has any, and a second delete can shorten it but not
+    /// lengthen it.
+    fn grace(&self, pod: &Object, options: &DeleteOptions) -> i64 {
+        let ended = matches!(pod.text("/status/phase"), Some("Succeeded" | "Failed"));
+        if ended || self.node(pod).is_none() {
+            return 0;
+        }
+        let own = pod.int("/spec/terminationGracePeriodSeconds").unwrap_or(GRACE_DEFAULT_S);
+        let asked = match options.grace_period_seconds.unwrap_or(own) {
+            // A negative grace is a mistake from before it was checked: the shortest there is.
+            seconds if seconds < 0 => 1,
+            seconds => seconds.min(GRACE_MAX_S),
+        };
+        match pod.int("/metadata/deletionGracePeriodSeconds") {
+            Some(running) if pod.is_deleting() => match options.grace_period_seconds {
+                Some(_) => asked.min(running),
+                None => running,
+            },
+            _ => asked,
+        }
+    }
+
+    fn is_graceful(&self) -> bool {
+        true
+    }
+
+    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
+        &[
+            ("spec.nodeName", "/spec/nodeName"),
+            ("spec.restartPolicy", "/spec/restartPolicy"),
+            ("spec.schedulerName", "/spec/schedulerName"),
+            ("spec.serviceAccountName", "/spec/serviceAccountName"),
+            ("spec.hostNetwork", "/spec/hostNetwork"),
+            ("status.phase", "/status/phase"),
+            ("status.podIP", "/status/podIP"),
+            ("status.nominatedNodeName", "/status/nominatedNodeName"),
+        ]
+    }
+
+    fn layout(&self) -> Layout {
+        columns::LAYOUT
+    }
+
+    fn ended<'a>(&self, pod: &'a Object) -> Option<&'a str> {
+        pod.text("/status/phase").filter(|phase| matches!(*phase, "Succeeded" | "Failed"))
+    }
+}

@@ -1,0 +1,136 @@
+//! What the server decides of a pod beyond defaults: once when it is created, and in its status.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use super::validate::annotations::{APPARMOR, profile};
+use super::validate::{PREFERRED, REQUIRED, overcommits};
+use crate::defaults::{Fields, each, fill, inner, made};
+use crate::kinds::usage;
+use crate::object::Object;
+use crate::resources::{PodResources, Resources};
+use crate::validate::error::{list, text};
+use crate::validate::names;
+
+pub(super) fn create(pod: &mut Object) {
+    pod_level_resources(pod);
+    pod.set("/status/qosClass", PodResources::of(pod).qos_class().text());
+    if !pod.items("/spec/schedulingGates").is_empty() {
+        pod.set_condition(json!({
+            "type": "PodScheduled",
+            "status": "False",
+            "reason": "SchedulingGated",
+            "message": "Scheduling is blocked due to non-empty scheduling gates",
+            "lastTransitionTime": pod.get("/metadata/creationTimestamp"),
+        }));
+    }
+    let metadata = pod.remove("/metadata").unwrap_or_default();
+    let spec = made(pod.fields_mut(), "spec");
+    let merge = |term: &mut Fields| merge_label_keys(term, &metadata["labels"]);
+    each(spec, "topologySpreadConstraints").for_each(merge);
+    for kind in ["podAffinity", "podAntiAffinity"] {
+        let Some(terms) = inner(spec, "affinity").and_then(|all| inner(all, kind)) else {
+            continue;
+        };
+        each(terms, REQUIRED).for_each(merge);
+        each(terms, PREFERRED).filter_map(|one| inner(one, "podAffinityTerm")).for_each(merge);
+    }
+    apparmor_fields(spec, &metadata["annotations"]);
+    pod.set("/metadata", metadata);
+}
+
+/// Adds the pod's values of `matchLabelKeys` and `mismatchLabelKeys` to the selector of a term.
+fn merge_label_keys(term: &mut Fields, labels: &Value) {
+    for (field, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
+        let keys = term.get(field).cloned().unwrap_or_default();
+        let Some(selector) = inner(term, "labelSelector") else { return };
+        for key in list(&keys).iter().filter_map(Value::as_str) {
+            // A longer value is refused later, and is not worth a copy for each key.
+            if let Some(value) =
+                labels[key].as_str().filter(|value| value.len() <= names::LABEL_MAX)
+                && let Value::Array(all) =
+                    selector.entry("matchExpressions").or_insert_with(|| json!([]))
+            {
+                all.push(json!({"key": key, "operator": operator, "values": [value]}));
+            }
+        }
+    }
+}
+
+/// Copies AppArmor annotations into the fields that replace them.
+fn apparmor_fields(spec: &mut Fields, annotations: &Value) {
+    if annotations.is_null() || spec.get("os").is_some_and(|os| os["name"] == "windows") {
+        return;
+    }
+    let inherited = spec.get("securityContext").map(|context| context["appArmorProfile"].clone());
+    for list in ["initContainers", "containers"] {
+        for container in each(spec, list) {
+            let name = container.get("name").and_then(Value::as_str).unwrap_or("");
+            let own = profile(text(annotations, &format!("{APPARMOR}{name}")));
+            if let Some(own) =
+                own.filter(|own| Some(own) != inherited.as_ref() && own["localhostProfile"] != "")
+            {
+                fill(made(container, "securityContext"), "appArmorProfile", own);
+            }
+        }
+    }
+}
+
+/// Completes the resources of the pod as a whole, if it has any, from those of its containers.
+fn pod_level_resources(pod: &mut Object) {
+    if pod.get("/spec/resources/requests").or_else(|| pod.get("/spec/resources/limits")).is_none() {
+        return;
+    }
+    let all = PodResources::of(pod);
+    let (requested, limited) = (
+        all.of_containers(|own| own.requests.clone()),
+        all.of_containers(|own| own.limits.clone()),
+    );
+    let own = made(made(pod.fields_mut(), "spec"), "resources");
+    let named: BTreeSet<&String> = requested.keys().chain(all.resources.limits.keys()).collect();
+    for name in named.into_iter().filter(|name| Resources::counts_for_the_pod(name)) {
+        let (mut request, mut limit) =
+            (all.resources.requests.get(name), all.resources.limits.get(name));
+        if overcommits(name) {
+            request = request.or_else(|| requested.get(name));
+        } else if request.is_none() {
+            limit = limit.or_else(|| limited.get(name));
+        }
+        request = request.or(limit);
+        if all
+            .containers
+            .iter()
+            .chain(&all.init_containers)
+            .all(|one| one.resources.limits.contains_key(name))
+        {
+            limit = limit.or_else(|| limited.get(name).max(request));
+        }
+        for (side, amount) in [("requests", request), ("limits", limit)] {
+            if let Some(amount) = amount {
+                fill(made(own, side), name, usage::show(name, *amount));
+            }
+        }
+    }
+}
+
+/// Keeps what a writer of the status may not know of.
+pub(super) fn status(before: &Object, after: &mut Object) {
+    let status = made(after.fields_mut(), "status");
+    for field in
+        ["qosClass", "observedGeneration", "resourceClaimStatuses", "extendedResourceClaimStatus"]
+    {
+        if let Some(old) = before.as_value()["status"].get(field) {
+            fill(status, field, old.clone());
+        }
+    }
+    let old = before.items("/status/conditions").iter();
+    let mut generations: BTreeMap<&str, &Value> =
+        old.filter_map(|one| Some((text(one, "type"), one.get("observedGeneration")?))).collect();
+    for condition in each(status, "conditions") {
+        if let Some(old) = condition.get("type").and_then(|kind| generations.remove(kind.as_str()?))
+        {
+            fill(condition, "observedGeneration", old.clone());
+        }
+    }
+}

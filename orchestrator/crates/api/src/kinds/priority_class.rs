@@ -1,0 +1,152 @@
+//! `PriorityClasses`: names for how important pods are.
+
+use serde_json::Value;
+
+use super::{Resource, Strategy};
+use crate::defaults::{fill, fill_unset};
+use crate::object::Object;
+use crate::table::{Layout, age, column, flag, name, number};
+use crate::validate::Limits;
+use crate::validate::error::{Causes, Path};
+
+/// Begins the names of classes that no user can make.
+const SYSTEM_PREFIX: &str = "system-";
+/// The highest priority of a class that users make.
+const USER_MAX: i64 = 1_000_000_000;
+
+/// The classes that every cluster has: name, priority, and what they are for.
+pub const SYSTEM: [(&str, i64, &str); 2] = [
+    (
+        "system-cluster-critical",
+        2_000_000_000,
+        "Used for system critical pods that must run in the cluster, but can be moved to another \
+         node if necessary.",
+    ),
+    (
+        "system-node-critical",
+        2_000_001_000,
+        "Used for system critical pods that must not be moved from their current node.",
+    ),
+];
+
+pub(super) struct PriorityClasses;
+
+impl Strategy for PriorityClasses {
+    fn resource(&self) -> Resource {
+        Resource::new("scheduling.k8s.io", "PriorityClass", "priorityclasses")
+            .short("pc")
+            .cluster_wide()
+    }
+
+    fn default(&self, class: &mut Object) {
+        let fields = class.fields_mut();
+        fill(fields, "value", 0);
+        fill_unset(fields, "preemptionPolicy", "PreemptLowerPriority");
+    }
+
+    fn validate(&self, class: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        check(class, causes);
+    }
+
+    fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        if before.int("/value") != after.int("/value") {
+            causes.forbidden(&Path::root("value"), "may not be changed in an update.");
+        }
+        causes.unchanged(before, after, "/preemptionPolicy");
+    }
+
+    fn undeletable(&self, class: &Object) -> Option<&'static str> {
+        let is_system = SYSTEM.iter().any(|(name, ..)| *name == class.name());
+        is_system.then_some("this is a system priority class and cannot be deleted")
+    }
+
+    fn prepare_create(&self, class: &mut Object) {
+        class.set("/metadata/generation", 1);
+    }
+
+    fn layout(&self) -> Layout {
+        LAYOUT
+    }
+}
+
+/// Whether pods that name no class are of this one.
+pub(super) fn is_default(class: &Object) -> bool {
+    class.flag("/globalDefault")
+}
+
+fn check(class: &Object, causes: &mut Causes) {
+    let value = class.int("/value").unwrap_or(0);
+    if class.name().starts_with(SYSTEM_PREFIX) {
+        if let Some(why) = system_complaint(class.name(), value, is_default(class)) {
+            let why = format!(
+                "priority class names with '{SYSTEM_PREFIX}' prefix are reserved for system use \
+                 only. error: {why}"
+            );
+            causes.forbidden(&Path::root("metadata").child("name"), &why);
+        }
+    } else if value > USER_MAX {
+        let why = format!("maximum allowed value of a user defined priority is {USER_MAX}");
+        causes.forbidden(&Path::root("value"), &why);
+    }
+    let policies = ["PreemptLowerPriority", "Never"];
+    if let Some(policy) = class.text("/preemptionPolicy") {
+        causes.one_of(&Path::root("preemptionPolicy"), policy, &policies);
+    }
+}
+
+fn system_complaint(name: &str, value: i64, is_default: bool) -> Option<String> {
+    let Some((_, known, _)) = SYSTEM.iter().find(|(one, ..)| *one == name) else {
+        return Some(format!("{name} is not a known system priority class"));
+    };
+    if *known != value {
+        return Some(format!("value of {name} PriorityClass must be {known}"));
+    }
+    is_default.then(|| format!("globalDefault of {name} PriorityClass must be false"))
+}
+
+const LAYOUT: Layout = Layout {
+    columns: &[
+        column("Name"),
+        number("Value"),
+        flag("Global-Default"),
+        column("Age"),
+        column("PreemptionPolicy"),
+    ],
+    cells: |object, now| {
+        vec![
+            name(object),
+            object.int("/value").unwrap_or(0).into(),
+            is_default(object).into(),
+            age(object, now),
+            Value::from(object.text("/preemptionPolicy").unwrap_or("")),
+        ]
+    },
+};
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::validate::error::words;
+
+    #[test]
+    fn the_highest_priorities_are_the_systems() {
+        let said = |name: &str, value: i64| {
+            words(check, json!({"metadata": {"name": name}, "value": value}))
+        };
+        for (name, value, _) in SYSTEM {
+            assert!(said(name, value).is_empty());
+        }
+        assert!(said("gold", USER_MAX).is_empty());
+        assert_eq!(
+            said("gold", USER_MAX + 1),
+            ["value: Forbidden: maximum allowed value of a user defined priority is 1000000000"]
+        );
+        assert_eq!(
+            said("system-gold", 1),
+            ["metadata.name: Forbidden: priority class names with 'system-' prefix are reserved \
+              for system use only. error: system-gold is not a known system priority class"]
+        );
+    }
+}

@@ -1,0 +1,94 @@
+//! ReplicaSets: so many pods of one template.
+
+use serde_json::{Value, json};
+
+use super::workload::{
+    check_status, containers, counts, default_template, endless, int, name_warning, selector,
+    selector_and_template, spec,
+};
+use super::{Resource, Strategy, pod};
+use crate::defaults::{fill, inner};
+use crate::object::Object;
+use crate::table::{Layout, age, column, name, number, wide};
+use crate::validate::Limits;
+use crate::validate::error::{Causes, Path};
+
+pub(super) struct ReplicaSets;
+
+impl Strategy for ReplicaSets {
+    fn resource(&self) -> Resource {
+        Resource::new("apps", "ReplicaSet", "replicasets")
+            .short("rs")
+            .category("all")
+            .with_generation()
+            .with_scale()
+            .with_status()
+    }
+
+    fn default(&self, set: &mut Object) {
+        let Some(spec) = inner(set.fields_mut(), "spec") else { return };
+        fill(spec, "replicas", 1);
+        default_template(spec);
+    }
+
+    fn first_status(&self, _: &Object) -> Option<Value> {
+        Some(json!({"replicas": 0}))
+    }
+
+    fn validate(&self, set: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        let spec = spec(set);
+        let path = Path::root("spec");
+        counts(&spec, &path, &["replicas", "minReadySeconds"], causes);
+        selector_and_template(&spec, &path, "deployment", causes);
+        endless(&spec, &path, "ReplicaSet", causes);
+    }
+
+    fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        causes.unchanged(before, after, "/spec/selector");
+    }
+
+    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
+        &[("status.replicas", "/status/replicas")]
+    }
+
+    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        check_status(before, after, "readyReplicas", causes);
+    }
+
+    fn warnings(&self, object: &Object) -> Vec<String> {
+        name_warning(object).into_iter().collect()
+    }
+
+    fn spec_warnings(&self, object: &Object) -> Vec<String> {
+        pod::warnings(object, "/spec/template")
+    }
+
+    fn layout(&self) -> Layout {
+        LAYOUT
+    }
+}
+
+const LAYOUT: Layout = Layout {
+    columns: &[
+        column("Name"),
+        number("Desired"),
+        number("Current"),
+        number("Ready"),
+        column("Age"),
+        wide("Containers"),
+        wide("Images"),
+        wide("Selector"),
+    ],
+    cells: |object, now| {
+        vec![
+            name(object),
+            int(object, "/spec/replicas").into(),
+            int(object, "/status/replicas").into(),
+            int(object, "/status/readyReplicas").into(),
+            age(object, now),
+            containers(object, "name"),
+            containers(object, "image"),
+            selector(object),
+        ]
+    },
+};

@@ -1,0 +1,170 @@
+//! ReplicationControllers: what ReplicaSets were before selectors had expressions.
+
+use serde_json::{Value, json};
+
+use super::workload::{
+    check_status, containers, counts, default_template, endless, int, name_warning, selected, spec,
+};
+use super::{Resource, Strategy, pod};
+use crate::LabelSelector;
+use crate::defaults::{fill, inner};
+use crate::object::Object;
+use crate::table::{Layout, age, column, name, number, or_none, wide};
+use crate::validate::Limits;
+use crate::validate::error::{Causes, Path};
+
+pub(super) struct ReplicationControllers;
+
+impl Strategy for ReplicationControllers {
+    fn resource(&self) -> Resource {
+        Resource::new("", "ReplicationController", "replicationcontrollers")
+            .short("rc")
+            .category("all")
+            .stored_at("controllers")
+            .with_generation()
+            .with_scale()
+            .with_status()
+    }
+
+    fn default(&self, controller: &mut Object) {
+        let labels = controller.get("/spec/template/metadata/labels").cloned();
+        for pointer in ["/spec/selector", "/metadata/labels"] {
+            let given = controller.get(pointer).and_then(Value::as_object);
+            if let Some(labels) = labels.clone().filter(|_| given.is_none_or(|map| map.is_empty()))
+            {
+                controller.set(pointer, labels);
+            }
+        }
+        let Some(spec) = inner(controller.fields_mut(), "spec") else { return };
+        fill(spec, "replicas", 1);
+        default_template(spec);
+    }
+
+    fn first_status(&self, _: &Object) -> Option<Value> {
+        Some(json!({"replicas": 0}))
+    }
+
+    fn selector_text(&self, controller: &Object) -> String {
+        selector(controller).to_text()
+    }
+
+    fn validate(&self, controller: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        check(controller, causes);
+    }
+
+    fn warnings(&self, controller: &Object) -> Vec<String> {
+        name_warning(controller).into_iter().collect()
+    }
+
+    /// As it was before owners took along what they own, and never changed since.
+    fn orphans(&self) -> bool {
+        true
+    }
+
+    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
+        &[("status.replicas", "/status/replicas")]
+    }
+
+    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        check_status(before, after, "readyReplicas", causes);
+    }
+
+    fn spec_warnings(&self, object: &Object) -> Vec<String> {
+        pod::warnings(object, "/spec/template")
+    }
+
+    fn layout(&self) -> Layout {
+        LAYOUT
+    }
+}
+
+fn selector(controller: &Object) -> LabelSelector {
+    controller.get("/spec/selector").map(LabelSelector::from_map).unwrap_or_default()
+}
+
+fn check(controller: &Object, causes: &mut Causes) {
+    let (spec, path) = (spec(controller), Path::root("spec"));
+    counts(&spec, &path, &["replicas", "minReadySeconds"], causes);
+    let selector = selector(controller);
+    if selector.is_everything() {
+        causes.required(&path.child("selector"), "");
+    }
+    let field = path.child("template");
+    let Some(template) = spec.get("template") else { return causes.required(&field, "") };
+    selected(Some(&selector.to_json()), template, &field, causes);
+    pod::check_template(template, &field, causes);
+    endless(&spec, &path, "ReplicationController", causes);
+}
+
+const LAYOUT: Layout = Layout {
+    columns: &[
+        column("Name"),
+        number("Desired"),
+        number("Current"),
+        number("Ready"),
+        column("Age"),
+        wide("Containers"),
+        wide("Images"),
+        wide("Selector"),
+    ],
+    cells: |controller, now| {
+        vec![
+            name(controller),
+            int(controller, "/spec/replicas").into(),
+            int(controller, "/status/replicas").into(),
+            int(controller, "/status/readyReplicas").into(),
+            age(controller, now),
+            containers(controller, "name"),
+            containers(controller, "image"),
+            or_none(Some(&selector(controller).to_text())),
+        ]
+    },
+};
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kinds;
+    use crate::table::shown;
+    use crate::validate::error::words;
+
+    fn controller(more: &Value) -> Value {
+        let pod = json!({"containers": [{"name": "c", "image": "i"}]});
+        let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": pod});
+        let mut value = json!({"spec": {"template": template}});
+        json_patch::merge(&mut value, more);
+        let mut controller = Object::from_value(value).expect("an object");
+        ReplicationControllers.default(&mut controller);
+        controller.into_value()
+    }
+
+    #[test]
+    fn labels_of_the_template_are_the_selector() {
+        let bare = controller(&json!({}));
+        assert_eq!(words(check, bare.clone()), Vec::<String>::new());
+        assert_eq!(bare["spec"]["selector"], json!({"app": "web"}));
+        assert_eq!(bare["metadata"]["labels"], json!({"app": "web"}));
+        let cells = shown(&kinds::REPLICATION_CONTROLLER, bare);
+        assert_eq!(cells, json!(["x", 1, 0, 0, "5m", "c", "i", "app=web"]));
+    }
+
+    #[test]
+    fn pods_must_be_selected() {
+        let other = controller(&json!({"spec": {"selector": {"app": "db"}}}));
+        assert!(words(check, other)[0].ends_with("`selector` does not match template `labels`"));
+        let bare = controller(&json!({"spec": {"template": {"metadata": null}}}));
+        assert_eq!(words(check, bare)[0], "spec.selector: Required value");
+    }
+
+    #[test]
+    fn parts_are_no_more_than_the_whole() {
+        let said = words(
+            |one, causes| check_status(one, one, "readyReplicas", causes),
+            json!({"status": {"replicas": 1, "readyReplicas": 2}}),
+        );
+        assert_eq!(
+            said,
+            ["status.readyReplicas: Invalid value: 2: cannot be greater than status.replicas"]
+        );
+    }
+}

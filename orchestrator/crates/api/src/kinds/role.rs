@@ -1,0 +1,155 @@
+//! Roles and `ClusterRoles`: what somebody may do, in a namespace or everywhere.
+
+use serde_json::Value;
+
+use super::{Resource, Strategy};
+use crate::object::Object;
+use crate::table::{CREATED, Layout};
+use crate::validate::error::{Causes, Path, items};
+use crate::validate::{Limits, meta, names};
+
+/// Their group, which stands in references to them too.
+pub(super) const GROUP: &str = "rbac.authorization.k8s.io";
+
+/// Within a namespace.
+pub(super) struct Roles;
+
+impl Strategy for Roles {
+    fn resource(&self) -> Resource {
+        Resource::new(GROUP, "Role", "roles")
+    }
+
+    fn default(&self, role: &mut Object) {
+        show_rules(role);
+    }
+
+    fn creates_on_update(&self) -> bool {
+        true
+    }
+
+    fn check_name(&self, name: &str) -> Vec<String> {
+        names::path_segment(name)
+    }
+
+    fn validate(&self, role: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        rules(role, true, causes);
+    }
+
+    fn layout(&self) -> Layout {
+        CREATED
+    }
+}
+
+/// In all namespaces, and for what stands in none.
+pub(super) struct ClusterRoles;
+
+impl Strategy for ClusterRoles {
+    fn resource(&self) -> Resource {
+        Resource::new(GROUP, "ClusterRole", "clusterroles").cluster_wide()
+    }
+
+    fn default(&self, role: &mut Object) {
+        show_rules(role);
+    }
+
+    fn creates_on_update(&self) -> bool {
+        true
+    }
+
+    fn check_name(&self, name: &str) -> Vec<String> {
+        names::path_segment(name)
+    }
+
+    fn validate(&self, role: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        rules(role, false, causes);
+        let Some(aggregation) = role.get("/aggregationRule") else { return };
+        let path = Path::root("aggregationRule");
+        if role.items("/aggregationRule/clusterRoleSelectors").is_empty() {
+            let why = "at least one clusterRoleSelector required if aggregationRule is non-nil";
+            causes.required(&path.child("clusterRoleSelectors"), why);
+        }
+        for (path, selector) in items(aggregation, "clusterRoleSelectors", &path) {
+            let count = causes.count();
+            meta::selector(selector, &path, causes);
+            if causes.count() > count {
+                causes.invalid(&path, Value::Null, "invalid label selector.");
+            }
+        }
+    }
+
+    fn layout(&self) -> Layout {
+        CREATED
+    }
+}
+
+/// A role without rules says so.
+fn show_rules(role: &mut Object) {
+    role.fields_mut().entry("rules").or_insert(Value::Null);
+}
+
+fn rules(role: &Object, within_namespace: bool, causes: &mut Causes) {
+    for (nth, rule) in role.items("/rules").iter().enumerate() {
+        let path = Path::root("rules").item(nth);
+        let said = |field: &str| {
+            rule.get(field).and_then(Value::as_array).filter(|all| !all.is_empty()).is_some()
+        };
+        if !said("verbs") {
+            causes.required(&path.child("verbs"), "");
+        }
+        if !said("nonResourceURLs") {
+            if !said("apiGroups") {
+                let why = "resource rules must supply at least one api group";
+                causes.required(&path.child("apiGroups"), why);
+            }
+            if !said("resources") {
+                let why = "resource rules must supply at least one resource";
+                causes.required(&path.child("resources"), why);
+            }
+            continue;
+        }
+        let (field, urls) = (path.child("nonResourceURLs"), &rule["nonResourceURLs"]);
+        if within_namespace {
+            let why = "namespaced rules cannot apply to non-resource URLs";
+            causes.invalid(&field, urls.clone(), why);
+        }
+        if ["apiGroups", "resources", "resourceNames"].into_iter().any(said) {
+            let why = "rules cannot apply to both regular resources and non-resource URLs";
+            causes.invalid(&field, urls.clone(), why);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::validate::error::words;
+
+    #[test]
+    fn a_rule_is_about_objects_or_paths() {
+        let said = |rule: Value, within| {
+            words(|role, causes| rules(role, within, causes), json!({"rules": [rule]}))
+        };
+        let pods = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]});
+        let paths = json!({"verbs": ["get"], "nonResourceURLs": ["/healthz"]});
+        assert!(said(pods, true).is_empty() && said(paths.clone(), false).is_empty());
+        assert_eq!(
+            said(paths, true),
+            ["rules[0].nonResourceURLs: Invalid value: [\"/healthz\"]: namespaced rules cannot \
+              apply to non-resource URLs"]
+        );
+        assert_eq!(
+            said(json!({}), true),
+            [
+                "rules[0].verbs: Required value",
+                "rules[0].apiGroups: Required value: resource rules must supply at least one api \
+                 group",
+                "rules[0].resources: Required value: resource rules must supply at least one \
+                 resource",
+            ]
+        );
+        let both = json!({"verbs": ["get"], "nonResourceURLs": ["/"], "resources": ["pods"]});
+        assert_eq!(said(both, false).len(), 1);
+    }
+}

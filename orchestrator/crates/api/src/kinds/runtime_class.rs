@@ -1,0 +1,62 @@
+//! `RuntimeClasses`: which runtime runs a pod, where, and at what cost.
+
+use super::node_label;
+use super::{Resource, Strategy, pod};
+use crate::object::Object;
+use crate::table::{Layout, age, column, name};
+use crate::validate::error::{Causes, Path, entries};
+use crate::validate::{Limits, names};
+
+pub(super) struct RuntimeClasses;
+
+impl Strategy for RuntimeClasses {
+    fn resource(&self) -> Resource {
+        Resource::new("node.k8s.io", "RuntimeClass", "runtimeclasses").cluster_wide()
+    }
+
+    fn creates_on_update(&self) -> bool {
+        true
+    }
+
+    fn updates_unconditionally(&self) -> bool {
+        false
+    }
+
+    fn validate(&self, class: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        match class.text("/handler").unwrap_or("") {
+            "" => causes.required(&Path::root("handler"), ""),
+            own => causes.invalid_all(&Path::root("handler"), own, names::dns_label(own)),
+        }
+        pod::amounts(class.get("/overhead/podFixed"), &Path::root("overhead.limits"), causes);
+        pod::placement(&class.as_value()["scheduling"], &Path::root("scheduling"), causes);
+        causes.unique(
+            &class.as_value()["scheduling"],
+            "tolerations",
+            &Path::root("scheduling"),
+            &["key", "operator", "value", "effect"],
+        );
+    }
+
+    fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        causes.immutable(before, after, "/handler");
+    }
+
+    fn spec_warnings(&self, class: &Object) -> Vec<String> {
+        let labels = entries(&class.as_value()["scheduling"], "nodeSelector");
+        labels
+            .filter_map(|(key, _)| node_label::deprecation(key))
+            .map(|why| format!("scheduling.nodeSelector: {why}"))
+            .collect()
+    }
+
+    fn layout(&self) -> Layout {
+        LAYOUT
+    }
+}
+
+const LAYOUT: Layout = Layout {
+    columns: &[column("Name"), column("Handler"), column("Age")],
+    cells: |object, now| {
+        vec![name(object), object.text("/handler").unwrap_or("").into(), age(object, now)]
+    },
+};

@@ -1,0 +1,30 @@
+//! Scales: what the `scale` sub-resource of any kind takes and gives. They are not stored.
+
+use std::sync::LazyLock;
+
+use super::workload::int;
+use super::{Kind, Resource, Strategy};
+use crate::table::{Layout, age, column, name, number};
+
+/// The number of replicas of an object.
+pub static SCALE: LazyLock<Kind> = LazyLock::new(|| Kind::new(Scales));
+
+struct Scales;
+
+impl Strategy for Scales {
+    fn resource(&self) -> Resource {
+        Resource::new("autoscaling", "Scale", "scales")
+    }
+
+    fn layout(&self) -> Layout {
+        LAYOUT
+    }
+}
+
+const LAYOUT: Layout = Layout {
+    columns: &[column("Name"), number("Desired"), number("Available"), column("Age")],
+    cells: |scale, now| {
+        let count = |pointer| int(scale, pointer).into();
+        vec![name(scale), count("/spec/replicas"), count("/status/replicas"), age(scale, now)]
+    },
+};

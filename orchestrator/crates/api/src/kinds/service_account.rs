@@ -1,0 +1,36 @@
+//! ServiceAccounts: identities for the processes of pods.
+
+use super::{Resource, Strategy};
+use crate::defaults::each;
+use crate::object::Object;
+
+pub(super) struct ServiceAccounts;
+
+impl Strategy for ServiceAccounts {
+    fn resource(&self) -> Resource {
+        Resource::new("", "ServiceAccount", "serviceaccounts")
+            .short("sa")
+            .returned_when_deleted()
+            .action("token", "authentication.k8s.io", "TokenRequest")
+    }
+
+    fn prepare_create(&self, account: &mut Object) {
+        each(account.fields_mut(), "secrets")
+            .for_each(|secret| secret.retain(|field, _| field == "name"));
+    }
+
+    fn prepare_update(&self, _: &Object, after: &mut Object) {
+        self.prepare_create(after);
+    }
+
+    fn warnings(&self, account: &Object) -> Vec<String> {
+        let key = "kubernetes.io/enforce-mountable-secrets";
+        let why =
+            "deprecated in v1.32+; prefer separate namespaces to isolate access to mounted secrets";
+        account
+            .annotation(key)
+            .map(|_| format!("metadata.annotations[{key}]: {why}"))
+            .into_iter()
+            .collect()
+    }
+}

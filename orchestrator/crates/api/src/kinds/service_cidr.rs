@@ -1,0 +1,112 @@
+//! `ServiceCIDRs` and `IPAddresses`: the ranges of Services, and single addresses in them.
+
+use std::net::IpAddr;
+
+use super::{Resource, Strategy, qualified};
+use crate::object::Object;
+use crate::table::{Layout, age, column, name, texts};
+use crate::validate::error::{Causes, Path, text};
+use crate::validate::{Limits, ip, names};
+
+const GROUP: &str = "networking.k8s.io";
+
+pub(super) struct ServiceCidrs;
+
+impl Strategy for ServiceCidrs {
+    fn resource(&self) -> Resource {
+        Resource::new(GROUP, "ServiceCIDR", "servicecidrs").cluster_wide().with_status()
+    }
+
+    fn inactive(&self) -> Option<&'static str> {
+        Some("Services take their addresses from the range of --service-cidr alone")
+    }
+
+    fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        let (field, ranges) = (Path::root("spec.cidrs"), texts(object.items("/spec/cidrs")));
+        for (nth, range) in ranges.iter().enumerate() {
+            if let Some(why) = ip::range_complaint(range) {
+                causes.invalid(&field.item(nth), range.as_str(), why);
+            }
+        }
+        match ranges.as_slice() {
+            [] => causes.required(&field, "at least one CIDR required"),
+            [one, other] if one.contains(':') == other.contains(':') => {
+                let why = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 \
+                           and 2001:db8::/64";
+                causes.invalid(&field, ranges, why);
+            }
+            [_] | [_, _] => {}
+            _ => causes.invalid(&field, ranges, "may only hold up to 2 values"),
+        }
+    }
+
+    /// A second family may be added.
+    fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        if !after.items("/spec/cidrs").starts_with(before.items("/spec/cidrs")) {
+            causes.unchanged(before, after, "/spec/cidrs");
+        }
+    }
+
+    fn kept_by_status(&self) -> &'static [&'static str] {
+        super::strategy::SPEC_AND_METADATA
+    }
+
+    fn layout(&self) -> Layout {
+        RANGES
+    }
+}
+
+const RANGES: Layout = Layout {
+    columns: &[column("Name"), column("CIDRs"), column("Age")],
+    cells: |object, now| {
+        vec![name(object), texts(object.items("/spec/cidrs")).join(",").into(), age(object, now)]
+    },
+};
+
+pub(super) struct IpAddresses;
+
+impl Strategy for IpAddresses {
+    fn resource(&self) -> Resource {
+        Resource::new(GROUP, "IPAddress", "ipaddresses").short("ip").cluster_wide()
+    }
+
+    fn inactive(&self) -> Option<&'static str> {
+        Some("the addresses of Services are recorded elsewhere, and this one is not reserved")
+    }
+
+    fn check_name(&self, name: &str) -> Vec<String> {
+        let canonical = name.parse::<IpAddr>().ok().map(|address| address.to_string());
+        let other = canonical
+            .filter(|own| own != name)
+            .map(|own| format!("must be in canonical form ({own:?})"));
+        ip::complaint(name).map(str::to_owned).or(other).into_iter().collect()
+    }
+
+    fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        let path = Path::root("spec.parentRef");
+        let Some(parent) = object.get("/spec/parentRef") else { return causes.required(&path, "") };
+        causes.optional_name(parent, "group", &path, names::dns_subdomain);
+        causes.name(parent, "resource", &path, names::path_segment);
+        causes.name(parent, "name", &path, names::path_segment);
+        causes.optional_name(parent, "namespace", &path, names::path_segment);
+    }
+
+    fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        causes.immutable(before, after, "/spec/parentRef");
+    }
+
+    fn layout(&self) -> Layout {
+        ADDRESSES
+    }
+}
+
+const ADDRESSES: Layout = Layout {
+    columns: &[column("Name"), column("ParentRef"), column("Age")],
+    cells: |object, now| {
+        let part = |field| text(&object.as_value()["spec"]["parentRef"], field);
+        let resource = qualified(part("resource"), part("group")).to_lowercase();
+        let mut parts = vec![resource.as_str(), part("namespace"), part("name")];
+        parts.retain(|part| !part.is_empty());
+        vec![name(object), parts.join("/").into(), age(object, now)]
+    },
+};

@@ -1,0 +1,155 @@
+//! What volumes and the claims to them have in common.
+
+use serde_json::Value;
+
+use crate::object::Object;
+use crate::quantity::Quantity;
+use crate::validate::error::{Causes, Path, text};
+use crate::validate::names;
+
+/// Names the class in old manifests.
+pub const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+/// On a claim that has been bound.
+pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
+/// On a claim or volume whose counterpart no user has named.
+pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
+/// On a claim: the node that its first pod goes to.
+pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+/// On a volume: the provisioner that made it, and that destroys it.
+pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// The finalizer that keeps a claim while a pod uses it.
+pub const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
+/// The finalizer that keeps a volume while it is bound.
+pub const VOLUME_PROTECTION: &str = "kubernetes.io/pv-protection";
+/// Why nothing follows from volumes and claims.
+pub(super) const INACTIVE: &str = "pods cannot use the volumes of CSI drivers";
+const DRIVER_BYTES_MAX: usize = 63;
+/// Ways to use a volume, and how a row says them.
+const ACCESS_MODES: [(&str, &str); 4] = [
+    ("ReadOnlyMany", "ROX"),
+    ("ReadWriteMany", "RWX"),
+    ("ReadWriteOnce", "RWO"),
+    ("ReadWriteOncePod", "RWOP"),
+];
+/// The order in which a row says them.
+const SHOWN: [usize; 4] = [2, 0, 1, 3];
+
+/// How many nodes or pods may use a volume, and how.
+pub(super) fn access_modes(spec: &Value, path: &Path, missing: &str, causes: &mut Causes) {
+    let path = path.child("accessModes");
+    let modes = spec.get("accessModes").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+    if modes.is_empty() {
+        causes.required(&path, missing);
+    }
+    let known = ACCESS_MODES.map(|(mode, _)| mode);
+    for mode in modes {
+        causes.supported(&path, Some(mode), &known);
+    }
+    let alone = modes.iter().any(|mode| mode == "ReadWriteOncePod");
+    if alone
+        && modes
+            .iter()
+            .any(|mode| mode != "ReadWriteOncePod" && known.iter().any(|one| mode == one))
+    {
+        causes.forbidden(&path, "may not use ReadWriteOncePod with other access modes");
+    }
+}
+
+/// Whether a volume is a file system or a device.
+pub(super) fn volume_mode(spec: &Value, path: &Path, causes: &mut Causes) {
+    let mode = spec.get("volumeMode");
+    causes.supported(&path.child("volumeMode"), mode, &["Block", "Filesystem"]);
+}
+
+/// The name of a class, where there is one.
+pub(super) fn class_name(spec: &Value, field: &str, path: &Path, causes: &mut Causes) {
+    let name = spec.get(field).and_then(Value::as_str).unwrap_or("");
+    if !name.is_empty() {
+        causes.invalid_all(&path.child(field), name, names::dns_subdomain(name));
+    }
+}
+
+/// The name of the driver at a field.
+pub(super) fn driver_name(owner: &Value, field: &str, path: &Path, causes: &mut Causes) {
+    let (driver, field) = (text(owner, field), path.child(field));
+    if driver.is_empty() {
+        causes.required(&field, "");
+        return;
+    }
+    if driver.len() > DRIVER_BYTES_MAX {
+        causes.too_long(&field, DRIVER_BYTES_MAX);
+    }
+    causes.invalid_all(&field, driver, names::dns_subdomain(&driver.to_lowercase()));
+}
+
+/// An amount that must be there and more than nothing.
+pub(super) fn positive(amount: &Value, path: &Path, causes: &mut Causes) {
+    if Quantity::from_json(amount).is_some_and(|amount| amount <= Quantity::ZERO) {
+        causes.invalid(path, amount.clone(), "must be greater than zero");
+    }
+}
+
+/// The class of a volume or claim.
+pub(super) fn class(object: &Object) -> &str {
+    let named = object.annotation(CLASS_ANNOTATION);
+    named.or_else(|| object.text("/spec/storageClassName")).unwrap_or("")
+}
+
+// ---- cells ----
+
+/// Access modes as a row says them: `RWO,ROX`.
+pub(super) fn short_modes(object: &Object, pointer: &str) -> Value {
+    let modes = object.items(pointer);
+    let shown = SHOWN.iter().map(|nth| ACCESS_MODES[*nth]);
+    let shown = shown.filter(|(mode, _)| modes.iter().any(|one| one == mode));
+    shown.map(|(_, short)| short).collect::<Vec<_>>().join(",").into()
+}
+
+/// The phase, or that it is being deleted.
+pub(super) fn phase(object: &Object) -> Value {
+    if object.is_deleting() {
+        return "Terminating".into();
+    }
+    object.text("/status/phase").unwrap_or("").into()
+}
+
+/// The text at a field, or that nothing is said.
+pub(super) fn or_unset(object: &Object, pointer: &str) -> Value {
+    object.text(pointer).unwrap_or("<unset>").into()
+}
+
+pub(super) fn not_negative(amount: &Value, path: &Path, causes: &mut Causes) {
+    if let Some(amount) = Quantity::from_json(amount).filter(|amount| amount.is_negative()) {
+        causes.invalid(path, amount.units(), "must be a valid resource quantity");
+    }
+}
+
+/// The warning about an amount of bytes that is not whole.
+pub(super) fn fractional_bytes(amounts: &Value, resource: &str, path: &Path) -> Option<String> {
+    let said = &amounts[resource];
+    Quantity::from_json(said).filter(|amount| Quantity::from_units(amount.units()) != *amount)?;
+    Some(format!("{path}[{resource}]: fractional byte value {said} is invalid, must be an integer"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn one_pod_alone_is_no_mode_among_others() {
+        let said = |modes: Value| {
+            let mut causes = Causes::default();
+            access_modes(&json!({"accessModes": modes}), &Path::root("s"), "", &mut causes);
+            causes.into_vec().into_iter().map(|cause| cause.message).collect::<Vec<_>>()
+        };
+        assert!(said(json!(["ReadWriteOnce", "ReadOnlyMany"])).is_empty());
+        assert_eq!(said(json!([])), ["Required value"]);
+        assert_eq!(
+            said(json!(["ReadWriteOncePod", "ReadWriteOnce"])),
+            ["Forbidden: may not use ReadWriteOncePod with other access modes"]
+        );
+        assert_eq!(said(json!(["ReadWriteOncePod", "Any"])).len(), 1);
+    }
+}

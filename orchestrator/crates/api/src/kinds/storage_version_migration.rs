@@ -1,0 +1,79 @@
+//! `StorageVersionMigrations`: the wish that all objects of a kind be stored anew.
+
+use super::{Resource, Strategy, qualified};
+use crate::object::Object;
+use crate::table::{Layout, column, name};
+use crate::validate::error::{Causes, Path, text};
+use crate::validate::{Limits, condition, names};
+
+pub(super) struct Migrations;
+
+impl Strategy for Migrations {
+    fn resource(&self) -> Resource {
+        Resource::new(
+            "storagemigration.k8s.io",
+            "StorageVersionMigration",
+            "storageversionmigrations",
+        )
+        .cluster_wide()
+        .with_status()
+    }
+
+    fn updates_unconditionally(&self) -> bool {
+        false
+    }
+
+    fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        let (resource, path) =
+            (&object.as_value()["spec"]["resource"], Path::root("spec.resource"));
+        causes.name(resource, "resource", &path, names::dns_1035_label);
+        causes.optional_name(resource, "group", &path, names::dns_subdomain);
+    }
+
+    fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        causes.unchanged(before, after, "/spec");
+    }
+
+    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        condition::check_all(&after.as_value()["status"], &Path::root("status"), causes);
+        if before.text("/status/resourceVersion").is_some_and(|version| !version.is_empty()) {
+            causes.unchanged(before, after, "/status/resourceVersion");
+        }
+        let mut refuse = |why: &str| {
+            causes.invalid(&Path::root("status.conditions"), after.items("/status/conditions"), why)
+        };
+        if holds(after, "Succeeded") && holds(after, "Failed") {
+            refuse("Both success and failed conditions cannot be true at the same time");
+        }
+        for (kind, word) in [("Succeeded", "Success"), ("Failed", "Failed")] {
+            if holds(before, kind) && !holds(after, kind) {
+                refuse(&format!("{word} condition cannot be set to false once it is true"));
+            }
+        }
+    }
+
+    fn kept_by_status(&self) -> &'static [&'static str] {
+        super::strategy::SPEC_AND_METADATA
+    }
+
+    fn layout(&self) -> Layout {
+        LAYOUT
+    }
+}
+
+fn holds(object: &Object, kind: &str) -> bool {
+    object.condition(kind).is_some_and(|one| one["status"] == "True")
+}
+
+const LAYOUT: Layout = Layout {
+    columns: &[column("Name"), column("Resource"), column("Status")],
+    cells: |object, _| {
+        let part = |field| text(&object.as_value()["spec"]["resource"], field);
+        let state = ["Succeeded", "Failed", "Running"].into_iter().find(|kind| holds(object, kind));
+        vec![
+            name(object),
+            qualified(part("resource"), part("group")).into(),
+            state.unwrap_or("Unknown").into(),
+        ]
+    },
+};

@@ -1,0 +1,198 @@
+//! What makes pods from a template: what Deployments, ReplicaSets and their like have in common.
+
+use serde_json::{Map, Value};
+
+use super::pod;
+use crate::LabelSelector;
+use crate::defaults::{Fields, inner};
+use crate::object::Object;
+use crate::table::or_none;
+use crate::validate::error::{Causes, Path, entries, integer, text};
+use crate::validate::{meta, names};
+
+/// Fills in what the template leaves open.
+pub(super) fn default_template(spec: &mut Fields) {
+    if let Some(spec) = inner(spec, "template").and_then(|template| inner(template, "spec")) {
+        pod::apply_spec(spec);
+    }
+}
+
+/// The spec, or an empty one.
+pub(super) fn spec(object: &Object) -> Value {
+    object.get("/spec").cloned().unwrap_or_else(|| Value::Object(Map::new()))
+}
+
+/// Numbers that must not be negative.
+pub(super) fn counts(spec: &Value, path: &Path, fields: &[&str], causes: &mut Causes) {
+    for field in fields {
+        causes.not_negative(&path.child(field), spec.get(*field));
+    }
+}
+
+/// A selector, and a template that it selects.
+pub(super) fn selector_and_template(spec: &Value, path: &Path, kind: &str, causes: &mut Causes) {
+    let field = path.child("selector");
+    let selector = spec.get("selector");
+    match selector {
+        None => causes.required(&field, ""),
+        Some(selector) => {
+            let count = causes.count();
+            meta::selector(selector, &field, causes);
+            if causes.count() > count {
+                return causes.invalid(&field, selector.clone(), "invalid label selector");
+            }
+            let none = |part: &str| match selector.get(part) {
+                Some(Value::Object(map)) => map.is_empty(),
+                Some(Value::Array(list)) => list.is_empty(),
+                _ => true,
+            };
+            if none("matchLabels") && none("matchExpressions") {
+                let why = format!("empty selector is invalid for {kind}");
+                causes.invalid(&field, selector.clone(), &why);
+            }
+        }
+    }
+    let path = path.child("template");
+    let Some(template) = spec.get("template") else {
+        causes.required(&path, "");
+        return;
+    };
+    selected(selector, template, &path, causes);
+    pod::check_template(template, &path, causes);
+}
+
+/// Pods of a template that run for ever. `owner` is the kind that makes them.
+pub(super) fn endless(spec: &Value, path: &Path, owner: &str, causes: &mut Causes) {
+    let path = path.child("template").child("spec");
+    let Some(spec) = spec.pointer("/template/spec") else { return };
+    if text(spec, "restartPolicy") != "Always" {
+        causes.supported(&path.child("restartPolicy"), spec.get("restartPolicy"), &["Always"]);
+    }
+    if spec.get("activeDeadlineSeconds").is_some() {
+        let why = format!("activeDeadlineSeconds in {owner} is not Supported");
+        causes.forbidden(&path.child("activeDeadlineSeconds"), &why);
+    }
+}
+
+/// The pods of a template must be selected. Without a selector nothing is.
+pub(super) fn selected(
+    selector: Option<&Value>,
+    template: &Value,
+    path: &Path,
+    causes: &mut Causes,
+) {
+    let labels = template.pointer("/metadata/labels");
+    let matched = selector.is_some_and(|selector| {
+        LabelSelector::from_json(selector).is_none_or(|selector| selector.matches_labels(labels))
+    });
+    if !matched {
+        let said = labels.cloned().unwrap_or(Value::Null);
+        let why = "`selector` does not match template `labels`";
+        causes.invalid(&path.child("metadata").child("labels"), said, why);
+    }
+}
+
+/// A number of pods, or a share of them in percent; of a share 100 at most where more makes no sense.
+pub(super) fn share(value: Option<&Value>, path: &Path, bounded: bool, causes: &mut Causes) {
+    match value {
+        Some(Value::String(text)) if percent(text).is_none() => {
+            let why = "a valid percent string must be a numeric string followed by an ending \
+                       '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')";
+            causes.invalid(path, text.as_str(), why);
+        }
+        Some(Value::String(text)) if bounded && percent(text).is_some_and(|share| share > 100) => {
+            causes.invalid(path, text.as_str(), "must not be greater than 100%");
+        }
+        value => causes.not_negative(path, value),
+    }
+}
+
+/// Whether a number or share is none at all.
+pub(super) fn is_none(value: Option<&Value>) -> bool {
+    match value {
+        Some(Value::String(text)) => percent(text) == Some(0),
+        Some(number) => number.as_i64() == Some(0),
+        None => true,
+    }
+}
+
+/// The number in `25%`.
+fn percent(text: &str) -> Option<u32> {
+    let digits = text.strip_suffix('%')?;
+    digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok()).flatten()
+}
+
+/// What the writer of a name should know that is no DNS label.
+pub(super) fn name_warning(object: &Object) -> Option<String> {
+    label_warning(object, "Pod names and hostnames")
+}
+
+/// The warning about a name that is used in `place` and is no DNS label.
+pub(super) fn label_warning(object: &Object, place: &str) -> Option<String> {
+    let why = names::dns_label(object.name());
+    (!why.is_empty()).then(|| {
+        format!(
+            "metadata.name: this is used in {place}, which can result in \
+             surprising behavior; a DNS label is recommended: [{}]",
+            why.join(" ")
+        )
+    })
+}
+
+// ---- cells ----
+
+/// A number, zero when absent.
+pub(super) fn int(object: &Object, pointer: &str) -> i64 {
+    object.int(pointer).unwrap_or(0)
+}
+
+/// One field of all containers of the template.
+pub(super) fn containers(object: &Object, field: &str) -> Value {
+    let all = object.items("/spec/template/spec/containers").iter();
+    let parts: Vec<String> =
+        all.filter_map(|container| Some(container.get(field)?.as_str()?.to_owned())).collect();
+    parts.join(",").into()
+}
+
+/// The selector as text.
+pub(super) fn selector(object: &Object) -> Value {
+    let selector = object.get("/spec/selector").and_then(LabelSelector::from_json);
+    or_none(selector.map(|selector| selector.to_text()).as_deref())
+}
+
+/// No count in a status is negative, and none of a part of the replicas exceeds the whole. `ready` is
+/// how the kind's message names the ready ones.
+pub(super) fn check_status(before: &Object, after: &Object, ready: &str, causes: &mut Causes) {
+    let (status, path) = (&after.as_value()["status"], Path::root("status"));
+    for (field, count) in entries(after.as_value(), "status") {
+        causes.not_negative(&path.child(field), Some(count));
+    }
+    let mut at_most = |part: &str, whole: &str, shown: &str| {
+        if integer(status, part) > integer(status, whole) {
+            causes.invalid(
+                &path.child(part),
+                integer(status, part),
+                &format!("cannot be greater than {shown}"),
+            );
+        }
+    };
+    for part in [
+        "fullyLabeledReplicas",
+        "currentReplicas",
+        "updatedReplicas",
+        "readyReplicas",
+        "availableReplicas",
+    ] {
+        if status.get(part).is_some() {
+            at_most(part, "replicas", "status.replicas");
+        }
+    }
+    at_most("availableReplicas", "readyReplicas", ready);
+    if after.int("/status/collisionCount") < before.int("/status/collisionCount") {
+        causes.invalid(
+            &path.child("collisionCount"),
+            integer(status, "collisionCount"),
+            "cannot be decremented",
+        );
+    }
+}

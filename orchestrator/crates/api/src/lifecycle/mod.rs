@@ -1,0 +1,340 @@
+//! The life of an object: what a create, an update and a delete make of what the client sent.
+//!
+//! Metadata is shared between client and server. The server alone decides identity, times and
+//! `generation`, which counts the changes of the wished-for state so that a controller can tell
+//! whether it has seen them all. Status and the rest belong to different writers, so a write of one
+//! part never touches the other ([`Part`]).
+//!
+//! Deletion has two steps for an object that someone must clean up after, or a pod that must stop
+//! first: it is marked, and it goes when the last finalizer is off and the grace period is over.
+
+mod delete;
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+pub(crate) use self::delete::GRACE_MAX_S;
+pub use self::delete::mark;
+pub use self::delete::{
+    DeleteOptions, Deletion, FOREGROUND, ORPHAN, Preconditions, Propagation, decide,
+};
+use super::kinds::{Kind, SCALE};
+use super::object::Object;
+use super::status::Status;
+use super::{schema, time};
+
+/// The part of an object a request is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Part {
+    /// The object without its status.
+    #[default]
+    Main,
+    /// The `status` sub-resource.
+    Status,
+    /// The `scale` sub-resource: given and taken as an `autoscaling/v1` Scale.
+    Scale,
+    /// The `finalize` sub-resource of namespaces: `spec.finalizers`.
+    Finalize,
+    /// The `approval` sub-resource of signing requests: `status.conditions`.
+    Approval,
+    /// The `ephemeralcontainers` sub-resource of pods.
+    EphemeralContainers,
+    /// The `resize` sub-resource of pods: their resources.
+    Resize,
+}
+
+impl Part {
+    /// The kind of what is sent to this part of a `parent`.
+    pub fn kind(self, parent: &Kind) -> &Kind {
+        if self == Self::Scale { &SCALE } else { parent }
+    }
+
+    /// Name of the sub-resource; empty for the object itself.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Main => "",
+            Self::Status => "status",
+            Self::Scale => "scale",
+            Self::Approval => "approval",
+            Self::Finalize => "finalize",
+            Self::EphemeralContainers => "ephemeralcontainers",
+            Self::Resize => "resize",
+        }
+    }
+}
+
+/// Longest name that `generateName` makes, so that it is still a DNS label.
+const GENERATED_MAX: usize = 63;
+/// Letters and digits of generated names: no vowels, so that no word appears.
+pub const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
+/// How many of them a generated name ends with.
+pub const SUFFIX_LENGTH: usize = 5;
+
+/// The name made from a `generateName` and some random letters.
+pub fn generated_name(prefix: &str, suffix: &str) -> String {
+    let keep = prefix.len().min(GENERATED_MAX - suffix.len());
+    let end = (0..=keep).rev().find(|at| prefix.is_char_boundary(*at)).unwrap_or(0);
+    format!("{}{suffix}", &prefix[..end])
+}
+
+/// Gives an object that is to be created what the server decides.
+pub fn begin(kind: &Kind, object: &mut Object, uid: &str, now: Timestamp) -> Result<(), Status> {
+    if object.text("/metadata/resourceVersion").is_some_and(|version| !matches!(version, "" | "0"))
+    {
+        return Err(Status::bad_request(
+            "resourceVersion should not be set on objects to be created",
+        ));
+    }
+    for field in ["resourceVersion", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"]
+    {
+        object.remove(&format!("/metadata/{field}"));
+    }
+    object.set("/metadata/uid", uid);
+    object.set("/metadata/creationTimestamp", time::seconds(now));
+    if kind.has_generation {
+        object.set("/metadata/generation", 1);
+    }
+    let strategy = kind.strategy();
+    match strategy.first_status(object).filter(|_| kind.has_status()) {
+        Some(Value::Null) => drop(object.remove("/status")),
+        Some(status) => object.set("/status", status),
+        None => {}
+    }
+    strategy.prepare_create(object);
+    Ok(())
+}
+
+/// What the client's version of an object becomes, given the stored one: everything outside the
+/// part it may write is taken from `current`.
+pub fn merge(kind: &Kind, part: Part, current: &Object, wanted: Object) -> Object {
+    let mut next = match part {
+        Part::Main => {
+            let mut next = wanted;
+            if kind.has_status() {
+                next.copy(current, "/status");
+            }
+            next
+        }
+        Part::Status if kind.strategy().custom().is_some() => {
+            let mut next = current.clone();
+            next.copy(&wanted, "/status");
+            next
+        }
+        Part::Status => {
+            let mut next = wanted;
+            kind.strategy().kept_by_status().iter().for_each(|field| next.copy(current, field));
+            next
+        }
+        Part::Scale => {
+            let mut next = current.clone();
+            // Go leaves a zero out.
+            next.set(kind.strategy().replicas().0, wanted.int("/spec/replicas").unwrap_or(0));
+            next
+        }
+        Part::Approval => {
+            let mut next = wanted;
+            next.copy(current, "/spec");
+            next.copy(current, "/status/certificate");
+            next
+        }
+        Part::EphemeralContainers | Part::Resize => {
+            kind.strategy().merge_part(part, current, &wanted)
+        }
+        Part::Finalize => {
+            let mut next = wanted;
+            next.copy(current, "/status");
+            next
+        }
+    };
+    keep_server_fields(&mut next, current);
+    if part != Part::Main {
+        next.copy(current, "/metadata/generateName");
+    }
+    // A controller notes the revision of a Deployment in an annotation by way of its status.
+    if kind.has_generation && part != Part::Status && wish_changed(kind, current, &next) {
+        next.set("/metadata/generation", current.generation() + 1);
+    }
+    next
+}
+
+fn keep_server_fields(next: &mut Object, current: &Object) {
+    for field in [
+        "name",
+        "namespace",
+        "uid",
+        "creationTimestamp",
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+        "generation",
+        "resourceVersion",
+    ] {
+        next.copy(current, &format!("/metadata/{field}"));
+    }
+    next.remove("/metadata/selfLink");
+}
+
+/// Whether the wished-for state differs: mostly what is neither metadata nor status.
+fn wish_changed(kind: &Kind, before: &Object, after: &Object) -> bool {
+    if kind.strategy().wishes_by_metadata(before, after) {
+        return true;
+    }
+    let (before, after) = (before.fields(), after.fields());
+    let outside = |field: &&String| match field.as_str() {
+        "metadata" | "apiVersion" | "kind" => false,
+        "status" => !kind.has_status(),
+        _ => true,
+    };
+    let mut wishes = before.keys().chain(after.keys()).filter(outside);
+    !wishes.all(|field| schema::same_field(&kind.definition, field, before, after))
+}
+
+/// Whether an update leaves nothing to wait for, so that the object goes instead of being written.
+pub fn ends_with_update(kind: &Kind, object: &Object) -> bool {
+    object.is_deleting()
+        && object.finalizers().next().is_none()
+        && object.int("/metadata/deletionGracePeriodSeconds").unwrap_or(0) == 0
+        && !kind.strategy().is_held(object)
+}
+
+/// The Scale of an object that has replicas.
+pub fn scale(kind: &Kind, object: &Object) -> Object {
+    let selector = kind.strategy().selector_text(object);
+    let (wanted, present) = kind.strategy().replicas();
+    let metadata = |field: &str| object.get(&format!("/metadata/{field}")).cloned();
+    let mut scale = json!({
+        "apiVersion": "autoscaling/v1", "kind": "Scale",
+        "metadata": {},
+        "spec": {"replicas": object.int(wanted).unwrap_or(0)},
+        "status": {"replicas": object.int(present).unwrap_or(0)},
+    });
+    if !selector.is_empty() {
+        scale["status"]["selector"] = selector.into();
+    }
+    for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
+        if let Some(value) = metadata(field) {
+            scale["metadata"][field] = value;
+        }
+    }
+    Object::from_value(scale).expect("made as a JSON object above")
+}
+
+/// Drops owner references that repeat an earlier one, and returns the warning about them.
+pub fn drop_repeated_owners(object: &mut Object) -> Option<String> {
+    let owners = object
+        .as_value_mut()
+        .get_mut("metadata")?
+        .get_mut("ownerReferences")?
+        .as_array_mut()
+        .filter(|all| all.len() > 1)?;
+    let mut seen = std::collections::BTreeSet::new();
+    let repeated: Vec<Value> = owners.extract_if(.., |one| !seen.insert(one.to_string())).collect();
+    let uids: Vec<&str> = repeated.iter().filter_map(|one| one["uid"].as_str()).collect();
+    (!uids.is_empty()).then(|| {
+        format!(
+            ".metadata.ownerReferences contains duplicate entries; API server dedups owner \
+             references in 1.20+, and may reject such requests as early as 1.24; please fix your \
+             requests; duplicate UID(s) observed: {}",
+            uids.join(", ")
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kinds;
+
+    fn deployment() -> Object {
+        let value = json!({
+            "apiVersion": "apps/v1", "kind": "Deployment",
+            "metadata": {"name": "web", "namespace": "a", "uid": "1", "generation": 3,
+                "creationTimestamp": "2026-01-01T00:00:00Z"},
+            "spec": {"replicas": 1}, "status": {"replicas": 1},
+        });
+        Object::from_value(value).expect("an object")
+    }
+
+    #[test]
+    fn a_wish_raises_the_generation_and_a_status_does_not() {
+        let mut wanted = deployment();
+        wanted.set("/spec/replicas", 2);
+        wanted.set("/status/replicas", 9);
+        wanted.set("/metadata/uid", "forged");
+        let next = merge(&kinds::DEPLOYMENT, Part::Main, &deployment(), wanted.clone());
+        assert_eq!(next.generation(), 4);
+        assert_eq!(next.int("/status/replicas"), Some(1));
+        assert_eq!(next.uid(), "1");
+
+        // A controller notes the revision so, which is no wish of anybody.
+        wanted.set_annotation("a", "b");
+        let next = merge(&kinds::DEPLOYMENT, Part::Status, &deployment(), wanted);
+        assert_eq!((next.generation(), next.annotation("a")), (3, Some("b")));
+        assert_eq!(next.int("/spec/replicas"), Some(1));
+        assert_eq!(next.int("/status/replicas"), Some(9));
+    }
+
+    #[test]
+    fn a_controller_reports_on_an_ingress_without_changing_it() {
+        let value = |spec: &str, label: &str, host: &str| {
+            let value = json!({
+                "metadata": {"name": "i", "uid": "1", "generation": 2, "labels": {"a": label}},
+                "spec": {"ingressClassName": spec}, "status": {"loadBalancer": {"ingress": [host]}},
+            });
+            Object::from_value(value).expect("an object")
+        };
+        let (current, wanted) = (value("x", "old", "h"), value("y", "new", "g"));
+        let next = merge(&kinds::INGRESS, Part::Status, &current, wanted.clone());
+        assert_eq!(next, value("x", "new", "g"));
+        let mut next = merge(&kinds::INGRESS, Part::Main, &current, wanted);
+        assert_eq!(next.generation(), 3);
+        next.set("/metadata/generation", 2);
+        assert_eq!(next, value("y", "new", "h"));
+    }
+
+    #[test]
+    fn labels_alone_leave_the_generation() {
+        let mut wanted = deployment();
+        wanted.set_label("a", "b");
+        let next = merge(&kinds::DEPLOYMENT, Part::Main, &deployment(), wanted.clone());
+        assert_eq!(next.generation(), 3);
+        wanted.set_annotation("a", "b");
+        let next = merge(&kinds::DEPLOYMENT, Part::Main, &deployment(), wanted);
+        assert_eq!(next.generation(), 4);
+    }
+
+    #[test]
+    fn scaling_changes_replicas_only() {
+        let mut wanted = scale(&kinds::DEPLOYMENT, &deployment());
+        wanted.set("/spec/replicas", 5);
+        let next = merge(&kinds::DEPLOYMENT, Part::Scale, &deployment(), wanted);
+        assert_eq!((next.int("/spec/replicas"), next.generation()), (Some(5), 4));
+    }
+
+    #[test]
+    fn generated_names_stay_labels() {
+        assert_eq!(generated_name("web-", "bcdfg"), "web-bcdfg");
+        assert_eq!(generated_name(&"a".repeat(80), "bcdfg").len(), GENERATED_MAX);
+    }
+
+    #[test]
+    fn a_new_object_starts_without_claims() {
+        let mut object = deployment();
+        object.set("/metadata/deletionTimestamp", "2026-01-01T00:00:00Z");
+        begin(&kinds::DEPLOYMENT, &mut object, "u", Timestamp::UNIX_EPOCH).expect("valid");
+        assert!(!object.is_deleting());
+        assert_eq!((object.generation(), object.uid()), (1, "u"));
+        assert_eq!(object.get("/status"), Some(&json!({})));
+        object.set_resource_version(7);
+        assert!(begin(&kinds::DEPLOYMENT, &mut object, "u", Timestamp::UNIX_EPOCH).is_err());
+    }
+
+    #[test]
+    fn a_new_pod_has_the_class_that_it_keeps() {
+        let limits = json!({"limits": {"cpu": "1", "memory": "1Gi"}});
+        let pod =
+            json!({"metadata": {"name": "p"}, "spec": {"containers": [{"resources": limits}]}});
+        let mut pod = Object::from_value(pod).expect("an object");
+        begin(&kinds::POD, &mut pod, "u", Timestamp::UNIX_EPOCH).expect("valid");
+        assert_eq!(pod.text("/status/qosClass"), Some("Guaranteed"));
+    }
+}

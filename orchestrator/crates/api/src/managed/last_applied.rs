@@ -1,0 +1,44 @@
+//! From client-side apply to server-side apply, and back.
+//!
+//! `kubectl apply` keeps what it applied last in an annotation. With `--server-side` it may take
+//! those fields without force, and the annotation is kept true for the way back.
+
+use serde_json::Value;
+
+use super::{FieldSet, Type};
+use crate::Object;
+use crate::object::escape;
+use crate::validate::meta::ANNOTATIONS_BYTES_MAX;
+
+/// The one manager for which this is done.
+pub const MANAGER: &str = "kubectl";
+/// Holds the last configuration.
+pub(crate) const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
+/// The fields that are still as client-side apply left them.
+pub fn unchanged(of: Type<'_>, live: &Object) -> FieldSet {
+    let last =
+        live.annotation(ANNOTATION).and_then(|text| serde_json::from_str::<Value>(text).ok());
+    let Some(last) = last.filter(|last| last["apiVersion"] == live.api_version()) else {
+        return FieldSet::default();
+    };
+    let (mut fields, since) = (of.fields(&last), of.compare(&last, live.as_value()));
+    fields.subtract(&since.changed);
+    fields.subtract(&since.removed);
+    fields
+}
+
+/// Notes `config` on an object that has the annotation, or drops that where it would not fit.
+pub fn update(object: &mut Object, config: &Object) {
+    if object.annotation(ANNOTATION).is_none_or(str::is_empty) {
+        return;
+    }
+    let pointer = format!("/metadata/annotations/{}", escape(ANNOTATION));
+    let mut config = config.clone();
+    config.remove(&pointer);
+    object.set(&pointer, format!("{}\n", config.as_value()));
+    let bytes: usize = object.annotations().map(|(key, value)| key.len() + value.len()).sum();
+    if bytes > ANNOTATIONS_BYTES_MAX {
+        object.remove(&pointer);
+    }
+}

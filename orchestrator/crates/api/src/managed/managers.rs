@@ -1,0 +1,170 @@
+//! The entries of `metadata.managedFields`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde_json::{Value, json};
+
+use super::set::FieldSet;
+use crate::status::{Cause, Details};
+use crate::validate::error::text;
+use crate::{Object, Status};
+
+/// Where they stand.
+pub const MANAGED_FIELDS: &str = "/metadata/managedFields";
+/// Entries of updates that are kept apart, as upstream; the oldest beyond them are merged.
+const UPDATERS_MAX: usize = 10;
+
+/// What tells one entry from another.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Manager {
+    pub name: String,
+    /// The API version of an updater. `None` for an applier, which is the same in all versions.
+    pub updates: Option<String>,
+    pub subresource: String,
+}
+
+/// What a manager owns.
+#[derive(Debug, Clone, Default)]
+pub struct Entry {
+    /// The version in which the fields have these paths.
+    pub api_version: String,
+    /// When it last changed something; empty if it never did.
+    pub time: String,
+    pub fields: FieldSet,
+}
+
+/// All entries of an object.
+#[derive(Debug, Clone, Default)]
+pub struct Managers(pub BTreeMap<Manager, Entry>);
+
+impl Managers {
+    /// The entries of an object; `None` if one of them is malformed.
+    pub fn read(object: &Object) -> Option<Self> {
+        object.items(MANAGED_FIELDS).iter().map(read_entry).collect::<Option<_>>().map(Self)
+    }
+
+    /// The entries that a writer sends to replace the stored ones. A client that does not know of
+    /// them sends none, so it takes an empty list or one empty entry to clear them.
+    pub fn sent(object: &Object) -> Option<Self> {
+        match object.get(MANAGED_FIELDS)?.as_array()?.as_slice() {
+            [one] if *one == json!({}) => Some(Self::default()),
+            _ => Self::read(object),
+        }
+    }
+
+    /// Makes these the entries of an object.
+    pub fn write(self, object: &mut Object) {
+        let mut all: Vec<_> =
+            self.0.into_iter().filter(|(_, one)| !one.fields.is_empty()).collect();
+        all.sort_by(|(a, x), (b, y)| {
+            (a.updates.is_some(), &x.time).cmp(&(b.updates.is_some(), &y.time))
+        });
+        if all.is_empty() {
+            object.remove(MANAGED_FIELDS);
+        } else {
+            object.set(MANAGED_FIELDS, all.into_iter().map(write_entry).collect::<Value>());
+        }
+    }
+
+    /// Gives `new` the entries of `old` if their times are all that the two differ in. The same
+    /// configuration applied again is then no write, though it spells a value in another way than
+    /// the server, or a webhook takes back what it changes.
+    pub fn ignore_times(old: &Object, new: &mut Object) {
+        fn same_but(field: &str, a: &Value, b: &Value) -> bool {
+            let rest = |value| {
+                Value::as_object(value).into_iter().flatten().filter(|(name, _)| *name != field)
+            };
+            rest(a).eq(rest(b))
+        }
+        let (a, b) = (old.as_value(), new.as_value());
+        let (ours, theirs) = (old.items(MANAGED_FIELDS), new.items(MANAGED_FIELDS));
+        if ours.len() == theirs.len()
+            && same_but("metadata", a, b)
+            && same_but("managedFields", &a["metadata"], &b["metadata"])
+            && ours.iter().all(|a| theirs.iter().any(|b| same_but("time", a, b)))
+        {
+            new.copy(old, MANAGED_FIELDS);
+        }
+    }
+
+    /// Bounds the number of updaters: the oldest of each version become `ancient-changes`.
+    pub fn cap_updaters(&mut self) {
+        self.0.retain(|_, entry| !entry.fields.is_empty());
+        let updaters = |all: &Self| all.0.keys().filter(|one| one.updates.is_some()).count();
+        let Some(mut excess) = updaters(self).checked_sub(UPDATERS_MAX) else { return };
+        let mut oldest: Vec<Manager> = self.0.keys().cloned().collect();
+        oldest.sort_by_key(|manager| self.0[manager].time.clone());
+        for manager in oldest.into_iter().filter(|manager| manager.updates.is_some()) {
+            if excess == 0 {
+                return;
+            }
+            let Some(mut entry) = self.0.remove(&manager) else { continue };
+            let (name, subresource) = ("ancient-changes".into(), String::new());
+            let bucket = Manager { name, subresource, ..manager };
+            if let Some(earlier) = self.0.remove(&bucket) {
+                entry.fields.extend(earlier.fields);
+                excess -= 1;
+            }
+            self.0.insert(bucket, entry);
+        }
+    }
+}
+
+fn read_entry(entry: &Value) -> Option<(Manager, Entry)> {
+    let text = |field| text(entry, field).to_owned();
+    let api_version = Some(text("apiVersion")).filter(|version| !version.is_empty())?;
+    let updates = match (entry["operation"].as_str()?, entry["fieldsType"].as_str()?) {
+        ("Apply", "FieldsV1") => None,
+        ("Update", "FieldsV1") => Some(api_version.clone()),
+        _ => return None,
+    };
+    let fields =
+        entry.get("fieldsV1").map_or_else(|| Some(FieldSet::default()), FieldSet::decode)?;
+    let manager = Manager { name: text("manager"), updates, subresource: text("subresource") };
+    Some((manager, Entry { api_version, time: text("time"), fields }))
+}
+
+fn write_entry((manager, entry): (Manager, Entry)) -> Value {
+    let operation = if manager.updates.is_some() { "Update" } else { "Apply" };
+    let texts = [
+        ("apiVersion", entry.api_version),
+        ("fieldsType", "FieldsV1".into()),
+        ("manager", manager.name),
+        ("operation", operation.into()),
+        ("subresource", manager.subresource),
+        ("time", entry.time),
+    ];
+    let mut value: Value = texts.into_iter().filter(|(_, text)| !text.is_empty()).collect();
+    value["fieldsV1"] = entry.fields.encode();
+    value
+}
+
+impl fmt::Display for Manager {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{:?}", self.name)?;
+        if !self.subresource.is_empty() {
+            write!(formatter, " with subresource {:?}", self.subresource)?;
+        }
+        self.updates.iter().try_for_each(|version| write!(formatter, " using {version}"))
+    }
+}
+
+/// The refusal of an apply that would change these fields of other managers, if there are any.
+pub fn conflict(taken: &[(Manager, FieldSet)]) -> Option<Status> {
+    let (mut causes, mut lines) = (Vec::new(), Vec::new());
+    for (manager, fields) in taken.iter().filter(|(_, fields)| !fields.is_empty()) {
+        lines.push(format!("conflicts with {manager}:"));
+        for field in fields.paths() {
+            lines.push(format!("- {field}"));
+            let message = format!("conflict with {manager}");
+            causes.push(Cause { reason: "FieldManagerConflict", message, field });
+        }
+    }
+    let message = match causes.as_slice() {
+        [] => return None,
+        [one] => format!("Apply failed with 1 conflict: {}: {}", one.message, one.field),
+        many => format!("Apply failed with {} conflicts: {}", many.len(), lines.join("\n")),
+    };
+    Some(Status::new(409, "Conflict", message).with(Details { causes, ..Details::default() }))
+}

@@ -1,0 +1,162 @@
+//! Sets of fields, and their JSON form `FieldsV1`.
+//!
+//! A set is a tree of path elements: `f:NAME` for a field, `k:{…}` for the item of a list with these
+//! keys, `v:VALUE` for the item of a set. In JSON a leaf is a member, and so is a node that has `.`.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value};
+
+/// What is nested deeper is owned as a whole: `managedFields` stands some levels inside its object,
+/// which has to stay within the depth that can be decoded.
+const DEPTH_MAX: usize = 100;
+
+/// See the module's text.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FieldSet {
+    /// The path that leads here is in the set.
+    pub(super) member: bool,
+    /// None of them is empty.
+    pub(super) children: BTreeMap<String, Self>,
+}
+
+impl FieldSet {
+    pub fn is_empty(&self) -> bool {
+        !self.member && self.children.is_empty()
+    }
+
+    pub(super) fn insert(&mut self, element: String, child: Self) {
+        if !child.is_empty() {
+            self.children.insert(element, child);
+        }
+    }
+
+    pub fn extend(&mut self, other: Self) {
+        self.member |= other.member;
+        if self.children.is_empty() {
+            self.children = other.children;
+            return;
+        }
+        for (element, child) in other.children {
+            self.children.entry(element).or_default().extend(child);
+        }
+    }
+
+    /// Takes the members of `other` out; what is below them stays.
+    pub fn subtract(&mut self, other: &Self) {
+        self.member &= !other.member;
+        for (element, theirs) in &other.children {
+            let Some(ours) = self.children.get_mut(element) else { continue };
+            ours.subtract(theirs);
+            if ours.is_empty() {
+                self.children.remove(element);
+            }
+        }
+    }
+
+    pub fn intersection(&self, other: &Self) -> Self {
+        let mut both = Self { member: self.member && other.member, ..Self::default() };
+        for (element, theirs) in &other.children {
+            if let Some(ours) = self.children.get(element) {
+                both.insert(element.clone(), ours.intersection(theirs));
+            }
+        }
+        both
+    }
+
+    /// Takes a top-level field out, with all below it.
+    pub fn remove_field(&mut self, name: &str) {
+        self.children.remove(&field(name));
+    }
+
+    /// Takes out what identifies an object and what the server decides: nobody owns that.
+    pub fn strip_identity(&mut self) {
+        const OF_METADATA: [&str; 8] = [
+            "f:name",
+            "f:namespace",
+            "f:creationTimestamp",
+            "f:selfLink",
+            "f:uid",
+            "f:generation",
+            "f:managedFields",
+            "f:resourceVersion",
+        ];
+        self.member = false;
+        self.children.remove("f:apiVersion");
+        self.children.remove("f:kind");
+        if let Some((element, mut metadata)) = self.children.remove_entry("f:metadata") {
+            metadata.member = false;
+            metadata.children.retain(|name, _| !OF_METADATA.contains(&name.as_str()));
+            self.insert(element, metadata);
+        }
+    }
+
+    /// The members as messages name them: `.spec.ports[port=80].name`.
+    pub(super) fn paths(&self) -> Vec<String> {
+        let members = self.children.iter().filter(|(_, child)| child.member);
+        let below = self.children.iter().flat_map(|(element, child)| {
+            child.paths().into_iter().map(move |rest| show(element) + &rest)
+        });
+        members.map(|(element, _)| show(element)).chain(below).collect()
+    }
+
+    /// Reads `FieldsV1`.
+    pub(super) fn decode(value: &Value) -> Option<Self> {
+        let mut set = Self::default();
+        for (element, child) in value.as_object()? {
+            let element = match element.split_once(':') {
+                None if element == "." => {
+                    set.member = true;
+                    continue;
+                }
+                None => return None,
+                // Elements are compared as text, and Go escapes JSON in another way.
+                Some((tag @ ("k" | "v"), json)) => {
+                    format!("{tag}:{}", serde_json::from_str::<Value>(json).ok()?)
+                }
+                Some(_) => element.clone(),
+            };
+            let mut child = Self::decode(child)?;
+            child.member |= child.children.is_empty();
+            set.insert(element, child);
+        }
+        Some(set)
+    }
+
+    /// Writes `FieldsV1`.
+    pub(super) fn encode(self) -> Value {
+        self.encode_within(DEPTH_MAX)
+    }
+
+    fn encode_within(self, depth: usize) -> Value {
+        let mut fields = Map::new();
+        if depth > 0 && !self.children.is_empty() {
+            if self.member {
+                fields.insert(".".into(), Map::new().into());
+            }
+            for (element, child) in self.children {
+                fields.insert(element, child.encode_within(depth - 1));
+            }
+        }
+        fields.into()
+    }
+}
+
+/// The path element of a field.
+pub(super) fn field(name: &str) -> String {
+    ["f:", name].concat()
+}
+
+/// A path element as messages name it.
+pub(super) fn show(element: &str) -> String {
+    match element.split_once(':') {
+        Some(("f", name)) => format!(".{name}"),
+        Some(("v", value)) => format!("[={value}]"),
+        Some(("k", keys)) => {
+            let keys: Map<String, Value> = serde_json::from_str(keys).unwrap_or_default();
+            let keys: Vec<_> = keys.iter().map(|(name, value)| format!("{name}={value}")).collect();
+            format!("[{}]", keys.join(","))
+        }
+        _ => format!("[{element}]"),
+    }
+}

@@ -1,0 +1,162 @@
+//! What is read from values by their type: their fields, their differences, whether they fit.
+//!
+//! Updates may store lists with the same key twice. Such items are owned together, as a whole.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::set::{self, FieldSet};
+use super::topology::Type;
+
+/// How two values differ.
+#[derive(Debug, Default)]
+pub struct Comparison {
+    /// Added or modified.
+    pub changed: FieldSet,
+    pub removed: FieldSet,
+}
+
+impl Type<'_> {
+    /// The fields that a value states.
+    pub fn fields(self, value: &Value) -> FieldSet {
+        let whole = || FieldSet { member: true, ..FieldSet::default() };
+        let Some(children) = self.children(value) else { return whole() };
+        let mut set = FieldSet { member: value.is_object() && children.is_empty(), ..whole() };
+        for child in children {
+            let twice = set.children.contains_key(&child.element);
+            let mut below = if twice { whole() } else { child.of.fields(child.value) };
+            below.member |= !child.named;
+            set.insert(child.element, below);
+        }
+        set
+    }
+
+    /// The set with every named field that leads to a member: a struct stays as long as any of its
+    /// fields has an owner, and goes with the last.
+    pub(super) fn with_parents(self, mut set: FieldSet) -> FieldSet {
+        for (element, child) in &mut set.children {
+            let (of, named) = self.at(element);
+            *child = of.with_parents(std::mem::take(child));
+            child.member |= named;
+        }
+        set
+    }
+
+    /// Follows a schema that has changed: who owned a part of what is atomic now owns all of it.
+    pub fn reconcile(self, set: &mut FieldSet) {
+        let Some(first) = set.children.keys().next() else { return };
+        let granular =
+            if first.starts_with("f:") { self.is_granular() } else { self.keys().is_some() };
+        if granular {
+            set.children.iter_mut().for_each(|(element, set)| self.at(element).0.reconcile(set));
+        } else {
+            *set = FieldSet { member: true, ..FieldSet::default() };
+        }
+    }
+
+    /// How `new` differs from `old`.
+    pub fn compare(self, old: &Value, new: &Value) -> Comparison {
+        self.compare_present(Some(old), Some(new))
+    }
+
+    fn compare_present(self, old: Option<&Value>, new: Option<&Value>) -> Comparison {
+        let mut found = Comparison::default();
+        if old == new {
+            return found;
+        }
+        let mut parts: BTreeMap<String, (Self, [Vec<&Value>; 2])> = BTreeMap::new();
+        let mut atomic = false;
+        for (side, value) in [old, new].into_iter().enumerate() {
+            let Some(value) = value.filter(|value| !value.is_null()) else { continue };
+            let children = self.children(value);
+            atomic |= children.is_none();
+            for child in children.into_iter().flatten() {
+                let part =
+                    parts.entry(child.element).or_insert_with(|| (child.of, [vec![], vec![]]));
+                part.1[side].push(child.value);
+            }
+        }
+        match (old, new) {
+            (None, _) => found.changed.member = true,
+            (_, None) => found.removed.member = true,
+            (Some(old), Some(new)) => {
+                let same_number = (old.is_f64() || new.is_f64()) && old.as_f64() == new.as_f64();
+                found.changed.member = (atomic || parts.is_empty()) && !same_number;
+            }
+        }
+        for (element, (of, [old, new])) in parts {
+            let mut below = of.compare_present(only(&old), only(&new));
+            below.changed.member |= new.len() > 1 && old != new;
+            below.removed.member |= old.len() > 1 && new.len() <= 1;
+            if !below.removed.is_empty() {
+                found.removed.insert(element.clone(), below.removed);
+            }
+            found.changed.insert(element, below.changed);
+        }
+        found
+    }
+
+    /// The path of a list or a map in a value that can only be replaced as a whole.
+    pub(crate) fn first_atomic(self, value: &Value) -> Option<String> {
+        let Some(children) = self.children(value) else {
+            return (value.is_array() || value.is_object()).then(String::new);
+        };
+        children
+            .iter()
+            .find_map(|one| Some(set::show(&one.element) + &one.of.first_atomic(one.value)?))
+    }
+
+    /// Why a value cannot be applied, as `.path: reason`.
+    pub fn validate(self, value: &Value) -> Result<(), String> {
+        let is = match value {
+            Value::Null => return Ok(()),
+            Value::Object(_) => "map",
+            Value::Array(_) => "list",
+            Value::String(_) => "string",
+            Value::Number(_) => "numeric",
+            Value::Bool(_) => "boolean",
+        };
+        if let Some(expected) = self.expected().filter(|expected| !expected.starts_with(is)) {
+            return Err(format!(": expected {expected}, got {is}"));
+        }
+        for (name, value) in value.as_object().into_iter().flatten() {
+            let Some((of, _)) = self.declared(name) else {
+                return Err(format!(".{name}: field not declared in schema"));
+            };
+            of.validate(value).map_err(|why| format!(".{name}{why}"))?;
+        }
+        value.as_array().map_or(Ok(()), |items| self.validate_items(items))
+    }
+
+    fn validate_items(self, items: &[Value]) -> Result<(), String> {
+        let (keys, of, mut seen) = (self.keys(), self.item(), BTreeSet::new());
+        for (nth, item) in items.iter().enumerate() {
+            let Some(keys) = &keys else {
+                of.validate(item).map_err(|why| format!("[{nth}]{why}"))?;
+                continue;
+            };
+            let element = of.element(keys, item);
+            let refuse = |why: &str| Err(format!(": element {nth}: associative list {why}"));
+            if keys.is_empty() && item.is_null() {
+                return refuse("without keys has an element that's an explicit null");
+            } else if !keys.is_empty() && !item.is_object() {
+                return refuse("with keys may not have non-map elements");
+            } else if element == "k:{}" {
+                return refuse(&format!(
+                    "with keys has an element that omits all key fields {keys:?} (and doesn't have \
+                     default values for any key fields)"
+                ));
+            }
+            of.validate(item).map_err(|why| set::show(&element) + &why)?;
+            if let Some(twice) = seen.replace(element) {
+                return Err(format!(": duplicate entries for key {}", set::show(&twice)));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn only<'a>(values: &[&'a Value]) -> Option<&'a Value> {
+    values.first().copied().filter(|_| values.len() == 1)
+}

@@ -1,0 +1,371 @@
+//! Resources of pods: what they request, may use, and the class of service that follows.
+//!
+//! Everybody who counts resources reads them here: admission, the scheduler and the kubelet must
+//! never differ about a pod.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1;
+use k8s_openapi::apimachinery::pkg::api::resource;
+use serde::{Deserialize, Deserializer};
+
+use super::object::Object;
+use super::quantity::Quantity;
+
+/// Amounts by resource name.
+pub type Amounts = BTreeMap<String, Quantity>;
+
+/// The resources of a running container that can be changed.
+pub const RESIZABLE: [&str; 2] = ["cpu", "memory"];
+
+/// An amount as messages give it: thousandths of a processor, whole units of anything else.
+pub fn scalar(amounts: &Amounts, name: &str) -> i64 {
+    amounts.get(name).map_or(0, |one| if name == "cpu" { one.milli() } else { one.units() })
+}
+
+/// What something requests and may use.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct Resources {
+    /// What is set aside for it.
+    #[serde(deserialize_with = "or_none")]
+    pub requests: Amounts,
+    /// What it may use at most.
+    #[serde(deserialize_with = "or_none")]
+    pub limits: Amounts,
+}
+
+/// A container, as far as resources go.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Container {
+    /// Its resources.
+    #[serde(deserialize_with = "or_none")]
+    pub resources: Resources,
+    /// `Always` makes an init container a sidecar, which goes on running.
+    #[serde(deserialize_with = "or_none")]
+    pub restart_policy: String,
+}
+
+/// The status of a container, as far as resources go.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Granted {
+    /// The requests that its node has agreed to.
+    pub allocated_resources: Amounts,
+    /// What is in force.
+    pub resources: Resources,
+}
+
+/// The spec of a pod, as far as resources go.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PodResources {
+    /// Containers that run before the others, in turn.
+    #[serde(deserialize_with = "or_none")]
+    pub init_containers: Vec<Container>,
+    /// Containers that run together.
+    #[serde(deserialize_with = "or_none")]
+    pub containers: Vec<Container>,
+    /// What running the pod costs by itself.
+    #[serde(deserialize_with = "or_none")]
+    pub overhead: Amounts,
+    /// Resources of all containers together, which take the place of their sum.
+    #[serde(deserialize_with = "or_none")]
+    pub resources: Resources,
+}
+
+/// Who is killed last, later and first when a node runs out of memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum QosClass {
+    /// Every container requests all it may use.
+    Guaranteed,
+    /// Something is requested.
+    Burstable,
+    /// Nothing is.
+    BestEffort,
+}
+
+impl QosClass {
+    /// The pod's cgroup below `root`, as kubelets lay it out.
+    pub fn pod_cgroup(self, root: &str, uid: &str) -> String {
+        match self {
+            Self::Guaranteed => format!("{root}/pod{uid}"),
+            Self::Burstable => format!("{root}/burstable/pod{uid}"),
+            Self::BestEffort => format!("{root}/besteffort/pod{uid}"),
+        }
+    }
+
+    /// The class of a pod by its typed spec.
+    pub fn of(spec: &v1::PodSpec) -> Self {
+        PodResources::from(spec).qos_class()
+    }
+
+    /// The API's word.
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Guaranteed => "Guaranteed",
+            Self::Burstable => "Burstable",
+            Self::BestEffort => "BestEffort",
+        }
+    }
+}
+
+/// Reads `null` as nothing.
+fn or_none<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
+}
+
+/// The amounts of a JSON object. What is no quantity is left out.
+pub fn read(map: &serde_json::Value) -> Amounts {
+    let entries = map.as_object().into_iter().flatten();
+    entries
+        .filter_map(|(name, amount)| Some((name.clone(), Quantity::from_json(amount)?)))
+        .collect()
+}
+
+/// Adds amounts to a sum.
+pub fn add(sum: &mut Amounts, more: &Amounts) {
+    for (name, amount) in more {
+        let entry = sum.entry(name.clone()).or_default();
+        *entry = entry.plus(*amount);
+    }
+}
+
+/// Raises each amount to that of `floor`.
+pub fn raise(sum: &mut Amounts, floor: &Amounts) {
+    for (name, amount) in floor {
+        let entry = sum.entry(name.clone()).or_default();
+        *entry = (*entry).max(*amount);
+    }
+}
+
+impl Resources {
+    /// What is requested; a limit without a request counts as one.
+    pub fn requested(&self) -> Amounts {
+        let mut all = self.limits.clone();
+        all.extend(self.requests.iter().map(|(name, amount)| (name.clone(), *amount)));
+        all
+    }
+
+    fn qos_class(&self) -> QosClass {
+        let requests = self.requested();
+        let class = |name: &str| {
+            let of = |amounts: &Amounts| amounts.get(name).copied().unwrap_or_default();
+            match (of(&requests), of(&self.limits)) {
+                (request, limit) if request != limit => QosClass::Burstable,
+                (request, _) if request.is_zero() => QosClass::BestEffort,
+                _ => QosClass::Guaranteed,
+            }
+        };
+        common([class("cpu"), class("memory")])
+    }
+
+    pub(crate) fn counts_for_the_pod(name: &str) -> bool {
+        matches!(name, "cpu" | "memory") || name.starts_with("hugepages-")
+    }
+
+    fn is_empty(&self) -> bool {
+        self.requests.is_empty() && self.limits.is_empty()
+    }
+}
+
+/// The class all agree on; a mixture is burstable.
+fn common(classes: impl IntoIterator<Item = QosClass>) -> QosClass {
+    let mut classes = classes.into_iter();
+    let first = classes.next().unwrap_or(QosClass::BestEffort);
+    if classes.all(|class| class == first) { first } else { QosClass::Burstable }
+}
+
+impl From<&v1::PodSpec> for PodResources {
+    fn from(spec: &v1::PodSpec) -> Self {
+        let resources = |one: &Option<v1::ResourceRequirements>| {
+            one.as_ref().map_or_else(Resources::default, |one| Resources {
+                requests: amounts(one.requests.as_ref()),
+                limits: amounts(one.limits.as_ref()),
+            })
+        };
+        let container = |one: &v1::Container| Container {
+            resources: resources(&one.resources),
+            restart_policy: one.restart_policy.clone().unwrap_or_default(),
+        };
+        Self {
+            init_containers: spec.init_containers.iter().flatten().map(container).collect(),
+            containers: spec.containers.iter().map(container).collect(),
+            overhead: amounts(spec.overhead.as_ref()),
+            resources: resources(&spec.resources),
+        }
+    }
+}
+
+/// Amounts as a typed object has them.
+fn amounts(typed: Option<&BTreeMap<String, resource::Quantity>>) -> Amounts {
+    let read = |(name, amount): (&String, &resource::Quantity)| {
+        Some((name.clone(), Quantity::parse(amount.0.trim())?))
+    };
+    typed.into_iter().flatten().filter_map(read).collect()
+}
+
+impl PodResources {
+    /// Of a pod. What cannot be read counts as nothing: validation has refused it.
+    pub fn of(pod: &Object) -> Self {
+        pod.get("/spec").and_then(|spec| Self::deserialize(spec).ok()).unwrap_or_default()
+    }
+
+    /// [`Self::held`] of a pod.
+    pub fn held_by(pod: &Object) -> Resources {
+        let both = |one, other| pod.items(one).iter().chain(pod.items(other));
+        let mut statuses: BTreeMap<_, _> =
+            both("/status/containerStatuses", "/status/initContainerStatuses")
+                .map(|one| (one["name"].as_str(), Granted::deserialize(one).unwrap_or_default()))
+                .collect();
+        let granted = both("/spec/containers", "/spec/initContainers")
+            .map(|one| statuses.remove(&one["name"].as_str()).unwrap_or_default());
+        Self::of(pod).held(&granted.collect::<Vec<_>>())
+    }
+
+    /// What the pod counts for: the most of what it asks for, what its node has agreed to and what
+    /// is in force, so that shrinking frees nothing until it is done. `granted` is in the order of
+    /// the containers, then the init containers.
+    pub fn held(mut self, granted: &[Granted]) -> Resources {
+        let mut most = Resources { requests: self.requests(), limits: self.limits() };
+        for in_force in [false, true] {
+            let containers = self.containers.iter_mut().chain(&mut self.init_containers);
+            for (Container { resources, .. }, granted) in containers.zip(granted) {
+                if in_force {
+                    resources.requests.extend(granted.resources.requests.clone());
+                    resources.limits.extend(granted.resources.limits.clone());
+                } else {
+                    resources.requests.extend(granted.allocated_resources.clone());
+                }
+            }
+            raise(&mut most.requests, &self.requests());
+        }
+        raise(&mut most.limits, &self.limits());
+        most
+    }
+
+    /// What the pod requests of its node: the larger of what its containers request together and
+    /// what any init container requests while it runs beside the sidecars before it, plus overhead.
+    pub fn requests(&self) -> Amounts {
+        let mut running = self.of_containers(Resources::requested);
+        let counts = |(name, _): &(&String, &Quantity)| Resources::counts_for_the_pod(name);
+        for (name, amount) in self.resources.limits.iter().filter(counts) {
+            running.entry(name.clone()).or_insert(*amount);
+        }
+        for (name, amount) in self.resources.requests.iter().filter(counts) {
+            running.insert(name.clone(), *amount);
+        }
+        add(&mut running, &self.overhead);
+        running
+    }
+
+    /// What the pod may use, summed up in the same way over the containers that have a limit.
+    pub fn limits(&self) -> Amounts {
+        let mut all = self.of_containers(|own| own.limits.clone());
+        all.extend(self.resources.limits.clone());
+        for (name, amount) in &mut all {
+            *amount = amount.plus(self.overhead.get(name).copied().unwrap_or_default());
+        }
+        all
+    }
+
+    pub(crate) fn of_containers(&self, side: fn(&Resources) -> Amounts) -> Amounts {
+        let (mut starting, mut sidecars) = (Amounts::new(), Amounts::new());
+        for container in &self.init_containers {
+            let mut own = side(&container.resources);
+            if container.restart_policy == "Always" {
+                add(&mut sidecars, &own);
+                raise(&mut starting, &sidecars);
+            } else {
+                add(&mut own, &sidecars);
+                raise(&mut starting, &own);
+            }
+        }
+        let mut running = sidecars;
+        for container in &self.containers {
+            add(&mut running, &side(&container.resources));
+        }
+        raise(&mut running, &starting);
+        running
+    }
+
+    /// The pod's class of service.
+    pub fn qos_class(&self) -> QosClass {
+        if !self.resources.is_empty() {
+            return self.resources.qos_class();
+        }
+        let containers = self.init_containers.iter().chain(&self.containers);
+        common(containers.map(|container| container.resources.qos_class()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn pod(spec: Value) -> PodResources {
+        PodResources::of(&Object::from_value(json!({"spec": spec})).expect("an object"))
+    }
+
+    #[test]
+    fn requests_follow_the_order_in_which_containers_run() {
+        let container = |cpu: Value| json!({"resources": {"requests": {"cpu": cpu}}});
+        let sidecar =
+            json!({"restartPolicy": "Always", "resources": {"requests": {"cpu": "100m"}}});
+        let pod = pod(json!({
+            "initContainers": [container(json!("300m")), sidecar, container(json!(1))],
+            "containers": [
+                {"resources": {"requests": {"cpu": "200m"}, "limits": {"cpu": 9, "memory": "1Ki"}}},
+                container(json!(0.5)),
+                {"resources": null},
+            ],
+            "overhead": {"cpu": "10m"},
+        }));
+        let requests = pod.requests();
+        // 1 + 100m (the sidecar before it) is more than 700m + 100m.
+        assert_eq!(requests["cpu"], Quantity::from_milli(1110));
+        assert_eq!(requests["memory"], Quantity::from_units(1024), "a limit alone is a request");
+    }
+
+    #[test]
+    fn what_the_pod_says_stands_for_its_containers() {
+        let pod = pod(json!({
+            "resources": {"requests": {"cpu": "1"}},
+            "containers": [{"resources": {"requests": {"cpu": "3", "memory": "1Ki"}}}],
+        }));
+        assert_eq!(pod.requests()["cpu"], Quantity::from_units(1));
+        assert_eq!(pod.requests()["memory"], Quantity::from_units(1024));
+    }
+
+    #[test]
+    fn classes_follow_requests_and_limits() {
+        let with = |all: &[Value]| {
+            let containers: Vec<Value> = all.iter().map(|one| json!({"resources": one})).collect();
+            pod(json!({"containers": containers})).qos_class()
+        };
+        let full = json!({"limits": {"cpu": "1", "memory": "1Gi"}});
+        assert_eq!(with(&[json!({})]), QosClass::BestEffort);
+        assert_eq!(with(&[json!({"limits": {"cpu": 0}})]), QosClass::BestEffort);
+        assert_eq!(with(&[json!({"requests": {"cpu": 1}})]), QosClass::Burstable);
+        assert_eq!(with(&[json!({"limits": {"cpu": 1}})]), QosClass::Burstable);
+        assert_eq!(with(std::slice::from_ref(&full)), QosClass::Guaranteed);
+        assert_eq!(with(&[full, json!({})]), QosClass::Burstable);
+    }
+
+    #[test]
+    fn typed_specs_read_the_same() {
+        let spec = json!({
+            "initContainers": [{"name": "i", "restartPolicy": "Always",
+                "resources": {"requests": {"cpu": "1"}}}],
+            "containers": [{"name": "c", "resources": {"limits": {"memory": "1Gi"}}}],
+            "overhead": {"cpu": "5m"},
+        });
+        let typed: v1::PodSpec = serde_json::from_value(spec.clone()).expect("a spec");
+        assert_eq!(PodResources::from(&typed), pod(spec));
+    }
+}

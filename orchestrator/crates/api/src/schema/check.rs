@@ -1,0 +1,503 @@
+//! Checking an object against the schema of its kind, in the words of the Go decoder that clients
+//! know.
+//!
+//! A value of a wrong type is always an error. A field the schema does not know is dropped, warned
+//! of or an error, as the writer wishes. A null is the same as no field, and so is an empty list or
+//! map that need not be there: Go reads and writes them alike, and who compares two objects must
+//! not see a difference that means nothing. For the same reason a value with many spellings (a
+//! quantity, a time, bytes) is left in the one that Go would write.
+
+use std::fmt::Write as _;
+
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
+
+use super::{FieldValidation, Shape};
+use crate::kinds::Kind;
+use crate::object::Object;
+use crate::status::Status;
+use crate::{bytes, quantity, time};
+
+/// Complaints kept of one object.
+const COMPLAINTS_MAX: usize = 100;
+
+/// Checks an object of a kind, and drops nulls and unknown fields. Answers warnings.
+pub fn check(
+    kind: &Kind,
+    object: &mut Object,
+    validation: FieldValidation,
+) -> Result<Vec<String>, Status> {
+    let refuse = |why: String| refusal(&kind.version, &kind.kind, &why);
+    let unknown = unknown_fields_of(kind, object.as_value_mut()).map_err(refuse)?;
+    let complaints = unknown.iter().map(|path| unknown_field(path)).collect();
+    validation.judge(complaints).map_err(refuse)
+}
+
+/// The same as [`unknown_fields`] for an object of a kind, which may bring a schema of its own.
+pub fn unknown_fields_of(kind: &Kind, object: &mut Value) -> Result<Vec<String>, String> {
+    let own = kind.strategy().unknown_fields(object);
+    own.unwrap_or_else(|| unknown_fields(&kind.definition, object))
+}
+
+/// Checks a value of a definition, and drops nulls and unknown fields. Answers the paths of the
+/// latter, or why a value is of a wrong type.
+pub fn unknown_fields(definition_name: &str, value: &mut Value) -> Result<Vec<String>, String> {
+    let walk = Walk::over(definition_name, value);
+    walk.wrong.map_or(Ok(walk.unknown), Err)
+}
+
+/// The complaint about a field that the schema does not know.
+pub fn unknown_field(path: &str) -> String {
+    format!("unknown field {path:?}")
+}
+
+/// The refusal of an object that cannot be read as what it says it is.
+pub fn refusal(version: &str, kind: &str, why: &str) -> Status {
+    Status::bad_request(format!(
+        "{kind} in version {version:?} cannot be handled as a {kind}: {why}"
+    ))
+}
+
+impl FieldValidation {
+    /// What becomes of complaints about fields: warnings, nothing, or the reason for a refusal.
+    pub fn judge(self, complaints: Vec<String>) -> Result<Vec<String>, String> {
+        match self {
+            Self::Ignore => Ok(Vec::new()),
+            Self::Warn => Ok(complaints),
+            Self::Strict if complaints.is_empty() => Ok(complaints),
+            Self::Strict => Err(format!("strict decoding error: {}", complaints.join(", "))),
+        }
+    }
+}
+
+/// Drops from a stored value what is not of its type, so that the rest can be read. Answers what
+/// was wrong, if anything was.
+pub fn salvage(definition_name: &str, value: &mut Value) -> Option<String> {
+    Walk::over(definition_name, value).wrong
+}
+
+/// Reads a stored object into a type. One that an older version stored as it was sent, with a number for a
+/// quantity, is read like any other.
+pub fn typed<T: DeserializeOwned>(
+    definition_name: &str,
+    object: &Object,
+) -> Result<T, serde_json::Error> {
+    object.typed().or_else(|error| {
+        let mut value = object.as_value().clone();
+        match salvage(definition_name, &mut value) {
+            None => serde_json::from_value(value),
+            Some(_) => Err(error),
+        }
+    })
+}
+
+/// Where the walk is: the way back to the root, put into words only for a complaint.
+#[derive(Clone, Copy)]
+struct Place<'a> {
+    above: Option<&'a Self>,
+    step: Step<'a>,
+    /// Name of the innermost type, as messages say it.
+    owner: &'a str,
+}
+
+#[derive(Clone, Copy)]
+enum Step<'a> {
+    Root,
+    Field(&'a str),
+    Key(&'a str),
+    Item(usize),
+}
+
+impl<'a> Place<'a> {
+    fn below(&'a self, step: Step<'a>) -> Self {
+        Self { above: Some(self), step, owner: self.owner }
+    }
+
+    /// `spec.containers[0].image`.
+    fn path(&self) -> String {
+        let mut path = self.above.map_or_else(String::new, Self::path);
+        match self.step {
+            Step::Root => {}
+            Step::Field(name) | Step::Key(name) => {
+                let dot = if path.is_empty() { "" } else { "." };
+                let _ = write!(path, "{dot}{name}");
+            }
+            Step::Item(nth) => {
+                let _ = write!(path, "[{nth}]");
+            }
+        }
+        path
+    }
+
+    /// `spec.containers.image`.
+    fn go_path(&self) -> String {
+        let path = self.above.map_or_else(String::new, Self::go_path);
+        match self.step {
+            Step::Field(name) if path.is_empty() => name.to_owned(),
+            Step::Field(name) => format!("{path}.{name}"),
+            Step::Root | Step::Key(_) | Step::Item(_) => path,
+        }
+    }
+}
+
+struct Walk {
+    unknown: Vec<String>,
+    /// The first value of a wrong type.
+    wrong: Option<String>,
+}
+
+impl Walk {
+    fn over(definition_name: &str, value: &mut Value) -> Self {
+        let mut walk = Self { unknown: Vec::new(), wrong: None };
+        let owner = definition_name.rsplit('.').next().unwrap_or(definition_name);
+        walk.object(definition_name, value, &Place { above: None, step: Step::Root, owner });
+        walk
+    }
+
+    /// Each of these answers whether the value may stay; one of a wrong type may not.
+    fn object(&mut self, definition_name: &str, value: &mut Value, place: &Place<'_>) -> bool {
+        let Some(definition) = super::get(definition_name) else { return true };
+        if definition.opaque {
+            return true;
+        }
+        let Value::Object(fields) = value else {
+            return self.mismatch(value, place, &go_name(definition_name));
+        };
+        let owner = definition_name.rsplit('.').next().unwrap_or(definition_name);
+        fields.retain(|name, value| match definition.fields.get(name) {
+            Some(_) if value.is_null() => false,
+            // The one list that says something by being empty: see `Managers::sent`.
+            Some(field) if name == "managedFields" && is_empty(&field.shape, value) => true,
+            Some(field) if is_empty(&field.shape, value) && !definition.required.contains(name) => {
+                false
+            }
+            Some(field) => {
+                self.value(&field.shape, value, &Place { owner, ..place.below(Step::Field(name)) })
+            }
+            None => {
+                if self.unknown.len() < COMPLAINTS_MAX {
+                    self.unknown.push(place.below(Step::Field(name)).path());
+                }
+                false
+            }
+        });
+        true
+    }
+
+    fn value(&mut self, shape: &Shape, value: &mut Value, place: &Place<'_>) -> bool {
+        match (shape, value) {
+            (Shape::Any, _) => true,
+            (Shape::Ref(name), value) => self.object(name, value, place),
+            (Shape::List(items), Value::Array(values)) => {
+                let mut nth = 0;
+                values.retain_mut(|value| {
+                    let step = Step::Item(nth);
+                    nth += 1;
+                    self.item(items, value, &place.below(step))
+                });
+                true
+            }
+            (Shape::Map(items), Value::Object(fields)) => {
+                fields.retain(|key, value| self.item(items, value, &place.below(Step::Key(key))));
+                true
+            }
+            (shape, value) => match canonical(shape, value) {
+                Ok(()) => true,
+                Err(Wrong::Type) => self.mismatch(value, place, &go_type(shape)),
+                Err(Wrong::Text(why)) => {
+                    self.wrong.get_or_insert(why);
+                    false
+                }
+            },
+        }
+    }
+
+    /// A value of a list or a map. There is no absence there: a null is the type's zero value.
+    fn item(&mut self, shape: &Shape, value: &mut Value, place: &Place<'_>) -> bool {
+        if value.is_null() {
+            *value = zero(shape);
+        }
+        self.value(shape, value, place)
+    }
+
+    fn mismatch(&mut self, value: &Value, place: &Place<'_>, wanted: &str) -> bool {
+        if self.wrong.is_some() {
+            return false;
+        }
+        let said = match value {
+            Value::Null => "null".into(),
+            Value::Bool(_) => "bool".into(),
+            Value::Number(number) if wanted.starts_with("int") && !number.is_i64() => {
+                format!("number {number}")
+            }
+            Value::Number(_) => "number".to_owned(),
+            Value::String(_) => "string".into(),
+            Value::Array(_) => "array".into(),
+            Value::Object(_) => "object".into(),
+        };
+        self.wrong = Some(format!(
+            "json: cannot unmarshal {said} into Go struct field {}.{} of type {wanted}",
+            place.owner,
+            place.go_path()
+        ));
+        false
+    }
+}
+
+/// Whether a value says no more than its absence.
+fn is_empty(shape: &Shape, value: &Value) -> bool {
+    match (shape, value) {
+        (Shape::List(_), Value::Array(items)) => items.is_empty(),
+        (Shape::Map(_), Value::Object(fields)) => fields.is_empty(),
+        _ => false,
+    }
+}
+
+/// What Go makes of a null where there must be a value.
+fn zero(shape: &Shape) -> Value {
+    match shape {
+        Shape::Text | Shape::Bytes => json!(""),
+        Shape::Int32 | Shape::Int64 | Shape::Number | Shape::IntOrText => json!(0),
+        Shape::Boolean => json!(false),
+        Shape::Quantity => json!("0"),
+        Shape::Ref(_) => Value::Object(Map::new()),
+        Shape::Time | Shape::MicroTime | Shape::List(_) | Shape::Map(_) | Shape::Any => Value::Null,
+    }
+}
+
+enum Wrong {
+    /// It is not of the type.
+    Type,
+    /// It is of the type, but its text cannot be read, for this reason.
+    Text(String),
+}
+
+/// Checks a value without parts, and leaves it in the form Go would write.
+fn canonical(shape: &Shape, value: &mut Value) -> Result<(), Wrong> {
+    let small = |value: &Value| value.as_i64().is_some_and(|n| i32::try_from(n).is_ok());
+    let fits = match shape {
+        Shape::Text => value.is_string(),
+        Shape::Int32 => small(value),
+        Shape::Int64 => value.is_i64(),
+        Shape::Number => value.is_number(),
+        Shape::Boolean => value.is_boolean(),
+        Shape::IntOrText => value.is_string() || small(value),
+        Shape::List(_) | Shape::Map(_) => value.is_null(),
+        Shape::Ref(_) | Shape::Any => true,
+        Shape::Quantity => {
+            *value = match quantity::canonical(value) {
+                Some(text) => text.into(),
+                None => return Err(value.as_str().map_or(Wrong::Type, bad_quantity)),
+            };
+            true
+        }
+        Shape::Time | Shape::MicroTime => {
+            let text = value.as_str().ok_or(Wrong::Type)?;
+            let at = time::parse(text).ok_or_else(|| bad_time(text))?;
+            let write = if *shape == Shape::Time { time::seconds } else { time::micros };
+            *value = write(at).into();
+            true
+        }
+        Shape::Bytes => {
+            let text = value.as_str().ok_or(Wrong::Type)?;
+            let read = bytes::decode(text).map_err(|error| Wrong::Text(error.to_string()))?;
+            *value = bytes::encode(&read).into();
+            true
+        }
+    };
+    if fits { Ok(()) } else { Err(Wrong::Type) }
+}
+
+fn bad_quantity(text: &str) -> Wrong {
+    let number = text.trim().trim_start_matches(['+', '-']);
+    Wrong::Text(if number.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
+        "unable to parse quantity's suffix".into()
+    } else {
+        "quantities must match the regular expression \
+         '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'"
+            .into()
+    })
+}
+
+fn bad_time(text: &str) -> Wrong {
+    let layout = "2006-01-02T15:04:05Z07:00";
+    Wrong::Text(format!("parsing time {text:?} as {layout:?}: cannot parse {text:?} as \"2006\""))
+}
+
+/// The Go type of a definition as the decoder names it: `v1.Container`.
+fn go_name(definition_name: &str) -> String {
+    let mut parts = definition_name.rsplit('.');
+    let (name, package) = (parts.next().unwrap_or(""), parts.next().unwrap_or(""));
+    format!("{package}.{name}")
+}
+
+fn go_type(shape: &Shape) -> String {
+    match shape {
+        Shape::Text => "string".into(),
+        Shape::Int32 => "int32".into(),
+        Shape::Int64 => "int64".into(),
+        Shape::Number => "float64".into(),
+        Shape::Boolean => "bool".into(),
+        Shape::Quantity => "resource.Quantity".into(),
+        Shape::IntOrText => "intstr.IntOrString".into(),
+        Shape::Time => "v1.Time".into(),
+        Shape::MicroTime => "v1.MicroTime".into(),
+        Shape::Bytes => "[]uint8".into(),
+        Shape::Ref(name) => go_name(name),
+        Shape::List(items) => format!("[]{}", go_type(items)),
+        Shape::Map(items) => format!("map[string]{}", go_type(items)),
+        Shape::Any => "interface {}".into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::kinds;
+
+    fn run(value: Value, validation: FieldValidation) -> (Value, Result<Vec<String>, String>) {
+        let mut object = Object::from_value(value).expect("an object");
+        let said = check(&kinds::POD, &mut object, validation).map_err(|status| status.message);
+        (object.into_value(), said)
+    }
+
+    #[test]
+    fn unknown_fields_are_dropped_warned_of_or_refused() {
+        let pod = || json!({"spec": {"foo": 1, "containers": [{"name": "a", "imag": "b"}]}});
+        let (left, said) = run(pod(), FieldValidation::Warn);
+        assert_eq!(left, json!({"spec": {"containers": [{"name": "a"}]}}));
+        assert_eq!(
+            said,
+            Ok(vec![
+                "unknown field \"spec.containers[0].imag\"".into(),
+                "unknown field \"spec.foo\"".into()
+            ])
+        );
+        assert_eq!(run(pod(), FieldValidation::Ignore).1, Ok(Vec::new()));
+        assert_eq!(
+            run(pod(), FieldValidation::Strict).1,
+            Err(
+                "Pod in version \"v1\" cannot be handled as a Pod: strict decoding error: unknown \
+                 field \"spec.containers[0].imag\", unknown field \"spec.foo\""
+                    .into()
+            )
+        );
+    }
+
+    #[test]
+    fn wrong_types_are_refused_in_words_of_go() {
+        for (spec, why) in [
+            (
+                json!({"containers": {}}),
+                "json: cannot unmarshal object into Go struct field PodSpec.spec.containers of \
+                 type []v1.Container",
+            ),
+            (
+                json!({"containers": [{"image": 5}]}),
+                "json: cannot unmarshal number into Go struct field Container.spec.containers.image \
+                 of type string",
+            ),
+            (
+                json!({"priority": 1.5}),
+                "json: cannot unmarshal number 1.5 into Go struct field PodSpec.spec.priority of \
+                 type int32",
+            ),
+            (
+                json!({"overhead": {"cpu": "a lot"}}),
+                "quantities must match the regular expression \
+                 '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'",
+            ),
+        ] {
+            let said = run(json!({"spec": spec}), FieldValidation::Ignore).1;
+            let prefix = "Pod in version \"v1\" cannot be handled as a Pod: ";
+            assert_eq!(said, Err(format!("{prefix}{why}")));
+        }
+    }
+
+    #[test]
+    fn empty_lists_and_maps_are_absent_unless_required() {
+        let (left, _) = run(
+            json!({
+                "metadata": {"labels": {}, "finalizers": []},
+                "spec": {"containers": [], "nodeSelector": {}, "securityContext": {}},
+            }),
+            FieldValidation::Strict,
+        );
+        let wanted = json!({"metadata": {}, "spec": {"containers": [], "securityContext": {}}});
+        assert_eq!(left, wanted);
+    }
+
+    #[test]
+    fn nulls_are_absent() {
+        let (left, _) = run(
+            json!({"metadata": {"creationTimestamp": null, "labels": {"a": null}}, "spec": null}),
+            FieldValidation::Strict,
+        );
+        assert_eq!(left, json!({"metadata": {"labels": {"a": ""}}}));
+    }
+
+    #[test]
+    fn values_take_the_form_go_writes() {
+        let limits = |cpu: Value| json!({"containers": [{"resources": {"limits": {"cpu": cpu}}}]});
+        for sent in [json!(1), json!(1.0), json!("1000m"), json!(" 1 ")] {
+            let (left, _) = run(json!({"spec": limits(sent)}), FieldValidation::Strict);
+            assert_eq!(left, json!({"spec": limits(json!("1"))}));
+        }
+        let secret = |text: &str| {
+            let mut secret = json!({"data": {"k": text}});
+            unknown_fields(&kinds::SECRET.definition, &mut secret).map(|_| secret)
+        };
+        assert_eq!(secret("eHh4\neHh4\n"), Ok(json!({"data": {"k": "eHh4eHh4"}})));
+        assert_eq!(secret("admin"), Err("illegal base64 data at input byte 4".into()));
+        let at = json!({"metadata": {"deletionTimestamp": "2026-01-01T02:00:00.5+02:00"}});
+        let (left, _) = run(at, FieldValidation::Strict);
+        assert_eq!(left, json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}));
+    }
+
+    #[test]
+    fn nulls_in_lists_are_zero_values() {
+        let spec = json!({
+            "containers": [null, {"args": ["a", null], "resources": {"limits": {"cpu": null}}}],
+        });
+        let (left, said) = run(json!({"spec": spec}), FieldValidation::Strict);
+        assert_eq!(said, Ok(Vec::new()));
+        let wanted = json!({"containers": [
+            {}, {"args": ["a", ""], "resources": {"limits": {"cpu": "0"}}},
+        ]});
+        assert_eq!(left, json!({"spec": wanted}));
+    }
+
+    #[test]
+    fn what_has_a_wrong_type_is_dropped_from_a_stored_object() {
+        let mut pod = json!({
+            "metadata": {"name": "p", "labels": {"a": "b", "c": 1}, "ownerReferences": [{"uid": "u"}]},
+            "spec": {"nodeName": "n", "priority": "high", "containers": ["x", {"name": "a"}]},
+        });
+        let why = salvage(&kinds::POD.definition, &mut pod).expect("three values are wrong");
+        assert!(why.contains("cannot unmarshal number into Go struct field ObjectMeta"), "{why}");
+        let wanted = json!({
+            "metadata": {"name": "p", "labels": {"a": "b"}, "ownerReferences": [{"uid": "u"}]},
+            "spec": {"nodeName": "n", "containers": [{"name": "a"}]},
+        });
+        assert_eq!(pod, wanted);
+    }
+
+    #[test]
+    fn numbers_that_were_stored_for_quantities_are_read_into_types() {
+        let pod = |spec: Value| {
+            let pod = Object::from_value(json!({"spec": spec})).expect("an object");
+            typed::<k8s_openapi::api::core::v1::Pod>(&kinds::POD.definition, &pod)
+        };
+        let limits = json!({"cpu": 1, "memory": "1Gi"});
+        let containers = json!([{"name": "c", "resources": {"limits": limits}}]);
+        let read = pod(json!({"containers": containers})).expect("a pod");
+        let read = serde_json::to_value(read).expect("JSON");
+        assert_eq!(
+            read["spec"]["containers"][0]["resources"]["limits"],
+            json!({"cpu": "1", "memory": "1Gi"})
+        );
+        assert!(pod(json!({"containers": containers, "priority": "high"})).is_err());
+    }
+}

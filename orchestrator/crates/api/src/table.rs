@@ -1,0 +1,192 @@
+//! Objects as rows and columns, the way people see them.
+//!
+//! The server chooses the columns and words the cells, so that every client shows the same. Columns
+//! of priority 0 are always shown, the others on request (`-o wide`); the cells of both are always
+//! sent. Ages are worded here too, which is why the current time is an argument.
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::kinds::{Kind, Strategy};
+use super::{Object, time};
+
+/// How much of each object a table carries with its row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Include {
+    /// Nothing.
+    None,
+    /// Its metadata.
+    #[default]
+    Metadata,
+    /// All of it.
+    Object,
+}
+
+/// One column.
+#[derive(Debug, Clone, Copy)]
+pub struct Column {
+    name: &'static str,
+    /// `string`, `integer`, `boolean` or `date`; `name` marks the column that names the object.
+    form: &'static str,
+    /// 0 is always shown.
+    priority: u8,
+}
+
+pub const fn column(name: &'static str) -> Column {
+    Column { name, form: "string", priority: 0 }
+}
+
+pub const fn number(name: &'static str) -> Column {
+    Column { name, form: "integer", priority: 0 }
+}
+
+pub const fn flag(name: &'static str) -> Column {
+    Column { name, form: "boolean", priority: 0 }
+}
+
+pub const fn wide(name: &'static str) -> Column {
+    Column { name, form: "string", priority: 1 }
+}
+
+/// The columns of a kind and how an object fills them.
+#[derive(Debug, Clone, Copy)]
+pub struct Layout {
+    pub columns: &'static [Column],
+    pub cells: fn(&Object, Timestamp) -> Vec<Value>,
+}
+
+/// What any object has.
+pub(crate) const PLAIN: Layout = Layout {
+    columns: &[column("Name"), column("Age")],
+    cells: |object, now| vec![name(object), age(object, now)],
+};
+
+/// What is shown of kinds that have no columns of their own: the time itself, and not the age.
+pub const CREATED: Layout = Layout {
+    columns: &[column("Name"), Column { name: "Created At", form: "date", priority: 0 }],
+    cells: |object, _| {
+        let created = object.text("/metadata/creationTimestamp").unwrap_or("");
+        vec![name(object), created.into()]
+    },
+};
+
+/// The `meta.k8s.io/v1` Table of some objects, without list metadata. Without `columns` the
+/// definitions of the columns are left out, as in all events of a watch but the first.
+pub fn render(
+    kind: &Kind,
+    objects: &[Object],
+    include: Include,
+    columns: bool,
+    now: Timestamp,
+) -> Value {
+    let strategy = kind.strategy();
+    let rows: Vec<Value> = objects.iter().map(|one| row(strategy, one, include, now)).collect();
+    json!({
+        "kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {},
+        "columnDefinitions": columns.then(|| strategy.columns()),
+        "rows": rows,
+    })
+}
+
+impl Column {
+    /// The column as clients read it.
+    pub fn definition(&self) -> Value {
+        let format = if self.name == "Name" { "name" } else { "" };
+        json!({
+            "name": self.name, "type": self.form, "format": format, "description": "",
+            "priority": self.priority,
+        })
+    }
+}
+
+fn row(strategy: &dyn Strategy, object: &Object, include: Include, now: Timestamp) -> Value {
+    let mut row = json!({"cells": strategy.cells(object, now)});
+    match include {
+        Include::None => {}
+        Include::Metadata => row["object"] = partial(object),
+        Include::Object => row["object"] = object.as_value().clone(),
+    }
+    if let Some(reason) = strategy.ended(object) {
+        row["conditions"] = json!([{
+            "type": "Completed", "status": "True", "reason": reason,
+            "message": "The pod has ended and will not run again.",
+        }]);
+    }
+    row
+}
+
+/// An object of which only the metadata is told.
+pub fn partial(object: &Object) -> Value {
+    let metadata = object.get("/metadata").cloned().unwrap_or_else(|| json!({}));
+    json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": metadata})
+}
+
+// ---- cells that many kinds share ----
+
+pub fn name(object: &Object) -> Value {
+    object.name().into()
+}
+
+pub fn age(object: &Object, now: Timestamp) -> Value {
+    match object.creation_timestamp() {
+        Some(since) => time::age(since, now).into(),
+        None => "<unknown>".into(),
+    }
+}
+
+/// The text, or `<none>`.
+pub(crate) fn or_none(text: Option<&str>) -> Value {
+    text.filter(|text| !text.is_empty()).unwrap_or("<none>").into()
+}
+
+pub fn joined(parts: &[String], empty: &str) -> Value {
+    if parts.is_empty() { empty.into() } else { parts.join(",").into() }
+}
+
+/// The texts among some values.
+pub fn texts(items: &[Value]) -> Vec<String> {
+    items.iter().filter_map(|item| Some(item.as_str()?.to_owned())).collect()
+}
+
+/// The cells of an object that was made five minutes ago and is called `x`.
+#[cfg(test)]
+pub(crate) fn shown(kind: &Kind, value: Value) -> Value {
+    shown_with_names(kind, value)
+        .as_array()
+        .expect("a list")
+        .iter()
+        .map(|one| one[1].clone())
+        .collect()
+}
+
+/// The same, each with the name of its column.
+#[cfg(test)]
+pub(crate) fn shown_with_names(kind: &Kind, mut value: Value) -> Value {
+    value["metadata"]["name"] = json!("x");
+    value["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
+    let object = Object::from_value(value).expect("an object");
+    let now = time::parse("2026-01-01T00:05:00Z").expect("a time");
+    let table = render(kind, &[object], Include::None, true, now);
+    let columns = table["columnDefinitions"].as_array().expect("a list").iter();
+    let names = columns.map(|column| column["name"].clone());
+    let cells = table["rows"][0]["cells"].as_array().expect("a list").clone();
+    names.zip(cells).map(|(name, cell)| json!([name, cell])).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Key, kinds};
+
+    #[test]
+    fn every_kind_has_a_table() {
+        for kind in kinds::built_in() {
+            let key = if kind.namespaced { Key::namespaced("a", "b") } else { Key::cluster("b") };
+            let object = Object::new(kind, &key);
+            let table = render(kind, &[object], Include::Metadata, true, Timestamp::UNIX_EPOCH);
+            let columns = table["columnDefinitions"].as_array().expect("a list").len();
+            assert_eq!(table["rows"][0]["cells"].as_array().map(Vec::len), Some(columns));
+            assert_eq!(table["rows"][0]["object"]["kind"], "PartialObjectMetadata");
+        }
+    }
+}

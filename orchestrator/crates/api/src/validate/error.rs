@@ -1,0 +1,348 @@
+//! Complaints about fields, in the words of `field.Error`.
+
+use serde_json::Value;
+
+use crate::object::Object;
+use crate::status::Cause;
+use crate::{Kind, Status};
+
+/// Complaints kept of one object; a broken object may have any number of them.
+const CAUSES_MAX: usize = 100;
+
+/// Protocols of ports.
+pub const PROTOCOLS: [&str; 3] = ["SCTP", "TCP", "UDP"];
+
+/// Where a field stands: `spec.containers[0].image`.
+#[derive(Debug, Clone)]
+pub struct Path(String);
+
+impl std::fmt::Display for Path {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl Path {
+    pub fn root(name: &str) -> Self {
+        Self(name.to_owned())
+    }
+
+    pub fn child(&self, name: &str) -> Self {
+        if self.0.is_empty() { Self::root(name) } else { Self(format!("{}.{name}", self.0)) }
+    }
+
+    pub fn item(&self, nth: usize) -> Self {
+        Self(format!("{}[{nth}]", self.0))
+    }
+
+    pub fn key(&self, key: &str) -> Self {
+        Self(format!("{}[{key}]", self.0))
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+fn show(value: &Value) -> String {
+    match value {
+        Value::String(text) => format!("{text:?}"),
+        other => other.to_string(),
+    }
+}
+
+fn cause(reason: &'static str, field: &str, message: String) -> Cause {
+    Cause { reason, message, field: field.to_owned() }
+}
+
+/// The field must be there.
+pub fn required(field: &str, why: &str) -> Cause {
+    let message =
+        if why.is_empty() { "Required value".into() } else { format!("Required value: {why}") };
+    cause("FieldValueRequired", field, message)
+}
+
+/// The field has a value it may not have.
+pub fn invalid_value(field: &str, value: &Value, why: &str) -> Cause {
+    let message = format!("Invalid value: {}: {why}", show(value));
+    cause("FieldValueInvalid", field, message)
+}
+
+/// Tells what is wrong with a name.
+pub(crate) type NameForm = fn(&str) -> Vec<String>;
+
+/// Complaints as they come.
+#[derive(Debug, Default)]
+pub struct Causes(Vec<Cause>);
+
+impl Causes {
+    pub fn into_vec(self) -> Vec<Cause> {
+        self.0
+    }
+
+    /// The refusal of an object, if there is a complaint.
+    pub fn into_result(self, kind: &Kind, name: &str) -> Result<(), Status> {
+        if self.0.is_empty() { Ok(()) } else { Err(Status::invalid(kind, name, self.0)) }
+    }
+
+    fn push(&mut self, cause: Cause) {
+        if !self.is_full() {
+            self.0.push(cause);
+        }
+    }
+
+    /// How many there are so far.
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Whether further ones are dropped.
+    pub(crate) fn is_full(&self) -> bool {
+        self.0.len() >= CAUSES_MAX
+    }
+
+    /// Adds an explanation to the last one.
+    pub fn explain(&mut self, why: &str) {
+        if !self.is_full()
+            && let Some(last) = self.0.last_mut()
+        {
+            last.message = format!("{}: {why}", last.message);
+        }
+    }
+
+    pub fn required(&mut self, field: &Path, why: &str) {
+        self.push(required(&field.0, why));
+    }
+
+    pub fn invalid(&mut self, field: &Path, value: impl Into<Value>, why: &str) {
+        self.push(invalid_value(&field.0, &value.into(), why));
+    }
+
+    /// The value has another type or format than its schema says.
+    pub(crate) fn mistyped(&mut self, field: &Path, value: &str, why: &str) {
+        self.push(Cause {
+            reason: "FieldValueTypeInvalid",
+            ..invalid_value(&field.0, &value.into(), why)
+        });
+    }
+
+    /// The field as a whole is not as it must be.
+    pub fn wrong(&mut self, field: &Path, why: &str) {
+        self.push(cause("FieldValueInvalid", &field.0, format!("Invalid value: {why}")));
+    }
+
+    /// One complaint for each text.
+    pub(crate) fn invalid_all(&mut self, field: &Path, value: &str, why: Vec<String>) {
+        for why in why {
+            self.invalid(field, value, &why);
+        }
+    }
+
+    pub fn forbidden(&mut self, field: &Path, why: &str) {
+        let message = if why.is_empty() { "Forbidden".into() } else { format!("Forbidden: {why}") };
+        self.push(cause("FieldValueForbidden", &field.0, message));
+    }
+
+    pub(crate) fn duplicate(&mut self, field: &Path, value: impl Into<Value>) {
+        let message = format!("Duplicate value: {}", show(&value.into()));
+        self.push(cause("FieldValueDuplicate", &field.0, message));
+    }
+
+    pub fn not_found(&mut self, field: &Path, value: &str) {
+        self.push(cause("FieldValueNotFound", &field.0, format!("Not found: {value:?}")));
+    }
+
+    pub fn too_long(&mut self, field: &Path, bytes_max: usize) {
+        let message = format!("Too long: may not be more than {bytes_max} bytes");
+        self.push(cause("FieldValueTooLong", &field.0, message));
+    }
+
+    pub(crate) fn too_many(&mut self, field: &Path, count: usize, max: usize) {
+        let message = format!("Too many: {count}: must have at most {max} items");
+        self.push(cause("FieldValueTooMany", &field.0, message));
+    }
+
+    /// The value must be one of some; absent is left to defaults and [`Causes::required`].
+    pub fn supported(&mut self, field: &Path, value: Option<&Value>, known: &[&str]) {
+        let Some(value) = value else { return };
+        if !known.iter().any(|one| value == one) {
+            self.unsupported(field, value, known);
+        }
+    }
+
+    /// The value is not one of those that there are.
+    pub fn unsupported(&mut self, field: &Path, value: &Value, known: &[&str]) {
+        let quoted: Vec<String> = known.iter().map(|one| format!("{one:?}")).collect();
+        let message =
+            format!("Unsupported value: {}: supported values: {}", show(value), quoted.join(", "));
+        self.push(cause("FieldValueNotSupported", &field.0, message));
+    }
+
+    /// The text must be there, and be one of some.
+    pub(crate) fn one_of(&mut self, field: &Path, value: &str, known: &[&str]) {
+        match value {
+            "" => self.required(field, ""),
+            value => self.supported(field, Some(&value.into()), known),
+        }
+    }
+
+    /// A field of `owner`, which stands at `path`, must be there and be a name of some form.
+    pub fn name(&mut self, owner: &Value, field: &str, path: &Path, form: NameForm) {
+        match text(owner, field) {
+            "" => self.required(&path.child(field), ""),
+            name => self.invalid_all(&path.child(field), name, form(name)),
+        }
+    }
+
+    /// The same of a field that may be missing.
+    pub(crate) fn optional_name(
+        &mut self,
+        owner: &Value,
+        field: &str,
+        path: &Path,
+        form: NameForm,
+    ) {
+        if !text(owner, field).is_empty() {
+            self.name(owner, field, path, form);
+        }
+    }
+
+    /// The number must not be negative.
+    pub(crate) fn not_negative(&mut self, field: &Path, value: Option<&Value>) {
+        if let Some(number) = value.and_then(Value::as_i64).filter(|number| *number < 0) {
+            self.invalid(field, number, "must be greater than or equal to 0");
+        }
+    }
+
+    /// The number must be a port.
+    pub fn port(&mut self, field: &Path, value: Option<&Value>) {
+        let Some(number) = value.and_then(Value::as_i64) else { return };
+        if !(1..=65_535).contains(&number) {
+            self.invalid(field, number, "must be between 1 and 65535, inclusive");
+        }
+    }
+
+    /// The value at a pointer must not change.
+    pub fn unchanged(&mut self, before: &Object, after: &Object, pointer: &str) {
+        let field = pointer.trim_start_matches('/').replace('/', ".");
+        self.unchanged_at(before, after, pointer, &field);
+    }
+
+    /// Like [`Self::unchanged`], where upstream's generated validation does not show the value.
+    pub fn immutable(&mut self, before: &Object, after: &Object, pointer: &str) {
+        if before.get(pointer) != after.get(pointer) {
+            self.invalid(
+                &Path::root(&pointer[1..].replace('/', ".")),
+                Value::Null,
+                "field is immutable",
+            );
+        }
+    }
+
+    /// The same for a field that is told by another name.
+    pub(crate) fn unchanged_at(
+        &mut self,
+        before: &Object,
+        after: &Object,
+        pointer: &str,
+        field: &str,
+    ) {
+        if before.get(pointer) != after.get(pointer) {
+            let value = after.get(pointer).cloned().unwrap_or_default();
+            self.invalid(&Path::root(field), value, "field is immutable");
+        }
+    }
+}
+
+/// The text at a field, empty when absent.
+pub fn text<'a>(value: &'a Value, field: &str) -> &'a str {
+    value.get(field).and_then(Value::as_str).unwrap_or("")
+}
+
+/// The number in a field; zero where there is none.
+pub fn integer(value: &Value, field: &str) -> i64 {
+    value[field].as_i64().unwrap_or(0)
+}
+
+/// The strings of a list, each with its path.
+pub fn strings<'a>(
+    value: &'a Value,
+    field: &str,
+    path: &Path,
+) -> impl Iterator<Item = (Path, &'a str)> + use<'a> {
+    items(value, field, path).map(|(path, item)| (path, item.as_str().unwrap_or("")))
+}
+
+/// The items of a list; none of what is no list.
+pub fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The items of the list at a field, with their places.
+pub fn items<'a>(
+    value: &'a Value,
+    field: &str,
+    path: &Path,
+) -> impl Iterator<Item = (Path, &'a Value)> + use<'a> {
+    let path = path.child(field);
+    let items = value.get(field).and_then(Value::as_array).into_iter().flatten();
+    items.enumerate().map(move |(nth, item)| (path.item(nth), item))
+}
+
+/// The entries of the map at a field.
+pub fn entries<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
+    value.get(field).and_then(Value::as_object).into_iter().flatten()
+}
+
+/// What a check says of a value: field and message.
+#[cfg(test)]
+pub fn words(check: impl Fn(&Object, &mut Causes), value: Value) -> Vec<String> {
+    let mut causes = Causes::default();
+    check(&Object::from_value(value).expect("an object"), &mut causes);
+    let causes = causes.into_vec().into_iter();
+    causes.map(|cause| format!("{}: {}", cause.field, cause.message)).collect()
+}
+
+/// The fields that a check complains about.
+#[cfg(test)]
+pub fn fields(check: impl Fn(&Object, &mut Causes), value: Value) -> Vec<String> {
+    let mut causes = Causes::default();
+    check(&Object::from_value(value).expect("an object"), &mut causes);
+    causes.into_vec().into_iter().map(|cause| cause.field).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn complaints_read_as_in_kubernetes() {
+        let mut causes = Causes::default();
+        let path = Path::root("spec").child("ports").item(0);
+        causes.required(&path, "");
+        causes.invalid(&path, 0, "must be between 1 and 65535, inclusive");
+        causes.invalid(&path, json!({"a": "b"}), "bad");
+        causes.supported(&path, Some(&json!("x")), &["A", "B"]);
+        causes.duplicate(&path, "x");
+        causes.forbidden(&path, "no");
+        causes.not_found(&path, "v");
+        causes.too_many(&path, 3, 2);
+        assert_eq!(path.0, "spec.ports[0]");
+        let said: Vec<String> = causes.into_vec().into_iter().map(|c| c.message).collect();
+        assert_eq!(
+            said,
+            [
+                "Required value",
+                "Invalid value: 0: must be between 1 and 65535, inclusive",
+                "Invalid value: {\"a\":\"b\"}: bad",
+                "Unsupported value: \"x\": supported values: \"A\", \"B\"",
+                "Duplicate value: \"x\"",
+                "Forbidden: no",
+                "Not found: \"v\"",
+                "Too many: 3: must have at most 2 items",
+            ]
+        );
+    }
+}

@@ -1,0 +1,234 @@
+//! The metadata that every object has.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::error::{Causes, Path, entries, text};
+use super::names;
+use crate::kinds::Kind;
+use crate::lifecycle::{FOREGROUND, ORPHAN};
+use crate::object::Object;
+
+/// All annotations of an object together, keys and values.
+pub(crate) const ANNOTATIONS_BYTES_MAX: usize = 256 << 10;
+const UNQUALIFIED: &str = "name is neither a standard finalizer name nor is it fully qualified";
+
+/// What is wrong with the metadata of an object.
+pub fn check(kind: &Kind, object: &Object, causes: &mut Causes) {
+    let path = Path::root("metadata");
+    let name = path.child("name");
+    if object.name().is_empty() {
+        causes.required(&name, "name or generateName is required");
+    } else {
+        causes.invalid_all(&name, object.name(), kind.strategy().check_name(object.name()));
+    }
+    let Some(metadata) = object.get("/metadata") else { return };
+    if let Some(namespace) = object.namespace().filter(|_| kind.namespaced) {
+        let field = path.child("namespace");
+        causes.invalid_all(&field, namespace, names::dns_label(namespace));
+    }
+    causes.not_negative(&path.child("generation"), metadata.get("generation"));
+    labels(metadata, "labels", &path, causes);
+    annotations(metadata, &path, causes);
+    finalizers(kind, object, &path, causes);
+    owners(object, &path, causes);
+}
+
+/// A map of labels.
+pub fn labels(owner: &Value, field: &str, path: &Path, causes: &mut Causes) {
+    let path = path.child(field);
+    for (key, value) in entries(owner, field) {
+        causes.invalid_all(&path, key, names::qualified_name(key));
+        let value = value.as_str().unwrap_or("");
+        causes.invalid_all(&path, value, names::label_value(value));
+    }
+}
+
+/// The annotations of an object or of a template.
+pub fn annotations(metadata: &Value, path: &Path, causes: &mut Causes) {
+    let path = path.child("annotations");
+    let mut bytes = 0;
+    for (key, value) in entries(metadata, "annotations") {
+        // Upper case is legal in keys of annotations, for reasons of history.
+        causes.invalid_all(&path, key, names::qualified_name(&key.to_lowercase()));
+        bytes += key.len() + value.as_str().map_or(0, str::len);
+    }
+    if bytes > ANNOTATIONS_BYTES_MAX {
+        causes.too_long(&path, ANNOTATIONS_BYTES_MAX);
+    }
+}
+
+fn finalizers(kind: &Kind, object: &Object, path: &Path, causes: &mut Causes) {
+    let path = path.child("finalizers");
+    for (nth, finalizer) in object.finalizers().enumerate() {
+        causes.invalid_all(&path, finalizer, names::qualified_name(finalizer));
+        if is_unqualified(finalizer) && kind.qualifies_finalizers() {
+            causes.invalid(&path.item(nth), finalizer, UNQUALIFIED);
+        }
+    }
+    if object.has_finalizer(ORPHAN) && object.has_finalizer(FOREGROUND) {
+        let all = object.get("/metadata/finalizers").cloned().unwrap_or_default();
+        let why = format!("finalizer {ORPHAN} and {FOREGROUND} cannot be both set");
+        causes.invalid(&path, all, &why);
+    }
+}
+
+fn owners(object: &Object, path: &Path, causes: &mut Causes) {
+    let (path, all) = (path.child("ownerReferences"), object.items("/metadata/ownerReferences"));
+    let mut controller = None;
+    for (nth, owner) in all.iter().enumerate() {
+        let item = path.item(nth);
+        for field in ["apiVersion", "kind", "name", "uid"] {
+            if text(owner, field).is_empty() {
+                causes.required(&item.child(field), "must not be empty");
+            }
+        }
+        let version = text(owner, "apiVersion");
+        if version.ends_with('/') || version.matches('/').count() > 1 {
+            causes.reject(owner, "apiVersion", &item, "must be <group>/<version> or <version>");
+        }
+        if version == "v1" && owner["kind"] == "Event" {
+            causes.invalid(
+                &item,
+                owner.clone(),
+                "/v1, Kind=Event is disallowed from being an owner",
+            );
+        }
+        if owner["controller"] == true {
+            let name = format!("{}/{}", text(owner, "kind"), text(owner, "name"));
+            let Some(first) = &controller else {
+                controller = Some(name);
+                continue;
+            };
+            let why = format!(
+                "Only one reference can have Controller set to true. Found \"true\" in references \
+                 for {first} and {name}"
+            );
+            causes.invalid(&path, all, &why);
+            // The message holds the whole list: once is enough.
+            return;
+        }
+    }
+}
+
+/// Whether a finalizer has no domain, and is not one of Kubernetes' own.
+pub(crate) fn is_unqualified(finalizer: &str) -> bool {
+    !finalizer.contains('/') && !["kubernetes", ORPHAN, FOREGROUND].contains(&finalizer)
+}
+
+/// What is wrong with a finalizer in the spec of a namespace.
+pub fn finalizer(name: &str) -> Vec<String> {
+    let mut wrong = names::qualified_name(name);
+    wrong.extend(is_unqualified(name).then(|| UNQUALIFIED.to_owned()));
+    wrong
+}
+
+/// `generateName` is a name that may end with a dash.
+pub(crate) fn name_prefix(kind: &Kind, object: &Object, causes: &mut Causes) {
+    if let Some(prefix) = object.text("/metadata/generateName").filter(|prefix| !prefix.is_empty())
+    {
+        let stem = prefix.strip_suffix('-').filter(|stem| !stem.is_empty());
+        let name = stem.map_or_else(|| prefix.to_owned(), |stem| format!("{stem}a"));
+        causes.invalid_all(
+            &Path::root("metadata.generateName"),
+            prefix,
+            kind.strategy().check_name(&name),
+        );
+    }
+}
+
+/// The metadata of a claim's template: labels and annotations only.
+pub fn of_template(template: &Value, path: &Path, causes: &mut Causes) {
+    let path = path.child("metadata");
+    annotations(&template["metadata"], &path, causes);
+    labels(&template["metadata"], "labels", &path, causes);
+    for (field, _) in entries(template, "metadata") {
+        if field != "labels" && field != "annotations" {
+            causes.forbidden(&path.child(field), "cannot be set");
+        }
+    }
+}
+
+/// What a change of the metadata may not do.
+pub(crate) fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
+    if !before.is_deleting() {
+        return;
+    }
+    let had: BTreeSet<&str> = before.finalizers().collect();
+    let new: Vec<&str> = after.finalizers().filter(|one| !had.contains(one)).collect();
+    if !new.is_empty() {
+        let quoted: Vec<String> = new.iter().map(|one| format!("{one:?}")).collect();
+        let why = format!(
+            "no new finalizers can be added if the object is being deleted, found new finalizers \
+             []string{{{}}}",
+            quoted.join(", ")
+        );
+        causes.forbidden(&Path::root("metadata.finalizers"), &why);
+    }
+}
+
+/// A label selector as objects carry it: its keys, operators and values.
+pub fn selector(value: &Value, path: &Path, causes: &mut Causes) {
+    labels(value, "matchLabels", path, causes);
+    for (path, one) in super::error::items(value, "matchExpressions", path) {
+        expression(one, false, &path, causes);
+        let key = text(one, "key");
+        causes.invalid_all(&path.child("key"), key, names::qualified_name(key));
+        let values = one.get("values").and_then(Value::as_array).into_iter().flatten();
+        for (nth, value) in values.enumerate() {
+            let value = value.as_str().unwrap_or("");
+            causes.invalid_all(&path.child("values").item(nth), value, names::label_value(value));
+        }
+    }
+}
+
+/// The operator of an expression and the number of its values. Numbers are compared on nodes only.
+pub fn expression(one: &Value, of_nodes: bool, path: &Path, causes: &mut Causes) {
+    let values = one.get("values").and_then(Value::as_array).map_or(0, Vec::len);
+    let field = path.child("values");
+    match text(one, "operator") {
+        "In" | "NotIn" if values == 0 => {
+            causes.required(&field, "must be specified when `operator` is 'In' or 'NotIn'");
+        }
+        "Exists" | "DoesNotExist" if values > 0 => {
+            let why = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
+            causes.forbidden(&field, why);
+        }
+        "Gt" | "Lt" if of_nodes && values != 1 => {
+            let why = "must be specified single value when `operator` is 'Lt' or 'Gt'";
+            causes.required(&field, why);
+        }
+        "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
+        "Gt" | "Lt" if of_nodes => {}
+        other => causes.invalid(&path.child("operator"), other, "not a valid selector operator"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::kinds;
+
+    #[test]
+    fn a_name_follows_the_rule_of_its_kind() {
+        let passes = |kind: &Kind, name: &str| {
+            let object = json!({"metadata": {"name": name}});
+            let object = Object::from_value(object).expect("an object");
+            let mut causes = Causes::default();
+            check(kind, &object, &mut causes);
+            causes.into_vec().is_empty()
+        };
+        for (kind, name, good) in [
+            (&kinds::SERVICE, "3scale", true),
+            (&kinds::SERVICE, "a.b", false),
+            (&kinds::NAMESPACE, "7", true),
+            (&kinds::CONFIG_MAP, "a.b", true),
+            (&kinds::CONFIG_MAP, "a_b", false),
+        ] {
+            assert_eq!(passes(kind, name), good, "{} {name}", kind.kind);
+        }
+    }
+}

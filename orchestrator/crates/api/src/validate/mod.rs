@@ -1,0 +1,138 @@
+//! Validation: what an object must be beyond its schema.
+//!
+//! Every complaint names a field and says what is wrong with it in Kubernetes' words; all of them
+//! are told at once. An update is judged twice: the new object by the rules of any object, and the
+//! change by what may not change.
+
+pub mod condition;
+pub mod error;
+mod field;
+pub mod ip;
+pub mod meta;
+pub mod names;
+
+use self::error::Causes;
+pub use self::error::{invalid_value, required};
+use super::cidr::Cidr;
+use super::kinds::Kind;
+use super::lifecycle::Part;
+use super::object::Object;
+use super::status::Cause;
+
+/// What validation must know of the cluster.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// Addresses of services.
+    pub service_cidr: Cidr,
+    /// Ports of services on nodes, first and last.
+    pub node_ports: (u16, u16),
+}
+
+/// What is wrong with a new object.
+pub fn create(kind: &Kind, object: &Object, limits: Limits) -> Vec<Cause> {
+    let (strategy, mut causes) = (kind.strategy(), Causes::default());
+    meta::check(kind, object, &mut causes);
+    meta::name_prefix(kind, object, &mut causes);
+    strategy.validate(object, None, limits, &mut causes);
+    strategy.validate_create(object, &mut causes);
+    causes.into_vec()
+}
+
+/// What is wrong with a change of a part of an object. What was wrong before and stays as it was is
+/// no reason to refuse: an older version may have stored it, and nobody could take a finalizer off.
+pub fn update(
+    kind: &Kind,
+    part: Part,
+    before: &Object,
+    after: &Object,
+    limits: Limits,
+) -> Vec<Cause> {
+    let (strategy, mut causes) = (kind.strategy(), Causes::default());
+    meta::check(kind, after, &mut causes);
+    meta::check_change(before, after, &mut causes);
+    match part {
+        Part::Main | Part::Scale => {
+            strategy.validate(after, Some(before), limits, &mut causes);
+            strategy.validate_update(before, after, &mut causes);
+        }
+        Part::Status => strategy.validate_status(before, after, &mut causes),
+        Part::Approval => strategy.validate_approval(before, after, &mut causes),
+        Part::EphemeralContainers | Part::Resize => {
+            strategy.validate(after, Some(before), limits, &mut causes);
+            strategy.validate_part(part, before, after, &mut causes);
+        }
+
+        Part::Finalize => {
+            for (path, name) in
+                error::strings(&after.as_value()["spec"], "finalizers", &error::Path::root("spec"))
+            {
+                causes.invalid_all(&path, name, meta::finalizer(name));
+            }
+        }
+    }
+    let mut causes = causes.into_vec();
+    if !causes.is_empty() {
+        let mut known = Causes::default();
+        meta::check(kind, before, &mut known);
+        strategy.validate(before, None, limits, &mut known);
+        ratchet(&mut causes, known.into_vec());
+    }
+    causes
+}
+
+/// Drops the causes that the object had before, also where their item has moved in its list.
+fn ratchet(causes: &mut Vec<Cause>, known: Vec<Cause>) {
+    let (same, gone): (Vec<_>, Vec<_>) = known.into_iter().partition(|one| causes.contains(one));
+    let without_indexes = |cause: &Cause| {
+        let steps = cause.field.split(['[', ']']).filter(|step| step.parse::<usize>().is_err());
+        (steps.collect::<String>(), cause.message.replace(&cause.field, ""))
+    };
+    let mut gone: Vec<_> = gone.iter().map(without_indexes).collect();
+    causes.retain(|cause| !same.contains(cause));
+    causes.retain(|cause| {
+        let cause = without_indexes(cause);
+        gone.iter().position(|one| *one == cause).map(|nth| gone.swap_remove(nth)).is_none()
+    });
+}
+
+/// What is wrong with a write in the version `kind`, beyond the rules of the stored version.
+pub fn version(kind: &Kind, before: Option<&Object>, after: &Object) -> Vec<Cause> {
+    let mut causes = Causes::default();
+    kind.strategy().validate_version(before, after, &mut causes);
+    causes.into_vec()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::kinds;
+
+    #[test]
+    fn what_an_older_version_stored_can_be_changed_still() {
+        let limits = Limits {
+            service_cidr: "10.96.0.0/16".parse().expect("a range"),
+            node_ports: (30_000, 32_767),
+        };
+        let pod = |finalizers: &[&str], image: &str| {
+            let container = json!({"name": "A_B", "image": image});
+            let metadata = json!({"name": "p", "namespace": "a", "finalizers": finalizers});
+            let mut pod = Object::from_value(json!({
+                "metadata": metadata, "spec": {"containers": [container]},
+            }))
+            .expect("an object");
+            kinds::POD.strategy().default(&mut pod);
+            pod
+        };
+        let old = pod(&["example.com/hold"], "a");
+        assert!(!create(&kinds::POD, &old, limits).is_empty(), "the name is refused today");
+        let update = |new: &Object| update(&kinds::POD, Part::Main, &old, new, limits);
+        assert!(update(&pod(&[], "a")).is_empty());
+        let fields: Vec<_> = update(&pod(&["no name"], "")).into_iter().map(|c| c.field).collect();
+        assert_eq!(
+            fields,
+            ["metadata.finalizers", "metadata.finalizers[0]", "spec.containers[0].image"]
+        );
+    }
+}

@@ -1,0 +1,191 @@
+//! Aggregation: versions of groups that extension API servers serve, as `APIServices` say.
+//!
+//! A request for one is authenticated and authorized here, and then proxied. The extension server
+//! learns who asks from `X-Remote-*` headers, which it believes because of the front proxy's client
+//! certificate.
+
+mod controller;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use http::header::HOST;
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use rustls::client::ResolvesClientCert;
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio_rustls::TlsConnector;
+
+pub(super) use self::controller::run;
+use super::backend::Exchange;
+use super::dispatch::Server;
+use super::proxy;
+use super::respond::Body;
+use super::route::{Route, Target};
+use super::tls::{self, BadTls, Pem};
+use api::validate::error::text;
+use api::{Status, bytes};
+use pki::{bundle, unverified};
+use registry::Actor;
+use streams::upgrade::{Upgrade, remove_hop_by_hop};
+
+/// How long an extension server may take to begin its answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+
+/// What the API server is to extension API servers.
+#[derive(Debug)]
+pub struct FrontProxy {
+    /// Its client certificate and key.
+    pub identity: Pem,
+    /// The authority, in PEM, that signs this certificate and no user's.
+    pub authority: String,
+}
+
+/// One version of a group that another server serves.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Remote {
+    /// That of its `APIService`.
+    pub(super) spec: Value,
+    /// `None` while it is not available.
+    pub(super) served: Option<Served>,
+}
+
+/// What an extension server tells of a version of a group.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Served {
+    /// Its legacy discovery.
+    pub(super) resources: Value,
+    /// It has a document below `/openapi/v3`.
+    pub(super) openapi: bool,
+}
+
+/// By group and version.
+pub(crate) type Remotes = BTreeMap<(String, String), Arc<Remote>>;
+
+/// See the module's text.
+pub(crate) struct Aggregator {
+    certificate: Arc<dyn ResolvesClientCert>,
+    /// The authorities of clients and of the front proxy.
+    authorities: [String; 2],
+    remotes: watch::Sender<Arc<Remotes>>,
+}
+
+impl Aggregator {
+    pub(super) fn new(front: FrontProxy, client_authority: &str) -> Result<Self, BadTls> {
+        Ok(Self {
+            certificate: tls::client_certificate(&front.identity, "front proxy's certificate")?,
+            authorities: [client_authority.to_owned(), front.authority],
+            remotes: watch::Sender::default(),
+        })
+    }
+
+    pub(super) fn remotes(&self) -> Arc<Remotes> {
+        self.remotes.borrow().clone()
+    }
+
+    /// The server that answers a path, unless it is this one.
+    pub(super) fn find(&self, route: &Route) -> Option<Arc<Remote>> {
+        let (group, version) = match route {
+            Route::Resources { group, version }
+            | Route::Resource(Target { group, version, .. }) => (group.as_str(), version.as_str()),
+            Route::OpenApiDocument(name) => name.strip_prefix("apis/")?.split_once('/')?,
+            _ => return None,
+        };
+        let remotes = self.remotes.borrow();
+        remotes
+            .iter()
+            .find(|(key, _)| key.0 == group && key.1 == version)
+            .map(|(_, one)| Arc::clone(one))
+    }
+}
+
+/// Proxies a request.
+pub(super) async fn answer(
+    server: &Server,
+    remote: &Remote,
+    actor: &Actor,
+    mut head: Parts,
+    body: Incoming,
+) -> Result<Response<Body>, Status> {
+    if remote.served.is_none() {
+        // Without `Retry-After`, which would keep every client's discovery waiting.
+        return Err(Status::new(503, "ServiceUnavailable", "service unavailable"));
+    }
+    let (slot, upgrade) = (server.pools.place_to_stay()?, Upgrade::take(&mut head));
+    let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
+    let body = body.map_err(std::io::Error::other).boxed_unsync();
+    let mut request =
+        Request::builder().method(head.method).uri(path).body(body).map_err(Status::internal)?;
+    *request.headers_mut() = proxy::forwarded(head.headers);
+    request.headers_mut().extend(upgrade.iter().flat_map(Upgrade::headers));
+    let exchange =
+        tokio::time::timeout(ANSWER_WITHIN, send(server, &remote.spec, actor, request)).await;
+    let exchange = exchange.map_err(proxy::unreachable)?.map_err(proxy::unreachable)?;
+    let mut response = exchange.relay(server, upgrade, Some(slot));
+    if response.status().is_redirection() && response.headers().contains_key(http::header::LOCATION)
+    {
+        // A client would follow it with its credentials.
+        return Err(Status::new(
+            502,
+            "",
+            "the backend attempted to redirect this request, which is not permitted",
+        ));
+    }
+    *response.version_mut() = http::Version::HTTP_11;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        remove_hop_by_hop(response.headers_mut());
+    }
+    Ok(response)
+}
+
+async fn send(
+    server: &Server,
+    spec: &Value,
+    actor: &Actor,
+    mut request: Request<Body>,
+) -> anyhow::Result<Exchange> {
+    let service = server.registry.locate(&spec["service"]).await?;
+    introduce(actor, request.headers_mut())?;
+    request.headers_mut().insert(HOST, service.host.as_str().try_into()?);
+    let mut tls = if spec["insecureSkipTLSVerify"] == true {
+        Arc::unwrap_or_clone(unverified::client())
+    } else {
+        bundle::client(
+            &bytes::decode(text(spec, "caBundle")).ok().context("caBundle is no base64")?,
+        )?
+    };
+    tls.client_auth_cert_resolver = Arc::clone(&server.aggregator.certificate);
+    let stream = TcpStream::connect(&service.addresses[..]).await?;
+    stream.set_nodelay(true)?;
+    let handshake = TlsConnector::from(Arc::new(tls)).connect(service.host.try_into()?, stream);
+    Ok(Box::pin(Exchange::over(Box::pin(handshake).await?, request)).await?)
+}
+
+/// Says who asks. What the client has said of that is not [forwarded](proxy::forwarded).
+fn introduce(actor: &Actor, headers: &mut HeaderMap) -> anyhow::Result<()> {
+    let mut add = |name: &str, value: &str| {
+        headers.try_append(
+            HeaderName::try_from(format!("x-remote-{name}"))?,
+            HeaderValue::from_bytes(value.as_bytes())?,
+        )?;
+        anyhow::Ok(())
+    };
+    add("user", &actor.user)?;
+    if !actor.uid.is_empty() {
+        add("uid", &actor.uid)?;
+    }
+    actor.groups.iter().try_for_each(|group| add("group", group))?;
+    for (key, values) in &actor.extra {
+        let key: String = url::form_urlencoded::byte_serialize(key.as_bytes()).collect();
+        values
+            .iter()
+            .try_for_each(|value| add(&format!("extra-{}", key.replace('+', "%20")), value))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,241 @@
+//! The `NodeRestriction` plugin: a node writes only what is its own, whatever roles it has.
+
+use std::collections::BTreeSet;
+
+use super::Authorizer;
+use super::admission::same_but;
+use super::node::LEASE_NAMESPACE;
+use api::kinds::certificates::request::{self, NODE_CLIENT_SIGNER, NODE_SERVER_SIGNER};
+use api::kinds::certificates::signer;
+use api::kinds::{NODE, POD, SERVICE_ACCOUNT};
+use api::rbac::Attributes;
+use api::validate::error::{list, text};
+use api::{Key, Object, Status};
+use registry::token::{ISSUER, Request};
+use registry::{Actor, Attempt, Part};
+
+/// Labels of Kubernetes' own domains that a node may give itself.
+const OWN_LABELS: &[&str] = &[
+    "kubernetes.io/hostname",
+    "kubernetes.io/os",
+    "kubernetes.io/arch",
+    "topology.kubernetes.io/zone",
+    "topology.kubernetes.io/region",
+    "beta.kubernetes.io/os",
+    "beta.kubernetes.io/arch",
+    "beta.kubernetes.io/instance-type",
+    "failure-domain.beta.kubernetes.io/zone",
+    "failure-domain.beta.kubernetes.io/region",
+];
+/// What a node reports of a claim whose volume it has enlarged.
+const OF_RESIZE: &[&str] = &[
+    "/status/capacity",
+    "/status/conditions",
+    "/status/allocatedResources",
+    "/status/allocatedResourceStatuses",
+];
+/// What ties a pod to devices, whose claims its node may read.
+const OF_CLAIMS: &[&str] = &[
+    "/status/resourceClaimStatuses",
+    "/status/extendedResourceClaimStatus",
+    "/status/nodeAllocatableResourceClaimStatuses",
+];
+
+/// Why a node may not make a write, if it may not.
+pub(super) fn refusal(node: &str, attempt: &Attempt<'_>) -> Option<String> {
+    let (Attempt { kind, part, before, .. }, object) = (*attempt, attempt.object());
+    let foreign =
+        |what| format!("can only access {what} with the same name as the requesting node");
+    let own = object.name() == node;
+    match kind.resource().as_str() {
+        _ if node.is_empty() => {
+            Some(format!("could not determine node from user {:?}", attempt.actor.user))
+        }
+        "resourceslices.resource.k8s.io" if object.text("/spec/nodeName") != Some(node) => Some(
+            "can only write ResourceSlice with the same NodeName as the requesting node".into(),
+        ),
+        "pods" => of_pod(node, attempt).map(|why| format!("node {node:?} {why}")),
+        "nodes" => {
+            of_node(node, attempt).map(|what| format!("node {node:?} is not allowed to {what}"))
+        }
+        "leases.coordination.k8s.io" if !own || attempt.namespace() != LEASE_NAMESPACE => {
+            Some(foreign("node lease"))
+        }
+        "csinodes.storage.k8s.io" if !own => Some(foreign("CSINode")),
+        "persistentvolumeclaims" if part != Part::Status => {
+            Some("may only update PVC status".into())
+        }
+        "persistentvolumeclaims" if !same_but(before?, object, OF_RESIZE) => Some(format!(
+            "node {node:?} is not allowed to update fields other than status.quantity and \
+             status.conditions"
+        )),
+        "certificatesigningrequests.certificates.k8s.io" if before.is_none() => {
+            let (user, of_nodes) = (
+                &attempt.actor.user,
+                [NODE_CLIENT_SIGNER, NODE_SERVER_SIGNER].contains(&signer(object)),
+            );
+            let named = request::parse(object).is_ok_and(|request| request.common_name == *user);
+            (of_nodes && !named).then(|| format!("can only create a node CSR with CN={user}"))
+        }
+        _ => None,
+    }
+}
+
+fn of_pod(node: &str, attempt: &Attempt<'_>) -> Option<&'static str> {
+    let own = attempt.object().text("/spec/nodeName") == Some(node);
+    match (attempt.before, attempt.after) {
+        (None, _) => Some("cannot create pods: mirror pods are not supported by this server"),
+        (_, None) => (!own).then_some("can only delete pods with spec.nodeName set to itself"),
+        _ if !own || attempt.part != Part::Status => {
+            Some("can only update pod status for pods with spec.nodeName set to itself")
+        }
+        (Some(before), Some(after))
+            if OF_CLAIMS.iter().any(|field| before.get(field) != after.get(field)) =>
+        {
+            Some("cannot update resource claim statuses")
+        }
+        (Some(before), Some(after)) => {
+            before.labels().ne(after.labels()).then_some("cannot update labels through pod status")
+        }
+    }
+}
+
+fn of_node(node: &str, attempt: &Attempt<'_>) -> Option<String> {
+    let (before, object) = (attempt.before, attempt.object());
+    if object.name() != node {
+        return Some(format!("modify node {:?}", object.name()));
+    }
+    for (field, what) in
+        [("/spec/taints", "taints"), ("/metadata/ownerReferences", "ownerReferences")]
+    {
+        if before.is_some_and(|before| before.items(field) != object.items(field)) {
+            return Some(format!("modify {what}"));
+        }
+    }
+    let keys = before.into_iter().chain([object]).flat_map(Object::labels).map(|(key, _)| key);
+    let changed =
+        keys.filter(|key| before.and_then(|before| before.label(key)) != object.label(key));
+    let reserved = Vec::from_iter(changed.filter(|key| is_reserved(key)).collect::<BTreeSet<_>>());
+    (!reserved.is_empty()).then(|| format!("modify labels: {}", reserved.join(", ")))
+}
+
+/// Administrators steer pods by such labels, so a node could draw pods, and their secrets, to it.
+fn is_reserved(label: &str) -> bool {
+    let domain = format!(".{}", label.split_once('/').unwrap_or_default().0);
+    let within = |all: [&str; 2]| all.iter().any(|one| domain.ends_with(one));
+    within([".kubernetes.io", ".k8s.io"])
+        && !within([".kubelet.kubernetes.io", ".node.kubernetes.io"])
+        && !OWN_LABELS.contains(&label)
+}
+
+impl Authorizer {
+    /// A node binds no pod, and `evicts` only its own.
+    pub(crate) async fn restrict_pod(
+        &self,
+        actor: &Actor,
+        pod: &Key,
+        evicts: bool,
+    ) -> Result<(), Status> {
+        let Some(node) = actor.node() else { return Ok(()) };
+        let refuse = |why: &str| Err(Status::forbidden(&POD, &pod.name, why));
+        if !evicts {
+            return refuse(
+                "unexpected pod subresource \"binding\", only 'status' and 'eviction' are allowed",
+            );
+        }
+        if self.registry.get(&POD, pod).await?.text("/spec/nodeName") == Some(node) {
+            return Ok(());
+        }
+        refuse(&format!("node {node} can only evict pods with spec.nodeName set to itself"))
+    }
+
+    /// A node asks only for the certificates that its pods mount, and says truly who they are.
+    pub(super) async fn restrict_certificate(
+        &self,
+        node: &str,
+        attempt: &Attempt<'_>,
+    ) -> Result<(), Status> {
+        let (spec, namespace) = (&attempt.object().as_value()["spec"], attempt.namespace());
+        if attempt.before.is_some() || spec["nodeName"] != node {
+            return Err(
+                attempt.forbidden(&format!("node {node:?} can only create requests of its own"))
+            );
+        }
+        let key = |field| Key::namespaced(namespace, text(spec, field));
+        let pod = self.registry.get(&POD, &key("podName")).await?;
+        let account = self.registry.get(&SERVICE_ACCOUNT, &key("serviceAccountName")).await?;
+        let own = self.registry.get(&NODE, &Key::cluster(node)).await?;
+        let names = ["nodeName", "serviceAccountName"]
+            .map(|field| (field, text(&pod.as_value()["spec"], field)));
+        let uids =
+            [("podUID", pod.uid()), ("serviceAccountUID", account.uid()), ("nodeUID", own.uid())];
+        if let Some((field, _)) =
+            names.iter().chain(&uids).find(|(field, truth)| text(spec, field) != *truth)
+        {
+            return Err(attempt
+                .forbidden(&format!("spec.{field} differs from that of pod \"{}\"", pod.key())));
+        }
+        let signer = text(spec, "signerName");
+        let mounted = pod
+            .items("/spec/volumes")
+            .iter()
+            .flat_map(|volume| list(&volume["projected"]["sources"]))
+            .any(|source| source["podCertificate"]["signerName"] == signer);
+        let (verb, resource) =
+            ("request-serviceaccounts-podcertificate-signer", &signer.replace('/', ":"));
+        let granted = Attributes {
+            resource,
+            ..Attributes::on(verb, attempt.kind, namespace, account.name())
+        };
+        if mounted || self.decide(attempt.actor, &granted).await?.allowed {
+            return Ok(());
+        }
+        let why = "does not mount a podCertificate projected volume for signer";
+        Err(attempt.forbidden(&format!("pod \"{}\" {why} {signer:?}", pod.key())))
+    }
+
+    /// A node gets only the tokens that the volumes of its pods ask for.
+    pub(crate) async fn restrict_token(
+        &self,
+        actor: &Actor,
+        account: &Key,
+        request: &Request,
+    ) -> Result<(), Status> {
+        let Some(node) = actor.node() else { return Ok(()) };
+        let refuse = |why: &str| Err(Status::forbidden(&SERVICE_ACCOUNT, &account.name, why));
+        let Some(bound) = request.bound_object_ref.as_ref().filter(|bound| bound.kind == POD.kind)
+        else {
+            return refuse("node requested token not bound to a pod");
+        };
+        if bound.uid.is_empty() {
+            return refuse("node requested token with a pod binding without a uid");
+        }
+        let pod =
+            self.registry.get(&POD, &Key { name: bound.name.clone(), ..account.clone() }).await?;
+        if pod.uid() != bound.uid || pod.text("/spec/nodeName") != Some(node) {
+            return refuse("node requested token bound to a pod scheduled on a different node");
+        }
+        let [audience] = request.audiences.as_slice() else {
+            return refuse("node may only request 0 or 1 audiences");
+        };
+        let asked = pod
+            .items("/spec/volumes")
+            .iter()
+            .flat_map(|volume| list(&volume["projected"]["sources"]))
+            .filter_map(|source| Some(text(source.get("serviceAccountToken")?, "audience")))
+            .any(|own| own == audience || (own.is_empty() && audience == ISSUER));
+        let (verb, namespace) =
+            ("request-serviceaccounts-token-audience", pod.namespace().unwrap_or_default());
+        let granted = Attributes {
+            resource: audience,
+            ..Attributes::on(verb, &SERVICE_ACCOUNT, namespace, &account.name)
+        };
+        if asked || self.decide(actor, &granted).await?.allowed {
+            return Ok(());
+        }
+        refuse(&format!(
+            "{} is not authorized to request tokens for audience {audience:?}",
+            actor.user
+        ))
+    }
+}

@@ -1,0 +1,230 @@
+//! One HTTP/1.1 request to a server behind the API server: a kubelet, a pod, a Service.
+//!
+//! The connection is driven by the body that is read from it, or by the client's own connection after
+//! an upgrade, so it ends with the client's interest and leaves no task behind. No redirect is
+//! followed: nothing a backend says can make this server dial somewhere else.
+
+use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::HOST;
+use http::{HeaderMap, Request, Response, StatusCode};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_util::sync::WaitForCancellationFutureOwned;
+
+use super::dispatch::Server;
+use super::pools::Share;
+use super::respond::{self, Body};
+use api::limits::LINGER;
+use api::{Object, Status};
+use streams::upgrade::Upgrade;
+
+/// How long a backend may take to accept a connection, and a kubelet to answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+/// How long a backend may take to close a stream that its client has left.
+const CLOSE_WITHIN: Duration = Duration::from_secs(5);
+/// Where kubelets listen unless their Node says otherwise.
+const KUBELET_PORT: u16 = 10250;
+/// How much of a kubelet's refusal is repeated.
+const REFUSAL_MAX: usize = 16 * 1024;
+
+/// What has to be polled for anything to move.
+type Connection = Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>;
+
+/// Where a request goes.
+pub(super) struct Backend {
+    pub(super) address: SocketAddr,
+    pub(super) tls: Option<TlsConnector>,
+}
+
+/// A response, with its connection unless HTTP is over there.
+pub(super) struct Exchange {
+    response: Response<Incoming>,
+    connection: Option<Connection>,
+}
+
+impl Backend {
+    /// A node's kubelet, which must show a certificate of the cluster's authority for its address.
+    pub(super) fn kubelet(server: &Server, node: &Object) -> Result<Self, Status> {
+        let address: IpAddr = address(node)
+            .and_then(|text| text.parse().ok())
+            .ok_or_else(|| Status::internal(format!("node {:?} has no address", node.name())))?;
+        let port =
+            node.int("/status/daemonEndpoints/kubeletEndpoint/Port").filter(|port| *port > 0);
+        let port = port.and_then(|port| port.try_into().ok()).unwrap_or(KUBELET_PORT);
+        Ok(Self { address: (address, port).into(), tls: Some(server.kubelets.clone()) })
+    }
+
+    /// Connects, sends the request and waits for the head of the response.
+    pub(super) async fn send(&self, mut request: Request<Body>) -> anyhow::Result<Exchange> {
+        let host = self.address.to_string().try_into()?;
+        request.headers_mut().entry(HOST).or_insert(host);
+        let stream =
+            tokio::time::timeout(ANSWER_WITHIN, TcpStream::connect(self.address)).await??;
+        stream.set_nodelay(true)?;
+        let Some(tls) = &self.tls else { return Ok(Exchange::over(stream, request).await?) };
+        let handshake = Box::pin(tls.connect(self.address.ip().into(), stream));
+        let stream = tokio::time::timeout(ANSWER_WITHIN, handshake).await??;
+        Ok(Box::pin(Exchange::over(stream, request)).await?)
+    }
+}
+
+/// The node's address: an internal IP before any other.
+fn address(node: &Object) -> Option<&str> {
+    let addresses = node.items("/status/addresses");
+    let of = |wanted: &str| addresses.iter().find(|one| one["type"] == wanted);
+    of("InternalIP").or_else(|| of("ExternalIP"))?.get("address")?.as_str()
+}
+
+/// Asks a node's kubelet. Any other status than `expected` is a refusal.
+pub(super) async fn ask_kubelet(
+    server: &Server,
+    node: &Object,
+    path: &str,
+    headers: HeaderMap,
+    expected: StatusCode,
+) -> Result<Exchange, Status> {
+    let mut request = Request::get(path).body(respond::whole("")).map_err(Status::internal)?;
+    *request.headers_mut() = headers;
+    let (kubelet, name) = (Backend::kubelet(server, node)?, node.name());
+    let exchange = tokio::time::timeout(ANSWER_WITHIN, kubelet.send(request))
+        .await
+        .map_err(|_| Status::internal(format!("the kubelet of node {name:?} does not answer")))?
+        .map_err(|why| {
+            Status::internal(format!("cannot reach the kubelet of node {name:?}: {why}"))
+        })?;
+    let code = exchange.response.status();
+    if code == expected {
+        return Ok(exchange);
+    }
+    let body = exchange.relay(server, None, None).into_body();
+    let text = Limited::new(body, REFUSAL_MAX).collect().await.unwrap_or_default().to_bytes();
+    let text = String::from_utf8_lossy(&text).trim().to_owned();
+    Err(match code {
+        StatusCode::BAD_REQUEST => Status::bad_request(text),
+        StatusCode::NOT_FOUND => {
+            Status { reason: "NotFound", code: 404, ..Status::bad_request(text) }
+        }
+        _ => Status::internal(format!("the kubelet answered {code}: {text}")),
+    })
+}
+
+impl Exchange {
+    /// Sends a request over a connection that is made already.
+    pub(super) async fn over(
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        request: Request<Body>,
+    ) -> hyper::Result<Self> {
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        let mut connection: Connection = Box::pin(connection.with_upgrades());
+        let mut sending = Box::pin(sender.send_request(request));
+        tokio::select! {
+            biased;
+            response = sending.as_mut() => return Ok(Self { response: response?, connection: Some(connection) }),
+            _ = &mut connection => {}
+        }
+        // The backend has upgraded or hung up. What it said before that still counts.
+        drop(connection);
+        Ok(Self { response: sending.await?, connection: None })
+    }
+
+    /// The response for the client. Where the backend has agreed to the client's `upgrade`, bytes are
+    /// copied both ways after it. `slot` is held to the end.
+    pub(super) fn relay(
+        self,
+        server: &Server,
+        upgrade: Option<Upgrade>,
+        slot: Option<Share>,
+    ) -> Response<Body> {
+        let Self { mut response, connection } = self;
+        let stop = server.stop.clone();
+        let Some(upgrade) =
+            upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS)
+        else {
+            let stop = Box::pin(stop.cancelled_owned());
+            return response
+                .map(|body| Relay { connection, body, stop, _slot: slot }.boxed_unsync());
+        };
+        let upgraded = hyper::upgrade::on(&mut response);
+        upgrade.then(move |client| async move {
+            let session = async {
+                let finished = futures_util::future::OptionFuture::from(connection);
+                if let (Ok(backend), _) = tokio::join!(upgraded, finished) {
+                    splice(client, TokioIo::new(backend)).await;
+                }
+            };
+            stop.run_until_cancelled(session).await;
+            drop(slot);
+        });
+        response.map(|_| respond::whole(""))
+    }
+}
+
+/// Copies both ways until one end is done, and the other has had time to follow.
+async fn splice(client: impl AsyncRead + AsyncWrite, backend: impl AsyncRead + AsyncWrite) {
+    let (from_client, to_client) = tokio::io::split(client);
+    let (from_backend, to_backend) = tokio::io::split(backend);
+    let (up, down) = (copy(from_client, to_backend), copy(from_backend, to_client));
+    tokio::pin!(up, down);
+    tokio::select! {
+        () = &mut up => drop(tokio::time::timeout(CLOSE_WITHIN, down).await),
+        () = &mut down => drop(tokio::time::timeout(LINGER, up).await),
+    }
+}
+
+async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+    // Whoever left is missed by the other end, too.
+    let _ = tokio::io::copy(&mut from, &mut to).await;
+    let _ = to.shutdown().await;
+}
+
+/// A body together with the connection it comes over.
+struct Relay {
+    connection: Option<Connection>,
+    body: Incoming,
+    stop: Pin<Box<WaitForCancellationFutureOwned>>,
+    _slot: Option<Share>,
+}
+
+impl http_body::Body for Relay {
+    type Data = Bytes;
+    type Error = std::io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, std::io::Error>>> {
+        if self.stop.as_mut().poll(context).is_ready() {
+            return Poll::Ready(None);
+        }
+        if let Some(connection) = self.connection.as_mut()
+            && connection.as_mut().poll(context).is_ready()
+        {
+            // What went wrong on the wire shows in the body, too.
+            self.connection = None;
+        }
+        Pin::new(&mut self.body).poll_frame(context).map_err(std::io::Error::other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_backend_that_never_closes_does_not_outlast_its_client() {
+        let (backend, _open) = tokio::io::duplex(1);
+        let session = splice(tokio::io::empty(), backend);
+        tokio::time::timeout(LINGER, session).await.expect("it ends");
+    }
+}

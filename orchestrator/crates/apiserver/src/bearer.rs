@@ -1,0 +1,167 @@
+//! Whom a bearer token stands for: one of the server's own list, a bootstrap token, an ID token of
+//! an OpenID provider, or a service account's.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use http::HeaderMap;
+use http::header::{AUTHORIZATION, HeaderValue, SEC_WEBSOCKET_PROTOCOL};
+use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
+
+use super::identity::authenticated;
+use super::{Oidc, bootstrap_token};
+use api::Status;
+use api::kinds::SECRET;
+use pki::jwt::{Jwt, SigningKeys};
+use registry::token::{ISSUER, Rejection, common_audiences};
+use registry::{Actor, Registry};
+use streams::upgrade;
+
+/// How long a good token is believed without another look at the store, and how many are.
+const REMEMBERED_FOR: Duration = Duration::from_secs(1);
+const REMEMBERED_MAX: usize = 1024;
+
+/// The SHA-256 of a token: looking a guess up by it leaks nothing about its neighbours.
+type Digest = [u8; 32];
+
+/// A bearer token that stands for a user until it is taken from the list.
+#[derive(Clone)]
+pub struct StaticToken {
+    /// The secret text.
+    pub token: String,
+    /// Whom it stands for.
+    pub user: Actor,
+}
+
+impl std::fmt::Debug for StaticToken {
+    fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // The secret stays out of every log.
+        to.debug_struct("StaticToken").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
+/// The tokens that this server believes.
+pub(crate) struct Bearers {
+    pub(crate) keys: SigningKeys,
+    registry: Registry,
+    listed: BTreeMap<Digest, Actor>,
+    oidc: Option<Oidc>,
+    recent: Mutex<BTreeMap<Digest, (Instant, Actor)>>,
+}
+
+impl Bearers {
+    pub(crate) fn new(
+        registry: Registry,
+        keys: SigningKeys,
+        listed: Vec<StaticToken>,
+        oidc: Option<Oidc>,
+    ) -> Self {
+        let listed = listed.into_iter().map(|one| (digest(&one.token), one.user)).collect();
+        Self { keys, registry, listed, oidc, recent: Mutex::default() }
+    }
+
+    /// The sender of a request, by its `Authorization` header.
+    pub(crate) async fn recognise(&self, headers: &HeaderMap) -> Result<Actor, Status> {
+        let token = headers.get(AUTHORIZATION).and_then(|header| bearer(header.to_str().ok()?));
+        let token = token.ok_or_else(Status::unauthorized)?;
+        let (digest, now) = (digest(token), Instant::now());
+        if let Some((_, actor)) = self.recent().get(&digest).filter(|(until, _)| now < *until) {
+            return Ok(actor.clone());
+        }
+        let actor = match Box::pin(self.review(token, &[ISSUER.to_owned()])).await {
+            Ok((actor, _)) => actor,
+            Err(Rejection::Unchecked(status)) => return Err(status),
+            Err(Rejection::Invalid(why)) => {
+                logging::debug!(why, "a bearer token is rejected");
+                return Err(Status::unauthorized());
+            }
+        };
+        let mut recent = self.recent();
+        if recent.len() >= REMEMBERED_MAX {
+            recent.clear();
+        }
+        recent.insert(digest, (now + REMEMBERED_FOR, actor.clone()));
+        Ok(actor)
+    }
+
+    /// Whom a token stands for, and before which of the `audiences`.
+    pub(crate) async fn review(
+        &self,
+        token: &str,
+        audiences: &[String],
+    ) -> Result<(Actor, Vec<String>), Rejection> {
+        let (actor, audiences) = match self.of_this_server(token).await? {
+            Some(actor) => (actor, common_audiences(Vec::new(), audiences)?),
+            None => self.registry.verify_token(&self.keys, token, audiences).await?,
+        };
+        Ok((authenticated(actor), audiences))
+    }
+
+    /// The user of a token that is good before this server and no other audience.
+    async fn of_this_server(&self, token: &str) -> Result<Option<Actor>, Rejection> {
+        if let Some(actor) = self.listed.get(&digest(token)) {
+            return Ok(Some(actor.clone()));
+        }
+        if let Some(key) = bootstrap_token::secret_of(token) {
+            let (secret, now) = (self.registry.find(&SECRET, &key).await?, jiff::Timestamp::now());
+            return Ok(secret.and_then(|secret| bootstrap_token::user(token, &secret, now)));
+        }
+        if let Some(oidc) = &self.oidc
+            && let Some(token) = Jwt::parse(token).filter(|token| oidc.issued(token))
+        {
+            let user = oidc.verify(&token).await;
+            return user.map(Some).map_err(|why| Rejection::Invalid(format!("oidc: {why}")));
+        }
+        Ok(None)
+    }
+
+    fn recent(&self) -> MutexGuard<'_, BTreeMap<Digest, (Instant, Actor)>> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Browsers cannot give a WebSocket an `Authorization` header, and offer their token as one more
+/// sub-protocol. It is moved to that header here, so that no backend sees it.
+pub(super) fn take_from_subprotocols(headers: &mut HeaderMap) -> Result<(), Status> {
+    const PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
+    let (tokens, others): (Vec<_>, Vec<_>) =
+        upgrade::offered(headers).partition(|name| name.starts_with(PREFIX));
+    let token = match tokens[..] {
+        [] => return Ok(()),
+        [one] if !others.is_empty() => URL_SAFE_NO_PAD.decode(&one[PREFIX.len()..]).ok(),
+        _ => None,
+    };
+    let header =
+        token.and_then(|token| HeaderValue::try_from([b"Bearer ", &token[..]].concat()).ok());
+    let others = HeaderValue::try_from(others.join(",")).map_err(Status::internal)?;
+    headers.insert(SEC_WEBSOCKET_PROTOCOL, others);
+    headers.entry(AUTHORIZATION).or_insert(header.ok_or_else(Status::unauthorized)?);
+    Ok(())
+}
+
+fn digest(token: &str) -> Digest {
+    Sha256::digest(token.as_bytes()).into()
+}
+
+/// The token of an `Authorization` header. The scheme's case does not matter.
+fn bearer(header: &str) -> Option<&str> {
+    let (scheme, token) = header.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim()).filter(|token| !token.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_header_names_its_scheme() {
+        assert_eq!((bearer("Bearer a"), bearer("bearer a")), (Some("a"), Some("a")));
+        for wrong in ["Bearer ", "Basic a", "a"] {
+            assert_eq!(bearer(wrong), None, "{wrong}");
+        }
+    }
+}

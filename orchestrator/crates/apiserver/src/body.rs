@@ -1,0 +1,155 @@
+//! Request bodies: bounded, then read from JSON, YAML or protobuf into one JSON value.
+
+use bytes::{Bytes, BytesMut};
+use http::HeaderMap;
+use http::header::CONTENT_TYPE;
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use hyper::body::Incoming;
+use serde_json::Value;
+
+use super::pools::{Pools, Share};
+use api::Status;
+use api::decode::{self, Format};
+use api::limits::BODY_BYTES_MAX;
+use api::schema;
+use registry::protobuf;
+
+/// Reserved, not used: a level takes some ten kilobytes.
+const YAML_STACK_BYTES: usize = 32 << 20;
+
+/// The media types bodies are read from, as a 415 lists them.
+const READ: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf";
+
+/// Reads the whole body, or refuses one that is larger than allowed. The share is what it takes of
+/// the memory for bodies.
+pub(crate) async fn read(body: Incoming, pools: &Pools) -> Result<(Bytes, Option<Share>), Status> {
+    let mut body = Limited::new(body, BODY_BYTES_MAX);
+    let (mut bytes, mut share) = (BytesMut::new(), None);
+    while let Some(frame) = body.frame().await {
+        let frame = match frame {
+            Ok(frame) => frame,
+            Err(error) if error.is::<LengthLimitError>() => {
+                return Err(Status::too_large(BODY_BYTES_MAX));
+            }
+            Err(error) => {
+                return Err(Status::bad_request(format!("cannot read the request body: {error}")));
+            }
+        };
+        if let Ok(data) = frame.into_data() {
+            pools.room(&mut share, bytes.len() + data.len())?;
+            bytes.extend_from_slice(&data);
+        }
+    }
+    Ok((bytes.freeze(), share))
+}
+
+/// The media type of a body without parameters, in lower case.
+pub(crate) fn media_type(headers: &HeaderMap) -> String {
+    let header = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
+    header.split(';').next().unwrap_or("").trim().to_ascii_lowercase()
+}
+
+/// Decodes a body of the given media type; none means JSON, as upstream. The strings are the paths
+/// of fields given twice.
+pub(crate) fn decode(media: &str, body: &[u8]) -> Result<(Value, Vec<String>), Status> {
+    match format(media) {
+        Some(Format::Yaml) => on_a_large_stack(|| decode::value(body, Format::Yaml)),
+        Some(Format::Json) => decode::value(body, Format::Json),
+        None if media == super::negotiate::PROTOBUF => protobuf::decode(body)
+            .map(|value| (value, Vec::new()))
+            .map_err(|why| Status::bad_request(why.to_string())),
+        None => Err(Status::unsupported_media_type(format!(
+            "the body of the request was in an unknown format - accepted media types include: {READ}"
+        ))),
+    }
+}
+
+/// The line of the first key that a YAML text has twice.
+pub(crate) fn line_of_duplicate(body: &[u8]) -> Option<u64> {
+    on_a_large_stack(|| Some(serde_saphyr::from_slice::<Value>(body).err()?.location()?.line()))
+}
+
+/// Reads YAML, whose parser takes more of the stack for each level than a worker's has for as many as
+/// JSON may have.
+fn on_a_large_stack<T: Send>(read: impl FnOnce() -> T + Send) -> T {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().stack_size(YAML_STACK_BYTES);
+        let reading = thread.spawn_scoped(scope, read).expect("a thread can be started");
+        reading.join().expect("reading does not panic")
+    })
+}
+
+fn format(media: &str) -> Option<Format> {
+    match media {
+        "" | "application/json" => Some(Format::Json),
+        "application/yaml" | "application/x-yaml" | "text/yaml" => Some(Format::Yaml),
+        _ => None,
+    }
+}
+
+/// What is to be said of the fields of a body: those given twice and those that no schema knows, in
+/// the order of the document.
+pub(crate) fn complaints(
+    media: &str,
+    body: &[u8],
+    twice: Vec<String>,
+    unknown: Vec<String>,
+) -> Vec<String> {
+    let unknown_too = |path: &String| unknown.contains(path);
+    let paths: Vec<_> =
+        twice.iter().filter(|path| !unknown_too(path)).chain(&unknown).cloned().collect();
+    // Nearly every body has nothing to order, and is not worth a thread.
+    let ordered = match format(media).filter(|_| paths.len() > 1) {
+        Some(format) => on_a_large_stack(|| decode::in_order(body, format, paths)),
+        None => paths,
+    };
+    let told = |path: String| {
+        if unknown_too(&path) {
+            schema::unknown_field(&path)
+        } else {
+            format!("duplicate field {path:?}")
+        }
+    };
+    ordered.into_iter().map(told).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: what is taken as JSON is taken as YAML, on the small stack of a worker too.
+    #[test]
+    fn yaml_may_be_nested_as_deep_as_json() {
+        let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
+        for media in ["application/json", "application/yaml"] {
+            let (deepest, _) = decode(media, nested(127).as_bytes()).expect("reads");
+            assert!(!decode::is_too_deep(&deepest), "{media}");
+            assert!(decode::is_too_deep(&serde_json::json!([deepest])), "{media}");
+            for depth in [128, 100_000] {
+                assert_eq!(decode(media, nested(depth).as_bytes()).expect_err(media).code, 400);
+            }
+        }
+    }
+
+    #[test]
+    fn all_complaints_are_told_in_the_order_of_the_document() {
+        let body = br#"{"a": 1, "b": 1, "b": 2, "c": 1, "c": 2}"#;
+        let paths = |all: [&str; 2]| all.map(str::to_owned).to_vec();
+        assert_eq!(
+            complaints("application/json", body, paths(["b", "c"]), paths(["c", "a"])),
+            ["unknown field \"a\"", "duplicate field \"b\"", "unknown field \"c\""]
+        );
+    }
+
+    #[test]
+    fn the_media_type_decides() {
+        assert!(decode("", b"{}").is_ok());
+        assert!(decode("application/yaml", b"a: 1").is_ok());
+        assert_eq!(decode("application/json", b"a: 1").expect_err("YAML").code, 400);
+        assert_eq!(
+            decode("application/vnd.kubernetes.protobuf", b"{}").expect_err("JSON").code,
+            400
+        );
+        assert_eq!(decode("text/plain", b"{}").expect_err("unknown").code, 415);
+    }
+}

@@ -1,0 +1,108 @@
+//! The roles and bindings that every cluster has, reconciled once at each start.
+//!
+//! What an administrator added to them stays, and what is missing comes back, unless the object is
+//! annotated with `rbac.authorization.kubernetes.io/autoupdate: "false"`.
+
+use futures_util::StreamExt as _;
+use serde_json::json;
+
+use api::{Object, Status, rbac};
+use client::api::exactly;
+use client::view::rbac::ClusterRole;
+use registry::{Actor, Part, Registry, WriteOptions};
+
+/// Made by `make_policy.py`.
+const POLICY: &str = include_str!("policy.jsonl");
+const API_VERSION: &str = "rbac.authorization.k8s.io/v1";
+const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
+/// Objects that are written at once, and so share a sync of the store's log.
+const AT_ONCE: usize = 16;
+
+/// Writes what is missing. An object that is refused does not hold up the others.
+pub(super) async fn reconcile(registry: &Registry, actor: &Actor) -> Result<(), Status> {
+    let writes: Vec<_> = POLICY.lines().map(expected).collect();
+    let mut writes = futures_util::stream::iter(writes)
+        .map(|object| Box::pin(reconcile_one(registry, actor, object)))
+        .buffer_unordered(AT_ONCE);
+    while let Some(written) = writes.next().await {
+        match written {
+            Err(status) if status.is_retryable() => return Err(status),
+            Err(status) if !status.is_already_exists() => {
+                logging::warn!("cannot write a default role or binding: {status}");
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn expected(line: &str) -> Object {
+    let object = serde_json::from_str(line).ok().and_then(Object::from_value);
+    let mut object = object.expect("each line of the policy is an object");
+    object.set_annotation(AUTOUPDATE, "true");
+    object.set_label("kubernetes.io/bootstrapping", "rbac-defaults");
+    object
+}
+
+async fn reconcile_one(registry: &Registry, actor: &Actor, wanted: Object) -> Result<(), Status> {
+    let (kinds, key) = (registry.catalog().now(), wanted.key());
+    let kind = kinds.of(API_VERSION, wanted.kind()).expect("the kinds of the policy are built in");
+    match registry.find(kind, &key).await? {
+        None => {}
+        Some(stored) if stored.annotation(AUTOUPDATE) == Some("false") => return Ok(()),
+        // The role of a binding cannot change.
+        Some(stored) if stored.get("/roleRef") != wanted.get("/roleRef") => {
+            registry.delete(actor, kind, &key, &exactly(stored.uid())).await?;
+        }
+        Some(stored) => {
+            let completed = complete(stored.clone(), &wanted);
+            if completed != stored {
+                let options = WriteOptions::default();
+                registry.update(actor, kind, &key, Part::Main, completed, &options).await?;
+            }
+            return Ok(());
+        }
+    }
+    registry.create(actor, kind, wanted, &WriteOptions::strict()).await.map(drop)
+}
+
+/// The stored object with all that it lacks of the wanted one.
+fn complete(mut stored: Object, wanted: &Object) -> Object {
+    for (key, value) in wanted.labels() {
+        if stored.label(key).is_none() {
+            stored.set_label(key, value);
+        }
+    }
+    if stored.annotation(AUTOUPDATE).is_none() {
+        stored.set_annotation(AUTOUPDATE, "true");
+    }
+    if wanted.get("/aggregationRule").is_none() {
+        stored.remove("/aggregationRule");
+    }
+    for field in ["/subjects", "/aggregationRule/clusterRoleSelectors"] {
+        wanted.items(field).iter().for_each(|item| stored.add_item(field, item));
+    }
+    let rules = |role: &Object| role.typed::<ClusterRole>().unwrap_or_default().rules;
+    let held = rules(&stored);
+    let missing = rbac::uncovered(&held, &rules(wanted)).unwrap_or_default();
+    if !missing.is_empty() {
+        stored.set("/rules", json!([held, missing].concat()));
+    }
+    stored
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_missing_comes_back_and_what_was_added_stays() {
+        for wanted in POLICY.lines().map(expected) {
+            assert_eq!(complete(wanted.clone(), &wanted), wanted);
+        }
+        let rule = |verbs: &[&str]| json!({"verbs": verbs, "nonResourceURLs": ["/a"]});
+        let role = |verbs| expected(&json!({"rules": [rule(verbs)]}).to_string());
+        let completed = complete(role(&["get", "put"]), &role(&["get", "post"]));
+        assert_eq!(completed.items("/rules"), [rule(&["get", "put"]), rule(&["post"])]);
+    }
+}

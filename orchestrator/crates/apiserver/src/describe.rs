@@ -1,0 +1,150 @@
+//! The paths with which the API describes itself: discovery and OpenAPI.
+//!
+//! Every document says by an entity tag what it holds: a client that has it gets an empty 304.
+
+use std::sync::Arc;
+
+use http::header::{
+    ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, ETAG, EXPIRES, HeaderValue,
+    IF_NONE_MATCH, VARY,
+};
+use http::request::Parts;
+use http::{HeaderMap, Response, StatusCode};
+
+use super::discovery;
+use super::dispatch::{is_read, negotiated};
+use super::documents::Documents;
+use super::negotiate::{Form, Negotiated, accepts};
+use super::openapi::Compressed;
+use super::respond::{self, Body};
+use super::route::{Query, Route};
+use api::Status;
+
+/// The second version of OpenAPI in protobuf: as clients ask for it, and as it is answered, because
+/// the first was found to be no valid media type.
+const PROTOBUF_V2: [&str; 2] = [
+    "application/com.github.proto-openapi.spec.v2@v1.0+protobuf",
+    "application/com.github.proto-openapi.spec.v2.v1.0+protobuf",
+];
+
+/// Answers one of these paths.
+pub(crate) async fn answer(
+    documents: &Arc<Documents>,
+    route: &Route,
+    head: &Parts,
+    path: &str,
+    query: &Query,
+) -> Result<Response<Body>, Status> {
+    if !is_read(&head.method) {
+        return Err(Status::no_such_method());
+    }
+    let path = path.strip_suffix('/').unwrap_or(path);
+    let known = head.headers.get(IF_NONE_MATCH);
+    match route {
+        Route::CoreVersions | Route::Groups => discovery(documents, path, &head.headers),
+        Route::Group(_) | Route::Resources { .. } => {
+            let document = documents.discovery.legacy(path).ok_or_else(Status::no_such_path)?;
+            let media = negotiated(&head.headers, &[Form::Object])?.media;
+            Ok(respond::document(document, media, known))
+        }
+        Route::OpenApiIndex => {
+            let media = negotiated(&head.headers, &[Form::Object])?.media;
+            made(documents, |documents| {
+                documents.openapi();
+            })
+            .await?;
+            Ok(respond::document(&documents.openapi().index, media, known))
+        }
+        Route::OpenApiDocument(name) => {
+            made(documents, |documents| {
+                documents.openapi();
+            })
+            .await?;
+            let openapi = documents.openapi();
+            let document = openapi.document(name).ok_or_else(Status::no_such_path)?;
+            let media = negotiated(&head.headers, &[Form::Object])?.media;
+            answer_openapi(document, media, &head.headers, query).await
+        }
+        Route::OpenApiV2 => {
+            let accept = head.headers.get(ACCEPT).and_then(|value| value.to_str().ok());
+            if accepts(accept.unwrap_or_default(), &PROTOBUF_V2) {
+                let document = made(documents, |documents| documents.second_protobuf().clone());
+                let document = document.await?;
+                return answer_openapi(&document, PROTOBUF_V2[1], &head.headers, query).await;
+            }
+            let media = negotiated(&head.headers, &[Form::Object])?.media;
+            let document = made(documents, |documents| documents.second().clone()).await?;
+            answer_openapi(&document, media, &head.headers, query).await
+        }
+        Route::Health | Route::Version | Route::Resource(_) | Route::Unknown => {
+            Err(Status::no_such_path())
+        }
+    }
+}
+
+/// Something of the documents. Whoever asks first waits while it is made, on a thread that may.
+async fn made<T: Send + 'static>(
+    documents: &Arc<Documents>,
+    make: fn(&Documents) -> T,
+) -> Result<T, Status> {
+    let documents = Arc::clone(documents);
+    tokio::task::spawn_blocking(move || make(&documents)).await.map_err(Status::internal)
+}
+
+/// `/api` and `/apis`: aggregated for clients that know it, else the legacy list.
+fn discovery(
+    documents: &Documents,
+    path: &str,
+    headers: &HeaderMap,
+) -> Result<Response<Body>, Status> {
+    let Negotiated { form, media, .. } = negotiated(headers, &[Form::Object, Form::Discovery])?;
+    let known = headers.get(IF_NONE_MATCH);
+    let mut response = match form {
+        Form::Discovery => {
+            let document = documents.discovery.aggregated(path).ok_or_else(Status::no_such_path)?;
+            respond::document(document, discovery::AGGREGATED, known)
+        }
+        Form::Object | Form::Protobuf | Form::Table | Form::Partial => {
+            let document = documents.discovery.legacy(path).ok_or_else(Status::no_such_path)?;
+            respond::document(document, media, known)
+        }
+    };
+    response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
+    Ok(response)
+}
+
+/// One OpenAPI document. Asked for by the hash of its content it may be kept for ever.
+async fn answer_openapi(
+    document: &Compressed,
+    media: &'static str,
+    headers: &HeaderMap,
+    query: &Query,
+) -> Result<Response<Body>, Status> {
+    let packing = document.clone();
+    let gzip = tokio::task::spawn_blocking(move || packing.gzip());
+    let gzip = gzip.await.map_err(Status::internal)?;
+    let tag = format!("\"{}\"", document.hash);
+    let known = headers.get(IF_NONE_MATCH).is_some_and(|header| respond::names(header, &tag));
+    let zipped = headers
+        .get(ACCEPT_ENCODING)
+        .and_then(|value| value.to_str().ok())
+        .is_some_and(|list| list.split(',').any(|one| one.trim().starts_with("gzip")));
+    let mut response = match (known, zipped) {
+        (true, _) => respond::bytes(StatusCode::NOT_MODIFIED, media, ""),
+        (false, true) => respond::bytes(StatusCode::OK, media, gzip),
+        (false, false) => respond::bytes(StatusCode::OK, media, document.plain()),
+    };
+    let answer = response.headers_mut();
+    if zipped && !known {
+        answer.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    }
+    answer.insert(VARY, HeaderValue::from_static("Accept, Accept-Encoding"));
+    answer.insert(ETAG, HeaderValue::from_str(&tag).expect("hexadecimal in quotes"));
+    if query.get("hash") == Some(document.hash.as_str()) {
+        answer.insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
+        let year = jiff::Timestamp::now() + jiff::SignedDuration::from_hours(24 * 365);
+        let expires = year.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
+        answer.insert(EXPIRES, HeaderValue::from_str(&expires).expect("a date is plain text"));
+    }
+    Ok(response)
+}

@@ -1,0 +1,115 @@
+//! Health: of this server at `/livez`, `/healthz` and `/readyz`, and of the control plane in
+//! `componentstatuses`.
+
+use std::time::Duration;
+
+use http::{Response, StatusCode};
+use serde_json::json;
+use tokio::time::timeout;
+
+use super::dispatch::{Ask, Server};
+use super::negotiate::Form;
+use super::options;
+use super::present::Shape;
+use super::respond::{self, Body};
+use super::route::Query;
+use api::kinds::COMPONENT_STATUS;
+use api::{Key, Object, Status};
+
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+const TEXT: &str = "text/plain; charset=utf-8";
+
+#[derive(Clone, Copy)]
+enum Check {
+    Ping,
+    Store,
+    Roles,
+    /// The component of this name runs.
+    Running(&'static str),
+}
+
+/// Readiness needs all of them, liveness only the first.
+const CHECKS: [(&str, Check); 3] = [
+    ("ping", Check::Ping),
+    ("etcd", Check::Store),
+    ("poststarthook/rbac/bootstrap-roles", Check::Roles),
+];
+
+const COMPONENTS: [(&str, Check); 3] = [
+    ("controller-manager", Check::Running("controllers")),
+    ("etcd-0", Check::Store),
+    ("scheduler", Check::Running("scheduler")),
+];
+
+impl Check {
+    async fn run(self, server: &Server) -> Result<(), &'static str> {
+        const NO_STORE: &str = "the store does not answer";
+        match self {
+            Self::Ping => Ok(()),
+            Self::Store => match timeout(CHECK_TIMEOUT, server.registry.store().status()).await {
+                Ok(Ok(_)) => Ok(()),
+                _ => Err(NO_STORE),
+            },
+            Self::Roles => {
+                let waited = timeout(CHECK_TIMEOUT, server.authorizer.bootstrapped()).await;
+                waited.map(drop).map_err(|_| "not finished")
+            }
+            Self::Running(name) => {
+                match timeout(CHECK_TIMEOUT, server.registry.is_running(name)).await {
+                    Ok(Ok(true)) => Ok(()),
+                    Ok(Ok(false)) => Err("no instance is running"),
+                    _ => Err(NO_STORE),
+                }
+            }
+        }
+    }
+}
+
+/// Answers a health endpoint, or one check below it.
+pub(super) async fn probe(server: &Server, path: &str, query: &Query) -> Response<Body> {
+    let path = path.trim_matches('/');
+    let (endpoint, only) = path.split_once('/').unwrap_or((path, ""));
+    let (mut lines, mut failed) = (Vec::new(), false);
+    for (name, check) in CHECKS {
+        let is_default = endpoint == "readyz" || matches!(check, Check::Ping);
+        if query.all("exclude").any(|excluded| excluded == name) {
+            lines.push(format!("[+]{name} excluded: ok\n"));
+        } else if name == only || (only.is_empty() && is_default) {
+            let outcome = check.run(server).await;
+            failed |= outcome.is_err();
+            lines.push(match outcome {
+                Ok(()) => format!("[+]{name} ok\n"),
+                Err(why) => format!("[-]{name} failed: {why}\n"),
+            });
+        }
+    }
+    let (code, text) = match lines.concat() {
+        none if none.is_empty() => (StatusCode::NOT_FOUND, "404 page not found\n".to_owned()),
+        all if failed => {
+            (StatusCode::INTERNAL_SERVER_ERROR, format!("{all}{endpoint} check failed\n"))
+        }
+        all if query.flag("verbose") => (StatusCode::OK, format!("{all}{endpoint} check passed\n")),
+        _ => (StatusCode::OK, "ok".to_owned()),
+    };
+    respond::bytes(code, TEXT, text)
+}
+
+/// Answers a get or a list of `componentstatuses`.
+pub(super) async fn components(server: &Server, ask: &Ask) -> Result<Response<Body>, Status> {
+    let kind = &*COMPONENT_STATUS;
+    let shape = Shape::of(ask, &[Form::Object, Form::Table, Form::Partial])?;
+    let (selector, mut found) = (options::list(kind, &ask.query)?.selector, Vec::new());
+    for (name, check) in COMPONENTS {
+        let mut component = Object::new(kind, &Key::cluster(name));
+        if ask.target.name.as_ref().map_or_else(|| selector.matches(&component), |one| one == name)
+        {
+            let condition = match check.run(server).await {
+                Ok(()) => json!({"type": "Healthy", "status": "True", "message": "ok"}),
+                Err(why) => json!({"type": "Healthy", "status": "False", "error": why}),
+            };
+            component.set("/conditions", [condition]);
+            found.push(component);
+        }
+    }
+    shape.computed(kind, ask.target.name.as_deref(), found.into_iter())
+}

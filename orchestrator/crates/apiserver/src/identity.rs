@@ -1,0 +1,263 @@
+//! Who is asking.
+//!
+//! A client proves itself by a certificate of the cluster's authority, whose common name is the
+//! user and whose organisations are the groups, or by a bearer token (`bearer.rs`).
+//!
+//! The handshake itself lets every certificate in whose key the client holds, and the authority
+//! is asked afterwards: so a wrong certificate gets the 401 with which kubectl says "You must be
+//! logged in", and not a broken connection. One good proof is enough, as upstream: the certificate
+//! is looked at first, then the token.
+
+// The same source as the store's, whose crate only `up` may name.
+#[path = "../../../../store/src/tls/version1.rs"]
+mod version1;
+
+use std::sync::Arc;
+
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
+use sha2::{Digest as _, Sha256};
+use x509_parser::time::ASN1Time;
+
+use self::version1::Version1;
+use api::user::{ANONYMOUS, AUTHENTICATED, CREDENTIAL_ID, UNAUTHENTICATED};
+use api::x509;
+use registry::Actor;
+
+/// The attribute of a subject that holds the user's uid.
+const UID: &str = "1.3.6.1.4.1.57683.2";
+
+/// The certificates that this server believes.
+pub(crate) struct Authenticator {
+    authority: Arc<dyn ClientCertVerifier>,
+    bundle: Vec<CertificateDer<'static>>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Authenticator {
+    pub(crate) fn new(
+        client_ca: &[CertificateDer<'static>],
+        provider: Arc<CryptoProvider>,
+    ) -> Result<Self, BadAuthority> {
+        let mut roots = RootCertStore::empty();
+        for certificate in client_ca {
+            roots.add(certificate.clone())?;
+        }
+        let algorithms = provider.signature_verification_algorithms;
+        let authority =
+            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
+        Ok(Self { authority, bundle: client_ca.to_vec(), algorithms })
+    }
+
+    /// The verifier for the handshake: see the top of this file.
+    pub(crate) fn handshake(&self) -> Arc<dyn ClientCertVerifier> {
+        Arc::new(AnyCertificate(self.authority.clone(), self.algorithms))
+    }
+
+    /// Checks the chain a connection was opened with, once per connection.
+    pub(crate) fn certificate(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Proof {
+        let Some((own, between)) = chain.split_first() else { return Proof::Absent };
+        let is_trusted = match Version1::read(own) {
+            Some(old) => ASN1Time::from_timestamp(now.as_secs().cast_signed())
+                .is_ok_and(|now| old.judge(&self.bundle, self.algorithms, now).is_ok()),
+            None => self.authority.verify_client_cert(own, between, now).is_ok(),
+        };
+        if !is_trusted {
+            return Proof::Wrong;
+        }
+        subject(own).map_or(Proof::Wrong, |(user, until)| Proof::Good { user, until })
+    }
+}
+
+/// What the certificate of a connection is worth.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Proof {
+    /// None was shown.
+    Absent,
+    /// One was shown that the authority did not sign, or no longer stands for.
+    Wrong,
+    /// A good one, until the second it expires.
+    Good { user: Actor, until: u64 },
+}
+
+impl Proof {
+    /// Whom it stands for now: a connection can outlive the certificate that opened it.
+    pub(crate) fn user(&self, now: UnixTime) -> Option<&Actor> {
+        match self {
+            Self::Good { user, until } => (now.as_secs() <= *until).then_some(user),
+            Self::Absent | Self::Wrong => None,
+        }
+    }
+}
+
+/// The authority's certificates cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum BadAuthority {
+    /// A certificate in the list is malformed.
+    #[error("client certificate authority: {0}")]
+    Certificate(#[from] rustls::Error),
+    /// The list is empty.
+    #[error("client certificate authority: {0}")]
+    Verifier(#[from] rustls::server::VerifierBuilderError),
+}
+
+pub(super) fn authenticated(mut user: Actor) -> Actor {
+    if user.user != ANONYMOUS && !user.is_in(AUTHENTICATED) && !user.is_in(UNAUTHENTICATED) {
+        user.groups.push(AUTHENTICATED.to_owned());
+    }
+    user
+}
+
+/// User and expiry from a certificate. One without a common name stands for nobody.
+fn subject(certificate: &CertificateDer<'_>) -> Option<(Actor, u64)> {
+    let parsed = x509::certificate(certificate)?;
+    let names = parsed.subject();
+    let name = x509::common_name(names)?;
+    let mut uids = names.iter_attributes().filter(|one| one.attr_type().to_id_string() == UID);
+    let uid = match (uids.next(), uids.next()) {
+        (None, _) => String::new(),
+        (Some(only), None) => only.as_str().ok().filter(|uid| !uid.is_empty())?.to_owned(),
+        _ => return None,
+    };
+    let groups = names
+        .iter_organization()
+        .map(|group| group.as_str().map(str::to_owned))
+        .collect::<Result<Vec<_>, _>>()
+        .ok()?;
+    let until = u64::try_from(parsed.validity().not_after.timestamp()).ok()?;
+    let id = format!("X509SHA256={}", super::discovery::hex(&Sha256::digest(certificate)));
+    let extra = [(CREDENTIAL_ID.to_owned(), vec![id])].into();
+    (!name.is_empty()).then(|| (authenticated(Actor { user: name, uid, groups, extra }), until))
+}
+
+/// Accepts any certificate whose key the client holds; [`Authenticator::certificate`] judges it.
+#[derive(Debug)]
+struct AnyCertificate(Arc<dyn ClientCertVerifier>, WebPkiSupportedAlgorithms);
+
+impl ClientCertVerifier for AnyCertificate {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.0.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        match Version1::read(certificate) {
+            Some(old) => old.verify_tls12(message, signature, self.1),
+            None => self.0.verify_tls12_signature(message, certificate, signature),
+        }
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        match Version1::read(certificate) {
+            Some(old) => old.verify_tls13(message, signature, self.1),
+            None => self.0.verify_tls13_signature(message, certificate, signature),
+        }
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rcgen::{
+        BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    };
+
+    use super::*;
+
+    struct Authority {
+        certificate: CertificateDer<'static>,
+        issuer: Issuer<'static, KeyPair>,
+    }
+
+    fn authority(name: &str) -> Authority {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let key = KeyPair::generate().expect("a key");
+        let certificate = params.self_signed(&key).expect("signs").der().clone();
+        Authority { certificate, issuer: Issuer::new(params, key) }
+    }
+
+    fn client(authority: &Authority, user: &str, group: &str) -> CertificateDer<'static> {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, user);
+        params.distinguished_name.push(DnType::OrganizationName, group);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        let key = KeyPair::generate().expect("a key");
+        params.signed_by(&key, &authority.issuer).expect("signs").der().clone()
+    }
+
+    fn now() -> UnixTime {
+        UnixTime::since_unix_epoch(Duration::from_hours(24 * 365 * 55))
+    }
+
+    fn authenticator(authority: &Authority) -> Authenticator {
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        Authenticator::new(std::slice::from_ref(&authority.certificate), provider)
+            .expect("a usable authority")
+    }
+
+    #[test]
+    fn a_certificate_names_user_and_groups() {
+        let ours = authority("ours");
+        let authenticator = authenticator(&ours);
+        let proof = authenticator.certificate(&[client(&ours, "jane", "system:masters")], now());
+        let user = proof.user(now()).expect("known");
+        assert_eq!(user.user, "jane");
+        assert!(user.is_in("system:masters") && user.is_in(AUTHENTICATED));
+    }
+
+    #[test]
+    fn a_foreign_or_expired_certificate_is_rejected() {
+        let (ours, theirs) = (authority("ours"), authority("theirs"));
+        let authenticator = authenticator(&ours);
+        let proof = authenticator.certificate(&[client(&theirs, "jane", "system:masters")], now());
+        assert_eq!(proof, Proof::Wrong);
+        let good = authenticator.certificate(&[client(&ours, "jane", "dev")], now());
+        let late = UnixTime::since_unix_epoch(Duration::from_hours(24 * 365 * 4000));
+        assert_eq!((good.user(late), Proof::Absent.user(now())), (None, None));
+    }
+
+    #[test]
+    fn request_and_certificate_name_the_last_common_name() {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+        params.distinguished_name.push(DnType::CommonName, "boss");
+        params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 3]), ANONYMOUS);
+        params.distinguished_name.push(DnType::from_oid(&[1, 3, 6, 1, 4, 1, 57683, 2]), "7");
+        let request = params.serialize_request(&key).expect("signs");
+        assert_eq!(x509::Request::from_der(request.der()).expect("reads").common_name, ANONYMOUS);
+        let (user, _) = subject(params.self_signed(&key).expect("signs").der()).expect("named");
+        assert_eq!((&*user.user, &*user.uid, user.groups.len()), (ANONYMOUS, "7", 0));
+    }
+}

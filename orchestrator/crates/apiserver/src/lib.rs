@@ -1,0 +1,167 @@
+//! The API server: the one entrance for people and outside programs.
+//!
+//! ```text
+//! TLS ─ listen ─▶ dispatch: who (identity) → what (route) → may they (authz) → answer
+//!                                                                │
+//!     describe · review · log · stream ◀────────────────────────┼──▶ resource ─▶ registry
+//!                                                  watch ◀───────┘        └─▶ present (forms)
+//! ```
+//!
+//! It adds nothing to what objects mean: defaults, validation and the transaction are the
+//! registry's, which components use without coming through here. Its own concerns are the wire
+//! (HTTP, media types, forms), identity and permission, and bounds: everything a client can make
+//! grow (connections, handshakes, bodies, requests in flight) has a limit at which it is told so.
+
+mod audit;
+mod aggregator;
+mod authz;
+mod bearer;
+mod body;
+mod bootstrap;
+mod bootstrap_token;
+mod connect;
+mod describe;
+mod discovery;
+mod dispatch;
+mod documents;
+mod eviction;
+mod health;
+mod identity;
+mod impersonate;
+mod list;
+mod listen;
+mod log;
+mod negotiate;
+mod oidc;
+mod openapi;
+mod options;
+mod patch;
+mod peer;
+mod pools;
+mod present;
+mod resource;
+mod resource_metrics;
+mod respond;
+mod review;
+mod route;
+mod stream;
+mod proxy;
+mod backend;
+mod tls;
+mod token;
+mod watch;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+pub use self::aggregator::FrontProxy;
+pub use self::audit::Audit;
+pub use self::bearer::StaticToken;
+pub use self::oidc::{Oidc, OidcConfig};
+pub use self::tls::{BadTls, Pem};
+use api::Status;
+use client::Context;
+use pki::jwt::SigningKeys;
+use registry::{ClaimError, Registry};
+use tasks::{Failure, Tasks};
+
+/// The version of Kubernetes whose API is served.
+pub const VERSION: &str = "v1.37.0";
+/// How long the caches may take to stop.
+const STOP_WITHIN: Duration = Duration::from_secs(5);
+
+/// What the server needs.
+pub struct Config {
+    /// Sockets to serve on.
+    pub listeners: Vec<TcpListener>,
+    /// The server's certificate and key.
+    pub identity: Pem,
+    /// The certificate and key it shows to kubelets.
+    pub kubelet_client: Pem,
+    /// What it is to extension API servers.
+    pub front_proxy: FrontProxy,
+    /// The authority, in PEM, that signs clients' and kubelets' certificates.
+    pub authority: String,
+    /// Bearer tokens that stand for users.
+    pub tokens: Vec<StaticToken>,
+    /// What signs and verifies the tokens of service accounts.
+    pub token_keys: SigningKeys,
+    /// A provider whose ID tokens stand for users.
+    pub oidc: Option<Oidc>,
+    /// Where requests are recorded.
+    pub audit: Option<Audit>,
+    /// Where the objects are.
+    pub registry: Registry,
+    /// The address that the `kubernetes` service leads to.
+    pub advertise: SocketAddr,
+    /// How often history is compacted; zero: never.
+    pub compact_every: Duration,
+}
+
+/// Why the server cannot run.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A certificate, key or authority cannot be used.
+    #[error(transparent)]
+    Tls(#[from] BadTls),
+    /// The store is not ours to use.
+    #[error(transparent)]
+    Claim(#[from] ClaimError),
+    /// The store's derived keys could not be checked.
+    #[error(transparent)]
+    Store(#[from] Status),
+    /// Roles can be followed no more.
+    #[error(transparent)]
+    Caches(#[from] Failure),
+}
+
+/// Serves until `stop`, then until running requests are done, at most a few seconds.
+pub async fn run(config: Config, stop: CancellationToken) -> Result<(), Error> {
+    let caches = Tasks::new();
+    let _stop_caches = caches.token().drop_guard();
+    let context = Context::new(config.registry.clone(), &caches, &caches);
+    let served = caches.token().run_until_cancelled(Box::pin(serve(config, &context, stop))).await;
+    caches.stop();
+    caches.wait(STOP_WITHIN).await?;
+    served.unwrap_or(Ok(()))
+}
+
+async fn serve(config: Config, context: &Context, stop: CancellationToken) -> Result<(), Error> {
+    registry::claim(config.registry.store()).await?;
+    config.registry.repair().await?;
+    let definitions = registry::custom::Definitions::read(&config.registry, true).await?;
+    let authenticator = Arc::new(tls::authenticator(&config.authority)?);
+    let acceptor = tls::acceptor(&config.identity, &authenticator)?;
+    let kubelets = tls::kubelets(&config.kubelet_client, &config.authority)?;
+    let bootstrapped = tokio::sync::watch::Sender::new(false);
+    let authorizer = Arc::new(authz::Authorizer::new(context, bootstrapped.subscribe()));
+    let bearers = bearer::Bearers::new(
+        config.registry.clone(),
+        config.token_keys,
+        config.tokens,
+        config.oidc,
+    );
+    let server = Arc::new(dispatch::Server::new(
+        config.registry.validated_by(authorizer.clone()),
+        bearers,
+        authorizer,
+        config.audit.map(Arc::new),
+        kubelets,
+        aggregator::Aggregator::new(config.front_proxy, &config.authority)?,
+        stop.clone(),
+    ));
+    let door = listen::Door::new(acceptor, authenticator, server.clone());
+    let listeners =
+        config.listeners.into_iter().map(|listener| door.clone().serve(listener, stop.clone()));
+    let serving = futures_util::future::join_all(listeners);
+    let keeping = bootstrap::keep(&config.registry, config.advertise, bootstrapped, &stop);
+    let store = config.registry.store().clone();
+    let forgetting = registry::compact::run(store, config.compact_every, stop.clone());
+    let learning = definitions.follow(stop.clone());
+    tokio::join!(serving, keeping, forgetting, learning, aggregator::run(&server));
+    Ok(())
+}

@@ -1,0 +1,290 @@
+//! Connections: accept, handshake, serve, stop.
+//!
+//! A connection costs something before anybody has proved anything, so each step has a bound: how
+//! many connections there are and how long they may idle (`peer.rs`), how long a handshake may take
+//! and a client may leave an answer unread, how many streams one connection carries. A listener
+//! that cannot accept, for want of file descriptors say, waits a moment and tries again: it never
+//! ends by itself.
+//!
+//! Stopping: listeners close, connections are told to finish what they have begun, and whatever is
+//! left after [`GRACE`] is cut.
+
+use std::convert::Infallible;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body::{Frame, SizeHint};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use nix::sys::socket::{setsockopt, sockopt};
+use rustls::pki_types::UnixTime;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_util::sync::CancellationToken;
+
+use super::identity::Authenticator;
+use super::peer::{Peer, Place, Places, Running};
+use super::respond::Body;
+use api::limits::{HANDSHAKE_TIMEOUT, HEADERS_BYTES_MAX, IDLE_TIMEOUT, STREAMS_MAX, UNREAD_MS_MAX};
+use streams::upgrade::Afterwards;
+
+/// How long a silent HTTP/2 peer is believed to be there.
+const PING: Duration = Duration::from_secs(30);
+/// What connections get to finish their requests when they have to end.
+const GRACE: Duration = Duration::from_secs(3);
+/// Pause after a failed accept.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// What answers requests.
+pub(crate) trait Handler: Send + Sync + 'static {
+    /// Answers one request.
+    fn handle(
+        &self,
+        peer: &Peer,
+        request: Request<Incoming>,
+    ) -> impl Future<Output = Response<Body>> + Send;
+}
+
+/// What all listeners share.
+pub(crate) struct Door<H> {
+    acceptor: TlsAcceptor,
+    authenticator: Arc<Authenticator>,
+    handler: Arc<H>,
+    places: Arc<Places>,
+}
+
+impl<H: Handler> Door<H> {
+    pub(crate) fn new(
+        acceptor: TlsAcceptor,
+        authenticator: Arc<Authenticator>,
+        handler: Arc<H>,
+    ) -> Arc<Self> {
+        Arc::new(Self { acceptor, authenticator, handler, places: Places::new() })
+    }
+
+    /// Serves one listener until `stop`, then until its connections are done.
+    pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener, stop: CancellationToken) {
+        let mut connections = JoinSet::new();
+        loop {
+            let accepted = tokio::select! {
+                () = stop.cancelled() => break,
+                Some(_) = connections.join_next() => continue,
+                accepted = listener.accept() => accepted,
+            };
+            let stream = match accepted {
+                Ok((stream, _)) => stream,
+                Err(error) => {
+                    logging::warn!(%error, "cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_RETRY).await;
+                    continue;
+                }
+            };
+            let (door, stop) = (Arc::clone(&self), stop.clone());
+            let place = door.places.take();
+            connections.spawn(async move {
+                if let Err(reason) = door.open(stream, place, stop).await {
+                    logging::debug!(reason, "connection ended");
+                }
+            });
+        }
+        drop(listener);
+        let drained = async { while connections.join_next().await.is_some() {} };
+        // Whatever is left is aborted when the set is dropped.
+        let _ = tokio::time::timeout(GRACE, drained).await;
+    }
+
+    /// One connection from handshake to end. The error says why it ended early, for the debug log.
+    async fn open(
+        &self,
+        stream: TcpStream,
+        place: Place,
+        stop: CancellationToken,
+    ) -> Result<(), String> {
+        let _ = stream.set_nodelay(true);
+        let _ = setsockopt(&stream, sockopt::TcpUserTimeout, &UNREAD_MS_MAX);
+        let shaken = tokio::select! {
+            shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.handshake(stream)) => shaken,
+            () = place.lost() => return Err("others needed the place".to_owned()),
+        };
+        let stream = shaken
+            .map_err(|_| "handshake took too long".to_owned())?
+            .map_err(|error| error.to_string())?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let proof = self.authenticator.certificate(chain, UnixTime::now());
+        let mut peer = Peer::new(proof, place);
+        peer.address = stream.get_ref().0.peer_addr().ok().map(|address| address.ip());
+        serve(stream, peer, Arc::clone(&self.handler), stop).await
+    }
+
+    /// Begins TLS, or tells a client that speaks plain HTTP what is wrong.
+    async fn handshake(&self, mut stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        let mut first = [0];
+        stream.peek(&mut first).await?;
+        if !first[0].is_ascii_uppercase() {
+            return self.acceptor.accept(stream).await;
+        }
+        let why = "Client sent an HTTP request to an HTTPS server.";
+        stream.write_all(format!("HTTP/1.0 400 Bad Request\r\n\r\n{why}\n").as_bytes()).await?;
+        stream.shutdown().await?;
+        // Closing with the request unread would reset the connection.
+        tokio::io::copy(&mut stream.take(HEADERS_BYTES_MAX.into()), &mut tokio::io::sink()).await?;
+        Err(io::Error::other(why))
+    }
+}
+
+/// Speaks HTTP until the peer leaves or has to, or `stop`.
+async fn serve<H: Handler>(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    peer: Peer,
+    handler: Arc<H>,
+    stop: CancellationToken,
+) -> Result<(), String> {
+    let peer = Arc::new(peer);
+    let asked = Arc::clone(&peer);
+    let afterwards = Afterwards::default();
+    let later = afterwards.clone();
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(later.clone());
+        let (handler, peer) = (Arc::clone(&handler), Arc::clone(&asked));
+        async move {
+            let running = peer.request();
+            let response = handler.handle(&peer, request).await;
+            // An answer that streams is a request that runs.
+            let counted = |body| Counted { body, _running: running }.boxed_unsync();
+            Ok::<_, Infallible>(response.map(counted))
+        }
+    });
+    let builder = builder();
+    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+    tokio::pin!(connection);
+    tokio::select! {
+        ended = connection.as_mut() => {
+            ended.map_err(|error| error.to_string())?;
+            // Ends with the server's stop, which whoever made it watches.
+            afterwards.run().await;
+            return Ok(());
+        }
+        () = peer.displaced() => return Err("others needed the place".to_owned()),
+        () = peer.idle() => {}
+        () = stop.cancelled() => {}
+    }
+    connection.as_mut().graceful_shutdown();
+    match tokio::time::timeout(GRACE, connection).await {
+        Ok(ended) => ended.map_err(|error| error.to_string()),
+        Err(_) => Err("the client did not let go".to_owned()),
+    }
+}
+
+/// The body of an answer, with which its request ends.
+struct Counted {
+    body: Body,
+    _running: Running,
+}
+
+impl http_body::Body for Counted {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        Pin::new(&mut self.body).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+fn builder() -> auto::Builder<TokioExecutor> {
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT)
+        .max_buf_size(HEADERS_BYTES_MAX as usize);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(HEADERS_BYTES_MAX)
+        .keep_alive_interval(PING);
+    builder
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::Empty;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
+
+    use super::super::identity::Proof;
+    use super::super::respond;
+    use super::*;
+
+    struct Hello;
+
+    impl Handler for Hello {
+        async fn handle(&self, _: &Peer, _: Request<Incoming>) -> Response<Body> {
+            Response::new(respond::whole("hello"))
+        }
+    }
+
+    /// Serves a connection that idles, until the server ends it.
+    async fn serve_idle(stream: DuplexStream) {
+        let places = Places::with(1, 1, Duration::from_millis(50));
+        let peer = Peer::new(Proof::Absent, places.take());
+        let served = serve(stream, peer, Arc::new(Hello), CancellationToken::new());
+        let ended = tokio::time::timeout(Duration::from_secs(20), served).await;
+        let _ = ended.expect("the server ends it");
+    }
+
+    /// Goal: whatever a client speaks, it is cut off when it asks for nothing.
+    #[tokio::test]
+    async fn idle_connections_end_in_every_protocol() {
+        let (silent, server) = duplex(1 << 16);
+        serve_idle(server).await;
+        drop(silent);
+
+        let (mut client, server) = duplex(1 << 16);
+        client.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("written");
+        serve_idle(server).await;
+        let mut answer = String::new();
+        client.read_to_string(&mut answer).await.expect("closed in order");
+        assert!(answer.contains("content-length: 5") && answer.ends_with("hello"), "{answer}");
+
+        let (client, server) = duplex(1 << 16);
+        let builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
+        let speaking = async {
+            let (mut sender, connection) =
+                builder.handshake(TokioIo::new(client)).await.expect("a handshake");
+            let asking = async {
+                let request = Request::new(Empty::<Bytes>::new());
+                let answer = sender.send_request(request).await.expect("answered");
+                answer.into_body().collect().await.expect("a body");
+                // The sender is kept: the client would like to stay.
+                std::future::pending::<()>().await;
+            };
+            tokio::select! {
+                ended = connection => ended.expect("closed in order"),
+                () = asking => {}
+            }
+        };
+        tokio::join!(serve_idle(server), speaking);
+    }
+}

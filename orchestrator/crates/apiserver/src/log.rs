@@ -1,0 +1,165 @@
+//! `pods/NAME/log`: fetched from the kubelet of the pod's node and handed on as it comes.
+
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use http::{HeaderMap, Response, StatusCode};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::dispatch::{Ask, Server};
+use super::respond::{self, Body};
+use super::route::Query;
+use super::{backend, stream};
+use api::{Key, Object, Status, kinds};
+
+/// Streams the log of one container, in WebSocket messages if the client asks for those.
+pub(crate) async fn answer(
+    server: &Server,
+    mut ask: Ask,
+    slot: Option<OwnedSemaphorePermit>,
+) -> Result<Response<Body>, Status> {
+    let upgrade = ask.upgrade.take();
+    stream::framed(text(server, &ask, slot).await?, upgrade, &ask.headers)
+}
+
+async fn text(
+    server: &Server,
+    ask: &Ask,
+    slot: Option<OwnedSemaphorePermit>,
+) -> Result<Response<Body>, Status> {
+    let (Some(namespace), Some(name)) = (&ask.target.namespace, &ask.target.name) else {
+        return Err(Status::no_such_path());
+    };
+    let pod = server.registry.get(&kinds::POD, &Key::namespaced(namespace, name)).await?;
+    let container = container(&pod, ask.query.get("container"))?;
+    let wanted = query(&ask.query)?;
+    let Some(node) = pod.text("/spec/nodeName").filter(|node| !node.is_empty()) else {
+        // Not scheduled: nothing has been said yet, as upstream.
+        return Ok(respond::bytes(StatusCode::OK, "text/plain", ""));
+    };
+    let node = match server.registry.get(&kinds::NODE, &Key::cluster(node)).await {
+        Err(status) if status.is_not_found() => {
+            return Err(Status::internal(format!("the pod's node {node:?} is not there")));
+        }
+        other => other?,
+    };
+    let path = format!("/containerLogs/{namespace}/{name}/{container}{wanted}");
+    let log = backend::ask_kubelet(server, &node, &path, HeaderMap::new(), StatusCode::OK).await?;
+    let mut response = Response::new(log.relay(server, None, slot).into_body());
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
+    Ok(response)
+}
+
+/// The container meant: the named one, or the only one.
+pub(super) fn container(pod: &Object, asked: Option<&str>) -> Result<String, Status> {
+    let names = |list: &str| -> Vec<String> {
+        let items = pod.items(list).iter();
+        items.filter_map(|one| one.get("name")?.as_str().map(str::to_owned)).collect()
+    };
+    let lists =
+        ["/spec/initContainers", "/spec/containers", "/spec/ephemeralContainers"].map(names);
+    let (all, pod) = (lists.concat(), pod.name());
+    match (asked, &lists[1][..]) {
+        (Some(asked), _) if all.iter().any(|one| one == asked) => Ok(asked.to_owned()),
+        (Some(asked), _) => {
+            Err(Status::bad_request(format!("container {asked} is not valid for pod {pod}")))
+        }
+        (None, [only]) => Ok(only.clone()),
+        (None, _) => Err(Status::bad_request(format!(
+            "a container name must be specified for pod {pod}, choose one of: [{}]",
+            all.join(" ")
+        ))),
+    }
+}
+
+/// The query for the kubelet: the options it knows, checked and written anew.
+fn query(asked: &Query) -> Result<String, Status> {
+    let mut pairs = Vec::new();
+    for flag in ["follow", "previous", "timestamps"] {
+        if asked.flag(flag) {
+            pairs.push(format!("{flag}=true"));
+        }
+    }
+    for (name, least) in [("tailLines", 0), ("limitBytes", 1), ("sinceSeconds", 1)] {
+        let number = asked.number(name).map_err(|why| Status::bad_request(why.to_string()))?;
+        match number {
+            Some(number) if number < least => {
+                let bound = if least == 0 { "or equal to 0" } else { "0" };
+                return Err(invalid(&format!(
+                    "{name}: Invalid value: {number}: must be greater than {bound}"
+                )));
+            }
+            Some(number) => pairs.push(format!("{name}={number}")),
+            None => {}
+        }
+    }
+    if let Some(text) = asked.get("sinceTime") {
+        if asked.get("sinceSeconds").is_some() {
+            return Err(invalid(
+                "sinceTime: Forbidden: at most one of `sinceTime` or `sinceSeconds` may be specified",
+            ));
+        }
+        let since = api::time::parse(text)
+            .ok_or_else(|| invalid(&format!("sinceTime: Invalid value: {text:?}")))?;
+        pairs.push(format!("sinceTime={}", api::time::seconds(since).replace(':', "%3A")));
+    }
+    match asked.get("stream") {
+        None | Some("All") => {}
+        Some(_) => {
+            return Err(invalid("stream: Forbidden: may not be specified"));
+        }
+    }
+    Ok(if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) })
+}
+
+fn invalid(what: &str) -> Status {
+    Status::unprocessable(format!("PodLogOptions is invalid: {what}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn pod(containers: &[&str], init: &[&str]) -> Object {
+        let list =
+            |names: &[&str]| -> Vec<_> { names.iter().map(|name| json!({"name": name})).collect() };
+        Object::from_value(json!({
+            "metadata": {"name": "p"},
+            "spec": {"containers": list(containers), "initContainers": list(init)},
+        }))
+        .expect("an object")
+    }
+
+    #[test]
+    fn the_container_must_be_clear() {
+        assert_eq!(container(&pod(&["a"], &[]), None), Ok("a".into()));
+        assert_eq!(container(&pod(&["a", "b"], &["i"]), Some("i")), Ok("i".into()));
+        let text = |outcome: Result<String, Status>| outcome.expect_err("refused").message;
+        assert_eq!(
+            text(container(&pod(&["a", "b"], &["i"]), None)),
+            "a container name must be specified for pod p, choose one of: [i a b]"
+        );
+        assert_eq!(
+            text(container(&pod(&["a"], &[]), Some("x"))),
+            "container x is not valid for pod p"
+        );
+    }
+
+    #[test]
+    fn the_query_is_checked_and_written_anew() {
+        let ask = |text: &str| query(&Query::parse(text).expect("well formed"));
+        assert_eq!(ask(""), Ok(String::new()));
+        assert_eq!(
+            ask("follow=true&tailLines=0&x=%0d%0a&sinceSeconds=5&container=a"),
+            Ok("?follow=true&tailLines=0&sinceSeconds=5".into())
+        );
+        assert_eq!(ask("tailLines=-1").expect_err("negative").code, 422);
+        assert_eq!(ask("limitBytes=x").expect_err("no number").code, 400);
+        assert_eq!(
+            ask("sinceSeconds=1&sinceTime=2026-01-01T00:00:00Z").expect_err("both").code,
+            422
+        );
+    }
+}

@@ -1,0 +1,211 @@
+//! ID tokens of an OpenID Connect provider.
+//!
+//! The provider's keys are fetched when a token is first seen that none of the known ones signed,
+//! and again after an hour. A provider that is away keeps nobody out whose key is known.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use api::user::CREDENTIAL_ID;
+use api::validate::error::{list, text};
+use pki::jwt::{self, Jwt};
+use registry::Actor;
+
+/// No token makes us ask the provider more often than this.
+const FETCH_PAUSE: Duration = Duration::from_secs(5);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// A key that the provider withdrew is believed for so long.
+const KEYS_AGE_MAX: Duration = Duration::from_hours(1);
+const DOCUMENT_BYTES_MAX: usize = 1 << 20;
+/// How far the provider's clock may be ahead.
+const LEEWAY_SECONDS: f64 = 300.0;
+
+/// Which tokens are believed, and whom they stand for.
+#[derive(Debug, Clone, Default)]
+pub struct OidcConfig {
+    /// The provider's URL, as its tokens name it.
+    pub issuer: String,
+    /// The audience that tokens must have.
+    pub client_id: String,
+    /// The algorithms that they may be signed with.
+    pub algorithms: Vec<String>,
+    /// The claim that names the user.
+    pub username_claim: String,
+    /// What is put before that name.
+    pub username_prefix: String,
+    /// The claim that names the groups.
+    pub groups_claim: Option<String>,
+    /// What is put before each group.
+    pub groups_prefix: String,
+    /// Claims that must have these values.
+    pub required: Vec<(String, String)>,
+}
+
+/// One provider.
+#[derive(Debug)]
+pub struct Oidc {
+    config: OidcConfig,
+    client: reqwest::Client,
+    keys: Mutex<Arc<Value>>,
+    /// When the provider was last asked; held while it is.
+    asked: tokio::sync::Mutex<Option<Instant>>,
+}
+
+impl Oidc {
+    /// `authority` signs the provider's certificate, in PEM; without one the system's are trusted.
+    pub fn new(config: OidcConfig, authority: Option<&[u8]>) -> reqwest::Result<Self> {
+        // The HTTP client takes the process's provider, and this program has no other than ring.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let mut client = reqwest::Client::builder().https_only(true).timeout(FETCH_TIMEOUT);
+        if let Some(pem) = authority {
+            client = client.tls_certs_only(reqwest::Certificate::from_pem_bundle(pem)?);
+        }
+        let issuer = url::Url::parse(&config.issuer).ok();
+        if matches!(
+            issuer.as_ref().and_then(url::Url::host_str),
+            Some("localhost" | "127.0.0.1" | "[::1]")
+        ) {
+            // A proxy has a loopback of its own.
+            client = client.no_proxy();
+        }
+        let (keys, asked) = Default::default();
+        Ok(Self { config, client: client.build()?, keys, asked })
+    }
+
+    /// Whether a token says that it is this provider's.
+    pub(super) fn issued(&self, token: &Jwt<'_>) -> bool {
+        token.issuer() == self.config.issuer
+    }
+
+    /// Whom such a token stands for.
+    pub(super) async fn verify(&self, token: &Jwt<'_>) -> Result<Actor, String> {
+        if !self.config.algorithms.iter().any(|known| known == token.algorithm()) {
+            return Err("id token signed with unsupported algorithm".to_owned());
+        }
+        let verified = || {
+            let keys = Arc::clone(&self.keys.lock().unwrap_or_else(PoisonError::into_inner));
+            token.verify(list(&keys["keys"]))
+        };
+        if let Ok(mut asked) = self.asked.try_lock() {
+            self.refresh(&mut asked, KEYS_AGE_MAX).await;
+        }
+        let mut claims = verified();
+        if claims.is_none() {
+            self.refresh(&mut *self.asked.lock().await, FETCH_PAUSE).await;
+            claims = verified();
+        }
+        let now = jiff::Timestamp::now().as_duration().as_secs_f64();
+        self.config.user(claims.ok_or("failed to verify id token signature")?, now)
+    }
+
+    async fn refresh(&self, asked: &mut Option<Instant>, older_than: Duration) {
+        if asked.is_some_and(|at| at.elapsed() < older_than) {
+            return;
+        }
+        // Also before: the request that waits here may be given up.
+        *asked = Some(Instant::now());
+        match self.fetch_keys().await {
+            Ok(keys) => *self.keys.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(keys),
+            Err(error) => logging::warn!("cannot fetch the keys of the OIDC provider: {error:#}"),
+        }
+        *asked = Some(Instant::now());
+    }
+
+    async fn fetch_keys(&self) -> anyhow::Result<Value> {
+        let base = self.config.issuer.trim_end_matches('/');
+        let provider = self.fetch(&format!("{base}/.well-known/openid-configuration")).await?;
+        ensure!(provider["issuer"] == self.config.issuer, "it calls itself {}", provider["issuer"]);
+        self.fetch(text(&provider, "jwks_uri")).await
+    }
+
+    async fn fetch(&self, url: &str) -> anyhow::Result<Value> {
+        let (mut answer, mut body) =
+            (self.client.get(url).send().await?.error_for_status()?, Vec::new());
+        while let Some(chunk) = answer.chunk().await? {
+            body.extend(chunk);
+            ensure!(body.len() <= DOCUMENT_BYTES_MAX, "{url} is too large");
+        }
+        serde_json::from_slice(&body).with_context(|| format!("{url} is no JSON"))
+    }
+}
+
+impl OidcConfig {
+    fn user(&self, claims: &Value, now: f64) -> Result<Actor, String> {
+        let name = text(claims, &self.username_claim);
+        let wrong = self.required.iter().find(|(claim, value)| claims[claim] != *value);
+        let unverified = claims.get("email_verified").is_some_and(|verified| *verified != true);
+        let refusal = match wrong {
+            _ if !jwt::texts(&claims["aud"]).contains(&self.client_id) => {
+                format!("expected audience {:?} got {}", self.client_id, claims["aud"])
+            }
+            _ if claims["exp"].as_f64().is_none_or(|end| end < now) => "token is expired".into(),
+            _ if claims["nbf"].as_f64().is_some_and(|start| start > now + LEEWAY_SECONDS) => {
+                "token is not valid yet".into()
+            }
+            _ if name.is_empty() => {
+                format!("parse username claims {:?}: claim not present", self.username_claim)
+            }
+            _ if self.username_claim == "email" && unverified => "email not verified".into(),
+            Some((claim, _)) => format!("required claim {claim} value does not match"),
+            None => {
+                let groups = self.groups(claims)?;
+                let id = claims["jti"].as_str().filter(|id| !id.is_empty());
+                let id = id.map(|id| (CREDENTIAL_ID.to_owned(), vec![format!("JTI={id}")]));
+                let (user, extra) =
+                    (format!("{}{name}", self.username_prefix), id.into_iter().collect());
+                return Ok(Actor { user, groups, extra, ..Actor::default() });
+            }
+        };
+        Err(refusal)
+    }
+
+    fn groups(&self, claims: &Value) -> Result<Vec<String>, String> {
+        let Some(claim) = &self.groups_claim else { return Ok(Vec::new()) };
+        let all = match &claims[claim] {
+            all @ (Value::Array(_) | Value::Null) => list(all),
+            one => std::slice::from_ref(one),
+        };
+        let named = all.iter().map(|one| Some(format!("{}{}", self.groups_prefix, one.as_str()?)));
+        named
+            .collect::<Option<_>>()
+            .ok_or_else(|| format!("parse groups claim {claim:?}: not a list of strings"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_claim_can_spoil_a_token() {
+        let config = OidcConfig {
+            client_id: "k".into(),
+            username_claim: "email".into(),
+            groups_claim: Some("teams".into()),
+            groups_prefix: "o:".into(),
+            required: vec![("hd".into(), "b.c".into())],
+            ..OidcConfig::default()
+        };
+        let good =
+            json!({"aud": ["x", "k"], "exp": 11, "email": "a@b.c", "teams": "dev", "hd": "b.c"});
+        assert_eq!(config.user(&good, 10.0), Ok(Actor::new("a@b.c", &["o:dev"])));
+        let mut numbered = good.clone();
+        numbered["jti"] = "7".into();
+        assert_eq!(config.user(&numbered, 10.0).expect("good").extra[CREDENTIAL_ID], ["JTI=7"]);
+        let wrong = json!({
+            "aud": "x", "exp": 9, "nbf": 999, "email": "", "email_verified": false, "hd": null,
+            "teams": ["dev", 1],
+        });
+        for (claim, value) in wrong.as_object().expect("an object") {
+            let mut claims = good.clone();
+            claims[claim] = value.clone();
+            assert!(config.user(&claims, 10.0).is_err(), "{claim}");
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! `PATCH`: the media type says in which of four ways the body changes the object.
+
+use http::{Response, StatusCode};
+
+use super::dispatch::{Ask, Server};
+use super::present::Shape;
+use super::resource::{key, terminating};
+use super::respond::{self, Body};
+use super::{body, options};
+use api::patch::Patch;
+use api::rbac::Attributes;
+use api::schema::FieldValidation;
+use api::{Kind, Object, Status};
+use registry::{Part, WriteOptions};
+
+pub(super) const JSON: &str = "application/json-patch+json";
+pub(super) const MERGE: &str = "application/merge-patch+json";
+pub(super) const STRATEGIC: &str = "application/strategic-merge-patch+json";
+pub(super) const APPLY: &str = "application/apply-patch+yaml";
+
+/// How often an apply follows others who create and delete its object meanwhile.
+const ATTEMPTS_MAX: usize = 8;
+
+/// Patches the object that the path names.
+pub(super) async fn answer(
+    server: &Server,
+    kind: &Kind,
+    part: Part,
+    ask: Ask,
+) -> Result<Response<Body>, Status> {
+    let shape = Shape::of_part(&ask, kind, part)?;
+    let media = body::media_type(&ask.headers);
+    let options = options::patch(&ask, media == APPLY)?;
+    let (code, object) = if media == APPLY {
+        apply(server, kind, part, &ask, &options).await?
+    } else {
+        let (patch, key) = (document(kind, &media, &ask, &options)?, key(kind, &ask)?);
+        (
+            StatusCode::OK,
+            server.registry.patch(&ask.actor, kind, &key, part, &patch, &options).await?,
+        )
+    };
+    Ok(respond::value(code, &shape.one(part.kind(kind), object), shape.spelling))
+}
+
+fn document(kind: &Kind, media: &str, ask: &Ask, options: &WriteOptions) -> Result<Patch, Status> {
+    // Custom resources have no patch strategies.
+    let built_in = kind.strategy().custom().is_none();
+    let of = match media {
+        JSON => Patch::Json,
+        MERGE => Patch::Merge,
+        STRATEGIC if built_in => Patch::Strategic,
+        _ => {
+            let strategic = if built_in { format!("{STRATEGIC}, ") } else { String::new() };
+            return Err(Status::unsupported_media_type(format!(
+                "the body of the request was in an unknown format - accepted media types \
+                 include: {JSON}, {MERGE}, {strategic}{APPLY}"
+            )));
+        }
+    };
+    let (document, twice) = body::decode("application/json", &ask.body)?;
+    let complaints = body::complaints("application/json", &ask.body, twice, Vec::new());
+    let warnings = options.field_validation.judge(complaints);
+    let warnings = warnings.map_err(|why| Status::invalid_patch(&document, &why))?;
+    warnings.into_iter().for_each(|warning| options.warnings.add(warning));
+    Ok(of(document))
+}
+
+/// Server-side apply, which creates an object that is not there for those who may create it.
+async fn apply(
+    server: &Server,
+    kind: &Kind,
+    part: Part,
+    ask: &Ask,
+    options: &WriteOptions,
+) -> Result<(StatusCode, Object), Status> {
+    let (config, key) = (configuration(ask, options)?, key(kind, ask)?);
+    let (registry, actor) = (&server.registry, &ask.actor);
+    for _ in 0..ATTEMPTS_MAX {
+        match registry.apply(actor, kind, &key, part, &config, options).await {
+            Err(status) if status.is_not_found() && part == Part::Main => {}
+            done => return Ok((StatusCode::OK, done?)),
+        }
+        may_create(server, kind, ask).await?;
+        match registry.create_applied(actor, kind, &key, &config, options).await {
+            Err(status) if status.is_already_exists() => {}
+            done => return Ok((StatusCode::CREATED, done?)),
+        }
+    }
+    Err(Status::modified(kind, &key.name))
+}
+
+pub(super) async fn may_create(server: &Server, kind: &Kind, ask: &Ask) -> Result<(), Status> {
+    if !kind.verbs.contains(&"create") {
+        return Err(terminating(kind, ask));
+    }
+    let [namespace, name] =
+        [&ask.target.namespace, &ask.target.name].map(|part| part.as_deref().unwrap_or_default());
+    server.authorizer.require(&ask.actor, &Attributes::on("create", kind, namespace, name)).await
+}
+
+fn configuration(ask: &Ask, options: &WriteOptions) -> Result<Object, Status> {
+    // Programs send JSON under this name, which is much cheaper to read than YAML.
+    let json = body::decode("application/json", &ask.body);
+    let (value, twice) = json.or_else(|_| body::decode("application/yaml", &ask.body))?;
+    let mut line = twice.first().and_then(|_| body::line_of_duplicate(&ask.body));
+    for path in twice {
+        let key = path.rsplit('.').next().unwrap_or_default();
+        let place = line.take().map_or_else(|| path.clone(), |line| format!("line {line}"));
+        let why = format!("{place}: key {key:?} already set in map");
+        match options.field_validation {
+            FieldValidation::Ignore => {}
+            FieldValidation::Warn => options.warnings.add(why),
+            FieldValidation::Strict => {
+                return Err(Status::bad_request(format!("error strict decoding patch: {why}")));
+            }
+        }
+    }
+    Object::from_value(value)
+        .ok_or_else(|| Status::bad_request("error decoding patch: it must be an object"))
+}

@@ -1,0 +1,334 @@
+//! Objects and lists in the form a client asked for.
+
+use http::{Response, StatusCode};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::dispatch::{Ask, negotiated};
+use super::negotiate::{Form, YAML};
+use super::respond::{self, Body, Spelling};
+use api::table::{self, Include};
+use api::{Kind, Object, Status};
+use registry::protobuf::encode;
+use registry::{Item, ListEnd, Part};
+
+/// The form of an answer, and how much of each object a table carries.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Shape {
+    pub(crate) spelling: Spelling,
+    form: Form,
+    include: Include,
+    /// Of `meta.k8s.io`, the client knows only `v1beta1`.
+    beta: bool,
+}
+
+impl Shape {
+    /// What the request asks for among the possible forms.
+    pub(crate) fn of(ask: &Ask, forms: &[Form]) -> Result<Self, Status> {
+        let (form, spelling) = ask.form(forms)?;
+        let include = match ask.query.get("includeObject") {
+            None | Some("Metadata") => Include::Metadata,
+            Some("Object") => Include::Object,
+            Some("None") => Include::None,
+            Some(other) => {
+                let message = format!("unrecognized includeObject value: {other:?}");
+                return Err(Status::bad_request(message));
+            }
+        };
+        let beta =
+            matches!(form, Form::Table | Form::Partial) && negotiated(&ask.headers, forms)?.beta;
+        Ok(Self { spelling, form, include, beta })
+    }
+
+    /// Gives a Table, one of its rows or metadata the version that was asked for.
+    fn set_version(&self, value: &mut Value) {
+        if !self.beta {
+            return;
+        }
+        for pointer in ["/apiVersion", "/object/apiVersion", "/rows/0/object/apiVersion"] {
+            if let Some(version) =
+                value.pointer_mut(pointer).filter(|own| **own == "meta.k8s.io/v1")
+            {
+                *version = "meta.k8s.io/v1beta1".into();
+            }
+        }
+    }
+
+    /// What the request asks for among the forms of a part of an object, or of a collection.
+    pub(crate) fn of_part(ask: &Ask, kind: &Kind, part: Part) -> Result<Self, Status> {
+        let all = [Form::Protobuf, Form::Object, Form::Table, Form::Partial];
+        let forms = if part == Part::Scale { &all[..3] } else { &all };
+        Self::of(ask, if encode::knows(kind) { forms } else { &forms[1..] })
+    }
+
+    pub(crate) fn is_protobuf(&self) -> bool {
+        self.form == Form::Protobuf
+    }
+
+    /// One object.
+    pub(crate) fn one(&self, kind: &Kind, object: Object) -> Value {
+        self.event(kind, object, true)
+    }
+
+    /// One object in a watch. A table tells its columns only once.
+    pub(crate) fn event(&self, kind: &Kind, object: Object, columns: bool) -> Value {
+        let mut value = match self.form {
+            Form::Table => {
+                let version = object.resource_version();
+                let objects = [object];
+                let mut table =
+                    table::render(kind, &objects, self.include, columns, Timestamp::now());
+                table["metadata"] = version_only(version);
+                table
+            }
+            Form::Partial => partial(object),
+            Form::Object | Form::Protobuf | Form::Discovery => object.into_value(),
+        };
+        self.set_version(&mut value);
+        value
+    }
+
+    /// Answers the get of `name`, or a list, with objects that are not stored.
+    pub(crate) fn computed(
+        &self,
+        kind: &Kind,
+        name: Option<&str>,
+        mut found: impl Iterator<Item = Object>,
+    ) -> Result<Response<Body>, Status> {
+        if let Some(name) = name {
+            let one = found.next().ok_or_else(|| Status::not_found(kind, name))?;
+            return Ok(respond::value(StatusCode::OK, &self.one(kind, one), self.spelling));
+        }
+        let mut body = Vec::new();
+        self.begin_list(kind, &mut body);
+        for (nth, one) in found.enumerate() {
+            self.element(kind, Item::Decoded(one), nth == 0, &mut body);
+        }
+        self.end_list(kind, &ListEnd::default(), &mut body);
+        Ok(respond::bytes(StatusCode::OK, self.spelling.media, body))
+    }
+
+    /// Writes a list up to its first element.
+    pub(crate) fn begin_list(&self, kind: &Kind, to: &mut Vec<u8>) {
+        let (elements, mut around) = match self.form {
+            Form::Table => ("rows", table::render(kind, &[], self.include, true, Timestamp::now())),
+            Form::Partial => (
+                "items",
+                json!({"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1"}),
+            ),
+            Form::Object | Form::Protobuf | Form::Discovery => {
+                ("items", json!({"kind": kind.list_kind, "apiVersion": kind.api_version()}))
+            }
+        };
+        let fields = around.as_object_mut().expect("made as an object");
+        fields.remove(elements);
+        fields.remove("metadata");
+        self.set_version(&mut around);
+        if self.spelling.media == YAML {
+            return to.extend([respond::yaml(&around), format!("{elements}:").into()].concat());
+        }
+        self.spell(&around, 0, to);
+        to.truncate(to.len() - if self.spelling.pretty { "\n}".len() } else { "}".len() });
+        let before = if self.spelling.pretty { ",\n  " } else { "," };
+        to.extend_from_slice(format!("{before}\"{elements}\":[").as_bytes());
+    }
+
+    /// Writes the object of one event of a watch.
+    pub(crate) fn write_event(&self, kind: &Kind, item: Item, columns: bool, to: &mut Vec<u8>) {
+        match item {
+            Item::Encoded(encoded) if self.form == Form::Object => encoded.write_json(true, to),
+            item => serde_json::to_writer(to, &self.event(kind, item.into_object(), columns))
+                .expect("a JSON value serialises into memory"),
+        }
+    }
+
+    /// Writes one element of a list. Only custom resources repeat what the list says of all.
+    pub(crate) fn element(&self, kind: &Kind, one: Item, first: bool, to: &mut Vec<u8>) {
+        let yaml = self.spelling.media == YAML;
+        match (yaml, first) {
+            (true, true) => to.push(b'\n'),
+            (false, false) => to.push(b','),
+            _ => {}
+        }
+        if self.spelling.pretty && !yaml {
+            to.extend_from_slice(b"\n    ");
+        }
+        let typed = kind.strategy().custom().is_some();
+        let mut element = match (self.form, one) {
+            (Form::Object, Item::Encoded(encoded)) if !self.spelling.pretty && !yaml => {
+                return encoded.write_json(typed, to);
+            }
+            (Form::Table, one) => {
+                let (objects, now) = ([one.into_object()], Timestamp::now());
+                table::render(kind, &objects, self.include, false, now)["rows"][0].take()
+            }
+            (Form::Partial, one) => partial(one.into_object()),
+            (Form::Object | Form::Protobuf | Form::Discovery, one) if typed => {
+                one.into_object().into_value()
+            }
+            (Form::Object | Form::Protobuf | Form::Discovery, one) => item(one.into_object()),
+        };
+        self.set_version(&mut element);
+        if yaml {
+            return to.extend(respond::yaml(&Value::Array(vec![element])));
+        }
+        self.spell(&element, 2, to);
+    }
+
+    /// Writes what follows the last element of a list.
+    pub(crate) fn end_list(&self, kind: &Kind, end: &ListEnd, to: &mut Vec<u8>) {
+        let mut metadata = list_metadata(end);
+        if self.form == Form::Object && kind.strategy().custom().is_some() {
+            // Untyped clients read the field without looking whether it is there.
+            metadata["continue"] = end.continue_token.as_deref().unwrap_or("").into();
+        }
+        if self.spelling.media == YAML {
+            // The head is never sent alone, so that of an empty list is still here.
+            if to.ends_with(b":") {
+                to.extend_from_slice(b" []\n");
+            }
+            return to.extend(respond::yaml(&json!({"metadata": metadata})));
+        }
+        let pretty = self.spelling.pretty;
+        let (before, after) = if pretty { ("\n  ],\n  ", "\n}") } else { ("],", "}") };
+        to.extend_from_slice(format!("{before}\"metadata\":").as_bytes());
+        self.spell(&metadata, 1, to);
+        to.extend_from_slice(after.as_bytes());
+    }
+
+    /// Writes a value that stands so many levels inside the document.
+    fn spell(&self, value: &Value, level: usize, to: &mut Vec<u8>) {
+        if !self.spelling.pretty {
+            return serde_json::to_writer(to, value).expect("a JSON value serialises into memory");
+        }
+        let text = serde_json::to_string_pretty(value).expect("a JSON value serialises");
+        // No string of JSON holds a line break.
+        to.extend_from_slice(text.replace('\n', &format!("\n{}", "  ".repeat(level))).as_bytes());
+    }
+
+    /// What a bookmark carries: an object with a revision and nothing else. The one behind the
+    /// objects that a watch began with says so.
+    pub(crate) fn bookmark(&self, kind: &Kind, revision: i64, complete: bool) -> Value {
+        let mut metadata = version_only(Some(revision));
+        if complete {
+            metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
+        }
+        let object =
+            json!({"kind": kind.kind, "apiVersion": kind.api_version(), "metadata": metadata});
+        self.event(kind, Object::from_value(object).expect("made as one"), false)
+    }
+}
+
+pub(crate) fn list_metadata(end: &ListEnd) -> Value {
+    let mut metadata = version_only(Some(end.resource_version));
+    if let Some(token) = &end.continue_token {
+        metadata["continue"] = json!(token);
+    }
+    if let Some(remaining) = end.remaining {
+        metadata["remainingItemCount"] = json!(remaining);
+    }
+    metadata
+}
+
+fn version_only(revision: Option<i64>) -> Value {
+    match revision {
+        Some(revision @ 1..) => json!({"resourceVersion": revision.to_string()}),
+        _ => json!({}),
+    }
+}
+
+/// An item of a list does not repeat what the list says of all.
+fn item(object: Object) -> Value {
+    let mut value = object.into_value();
+    if let Some(fields) = value.as_object_mut() {
+        fields.remove("kind");
+        fields.remove("apiVersion");
+    }
+    value
+}
+
+fn partial(mut object: Object) -> Value {
+    let metadata = object.fields_mut().remove("metadata").unwrap_or_else(|| json!({}));
+    json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": metadata})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api::{Key, kinds};
+
+    fn shape(form: Form) -> Shape {
+        Shape { spelling: Spelling::JSON, form, include: Include::Metadata, beta: false }
+    }
+
+    fn pod() -> Object {
+        let mut pod = Object::new(&kinds::POD, &Key::namespaced("a", "p"));
+        pod.set_resource_version(7);
+        pod.set("/spec/nodeName", "n1");
+        pod.set(
+            "/spec/args",
+            ["no", "0644", " a:\n\n", "\u{85}\0", "", "a  b ".repeat(40).as_str()],
+        );
+        pod
+    }
+
+    fn list(shape: Shape, count: usize, end: &ListEnd) -> String {
+        let mut text = Vec::new();
+        shape.begin_list(&kinds::POD, &mut text);
+        for nth in 0..count {
+            shape.element(&kinds::POD, Item::Decoded(pod()), nth == 0, &mut text);
+        }
+        shape.end_list(&kinds::POD, end, &mut text);
+        String::from_utf8(text).expect("UTF-8")
+    }
+
+    #[test]
+    fn metadata_alone() {
+        let value = shape(Form::Partial).one(&kinds::POD, pod());
+        assert_eq!(value["kind"], "PartialObjectMetadata");
+        assert_eq!(value["metadata"]["name"], "p");
+        assert_eq!(value.get("spec"), None);
+    }
+
+    #[test]
+    fn a_list_says_once_what_its_items_are() {
+        let end =
+            ListEnd { resource_version: 9, continue_token: Some("t".into()), remaining: Some(3) };
+        let text = list(shape(Form::Object), 2, &end);
+        let value: Value = serde_json::from_str(&text).expect("JSON");
+        assert_eq!((&value["kind"], &value["apiVersion"]), (&json!("PodList"), &json!("v1")));
+        assert_eq!(
+            value["metadata"],
+            json!({"resourceVersion": "9", "continue": "t", "remainingItemCount": 3})
+        );
+        assert_eq!(value["items"][0].get("kind"), None);
+        assert_eq!(value["items"][1]["spec"]["nodeName"], "n1");
+
+        let mut pretty = shape(Form::Object);
+        pretty.spelling.pretty = true;
+        let text = list(pretty, 2, &end);
+        assert_eq!(serde_json::from_str::<Value>(&text).expect("JSON"), value);
+        assert!(text.contains("\n    {\n      \"metadata\": {\n"), "{text}");
+    }
+
+    #[test]
+    fn a_list_says_the_same_in_yaml() {
+        for (form, count) in [(Form::Object, 0), (Form::Object, 2), (Form::Table, 1)] {
+            let [json, yaml] = [Spelling::JSON.media, YAML].map(|media| {
+                let spelling = Spelling { media, pretty: true };
+                let text = list(Shape { spelling, ..shape(form) }, count, &ListEnd::default());
+                assert_eq!(text.starts_with("apiVersion: "), media == YAML, "{text}");
+                crate::body::decode(media, text.as_bytes()).expect(&text).0
+            });
+            assert_eq!(json, yaml);
+        }
+    }
+
+    #[test]
+    fn a_table_of_nothing_still_has_columns() {
+        let text = list(shape(Form::Table), 0, &ListEnd::default());
+        let value: Value = serde_json::from_str(&text).expect("JSON");
+        assert_eq!(value["columnDefinitions"][0]["name"], "Name");
+        assert_eq!((&value["rows"], &value["kind"]), (&json!([]), &json!("Table")));
+    }
+}

@@ -1,0 +1,149 @@
+//! Which address a proxy path stands for.
+//!
+//! Only addresses that pods and nodes really have are dialled, so that whoever may write an
+//! EndpointSlice cannot reach through the API server what only it can reach.
+
+use std::net::IpAddr;
+
+use rand::seq::SliceRandom as _;
+use tokio_rustls::TlsConnector;
+
+use crate::backend::Backend;
+use crate::dispatch::Server;
+use crate::route::Target;
+use api::kinds::{ENDPOINT_SLICE, NODE, POD, SERVICE};
+use api::selector::LabelSelector;
+use api::{Key, Object, Selector, Status};
+use client::view::SERVICE_NAME_LABEL;
+use pki::unverified;
+use registry::{ListOptions, Registry};
+
+pub(super) async fn find(server: &Server, target: &Target) -> Result<Backend, Status> {
+    let (id, registry) = (target.name.as_deref().unwrap_or_default(), &server.registry);
+    let invalid = || {
+        Status::bad_request(format!(
+            "invalid {} request {id:?}",
+            target.resource.trim_end_matches('s')
+        ))
+    };
+    let (https, name, port) = split(id).ok_or_else(invalid)?;
+    let number =
+        |default| if port.is_empty() { Ok(default) } else { port.parse().map_err(|_| invalid()) };
+    let (ip, port) = match (target.resource.as_str(), &target.namespace) {
+        _ if !target.group.is_empty() => return Err(Status::no_such_path()),
+        ("pods", Some(namespace)) => {
+            let pod = registry.get(&POD, &Key::namespaced(namespace, name)).await?;
+            let mut containers = pod.items("/spec/containers").iter();
+            let first = containers.find_map(|one| one["ports"][0]["containerPort"].as_i64());
+            (allowed(pod_ip(&pod))?, number(first.unwrap_or(if https { 443 } else { 80 }))?)
+        }
+        ("services", Some(namespace)) => endpoint(registry, namespace, name, port).await?,
+        ("nodes", None) => {
+            let kubelet =
+                Backend::kubelet(server, &registry.get(&NODE, &Key::cluster(name)).await?)?;
+            let own = i64::from(kubelet.address.port());
+            match number(own)? {
+                // Its certificate says that it is the kubelet, whatever its address.
+                port if port == own => return Ok(kubelet),
+                port => (allowed(Some(kubelet.address.ip()))?, port),
+            }
+        }
+        _ => return Err(Status::no_such_path()),
+    };
+    let address = (ip, u16::try_from(port).map_err(|_| invalid())?).into();
+    Ok(Backend { address, tls: https.then(|| TlsConnector::from(unverified::client())) })
+}
+
+/// `[SCHEME:]NAME[:PORT]`: whether it is HTTPS, the name, the port.
+fn split(id: &str) -> Option<(bool, &str, &str)> {
+    let parts = match id.split(':').collect::<Vec<_>>()[..] {
+        [name] => (false, name, ""),
+        [name, port] | ["" | "http", name, port] => (false, name, port),
+        ["https", name, port] => (true, name, port),
+        _ => return None,
+    };
+    (!parts.1.is_empty()).then_some(parts)
+}
+
+fn pod_ip(pod: &Object) -> Option<IpAddr> {
+    pod.text("/status/podIP")?.parse().ok()
+}
+
+/// Global unicast addresses only.
+fn allowed(ip: Option<IpAddr>) -> Result<IpAddr, Status> {
+    let is_local = |ip: &IpAddr| match ip {
+        IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    };
+    ip.map(|ip| ip.to_canonical())
+        .filter(|ip| {
+            !(ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || is_local(ip))
+        })
+        .ok_or_else(|| Status::bad_request("address not allowed"))
+}
+
+/// A ready pod behind a Service's port, which is given by name or number.
+async fn endpoint(
+    registry: &Registry,
+    namespace: &str,
+    name: &str,
+    port: &str,
+) -> Result<(IpAddr, i64), Status> {
+    let service = registry.get(&SERVICE, &Key::namespaced(namespace, name)).await?;
+    let port = match port.parse::<i64>() {
+        Err(_) => port,
+        Ok(number) => {
+            let found = service.items("/spec/ports").iter().find(|one| one["port"] == number);
+            let missing = || {
+                Status::unavailable(format!("no service port {number} found for service {name:?}"))
+            };
+            found.ok_or_else(missing)?["name"].as_str().unwrap_or_default()
+        }
+    };
+    let labels = LabelSelector::default().and(SERVICE_NAME_LABEL, name);
+    let selector = Selector { labels, ..Selector::default() };
+    let options = ListOptions { selector, ..ListOptions::default() };
+    let slices = registry.list(&ENDPOINT_SLICE, Some(namespace), &options).await?.items;
+    let mut candidates = Vec::new();
+    for slice in &slices {
+        let named = slice
+            .items("/ports")
+            .iter()
+            .find(|one| one["name"].as_str().unwrap_or_default() == port);
+        let Some(number) = named.and_then(|one| one["port"].as_i64()) else { continue };
+        let ready =
+            slice.items("/endpoints").iter().filter(|one| one["conditions"]["ready"] != false);
+        candidates.extend(ready.map(|one| (one, number)));
+    }
+    candidates.shuffle(&mut rand::rng());
+    for (candidate, number) in candidates {
+        if let Some(pod) = candidate["targetRef"]["name"].as_str()
+            && let Ok(pod) = registry.get(&POD, &Key::namespaced(namespace, pod)).await
+            && pod.get("/status/podIP") == Some(&candidate["addresses"][0])
+        {
+            return Ok((allowed(pod_ip(&pod))?, number));
+        }
+    }
+    Err(Status::unavailable(format!("no endpoints available for service {name:?}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scheme_and_port_are_optional() {
+        assert_eq!(split("web"), Some((false, "web", "")));
+        assert_eq!(split("web:http"), Some((false, "web", "http")));
+        assert_eq!(split("https:web:"), Some((true, "web", "")));
+        assert_eq!([split("ftp:web:21"), split(":80"), split("a:b:c:d")], [None; 3]);
+    }
+
+    #[test]
+    fn local_addresses_are_not_dialled() {
+        for local in ["127.0.0.1", "0.0.0.0", "169.254.0.1", "::1", "::ffff:127.0.0.1", ""] {
+            assert!(allowed(local.parse().ok()).is_err(), "{local}");
+        }
+        assert!(allowed("10.42.0.2".parse().ok()).is_ok());
+    }
+}

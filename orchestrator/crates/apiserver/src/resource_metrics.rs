@@ -1,0 +1,186 @@
+//! The group `metrics.k8s.io`, answered from the kubelets' summaries. Nothing is stored.
+//!
+//! The group has no `APIService`, so that metrics-server can be installed with its own. While one
+//! gives any version of the group to another server, none is served here.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use futures_util::{FutureExt as _, StreamExt as _};
+use http::{HeaderMap, Response, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use serde_json::{Value, json};
+
+use super::aggregator::Remotes;
+use super::dispatch::{Ask, Server};
+use super::negotiate::Form;
+use super::present::Shape;
+use super::respond::Body;
+use super::route::Target;
+use super::{backend, options, resource};
+use api::kinds::{NODE, POD, Resource, Strategy};
+use api::quantity::Format;
+use api::table::{self, Layout, column};
+use api::validate::error::{list, text};
+use api::{Key, Kind, Object, Quantity, Status};
+use registry::ListOptions;
+
+const GROUP: &str = "metrics.k8s.io";
+const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
+const KUBELETS_AT_ONCE: usize = 32;
+const SUMMARY_BYTES_MAX: usize = 8 << 20;
+
+struct Metrics(Resource);
+
+static KINDS: LazyLock<Vec<Kind>> = LazyLock::new(|| {
+    let both = [
+        Resource::new(GROUP, "NodeMetrics", "nodes").cluster_wide(),
+        Resource::new(GROUP, "PodMetrics", "pods"),
+    ];
+    let all = VERSIONS.iter().flat_map(|version| both.clone().map(|one| one.version(version)));
+    all.map(|one| Kind::new(Metrics(one))).collect()
+});
+
+impl Strategy for Metrics {
+    fn resource(&self) -> Resource {
+        Resource { verbs: &["get", "list"], ..self.0.clone() }
+    }
+
+    fn layout(&self) -> Layout {
+        LAYOUT
+    }
+}
+
+const LAYOUT: Layout = Layout {
+    columns: &[column("Name"), column("cpu"), column("memory"), column("Window")],
+    cells: |object, _| {
+        let sum = |name: &str, format| {
+            let parts = object.items("/containers").iter().chain([object.as_value()]);
+            let amounts = parts.filter_map(|one| Quantity::from_json(&one["usage"][name]));
+            Value::from(amounts.fold(Quantity::ZERO, Quantity::plus).to_text(format))
+        };
+        vec![
+            table::name(object),
+            sum("cpu", Format::Decimal),
+            sum("memory", Format::Binary),
+            object.text("/window").into(),
+        ]
+    },
+};
+
+/// The versions of the group that are served here.
+pub(super) fn groups(remotes: &Remotes) -> Vec<(String, String)> {
+    let replaced = remotes.keys().any(|(group, _)| group == GROUP);
+    VERSIONS.iter().filter(|_| !replaced).map(|version| (GROUP.into(), (*version).into())).collect()
+}
+
+pub(super) fn in_group<'a>(group: &str, version: &str) -> Vec<&'a Kind> {
+    KINDS.iter().filter(|kind| kind.group == group && kind.version == version).collect()
+}
+
+/// The kind at a path, if it is one of these.
+pub(super) fn find<'a>(server: &Server, target: &Target) -> Option<&'a Kind> {
+    let kind = in_group(&target.group, &target.version)
+        .into_iter()
+        .find(|kind| kind.plural == target.resource);
+    kind.filter(|_| {
+        target.subresource.is_none() && !groups(&server.aggregator.remotes()).is_empty()
+    })
+}
+
+/// Answers a get or a list. What has no metrics yet, or whose kubelet is silent, is left out.
+pub(super) async fn answer(
+    server: &Server,
+    kind: &Kind,
+    ask: &Ask,
+) -> Result<Response<Body>, Status> {
+    let shape = Shape::of(ask, &[Form::Object, Form::Table])?;
+    let subjects = subjects(server, kind, ask).await?;
+    let nodes: BTreeSet<String> = subjects.iter().map(|one| one.node.clone()).collect();
+    let asking: Vec<_> = nodes.into_iter().map(|node| summary_of(server, node).boxed()).collect();
+    let summaries: BTreeMap<_, _> = futures_util::stream::iter(asking)
+        .buffer_unordered(KUBELETS_AT_ONCE)
+        .collect()
+        .boxed()
+        .await;
+    let found = subjects.iter().filter_map(|one| measure(kind, one, &summaries[&one.node]));
+    shape.computed(kind, ask.target.name.as_deref(), found)
+}
+
+/// A node or a pod that is asked about.
+struct Subject {
+    key: Key,
+    uid: String,
+    labels: Option<Value>,
+    node: String,
+}
+
+async fn subjects(server: &Server, kind: &Kind, ask: &Ask) -> Result<Vec<Subject>, Status> {
+    let of: &Kind = if kind.namespaced { &POD } else { &NODE };
+    let subject = |object: Object| {
+        let node = if kind.namespaced { of.strategy().node(&object)? } else { object.name() };
+        let labels = object.get("/metadata/labels").cloned();
+        Some(Subject { key: object.key(), uid: object.uid().into(), labels, node: node.into() })
+    };
+    if ask.target.name.is_some() {
+        return Ok(Vec::from_iter(subject(
+            server.registry.get(of, &resource::key(of, ask)?).await?,
+        )));
+    }
+    let which = ListOptions {
+        selector: options::list(of, &ask.query)?.selector,
+        cached: true,
+        ..ListOptions::default()
+    };
+    let mut listing = server.registry.listing(of, ask.target.namespace.as_deref(), &which).await?;
+    let mut all = Vec::new();
+    while let Some(object) = listing.next().await? {
+        all.extend(subject(object));
+    }
+    Ok(all)
+}
+
+async fn summary_of(server: &Server, name: String) -> (String, Value) {
+    let summary = fetch_summary(server, &name).await.unwrap_or_else(|error| {
+        logging::debug!(node = name, %error, "no metrics");
+        Value::Null
+    });
+    (name, summary)
+}
+
+async fn fetch_summary(server: &Server, name: &str) -> Result<Value, Status> {
+    let node = server.registry.get(&NODE, &Key::cluster(name)).await?;
+    let path = "/stats/summary?only_cpu_and_memory=true";
+    let exchange =
+        backend::ask_kubelet(server, &node, path, HeaderMap::new(), StatusCode::OK).await?;
+    let body = Limited::new(exchange.relay(server, None, None).into_body(), SUMMARY_BYTES_MAX);
+    serde_json::from_slice(&body.collect().await.map_err(Status::internal)?.to_bytes())
+        .map_err(Status::internal)
+}
+
+fn measure(kind: &Kind, subject: &Subject, summary: &Value) -> Option<Object> {
+    let usage = |stats: &Value| {
+        let cpu = format!("{}n", stats["cpu"]["usageNanoCores"].as_u64()?);
+        let memory = format!("{}Ki", stats["memory"]["workingSetBytes"].as_u64()? / 1024);
+        Some(json!({"cpu": cpu, "memory": memory}))
+    };
+    let (mut metrics, mut stats) = (Object::new(kind, &subject.key), &summary["node"]);
+    if kind.namespaced {
+        stats = list(&summary["pods"]).iter().find(|pod| pod["podRef"]["uid"] == subject.uid)?;
+        let container = |one: &Value| Some(json!({"name": one["name"], "usage": usage(one)?}));
+        metrics.set(
+            "/containers",
+            list(&stats["containers"]).iter().map(container).collect::<Option<Value>>()?,
+        );
+    } else {
+        metrics.set("/usage", usage(stats)?);
+    }
+    if let Some(labels) = &subject.labels {
+        metrics.set("/metadata/labels", labels.clone());
+    }
+    let time = stats["cpu"]["time"].as_str()?;
+    metrics.set("/metadata/creationTimestamp", time);
+    metrics.set("/timestamp", time);
+    metrics.set("/window", text(summary, "window"));
+    Some(metrics)
+}

@@ -1,0 +1,267 @@
+//! The cgroup file system, v1 and v2: settings, member processes, OOM kills and removal.
+//!
+//! A path such as `/kubepods-3fa9c1d2/burstable/pod<uid>` means that directory below every mounted v1
+//! controller, or below the one v2 root. A host that mounts both is treated as v1, as libcontainer
+//! treats it.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+/// Where the cgroup file systems are mounted.
+const MOUNT: &str = "/sys/fs/cgroup";
+const REMOVALS: u64 = 20;
+
+/// Whether the host runs cgroup v2 alone.
+pub fn is_v2() -> bool {
+    Path::new(MOUNT).join("cgroup.controllers").exists()
+}
+
+/// Whether there are any: `ip netns exec` hides them, and some containers have none.
+pub fn is_mounted() -> bool {
+    !roots().is_empty()
+}
+
+/// The directories that a cgroup path is relative to.
+fn roots() -> Vec<PathBuf> {
+    if is_v2() {
+        return vec![PathBuf::from(MOUNT)];
+    }
+    let Ok(entries) = std::fs::read_dir(MOUNT) else { return Vec::new() };
+    let mut roots: Vec<PathBuf> = entries
+        .flatten()
+        .map(|entry| entry.path())
+        // Symbolic links (cpu → cpu,cpuacct) would only count the same directory twice.
+        .filter(|path| !path.is_symlink() && path.join("cgroup.procs").exists())
+        .collect();
+    roots.sort();
+    roots
+}
+
+/// A cgroup path as it lies below a root.
+fn relative(cgroup: &str) -> &Path {
+    let relative = cgroup.trim_start_matches('/');
+    assert!(!relative.is_empty(), "the root cgroup is never ours");
+    Path::new(relative)
+}
+
+fn directories(cgroup: &str) -> impl Iterator<Item = PathBuf> {
+    let relative = relative(cgroup);
+    roots().into_iter().map(move |root| root.join(relative)).filter(|path| path.is_dir())
+}
+
+/// Whether the cgroup is there, below any controller.
+pub fn exists(cgroup: &str) -> bool {
+    directories(cgroup).next().is_some()
+}
+
+/// On v2, makes a container's cgroup ahead of libcontainer, and returns its directory.
+pub fn create_for_container(cgroup: &str) -> io::Result<PathBuf> {
+    let (root, cgroup) = (Path::new(MOUNT), relative(cgroup));
+    std::fs::create_dir_all(root.join(cgroup))?;
+    // libcontainer enables the controllers only for a cgroup that it makes itself.
+    for controller in std::fs::read_to_string(root.join("cgroup.controllers"))?.split_whitespace() {
+        hand_down(root, cgroup, controller);
+    }
+    Ok(root.join(cgroup))
+}
+
+/// The path of a file of the controller `by`, if this node has that controller.
+pub fn file(cgroup: &str, by: &str, name: &str) -> Option<PathBuf> {
+    Some(controller(by)?.join(cgroup.trim_start_matches('/')).join(name))
+}
+
+/// The text of one of a controller's files.
+pub fn read(cgroup: &str, controller: &str, name: &str) -> Option<String> {
+    std::fs::read_to_string(file(cgroup, controller, name)?).ok()
+}
+
+/// The bytes that are charged to a cgroup, with its page cache.
+pub fn memory_usage(cgroup: &str) -> Option<i64> {
+    let name = if is_v2() { "memory.current" } else { "memory.usage_in_bytes" };
+    read(cgroup, "memory", name)?.trim().parse().ok()
+}
+
+/// Where a controller's cgroups are, if this node has it: inside a container some may be missing.
+fn controller(name: &str) -> Option<PathBuf> {
+    if is_v2() {
+        let mount = PathBuf::from(MOUNT);
+        let all = std::fs::read_to_string(mount.join("cgroup.controllers")).unwrap_or_default();
+        return all.split_whitespace().any(|one| one == name).then_some(mount);
+    }
+    // Some hosts mount two together, as `cpu,cpuacct`.
+    roots().into_iter().find(|root| {
+        let mounted = root.file_name().unwrap_or_default().to_string_lossy();
+        mounted.split(',').any(|one| one == name)
+    })
+}
+
+/// Writes a setting, by the name that the mounted version has for it; makes the cgroup if need be.
+pub fn set(cgroup: &str, by: &str, v1: &str, v2: &str, value: &str) -> io::Result<()> {
+    let Some(root) = controller(by) else { return Ok(()) };
+    let directory = root.join(relative(cgroup));
+    std::fs::create_dir_all(&directory)?;
+    let file = directory.join(if is_v2() { v2 } else { v1 });
+    if is_v2() && !file.exists() {
+        hand_down(&root, relative(cgroup), by);
+    }
+    let written = std::fs::write(&file, value);
+    written.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", file.display())))
+}
+
+/// On v2 a controller reaches a cgroup only when every one above it hands it down.
+fn hand_down(root: &Path, cgroup: &Path, controller: &str) {
+    let above: Vec<&Path> = cgroup.ancestors().skip(1).collect();
+    for directory in above.into_iter().rev() {
+        // Where this is refused, so is the setting that needs it, which says so.
+        let file = root.join(directory).join("cgroup.subtree_control");
+        let _ = std::fs::write(file, format!("+{controller}"));
+    }
+}
+
+/// Every process in the cgroup or below it.
+pub fn processes(cgroup: &str) -> BTreeSet<i32> {
+    fn collect(directory: &Path, found: &mut BTreeSet<i32>) {
+        if let Ok(text) = std::fs::read_to_string(directory.join("cgroup.procs")) {
+            // 0 stands for a process of another pid namespace: not ours to name.
+            found.extend(
+                text.lines().filter_map(|line| line.parse::<i32>().ok()).filter(|p| *p > 0),
+            );
+        }
+        for child in children(directory) {
+            collect(&child, found);
+        }
+    }
+    let mut found = BTreeSet::new();
+    for directory in directories(cgroup) {
+        collect(&directory, &mut found);
+    }
+    found
+}
+
+/// Kills everything in the cgroup and waits for it to be gone, at most `patience`.
+pub fn kill_all(cgroup: &str, patience: Duration) -> io::Result<()> {
+    let start = Instant::now();
+    loop {
+        let found = processes(cgroup);
+        if found.is_empty() {
+            return Ok(());
+        }
+        if start.elapsed() > patience {
+            return Err(io::Error::other(format!("processes {found:?} of {cgroup} do not die")));
+        }
+        for pid in found {
+            // Gone already is as good as killed.
+            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+        }
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+/// Removes the cgroup and all below it. Not an error if it is not there. What cannot be removed is
+/// named, and the rest is removed all the same.
+pub fn remove(cgroup: &str) -> io::Result<()> {
+    let mut left = BTreeSet::new();
+    // A process that just died may hold its cgroup for a moment longer.
+    for attempt in 1..=REMOVALS {
+        left.clear();
+        for root in roots() {
+            remove_tree(&root, relative(cgroup), &mut left);
+        }
+        if left.is_empty() {
+            return Ok(());
+        }
+        std::thread::sleep(Duration::from_millis(2 * attempt));
+    }
+    Err(io::Error::other(Vec::from_iter(left).join("; ")))
+}
+
+/// Removes a tree from below; `left` hears of the lowest cgroups that stay, once for all controllers.
+fn remove_tree(root: &Path, cgroup: &Path, left: &mut BTreeSet<String>) -> bool {
+    let directory = root.join(cgroup);
+    let mut empty = true;
+    for child in children(&directory) {
+        let name = child.file_name().expect("a listed directory has a name");
+        empty &= remove_tree(root, &cgroup.join(name), left);
+    }
+    if !empty {
+        return false;
+    }
+    match std::fs::remove_dir(&directory) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            left.insert(format!("cgroup /{}: {error}", cgroup.display()));
+            false
+        }
+        _ => true,
+    }
+}
+
+/// Keeps what a new container has in memory from being swapped out, and on v2 makes the kernel kill
+/// all of it or nothing when memory runs out. Kernels without this accounting lack the files.
+pub fn keep_from_swap(cgroup: &str) {
+    let relative = cgroup.trim_start_matches('/');
+    if is_v2() {
+        let directory = Path::new(MOUNT).join(relative);
+        let _ = std::fs::write(directory.join("memory.swap.max"), "0");
+        let _ = std::fs::write(directory.join("memory.oom.group"), "1");
+        return;
+    }
+    let directory = Path::new(MOUNT).join("memory").join(relative);
+    let _ = std::fs::write(directory.join("memory.swappiness"), "0");
+    // On v1 the second limit is for memory and swap together.
+    if let Ok(limit) = std::fs::read(directory.join("memory.limit_in_bytes")) {
+        let _ = std::fs::write(directory.join("memory.memsw.limit_in_bytes"), limit);
+    }
+}
+
+/// How many processes of the cgroup the kernel killed for memory.
+pub fn oom_kills(cgroup: &str) -> u64 {
+    let relative = cgroup.trim_start_matches('/');
+    let file = if is_v2() {
+        Path::new(MOUNT).join(relative).join("memory.events")
+    } else {
+        Path::new(MOUNT).join("memory").join(relative).join("memory.oom_control")
+    };
+    std::fs::read_to_string(file)
+        .ok()
+        .and_then(|text| {
+            text.lines()
+                .find_map(|line| line.strip_prefix("oom_kill "))
+                .and_then(|count| count.trim().parse().ok())
+        })
+        .unwrap_or(0)
+}
+
+/// Names of the direct children of a cgroup, over all controllers.
+pub fn child_names(cgroup: &str) -> BTreeSet<String> {
+    directories(cgroup)
+        .flat_map(|directory| children(&directory))
+        .filter_map(|path| path.file_name().map(|name| name.to_string_lossy().into_owned()))
+        .collect()
+}
+
+fn children(directory: &Path) -> Vec<PathBuf> {
+    std::fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+        .map(|entry| entry.path())
+        .collect()
+}
+
+/// Makes the cgroup on v2, where all controllers share one directory.
+pub fn create_v2(cgroup: &str) -> io::Result<()> {
+    std::fs::create_dir_all(Path::new(MOUNT).join(relative(cgroup)))
+}
+
+/// The text of one of a controller's files, for each direct child of the cgroup.
+pub fn read_children(cgroup: &str, by: &str, name: &str) -> Vec<String> {
+    let children = controller(by).map(|root| children(&root.join(relative(cgroup))));
+    let files = children.into_iter().flatten().map(|child| child.join(name));
+    files.filter_map(|file| std::fs::read_to_string(file).ok()).collect()
+}

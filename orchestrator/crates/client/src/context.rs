@@ -1,0 +1,212 @@
+//! What a component is started with, and the caches that all components of a process share.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio_util::sync::CancellationToken;
+
+use super::api::Api;
+use super::cache::{AnyCache, Cache};
+use super::election::Election;
+use super::events::Recorder;
+use super::reflector::Reflector;
+use super::view::{self, Typed, View};
+use api::Kind;
+use etcd::Store;
+use registry::Registry;
+use tasks::Tasks;
+
+/// The surroundings of a component. Cheap to clone; clones share the caches.
+#[derive(Clone)]
+pub struct Context {
+    /// The one way to read and write objects.
+    pub registry: Registry,
+    /// One cache per kind and process.
+    pub caches: Caches,
+    /// Where components report what they did.
+    pub events: Recorder,
+    identity: Option<Arc<str>>,
+}
+
+impl Context {
+    /// Surroundings whose background tasks run in `tasks`, and stop `root` if one fails.
+    pub fn new(registry: Registry, tasks: &Tasks, root: &Tasks) -> Self {
+        let events = Recorder::start(registry.clone(), tasks, root);
+        let store = registry.store().clone();
+        let caches = Caches {
+            inner: Arc::new(Inner {
+                store,
+                events: events.clone(),
+                tasks: tasks.clone(),
+                root: root.clone(),
+                slots: Mutex::default(),
+            }),
+            named: Arc::default(),
+        };
+        Self { registry, caches, events, identity: None }
+    }
+
+    /// The same for a component of its own, which waits only for the caches that it names.
+    #[must_use]
+    pub fn separate(&self) -> Self {
+        let caches = Caches { inner: Arc::clone(&self.caches.inner), named: Arc::default() };
+        Self { caches, ..self.clone() }
+    }
+
+    /// Runs a task that ends with the components.
+    pub(super) fn spawn<E: Display>(
+        &self,
+        name: &'static str,
+        part: impl Future<Output = Result<(), E>> + Send + 'static,
+    ) {
+        let Inner { tasks, root, .. } = &*self.caches.inner;
+        tasks.spawn(name, root, part);
+    }
+
+    /// The same for one of several processes with the same components: each component then works
+    /// only while it leads. Without an identity the process is taken to be alone.
+    #[must_use]
+    pub fn among_others(mut self, identity: &str) -> Self {
+        self.identity = Some(identity.into());
+        self
+    }
+
+    /// Runs a component while this process leads it. The token ends with the lead.
+    pub async fn lead<E, F>(
+        &self,
+        component: &str,
+        mut work: impl FnMut(CancellationToken) -> F,
+    ) -> Result<(), E>
+    where
+        F: Future<Output = Result<(), E>>,
+    {
+        let stop = self.token();
+        match &self.identity {
+            None => {
+                let _running = self.registry.register(component);
+                work(stop).await
+            }
+            Some(identity) => {
+                let store = self.registry.store().clone();
+                Election::new(store, component, identity).run(&stop, work).await
+            }
+        }
+    }
+
+    /// The token that tells components to stop.
+    pub fn token(&self) -> CancellationToken {
+        self.caches.inner.tasks.token()
+    }
+
+    /// How `component` writes.
+    pub fn api(&self, component: &'static str) -> Api {
+        Api::new(self.clone(), component)
+    }
+}
+
+/// The caches of a process. A kind is listed and watched from the first time somebody asks for it.
+#[derive(Clone)]
+pub struct Caches {
+    inner: Arc<Inner>,
+    /// Those that the component has asked for.
+    named: Arc<Mutex<BTreeMap<String, Arc<dyn AnyCache>>>>,
+}
+
+struct Inner {
+    store: Store,
+    events: Recorder,
+    tasks: Tasks,
+    root: Tasks,
+    /// By the place of the kind in the store.
+    slots: Mutex<BTreeMap<String, Slot>>,
+}
+
+/// One cache under both of its faces.
+struct Slot {
+    typed: Arc<dyn Any + Send + Sync>,
+    any: Arc<dyn AnyCache>,
+    /// Ends the list and watch behind it.
+    stop: CancellationToken,
+}
+
+impl Caches {
+    /// The cache of a kind that has a view.
+    pub fn get<T: Typed>(&self) -> Cache<T> {
+        self.with_slot::<T, _>(T::kind(), |slot| {
+            let cache = slot.typed.downcast_ref::<Cache<T>>();
+            cache.expect("a kind's cache always has the kind's own view").clone()
+        })
+    }
+
+    /// The cache of any kind, by metadata alone.
+    pub fn any(&self, kind: &Kind) -> Arc<dyn AnyCache> {
+        // A kind with a view has one cache for both faces, whoever asks first.
+        view::cache(self, kind.stored())
+    }
+
+    /// Returns once every kind that the component has asked for so far has been listed.
+    pub async fn synced(&self) {
+        let named = self.named.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        for cache in named.values() {
+            cache.synced().await;
+        }
+    }
+
+    /// Lists and watches a kind no more, if this is still its cache.
+    pub(super) fn forget(&self, kind: &Kind, cache: &Arc<dyn AnyCache>) {
+        let mut slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_this = |slot: &Slot| std::ptr::addr_eq(Arc::as_ptr(&slot.any), Arc::as_ptr(cache));
+        if slots.get(&kind.storage).is_some_and(is_this) {
+            slots.remove(&kind.storage).expect("found just above").stop.cancel();
+        }
+    }
+
+    /// The cache of a kind, if anybody in this process has asked for it.
+    pub(super) fn running(&self, kind: &Kind) -> Option<Arc<dyn AnyCache>> {
+        let slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        slots.get(&kind.storage).map(|slot| Arc::clone(&slot.any))
+    }
+
+    pub(super) fn any_of<T: View>(&self, kind: &Kind) -> Arc<dyn AnyCache> {
+        self.with_slot::<T, _>(kind, |slot| Arc::clone(&slot.any))
+    }
+
+    fn with_slot<T: View, R>(&self, kind: &Kind, look: impl FnOnce(&Slot) -> R) -> R {
+        let mut slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let slot = slots.entry(kind.storage.clone()).or_insert_with(|| self.start::<T>(kind));
+        let mut named = self.named.lock().unwrap_or_else(PoisonError::into_inner);
+        named.insert(kind.storage.clone(), Arc::clone(&slot.any));
+        drop(named);
+        look(slot)
+    }
+
+    fn start<T: View>(&self, kind: &Kind) -> Slot {
+        let Inner { store, events, tasks, root, .. } = &*self.inner;
+        let cache = Cache::<T>::default();
+        let (store, events) = (store.clone(), events.clone());
+        let reflector = Reflector { store, kind: kind.clone(), cache: cache.clone(), events };
+        let (end, stop) = (tasks.token(), tasks.token().child_token());
+        tasks.spawn_until(stop.clone(), "reflector", root, reflector.run(stop.clone(), end));
+        Slot { typed: Arc::new(cache.clone()), any: Arc::new(cache), stop }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_kind_that_is_never_listed_stops_only_those_who_name_it() {
+        let absent = tonic::transport::Endpoint::from_static("http://127.0.0.1:0").connect_lazy();
+        let (store, tasks) = (Store::from_channel(absent), Tasks::new());
+        let shared = Context::new(Registry::new(store, Default::default()), &tasks, &tasks);
+        let (reader, other) = (shared.separate(), shared.separate());
+        reader.caches.get::<view::Pod>();
+        assert_eq!(reader.caches.synced().now_or_never(), None);
+        assert_eq!(other.caches.synced().now_or_never(), Some(()));
+    }
+}

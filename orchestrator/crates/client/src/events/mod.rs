@@ -1,0 +1,220 @@
+//! The recorder: what components report, kept as Event objects.
+//!
+//! Reporting never waits and never fails: a report goes into a bounded queue, and when the queue is
+//! full it is dropped and counted. One task writes the queue out; which reports become one event is
+//! the correlator's to say.
+
+mod correlator;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use jiff::Timestamp;
+use serde_json::json;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use super::view::ObjectRef;
+use api::kinds::EVENT;
+use api::{Object, Status, time};
+use correlator::{Correlator, Entry, Group};
+use registry::{Actor, Part, Registry, WriteOptions};
+use tasks::Tasks;
+
+/// Reports that wait to be written. A burst of a thousand pods makes about two per pod.
+const WAITING_MAX: usize = 4096;
+/// Reports written at the same time.
+const WRITES_MAX: usize = 32;
+/// Namespace of events about cluster-wide objects.
+const CLUSTER_NAMESPACE: &str = "default";
+
+/// Whether a report is news or a problem.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// News.
+    Normal,
+    /// A problem.
+    Warning,
+}
+
+impl Severity {
+    fn text(self) -> &'static str {
+        match self {
+            Self::Normal => "Normal",
+            Self::Warning => "Warning",
+        }
+    }
+}
+
+/// Who reports, and about which part of the object.
+#[derive(Debug, Clone, Copy)]
+pub struct Source<'a> {
+    /// The component.
+    pub component: &'static str,
+    /// The node it runs on, where that matters.
+    pub host: &'a str,
+    /// `spec.containers{name}`, or nothing for the whole object.
+    pub field: &'a str,
+}
+
+struct Report {
+    group: Group,
+    field: String,
+    message: String,
+    about: ObjectRef,
+    at: Timestamp,
+}
+
+/// The reporting end. Cheap to clone.
+#[derive(Clone)]
+pub struct Recorder {
+    queue: mpsc::Sender<Report>,
+    dropped: Arc<AtomicU64>,
+}
+
+impl Recorder {
+    pub(super) fn start(registry: Registry, tasks: &Tasks, root: &Tasks) -> Self {
+        let (queue, reports) = mpsc::channel(WAITING_MAX);
+        tasks.spawn("events", root, write_out(registry, reports, tasks.token()));
+        Self { queue, dropped: Arc::default() }
+    }
+
+    /// Reports something that happened to an object.
+    pub fn report(
+        &self,
+        component: &'static str,
+        about: &ObjectRef,
+        severity: Severity,
+        reason: &str,
+        message: String,
+    ) {
+        let source = Source { component, host: "", field: "" };
+        self.report_from(source, about, severity, reason, message);
+    }
+
+    /// Reports something that happened on a node, or to a part of an object.
+    pub fn report_from(
+        &self,
+        source: Source<'_>,
+        about: &ObjectRef,
+        severity: Severity,
+        reason: &str,
+        message: String,
+    ) {
+        let group = Group {
+            component: source.component,
+            host: source.host.to_owned(),
+            kind: about.kind.kind.clone(),
+            about: about.key.clone(),
+            uid: about.uid.clone(),
+            severity,
+            reason: reason.to_owned(),
+        };
+        let (field, about) = (source.field.to_owned(), about.clone());
+        let report = Report { group, field, message, about, at: Timestamp::now() };
+        if self.queue.try_send(report).is_err() {
+            self.dropped.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Reports that found the queue full.
+    pub fn dropped(&self) -> u64 {
+        self.dropped.load(Ordering::Relaxed)
+    }
+}
+
+/// Writes reports out until `stop`. A report that cannot be written is dropped: events tell, they do
+/// not decide.
+async fn write_out(
+    registry: Registry,
+    mut reports: mpsc::Receiver<Report>,
+    stop: CancellationToken,
+) -> Result<(), Status> {
+    let mut correlator = Correlator::default();
+    let mut batch = Vec::with_capacity(WRITES_MAX);
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return Ok(()),
+            got = reports.recv_many(&mut batch, WRITES_MAX) => {
+                if got == 0 {
+                    return Ok(());
+                }
+            }
+        }
+        // Of several reports that became one event only the last is written.
+        let mut events = BTreeMap::new();
+        for report in batch.drain(..) {
+            let Report { group, field, message, at, .. } = &report;
+            if let Some(entry) = correlator.take(group, field, message, *at) {
+                events.insert(entry.name.clone(), (report, entry));
+            }
+        }
+        let writes = events.values().map(|(report, entry)| write(&registry, report, entry));
+        futures_util::future::join_all(writes).await;
+    }
+}
+
+async fn write(registry: &Registry, report: &Report, entry: &Entry) {
+    let actor = Actor::system("system:event-recorder");
+    let event = event(report, entry);
+    if entry.count > 1 {
+        let key = event.key();
+        let count_up = |old: &mut Object| {
+            for field in ["/count", "/lastTimestamp", "/message"] {
+                old.set(field, event.get(field).cloned().unwrap_or_default());
+            }
+            Ok(())
+        };
+        match registry.modify(&actor, &EVENT, &key, Part::Main, count_up).await {
+            // It has been forgotten after its hour, or was never written: make it anew.
+            Err(status) if status.is_not_found() => {}
+            Err(error) => return logging::debug!(%key, %error, "event dropped"),
+            Ok(_) => return,
+        }
+    }
+    let name = event.name().to_owned();
+    if let Err(error) = registry.create(&actor, &EVENT, event, &WriteOptions::default()).await {
+        logging::debug!(name, %error, "event dropped");
+    }
+}
+
+fn event(report: &Report, entry: &Entry) -> Object {
+    let Report { group, field, about, at, .. } = report;
+    let namespace = about.key.namespace.as_deref().unwrap_or(CLUSTER_NAMESPACE);
+    let mut involved = json!({
+        "apiVersion": about.kind.api_version(),
+        "kind": about.kind.kind,
+        "name": about.key.name,
+        "uid": about.uid,
+    });
+    if let Some(namespace) = &about.key.namespace {
+        involved["namespace"] = namespace.as_str().into();
+    }
+    if !field.is_empty() {
+        involved["fieldPath"] = field.as_str().into();
+    }
+    if about.revision > 0 {
+        involved["resourceVersion"] = about.revision.to_string().into();
+    }
+    let mut source = json!({"component": group.component});
+    if !group.host.is_empty() {
+        source["host"] = group.host.as_str().into();
+    }
+    let value = json!({
+        "apiVersion": "v1",
+        "kind": "Event",
+        "metadata": {"name": entry.name, "namespace": namespace},
+        "involvedObject": involved,
+        "reason": group.reason,
+        "message": entry.message,
+        "type": group.severity.text(),
+        "source": source,
+        "reportingComponent": group.component,
+        "reportingInstance": group.host,
+        "firstTimestamp": time::seconds(entry.first),
+        "lastTimestamp": time::seconds(*at),
+        "count": entry.count,
+    });
+    Object::from_value(value).expect("an event is a JSON object")
+}

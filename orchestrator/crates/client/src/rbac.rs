@@ -1,0 +1,151 @@
+//! Role-based access control: the bindings of a user, and the rules that they lead to.
+//!
+//! Bindings are indexed by subject, so that a request costs what its user has, not what the
+//! cluster has.
+
+use std::collections::BTreeSet;
+
+use crate::view::Index;
+use crate::view::rbac::{
+    Binding, ClusterRole, ClusterRoleBinding, Named, Role, RoleBinding, subject_index,
+};
+use crate::{Cache, Context};
+use api::Key;
+use api::rbac::{Attributes, Rule};
+use api::status::aggregate;
+use registry::Actor;
+
+/// The answer to whether somebody may.
+#[derive(Debug, Default)]
+pub struct Decision {
+    pub allowed: bool,
+    /// Why, if there is something to say.
+    pub reason: String,
+}
+
+/// All roles and bindings.
+pub struct Rbac {
+    roles: Cache<Role>,
+    cluster_roles: Cache<ClusterRole>,
+    bindings: Cache<RoleBinding>,
+    cluster_bindings: Cache<ClusterRoleBinding>,
+}
+
+/// A walk over the roles of one user.
+struct Search<'a, F> {
+    user: &'a Actor,
+    /// Whether these are the rules that are looked for.
+    found: F,
+    /// Roles that are bound and missing.
+    errors: Vec<String>,
+}
+
+impl Rbac {
+    pub fn new(Context { caches, .. }: &Context) -> Self {
+        Self {
+            roles: caches.get(),
+            cluster_roles: caches.get(),
+            bindings: caches.get(),
+            cluster_bindings: caches.get(),
+        }
+    }
+
+    pub async fn wait_for(&self, revision: i64) {
+        tokio::join!(
+            self.roles.wait_for(revision),
+            self.cluster_roles.wait_for(revision),
+            self.bindings.wait_for(revision),
+            self.cluster_bindings.wait_for(revision),
+        );
+    }
+
+    pub fn decide(&self, user: &Actor, wanted: &Attributes<'_>) -> Decision {
+        let allows = |rules: &[Rule]| rules.iter().any(|rule| rule.allows(wanted));
+        let (allowed, reason) = match self.search(user, wanted.namespace, allows) {
+            Ok(binding) => (true, format!("RBAC: allowed by {binding}")),
+            Err(errors) if errors.is_empty() => (false, String::new()),
+            Err(errors) => (false, format!("RBAC: {}", aggregate(&errors))),
+        };
+        Decision { allowed, reason }
+    }
+
+    /// All rules of a user in a namespace, and what could not be resolved.
+    pub fn rules(&self, user: &Actor, namespace: &str) -> (Vec<Rule>, Vec<String>) {
+        let mut all = Vec::new();
+        let searched = self.search(user, namespace, |rules| {
+            all.extend_from_slice(rules);
+            false
+        });
+        (all, searched.err().unwrap_or_default())
+    }
+
+    /// Looks at the rules of the role that a binding in a namespace names, if it exists.
+    pub fn with_role<T>(
+        &self,
+        role: &Named,
+        namespace: &str,
+        look: impl FnOnce(&[Rule]) -> T,
+    ) -> Option<T> {
+        Some(match role.kind.as_str() {
+            "Role" => look(&self.roles.subject(&Key::namespaced(namespace, &role.name))?.rules),
+            _ => look(&self.cluster_roles.subject(&Key::cluster(&role.name))?.rules),
+        })
+    }
+
+    /// The first binding whose rules are `found`, in words; or else the errors on the way.
+    fn search(
+        &self,
+        user: &Actor,
+        namespace: &str,
+        found: impl FnMut(&[Rule]) -> bool,
+    ) -> Result<String, Vec<String>> {
+        let mut search = Search { user, found, errors: Vec::new() };
+        self.search_in(&self.cluster_bindings, "", &mut search)
+            .or_else(|| self.search_in(&self.bindings, namespace, &mut search))
+            .ok_or(search.errors)
+    }
+
+    fn search_in<const CLUSTER: bool>(
+        &self,
+        bindings: &Cache<Binding<CLUSTER>>,
+        namespace: &str,
+        search: &mut Search<'_, impl FnMut(&[Rule]) -> bool>,
+    ) -> Option<String> {
+        let groups = search.user.groups.iter().map(|group| ("Group", group));
+        let mut seen = BTreeSet::new();
+        for (kind, name) in [("User", &search.user.user)].into_iter().chain(groups) {
+            let index = subject_index(namespace, kind, name);
+            for binding in bindings.by(Index::Subject, &index) {
+                if binding.meta.namespace != namespace || !seen.insert(binding.meta.name.clone()) {
+                    continue;
+                }
+                let role = &binding.role_ref;
+                match self.with_role(role, namespace, &mut search.found) {
+                    Some(true) => return describe(&binding, &index),
+                    Some(false) => {}
+                    None => search.errors.push(format!(
+                        "{}.rbac.authorization.k8s.io {:?} not found",
+                        role.kind.to_lowercase(),
+                        role.name
+                    )),
+                }
+            }
+        }
+        None
+    }
+}
+
+fn describe<const CLUSTER: bool>(binding: &Binding<CLUSTER>, index: &str) -> Option<String> {
+    let Binding { meta, role_ref: role, subjects } = binding;
+    let subject = subjects.iter().find(|subject| binding.index_of(subject) == index)?;
+    let who = match subject.kind.as_str() {
+        "ServiceAccount" => format!("{}/{}", subject.name, binding.namespace_of(subject)),
+        _ => subject.name.clone(),
+    };
+    let (kind, name) = if CLUSTER {
+        ("ClusterRoleBinding", meta.name.clone())
+    } else {
+        ("RoleBinding", format!("{}/{}", meta.name, meta.namespace))
+    };
+    Some(format!("{kind} {name:?} of {} {:?} to {} {who:?}", role.kind, role.name, subject.kind))
+}

@@ -1,0 +1,53 @@
+//! A PodDisruptionBudget.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use super::{Meta, Share, View, or_default};
+use api::selector::LabelSelector;
+
+/// How many of some pods may be away at once.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct PodDisruptionBudget {
+    /// Metadata.
+    #[serde(rename = "metadata")]
+    pub meta: Meta,
+    /// What it asks for.
+    #[serde(default, deserialize_with = "or_default")]
+    pub spec: BudgetSpec,
+    /// What is left of it.
+    #[serde(default, deserialize_with = "or_default")]
+    pub status: BudgetStatus,
+}
+
+/// What a budget asks for.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct BudgetSpec {
+    /// Pods that must stay.
+    pub min_available: Option<Share>,
+    /// Or pods that may be away.
+    pub max_unavailable: Option<Share>,
+    selector: Option<LabelSelector>,
+}
+
+/// What is left of a budget.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct BudgetStatus {
+    /// Pods that may go now.
+    pub disruptions_allowed: i64,
+    /// When the eviction of each pod was granted that has not been seen to go.
+    pub disrupted_pods: BTreeMap<String, String>,
+}
+
+impl PodDisruptionBudget {
+    /// Whether it is about this pod.
+    pub fn selects(&self, pod: &Meta) -> bool {
+        self.meta.namespace == pod.namespace
+            && self.spec.selector.as_ref().is_some_and(|selector| selector.matches_map(&pod.labels))
+    }
+}
+
+super::sets::view!(PodDisruptionBudget);

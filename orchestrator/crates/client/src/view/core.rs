@@ -1,0 +1,289 @@
+//! Namespaces, Services, endpoint slices, leases, and any object by its metadata alone.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{Index, Meta, View, or_default, time};
+
+/// Any object, by its metadata alone.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct Object {
+    /// Metadata.
+    #[serde(rename = "metadata")]
+    pub meta: Meta,
+}
+
+impl View for Object {
+    fn meta(&self) -> &Meta {
+        &self.meta
+    }
+
+    fn meta_mut(&mut self) -> &mut Meta {
+        &mut self.meta
+    }
+}
+
+/// A Namespace.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct Namespace {
+    /// Metadata.
+    #[serde(rename = "metadata")]
+    pub meta: Meta,
+    /// Its own finalizers.
+    #[serde(default, deserialize_with = "or_default")]
+    pub spec: NamespaceSpec,
+}
+
+/// What a namespace waits for before it goes.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct NamespaceSpec {
+    /// `kubernetes` stands for the removal of its content.
+    #[serde(default, deserialize_with = "or_default")]
+    pub finalizers: Vec<String>,
+}
+
+impl View for Namespace {
+    fn meta(&self) -> &Meta {
+        &self.meta
+    }
+
+    fn meta_mut(&mut self) -> &mut Meta {
+        &mut self.meta
+    }
+}
+
+/// A Service.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct Service {
+    /// Metadata.
+    #[serde(rename = "metadata")]
+    pub meta: Meta,
+    /// What is asked.
+    #[serde(default, deserialize_with = "or_default")]
+    pub spec: ServiceSpec,
+    /// What was given to it.
+    #[serde(default, deserialize_with = "or_default")]
+    pub status: ServiceStatus,
+}
+
+/// What a load balancer gave to a Service.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ServiceStatus {
+    /// `ingress` lists its addresses.
+    #[serde(deserialize_with = "or_default")]
+    pub load_balancer: Value,
+}
+
+impl Service {
+    /// Whether it asks the cloud provider for a load balancer.
+    pub fn wants_load_balancer(&self) -> bool {
+        self.spec.kind == "LoadBalancer" && self.spec.load_balancer_class.is_none()
+    }
+}
+
+impl ServiceStatus {
+    /// The first address or host name.
+    pub fn address(&self) -> Option<&str> {
+        let first = &self.load_balancer["ingress"][0];
+        first["ip"].as_str().or_else(|| first["hostname"].as_str())
+    }
+}
+
+/// What is asked of a Service.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ServiceSpec {
+    /// Labels of the pods behind it; without any, somebody else keeps its endpoints.
+    #[serde(deserialize_with = "or_default")]
+    pub selector: BTreeMap<String, String>,
+    /// Its ports.
+    #[serde(deserialize_with = "or_default")]
+    pub ports: Vec<ServicePort>,
+    /// `ClusterIP`, `NodePort`, `LoadBalancer` or `ExternalName`.
+    #[serde(rename = "type", deserialize_with = "or_default")]
+    pub kind: String,
+    /// Its address; `None` for a headless Service.
+    #[serde(rename = "clusterIP", deserialize_with = "or_default")]
+    pub cluster_ip: String,
+    /// `IPv4` or `IPv6`, or both.
+    #[serde(deserialize_with = "or_default")]
+    pub ip_families: Vec<String>,
+    /// Send to pods that are not ready too.
+    #[serde(deserialize_with = "or_default")]
+    pub publish_not_ready_addresses: bool,
+    /// `ClientIP` to send one client always to the same pod.
+    #[serde(deserialize_with = "or_default")]
+    pub session_affinity: String,
+    /// `clientIP.timeoutSeconds` says for how long after its last connection.
+    #[serde(deserialize_with = "or_default")]
+    pub session_affinity_config: Value,
+    /// The name that an `ExternalName` Service stands for.
+    #[serde(deserialize_with = "or_default")]
+    pub external_name: String,
+    /// Further addresses whose packets reach the nodes.
+    #[serde(rename = "externalIPs", deserialize_with = "or_default")]
+    pub external_ips: Vec<String>,
+    /// Who makes its load balancer, if not the cloud provider.
+    pub load_balancer_class: Option<String>,
+    /// The address that its load balancer is to have.
+    #[serde(rename = "loadBalancerIP", deserialize_with = "or_default")]
+    pub load_balancer_ip: String,
+    /// Where nodes tell a load balancer whether they have endpoints; 0 for nowhere.
+    #[serde(deserialize_with = "or_default")]
+    pub health_check_node_port: i64,
+    /// Clients that a load balancer's address admits; all if there is none.
+    #[serde(deserialize_with = "or_default")]
+    pub load_balancer_source_ranges: Vec<String>,
+    /// `Local` to send what comes from outside only to pods of the node it came to.
+    #[serde(deserialize_with = "or_default")]
+    pub external_traffic_policy: String,
+    /// `Local` to send only to pods of the sender's node.
+    #[serde(deserialize_with = "or_default")]
+    pub internal_traffic_policy: String,
+}
+
+/// A port of a Service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ServicePort {
+    /// Its name, which the slice repeats.
+    #[serde(deserialize_with = "or_default")]
+    pub name: String,
+    /// The Service's own port.
+    pub port: i64,
+    /// `TCP`, `UDP` or `SCTP`.
+    #[serde(deserialize_with = "or_default")]
+    pub protocol: String,
+    /// Port of the pods; the Service's own where absent.
+    pub target_port: Option<TargetPort>,
+    /// What is spoken there.
+    pub app_protocol: Option<String>,
+    /// The port every node forwards; 0 for none.
+    #[serde(deserialize_with = "or_default")]
+    pub node_port: i64,
+}
+
+/// A port of the pods, by number or by name.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(untagged)]
+pub enum TargetPort {
+    /// The number.
+    Number(i64),
+    /// A container port's name.
+    Name(String),
+}
+
+impl View for Service {
+    fn meta(&self) -> &Meta {
+        &self.meta
+    }
+
+    fn meta_mut(&mut self) -> &mut Meta {
+        &mut self.meta
+    }
+
+    fn index(&self, add: &mut dyn FnMut(Index, &str)) {
+        if !matches!(self.spec.cluster_ip.as_str(), "" | "None") {
+            add(Index::Address, &self.spec.cluster_ip);
+        }
+    }
+}
+
+/// An EndpointSlice. Its lists stay JSON: they are compared whole and written whole.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct EndpointSlice {
+    /// Metadata.
+    #[serde(rename = "metadata")]
+    pub meta: Meta,
+    /// `IPv4`, `IPv6` or `FQDN`.
+    #[serde(default, deserialize_with = "or_default")]
+    pub address_type: String,
+    /// The endpoints.
+    #[serde(default, deserialize_with = "or_default")]
+    pub endpoints: Vec<Value>,
+    /// The ports all of them have.
+    #[serde(default, deserialize_with = "or_default")]
+    pub ports: Vec<Value>,
+}
+
+/// The conditions of one endpoint of an EndpointSlice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EndpointConditions {
+    /// It takes new connections.
+    pub ready: bool,
+    /// It passes its readiness probe, even while it terminates.
+    pub serving: bool,
+    /// Its pod is being deleted.
+    pub terminating: bool,
+}
+
+impl EndpointConditions {
+    /// Reads them from an endpoint, with Kubernetes' defaults for absent ones.
+    pub fn of(endpoint: &Value) -> Self {
+        let condition = |name: &str| endpoint["conditions"][name].as_bool();
+        let ready = condition("ready").unwrap_or(true);
+        let serving = condition("serving").unwrap_or(ready);
+        Self { ready, serving, terminating: condition("terminating").unwrap_or(false) }
+    }
+}
+
+/// The label that names the Service a slice belongs to.
+pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
+
+impl View for EndpointSlice {
+    fn meta(&self) -> &Meta {
+        &self.meta
+    }
+
+    fn meta_mut(&mut self) -> &mut Meta {
+        &mut self.meta
+    }
+
+    fn index(&self, add: &mut dyn FnMut(Index, &str)) {
+        if let Some(service) = self.meta.labels.get(SERVICE_NAME_LABEL) {
+            add(Index::Service, &format!("{}/{service}", self.meta.namespace));
+        }
+        let addresses = self.endpoints.iter().filter_map(|one| one["addresses"].as_array());
+        for address in addresses.flatten().filter_map(Value::as_str) {
+            add(Index::Address, address);
+        }
+    }
+}
+
+/// A Lease: somebody's sign of life.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct Lease {
+    /// Metadata.
+    #[serde(rename = "metadata")]
+    pub meta: Meta,
+    /// Its holder and times.
+    #[serde(default, deserialize_with = "or_default")]
+    pub spec: LeaseSpec,
+}
+
+/// Holder and times of a lease.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct LeaseSpec {
+    /// Who holds it.
+    #[serde(deserialize_with = "or_default")]
+    pub holder_identity: String,
+    /// When it was last renewed, by the holder's clock.
+    #[serde(deserialize_with = "time")]
+    pub renew_time: Option<Timestamp>,
+}
+
+impl View for Lease {
+    fn meta(&self) -> &Meta {
+        &self.meta
+    }
+
+    fn meta_mut(&mut self) -> &mut Meta {
+        &mut self.meta
+    }
+}

@@ -1,0 +1,228 @@
+//! Jobs as their controllers see them.
+
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{Condition, Meta, View, or_default, time};
+use api::LabelSelector;
+
+/// A Job.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct Job {
+    /// Metadata.
+    #[serde(rename = "metadata")]
+    pub meta: Meta,
+    /// What is asked.
+    #[serde(default)]
+    pub spec: JobSpec,
+    /// What is.
+    #[serde(default, deserialize_with = "or_default")]
+    pub status: JobStatus,
+}
+
+/// What is asked of a Job.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JobSpec {
+    /// Pods that run at the same time.
+    pub parallelism: i64,
+    /// Successes wanted; without a number one is enough, and whatever runs then may end.
+    pub completions: Option<i64>,
+    /// The Job fails when it has been active for so long.
+    pub active_deadline_seconds: Option<i64>,
+    /// Failures that are borne.
+    pub backoff_limit: i64,
+    /// Failures that are borne of each index.
+    pub backoff_limit_per_index: Option<i64>,
+    /// Failed indexes that are borne.
+    pub max_failed_indexes: Option<i64>,
+    /// It is deleted so long after its end.
+    pub ttl_seconds_after_finished: Option<i64>,
+    /// `Indexed` when each success is one of a certain index.
+    #[serde(deserialize_with = "or_default")]
+    pub completion_mode: String,
+    /// No pod runs while set.
+    #[serde(deserialize_with = "or_default")]
+    pub suspend: bool,
+    /// `Failed` when a pod is replaced only after it has ended.
+    #[serde(deserialize_with = "or_default")]
+    pub pod_replacement_policy: String,
+    /// What the failure of a pod means.
+    pub pod_failure_policy: Option<FailurePolicy>,
+    /// When an indexed Job has succeeded early.
+    pub success_policy: Option<SuccessPolicy>,
+    /// Who looks after it, when it is not the cluster.
+    pub managed_by: Option<String>,
+    /// Which pods are its own.
+    pub selector: LabelSelector,
+    /// What a pod of it looks like.
+    pub template: Value,
+}
+
+impl Default for JobSpec {
+    fn default() -> Self {
+        Self {
+            parallelism: 1,
+            completions: None,
+            active_deadline_seconds: None,
+            backoff_limit: 6,
+            backoff_limit_per_index: None,
+            max_failed_indexes: None,
+            ttl_seconds_after_finished: None,
+            completion_mode: String::new(),
+            suspend: false,
+            pod_replacement_policy: String::new(),
+            pod_failure_policy: None,
+            success_policy: None,
+            managed_by: None,
+            selector: LabelSelector::default(),
+            template: Value::Null,
+        }
+    }
+}
+
+/// What the failure of a pod means: the first rule that fits says it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+pub struct FailurePolicy {
+    /// The rules.
+    #[serde(default, deserialize_with = "or_default")]
+    pub rules: Vec<FailureRule>,
+}
+
+/// A rule fits by exit codes or by conditions.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct FailureRule {
+    /// `FailJob`, `FailIndex`, `Ignore` or `Count`.
+    pub action: String,
+    /// Fits a pod with a container that ended so.
+    pub on_exit_codes: Option<ExitCodes>,
+    /// Fits a pod that has one of these conditions.
+    #[serde(deserialize_with = "or_default")]
+    pub on_pod_conditions: Vec<Pattern>,
+}
+
+/// Codes that containers end with.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ExitCodes {
+    /// The container; any if absent.
+    pub container_name: Option<String>,
+    /// `In` or `NotIn`.
+    pub operator: String,
+    /// The codes.
+    #[serde(deserialize_with = "or_default")]
+    pub values: Vec<i64>,
+}
+
+/// A condition of a pod.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct Pattern {
+    /// Which condition.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// `True`, `False` or `Unknown`.
+    pub status: String,
+}
+
+/// When an indexed Job has succeeded before all indexes have: when one rule holds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+pub struct SuccessPolicy {
+    /// The rules.
+    #[serde(default, deserialize_with = "or_default")]
+    pub rules: Vec<SuccessRule>,
+}
+
+/// So many successes, among these indexes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct SuccessRule {
+    /// The indexes; all if absent.
+    pub succeeded_indexes: Option<String>,
+    /// How many of them; all if absent.
+    pub succeeded_count: Option<i64>,
+}
+
+/// What a Job has.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JobStatus {
+    /// Conditions.
+    #[serde(deserialize_with = "or_default")]
+    pub conditions: Vec<Condition>,
+    /// Since when it is active.
+    #[serde(deserialize_with = "time")]
+    pub start_time: Option<Timestamp>,
+    /// When it was complete.
+    #[serde(deserialize_with = "time")]
+    pub completion_time: Option<Timestamp>,
+    /// Pods that have not ended and are not told to.
+    #[serde(deserialize_with = "or_default")]
+    pub active: i64,
+    /// Ready pods among them.
+    #[serde(deserialize_with = "or_default")]
+    pub ready: i64,
+    /// Pods on their way out.
+    #[serde(deserialize_with = "or_default")]
+    pub terminating: i64,
+    /// Pods that succeeded.
+    #[serde(deserialize_with = "or_default")]
+    pub succeeded: i64,
+    /// Pods that failed.
+    #[serde(deserialize_with = "or_default")]
+    pub failed: i64,
+    /// Indexes that succeeded.
+    #[serde(deserialize_with = "or_default")]
+    pub completed_indexes: String,
+    /// Indexes that failed, if failures are counted by index.
+    pub failed_indexes: Option<String>,
+    /// Pods that ended and are about to be counted.
+    #[serde(rename = "uncountedTerminatedPods", deserialize_with = "or_default")]
+    pub uncounted: Uncounted,
+}
+
+/// Pods that ended and are about to be counted, by uid.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct Uncounted {
+    /// With success.
+    #[serde(deserialize_with = "or_default")]
+    pub succeeded: Vec<String>,
+    /// Without.
+    #[serde(deserialize_with = "or_default")]
+    pub failed: Vec<String>,
+}
+
+impl Job {
+    /// Each success is one of a certain index.
+    pub fn is_indexed(&self) -> bool {
+        self.spec.completion_mode == "Indexed"
+    }
+
+    /// The condition of a type, if it is true.
+    pub fn condition(&self, kind: &str) -> Option<&Condition> {
+        self.status.conditions.iter().find(|one| one.kind == kind && one.is_true())
+    }
+
+    /// The condition that says how it ended, if it has.
+    pub fn end(&self) -> Option<&Condition> {
+        self.condition("Complete").or_else(|| self.condition("Failed"))
+    }
+
+    /// Somebody else than the cluster looks after it.
+    pub fn is_managed_elsewhere(&self) -> bool {
+        self.spec.managed_by.as_deref().is_some_and(|who| who != "kubernetes.io/job-controller")
+    }
+}
+
+impl View for Job {
+    fn meta(&self) -> &Meta {
+        &self.meta
+    }
+
+    fn meta_mut(&mut self) -> &mut Meta {
+        &mut self.meta
+    }
+}

@@ -1,0 +1,223 @@
+//! Typed views of stored objects: what controllers read.
+//!
+//! A view is a small struct with just the fields some component decides by, parsed once from the
+//! stored JSON and shared by `Arc`. Views are read only. A write never goes through one: it edits
+//! the stored JSON in the registry, so that a field nobody here knows is never lost.
+//!
+//! Parsing is lenient where Kubernetes is: unknown fields are skipped and `null` means absent. Of an
+//! object with a type error the rest is read, and [`Meta::malformed`] says so.
+
+mod attachment;
+mod budget;
+mod core;
+mod cron_job;
+mod host_port;
+mod job;
+mod meta;
+mod networking;
+mod node;
+mod pod;
+pub mod rbac;
+mod sets;
+mod storage;
+mod topology;
+mod trust_bundle;
+mod workload;
+
+pub use self::attachment::{CsiVolume, VolumeAttachment};
+pub use self::budget::PodDisruptionBudget;
+pub use self::core::{
+    EndpointConditions, EndpointSlice, Lease, Namespace, Object, SERVICE_NAME_LABEL, Service,
+    ServicePort, TargetPort,
+};
+pub use self::cron_job::{CronJob, CronJobStatus, Reference};
+pub use self::host_port::HostPort;
+pub use self::job::{
+    FailurePolicy, FailureRule, Job, JobSpec, JobStatus, SuccessPolicy, SuccessRule, Uncounted,
+};
+pub use self::meta::{Meta, ObjectRef, Owner};
+pub use self::networking::{Ingress, IngressClass, NetworkPolicy, PolicyRule};
+pub use self::node::{Effect, Node, Taint};
+pub use self::pod::{
+    Affinity, Container, ContainerPort, Exit, NAME_FIELD, NodeAffinity, NodeTerm, Pod,
+    PreferredTerm, Toleration,
+};
+pub use self::sets::{
+    ControllerRevision, DaemonSet, DaemonSetStatus, StatefulSet, StatefulSetStatus,
+};
+pub use self::storage::{ClaimUse, PersistentVolume, PersistentVolumeClaim, StorageClass};
+pub use self::topology::{PodTerm, Spread};
+pub use self::trust_bundle::ClusterTrustBundle;
+pub use self::workload::{
+    Condition, Deployment, DeploymentStatus, ReplicaSet, ReplicaSetStatus, ReplicationController,
+    Share, Strategy,
+};
+
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
+use serde_json::{Value, json};
+
+use super::{AnyCache, Caches};
+use api::kinds::{self, Kind};
+use api::schema;
+
+/// A secondary way to find objects in a cache.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Index {
+    /// By the uid of any owner.
+    Owner,
+    /// Objects without a managing owner, by their namespace.
+    Unmanaged,
+    /// By their own uid.
+    Uid,
+    /// Pods by the node they are bound to.
+    Node,
+    /// Endpoint slices by the Service they belong to.
+    Service,
+    /// Services by their own address, endpoint slices by those of their endpoints.
+    Address,
+    /// Pods and volumes by `namespace/name` of their claims.
+    Claim,
+    /// Bindings of roles by who has them.
+    Subject,
+}
+
+/// An object as a component reads it.
+pub trait View: Default + DeserializeOwned + Send + Sync + 'static {
+    /// What all objects have.
+    fn meta(&self) -> &Meta;
+
+    /// To set what is not part of the stored text.
+    fn meta_mut(&mut self) -> &mut Meta;
+
+    /// Values this object is found by, beyond its uid and its owners'.
+    fn index(&self, _add: &mut dyn FnMut(Index, &str)) {}
+}
+
+/// Reads a stored object. One that cannot be read whole is there nevertheless: nobody who counts
+/// objects may take it for missing.
+pub(super) fn read<T: View>(kind: &Kind, stored: &[u8]) -> T {
+    match serde_json::from_slice(stored) {
+        Ok(object) => object,
+        Err(error) => {
+            let mut value: Value = serde_json::from_slice(stored).unwrap_or_default();
+            let why = schema::salvage(&kind.definition, &mut value);
+            let bare = json!({"metadata": value["metadata"]});
+            // From text again: reading a `Value` would compile every view a second time.
+            let again = |value: &Value| serde_json::from_slice::<T>(value.to_string().as_bytes());
+            let read = again(&value).or_else(|_| again(&bare));
+            let mut object = read.unwrap_or_default();
+            object.meta_mut().malformed = Some(why.unwrap_or_else(|| error.to_string()));
+            object
+        }
+    }
+}
+
+/// The view of one particular kind.
+pub trait Typed: View {
+    /// The kind.
+    fn kind() -> &'static Kind;
+}
+
+macro_rules! typed {
+    ($($view:ty => $kind:ident),* $(,)?) => {
+        $(impl Typed for $view {
+            fn kind() -> &'static Kind {
+                &kinds::$kind
+            }
+        })*
+
+        /// The cache of a kind, which holds the kind's view if it has one.
+        pub(super) fn cache(caches: &Caches, kind: &Kind) -> Arc<dyn AnyCache> {
+            $(if kind == <$view>::kind() {
+                return caches.any_of::<$view>(kind);
+            })*
+            caches.any_of::<Object>(kind)
+        }
+    };
+}
+
+typed! {
+    Pod => POD,
+    PodDisruptionBudget => POD_DISRUPTION_BUDGET,
+    Node => NODE,
+    PersistentVolume => PERSISTENT_VOLUME,
+    StorageClass => STORAGE_CLASS,
+    VolumeAttachment => VOLUME_ATTACHMENT,
+    Namespace => NAMESPACE,
+    Service => SERVICE,
+    EndpointSlice => ENDPOINT_SLICE,
+    Ingress => INGRESS,
+    IngressClass => INGRESS_CLASS,
+    NetworkPolicy => NETWORK_POLICY,
+    Lease => LEASE,
+    ReplicaSet => REPLICA_SET,
+    Deployment => DEPLOYMENT,
+    Job => JOB,
+    CronJob => CRON_JOB,
+    StatefulSet => STATEFUL_SET,
+    DaemonSet => DAEMON_SET,
+    ControllerRevision => CONTROLLER_REVISION,
+    ReplicationController => REPLICATION_CONTROLLER,
+    PersistentVolumeClaim => PERSISTENT_VOLUME_CLAIM,
+    ClusterTrustBundle => CLUSTER_TRUST_BUNDLE,
+    rbac::Role => ROLE,
+    rbac::ClusterRole => CLUSTER_ROLE,
+    rbac::RoleBinding => ROLE_BINDING,
+    rbac::ClusterRoleBinding => CLUSTER_ROLE_BINDING,
+}
+
+/// Reads `null` as the default: Go clients write it for empty lists and maps.
+pub(super) fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Default + Deserialize<'de>,
+{
+    Ok(Option::<T>::deserialize(deserializer)?.unwrap_or_default())
+}
+
+/// Reads a time of the API: RFC 3339, to the second or finer.
+pub(super) fn time<'de, D>(deserializer: D) -> Result<Option<jiff::Timestamp>, D::Error>
+where
+    D: Deserializer<'de>,
+{
+    let text = Option::<String>::deserialize(deserializer)?;
+    text.map(|text| text.parse().map_err(serde::de::Error::custom)).transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pod(value: &Value) -> Pod {
+        read(&kinds::POD, &serde_json::to_vec(value).expect("JSON encodes"))
+    }
+
+    #[test]
+    fn what_cannot_be_read_hides_nothing_else() {
+        let owner = json!({"uid": "set", "controller": true});
+        let pod = pod(&json!({
+            "metadata": {"name": "p", "uid": "u", "ownerReferences": [owner]},
+            "spec": {"nodeName": "n", "priority": "high"},
+            "status": {"phase": "Running"},
+        }));
+        assert!(pod.meta.is_controlled_by("set") && pod.is_active());
+        assert_eq!(pod.node, "n");
+        let why = pod.meta.malformed.expect("the priority is no number");
+        assert!(why.contains("PodSpec.spec.priority"), "{why}");
+    }
+
+    #[test]
+    fn metadata_is_read_even_if_nothing_else_is() {
+        let node: Node = read(
+            &kinds::NODE,
+            br#"{"metadata": {"uid": "u"}, "spec": {"taints": [{"key": "a", "effect": "Odd"}]}}"#,
+        );
+        assert_eq!(node.meta.uid, "u");
+        assert!(node.meta.malformed.is_some());
+        let nothing: Node = read(&kinds::NODE, b"k8s\0...");
+        assert!(nothing.meta.malformed.is_some());
+    }
+}

@@ -1,0 +1,88 @@
+//! Ingresses, their classes, and network policies.
+
+use k8s_openapi::api::networking::v1::{IPBlock, IngressClassSpec, IngressSpec, NetworkPolicyPort};
+use serde::Deserialize;
+
+use super::core::ServiceStatus;
+use super::{Meta, View, or_default};
+use api::LabelSelector;
+
+/// An Ingress.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct Ingress {
+    /// Metadata.
+    #[serde(rename = "metadata")]
+    pub meta: Meta,
+    /// Its rules.
+    #[serde(default, deserialize_with = "or_default")]
+    pub spec: IngressSpec,
+    /// Where it is served.
+    #[serde(default, deserialize_with = "or_default")]
+    pub status: ServiceStatus,
+}
+
+/// An IngressClass.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct IngressClass {
+    /// Metadata.
+    #[serde(rename = "metadata")]
+    pub meta: Meta,
+    /// Names its controller.
+    #[serde(default, deserialize_with = "or_default")]
+    pub spec: IngressClassSpec,
+}
+
+/// A NetworkPolicy.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct NetworkPolicy {
+    /// Metadata.
+    #[serde(rename = "metadata")]
+    pub meta: Meta,
+    /// What it isolates and allows.
+    #[serde(default, deserialize_with = "or_default")]
+    pub spec: PolicySpec,
+}
+
+/// What a policy isolates and allows.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PolicySpec {
+    /// The pods it applies to.
+    #[serde(deserialize_with = "or_default")]
+    pub pod_selector: LabelSelector,
+    /// `Ingress`, `Egress` or both.
+    #[serde(deserialize_with = "or_default")]
+    pub policy_types: Vec<String>,
+    /// Connections that they may accept.
+    #[serde(deserialize_with = "or_default")]
+    pub ingress: Vec<PolicyRule>,
+    /// Connections that they may open.
+    #[serde(deserialize_with = "or_default")]
+    pub egress: Vec<PolicyRule>,
+}
+
+/// Allowed connections. An empty list does not restrict them.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct PolicyRule {
+    /// The other end.
+    #[serde(rename = "from", alias = "to", deserialize_with = "or_default")]
+    pub peers: Vec<PolicyPeer>,
+    /// Destination ports.
+    #[serde(deserialize_with = "or_default")]
+    pub ports: Vec<NetworkPolicyPort>,
+}
+
+/// Pods, or a range of addresses.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PolicyPeer {
+    /// All pods if absent.
+    pub pod_selector: Option<LabelSelector>,
+    /// The policy's own namespace if absent.
+    pub namespace_selector: Option<LabelSelector>,
+    /// Excludes the selectors.
+    pub ip_block: Option<IPBlock>,
+}
+
+super::sets::view!(Ingress, IngressClass, NetworkPolicy);

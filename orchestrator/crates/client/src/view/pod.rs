@@ -1,0 +1,545 @@
+//! A pod as scheduler and controllers see it.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use serde::Deserialize;
+
+use super::storage::{ClaimUse, RawVolume};
+use super::topology::{PodAffinity, Spread};
+use super::workload::Condition;
+use super::{Index, Meta, View, or_default, time};
+use api::resources::{self, Amounts, Granted, PodResources, Resources};
+use api::selector::{Operator, Requirement, map_matches};
+
+/// The one field of nodes that terms can name.
+pub const NAME_FIELD: &str = "metadata.name";
+
+/// A pod.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(from = "Raw")]
+pub struct Pod {
+    /// Metadata.
+    pub meta: Meta,
+    /// The node it is bound to; empty while it is not.
+    pub node: String,
+    /// The scheduler that is to bind it.
+    pub scheduler: String,
+    /// Pods of higher priority are placed first.
+    pub priority: i32,
+    /// Labels its node must have.
+    pub node_selector: BTreeMap<String, String>,
+    /// Further wishes about its place.
+    pub affinity: Affinity,
+    /// Taints it endures.
+    pub tolerations: Vec<Toleration>,
+    /// Gates that must be lifted before it may be placed.
+    pub gates: Vec<String>,
+    /// Topology spread constraints.
+    pub spread: Vec<Spread>,
+    /// Pods of lower priority may be deleted to make room for it.
+    pub preempts: bool,
+    /// The node on which that was done.
+    pub nominated: String,
+    /// Its volumes that are claims.
+    pub claims: Vec<ClaimUse>,
+    /// What it asks of its node.
+    pub requests: Amounts,
+    /// Its ordinary containers.
+    pub containers: Vec<Container>,
+    /// Ports of the node that it takes while it runs.
+    pub host_ports: Vec<ContainerPort>,
+    /// Ports that its sidecars declare.
+    pub sidecar_ports: Vec<ContainerPort>,
+    /// It runs in the node's network.
+    pub host_network: bool,
+    /// Its own host name, if it has one.
+    pub hostname: String,
+    /// The headless Service that governs its host name.
+    pub subdomain: String,
+    /// `Pending`, `Running`, `Succeeded`, `Failed` or `Unknown`.
+    pub phase: String,
+    /// Conditions.
+    pub conditions: Vec<Condition>,
+    /// Its addresses, the main one first.
+    pub addresses: Vec<String>,
+    /// Restarts of all containers.
+    pub restarts: i64,
+    /// Restarts of its init containers.
+    pub init_restarts: i64,
+    /// When its node accepted it.
+    pub started: Option<Timestamp>,
+    /// When the last container ended, if all have.
+    pub finished: Option<Timestamp>,
+    /// Containers that failed, init containers last.
+    pub failures: Vec<Exit>,
+}
+
+/// A container that ended with an error.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Exit {
+    /// Its name.
+    pub container: String,
+    /// How it ended.
+    pub code: i64,
+}
+
+/// A container's name and ports.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Container {
+    /// Its name.
+    pub name: String,
+    /// Ports it declares.
+    pub ports: Vec<ContainerPort>,
+}
+
+/// A port a container declares.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ContainerPort {
+    /// Name that Services may use.
+    #[serde(default, deserialize_with = "or_default")]
+    pub name: String,
+    /// Port in the pod.
+    #[serde(default)]
+    pub container_port: i32,
+    /// Port on the node; 0 for none.
+    #[serde(default, deserialize_with = "or_default")]
+    pub host_port: i32,
+    /// Address on the node the host port is for; empty for all.
+    #[serde(rename = "hostIP", default, deserialize_with = "or_default")]
+    pub host_ip: String,
+    /// `TCP`, `UDP` or `SCTP`.
+    #[serde(default = "tcp")]
+    pub protocol: String,
+}
+
+fn tcp() -> String {
+    "TCP".to_owned()
+}
+
+/// A toleration of a taint.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Toleration {
+    /// The taint's key; empty tolerates all keys.
+    #[serde(default, deserialize_with = "or_default")]
+    pub key: String,
+    /// `Equal` (or empty) or `Exists`.
+    #[serde(default, deserialize_with = "or_default")]
+    pub operator: String,
+    /// The taint's value.
+    #[serde(default, deserialize_with = "or_default")]
+    pub value: String,
+    /// The effect; empty tolerates all.
+    #[serde(default, deserialize_with = "or_default")]
+    pub effect: String,
+    /// For how long a `NoExecute` taint is endured; for ever if absent.
+    #[serde(default)]
+    pub toleration_seconds: Option<i64>,
+}
+
+/// Affinity of a pod.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Affinity {
+    /// Towards nodes.
+    #[serde(default, deserialize_with = "or_default")]
+    pub node_affinity: NodeAffinity,
+    /// Towards pods.
+    #[serde(default, deserialize_with = "or_default")]
+    pub pod_affinity: PodAffinity,
+    /// Away from pods.
+    #[serde(default, deserialize_with = "or_default")]
+    pub pod_anti_affinity: PodAffinity,
+}
+
+/// Affinity towards nodes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+pub struct NodeAffinity {
+    /// Of these terms one must hold, if there is any.
+    #[serde(
+        rename = "requiredDuringSchedulingIgnoredDuringExecution",
+        default,
+        deserialize_with = "or_default"
+    )]
+    pub required: Option<Required>,
+    /// Terms that raise a node's score.
+    #[serde(
+        rename = "preferredDuringSchedulingIgnoredDuringExecution",
+        default,
+        deserialize_with = "or_default"
+    )]
+    pub preferred: Vec<PreferredTerm>,
+}
+
+/// Alternatives, one of which must hold.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Required {
+    /// The alternatives. None at all matches no node.
+    #[serde(default, deserialize_with = "or_default")]
+    pub node_selector_terms: Vec<NodeTerm>,
+}
+
+/// Requirements on a node that must all hold. A term without any matches nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeTerm {
+    /// On its labels.
+    #[serde(default, deserialize_with = "or_default")]
+    pub match_expressions: Vec<Requirement>,
+    /// On its fields, of which there is one: `metadata.name`.
+    #[serde(default, deserialize_with = "or_default")]
+    pub match_fields: Vec<Requirement>,
+}
+
+impl NodeTerm {
+    /// Whether a node satisfies it. A term that asks nothing matches nothing, as in Kubernetes.
+    pub fn holds(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
+        let Self { match_expressions: expressions, match_fields: fields } = self;
+        !(expressions.is_empty() && fields.is_empty())
+            && expressions.iter().all(|one| one.holds(labels.get(&one.key).map(String::as_str)))
+            && fields.iter().all(|one| one.key == NAME_FIELD && one.holds(Some(name)))
+    }
+}
+
+/// A term with a weight.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+pub struct PreferredTerm {
+    /// 1 to 100.
+    #[serde(default)]
+    pub weight: i64,
+    /// The term.
+    #[serde(default)]
+    pub preference: NodeTerm,
+}
+
+impl Required {
+    /// Whether a node satisfies one of the terms.
+    pub fn holds(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
+        self.node_selector_terms.iter().any(|term| term.holds(name, labels))
+    }
+}
+
+impl Affinity {
+    /// Whether it has a term about other pods.
+    pub fn is_about_pods(&self) -> bool {
+        [&self.pod_affinity, &self.pod_anti_affinity] != [&PodAffinity::default(); 2]
+    }
+}
+
+impl Pod {
+    /// The ports of its containers, then those of its sidecars.
+    pub fn ports(&self) -> impl Iterator<Item = &ContainerPort> {
+        self.containers.iter().flat_map(|container| &container.ports).chain(&self.sidecar_ports)
+    }
+
+    /// Whether its node selector and its required affinity allow a node.
+    pub fn selects_node(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
+        map_matches(&self.node_selector, labels)
+            && self
+                .affinity
+                .node_affinity
+                .required
+                .as_ref()
+                .is_none_or(|required| required.holds(name, labels))
+    }
+
+    /// The node that it is on or that alone it wants, as the pods of a DaemonSet do.
+    pub fn target_node(&self) -> Option<&str> {
+        if !self.node.is_empty() {
+            return Some(&self.node);
+        }
+        let terms = &self.affinity.node_affinity.required.as_ref()?.node_selector_terms;
+        let names = terms.iter().flat_map(|term| &term.match_fields);
+        let mut names = names.filter(|one| one.key == NAME_FIELD && one.operator == Operator::In);
+        match names.next()?.values.as_slice() {
+            [only] => Some(only),
+            _ => None,
+        }
+    }
+
+    /// It has ended and will not run again.
+    pub fn is_terminal(&self) -> bool {
+        matches!(self.phase.as_str(), "Succeeded" | "Failed")
+    }
+
+    /// Neither ended nor on its way out.
+    pub fn is_active(&self) -> bool {
+        !self.is_terminal() && !self.meta.is_deleting()
+    }
+
+    /// A condition by its type.
+    pub fn condition(&self, kind: &str) -> Option<&Condition> {
+        self.conditions.iter().find(|one| one.kind == kind)
+    }
+
+    /// Its `Ready` condition is true.
+    pub fn is_ready(&self) -> bool {
+        self.condition("Ready").is_some_and(Condition::is_true)
+    }
+
+    /// Since when it is ready, if it is.
+    pub fn ready_since(&self) -> Option<Timestamp> {
+        self.condition("Ready").filter(|one| one.is_true())?.transition
+    }
+}
+
+impl View for Pod {
+    fn meta(&self) -> &Meta {
+        &self.meta
+    }
+
+    fn meta_mut(&mut self) -> &mut Meta {
+        &mut self.meta
+    }
+
+    fn index(&self, add: &mut dyn FnMut(Index, &str)) {
+        if !self.node.is_empty() {
+            add(Index::Node, &self.node);
+        }
+        for claim in &self.claims {
+            add(Index::Claim, &format!("{}/{}", self.meta.namespace, claim.name));
+        }
+    }
+}
+
+/// The stored shape.
+#[derive(Deserialize)]
+struct Raw {
+    metadata: Meta,
+    #[serde(default, deserialize_with = "or_default")]
+    spec: RawSpec,
+    #[serde(default, deserialize_with = "or_default")]
+    status: RawStatus,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct RawSpec {
+    #[serde(deserialize_with = "or_default")]
+    node_name: String,
+    #[serde(deserialize_with = "or_default")]
+    scheduler_name: String,
+    #[serde(deserialize_with = "or_default")]
+    priority: i32,
+    #[serde(deserialize_with = "or_default")]
+    node_selector: BTreeMap<String, String>,
+    #[serde(deserialize_with = "or_default")]
+    affinity: Affinity,
+    #[serde(deserialize_with = "or_default")]
+    tolerations: Vec<Toleration>,
+    #[serde(deserialize_with = "or_default")]
+    scheduling_gates: Vec<RawGate>,
+    #[serde(deserialize_with = "or_default")]
+    topology_spread_constraints: Vec<Spread>,
+    #[serde(deserialize_with = "or_default")]
+    preemption_policy: String,
+    #[serde(deserialize_with = "or_default")]
+    volumes: Vec<RawVolume>,
+    #[serde(deserialize_with = "or_default")]
+    containers: Vec<RawContainer>,
+    #[serde(deserialize_with = "or_default")]
+    init_containers: Vec<RawContainer>,
+    #[serde(deserialize_with = "or_default")]
+    overhead: Amounts,
+    #[serde(deserialize_with = "or_default")]
+    resources: Resources,
+    #[serde(deserialize_with = "or_default")]
+    host_network: bool,
+    #[serde(deserialize_with = "or_default")]
+    hostname: String,
+    #[serde(deserialize_with = "or_default")]
+    subdomain: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct RawContainer {
+    name: String,
+    #[serde(deserialize_with = "or_default")]
+    ports: Vec<ContainerPort>,
+    #[serde(deserialize_with = "or_default")]
+    resources: Resources,
+    #[serde(deserialize_with = "or_default")]
+    restart_policy: String,
+}
+
+impl RawContainer {
+    fn split(self) -> (Container, resources::Container) {
+        let Self { name, ports, resources, restart_policy } = self;
+        (Container { name, ports }, resources::Container { resources, restart_policy })
+    }
+}
+
+#[derive(Deserialize)]
+struct RawGate {
+    #[serde(default)]
+    name: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct RawStatus {
+    #[serde(deserialize_with = "or_default")]
+    phase: String,
+    #[serde(deserialize_with = "or_default")]
+    nominated_node_name: String,
+    #[serde(deserialize_with = "time")]
+    start_time: Option<Timestamp>,
+    #[serde(deserialize_with = "or_default")]
+    conditions: Vec<Condition>,
+    #[serde(rename = "podIP", deserialize_with = "or_default")]
+    pod_ip: String,
+    #[serde(rename = "podIPs", deserialize_with = "or_default")]
+    pod_ips: Vec<RawAddress>,
+    #[serde(deserialize_with = "or_default")]
+    container_statuses: Vec<RawContainerStatus>,
+    #[serde(deserialize_with = "or_default")]
+    init_container_statuses: Vec<RawContainerStatus>,
+}
+
+#[derive(Deserialize)]
+struct RawAddress {
+    #[serde(default)]
+    ip: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct RawContainerStatus {
+    #[serde(default)]
+    name: String,
+    #[serde(default)]
+    restart_count: i64,
+    #[serde(default, deserialize_with = "or_default")]
+    state: RawState,
+    #[serde(default, deserialize_with = "or_default")]
+    allocated_resources: Amounts,
+    #[serde(default, deserialize_with = "or_default")]
+    resources: Resources,
+}
+
+#[derive(Default, Deserialize)]
+struct RawState {
+    #[serde(default)]
+    terminated: Option<RawEnd>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct RawEnd {
+    #[serde(default)]
+    exit_code: i64,
+    #[serde(default, deserialize_with = "time")]
+    finished_at: Option<Timestamp>,
+}
+
+impl RawStatus {
+    fn granted(&self, container: &str) -> Granted {
+        let mut all = self.container_statuses.iter().chain(&self.init_container_statuses);
+        all.find(|one| one.name == container).map_or_else(Granted::default, |one| Granted {
+            allocated_resources: one.allocated_resources.clone(),
+            resources: one.resources.clone(),
+        })
+    }
+
+    /// When the last of the containers that run together ended, if all have.
+    fn finished(&self, sidecars: &[String]) -> Option<Timestamp> {
+        let beside = self.init_container_statuses.iter().filter(|one| sidecars.contains(&one.name));
+        let mut last = None;
+        for one in self.container_statuses.iter().chain(beside) {
+            last = last.max(Some(one.state.terminated.as_ref()?.finished_at?));
+        }
+        last
+    }
+
+    fn failures(&self) -> Vec<Exit> {
+        let all = self.container_statuses.iter().chain(&self.init_container_statuses);
+        let failed = all.filter_map(|one| {
+            let code = one.state.terminated.as_ref()?.exit_code;
+            (code != 0).then(|| Exit { container: one.name.clone(), code })
+        });
+        failed.collect()
+    }
+}
+
+impl From<Raw> for Pod {
+    fn from(raw: Raw) -> Self {
+        let Raw { metadata, spec, status } = raw;
+        let granted = spec.containers.iter().chain(&spec.init_containers);
+        let granted: Vec<Granted> = granted.map(|one| status.granted(&one.name)).collect();
+        let sidecars = spec.init_containers.iter().filter(|one| one.restart_policy == "Always");
+        let beside: Vec<String> = sidecars.clone().map(|one| one.name.clone()).collect();
+        let (finished, failures) = (status.finished(&beside), status.failures());
+        let mut addresses: Vec<String> = status.pod_ips.into_iter().map(|one| one.ip).collect();
+        if addresses.is_empty() && !status.pod_ip.is_empty() {
+            addresses.push(status.pod_ip);
+        }
+        addresses.retain(|ip| !ip.is_empty());
+        let sidecar_ports = sidecars.clone().flat_map(|one| one.ports.clone()).collect();
+        let host_ports = sidecars.chain(&spec.containers).flat_map(|one| &one.ports);
+        let host_ports = host_ports.filter(|port| port.host_port > 0).cloned().collect();
+        let split = |all: Vec<RawContainer>| all.into_iter().map(RawContainer::split).unzip();
+        let (containers, running) = split(spec.containers);
+        let (_, starting): (Vec<Container>, _) = split(spec.init_containers);
+        let resources = PodResources {
+            init_containers: starting,
+            containers: running,
+            overhead: spec.overhead,
+            resources: spec.resources,
+        };
+        Self {
+            requests: resources.held(&granted).requests,
+            claims: spec.volumes.into_iter().filter_map(|one| one.claim(&metadata.name)).collect(),
+            meta: metadata,
+            node: spec.node_name,
+            scheduler: spec.scheduler_name,
+            priority: spec.priority,
+            node_selector: spec.node_selector,
+            affinity: spec.affinity,
+            tolerations: spec.tolerations,
+            gates: spec.scheduling_gates.into_iter().map(|gate| gate.name).collect(),
+            spread: spec.topology_spread_constraints,
+            preempts: spec.preemption_policy != "Never",
+            nominated: status.nominated_node_name,
+            containers,
+            host_ports,
+            sidecar_ports,
+            host_network: spec.host_network,
+            hostname: spec.hostname,
+            subdomain: spec.subdomain,
+            phase: status.phase,
+            conditions: status.conditions,
+            addresses,
+            restarts: status.container_statuses.iter().map(|one| one.restart_count).sum(),
+            init_restarts: status.init_container_statuses.iter().map(|one| one.restart_count).sum(),
+            started: status.start_time,
+            finished,
+            failures,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn quantities_are_read_in_every_form_that_was_ever_stored() {
+        let pod: Pod = serde_json::from_value(json!({
+            "metadata": {"name": "p", "labels": null},
+            "spec": {"nodeSelector": null, "containers": [
+                {"name": "c", "resources": {"limits": {"cpu": 1, "memory": "1Ki"}}},
+                {"name": "d", "resources": {"requests": {"cpu": 0.5}}},
+            ]},
+            "status": {"podIP": "10.0.0.1"},
+        }))
+        .expect("a valid pod");
+        assert_eq!(pod.requests["cpu"].milli(), 1500);
+        assert_eq!(pod.requests["memory"].units(), 1024);
+        assert_eq!(pod.addresses, ["10.0.0.1"]);
+    }
+}

@@ -1,0 +1,71 @@
+//! What a pod asks of the pods around it: affinity, anti-affinity and topology spread.
+
+use serde::Deserialize;
+
+use super::or_default;
+use api::selector::LabelSelector;
+
+/// Affinity or anti-affinity towards other pods.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct PodAffinity {
+    /// Terms that must all hold.
+    #[serde(
+        rename = "requiredDuringSchedulingIgnoredDuringExecution",
+        deserialize_with = "or_default"
+    )]
+    pub required: Vec<PodTerm>,
+    /// Terms that change a node's score.
+    #[serde(
+        rename = "preferredDuringSchedulingIgnoredDuringExecution",
+        deserialize_with = "or_default"
+    )]
+    pub preferred: Vec<WeightedPodTerm>,
+}
+
+/// Some pods, and the node label that says what "near them" means.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PodTerm {
+    /// Without one, no pod is selected.
+    pub label_selector: Option<LabelSelector>,
+    /// Labels that they must share with the pod that has the term.
+    pub match_label_keys: Vec<String>,
+    /// Labels in which they must differ from it.
+    pub mismatch_label_keys: Vec<String>,
+    /// Their namespaces by name. Without names and selector it is the pod's own.
+    pub namespaces: Vec<String>,
+    /// Further namespaces, by their labels.
+    pub namespace_selector: Option<LabelSelector>,
+    /// Nodes with the same value of this label are one domain.
+    pub topology_key: String,
+}
+
+/// A term with a weight.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct WeightedPodTerm {
+    /// 1 to 100.
+    pub weight: i64,
+    /// The term.
+    pub pod_affinity_term: PodTerm,
+}
+
+/// A topology spread constraint.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Spread {
+    /// The pods that are counted, and the domains.
+    #[serde(flatten)]
+    pub term: PodTerm,
+    /// How many more pods a domain may have than the emptiest.
+    pub max_skew: i64,
+    /// With fewer domains than this, the emptiest counts as having none.
+    pub min_domains: usize,
+    /// `DoNotSchedule` or `ScheduleAnyway`.
+    pub when_unsatisfiable: String,
+    /// With `Ignore`, nodes count that the pod does not select.
+    pub node_affinity_policy: String,
+    /// With `Honor`, only nodes count whose taints the pod tolerates.
+    pub node_taints_policy: String,
+}

@@ -1,0 +1,83 @@
+//! The cloud controller: what a cluster needs from the infrastructure around it.
+//!
+//! A [`Provider`] is that infrastructure, after the interface of `k8s.io/cloud-provider`. The
+//! controllers `service`, `node` and `route` call it and write the results into objects. [`Local`] is
+//! the provider of a machine that is in no cloud.
+
+mod local;
+mod node;
+mod route;
+mod service;
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+
+use api::{Cidr, Key};
+use client::view::{Node, Service};
+use client::{Context, Controller, Error, Work, controller};
+pub use local::Local;
+pub use service::withdraw;
+
+/// What a call of a provider returns.
+pub type Call<'a, T> = BoxFuture<'a, io::Result<T>>;
+
+/// The infrastructure of a cluster. Every call is idempotent.
+pub trait Provider: Send + Sync {
+    /// The machine behind a node; `None` if it is not this provider's.
+    fn instance<'a>(&'a self, node: &'a Node) -> Call<'a, Option<Instance>>;
+
+    /// Creates or updates the load balancer that leads to `nodes`, and returns its addresses. After
+    /// an error of the kind `AddrInUse` or `AddrNotAvailable` the Service has none.
+    fn ensure_load_balancer<'a>(
+        &'a self,
+        service: &'a Service,
+        nodes: &'a [Arc<Node>],
+    ) -> Call<'a, Vec<IpAddr>>;
+
+    /// Deletes the load balancer of a Service, if there is one.
+    fn delete_load_balancer<'a>(&'a self, service: &'a Key) -> Call<'a, ()>;
+
+    /// The destinations of the cluster's routes.
+    fn routes(&self) -> Call<'_, Vec<Cidr>>;
+
+    /// Leads the pod range of a node to that node. Returns false if it needs no route.
+    fn ensure_route<'a>(&'a self, node: &'a str, pods: Cidr, via: Ipv4Addr) -> Call<'a, bool>;
+
+    /// Deletes one of [`Provider::routes`].
+    fn delete_route(&self, pods: Cidr) -> Call<'_, ()>;
+}
+
+/// What a provider knows of a machine.
+#[derive(Debug)]
+pub struct Instance {
+    pub provider_id: String,
+    /// Its type, zone and region, as labels of the node.
+    pub labels: Vec<(&'static str, String)>,
+}
+
+/// Runs the three controllers until the context stops.
+pub async fn run(
+    context: Context,
+    provider: Arc<dyn Provider>,
+    cluster_cidr: Cidr,
+) -> Result<(), Error> {
+    let services = service::Services::new(&context, Arc::clone(&provider));
+    let nodes = node::Nodes::new(&context, Arc::clone(&provider));
+    let routes = route::Routes::new(&context, provider, cluster_cidr);
+    if context.token().run_until_cancelled(context.caches.synced()).await.is_some() {
+        services.0.restore().await;
+        tokio::join!(drive(&context, services), drive(&context, nodes), drive(&context, routes));
+    }
+    Ok(())
+}
+
+async fn drive<C: Controller>(context: &Context, (controller, work): (C, Work<C::Key>)) {
+    controller::run(&controller, &work, &context.api(C::NAME), context.token()).await;
+}
+
+fn failed(error: io::Error) -> Error {
+    api::Status::internal(format!("cloud provider: {error}")).into()
+}

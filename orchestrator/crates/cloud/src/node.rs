@@ -1,0 +1,59 @@
+//! Gives a new node what the provider knows of its machine.
+
+use std::sync::Arc;
+
+use super::{Provider, failed};
+use api::{Key, Object};
+use client::view::Node;
+use client::{Api, Cache, Context, Controller, Error, Next, Work};
+use registry::Part;
+
+/// Keeps pods off a node that waits for this controller.
+const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
+
+pub(super) struct Nodes {
+    provider: Arc<dyn Provider>,
+    nodes: Cache<Node>,
+}
+
+impl Nodes {
+    pub(super) fn new(context: &Context, provider: Arc<dyn Provider>) -> (Self, Work<Key>) {
+        let (this, work) = (Self { provider, nodes: context.caches.get() }, Work::default());
+        let queue = work.clone();
+        this.nodes.subscribe(move |change| queue.add(change.key.clone()));
+        (this, work)
+    }
+}
+
+impl Controller for Nodes {
+    type Key = Key;
+    const NAME: &'static str = "cloud-node-controller";
+
+    fn keys(&self) -> Vec<Key> {
+        self.nodes.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let Some(node) = self.nodes.subject(key) else { return Ok(Next::Await) };
+        let tainted = node.spec.taints.iter().any(|taint| taint.key == UNINITIALIZED);
+        if (tainted || node.spec.provider_id.is_empty())
+            && let Some(instance) = self.provider.instance(&node).await.map_err(failed)?
+        {
+            let initialize = |object: &mut Object| {
+                if node.spec.provider_id.is_empty() {
+                    object.set("/spec/providerID", instance.provider_id.as_str());
+                }
+                for (name, value) in &instance.labels {
+                    object.set_label(name, node.meta.labels.get(*name).unwrap_or(value));
+                }
+                if tainted {
+                    let mut taints = object.items("/spec/taints").to_vec();
+                    taints.retain(|taint| taint["key"] != UNINITIALIZED);
+                    object.set("/spec/taints", taints);
+                }
+            };
+            api.update(&*node, Part::Main, initialize).await?;
+        }
+        Ok(Next::Await)
+    }
+}

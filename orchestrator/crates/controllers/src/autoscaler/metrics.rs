@@ -1,0 +1,213 @@
+//! The five types of metrics: where each is read, and what it proposes.
+
+use anyhow::{Context as _, ensure};
+use http::Method;
+use jiff::SignedDuration;
+use serde_json::{Value, json};
+
+use super::replicas::{Goal, Reading, Readings, Workload, milli};
+use crate::apiserver::Client;
+use api::quantity::Format;
+use api::selector::LabelSelector;
+use api::validate::error::{list, text};
+use api::{Quantity, time};
+use client::Api;
+
+/// What one metric says.
+pub(super) struct Proposal {
+    pub(super) replicas: i64,
+    /// The metric, as messages name it.
+    pub(super) name: String,
+    /// Its entry of `currentMetrics`.
+    pub(super) status: Value,
+}
+
+/// Reads the metrics of one workload.
+pub(super) struct Meter<'a> {
+    pub(super) client: &'a Client,
+    pub(super) api: &'a Api,
+    pub(super) namespace: &'a str,
+    /// Selects its pods.
+    pub(super) selector: &'a str,
+    pub(super) workload: Workload,
+}
+
+impl Meter<'_> {
+    pub(super) async fn propose(&self, metric: &Value) -> anyhow::Result<Proposal> {
+        let (field, mut proposal) = match text(metric, "type") {
+            "Resource" => ("resource", self.resource(&metric["resource"]).await?),
+            "ContainerResource" => {
+                ("containerResource", self.resource(&metric["containerResource"]).await?)
+            }
+            "Pods" => ("pods", self.pods(&metric["pods"]).await?),
+            "Object" => ("object", self.object(&metric["object"]).await?),
+            _ => ("external", self.external(&metric["external"]).await?),
+        };
+        let current = std::mem::replace(&mut proposal.status, metric.clone());
+        json_patch::merge(
+            &mut proposal.status[field],
+            &json!({"target": null, "current": current}),
+        );
+        Ok(proposal)
+    }
+
+    async fn resource(&self, source: &Value) -> anyhow::Result<Proposal> {
+        let (resource, container, target) =
+            (text(source, "name"), text(source, "container"), &source["target"]);
+        let percent = target["averageUtilization"].as_i64().unwrap_or(100);
+        let (goal, measure) = match milli(&target["averageValue"]) {
+            Some(value) => (Goal::Average(value), "usage"),
+            None => (Goal::Utilization { percent, resource, container }, "utilization"),
+        };
+        let path = ["metrics.k8s.io", "v1beta1", "namespaces", self.namespace, "pods"];
+        let items = self.items("resource", &path, &[("labelSelector", self.selector)]).await;
+        let read = |pod: &Value| {
+            Some((text(&pod["metadata"], "name").to_owned(), reading(pod, resource, container)?))
+        };
+        let [replicas, average, level] = items
+            .with_context(|| format!("unable to get metrics for resource {resource}"))
+            .and_then(|items| self.workload.by_pods(&items.iter().filter_map(read).collect(), goal))
+            .with_context(|| format!("failed to get {resource} {measure}"))?;
+        let average = match resource {
+            "memory" => Quantity::from_units(average / 1000).to_text(Format::Binary),
+            _ => show(average),
+        };
+        let (mut name, mut status) =
+            (format!("{resource} resource"), json!({"averageValue": average}));
+        if let Goal::Utilization { .. } = goal {
+            let whose = if container.is_empty() { "" } else { " container" };
+            name = format!("{resource}{whose} resource utilization (percentage of request)");
+            status["averageUtilization"] = level.min(i32::MAX.into()).into();
+        }
+        Ok(Proposal { replicas, name, status })
+    }
+
+    async fn pods(&self, source: &Value) -> anyhow::Result<Proposal> {
+        let name = text(&source["metric"], "name");
+        let items = self.custom(source, &["pods", "*"], self.selector).await;
+        let items = items.with_context(|| format!("unable to get metric {name}"))?;
+        let read = |one: &Value| {
+            let reading = Reading { value: milli(&one["value"])?, cpu_since: None };
+            Some((text(&one["describedObject"], "name").to_owned(), reading))
+        };
+        let readings: Readings = items.iter().filter_map(read).collect();
+        let goal = milli(&source["target"]["averageValue"]).context("no average value is set")?;
+        let [replicas, average, _] = self.workload.by_pods(&readings, Goal::Average(goal))?;
+        Ok(Proposal {
+            replicas,
+            name: format!("pods metric {name}"),
+            status: json!({"averageValue": show(average)}),
+        })
+    }
+
+    async fn object(&self, source: &Value) -> anyhow::Result<Proposal> {
+        let (name, described) = (text(&source["metric"], "name"), &source["describedObject"]);
+        let (kind, object) = (super::kind_of(self.api, described)?, text(described, "name"));
+        let items = match kind.resource().as_str() {
+            // Always the autoscaler's own.
+            "namespaces" => self.custom(source, &["metrics"], "").await,
+            resource => self.custom(source, &[resource, object], "").await,
+        };
+        let (kind, namespace) = (&kind.kind, self.namespace);
+        let items = items.with_context(|| {
+            format!("unable to get metric {name} on {kind} {namespace}/{object}")
+        })?;
+        let shared = source["target"]["type"] == "AverageValue";
+        self.by_total(format!("{kind} metric {name}"), &items, &source["target"], shared)
+    }
+
+    async fn external(&self, source: &Value) -> anyhow::Result<Proposal> {
+        let (name, labels, namespace) =
+            (text(&source["metric"], "name"), labels(source)?, self.namespace);
+        let path = ["external.metrics.k8s.io", "v1beta1", "namespaces", namespace, name];
+        let items = self.items("external", &path, &[("labelSelector", &labels)]).await;
+        let items = items.with_context(|| {
+            format!("unable to get external metric {namespace}/{name}/{labels}")
+        })?;
+        let shared = source["target"].get("averageValue").is_some();
+        self.by_total(
+            format!("external metric {name}({labels})"),
+            &items,
+            &source["target"],
+            shared,
+        )
+    }
+
+    fn by_total(
+        &self,
+        name: String,
+        items: &[Value],
+        target: &Value,
+        shared: bool,
+    ) -> anyhow::Result<Proposal> {
+        let total = sum(items.iter().map(|one| &one["value"])).context("a metric has no value")?;
+        let field = if shared { "averageValue" } else { "value" };
+        let target = milli(&target[field])
+            .context("neither a value target nor an average value target was set")?;
+        let (replicas, value) = if shared {
+            self.workload.by_share(total, target)
+        } else {
+            (self.workload.by_value(total, target)?, total)
+        };
+        Ok(Proposal { replicas, name, status: json!({field: show(value)}) })
+    }
+
+    async fn custom(
+        &self,
+        source: &Value,
+        of: &[&str],
+        selector: &str,
+    ) -> anyhow::Result<Vec<Value>> {
+        const GROUP: &str = "custom.metrics.k8s.io";
+        let group = Box::pin(self.client.ask(self.api, Method::GET, &[GROUP], &[])).await;
+        let group = group.context("no custom metrics API (custom.metrics.k8s.io) registered")?;
+        let root =
+            [GROUP, text(&group["preferredVersion"], "version"), "namespaces", self.namespace];
+        let path = [&root[..], of, &[text(&source["metric"], "name")]].concat();
+        self.items(
+            "custom",
+            &path,
+            &[("labelSelector", selector), ("metricLabelSelector", &labels(source)?)],
+        )
+        .await
+    }
+
+    async fn items(
+        &self,
+        which: &str,
+        path: &[&str],
+        query: &[(&str, &str)],
+    ) -> anyhow::Result<Vec<Value>> {
+        let answer = Box::pin(self.client.ask(self.api, Method::GET, path, query)).await;
+        let answer =
+            answer.with_context(|| format!("unable to fetch metrics from {which} metrics API"))?;
+        let items = list(&answer["items"]);
+        ensure!(!items.is_empty(), "no metrics returned from {which} metrics API");
+        Ok(items.to_vec())
+    }
+}
+
+/// From a `PodMetrics`: the usage of one container, or of all if it is empty.
+fn reading(pod: &Value, resource: &str, container: &str) -> Option<Reading> {
+    let counted = list(&pod["containers"])
+        .iter()
+        .filter(|one| container.is_empty() || one["name"] == container);
+    let value = sum(counted.map(|one| &one["usage"][resource]))?;
+    let window: SignedDuration = text(pod, "window").parse().unwrap_or_default();
+    let since = time::parse(text(pod, "timestamp"))?.checked_sub(window).ok();
+    Some(Reading { value, cpu_since: since.filter(|_| resource == "cpu") })
+}
+
+/// `None` unless there are some and all are quantities.
+fn sum<'a>(quantities: impl Iterator<Item = &'a Value>) -> Option<i64> {
+    quantities.map(milli).reduce(|sum, one| Some(sum?.saturating_add(one?)))?
+}
+
+fn labels(source: &Value) -> anyhow::Result<String> {
+    let Some(selector) = source["metric"].get("selector") else { return Ok(String::new()) };
+    Ok(LabelSelector::from_json(selector).context("invalid metric selector")?.to_text())
+}
+
+fn show(milli: i64) -> String {
+    Quantity::from_milli(milli).to_text(Format::Decimal)
+}

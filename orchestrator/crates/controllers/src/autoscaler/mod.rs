@@ -1,0 +1,341 @@
+//! HorizontalPodAutoscalers: every 15 seconds each metric proposes a number of replicas
+//! ([`metrics`], [`replicas`]), and the largest, damped by [`behavior`], goes into the target's scale.
+
+mod behavior;
+mod metrics;
+mod replicas;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use self::behavior::{History, WITHIN_RANGE};
+use self::metrics::{Meter, Proposal};
+use self::replicas::Workload;
+use super::apiserver::Client;
+use super::{Config, set_counts};
+use api::kinds::{HORIZONTAL_POD_AUTOSCALER as AUTOSCALER, POD};
+use api::selector::LabelSelector;
+use api::validate::error::text;
+use api::{Key, Kind, Object, Status, time};
+use client::condition::{Condition, set_condition};
+use client::view::{ObjectRef, Pod};
+use client::{AnyCache, Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use registry::Part;
+
+const PERIOD: Duration = Duration::from_secs(15);
+const ABLE: &str = "AbleToScale";
+const ACTIVE: &str = "ScalingActive";
+const AT_ZERO: &str = "ScaledToZero";
+
+/// See the module's text.
+pub(super) struct Autoscalers {
+    autoscalers: Arc<dyn AnyCache>,
+    pods: Cache<Pod>,
+    client: Client,
+    started: Instant,
+    known: Mutex<BTreeMap<Key, Known>>,
+}
+
+#[derive(Default)]
+struct Known {
+    uid: String,
+    history: History,
+    selector: Option<LabelSelector>,
+}
+
+impl Autoscalers {
+    pub(super) fn new(context: &Context, config: Config) -> (Self, Work<Key>) {
+        let (work, autoscalers) = (Work::default(), context.caches.any(&AUTOSCALER));
+        let queue = work.clone();
+        // Not for a change of the status, which each run makes.
+        autoscalers.subscribe_meta(Box::new(move |old, new| {
+            if old.map(|meta| meta.generation) != new.map(|meta| meta.generation) {
+                new.or(old).into_iter().for_each(|meta| queue.add(meta.key()));
+            }
+        }));
+        let (pods, client) = (context.caches.get(), Client::new(config, Self::NAME));
+        (Self { autoscalers, pods, client, started: Instant::now(), known: Mutex::default() }, work)
+    }
+
+    fn known(&self) -> MutexGuard<'_, BTreeMap<Key, Known>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Controller for Autoscalers {
+    type Key = Key;
+    const NAME: &'static str = "horizontal-pod-autoscaler";
+
+    fn keys(&self) -> Vec<Key> {
+        self.autoscalers.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let Some(object) = api.get(&AUTOSCALER, key).await? else {
+            self.known().remove(key);
+            return Ok(Next::Await);
+        };
+        let mut run =
+            Run { all: self, api, spec: &object.as_value()["spec"], next: object.clone() };
+        Box::pin(run.scale()).await?;
+        let write = |stored: &mut Object| {
+            if stored.uid() == object.uid() {
+                stored.copy(&run.next, "/status");
+            }
+            Ok(())
+        };
+        api.modify(&AUTOSCALER, key, Part::Status, write).await?;
+        Ok(Next::After(PERIOD))
+    }
+}
+
+/// The kind of a `CrossVersionObjectReference`, whose version need not be served.
+fn kind_of(api: &Api, reference: &Value) -> Result<Kind, Status> {
+    let (version, name) = (text(reference, "apiVersion"), text(reference, "kind"));
+    let group = version.split_once('/').map_or("", |(group, _)| group);
+    let kinds = api.context().registry.catalog().now();
+    let kind = kinds
+        .of(version, name)
+        .or_else(|| kinds.iter().find(|kind| kind.group == group && kind.kind == name));
+    kind.cloned().ok_or_else(|| {
+        Status::bad_request(format!("no matches for kind {name:?} in group {group:?}"))
+    })
+}
+
+/// One look at one autoscaler.
+struct Run<'a> {
+    all: &'a Autoscalers,
+    api: &'a Api,
+    spec: &'a Value,
+    /// The autoscaler with the status that it is to have.
+    next: Object,
+}
+
+impl Run<'_> {
+    async fn scale(&mut self) -> Result<(), Error> {
+        let (kind, scale) = match self.target().await {
+            Ok(found) => found,
+            Err(why) => {
+                self.report(Severity::Warning, "FailedGetScale", why.to_string());
+                let message = format!(
+                    "the HPA controller was unable to get the target's current scale: {why}"
+                );
+                self.set(ABLE, false, ("FailedGetScale", &message));
+                return Ok(());
+            }
+        };
+        self.set(
+            ABLE,
+            true,
+            ("SucceededGetScale", "the HPA controller was able to get the target's current scale"),
+        );
+        let (current, (min, max)) =
+            (scale.int("/spec/replicas").unwrap_or(0), behavior::bounds(self.spec));
+        set_counts(&mut self.next, &[("currentReplicas", current)]);
+        self.next.set("/status/observedGeneration", self.next.generation());
+        self.next.set("/status/currentMetrics", Value::Null);
+        // Whoever else has scaled it to zero has switched the autoscaler off.
+        let idle = self.next.condition(AT_ZERO).is_some_and(|one| one["status"] == "True");
+        let (desired, why) = if current == 0 && !idle {
+            self.set(
+                ACTIVE,
+                false,
+                (
+                    "ScalingDisabled",
+                    "scaling is disabled since the replica count of the target is zero",
+                ),
+            );
+            (0, String::new())
+        } else if current > max {
+            (max, "Current number of replicas above Spec.MaxReplicas".to_owned())
+        } else if current < min {
+            (min, "Current number of replicas below Spec.MinReplicas".to_owned())
+        } else {
+            let Some(proposal) = Box::pin(self.measure(&scale, current)).await? else {
+                return Ok(());
+            };
+            self.damp(current, &proposal)
+        };
+        if desired == current
+            || Box::pin(self.rescale(&kind, &scale.key(), (current, desired), &why)).await
+        {
+            self.next.set("/status/desiredReplicas", desired);
+        }
+        Ok(())
+    }
+
+    async fn target(&self) -> Result<(Kind, Object), Status> {
+        let reference = &self.spec["scaleTargetRef"];
+        let kind = kind_of(self.api, reference)?;
+        kind.subresource("scale").filter(|_| kind.namespaced).ok_or_else(Status::no_such_path)?;
+        let key = Key { name: text(reference, "name").to_owned(), ..self.next.key() };
+        let scale = self.api.context().registry.get_part(&kind, &key, Part::Scale).await?;
+        Ok((kind, scale))
+    }
+
+    /// The pods of the target, unless it has no selector or another autoscaler has them too.
+    fn select(&self, text: &str) -> Result<Vec<Arc<Pod>>, (&'static str, String)> {
+        if text.is_empty() {
+            return Err(("InvalidSelector", "the HPA target's scale is missing a selector".into()));
+        }
+        let selector =
+            LabelSelector::parse(text).map_err(|why| ("InvalidSelector", why.message))?;
+        let mut pods = self.all.pods.in_namespace(self.next.namespace().unwrap_or_default());
+        pods.retain(|pod| selector.matches_map(&pod.meta.labels));
+        self.remember(|known, _| known.selector = Some(selector));
+        let selects =
+            |one: &LabelSelector| pods.iter().any(|pod| one.matches_map(&pod.meta.labels));
+        let known = self.all.known();
+        let rivals = known.iter().filter(|(key, one)| {
+            key.namespace.as_deref() == self.next.namespace()
+                && one.selector.as_ref().is_some_and(selects)
+        });
+        if let [(one, _), (other, _)] = rivals.take(2).collect::<Vec<_>>()[..] {
+            let how = format!("controlled by more than one HPA (e.g. [{one} {other}])");
+            return Err(("AmbiguousSelector", format!("pods by selector {text} are {how}")));
+        }
+        Ok(pods)
+    }
+
+    /// The largest proposal. While a metric cannot be read, the others may only scale up.
+    async fn measure(&mut self, scale: &Object, current: i64) -> Result<Option<Proposal>, Error> {
+        let (api, selector) = (self.api, scale.text("/status/selector").unwrap_or_default());
+        let selected = self.select(selector).map_err(|(reason, message)| {
+            self.set(ACTIVE, false, (reason, &message));
+            self.report(Severity::Warning, reason, message);
+        });
+        let (Ok(selected), mut pods) = (selected, Vec::new()) else { return Ok(None) };
+        for pod in selected {
+            pods.extend(api.get(&POD, &pod.meta.key()).await?);
+        }
+        let observed = scale.int("/status/replicas").unwrap_or(0);
+        let workload = Workload {
+            current,
+            observed,
+            pods,
+            tolerated: behavior::tolerated(self.spec),
+            now: api.now(),
+        };
+        let meter = Meter {
+            client: &self.all.client,
+            api,
+            namespace: scale.namespace().unwrap_or_default(),
+            selector,
+            workload,
+        };
+        let (mut statuses, mut proposals, mut failure) = (Vec::new(), Vec::new(), None);
+        for metric in self.next.items("/spec/metrics") {
+            match meter.propose(metric).await {
+                Ok(proposal) => {
+                    statuses.push(proposal.status.clone());
+                    proposals.push(proposal);
+                }
+                Err(why) => {
+                    let reason = format!("FailedGet{}Metric", text(metric, "type"));
+                    self.report(Severity::Warning, &reason, format!("{why:#}"));
+                    statuses.push(json!({"type": ""}));
+                    failure.get_or_insert((reason, why));
+                }
+            }
+        }
+        self.next.set("/status/currentMetrics", statuses);
+        let all = self.next.items("/spec/metrics").len();
+        let invalid = format!("invalid metrics ({} invalid out of {all})", all - proposals.len());
+        let largest = proposals.into_iter().rev().max_by_key(|one| one.replicas);
+        let largest = largest.filter(|one| failure.is_none() || one.replicas >= current);
+        if let Some(Proposal { name, .. }) = &largest {
+            let message =
+                format!("the HPA was able to successfully calculate a replica count from {name}");
+            self.set(ACTIVE, true, ("ValidMetricFound", &message));
+        } else if let Some((reason, why)) = failure {
+            let message = format!("{invalid}, first error is: {why:#}");
+            self.report(Severity::Warning, "FailedComputeMetricsReplicas", message);
+            self.set(
+                ACTIVE,
+                false,
+                (&reason, &format!("the HPA was unable to compute the replica count: {why:#}")),
+            );
+        }
+        Ok(largest)
+    }
+
+    fn damp(&mut self, current: i64, proposal: &Proposal) -> (i64, String) {
+        let (stabilized, (desired, limited)) = self.remember(|Known { history, .. }, now| {
+            let (stable, why) =
+                history.stabilize(self.spec, current, proposal.replicas.max(0), now);
+            (why, history.limit(self.spec, current, stable, now))
+        });
+        self.set(ABLE, true, stabilized);
+        self.set("ScalingLimited", limited != WITHIN_RANGE, limited);
+        let why = if desired > current {
+            format!("{} above target", proposal.name)
+        } else {
+            "All metrics below target".to_owned()
+        };
+        (desired, why)
+    }
+
+    /// Tells whether the scale was written.
+    async fn rescale(
+        &mut self,
+        kind: &Kind,
+        key: &Key,
+        (current, desired): (i64, i64),
+        why: &str,
+    ) -> bool {
+        let change = |scale: &mut Object| {
+            scale.set("/spec/replicas", desired);
+            Ok(())
+        };
+        let event = format!("New size: {desired}; reason: {why}");
+        if let Err(error) = self.api.modify(kind, key, Part::Scale, change).await {
+            self.report(Severity::Warning, "FailedRescale", format!("{event}; error: {error}"));
+            let message =
+                format!("the HPA controller was unable to update the target scale: {error}");
+            self.set(ABLE, false, ("FailedUpdateScale", &message));
+            return false;
+        }
+        self.report(Severity::Normal, "SuccessfulRescale", event);
+        self.remember(|known, now| known.history.record_change(desired - current, now));
+        let message =
+            format!("the HPA controller was able to update the target scale to {desired}");
+        self.set(ABLE, true, ("SucceededRescale", &message));
+        let zero = match desired {
+            0 => (AT_ZERO, "the HPA controller scaled the workload to zero"),
+            _ => ("NotScaledToZero", "the HPA controller did not scale the workload to zero"),
+        };
+        self.set(AT_ZERO, desired == 0, zero);
+        self.next.set("/status/lastScaleTime", time::seconds(self.api.now()));
+        true
+    }
+
+    fn remember<T>(&self, work: impl FnOnce(&mut Known, i64) -> T) -> T {
+        let mut all = self.all.known();
+        let known = all.entry(self.next.key()).or_default();
+        if known.uid != self.next.uid() {
+            *known = Known { uid: self.next.uid().to_owned(), ..Known::default() };
+        }
+        work(known, self.all.started.elapsed().as_millis().try_into().unwrap_or(i64::MAX))
+    }
+
+    fn set(&mut self, kind: &str, holds: bool, (reason, message): (&str, &str)) {
+        let status = if holds { "True" } else { "False" };
+        set_condition(&mut self.next, Condition { kind, status, reason, message }, self.api.now());
+    }
+
+    fn report(&self, severity: Severity, reason: &str, message: String) {
+        let about = ObjectRef {
+            kind: AUTOSCALER.clone(),
+            key: self.next.key(),
+            uid: self.next.uid().into(),
+            revision: 0,
+        };
+        self.api.report(&about, severity, reason, message);
+    }
+}

@@ -1,0 +1,227 @@
+//! Makes a Job whenever a CronJob is due, and takes the oldest away.
+//!
+//! The name of a Job tells the minute it was due, so that none is made twice. [`plan`] holds the
+//! policy.
+
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use self::plan::{Edit, Plan, zone};
+use super::{managed_by, work_of};
+use api::kinds::{CRON_JOB, JOB};
+use api::lifecycle::Propagation;
+use api::{Key, Object, time};
+use client::api::exactly;
+use client::view::{CronJob, CronJobStatus, Index, Job, ObjectRef, Reference};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use registry::Part;
+
+/// Annotation of a Job with the time it was due, on its own clock.
+const DUE: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+
+/// See the module's text.
+pub(super) struct CronJobs {
+    crons: Cache<CronJob>,
+    jobs: Cache<Job>,
+    edits: Mutex<BTreeMap<Key, Edit>>,
+}
+
+impl CronJobs {
+    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
+        let work = Work::default();
+        let this = Self {
+            crons: context.caches.get(),
+            jobs: context.caches.get(),
+            edits: Mutex::default(),
+        };
+        this.crons.subscribe(work_of(&work));
+        this.jobs.subscribe(managed_by(&work, &CRON_JOB, |_| Vec::new()));
+        (this, work)
+    }
+
+    fn edits(&self) -> MutexGuard<'_, BTreeMap<Key, Edit>> {
+        self.edits.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Jobs that the status names and that are gone. The store is asked, because a cache may be late
+    /// and a run is not to begin beside another.
+    async fn gone(
+        &self,
+        cron: &CronJob,
+        jobs: &[Arc<Job>],
+        api: &Api,
+    ) -> Result<BTreeSet<String>, Error> {
+        let mut gone = BTreeSet::new();
+        let seen = |one: &&Reference| !jobs.iter().any(|job| job.meta.uid == one.uid);
+        for one in cron.status.active.iter().filter(seen) {
+            let job = api.get(&JOB, &Key::namespaced(&cron.meta.namespace, &one.name)).await?;
+            if job.is_none_or(|job| job.uid() != one.uid) {
+                gone.insert(one.uid.clone());
+            }
+        }
+        Ok(gone)
+    }
+}
+
+impl Controller for CronJobs {
+    type Key = Key;
+    const NAME: &'static str = "cronjob-controller";
+
+    fn keys(&self) -> Vec<Key> {
+        self.crons.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let Some(cron) = self.crons.subject(key) else {
+            self.edits().remove(key);
+            return Ok(Next::Await);
+        };
+        let mut jobs = self.jobs.by(Index::Owner, &cron.meta.uid);
+        jobs.retain(|job| job.meta.is_controlled_by(&cron.meta.uid));
+        let gone = self.gone(&cron, &jobs, api).await?;
+        let plan = plan::plan(
+            &cron,
+            &jobs,
+            &gone,
+            self.edits().entry(key.clone()).or_default(),
+            api.now(),
+        );
+        let next = plan.next.map_or(Next::Await, Next::After);
+        Act { cron: &cron, owner: &ObjectRef::to(&*cron), api }.carry_out(plan).await?;
+        Ok(next)
+    }
+}
+
+/// Carries a plan out.
+struct Act<'a> {
+    cron: &'a CronJob,
+    owner: &'a ObjectRef,
+    api: &'a Api,
+}
+
+impl Act<'_> {
+    async fn carry_out(&self, plan: Plan) -> Result<(), Error> {
+        let Plan { mut status, replace, delete, create, news, .. } = plan;
+        for (severity, reason, message) in news {
+            self.api.report(self.owner, severity, reason, message);
+        }
+        self.delete(&replace).await?;
+        // An old Job that cannot be deleted holds up no new one.
+        let mut done = self.delete(&delete).await;
+        if let Some(due) = create {
+            done = self.create(due, &mut status).await.and(done);
+        }
+        self.write(&status).await?;
+        done
+    }
+
+    async fn delete(&self, jobs: &[Arc<Job>]) -> Result<(), Error> {
+        for job in jobs {
+            let mut options = exactly(&job.meta.uid);
+            options.propagation = Some(Propagation::Background);
+            if let Err(error) = self.api.delete(&JOB, &job.meta.key(), &options).await {
+                let message = format!("Deleted job: {error}");
+                self.api.report(self.owner, Severity::Warning, "FailedDelete", message);
+                return Err(error);
+            }
+            let message = format!("Deleted job {}", job.meta.name);
+            self.api.report(self.owner, Severity::Normal, "SuccessfulDelete", message);
+        }
+        Ok(())
+    }
+
+    async fn create(&self, due: Timestamp, status: &mut CronJobStatus) -> Result<(), Error> {
+        match self.api.create(&JOB, job_for(self.cron, self.owner, due)).await {
+            Ok(job) => {
+                let message = format!("Created job {}", job.name());
+                self.api.report(self.owner, Severity::Normal, "SuccessfulCreate", message);
+                status.active.push(Reference {
+                    name: job.name().to_owned(),
+                    uid: job.uid().to_owned(),
+                    resource_version: job.resource_version().unwrap_or(0).to_string(),
+                });
+                status.last_schedule_time = Some(due);
+                Ok(())
+            }
+            // Somebody else's, or the cache was late and the next run sees it.
+            Err(Error::Refused(status)) if status.is_already_exists() => Err(status.into()),
+            Err(error) => {
+                let message = format!("Error creating job: {error}");
+                self.api.report(self.owner, Severity::Warning, "FailedCreate", message);
+                Err(error)
+            }
+        }
+    }
+
+    async fn write(&self, status: &CronJobStatus) -> Result<(), Error> {
+        if *status == self.cron.status {
+            return Ok(());
+        }
+        let change = |object: &mut Object| {
+            if object.uid() == self.owner.uid {
+                fill_status(object, status);
+            }
+            Ok(())
+        };
+        match self.api.modify(&CRON_JOB, &self.owner.key, Part::Status, change).await {
+            Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
+            done => done.map(drop),
+        }
+    }
+}
+
+fn fill_status(object: &mut Object, status: &CronJobStatus) {
+    let namespace = object.namespace().unwrap_or("").to_owned();
+    let reference = |one: &Reference| {
+        json!({
+            "kind": JOB.kind, "apiVersion": JOB.api_version(), "namespace": namespace,
+            "name": one.name, "uid": one.uid, "resourceVersion": one.resource_version,
+        })
+    };
+    let active: Vec<Value> = status.active.iter().map(reference).collect();
+    let time = |at: Option<Timestamp>| at.map(|at| time::seconds(at).into());
+    for (field, value) in [
+        ("active", Some(Value::from(active)).filter(|_| !status.active.is_empty())),
+        ("lastScheduleTime", time(status.last_schedule_time)),
+        ("lastSuccessfulTime", time(status.last_successful_time)),
+    ] {
+        let pointer = format!("/status/{field}");
+        match value {
+            Some(value) => object.set(&pointer, value),
+            None => drop(object.remove(&pointer)),
+        }
+    }
+}
+
+/// The Job that is due at a time, as JSON.
+fn job_for(cron: &CronJob, owner: &ObjectRef, due: Timestamp) -> Value {
+    let template = &cron.spec.job_template;
+    let mut annotations = template.pointer("/metadata/annotations").cloned().unwrap_or_default();
+    if !annotations.is_object() {
+        annotations = json!({});
+    }
+    let local = due.to_zoned_datetime(zone(cron).unwrap_or(jiff::tz::TimeZone::UTC));
+    annotations[DUE] = match local.offset().is_zero() {
+        true => time::seconds(due).into(),
+        false => local.strftime("%Y-%m-%dT%H:%M:%S%:z").to_string().into(),
+    };
+    json!({
+        "apiVersion": JOB.api_version(),
+        "kind": JOB.kind,
+        "metadata": {
+            "name": plan::job_name(cron, due),
+            "namespace": cron.meta.namespace,
+            "labels": template.pointer("/metadata/labels"),
+            "annotations": annotations,
+            "ownerReferences": [owner.controller_reference()],
+        },
+        "spec": template["spec"],
+    })
+}

@@ -1,0 +1,84 @@
+//! Removes the objects of a custom resource whose definition is being deleted, then lets it go.
+
+use std::sync::Arc;
+
+use api::kinds::CUSTOM_RESOURCE_DEFINITION;
+use api::kinds::custom::FINALIZER;
+use api::{Key, Kind, Object};
+use client::condition::{Condition, set_condition};
+use client::{AnyCache, Api, Context, Controller, Error, Every, Next, Work};
+use registry::Part;
+
+/// See the module's text.
+pub(super) struct Customs {
+    definitions: Arc<dyn AnyCache>,
+    objects: Arc<Every>,
+}
+
+impl Customs {
+    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
+        let work: Work<Key> = Work::default();
+        let definitions = context.caches.any(&CUSTOM_RESOURCE_DEFINITION);
+        let queue = work.clone();
+        definitions.subscribe_meta(Box::new(move |old, new| {
+            if let Some(meta) = new.or(old) {
+                queue.add(meta.key());
+            }
+        }));
+        let (queue, known) = (work.clone(), Arc::clone(&definitions));
+        let is_custom = |kind: &Kind| kind.strategy().openapi().is_some();
+        let objects = Every::follow(context, is_custom, move |_, kind, _, new| {
+            // A definition is called like its resource.
+            let key = Key::cluster(kind.resource());
+            if new.is_none() && known.meta(&key).is_some_and(|one| one.is_deleting()) {
+                queue.add(key);
+            }
+        });
+        (Self { definitions, objects }, work)
+    }
+}
+
+impl Controller for Customs {
+    type Key = Key;
+    const NAME: &'static str = "customresourcedefinition-controller";
+
+    fn keys(&self) -> Vec<Key> {
+        self.definitions.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let Some(definition) = self.definitions.meta(key) else { return Ok(Next::Await) };
+        if !definition.is_deleting() || !definition.has_finalizer(FINALIZER) {
+            return Ok(Next::Await);
+        }
+        let kinds = self.objects.kinds();
+        // What was never served has no objects.
+        if let Some((kind, cache)) = kinds.iter().find(|(kind, _)| kind.resource() == key.name) {
+            cache.wait_for(definition.revision).await;
+            let left = cache.keys();
+            if !left.is_empty() {
+                let outcome = super::namespace::delete_each(kind, &**cache, &left, api).await;
+                explain(key, outcome.as_ref().err(), api).await?;
+                return outcome.map(|()| Next::Await);
+            }
+        }
+        super::garbage::take_off(&CUSTOM_RESOURCE_DEFINITION, &definition, FINALIZER, api).await?;
+        Ok(Next::Await)
+    }
+}
+
+/// Says on a definition why it is still there.
+async fn explain(key: &Key, failure: Option<&Error>, api: &Api) -> Result<(), Error> {
+    let (reason, message) = match failure {
+        Some(error) => ("InstanceDeletionFailed", format!("could not issue all deletes: {error}")),
+        None => ("InstanceDeletionInProgress", "CustomResource deletion is in progress".into()),
+    };
+    let what = Condition { kind: "Terminating", status: "True", reason, message: &message };
+    let set = |definition: &mut Object| {
+        if definition.is_deleting() {
+            set_condition(definition, what, api.now());
+        }
+        Ok(())
+    };
+    api.modify(&CUSTOM_RESOURCE_DEFINITION, key, Part::Status, set).await.map(drop)
+}

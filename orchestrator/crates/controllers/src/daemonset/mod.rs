@@ -1,0 +1,234 @@
+//! Keeps a pod of each DaemonSet on every node that fits.
+//!
+//! The pods are placed by the scheduler like all others; each names its node by affinity. [`plan`]
+//! holds the policy, [`failures`] keeps pods that fail at once from being replaced at once.
+
+mod failures;
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use serde_json::{Value, json};
+
+use self::failures::Failures;
+use self::plan::{Plan, Sight};
+use super::{claim, history, managed_by, pods, set_counts, work_of};
+use api::kinds::{DAEMON_SET, POD};
+use api::{Key, Object, object};
+use client::view::{
+    ControllerRevision, DaemonSet, DaemonSetStatus, NAME_FIELD, Node, ObjectRef, Pod,
+};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use registry::Part;
+
+/// Label of pods and ControllerRevisions with the hash of the template.
+const HASH_LABEL: &str = "controller-revision-hash";
+/// The number of the template, as pods say it for clients that do not know hashes.
+const GENERATION_LABEL: &str = "pod-template-generation";
+const GENERATION: &str = "deprecated.daemonset.template.generation";
+/// Taints of nodes in trouble, which drive no daemon away.
+const ENDURED: [(&str, &str); 6] = [
+    ("node.kubernetes.io/not-ready", "NoExecute"),
+    ("node.kubernetes.io/unreachable", "NoExecute"),
+    ("node.kubernetes.io/disk-pressure", "NoSchedule"),
+    ("node.kubernetes.io/memory-pressure", "NoSchedule"),
+    ("node.kubernetes.io/pid-pressure", "NoSchedule"),
+    ("node.kubernetes.io/unschedulable", "NoSchedule"),
+];
+/// Endured too by a pod that uses the node's own network.
+const NO_NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
+
+/// See the module's text.
+pub(super) struct DaemonSets {
+    sets: Cache<DaemonSet>,
+    revisions: Cache<ControllerRevision>,
+    nodes: Cache<Node>,
+    pods: Cache<Pod>,
+    failures: Mutex<Failures>,
+}
+
+impl DaemonSets {
+    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
+        let work = Work::default();
+        let this = Self {
+            sets: context.caches.get(),
+            revisions: context.caches.get(),
+            nodes: context.caches.get(),
+            pods: context.caches.get(),
+            failures: Mutex::default(),
+        };
+        this.sets.subscribe(work_of(&work));
+        this.revisions.subscribe(managed_by(&work, &DAEMON_SET, |_| Vec::new()));
+        let sets = this.sets.clone();
+        this.pods.subscribe(managed_by(&work, &DAEMON_SET, move |pod: &Pod| {
+            let selects = |set: &Arc<DaemonSet>| set.spec.selector.matches_map(&pod.meta.labels);
+            let all = sets.in_namespace(&pod.meta.namespace).into_iter().filter(selects);
+            all.map(|set| set.meta.key()).collect()
+        }));
+        let (queue, sets) = (work.clone(), this.sets.clone());
+        this.nodes.subscribe(move |change| {
+            let traits = |node: &Arc<Node>| (node.meta.labels.clone(), node.spec.taints.clone());
+            if change.old.map(traits) != change.new.map(traits) {
+                sets.keys().into_iter().for_each(|key| queue.add(key));
+            }
+        });
+        (this, work)
+    }
+}
+
+impl Controller for DaemonSets {
+    type Key = Key;
+    const NAME: &'static str = "daemonset-controller";
+
+    fn keys(&self) -> Vec<Key> {
+        self.sets.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let Some(set) = self.sets.subject(key) else { return Ok(Next::Await) };
+        let owner = ObjectRef::to(&*set);
+        if set.spec.selector.is_everything() {
+            let message =
+                "This daemon set is selecting all pods. A non-empty selector is required.";
+            api.report(&owner, Severity::Warning, "SelectingAll", message.to_owned());
+            return Ok(Next::Await);
+        }
+        // Of one that is deleted, nobody knows which pods and revisions are still there.
+        if set.meta.is_deleting() {
+            return Ok(Next::Await);
+        }
+        let revisions = history::Owner {
+            meta: &set.meta,
+            owner: &owner,
+            selector: &set.spec.selector,
+            template: &set.spec.template,
+            collisions: set.status.collision_count.unwrap_or(0),
+            hash_label: HASH_LABEL,
+        };
+        let revisions = revisions.revisions(&self.revisions, api).await?;
+        let hash = |one: &ControllerRevision| one.meta.labels.get(HASH_LABEL).cloned();
+        let present = revisions.last().and_then(|last| hash(last)).unwrap_or_default();
+
+        let all = claim::candidates(&self.pods, &set.meta);
+        let claim = claim::sort(&set.meta, &set.spec.selector, all);
+        let pods = claim::carry_out(claim, &owner, &POD, api).await?;
+        let template = template_for(&set, &present);
+        let (nodes, now) = (self.nodes.list(), api.now());
+        let plan = {
+            let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+            Sight::new(&set, &present, &template, &nodes, &pods, now).plan(&failures)
+        };
+        let next = plan.next.map_or(Next::Await, Next::After);
+        self.carry_out(plan, &set, &template, &owner, api).await?;
+
+        let used = |one: &ControllerRevision| {
+            let hash = hash(one);
+            hash.as_ref() == Some(&present)
+                || pods.iter().any(|pod| pod.meta.labels.get(HASH_LABEL) == hash.as_ref())
+        };
+        let limit = set.spec.revision_history_limit;
+        history::forget(&history::outlived(&revisions, used, limit), api).await?;
+        Ok(next)
+    }
+}
+
+impl DaemonSets {
+    async fn carry_out(
+        &self,
+        plan: Plan,
+        set: &DaemonSet,
+        template: &Value,
+        owner: &ObjectRef,
+        api: &Api,
+    ) -> Result<(), Error> {
+        for pod in &plan.ended {
+            let (node, failed) = (pod.target_node().unwrap_or(""), pod.phase == "Failed");
+            let (severity, reason, word, what) = if failed {
+                let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+                failures.count(&set.meta, node, api.now());
+                (Severity::Warning, "FailedDaemonPod", "failed", "kill")
+            } else {
+                (Severity::Normal, "SucceededDaemonPod", "succeeded", "delete")
+            };
+            let name = pod.meta.key();
+            let message =
+                format!("Found {word} daemon pod {name} on node {node}, will try to {what} it");
+            api.report(owner, severity, reason, message);
+        }
+        let pod = |nth: usize| pod_for(template, owner, &plan.create[nth]);
+        let (_, trouble) = pods::create(owner, plan.create.len(), pod, api).await;
+        let trouble = trouble.or(pods::delete(&plan.delete, owner, api).await);
+        if plan.status != set.status {
+            let change = |object: &mut Object| {
+                if object.uid() == set.meta.uid {
+                    fill_status(object, &plan.status);
+                }
+                Ok(())
+            };
+            match api.modify(&DAEMON_SET, &owner.key, Part::Status, change).await {
+                Err(Error::Refused(status)) if status.is_not_found() => {}
+                done => drop(done?),
+            }
+        }
+        trouble.map_or(Ok(()), |trouble| Err(trouble.error))
+    }
+}
+
+fn fill_status(object: &mut Object, status: &DaemonSetStatus) {
+    for (field, number) in [
+        ("currentNumberScheduled", status.current_number_scheduled),
+        ("numberMisscheduled", status.number_misscheduled),
+        ("desiredNumberScheduled", status.desired_number_scheduled),
+        ("numberReady", status.number_ready),
+        ("observedGeneration", status.observed_generation),
+    ] {
+        object.set(&format!("/status/{field}"), number);
+    }
+    let counts = [
+        ("updatedNumberScheduled", status.updated_number_scheduled),
+        ("numberAvailable", status.number_available),
+        ("numberUnavailable", status.number_unavailable),
+    ];
+    set_counts(object, &counts);
+}
+
+/// The template of the pods: that of the set, with the taints that every daemon endures.
+fn template_for(set: &DaemonSet, hash: &str) -> Value {
+    let mut template = set.spec.template.clone();
+    let generation = set.meta.annotation(GENERATION);
+    for (label, text) in [(HASH_LABEL, Some(hash)), (GENERATION_LABEL, generation)] {
+        if let Some(text) = text {
+            object::set(&mut template, &format!("/metadata/labels/{label}"), text.into());
+        }
+    }
+    let on_host = template.pointer("/spec/hostNetwork") == Some(&Value::Bool(true));
+    let given = template.pointer("/spec/tolerations").and_then(Value::as_array);
+    let mut tolerations = given.cloned().unwrap_or_default();
+    for (key, effect) in ENDURED.into_iter().chain(on_host.then_some(NO_NETWORK)) {
+        let new = json!({"key": key, "operator": "Exists", "effect": effect});
+        let same = |one: &&mut Value| {
+            ["key", "operator", "effect"].iter().all(|field| one[*field] == new[*field])
+        };
+        match tolerations.iter_mut().find(same) {
+            // Not for some time, but for ever.
+            Some(old) => *old = new,
+            None => tolerations.push(new),
+        }
+    }
+    object::set(&mut template, "/spec/tolerations", tolerations.into());
+    template
+}
+
+/// The pod for a node, as JSON.
+fn pod_for(template: &Value, owner: &ObjectRef, node: &str) -> Value {
+    let mut pod = pods::of_template(template, owner);
+    let field = json!({"key": NAME_FIELD, "operator": "In", "values": [node]});
+    object::set(
+        &mut pod,
+        "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution",
+        json!({"nodeSelectorTerms": [{"matchFields": [field]}]}),
+    );
+    pod
+}

@@ -1,0 +1,91 @@
+//! What every namespace has: the ServiceAccount `default` and the ConfigMap `kube-root-ca.crt`.
+//! Removed or edited, they come back; a namespace that ends gets nothing new.
+
+use serde_json::json;
+
+use api::kinds::{CONFIG_MAP, SERVICE_ACCOUNT};
+use api::{Key, Kind, Object};
+use client::view::{Meta, Namespace};
+use client::{Api, Cache, Context, Controller, Error, Next, Work};
+use registry::Part;
+
+const ACCOUNT: &str = "default";
+const ROOT_CA: &str = "kube-root-ca.crt";
+
+/// See the module's text.
+pub(super) struct Defaults {
+    namespaces: Cache<Namespace>,
+    root_ca: String,
+}
+
+impl Defaults {
+    pub(super) fn new(context: &Context, root_ca: String) -> (Self, Work<Key>) {
+        let work = Work::default();
+        let namespaces: Cache<Namespace> = context.caches.get();
+        namespaces.subscribe(super::work_of(&work));
+        let watched: [(&'static Kind, &str); 2] =
+            [(&SERVICE_ACCOUNT, ACCOUNT), (&CONFIG_MAP, ROOT_CA)];
+        for (kind, name) in watched {
+            let queue = work.clone();
+            context.caches.any(kind).subscribe_meta(Box::new(move |old, _new| {
+                // Its making needs no look: only we make it.
+                if let Some(meta) = old.filter(|meta: &&Meta| meta.name == name) {
+                    queue.add(Key::cluster(&meta.namespace));
+                }
+            }));
+        }
+        (Self { namespaces, root_ca }, work)
+    }
+}
+
+impl Controller for Defaults {
+    type Key = Key;
+    const NAME: &'static str = "namespace-defaults-controller";
+
+    fn keys(&self) -> Vec<Key> {
+        self.namespaces.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let ending = |one: &Namespace| one.meta.is_deleting();
+        if self.namespaces.get(key).is_none_or(|namespace| ending(&namespace)) {
+            return Ok(Next::Await);
+        }
+        // A quota may refuse either.
+        let account = ensure_account(&Key::namespaced(&key.name, ACCOUNT), api).await;
+        self.publish_root_ca(&Key::namespaced(&key.name, ROOT_CA), api).await?;
+        account.map(|()| Next::Await)
+    }
+}
+
+async fn ensure_account(key: &Key, api: &Api) -> Result<(), Error> {
+    if api.get(&SERVICE_ACCOUNT, key).await?.is_none() {
+        api.create(&SERVICE_ACCOUNT, Object::new(&SERVICE_ACCOUNT, key).into_value()).await?;
+    }
+    Ok(())
+}
+
+impl Defaults {
+    async fn publish_root_ca(&self, key: &Key, api: &Api) -> Result<(), Error> {
+        let fill = |map: &mut Object| {
+            map.set("/data", json!({"ca.crt": self.root_ca}));
+            if map.annotation(DESCRIBED).is_none_or(str::is_empty) {
+                map.set_annotation(DESCRIBED, DESCRIPTION);
+            }
+            Ok(())
+        };
+        match api.modify(&CONFIG_MAP, key, Part::Main, fill).await {
+            Err(Error::Refused(status)) if status.is_not_found() => {
+                let mut map = Object::new(&CONFIG_MAP, key);
+                fill(&mut map)?;
+                api.create(&CONFIG_MAP, map.into_value()).await.map(drop)
+            }
+            done => done.map(drop),
+        }
+    }
+}
+
+const DESCRIBED: &str = "kubernetes.io/description";
+const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when \
+using internal endpoints such as the internal service IP or kubernetes.default.svc. No other usage \
+is guaranteed across distributions of Kubernetes clusters.";

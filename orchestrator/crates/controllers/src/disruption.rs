@@ -1,0 +1,260 @@
+//! The status of PodDisruptionBudgets: how many of their pods may be evicted now. And the
+//! `DisruptionTarget` condition of pods that were not deleted after all.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use serde_json::json;
+
+use super::{count, work_of};
+use api::kinds::{DEPLOYMENT, REPLICA_SET};
+use api::{Key, Object, time};
+use client::condition::{Condition, set_budget_condition, set_pod_condition};
+use client::view::{ObjectRef, Pod, PodDisruptionBudget, Share};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use registry::Part;
+
+/// A pod that is still there so long after its eviction was granted will stay.
+const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
+/// How soon a budget is looked at again that waits for that, or cannot be computed.
+const RECHECK: Duration = Duration::from_secs(10);
+const UNMANAGED: &str = "Pods selected by this PodDisruptionBudget were found to be unmanaged. As a \
+    result, the status of the PDB cannot be calculated correctly, which may result in undefined \
+    behavior. To account for these pods please set \".spec.minAvailable\" field of the PDB to an \
+    integer value.";
+
+/// See the module's text.
+pub(super) struct Disruptions {
+    budgets: Cache<PodDisruptionBudget>,
+    pods: Cache<Pod>,
+}
+
+impl Disruptions {
+    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
+        let (work, this) =
+            (Work::default(), Self { budgets: context.caches.get(), pods: context.caches.get() });
+        this.budgets.subscribe(work_of(&work));
+        let (queue, budgets) = (work.clone(), this.budgets.clone());
+        this.pods.subscribe(move |change| {
+            for budget in budgets.in_namespace(&change.latest().meta.namespace) {
+                if change.sides().any(|pod| budget.selects(&pod.meta)) {
+                    queue.add(budget.meta.key());
+                }
+            }
+        });
+        (this, work)
+    }
+}
+
+impl Controller for Disruptions {
+    type Key = Key;
+    const NAME: &'static str = "disruption-controller";
+
+    fn keys(&self) -> Vec<Key> {
+        self.budgets.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let Some(budget) = self.budgets.subject(key) else { return Ok(Next::Await) };
+        self.pods.wait_for(budget.meta.revision).await;
+        let mut pods = self.pods.in_namespace(&budget.meta.namespace);
+        pods.retain(|pod| budget.selects(&pod.meta));
+        let say = |severity, reason: &str, message: &str| {
+            api.report(&ObjectRef::to(&*budget), severity, reason, message.to_owned());
+        };
+        if pods.is_empty() {
+            say(Severity::Normal, "NoPods", "No matching pods found");
+        }
+        let expected = match (&budget.spec.max_unavailable, &budget.spec.min_available) {
+            (None, None) => Ok(0),
+            (None, Some(Share::Count(_))) => Ok(count(pods.len())),
+            _ => {
+                if pods.iter().any(|pod| pod.meta.controller().is_none()) {
+                    say(Severity::Warning, "UnmanagedPods", UNMANAGED);
+                }
+                replicas(&pods, api).await.map_err(|error| error.to_string())
+            }
+        };
+        if let Err(why) = &expected {
+            let message = format!("Failed to calculate the number of expected pods: {why}");
+            say(Severity::Warning, "CalculateExpectedPodCountFailed", &message);
+        }
+        let now = api.now();
+        let write = |stored: &mut Object| match &expected {
+            Ok(expected) => report(stored, &budget, &pods, *expected, now),
+            Err(why) => set_budget_condition(stored, Err(why), now),
+        };
+        api.update(&*budget, Part::Status, write).await?;
+        let settled = expected.is_ok() && budget.status.disrupted_pods.is_empty();
+        Ok(if settled { Next::Await } else { Next::After(RECHECK) })
+    }
+}
+
+/// How many pods the controllers of these want together. A ReplicaSet counts as its Deployment.
+async fn replicas(pods: &[Arc<Pod>], api: &Api) -> Result<i64, Error> {
+    let kinds = api.context().registry.catalog().now();
+    let (mut seen, mut wanted) = (BTreeSet::new(), BTreeMap::new());
+    for pod in pods {
+        let Some(owner) = pod.meta.controller().filter(|owner| seen.insert(&owner.uid)) else {
+            continue;
+        };
+        let unknown =
+            || Error::Malformed(format!("found no controllers for pod {:?}", pod.meta.name));
+        let beside = |name: &str| Key::namespaced(&pod.meta.namespace, name);
+        let kind = kinds.of(&owner.api_version, &owner.kind).ok_or_else(unknown)?;
+        if kind.subresource("scale").is_none() {
+            let why = format!("{} does not implement the scale subresource", kind.resource());
+            return Err(Error::Malformed(why));
+        }
+        let found = api.get(kind, &beside(&owner.name)).await?;
+        let mut found = found.filter(|found| found.uid() == owner.uid).ok_or_else(unknown)?;
+        if let Some(above) = found
+            .controller()
+            .filter(|above| kind == &*REPLICA_SET && above.kind == DEPLOYMENT.kind)
+        {
+            let deployment = api.get(&DEPLOYMENT, &beside(above.name)).await?;
+            found = deployment.filter(|one| one.uid() == above.uid).ok_or_else(unknown)?;
+        }
+        wanted.insert(found.uid().to_owned(), found.int(kind.strategy().replicas().0).unwrap_or(0));
+    }
+    Ok(wanted.values().sum())
+}
+
+/// The policy. A pod whose eviction is granted counts as gone before it is seen to go.
+fn report(
+    stored: &mut Object,
+    budget: &PodDisruptionBudget,
+    pods: &[Arc<Pod>],
+    expected: i64,
+    now: Timestamp,
+) {
+    let desired = match (&budget.spec.max_unavailable, &budget.spec.min_available) {
+        (Some(away), _) => (expected - away.of(expected, true)).max(0),
+        (None, there) => there.as_ref().map_or(0, |there| there.of(expected, true)),
+    };
+    let recent =
+        |at: &&String| time::parse(at).is_some_and(|at| now.duration_since(at) < DELETION_TIMEOUT);
+    let (mut healthy, mut disrupted) = (0, BTreeMap::new());
+    for pod in pods.iter().filter(|pod| !pod.meta.is_deleting()) {
+        match budget.status.disrupted_pods.get(&pod.meta.name).filter(recent) {
+            Some(at) => drop(disrupted.insert(&pod.meta.name, at)),
+            None => healthy += i64::from(pod.is_ready()),
+        }
+    }
+    stored.set("/status/observedGeneration", budget.meta.generation);
+    stored.set("/status/expectedPods", expected);
+    stored.set("/status/desiredHealthy", desired);
+    stored.set("/status/currentHealthy", healthy);
+    stored.remove("/status/disruptedPods");
+    if !disrupted.is_empty() {
+        stored.set("/status/disruptedPods", json!(disrupted));
+    }
+    set_budget_condition(
+        stored,
+        Ok(if expected > 0 { (healthy - desired).max(0) } else { 0 }),
+        now,
+    );
+}
+
+/// Resets the condition of a pod whose disruptor died before it could delete it. A Job's failure
+/// policy would otherwise take the pod's own failure for a disruption.
+pub(super) struct StaleTargets(Cache<Pod>);
+
+impl StaleTargets {
+    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
+        let (work, this) = (Work::default(), Self(context.caches.get()));
+        let queue = work.clone();
+        this.0.subscribe(move |change| {
+            if change.new.is_some_and(|pod| targeted_at(pod).is_some()) {
+                queue.add(change.key.clone());
+            }
+        });
+        (this, work)
+    }
+}
+
+fn targeted_at(pod: &Pod) -> Option<Timestamp> {
+    let target = pod.condition("DisruptionTarget")?;
+    let awaits_deletion =
+        pod.is_active() && target.is_true() && target.reason != "TerminationByKubelet";
+    awaits_deletion.then(|| target.transition.unwrap_or_default())
+}
+
+impl Controller for StaleTargets {
+    type Key = Key;
+    const NAME: &'static str = Disruptions::NAME;
+
+    fn keys(&self) -> Vec<Key> {
+        let all = self.0.list().into_iter();
+        all.filter(|pod| targeted_at(pod).is_some()).map(|pod| pod.meta.key()).collect()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let Some(pod) = self.0.subject(key) else { return Ok(Next::Await) };
+        let (Some(at), now) = (targeted_at(&pod), api.now()) else { return Ok(Next::Await) };
+        if let Ok(left) = Duration::try_from(DELETION_TIMEOUT - now.duration_since(at)) {
+            return Ok(Next::After(left));
+        }
+        let stays =
+            Condition { kind: "DisruptionTarget", status: "False", reason: "", message: "" };
+        api.update(&*pod, Part::Status, |stored| set_pod_condition(stored, stays, now)).await?;
+        Ok(Next::Await)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::dice::Dice;
+    use super::*;
+    use client::disruption::take;
+
+    /// Goal: evictions never leave fewer pods than the budget asks for. Grants, the deletions that follow
+    /// them, new pods, and the controller's reads and writes are interleaved at random.
+    #[test]
+    fn a_budget_is_never_broken() {
+        let (now, mut evicted) = (Timestamp::UNIX_EPOCH, 0);
+        let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+        let pod = |nth: usize| -> Arc<Pod> {
+            let pod = json!({"metadata": {"name": format!("p{nth}")}, "status": status});
+            Arc::new(serde_json::from_value(pod).expect("a pod"))
+        };
+        for seed in 0..90 {
+            let mut dice = Dice::new(seed);
+            let specs = [
+                json!({"minAvailable": 3}),
+                json!({"minAvailable": "50%"}),
+                json!({"maxUnavailable": 2}),
+            ];
+            let budget = json!({"metadata": {"generation": 1}, "spec": specs[dice.roll(3)]});
+            let mut stored = Object::from_value(budget).expect("an object");
+            let mut pods: Vec<_> = (0..5).map(pod).collect();
+            let (mut granted, mut read) = (Vec::new(), None);
+            for step in 5..200 {
+                let name = pods[dice.roll(pods.len())].meta.name.clone();
+                match dice.roll(6) {
+                    0 | 1 if take(&mut stored, &name, now).is_ok() => {
+                        granted.push(name);
+                        // The controller's compare-and-swap will fail.
+                        read = None;
+                    }
+                    2 if granted.contains(&name) => {
+                        pods.retain(|pod| pod.meta.name != name);
+                        evicted += 1;
+                    }
+                    3 if pods.len() < 5 => pods.push(pod(step)),
+                    4 => read = Some((stored.typed().expect("a budget"), pods.clone())),
+                    5 => read
+                        .take()
+                        .into_iter()
+                        .for_each(|(budget, pods)| report(&mut stored, &budget, &pods, 5, now)),
+                    _ => {}
+                }
+                let staying = pods.iter().filter(|pod| !granted.contains(&pod.meta.name));
+                assert!(staying.count() >= 3, "seed {seed}, step {step}");
+            }
+        }
+        assert!(evicted > 200, "only {evicted} evictions");
+    }
+}

@@ -1,0 +1,154 @@
+//! Takes pods off nodes whose taints they do not tolerate.
+//!
+//! A `NoExecute` taint removes the pods that do not tolerate it: at once, or when the
+//! `tolerationSeconds` of the first matching toleration is over, counted from when pod and taint met.
+//! A taint that goes before that takes the threat with it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use jiff::Timestamp;
+
+use super::work_of;
+use api::Key;
+use client::condition::Condition;
+use client::view::{Effect, Index, Node, ObjectRef, Pod, Taint};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+
+/// See the module's text.
+pub(super) struct Evictions {
+    pods: Cache<Pod>,
+    /// The `NoExecute` taints by node. One without a time, as kubectl sets it, has that of its first sight.
+    taints: Arc<Mutex<BTreeMap<String, Vec<Taint>>>>,
+}
+
+impl Evictions {
+    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
+        let work = Work::default();
+        let this = Self { pods: context.caches.get(), taints: Arc::default() };
+        this.pods.subscribe(work_of(&work));
+        let (queue, pods, taints) = (work.clone(), this.pods.clone(), Arc::clone(&this.taints));
+        context.caches.get::<Node>().subscribe(move |change| {
+            let mut taints = taints.lock().unwrap_or_else(PoisonError::into_inner);
+            let old = taints.remove(&change.key.name).unwrap_or_default();
+            let mut new: Vec<Taint> = change
+                .new
+                .iter()
+                .flat_map(|node| &node.spec.taints)
+                .filter(hard)
+                .cloned()
+                .collect();
+            for taint in &mut new {
+                let seen =
+                    old.iter().find(|one| one.key == taint.key).and_then(|one| one.time_added);
+                taint.time_added.get_or_insert_with(|| seen.unwrap_or_else(Timestamp::now));
+            }
+            if old != new {
+                let pods = pods.by(Index::Node, &change.key.name);
+                pods.iter().for_each(|pod| queue.add(pod.meta.key()));
+            }
+            if !new.is_empty() {
+                taints.insert(change.key.name.clone(), new);
+            }
+        });
+        (this, work)
+    }
+}
+
+fn hard(taint: &&Taint) -> bool {
+    taint.effect == Effect::NoExecute
+}
+
+impl Controller for Evictions {
+    type Key = Key;
+    const NAME: &'static str = "taint-eviction-controller";
+
+    fn keys(&self) -> Vec<Key> {
+        self.pods.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let Some(pod) = self.pods.get(key).filter(|pod| !pod.node.is_empty()) else {
+            return Ok(Next::Await);
+        };
+        // Nobody knows what a malformed pod endures.
+        if pod.meta.is_deleting() || pod.meta.malformed.is_some() {
+            return Ok(Next::Await);
+        }
+        let now = api.now();
+        let taints =
+            self.taints.lock().unwrap_or_else(PoisonError::into_inner).get(&pod.node).cloned();
+        match endures_until(&pod, &taints.unwrap_or_default(), now) {
+            None => Ok(Next::Await),
+            Some(until) if until > now => {
+                let left = u64::try_from(until.as_second() - now.as_second()).unwrap_or(0);
+                Ok(Next::After(Duration::from_secs(left.max(1))))
+            }
+            Some(_) => {
+                let about = ObjectRef::to(&*pod);
+                let message = format!("Marking for deletion Pod {key}");
+                api.report(&about, Severity::Normal, "TaintManagerEviction", message);
+                let why = Condition {
+                    kind: "DisruptionTarget",
+                    status: "True",
+                    reason: "DeletionByTaintManager",
+                    message: "Taint manager: deleting due to NoExecute taint",
+                };
+                api.disrupt(&pod, why, None).await?;
+                Ok(Next::Await)
+            }
+        }
+    }
+}
+
+/// Until when a pod endures a node's taints; `None` is for ever.
+fn endures_until(pod: &Pod, taints: &[Taint], now: Timestamp) -> Option<Timestamp> {
+    let bound = pod.condition("PodScheduled").and_then(|one| one.transition).or(pod.meta.created);
+    let until = |taint: &Taint| {
+        let since = taint.time_added.max(bound).unwrap_or(now);
+        let Some(first) = pod.tolerations.iter().find(|one| one.tolerates(taint)) else {
+            return Some(Timestamp::MIN);
+        };
+        let seconds = first.toleration_seconds?.max(0);
+        Some(
+            Timestamp::from_second(since.as_second().saturating_add(seconds))
+                .unwrap_or(Timestamp::MAX),
+        )
+    };
+    taints.iter().filter(hard).filter_map(until).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn until(tolerations: serde_json::Value) -> Option<i64> {
+        let pod: Pod = serde_json::from_value(json!({
+            "metadata": {"name": "p"}, "spec": {"tolerations": tolerations},
+        }))
+        .expect("a valid pod");
+        let taints: Vec<Taint> = serde_json::from_value(json!([
+            {"key": "gone", "effect": "NoExecute", "timeAdded": "1970-01-01T00:01:40Z"},
+            {"key": "full", "effect": "NoSchedule"},
+        ]))
+        .expect("valid taints");
+        let now = Timestamp::from_second(150).expect("a valid time");
+        endures_until(&pod, &taints, now).map(Timestamp::as_second)
+    }
+
+    #[test]
+    fn the_first_matching_toleration_counts_from_when_the_taint_was_set() {
+        let exists = |seconds: Option<i64>| {
+            json!({"key": "gone", "operator": "Exists", "effect": "NoExecute",
+                   "tolerationSeconds": seconds})
+        };
+        assert_eq!(until(json!([exists(None)])), None);
+        assert_eq!(until(json!([exists(Some(300))])), Some(400));
+        assert_eq!(until(json!([exists(Some(300)), exists(Some(60)), exists(None)])), Some(400));
+        assert_eq!(until(json!([exists(None), exists(Some(60))])), None);
+        assert_eq!(until(json!([exists(Some(-5))])), Some(100));
+        assert_eq!(until(json!([])), Some(Timestamp::MIN.as_second()));
+    }
+}

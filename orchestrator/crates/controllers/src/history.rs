@@ -1,0 +1,204 @@
+//! The templates that a StatefulSet or DaemonSet has had, each in a ControllerRevision.
+//!
+//! The one with the highest number is the present. When an older template comes back, so does its
+//! revision, under a new number. The data is a patch that brings the template back to its owner, which
+//! is what `kubectl rollout undo` does.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use super::{claim, template};
+use api::kinds::CONTROLLER_REVISION;
+use api::{Key, LabelSelector, Object};
+use client::api::exactly;
+use client::view::{ControllerRevision, Meta, ObjectRef};
+use client::{Api, Cache, Error};
+use registry::Part;
+
+/// The hash in the name leaves so much room.
+const PREFIX_BYTES_MAX: usize = 223;
+
+/// Whose templates, and what the present one is.
+pub(super) struct Owner<'a> {
+    pub(super) meta: &'a Meta,
+    pub(super) owner: &'a ObjectRef,
+    pub(super) selector: &'a LabelSelector,
+    pub(super) template: &'a Value,
+    /// How often a name was taken.
+    pub(super) collisions: i64,
+    /// Label of a revision with its hash.
+    pub(super) hash_label: &'static str,
+}
+
+/// What is to be done so that the present template has the highest number.
+#[derive(Debug)]
+enum Step {
+    /// It has.
+    Stands,
+    /// It was there before.
+    Renumber(Arc<ControllerRevision>, i64),
+    /// It is new.
+    Create(i64),
+}
+
+fn step(revisions: &[Arc<ControllerRevision>], present: &Value) -> Step {
+    let next = revisions.last().map_or(1, |last| last.revision + 1);
+    let same = revisions.iter().rev().find(|one| template::same(&template_of(one), present));
+    match same {
+        Some(one) if one.revision + 1 == next => Step::Stands,
+        Some(one) => Step::Renumber(Arc::clone(one), next),
+        None => Step::Create(next),
+    }
+}
+
+/// The template that a revision brings back.
+pub(super) fn template_of(revision: &ControllerRevision) -> Value {
+    let mut template = revision.data.pointer("/spec/template").cloned().unwrap_or_default();
+    if let Some(fields) = template.as_object_mut() {
+        fields.remove("$patch");
+    }
+    template
+}
+
+/// Those that nobody needs any more: the oldest of what is not in use, beyond a limit.
+pub(super) fn outlived(
+    revisions: &[Arc<ControllerRevision>],
+    in_use: impl Fn(&ControllerRevision) -> bool,
+    limit: i64,
+) -> Vec<Arc<ControllerRevision>> {
+    let Ok(limit) = usize::try_from(limit) else { return Vec::new() };
+    let mut idle: Vec<_> = revisions.iter().filter(|one| !in_use(one)).cloned().collect();
+    idle.truncate(idle.len().saturating_sub(limit));
+    idle
+}
+
+impl Owner<'_> {
+    /// The revisions so far and that of the present template, in the order of their numbers.
+    pub(super) async fn revisions(
+        &self,
+        cache: &Cache<ControllerRevision>,
+        api: &Api,
+    ) -> Result<Vec<Arc<ControllerRevision>>, Error> {
+        let all = claim::candidates(cache, self.meta);
+        let claim = claim::sort(self.meta, self.selector, all);
+        let mut all = claim::carry_out(claim, self.owner, &CONTROLLER_REVISION, api).await?;
+        let order =
+            |one: &Arc<ControllerRevision>| (one.revision, one.meta.created, one.meta.name.clone());
+        all.sort_by_cached_key(order);
+        let present = match step(&all, self.template) {
+            Step::Stands => return Ok(all),
+            Step::Renumber(old, number) => {
+                all.retain(|one| !Arc::ptr_eq(one, &old));
+                let renumber = |object: &mut Object| {
+                    if object.uid() == old.meta.uid {
+                        object.set("/revision", number);
+                    }
+                    Ok(())
+                };
+                let key = old.meta.key();
+                api.modify(&CONTROLLER_REVISION, &key, Part::Main, renumber).await?
+            }
+            Step::Create(number) => self.create(number, api).await?,
+        };
+        let present = present.typed().map_err(|error| Error::Malformed(error.to_string()))?;
+        all.push(Arc::new(present));
+        Ok(all)
+    }
+
+    async fn create(&self, number: i64, api: &Api) -> Result<Object, Error> {
+        let revision = self.revision(number);
+        let name = revision["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+        match api.create(&CONTROLLER_REVISION, revision).await {
+            Err(Error::Refused(status)) if status.is_already_exists() => {
+                let key = Key::namespaced(&self.meta.namespace, name);
+                let taken = api.get(&CONTROLLER_REVISION, &key).await?;
+                // If it is our own, the cache was late and the next run sees it.
+                let ours = |taken: &Object| {
+                    let same = taken.typed().is_ok_and(|one: ControllerRevision| {
+                        template::same(&template_of(&one), self.template)
+                    });
+                    same && taken.controller().is_some_and(|one| one.uid == self.owner.uid)
+                };
+                if taken.is_some_and(|taken| !ours(&taken)) {
+                    template::count_collision(self.owner, self.collisions, api).await?;
+                }
+                Err(status.into())
+            }
+            done => done,
+        }
+    }
+
+    fn revision(&self, number: i64) -> Value {
+        let hash = template::hash(self.template, self.collisions);
+        let mut prefix = self.meta.name.as_str();
+        prefix = &prefix[..prefix.len().min(PREFIX_BYTES_MAX)];
+        let labels = self.template.pointer("/metadata/labels").cloned().unwrap_or_default();
+        let mut labels: BTreeMap<String, Value> =
+            serde_json::from_value(labels).unwrap_or_default();
+        labels.insert(self.hash_label.to_owned(), hash.as_str().into());
+        let mut patch = self.template.clone();
+        patch["$patch"] = "replace".into();
+        json!({
+            "apiVersion": CONTROLLER_REVISION.api_version(),
+            "kind": CONTROLLER_REVISION.kind,
+            "metadata": {
+                "name": format!("{prefix}-{hash}"),
+                "namespace": self.meta.namespace,
+                "labels": labels,
+                "annotations": self.meta.annotations,
+                "ownerReferences": [self.owner.controller_reference()],
+            },
+            "data": {"spec": {"template": patch}},
+            "revision": number,
+        })
+    }
+}
+
+/// Deletes revisions.
+pub(super) async fn forget(revisions: &[Arc<ControllerRevision>], api: &Api) -> Result<(), Error> {
+    for one in revisions {
+        api.delete(&CONTROLLER_REVISION, &one.meta.key(), &exactly(&one.meta.uid)).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn template(image: &str) -> Value {
+        json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": image}]}})
+    }
+
+    fn revision(number: i64, image: &str) -> Arc<ControllerRevision> {
+        let mut patch = template(image);
+        patch["$patch"] = "replace".into();
+        let value = json!({
+            "metadata": {"name": image}, "revision": number, "data": {"spec": {"template": patch}},
+        });
+        Arc::new(serde_json::from_value(value).expect("a valid revision"))
+    }
+
+    #[test]
+    fn a_template_that_comes_back_is_the_latest_again() {
+        let all = [revision(1, "a"), revision(2, "b"), revision(4, "c")];
+        assert!(matches!(step(&[], &template("a")), Step::Create(1)));
+        assert!(matches!(step(&all, &template("c")), Step::Stands));
+        assert!(matches!(step(&all, &template("a")), Step::Renumber(one, 5) if one.revision == 1));
+        assert!(matches!(step(&all, &template("d")), Step::Create(5)));
+    }
+
+    #[test]
+    fn the_oldest_idle_ones_are_forgotten() {
+        let all: Vec<_> = (1..=5).map(|nth| revision(nth, &format!("v{nth}"))).collect();
+        let numbers = |limit: i64| {
+            let gone = outlived(&all, |one| matches!(one.revision, 1 | 5), limit);
+            gone.iter().map(|one| one.revision).collect::<Vec<_>>()
+        };
+        assert_eq!(numbers(1), [2, 3]);
+        assert_eq!(numbers(0), [2, 3, 4]);
+        assert!(numbers(3).is_empty() && numbers(-1).is_empty());
+    }
+}

@@ -1,0 +1,86 @@
+//! Shows the allocator's state in the API: an IPAddress for each Service's address, and the default
+//! ServiceCIDR as ready. The allocation itself is a claim in the Service's own transaction.
+
+use std::sync::Arc;
+
+use serde_json::json;
+
+use api::kinds::{IP_ADDRESS, SERVICE_CIDR};
+use api::{Key, Object};
+use client::api::exactly;
+use client::condition::{Condition, set_condition};
+use client::view::{Index, Service, View as _};
+use client::{AnyCache, Api, Cache, Context, Controller, Error, Next, Work};
+use registry::Part;
+
+const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
+const MANAGER: &str = "ipallocator.k8s.io";
+const DEFAULT_RANGE: &str = "kubernetes";
+
+/// Its keys are addresses, and the name of the default range.
+pub(super) struct IpAddresses {
+    services: Cache<Service>,
+    addresses: Arc<dyn AnyCache>,
+    ranges: Arc<dyn AnyCache>,
+}
+
+impl IpAddresses {
+    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
+        let (caches, work) = (&context.caches, Work::default());
+        let (addresses, ranges) = (caches.any(&IP_ADDRESS), caches.any(&SERVICE_CIDR));
+        super::follow(&*addresses, &work);
+        super::follow(&*ranges, &work);
+        let (services, queue) = (caches.get::<Service>(), work.clone());
+        services.subscribe(move |change| {
+            for service in change.sides() {
+                service.index(&mut |_, address| queue.add(Key::cluster(address)));
+            }
+        });
+        (Self { services, addresses, ranges }, work)
+    }
+}
+
+impl Controller for IpAddresses {
+    type Key = Key;
+    const NAME: &'static str = "ipallocator-repair-controller";
+
+    fn keys(&self) -> Vec<Key> {
+        self.addresses.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        if key.name == DEFAULT_RANGE && self.ranges.meta(key).is_some() {
+            let message = "Kubernetes default Service CIDR is ready";
+            let ready = Condition { kind: "Ready", status: "True", reason: "", message };
+            let set = |range: &mut Object| {
+                if range.condition(ready.kind).is_none() {
+                    set_condition(range, ready, api.now());
+                }
+                Ok(())
+            };
+            return api.modify(&SERVICE_CIDR, key, Part::Status, set).await.map(|_| Next::Await);
+        }
+        let service = self.services.by(Index::Address, &key.name).pop();
+        match (api.get(&IP_ADDRESS, key).await?, service) {
+            (None, Some(service)) => {
+                let (mut address, meta) = (Object::new(&IP_ADDRESS, key), &service.meta);
+                let family = if key.name.contains(':') { "IPv6" } else { "IPv4" };
+                address.set_label("ipaddress.kubernetes.io/ip-family", family);
+                address.set_label(MANAGED_BY, MANAGER);
+                let parent =
+                    json!({"resource": "services", "namespace": meta.namespace, "name": meta.name});
+                address.set("/spec/parentRef", parent);
+                api.create(&IP_ADDRESS, address.into_value()).await?;
+            }
+            (Some(address), service) if address.label(MANAGED_BY) == Some(MANAGER) => {
+                let part = |name| address.text(&format!("/spec/parentRef/{name}")).unwrap_or("");
+                let parent = Key::namespaced(part("namespace"), part("name"));
+                if service.is_none_or(|service| service.meta.key() != parent) {
+                    api.delete(&IP_ADDRESS, key, &exactly(address.uid())).await?;
+                }
+            }
+            _ => {}
+        }
+        Ok(Next::Await)
+    }
+}

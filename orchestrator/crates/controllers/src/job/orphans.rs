@@ -1,0 +1,72 @@
+//! Lets go of pods that wait to be counted by a Job that is gone, has ended, or is not theirs.
+
+use std::sync::Arc;
+
+use super::{FINALIZER, release};
+use api::Key;
+use api::kinds::JOB;
+use client::view::{Index, Job, Pod};
+use client::{Api, Cache, Context, Controller, Error, Next, Work};
+
+/// See the module's text.
+pub(in super::super) struct Orphans {
+    jobs: Cache<Job>,
+    pods: Cache<Pod>,
+}
+
+impl Orphans {
+    pub(in super::super) fn new(context: &Context) -> (Self, Work<Key>) {
+        let work = Work::default();
+        let this = Self { jobs: context.caches.get(), pods: context.caches.get() };
+        let (queue, jobs) = (work.clone(), this.jobs.clone());
+        this.pods.subscribe(move |change| {
+            if change.new.is_some_and(|pod| waits_in_vain(&jobs, pod)) {
+                queue.add(change.key.clone());
+            }
+        });
+        let (queue, pods) = (work.clone(), this.pods.clone());
+        this.jobs.subscribe(move |change| {
+            if change.new.is_none_or(|job| job.end().is_some()) {
+                let all = pods.by(Index::Owner, &change.latest().meta.uid);
+                let held = all.iter().filter(|pod| pod.meta.has_finalizer(FINALIZER));
+                held.for_each(|pod| queue.add(pod.meta.key()));
+            }
+        });
+        (this, work)
+    }
+}
+
+fn waits_in_vain(jobs: &Cache<Job>, pod: &Pod) -> bool {
+    let counts = |name: &str, uid: &str| {
+        let job = jobs.get(&Key::namespaced(&pod.meta.namespace, name));
+        job.filter(|job| job.meta.uid == uid)
+            .is_some_and(|job| job.is_managed_elsewhere() || job.end().is_none())
+    };
+    pod.meta.has_finalizer(FINALIZER)
+        && match pod.meta.controller() {
+            Some(owner) if owner.kind == JOB.kind && owner.api_version == JOB.api_version() => {
+                !counts(&owner.name, &owner.uid)
+            }
+            // Somebody else's pods are somebody else's to count.
+            Some(_) => false,
+            None => true,
+        }
+}
+
+impl Controller for Orphans {
+    type Key = Key;
+    const NAME: &'static str = "job-orphan-controller";
+
+    fn keys(&self) -> Vec<Key> {
+        let all = self.pods.list().into_iter();
+        all.filter(|pod| waits_in_vain(&self.jobs, pod)).map(|pod| pod.meta.key()).collect()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let pod: Option<Arc<Pod>> = self.pods.get(key);
+        if let Some(pod) = pod.filter(|pod| waits_in_vain(&self.jobs, pod)) {
+            release(&[pod], api).await?;
+        }
+        Ok(Next::Await)
+    }
+}

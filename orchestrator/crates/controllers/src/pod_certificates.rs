@@ -1,0 +1,37 @@
+//! Deletes PodCertificateRequests after a quarter of an hour: the kubelet has its answer, or asks again.
+
+use std::sync::Arc;
+
+use jiff::SignedDuration;
+
+use api::Key;
+use api::kinds::POD_CERTIFICATE_REQUEST;
+use client::api::exactly;
+use client::{AnyCache, Api, Context, Controller, Error, Next, Work};
+
+const KEPT: SignedDuration = SignedDuration::from_mins(15);
+
+/// See the module's text. The periodic resync is all that it needs.
+pub(super) struct Cleaner(Arc<dyn AnyCache>);
+
+impl Cleaner {
+    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
+        (Self(context.caches.any(&POD_CERTIFICATE_REQUEST)), Work::default())
+    }
+}
+
+impl Controller for Cleaner {
+    type Key = Key;
+    const NAME: &'static str = "podcertificaterequestcleaner";
+
+    fn keys(&self) -> Vec<Key> {
+        self.0.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        if let Some(old) = self.0.meta(key).filter(|meta| meta.created < Some(api.now() - KEPT)) {
+            api.delete(&POD_CERTIFICATE_REQUEST, key, &exactly(&old.uid)).await?;
+        }
+        Ok(Next::Await)
+    }
+}

@@ -1,0 +1,176 @@
+//! Removes the pods that no kubelet will remove.
+//!
+//! | pod | when |
+//! |---|---|
+//! | on a node that does not exist | after 40 s, in which the node may come (back) |
+//! | terminating, on no node or on one that is not ready and tainted `out-of-service` | at once |
+//! | terminated | the oldest, when there are more than 12,500 |
+//!
+//! Each is marked Failed first: a Job counts its pod, and lets it go, only when it has ended.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use api::kinds::{NODE, POD};
+use api::{Key, Object};
+use client::api::exactly;
+use client::condition::{Condition, set_pod_condition};
+use client::view::{Index, Node, Pod};
+use client::{Api, Cache, Context, Controller, Error, Next, Work};
+use registry::Part;
+
+const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+const TERMINATED_MAX: usize = 12_500;
+/// Pods that end within this time are counted together.
+const GATHER: Duration = Duration::from_secs(20);
+
+/// What a run looks at.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Task {
+    Node(String),
+    Unscheduled(Key),
+    Terminated,
+}
+
+/// See the module's text.
+pub(super) struct PodGc {
+    pods: Cache<Pod>,
+    nodes: Cache<Node>,
+    /// Since when a node with pods is missing.
+    missing: Mutex<BTreeMap<String, Instant>>,
+    quarantine: Duration,
+}
+
+impl PodGc {
+    pub(super) fn new(context: &Context, quarantine: Duration) -> (Self, Work<Task>) {
+        let (work, caches) = (Work::default(), &context.caches);
+        let this =
+            Self { pods: caches.get(), nodes: caches.get(), missing: Mutex::default(), quarantine };
+        let queue = work.clone();
+        this.pods.subscribe(move |change| {
+            task(change.latest()).into_iter().for_each(|task| queue.add(task));
+            if change.new.is_some_and(|pod| pod.is_terminal()) {
+                queue.add_after(Task::Terminated, GATHER);
+            }
+        });
+        let queue = work.clone();
+        this.nodes.subscribe(move |change| queue.add(Task::Node(change.key.name.clone())));
+        (this, work)
+    }
+
+    /// What is left of the quarantine of a node that `is_missing`.
+    fn quarantine_left(&self, node: &str, is_missing: bool) -> Option<Duration> {
+        let mut missing = self.missing.lock().unwrap_or_else(PoisonError::into_inner);
+        if !is_missing {
+            missing.remove(node);
+            return None;
+        }
+        let since = missing.entry(node.to_owned()).or_insert_with(Instant::now);
+        Some(self.quarantine.saturating_sub(since.elapsed()))
+    }
+
+    async fn sweep(&self, name: &str, api: &Api) -> Result<Next, Error> {
+        let (key, pods) = (Key::cluster(name), || self.pods.by(Index::Node, name));
+        let node = self.nodes.get(&key);
+        match self.quarantine_left(name, node.is_none() && !pods().is_empty()) {
+            Some(left) if !left.is_zero() => return Ok(Next::After(left)),
+            Some(_) if api.get(&NODE, &key).await?.is_none() => {
+                let (reason, message) = ("DeletionByPodGC", "PodGC: node no longer exists");
+                let why = Condition { kind: "DisruptionTarget", status: "True", reason, message };
+                remove(pods(), Some(why), api).await?;
+            }
+            None if node.is_some_and(|node| is_out_of_service(&node)) => {
+                let mut pods = pods();
+                pods.retain(|pod| pod.meta.is_deleting());
+                remove(pods, None, api).await?;
+            }
+            _ => {}
+        }
+        Ok(Next::Await)
+    }
+}
+
+impl Controller for PodGc {
+    type Key = Task;
+    const NAME: &'static str = "pod-garbage-collector";
+
+    fn keys(&self) -> Vec<Task> {
+        self.pods.list().iter().filter_map(|pod| task(pod)).chain([Task::Terminated]).collect()
+    }
+
+    async fn reconcile(&self, key: &Task, api: &Api) -> Result<Next, Error> {
+        let pods = match key {
+            Task::Node(name) => return self.sweep(name, api).await,
+            Task::Unscheduled(pod) => {
+                Vec::from_iter(self.pods.get(pod).filter(|pod| task(pod).as_ref() == Some(key)))
+            }
+            Task::Terminated => surplus(self.pods.list(), TERMINATED_MAX),
+        };
+        remove(pods, None, api).await.map(|()| Next::Await)
+    }
+}
+
+fn task(pod: &Pod) -> Option<Task> {
+    match pod.node.as_str() {
+        // Its node may be what could not be read.
+        "" => (pod.meta.is_deleting() && pod.meta.malformed.is_none())
+            .then(|| Task::Unscheduled(pod.meta.key())),
+        node => Some(Task::Node(node.to_owned())),
+    }
+}
+
+fn is_out_of_service(node: &Node) -> bool {
+    node.condition("Ready").is_none_or(|ready| ready.status != "True")
+        && node.spec.taints.iter().any(|taint| taint.key == OUT_OF_SERVICE)
+}
+
+/// The terminated pods but for the youngest `kept`.
+fn surplus(mut pods: Vec<Arc<Pod>>, kept: usize) -> Vec<Arc<Pod>> {
+    pods.retain(|pod| pod.is_terminal() && !pod.meta.is_deleting());
+    pods.sort_by_key(|pod| pod.meta.created);
+    pods.truncate(pods.len().saturating_sub(kept));
+    pods
+}
+
+/// A pod that is refused does not hold up the others.
+async fn remove(pods: Vec<Arc<Pod>>, why: Option<Condition<'_>>, api: &Api) -> Result<(), Error> {
+    let mut outcome = Ok(());
+    for pod in pods {
+        outcome = outcome.and(fail_and_delete(&pod, why, api).await);
+    }
+    outcome
+}
+
+async fn fail_and_delete(pod: &Pod, why: Option<Condition<'_>>, api: &Api) -> Result<(), Error> {
+    if !pod.is_terminal() {
+        let fail = |object: &mut Object| {
+            object.set("/status/phase", "Failed");
+            object.set("/status/observedGeneration", object.generation());
+            why.into_iter().for_each(|why| set_pod_condition(object, why, api.now()));
+        };
+        api.update(pod, Part::Status, fail).await?;
+    }
+    let mut options = exactly(&pod.meta.uid);
+    options.grace_period_seconds = Some(0);
+    api.delete(&POD, &pod.meta.key(), &options).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_terminated_pods_go() {
+        let pods = [(1, "Running"), (4, "Failed"), (2, "Succeeded"), (3, "Failed")].map(
+            |(second, phase)| {
+                let mut pod = Pod { phase: phase.into(), ..Pod::default() };
+                pod.meta.created = jiff::Timestamp::from_second(second).ok();
+                Arc::new(pod)
+            },
+        );
+        assert!(matches!(&surplus(pods.to_vec(), 2)[..], [only] if Arc::ptr_eq(only, &pods[2])));
+    }
+}

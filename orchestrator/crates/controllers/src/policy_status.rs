@@ -1,0 +1,45 @@
+//! Says in the status of each ValidatingAdmissionPolicy which of its expressions are ill typed.
+
+use std::sync::Arc;
+
+use api::admission::type_checking;
+use api::kinds::VALIDATING_ADMISSION_POLICY;
+use api::{Key, Object};
+use client::{AnyCache, Api, Context, Controller, Error, Next, Work};
+use registry::Part;
+
+/// See the module's text.
+pub(super) struct PolicyStatus(Arc<dyn AnyCache>);
+
+impl PolicyStatus {
+    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
+        let (work, policies) = (Work::default(), context.caches.any(&VALIDATING_ADMISSION_POLICY));
+        super::follow(&*policies, &work);
+        (Self(policies), work)
+    }
+}
+
+impl Controller for PolicyStatus {
+    type Key = Key;
+    const NAME: &'static str = "validatingadmissionpolicy-status";
+
+    fn keys(&self) -> Vec<Key> {
+        self.0.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let kinds = api.context().registry.catalog().now();
+        let check = |policy: &mut Object| {
+            if policy.int("/status/observedGeneration") < Some(policy.generation()) {
+                policy
+                    .set("/status/typeChecking", type_checking(&policy.as_value()["spec"], &kinds));
+                policy.set("/status/observedGeneration", policy.generation());
+            }
+            Ok(())
+        };
+        if self.0.meta(key).is_some() {
+            api.modify(&VALIDATING_ADMISSION_POLICY, key, Part::Status, check).await?;
+        }
+        Ok(Next::Await)
+    }
+}

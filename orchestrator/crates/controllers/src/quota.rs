@@ -1,0 +1,78 @@
+//! The status of ResourceQuotas. It is a report: they are enforced in `registry/quota.rs`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Map, Value};
+
+use api::kinds::{PERSISTENT_VOLUME_CLAIM, RESOURCE_QUOTA, SERVICE, usage};
+use api::{Key, Object, Status};
+use client::view::Pod;
+use client::{AnyCache, Api, Context, Controller, Error, Every, Next, Work};
+use registry::Part;
+
+/// Changes within this time are counted together.
+const GATHER: Duration = Duration::from_millis(200);
+
+/// See the module's text.
+pub(super) struct Quotas {
+    quotas: Arc<dyn AnyCache>,
+    objects: Arc<Every>,
+}
+
+impl Quotas {
+    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
+        let (work, quotas) = (Work::default(), context.caches.any(&RESOURCE_QUOTA));
+        let (queue, all) = (work.clone(), Arc::clone(&quotas));
+        let recount = move |namespace: &str| {
+            all.keys_in(namespace).into_iter().for_each(|key| queue.add_after(key, GATHER));
+        };
+        let of_pods = recount.clone();
+        context.caches.get::<Pod>().subscribe(move |change| {
+            let ended = |pod: &Arc<Pod>| pod.is_terminal();
+            // A pod that was resized counts by its status too.
+            if change.latest().meta.generation > 1 || change.old.map(ended) != change.new.map(ended)
+            {
+                of_pods(&change.latest().meta.namespace);
+            }
+        });
+        let objects = Every::follow(context, usage::is_counted, move |_, kind, old, new| {
+            let by_spec = [&*RESOURCE_QUOTA, &*SERVICE, &*PERSISTENT_VOLUME_CLAIM].contains(&kind);
+            if let Some(meta) = if by_spec { new.or(old) } else { new.xor(old) } {
+                recount(&meta.namespace);
+            }
+        });
+        (Self { quotas, objects }, work)
+    }
+}
+
+impl Controller for Quotas {
+    type Key = Key;
+    const NAME: &'static str = "resourcequota-controller";
+
+    fn keys(&self) -> Vec<Key> {
+        self.quotas.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let Some(quota) = api.get(&RESOURCE_QUOTA, key).await? else { return Ok(Next::Await) };
+        let mut used = Map::new();
+        for kind in self.objects.kinds().keys() {
+            for (name, amount) in api.context().registry.count_usage(&quota, kind).await? {
+                used.insert(name.clone(), usage::show(&name, amount).into());
+            }
+        }
+        let hard = quota.get("/spec/hard").map(|hard| ("hard", hard.clone()));
+        let used = (!used.is_empty()).then(|| ("used", used.into()));
+        let status: Value = hard.into_iter().chain(used).collect();
+        let report = |current: &mut Object| {
+            if current.get("/spec") != quota.get("/spec") {
+                return Err(Status::modified(&RESOURCE_QUOTA, &key.name));
+            }
+            current.set("/status", status.clone());
+            Ok(())
+        };
+        api.modify(&RESOURCE_QUOTA, key, Part::Status, report).await?;
+        Ok(Next::Await)
+    }
+}

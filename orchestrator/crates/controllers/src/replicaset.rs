@@ -1,0 +1,327 @@
+//! Keeps as many live pods as each ReplicaSet asks for, and each ReplicationController, which differs
+//! in its selector only.
+//!
+//! A pod counts while it is neither ended nor on its way out. Too few: the missing ones are created.
+//! Too many: those go whose loss is least. A run looks at the picture after its own last writes (the
+//! revision barrier), so it never makes up for the same gap twice.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::pods::{self, BURST, LIFE_MIN, Trouble, available_in, doomed, ended_at_once};
+use super::{claim, count, managed_by, work_of};
+use api::kinds::{POD, REPLICA_SET};
+use api::{Key, Object, time};
+use client::view::{
+    Index, ObjectRef, Pod, ReplicaSet, ReplicaSetStatus, ReplicationController, Typed,
+};
+use client::{Api, Cache, Context, Controller, Error, Next, Work};
+use registry::Part;
+
+/// A kind that asks for a number of pods.
+pub(super) trait Replicated: Typed {
+    /// Name of its controller in logs and events.
+    const CONTROLLER: &'static str;
+
+    /// What it asks for.
+    fn set(&self) -> &ReplicaSet;
+}
+
+impl Replicated for ReplicaSet {
+    const CONTROLLER: &'static str = "replicaset-controller";
+
+    fn set(&self) -> &ReplicaSet {
+        self
+    }
+}
+
+impl Replicated for ReplicationController {
+    const CONTROLLER: &'static str = "replication-controller";
+
+    fn set(&self) -> &ReplicaSet {
+        &self.0
+    }
+}
+
+/// See the module's text.
+pub(super) struct Replicas<T> {
+    sets: Cache<T>,
+    pods: Cache<Pod>,
+}
+
+impl<T: Replicated> Replicas<T> {
+    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
+        let work = Work::default();
+        let this = Self { sets: context.caches.get::<T>(), pods: context.caches.get() };
+        this.sets.subscribe(work_of(&work));
+        let sets = this.sets.clone();
+        this.pods.subscribe(managed_by(&work, T::kind(), move |pod: &Pod| {
+            let selects = |one: &Arc<T>| one.set().spec.selector.matches_map(&pod.meta.labels);
+            let all = sets.in_namespace(&pod.meta.namespace).into_iter().filter(selects);
+            all.map(|set| set.meta().key()).collect()
+        }));
+        (this, work)
+    }
+
+    /// The pods of the other sets of the same Deployment.
+    fn related(&self, set: &ReplicaSet) -> Vec<Arc<Pod>> {
+        let Some(owner) = set.meta.controller() else { return Vec::new() };
+        let mut others = self.sets.by(Index::Owner, &owner.uid);
+        others.retain(|other| other.meta().uid != set.meta.uid);
+        others.iter().flat_map(|other| self.pods.by(Index::Owner, &other.meta().uid)).collect()
+    }
+}
+
+impl<T: Replicated> Controller for Replicas<T> {
+    type Key = Key;
+    const NAME: &'static str = T::CONTROLLER;
+
+    fn keys(&self) -> Vec<Key> {
+        self.sets.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let Some(object) = self.sets.subject(key) else { return Ok(Next::Await) };
+        let (owner, set) = (ObjectRef::to(&*object), object.set());
+        let all = claim::candidates(&self.pods, &set.meta);
+        let mut claim = claim::sort(&set.meta, &set.spec.selector, all);
+        claim.adopt.retain(|pod| pod.is_active());
+        let owned = claim::carry_out(claim, &owner, &POD, api).await?;
+        let plan = plan(set, &owned, &self.related(set), api.now());
+        let pod = |_| pods::of_template(&set.spec.template, &owner);
+        let (_, trouble) = pods::create(&owner, plan.create, pod, api).await;
+        let trouble = trouble.or(pods::delete(&plan.delete, &owner, api).await);
+        write_status(set, &owner, plan.status, trouble.as_ref(), api).await?;
+        match trouble {
+            Some(Trouble { error, .. }) => Err(error),
+            None => Ok(plan.next.map_or(Next::Await, Next::After)),
+        }
+    }
+}
+
+/// What one run does.
+#[derive(Debug)]
+struct Plan {
+    create: usize,
+    delete: Vec<Arc<Pod>>,
+    status: ReplicaSetStatus,
+    /// When to look again although nothing changes.
+    next: Option<Duration>,
+}
+
+/// The policy. `pods` are the set's own.
+fn plan(set: &ReplicaSet, pods: &[Arc<Pod>], related: &[Arc<Pod>], now: Timestamp) -> Plan {
+    let live: Vec<&Arc<Pod>> = pods.iter().filter(|pod| pod.is_active()).collect();
+    let wanted = usize::try_from(set.spec.replicas).unwrap_or(0);
+    let (missing, surplus) = (wanted.saturating_sub(live.len()), live.len().saturating_sub(wanted));
+    let ending = pods.iter().filter(|pod| pod.meta.is_deleting() && !pod.is_terminal());
+    let mut status = ReplicaSetStatus {
+        replicas: count(live.len()),
+        terminating_replicas: count(ending.count()),
+        observed_generation: set.meta.generation,
+        conditions: set.status.conditions.clone(),
+        ..ReplicaSetStatus::default()
+    };
+    let labels = set.spec.template.pointer("/metadata/labels").and_then(Value::as_object);
+    let rejected = pods.iter().filter(|pod| ended_at_once(pod, now)).count();
+    let mut next = (rejected > 0).then_some(LIFE_MIN);
+    for pod in &live {
+        let has = |(name, value): (&String, &Value)| {
+            pod.meta.labels.get(name).map(String::as_str) == value.as_str()
+        };
+        status.fully_labeled_replicas += i64::from(labels.is_none_or(|all| all.iter().all(has)));
+        if pod.is_ready() {
+            status.ready_replicas += 1;
+            match available_in(pod, set.spec.min_ready_seconds, now) {
+                None => status.available_replicas += 1,
+                Some(wait) => next = Some(next.map_or(wait, |next| next.min(wait))),
+            }
+        }
+    }
+    let busy = set.meta.is_deleting();
+    Plan {
+        create: if busy { 0 } else { missing.saturating_sub(rejected).min(BURST) },
+        delete: if busy { Vec::new() } else { doomed(&live, related, surplus.min(BURST)) },
+        status,
+        next,
+    }
+}
+
+async fn write_status(
+    set: &ReplicaSet,
+    owner: &ObjectRef,
+    status: ReplicaSetStatus,
+    trouble: Option<&Trouble>,
+    api: &Api,
+) -> Result<(), Error> {
+    let failing = status.conditions.iter().any(|one| one.kind == "ReplicaFailure");
+    if status == set.status && failing == trouble.is_some() {
+        return Ok(());
+    }
+    let now = time::seconds(api.now());
+    let change = |object: &mut Object| {
+        if object.uid() != set.meta.uid {
+            return Ok(());
+        }
+        super::set_counts(
+            object,
+            &[
+                ("replicas", status.replicas),
+                ("fullyLabeledReplicas", status.fully_labeled_replicas),
+                ("readyReplicas", status.ready_replicas),
+                ("availableReplicas", status.available_replicas),
+            ],
+        );
+        if owner.kind == *REPLICA_SET {
+            object.set("/status/terminatingReplicas", status.terminating_replicas);
+        }
+        object.set("/status/replicas", status.replicas);
+        object.set("/status/observedGeneration", status.observed_generation);
+        match trouble {
+            Some(Trouble { reason, error }) if !failing => object.set_condition(json!({
+                "type": "ReplicaFailure", "status": "True", "lastTransitionTime": now,
+                "reason": reason, "message": error.to_string(),
+            })),
+            None if failing => {
+                let mut all = object.items("/status/conditions").to_vec();
+                all.retain(|one| one["type"] != "ReplicaFailure");
+                object.set("/status/conditions", all);
+            }
+            _ => {}
+        }
+        Ok(())
+    };
+    match api.modify(&owner.kind, &owner.key, Part::Status, change).await {
+        Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
+        done => done.map(drop),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::pods::DELETION_COST;
+    use super::*;
+
+    fn pod(name: &str, facts: Value) -> Arc<Pod> {
+        let mut value = json!({"metadata": {"name": name, "labels": {"app": "web"}},
+            "spec": {"nodeName": "n1"}, "status": {"phase": "Running"}});
+        json_patch::merge(&mut value, &facts);
+        Arc::new(serde_json::from_value(value).expect("a valid pod"))
+    }
+
+    fn ready(since: &str) -> Value {
+        json!({"status": {"conditions": [
+            {"type": "Ready", "status": "True", "lastTransitionTime": since}]}})
+    }
+
+    fn set(replicas: i64) -> ReplicaSet {
+        serde_json::from_value(json!({
+            "metadata": {"name": "web", "namespace": "ns", "uid": "u", "generation": 3},
+            "spec": {"replicas": replicas, "minReadySeconds": 10,
+                     "selector": {"matchLabels": {"app": "web"}},
+                     "template": {"metadata": {"labels": {"app": "web", "tier": "front"}},
+                                  "spec": {"containers": []}}},
+        }))
+        .expect("a valid set")
+    }
+
+    fn at(text: &str) -> Timestamp {
+        text.parse().expect("a valid time")
+    }
+
+    #[test]
+    fn the_ended_and_the_ending_do_not_count() {
+        let pods = [
+            pod("ok", ready("2026-01-01T00:00:00Z")),
+            pod("failed", json!({"status": {"phase": "Failed"}})),
+            pod("ending", json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}})),
+        ];
+        let plan = plan(&set(3), &pods, &[], at("2026-01-01T00:00:04Z"));
+        assert_eq!((plan.create, plan.delete.len()), (2, 0));
+        let status = &plan.status;
+        assert_eq!((status.replicas, status.ready_replicas, status.available_replicas), (1, 1, 0));
+        assert_eq!((status.terminating_replicas, status.fully_labeled_replicas), (1, 0));
+        assert_eq!(plan.next, Some(Duration::from_secs(6)), "ready for 4 s of 10");
+    }
+
+    #[test]
+    fn the_least_loss_goes_first() {
+        let created = |second: u32| json!({"metadata": {"creationTimestamp": format!("2026-01-01T00:00:{second:02}Z")}});
+        let with = |mut one: Value, other: Value| {
+            json_patch::merge(&mut one, &other);
+            one
+        };
+        let early = ready("2026-01-01T00:00:00Z");
+        let pods = [
+            pod(
+                "dear",
+                with(early.clone(), json!({"metadata": {"annotations": {DELETION_COST: "5"}}})),
+            ),
+            pod("old", with(early.clone(), created(1))),
+            pod("young", with(early.clone(), created(9))),
+            pod("late", with(ready("2026-01-01T00:00:30Z"), created(1))),
+            pod(
+                "crashy",
+                with(
+                    early.clone(),
+                    json!({"status": {"containerStatuses": [{"restartCount": 4}]}}),
+                ),
+            ),
+            pod("unready", json!({})),
+            pod("starting", json!({"status": {"phase": "Pending"}})),
+            pod("unplaced", json!({"spec": {"nodeName": null}, "status": {"phase": "Pending"}})),
+            pod("crowded", with(early, created(1))),
+        ];
+        let doomed: Vec<String> = plan(&set(0), &pods, &[], at("2026-01-01T00:02:00Z"))
+            .delete
+            .iter()
+            .map(|pod| pod.meta.name.clone())
+            .collect();
+        assert_eq!(
+            doomed,
+            [
+                "unplaced", "starting", "unready", "late", "crashy", "young", "old", "crowded",
+                "dear"
+            ],
+        );
+    }
+
+    #[test]
+    fn a_set_that_is_deleted_touches_no_pod() {
+        let mut ending = set(5);
+        ending.meta.deleted = Some(at("2026-01-01T00:00:00Z"));
+        let plan = plan(&ending, &[], &[], at("2026-01-01T00:00:00Z"));
+        assert_eq!((plan.create, plan.delete.len()), (0, 0));
+    }
+
+    #[test]
+    fn a_pod_is_the_template_with_an_owner() {
+        let set = set(1);
+        let pod = pods::of_template(&set.spec.template, &ObjectRef::to(&set));
+        assert_eq!(pod["metadata"]["generateName"], "web-");
+        assert_eq!(pod["metadata"]["labels"]["tier"], "front");
+        assert_eq!(pod["metadata"]["ownerReferences"][0]["apiVersion"], "apps/v1");
+        assert_eq!(pod["spec"]["containers"], json!([]));
+    }
+
+    #[test]
+    fn a_pod_that_its_node_rejects_is_replaced_after_a_pause() {
+        let created = "2026-01-01T00:00:00Z";
+        let facts =
+            json!({"metadata": {"creationTimestamp": created}, "status": {"phase": "Failed"}});
+        let pods = [pod("rejected", facts)];
+        let early = plan(&set(1), &pods, &[], at(created));
+        assert_eq!((early.create, early.next), (0, Some(LIFE_MIN)));
+        assert_eq!(plan(&set(1), &pods, &[], at(created) + LIFE_MIN).create, 1);
+    }
+
+    #[test]
+    fn an_old_pod_goes_first_where_a_new_one_runs() {
+        let pods = [pod("a", json!({})), pod("b", json!({"spec": {"nodeName": "n2"}}))];
+        let plan = plan(&set(1), &pods, &[pod("new", json!({}))], Timestamp::UNIX_EPOCH);
+        assert_eq!(plan.delete[0].meta.name, "a");
+    }
+}

@@ -1,0 +1,275 @@
+//! The disks of a StatefulSet: a PersistentVolumeClaim for each pod and template, which stays when its
+//! pod goes, so that the next of the same name finds its data.
+//!
+//! Whoever wants them to go says so by a retention policy. The garbage collector then takes them along
+//! with their owner:
+//!
+//! | policy | owner |
+//! |---|---|
+//! | `whenDeleted: Delete` | the set |
+//! | `whenScaled: Delete` | the pod, once it is beyond the wanted number |
+
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use serde_json::{Value, json};
+
+use super::plan::{is_wanted, ordinal};
+use api::kinds::{PERSISTENT_VOLUME_CLAIM, POD, STATEFUL_SET};
+use api::{Key, Kind, Object};
+use client::view::{Meta, ObjectRef, Owner, PersistentVolumeClaim, Pod, StatefulSet};
+use client::{Api, Cache, Error, Severity};
+use registry::Part;
+
+/// The name of a pod's claim.
+pub(super) fn name(template: &str, pod: &str) -> String {
+    format!("{template}-{pod}")
+}
+
+/// The names of the templates.
+pub(super) fn templates(set: &StatefulSet) -> impl Iterator<Item = (&str, &Value)> {
+    let all = set.spec.volume_claim_templates.iter();
+    all.filter_map(|one| Some((one.pointer("/metadata/name")?.as_str()?, one)))
+}
+
+/// Which of set and pod should own a claim. Nothing if they do, or if it is not theirs to say.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Owners {
+    set: bool,
+    pod: bool,
+    /// Somebody else manages the claim, so that neither may.
+    conflict: bool,
+}
+
+fn owners(claim: &Meta, set: &StatefulSet, pod: &Meta) -> Option<Owners> {
+    let is = |one: &Owner, kind: &Kind, name: &str| {
+        one.kind == kind.kind && one.api_version == kind.api_version() && one.name == name
+    };
+    let of_set = |one: &&Owner| is(one, &STATEFUL_SET, &set.meta.name);
+    let of_pod = |one: &&Owner| is(one, &POD, &pod.name);
+    let all = || claim.owners.iter();
+    if all().filter(of_set).any(|one| one.uid != set.meta.uid)
+        || all().filter(of_pod).any(|one| one.uid != pod.uid)
+    {
+        // It belongs to an older one, with which it goes.
+        return None;
+    }
+    let policy = &set.spec.persistent_volume_claim_retention_policy;
+    let (deleted, scaled) = (policy.when_deleted == "Delete", policy.when_scaled == "Delete");
+    let beyond = !is_wanted(set, pod);
+    let others = all().any(|one| one.controller && !of_set(&one) && !of_pod(&one));
+    let conflict = others && (deleted || scaled);
+    let wish = Owners {
+        set: deleted && !(scaled && beyond) && !conflict,
+        pod: scaled && beyond && !conflict,
+        conflict,
+    };
+    let has =
+        Owners { set: all().any(|one| of_set(&one)), pod: all().any(|one| of_pod(&one)), conflict };
+    let half = all().any(|one| !one.controller && (of_set(&one) || of_pod(&one)));
+    (has != wish || half).then_some(wish)
+}
+
+/// Sees to the claims of a set.
+pub(super) struct Claims<'a> {
+    pub(super) set: &'a StatefulSet,
+    pub(super) owner: &'a ObjectRef,
+    pub(super) cache: &'a Cache<PersistentVolumeClaim>,
+    pub(super) api: &'a Api,
+}
+
+impl Claims<'_> {
+    fn get(&self, name: &str) -> Option<Arc<PersistentVolumeClaim>> {
+        self.cache.get(&Key::namespaced(&self.set.meta.namespace, name))
+    }
+
+    /// Gives the claims of some pods their owners, and makes those that waiting pods lack.
+    pub(super) async fn tend(&self, pods: &[Arc<Pod>]) -> Result<(), Error> {
+        for pod in pods.iter().filter(|pod| ordinal(self.set, &pod.meta).is_some()) {
+            if pod.phase == "Pending" && !pod.meta.is_deleting() && is_wanted(self.set, &pod.meta) {
+                self.create(&pod.meta.name).await?;
+            }
+            for (template, _) in templates(self.set) {
+                let Some(claim) = self.get(&name(template, &pod.meta.name)) else { continue };
+                if let Some(owners) = owners(&claim.meta, self.set, &pod.meta) {
+                    self.own(&claim.meta, pod, owners).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn own(&self, claim: &Meta, pod: &Pod, owners: Owners) -> Result<(), Error> {
+        if owners.conflict {
+            let message = format!(
+                "PersistentVolumeClaim {} has a conflicting OwnerReference that acts as a managing \
+                 controller, the retention policy is ignored for this claim",
+                claim.name
+            );
+            self.api.report(self.owner, Severity::Warning, "ConflictingController", message);
+        }
+        let pod = ObjectRef::to(pod);
+        let change = |object: &mut Object| {
+            if object.uid() != claim.uid {
+                return Ok(());
+            }
+            let mut all = object.items("/metadata/ownerReferences").to_vec();
+            all.retain(|one| {
+                one["uid"] != self.owner.uid.as_str() && one["uid"] != pod.uid.as_str()
+            });
+            all.extend(owners.set.then(|| self.owner.controller_reference()));
+            all.extend(owners.pod.then(|| pod.controller_reference()));
+            if all.is_empty() {
+                object.remove("/metadata/ownerReferences");
+            } else {
+                object.set("/metadata/ownerReferences", all);
+            }
+            Ok(())
+        };
+        match self.api.modify(&PERSISTENT_VOLUME_CLAIM, &claim.key(), Part::Main, change).await {
+            Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
+            done => done.map(drop),
+        }
+    }
+
+    /// The claims of a pod that exist.
+    pub(super) fn of(&self, pod: &str) -> impl Iterator<Item = Arc<PersistentVolumeClaim>> {
+        templates(self.set).filter_map(move |(template, _)| self.get(&name(template, pod)))
+    }
+
+    /// Whether a new pod must wait until the disks of its predecessor are gone.
+    pub(super) fn are_going(&self, pod: &str) -> bool {
+        let of_pod = |one: &Owner| one.kind == POD.kind && one.name == pod;
+        self.of(pod).any(|claim| claim.meta.owners.iter().any(of_pod))
+    }
+
+    /// Makes the claims that a pod lacks.
+    pub(super) async fn create(&self, pod: &str) -> Result<(), Error> {
+        let missing = templates(self.set).filter(|(one, _)| self.get(&name(one, pod)).is_none());
+        let create = |(one, template): (&str, &Value)| {
+            let (name, claim) = (name(one, pod), claim_for(self.set, one, template, pod));
+            async move {
+                let made = self.api.create(&PERSISTENT_VOLUME_CLAIM, claim).await;
+                let whose = format!("Pod {pod} in StatefulSet {}", self.owner.key.name);
+                match made {
+                    Err(Error::Refused(status)) if status.is_already_exists() => Ok(()),
+                    Err(error) => {
+                        let message =
+                            format!("Create Claim {name} for {whose} failed error: {error}");
+                        self.api.report(self.owner, Severity::Warning, "FailedCreate", message);
+                        Err(error)
+                    }
+                    Ok(_) => {
+                        let message = format!("Create Claim {name} {whose} success");
+                        self.api.report(self.owner, Severity::Normal, "SuccessfulCreate", message);
+                        Ok(())
+                    }
+                }
+            }
+        };
+        try_join_all(missing.map(create)).await.map(drop)
+    }
+}
+
+/// The claim of a pod, as JSON.
+fn claim_for(set: &StatefulSet, template: &str, claim: &Value, pod: &str) -> Value {
+    let mut labels = claim.pointer("/metadata/labels").cloned().unwrap_or_default();
+    if !labels.is_object() {
+        labels = json!({});
+    }
+    if let Some(Value::Object(selected)) = set.spec.selector.to_json().get("matchLabels") {
+        selected.iter().for_each(|(label, value)| labels[label.as_str()] = value.clone());
+    }
+    json!({
+        "apiVersion": PERSISTENT_VOLUME_CLAIM.api_version(),
+        "kind": PERSISTENT_VOLUME_CLAIM.kind,
+        "metadata": {
+            "name": name(template, pod),
+            "namespace": set.meta.namespace,
+            "labels": labels,
+            "annotations": claim.pointer("/metadata/annotations"),
+            "finalizers": claim.pointer("/metadata/finalizers"),
+            "ownerReferences": claim.pointer("/metadata/ownerReferences"),
+        },
+        "spec": claim["spec"],
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set(deleted: &str, scaled: &str) -> StatefulSet {
+        let policy = json!({"whenDeleted": deleted, "whenScaled": scaled});
+        let selector = json!({"matchLabels": {"app": "db"}});
+        serde_json::from_value(json!({
+            "metadata": {"name": "db", "namespace": "ns", "uid": "s"},
+            "spec": {"replicas": 1, "persistentVolumeClaimRetentionPolicy": policy,
+                     "selector": selector, "template": {}},
+        }))
+        .expect("a valid set")
+    }
+
+    fn claim(owners: &[(&str, &str, &str, bool)]) -> Meta {
+        let owner = |(kind, name, uid, controller): &(&str, &str, &str, bool)| {
+            let version = if *kind == "Pod" { "v1" } else { "apps/v1" };
+            json!({"apiVersion": version, "kind": kind, "name": name, "uid": uid,
+                   "controller": controller})
+        };
+        let owners: Vec<Value> = owners.iter().map(owner).collect();
+        serde_json::from_value(json!({"name": "c", "ownerReferences": owners})).expect("valid")
+    }
+
+    fn pod(ordinal: i64) -> Meta {
+        let name = format!("db-{ordinal}");
+        serde_json::from_value(json!({"name": name, "uid": "p"})).expect("valid")
+    }
+
+    #[test]
+    fn the_policy_says_with_whom_a_claim_goes() {
+        let (keep, go) = ("Retain", "Delete");
+        for (deleted, scaled, ordinal, owner) in [
+            (keep, keep, 0, (false, false)),
+            (go, keep, 0, (true, false)),
+            (go, keep, 1, (true, false)),
+            (keep, go, 0, (false, false)),
+            (keep, go, 1, (false, true)),
+            (go, go, 0, (true, false)),
+            (go, go, 1, (false, true)),
+        ] {
+            let set = set(deleted, scaled);
+            let wish = owners(&claim(&[]), &set, &pod(ordinal));
+            let wish = wish.map_or((false, false), |wish| (wish.set, wish.pod));
+            assert_eq!(wish, owner, "{deleted} {scaled} {ordinal}");
+        }
+        let owned = claim(&[("StatefulSet", "db", "s", true)]);
+        assert_eq!(owners(&owned, &set(go, keep), &pod(0)), None, "it is as it should be");
+        assert!(owners(&owned, &set(keep, keep), &pod(0)).is_some_and(|wish| !wish.set));
+        let half = claim(&[("StatefulSet", "db", "s", false)]);
+        assert!(owners(&half, &set(go, keep), &pod(0)).is_some_and(|wish| wish.set));
+    }
+
+    #[test]
+    fn claims_of_others_are_left_alone() {
+        let older = claim(&[("StatefulSet", "db", "older", true)]);
+        assert_eq!(owners(&older, &set("Delete", "Delete"), &pod(0)), None);
+        let theirs = claim(&[("Backup", "b", "b", true)]);
+        assert_eq!(owners(&theirs, &set("Delete", "Retain"), &pod(0)), None);
+        let both = claim(&[("Backup", "b", "b", true), ("StatefulSet", "db", "s", true)]);
+        let wish = owners(&both, &set("Delete", "Retain"), &pod(0)).expect("one is too many");
+        assert!(wish.conflict && !wish.set && !wish.pod);
+    }
+
+    #[test]
+    fn a_claim_is_the_template_with_the_labels_of_the_set() {
+        let template = json!({"spec": {"x": 1}, "metadata": {
+            "labels": {"a": "b"}, "finalizers": ["a.b/c"], "ownerReferences": [{"uid": "o"}],
+        }});
+        let claim = claim_for(&set("Retain", "Retain"), "data", &template, "db-0");
+        assert_eq!(claim["metadata"]["name"], "data-db-0");
+        assert_eq!(claim["metadata"]["labels"], json!({"a": "b", "app": "db"}));
+        for pointer in ["/spec", "/metadata/finalizers", "/metadata/ownerReferences"] {
+            assert_eq!(claim.pointer(pointer), template.pointer(pointer));
+        }
+    }
+}

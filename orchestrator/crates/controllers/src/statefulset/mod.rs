@@ -1,0 +1,266 @@
+//! Keeps the pods of each StatefulSet: `web-0`, `web-1` and so on, each with its own name for life.
+//!
+//! A pod is replaced by one of the same name, so that there are never two of them: the store has room
+//! for one. [`plan`] holds the policy, [`claims`] sees to the disks.
+
+mod claims;
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use serde_json::{Value, json};
+
+use self::claims::Claims;
+use self::plan::{New, Plan, Revisions};
+use super::{claim, history, managed_by, pods, set_counts, work_of};
+use api::kinds::{POD, STATEFUL_SET};
+use api::{Key, Object, object};
+use client::api::exactly;
+use client::view::{
+    ControllerRevision, ObjectRef, PersistentVolumeClaim, Pod, StatefulSet, StatefulSetStatus,
+};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use registry::Part;
+
+/// Label of a ControllerRevision with the hash of its template.
+const HASH_LABEL: &str = "controller.kubernetes.io/hash";
+/// Label of a pod with the name of its ControllerRevision.
+const REVISION_LABEL: &str = "controller-revision-hash";
+/// Labels by which Services can select one pod.
+const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
+const INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
+
+/// See the module's text.
+pub(super) struct StatefulSets {
+    sets: Cache<StatefulSet>,
+    revisions: Cache<ControllerRevision>,
+    pods: Cache<Pod>,
+    claims: Cache<PersistentVolumeClaim>,
+}
+
+impl StatefulSets {
+    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
+        let work = Work::default();
+        let this = Self {
+            sets: context.caches.get(),
+            revisions: context.caches.get(),
+            pods: context.caches.get(),
+            claims: context.caches.get(),
+        };
+        this.sets.subscribe(work_of(&work));
+        this.revisions.subscribe(managed_by(&work, &STATEFUL_SET, |_| Vec::new()));
+        let sets = this.sets.clone();
+        this.pods.subscribe(managed_by(&work, &STATEFUL_SET, move |pod: &Pod| {
+            let selects = |set: &Arc<StatefulSet>| set.spec.selector.matches_map(&pod.meta.labels);
+            let all = sets.in_namespace(&pod.meta.namespace).into_iter().filter(selects);
+            all.map(|set| set.meta.key()).collect()
+        }));
+        // A new pod may wait for the disks of its predecessor to go.
+        let (queue, sets) = (work.clone(), this.sets.clone());
+        this.claims.subscribe(move |change| {
+            if change.new.is_none() {
+                let all = sets.in_namespace(&change.latest().meta.namespace).into_iter();
+                let with_claims = all.filter(|set| !set.spec.volume_claim_templates.is_empty());
+                with_claims.for_each(|set| queue.add(set.meta.key()));
+            }
+        });
+        (this, work)
+    }
+}
+
+impl Controller for StatefulSets {
+    type Key = Key;
+    const NAME: &'static str = "statefulset-controller";
+
+    fn keys(&self) -> Vec<Key> {
+        self.sets.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let set = self.sets.subject(key);
+        let Some(set) = set.filter(|set| !set.meta.is_deleting()) else { return Ok(Next::Await) };
+        let owner = ObjectRef::to(&*set);
+        let revisions = history::Owner {
+            meta: &set.meta,
+            owner: &owner,
+            selector: &set.spec.selector,
+            template: &set.spec.template,
+            collisions: set.status.collision_count.unwrap_or(0),
+            hash_label: HASH_LABEL,
+        };
+        let revisions = revisions.revisions(&self.revisions, api).await?;
+        let update = revisions.last().expect("the present template has a revision");
+        let current = revisions.iter().find(|one| one.meta.name == set.status.current_revision);
+        let current = current.unwrap_or(update);
+
+        let mut all = claim::candidates(&self.pods, &set.meta);
+        // Names decide: nobody else's pod becomes a member by its labels.
+        all.retain(|pod| plan::ordinal(&set, &pod.meta).is_some());
+        let claim = claim::sort(&set.meta, &set.spec.selector, all);
+        let pods = claim::carry_out(claim, &owner, &POD, api).await?;
+        let names = Revisions { current: &current.meta.name, update: &update.meta.name };
+        let plan = plan::plan(&set, names, &pods, api.now());
+        let next = plan.next.map_or(Next::Await, Next::After);
+        let claims = Claims { set: &set, owner: &owner, cache: &self.claims, api };
+        claims.tend(&pods).await?;
+        Act { set: &set, owner: &owner, current, update, claims, api }.carry_out(plan).await?;
+
+        let used = |one: &ControllerRevision| {
+            [names.current, names.update].contains(&one.meta.name.as_str())
+                || pods.iter().any(|pod| plan::revision(pod) == one.meta.name)
+        };
+        let limit = set.spec.revision_history_limit;
+        history::forget(&history::outlived(&revisions, used, limit), api).await?;
+        Ok(next)
+    }
+}
+
+/// Carries a plan out.
+struct Act<'a> {
+    set: &'a StatefulSet,
+    owner: &'a ObjectRef,
+    current: &'a ControllerRevision,
+    update: &'a ControllerRevision,
+    claims: Claims<'a>,
+    api: &'a Api,
+}
+
+impl Act<'_> {
+    async fn carry_out(&self, plan: Plan) -> Result<(), Error> {
+        let done = self.change_pods(&plan).await;
+        self.write(&plan.status).await?;
+        done
+    }
+
+    async fn change_pods(&self, plan: &Plan) -> Result<(), Error> {
+        try_join_all(plan.delete.iter().map(|pod| self.delete(pod))).await?;
+        try_join_all(plan.label.iter().map(|pod| self.label(pod))).await?;
+        let (_, trouble) =
+            pods::slow_start(plan.create.len(), |nth| self.create(plan.create[nth])).await;
+        trouble.map_or(Ok(()), Err)
+    }
+
+    async fn delete(&self, pod: &Pod) -> Result<(), Error> {
+        let deleted = self.api.delete(&POD, &pod.meta.key(), &exactly(&pod.meta.uid)).await;
+        self.tell("Delete", &pod.meta.name, deleted)
+    }
+
+    /// Puts the name of a pod on it that was adopted.
+    async fn label(&self, pod: &Pod) -> Result<(), Error> {
+        let ordinal = plan::ordinal(self.set, &pod.meta).unwrap_or_default().to_string();
+        let change = |object: &mut Object| {
+            if object.uid() == pod.meta.uid {
+                object.set_label(NAME_LABEL, &pod.meta.name);
+                object.set_label(INDEX_LABEL, &ordinal);
+            }
+            Ok(())
+        };
+        let updated = self.api.modify(&POD, &pod.meta.key(), Part::Main, change).await;
+        self.tell("Update", &pod.meta.name, updated.map(drop))
+    }
+
+    async fn create(&self, new: New) -> Result<(), Error> {
+        let revision = if new.is_updated { self.update } else { self.current };
+        let pod = pod_for(self.set, self.owner, revision, new.ordinal);
+        let name = pod["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+        if self.claims.are_going(&name) {
+            return Ok(());
+        }
+        if let Some(claim) = self.claims.of(&name).find(|claim| claim.meta.is_deleting()) {
+            let why = format!("pvc {} is being deleted", claim.meta.name);
+            return self.tell("Create", &name, Err(Error::Malformed(why)));
+        }
+        self.claims.create(&name).await?;
+        match self.api.create(&POD, pod).await {
+            // The cache was late, or somebody else has taken the name.
+            Err(Error::Refused(status)) if status.is_already_exists() => Err(status.into()),
+            made => self.tell("Create", &name, made.map(drop)),
+        }
+    }
+
+    fn tell(&self, verb: &str, pod: &str, done: Result<(), Error>) -> Result<(), Error> {
+        let set = &self.owner.key.name;
+        let (severity, reason, message) = match &done {
+            Ok(()) => {
+                let message = format!("{verb} Pod {pod} in StatefulSet {set} successful");
+                (Severity::Normal, format!("Successful{verb}"), message)
+            }
+            Err(error) => {
+                let message =
+                    format!("{verb} Pod {pod} in StatefulSet {set} failed error: {error}");
+                (Severity::Warning, format!("Failed{verb}"), message)
+            }
+        };
+        self.api.report(self.owner, severity, &reason, message);
+        done
+    }
+
+    async fn write(&self, status: &StatefulSetStatus) -> Result<(), Error> {
+        if *status == self.set.status {
+            return Ok(());
+        }
+        let change = |object: &mut Object| {
+            if object.uid() == self.owner.uid {
+                fill_status(object, status);
+            }
+            Ok(())
+        };
+        match self.api.modify(&STATEFUL_SET, &self.owner.key, Part::Status, change).await {
+            Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
+            done => done.map(drop),
+        }
+    }
+}
+
+fn fill_status(object: &mut Object, status: &StatefulSetStatus) {
+    let counts = [
+        ("readyReplicas", status.ready_replicas),
+        ("currentReplicas", status.current_replicas),
+        ("updatedReplicas", status.updated_replicas),
+    ];
+    set_counts(object, &counts);
+    object.set("/status/replicas", status.replicas);
+    object.set("/status/availableReplicas", status.available_replicas);
+    object.set("/status/observedGeneration", status.observed_generation);
+    object.set("/status/currentRevision", status.current_revision.as_str());
+    object.set("/status/updateRevision", status.update_revision.as_str());
+    object.set("/status/collisionCount", status.collision_count.unwrap_or(0));
+}
+
+/// The pod of an ordinal, as JSON.
+fn pod_for(
+    set: &StatefulSet,
+    owner: &ObjectRef,
+    revision: &ControllerRevision,
+    ordinal: i64,
+) -> Value {
+    let mut pod = pods::of_template(&history::template_of(revision), owner);
+    let name = format!("{}-{ordinal}", set.meta.name);
+    for (pointer, text) in [
+        ("/metadata/name".to_owned(), name.clone()),
+        ("/spec/hostname".to_owned(), name.clone()),
+        ("/spec/subdomain".to_owned(), set.spec.service_name.clone()),
+        (format!("/metadata/labels/{}", object::escape(NAME_LABEL)), name.clone()),
+        (format!("/metadata/labels/{}", object::escape(INDEX_LABEL)), ordinal.to_string()),
+        (format!("/metadata/labels/{REVISION_LABEL}"), revision.meta.name.clone()),
+    ] {
+        object::set(&mut pod, &pointer, text.into());
+    }
+    let mut volumes: Vec<Value> = claims::templates(set)
+        .map(|(claim, _)| {
+            let of_pod = json!({"claimName": claims::name(claim, &name)});
+            json!({"name": claim, "persistentVolumeClaim": of_pod})
+        })
+        .collect();
+    let given = pod.pointer("/spec/volumes").and_then(Value::as_array).cloned().unwrap_or_default();
+    let other = |one: &Value| volumes.iter().all(|volume| volume["name"] != one["name"]);
+    let rest: Vec<Value> = given.into_iter().filter(other).collect();
+    volumes.extend(rest);
+    if !volumes.is_empty() {
+        object::set(&mut pod, "/spec/volumes", volumes.into());
+    }
+    pod
+}

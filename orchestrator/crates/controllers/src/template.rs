@@ -1,0 +1,134 @@
+//! Pod templates: when two are the same, and the hash that names one.
+//!
+//! The ReplicaSet of a template is `<deployment>-<hash>`, and all its pods carry the hash as a
+//! label, so that the sets of one Deployment never select each other's pods. ControllerRevisions are
+//! named in the same way. The hash is ours (over the canonical JSON) and need not equal upstream's:
+//! it is read back from the label or the name, never computed anew for what exists.
+
+use serde_json::{Map, Value, json};
+
+use api::{Object, kinds, schema};
+use client::view::ObjectRef;
+use client::{Api, Error};
+use registry::Part;
+
+/// The label that keeps the pods of two templates apart.
+pub(super) const HASH_LABEL: &str = "pod-template-hash";
+
+/// Whether two templates make the same pods. The hash label does not count, nor how a value is
+/// spelled, nor a default that one of them was stored without: another version may have written it.
+pub(super) fn same(one: &Value, other: &Value) -> bool {
+    let (one, other) = (complete(one), complete(other));
+    schema::same("io.k8s.api.core.v1.PodTemplateSpec", Some(&one), Some(&other))
+}
+
+/// A template without its hash label and with all defaults of its pods.
+fn complete(template: &Value) -> Value {
+    let mut template = template.clone();
+    if let Some(labels) = template.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
+        labels.remove(HASH_LABEL);
+    }
+    if template.get("metadata").is_none_or(Value::is_null) {
+        template["metadata"] = json!({});
+    }
+    kinds::pod_of_template(&mut template);
+    template
+}
+
+/// The hash of a template. `collisions` makes another one when the first is taken.
+pub(super) fn hash(template: &Value, collisions: i64) -> String {
+    let mut text = canonical(template).to_string();
+    if collisions > 0 {
+        text.push_str(&collisions.to_string());
+    }
+    // FNV-1a. JSON objects keep their keys sorted or as given; sorted here by `canonical`.
+    let hash = text
+        .bytes()
+        .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    readable(hash)
+}
+
+/// Digits as letters without vowels, so that no hash spells a word.
+fn readable(hash: u32) -> String {
+    const LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
+    let digits = hash.to_string();
+    digits.bytes().map(|digit| char::from(LETTERS[usize::from(digit) % LETTERS.len()])).collect()
+}
+
+/// Counts on an owner that the name of a hash was taken by something else, so that the next is another.
+pub(super) async fn count_collision(owner: &ObjectRef, seen: i64, api: &Api) -> Result<(), Error> {
+    let count = |object: &mut Object| {
+        if object.uid() == owner.uid && object.int("/status/collisionCount").unwrap_or(0) == seen {
+            object.set("/status/collisionCount", seen + 1);
+        }
+        Ok(())
+    };
+    api.modify(&owner.kind, &owner.key, Part::Status, count).await.map(drop)
+}
+
+fn canonical(template: &Value) -> Value {
+    let mut template = template.clone();
+    if let Some(labels) = template.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
+        labels.remove(HASH_LABEL);
+    }
+    tidy(&template).unwrap_or(Value::Null)
+}
+
+/// The value with sorted keys and without what says nothing. An empty object stays when it is a
+/// list's item or says something by being there (`emptyDir: {}`), so only `null` and the metadata's
+/// own empties go.
+fn tidy(value: &Value) -> Option<Value> {
+    match value {
+        Value::Null => None,
+        Value::Object(fields) => {
+            let mut sorted: Vec<(&String, &Value)> = fields.iter().collect();
+            sorted.sort_by_key(|(name, _)| *name);
+            let mut tidied = Map::new();
+            for (name, value) in sorted {
+                let idle = name == "metadata" || name == "labels" || name == "annotations";
+                match tidy(value) {
+                    Some(Value::Object(empty)) if empty.is_empty() && idle => {}
+                    Some(value) => {
+                        tidied.insert(name.clone(), value);
+                    }
+                    None => {}
+                }
+            }
+            Some(Value::Object(tidied))
+        }
+        Value::Array(items) => Some(items.iter().filter_map(tidy).collect()),
+        plain => Some(plain.clone()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn sameness_ignores_what_says_nothing() {
+        let plain = json!({"spec": {"volumes": [{"name": "v", "emptyDir": {}}]}});
+        let noisy = json!({
+            "metadata": {"creationTimestamp": null, "labels": {HASH_LABEL: "abc"}},
+            "spec": {"nodeSelector": null, "volumes": [{"emptyDir": {}, "name": "v"}]},
+        });
+        assert!(same(&plain, &noisy));
+        assert_eq!(hash(&plain, 0), hash(&noisy, 0));
+        let complete = json!({
+            "metadata": {}, "spec": {"dnsPolicy": "ClusterFirst", "volumes": [
+                {"name": "v", "emptyDir": {}},
+            ]},
+        });
+        assert!(same(&plain, &complete), "an older version stored no default");
+        let with = |cpu: Value| {
+            let container = json!({"name": "c", "resources": {"limits": {"cpu": cpu}}});
+            json!({"spec": {"containers": [container]}})
+        };
+        assert!(same(&with(json!("1000m")), &with(json!(1))), "one amount in two spellings");
+        assert!(!same(&with(json!("1000m")), &with(json!(2))));
+        let other = json!({"spec": {"volumes": [{"name": "v", "hostPath": {}}]}});
+        assert!(!same(&plain, &other));
+        assert_ne!(hash(&plain, 0), hash(&plain, 1));
+    }
+}

@@ -1,0 +1,137 @@
+//! Secrets of the type `kubernetes.io/service-account-token`: filled with a token that does not
+//! expire, and deleted with their account. Those of bootstrap tokens are deleted when they expire.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Config;
+use api::kinds::secret::{ACCOUNT_NAME, ACCOUNT_TOKEN, ACCOUNT_UID};
+use api::kinds::{SECRET, SERVICE_ACCOUNT};
+use api::{Key, Object, Status, bytes, time};
+use client::api::exactly;
+use client::{AnyCache, Api, Context, Controller, Error, Next, Work};
+use registry::{Part, token};
+
+/// What a run looks at.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Task {
+    Secret(Key),
+    /// A deleted token, and the name and uid of the account that may still list it.
+    Deleted(Key, String, String),
+}
+
+/// See the module's text.
+pub(super) struct Tokens {
+    secrets: Arc<dyn AnyCache>,
+    config: Config,
+}
+
+impl Tokens {
+    pub(super) fn new(context: &Context, config: Config) -> (Self, Work<Task>) {
+        let (work, secrets) = (Work::default(), context.caches.any(&SECRET));
+        let queue = work.clone();
+        secrets.subscribe_meta(Box::new(move |old, new| {
+            if let Some(new) = new {
+                queue.add(Task::Secret(new.key()));
+            } else if let Some(old) = old
+                && let Some((name, uid)) =
+                    old.annotation(ACCOUNT_NAME).zip(old.annotation(ACCOUNT_UID))
+            {
+                queue.add(Task::Deleted(old.key(), name.to_owned(), uid.to_owned()));
+            }
+        }));
+        let (queue, all) = (work.clone(), Arc::clone(&secrets));
+        context.caches.any(&SERVICE_ACCOUNT).subscribe_meta(Box::new(move |old, _| {
+            let secrets = old.into_iter().flat_map(|account| all.keys_in(&account.namespace));
+            secrets.for_each(|key| queue.add(Task::Secret(key)));
+        }));
+        (Self { secrets, config }, work)
+    }
+}
+
+impl Controller for Tokens {
+    type Key = Task;
+    const NAME: &'static str = "tokens-controller";
+
+    fn keys(&self) -> Vec<Task> {
+        self.secrets.keys().into_iter().map(Task::Secret).collect()
+    }
+
+    async fn reconcile(&self, task: &Task, api: &Api) -> Result<Next, Error> {
+        match task {
+            Task::Secret(key) => Ok(self.fill(key, api).await?.sooner(expire(key, api).await?)),
+            Task::Deleted(key, ..) if self.secrets.meta(key).is_some() => Ok(Next::Await),
+            Task::Deleted(key, name, uid) => unlist(key, name, uid, api).await,
+        }
+    }
+}
+
+impl Tokens {
+    async fn fill(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        if self.secrets.meta(key).is_none_or(|meta| meta.annotation(ACCOUNT_NAME).is_none()) {
+            return Ok(Next::Await);
+        }
+        let secret = api.get(&SECRET, key).await?;
+        let Some(secret) = secret.filter(|secret| secret.text("/type") == Some(ACCOUNT_TOKEN))
+        else {
+            return Ok(Next::Await);
+        };
+        let [name, uid] =
+            [ACCOUNT_NAME, ACCOUNT_UID].map(|key| secret.annotation(key).unwrap_or(""));
+        let account = api.get(&SERVICE_ACCOUNT, &Key { name: name.into(), ..key.clone() }).await?;
+        let Some(account) = account.filter(|account| uid.is_empty() || uid == account.uid()) else {
+            api.delete(&SECRET, key, &exactly(secret.uid())).await?;
+            return Ok(Next::Await);
+        };
+        let fill = |current: &mut Object| {
+            if current.resource_version() != secret.resource_version() {
+                return Err(Status::modified(&SECRET, &key.name));
+            }
+            let token = token::legacy(&self.config.token_keys, &account, &key.name);
+            let namespace = account.namespace().unwrap_or_default();
+            for (field, value) in [("/data/token", &*token), ("/data/namespace", namespace)] {
+                if current.text(field).is_none_or(str::is_empty) {
+                    current.set(field, bytes::encode(value.as_bytes()));
+                }
+            }
+            current.set("/data/ca.crt", bytes::encode(self.config.root_ca.as_bytes()));
+            current.set_annotation(ACCOUNT_UID, account.uid());
+            Ok(())
+        };
+        api.modify(&SECRET, key, Part::Main, fill).await?;
+        Ok(Next::Await)
+    }
+}
+
+async fn unlist(secret: &Key, name: &str, uid: &str, api: &Api) -> Result<Next, Error> {
+    let change = |account: &mut Object| {
+        let listed = account.items("/secrets").iter().find(|one| one["name"] == secret.name);
+        if let Some(entry) = listed.filter(|_| account.uid() == uid).cloned() {
+            account.set_item("/secrets", &entry, false);
+        }
+        Ok(())
+    };
+    let account = Key { name: name.into(), ..secret.clone() };
+    match api.modify(&SERVICE_ACCOUNT, &account, Part::Main, change).await {
+        Err(Error::Refused(status)) if status.is_not_found() => Ok(Next::Await),
+        done => done.map(|_| Next::Await),
+    }
+}
+
+/// Deletes a bootstrap token whose expiration is past, or is no time.
+async fn expire(key: &Key, api: &Api) -> Result<Next, Error> {
+    if key.namespace.as_deref() != Some("kube-system") || !key.name.starts_with("bootstrap-token-")
+    {
+        return Ok(Next::Await);
+    }
+    let Some(secret) = api.get(&SECRET, key).await? else { return Ok(Next::Await) };
+    let end = bytes::decode(secret.text("/data/expiration").unwrap_or("")).unwrap_or_default();
+    if end.is_empty() || secret.text("/type") != Some("bootstrap.kubernetes.io/token") {
+        return Ok(Next::Await);
+    }
+    let end = time::parse(&String::from_utf8_lossy(&end));
+    match end.and_then(|end| Duration::try_from(end.duration_since(api.now())).ok()) {
+        Some(left) => Ok(Next::After(left)),
+        None => api.delete(&SECRET, key, &exactly(secret.uid())).await.map(|()| Next::Await),
+    }
+}

@@ -1,0 +1,156 @@
+//! The attach/detach controller: a VolumeAttachment for each node on which a pod needs a CSI volume.
+//!
+//! The driver's attacher does the work. A volume is detached only once the kubelet has taken it out
+//! of `volumesInUse`, or the node is deleted or tainted as out of service.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::work_of;
+use api::kinds::{CSI_DRIVER, NODE, VOLUME_ATTACHMENT};
+use api::{Key, Object};
+use client::api::exactly;
+use client::view::{
+    CsiVolume, Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, VolumeAttachment,
+};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use registry::Part;
+
+/// How soon a volume is looked at again that waits to be unmounted.
+const RECHECK: Duration = Duration::from_secs(1);
+
+/// Its keys are those of PersistentVolumes.
+pub(crate) struct Attachments {
+    volumes: Cache<PersistentVolume>,
+    claims: Cache<PersistentVolumeClaim>,
+    attachments: Cache<VolumeAttachment>,
+    pods: Cache<Pod>,
+}
+
+impl Attachments {
+    pub(crate) fn new(Context { caches, .. }: &Context) -> (Self, Work<Key>) {
+        let this = Self {
+            volumes: caches.get(),
+            claims: caches.get(),
+            attachments: caches.get(),
+            pods: caches.get(),
+        };
+        let work = Work::default();
+        this.volumes.subscribe(work_of(&work));
+        let queue = work.clone();
+        this.attachments.subscribe(move |change| {
+            change.latest().volume().into_iter().for_each(|name| queue.add(Key::cluster(name)))
+        });
+        let (queue, volumes) = (work.clone(), this.volumes.clone());
+        this.pods.subscribe(move |change| {
+            let pod = change.latest();
+            for claim in &pod.claims {
+                for volume in
+                    volumes.by(Index::Claim, &format!("{}/{}", pod.meta.namespace, claim.name))
+                {
+                    queue.add(volume.meta.key());
+                }
+            }
+        });
+        let (queue, volumes) = (work.clone(), this.volumes.clone());
+        caches.any(&CSI_DRIVER).subscribe_meta(Box::new(move |_, _| {
+            volumes.keys().into_iter().for_each(|key| queue.add(key))
+        }));
+        let (queue, volumes) = (work.clone(), this.volumes.clone());
+        caches.any(&NODE).subscribe_meta(Box::new(move |old, new| {
+            if old.map(|one| &one.uid) != new.map(|one| &one.uid) {
+                volumes.keys().into_iter().for_each(|key| queue.add(key));
+            }
+        }));
+        (this, work)
+    }
+
+    /// The nodes that need a volume, each with one of the pods that use it there.
+    fn users(&self, volume: &PersistentVolume) -> BTreeMap<String, Arc<Pod>> {
+        let claim = volume
+            .claim()
+            .and_then(|key| self.claims.get(&key))
+            .filter(|claim| volume.is_for(claim));
+        let pods = claim
+            .into_iter()
+            .flat_map(|claim| self.pods.by(Index::Claim, &claim.meta.key().to_string()));
+        pods.filter(|pod| !pod.node.is_empty() && !pod.is_terminal())
+            .map(|pod| (pod.node.clone(), pod))
+            .collect()
+    }
+}
+
+impl Controller for Attachments {
+    type Key = Key;
+    const NAME: &'static str = "attachdetach-controller";
+
+    fn keys(&self) -> Vec<Key> {
+        self.volumes.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let Some(volume) = self.volumes.subject(key) else { return Ok(Next::Await) };
+        let Some(csi) = &volume.spec.csi else { return Ok(Next::Await) };
+        self.claims.wait_for(volume.meta.revision).await;
+        let driver = api.get(&CSI_DRIVER, &Key::cluster(&csi.driver)).await?;
+        let required = driver.is_none_or(|driver| driver.flag("/spec/attachRequired"));
+        let mut wanted = if required { self.users(&volume) } else { BTreeMap::new() };
+        let (mut present, mut next) = (self.attachments.list(), Next::Await);
+        present.retain(|one| one.volume() == Some(&key.name));
+        for one in &present {
+            let needed = wanted.remove(one.node()).is_some();
+            next = next.sooner(Box::pin(settle(one, csi, needed, api)).await?);
+        }
+        let exclusive = !volume.spec.access_modes.iter().any(|mode| mode.ends_with("Many"));
+        for (nth, (node, pod)) in wanted.into_iter().enumerate() {
+            if exclusive && present.len() + nth > 0 {
+                let why = "Volume is already exclusively attached to one node, waiting on detach \
+                           before it can be attached to another node";
+                let message = format!("Waiting for detach for volume {:?} {why}", key.name);
+                api.report(&ObjectRef::to(&*pod), Severity::Warning, "FailedAttachVolume", message);
+                continue;
+            }
+            let mut new = Object::new(&VOLUME_ATTACHMENT, &Key::cluster(csi.attachment(&node)));
+            let source = json!({"persistentVolumeName": key.name});
+            new.set("/spec", json!({"attacher": csi.driver, "nodeName": node, "source": source}));
+            api.create(&VOLUME_ATTACHMENT, new.into_value()).await?;
+        }
+        Ok(next)
+    }
+}
+
+/// Shows an attachment in the status of its node, and deletes one that is neither needed nor mounted.
+async fn settle(
+    one: &VolumeAttachment,
+    csi: &CsiVolume,
+    needed: bool,
+    api: &Api,
+) -> Result<Next, Error> {
+    let (key, name) = (Key::cluster(one.node()), json!(csi.unique_name()));
+    if let Some(node) = api.get(&NODE, &key).await? {
+        let dead = node
+            .items("/spec/taints")
+            .iter()
+            .any(|taint| taint["key"] == "node.kubernetes.io/out-of-service");
+        let held =
+            |node: &Object| !needed && !dead && node.items("/status/volumesInUse").contains(&name);
+        let entry = json!({"name": name, "devicePath": ""});
+        // In one write, so that the kubelet either has marked it in use or will not see it attached.
+        let show = |node: &mut Object| {
+            if !held(node) {
+                node.set_item("/status/volumesAttached", &entry, needed && one.is_attached());
+            }
+            Ok(())
+        };
+        if held(&api.modify(&NODE, &key, Part::Status, show).await?) {
+            return Ok(Next::After(RECHECK));
+        }
+    }
+    if !needed && !one.meta.is_deleting() {
+        api.delete(&VOLUME_ATTACHMENT, &one.meta.key(), &exactly(&one.meta.uid)).await?;
+    }
+    Ok(Next::Await)
+}

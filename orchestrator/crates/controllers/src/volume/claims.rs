@@ -1,0 +1,235 @@
+//! Finds each claim a volume or a provisioner, and keeps it while a pod uses it.
+
+use std::sync::Arc;
+
+use serde_json::json;
+
+use super::plan::{self, ClaimStep};
+use super::protect;
+use crate::work_of;
+use api::kinds::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, CLAIM_PROTECTION};
+use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
+use api::{Key, Object, Quantity};
+use client::condition::{Condition, set_condition};
+use client::view::{Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use registry::Part;
+
+/// The annotations by which provisioners know their claims.
+const PROVISIONER: [&str; 2] =
+    ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
+/// On a volume whose file system has not grown with it yet.
+const PRE_RESIZE: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
+
+/// See the module's text.
+pub(crate) struct Claims {
+    claims: Cache<PersistentVolumeClaim>,
+    volumes: Cache<PersistentVolume>,
+    classes: Cache<StorageClass>,
+    pods: Cache<Pod>,
+}
+
+impl Claims {
+    pub(crate) fn new(context: &Context) -> (Self, Work<Key>) {
+        let (work, caches) = (Work::default(), &context.caches);
+        let this = Self {
+            claims: caches.get(),
+            volumes: caches.get(),
+            classes: caches.get(),
+            pods: caches.get(),
+        };
+        this.claims.subscribe(work_of(&work));
+        let (queue, claims) = (work.clone(), this.claims.clone());
+        let wake_unbound = move || {
+            let unbound = claims.list().into_iter().filter(|claim| claim.status.phase != "Bound");
+            unbound.for_each(|claim| queue.add(claim.meta.key()));
+        };
+        let (queue, wake) = (work.clone(), wake_unbound.clone());
+        this.volumes.subscribe(move |change| {
+            change.sides().filter_map(|volume| volume.claim()).for_each(|key| queue.add(key));
+            if change.new.is_some_and(|volume| volume.spec.claim_ref.is_none()) {
+                wake();
+            }
+        });
+        this.classes.subscribe(move |_| wake_unbound());
+        let queue = work.clone();
+        this.pods.subscribe(move |change| {
+            let state = |pod: &Arc<Pod>| {
+                (pod.meta.uid.clone(), pod.meta.deleted, pod.meta.grace, pod.is_terminal())
+            };
+            for pod in change.sides().filter(|_| change.old.map(state) != change.new.map(state)) {
+                pod.claims
+                    .iter()
+                    .for_each(|one| queue.add(Key::namespaced(&pod.meta.namespace, &one.name)));
+            }
+        });
+        (this, work)
+    }
+
+    /// Whether a pod on a node has it.
+    async fn in_use(&self, claim: &PersistentVolumeClaim) -> Result<bool, Error> {
+        self.pods.wait_for(claim.meta.revision).await;
+        // A pod that is deleted in the foreground waits for the claims that it owns.
+        let has_stopped = |pod: &Pod| {
+            pod.meta.is_deleting()
+                && pod.meta.grace == 0
+                && claim.meta.is_controlled_by(&pod.meta.uid)
+        };
+        Ok(self.users(claim).iter().any(|pod| !pod.node.is_empty() && !has_stopped(pod)))
+    }
+
+    /// The pods that refer to it, but for those whose ephemeral volume only has its name.
+    fn users(&self, PersistentVolumeClaim { meta, .. }: &PersistentVolumeClaim) -> Vec<Arc<Pod>> {
+        let mut pods = self.pods.by(Index::Claim, &meta.key().to_string());
+        pods.retain(|pod| {
+            pod.claims
+                .iter()
+                .any(|it| it.name == meta.name && it.check_owner(&pod.meta, meta).is_ok())
+        });
+        pods
+    }
+}
+
+impl Controller for Claims {
+    type Key = Key;
+    const NAME: &'static str = "persistentvolume-controller";
+
+    fn keys(&self) -> Vec<Key> {
+        self.claims.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let Some(claim) = self.claims.get(key) else { return Ok(Next::Await) };
+        if protect(api, &*claim, CLAIM_PROTECTION, self.in_use(&claim)).await?
+            || claim.meta.is_deleting()
+            || claim.meta.malformed.is_some()
+        {
+            return Ok(Next::Await);
+        }
+        // What was made before the claim must not be taken for missing.
+        tokio::join!(
+            self.volumes.wait_for(claim.meta.revision),
+            self.classes.wait_for(claim.meta.revision)
+        );
+        let class = claim.class().and_then(|name| self.classes.get(&Key::cluster(name)));
+        let mut users = self.users(&claim);
+        users.retain(|pod| !pod.is_terminal());
+        if claim.spec.volume_name.is_empty() && !claim.is_bound() {
+            let volumes = self.volumes.list();
+            take(plan::search(&claim, class.as_deref(), &volumes), &claim, &users, api).await?;
+        } else {
+            let volume = self.volumes.get(&Key::cluster(&claim.spec.volume_name));
+            take(plan::named(&claim, volume.as_deref()), &claim, &users, api).await?;
+        }
+        Ok(Next::Await)
+    }
+}
+
+async fn take(
+    step: ClaimStep<'_>,
+    claim: &PersistentVolumeClaim,
+    users: &[Arc<Pod>],
+    api: &Api,
+) -> Result<(), Error> {
+    let report = |severity, reason, message: &str| {
+        api.report(&ObjectRef::to(claim), severity, reason, message.to_owned())
+    };
+    match step {
+        ClaimStep::Bind(volume) => bind(claim, volume, !users.is_empty(), api).await?,
+        ClaimStep::Consumer => {
+            let waiting = users.iter().filter(|pod| pod.node.is_empty());
+            let names: Vec<_> = waiting.map(|pod| pod.meta.name.as_str()).collect();
+            if names.is_empty() {
+                let message = "waiting for first consumer to be created before binding";
+                report(Severity::Normal, "WaitForFirstConsumer", message);
+            } else {
+                let pods = if names.len() == 1 { "pod" } else { "pods" };
+                let message = format!("waiting for {pods} {} to be scheduled", names.join(","));
+                report(Severity::Normal, "WaitForPodScheduled", &message);
+            }
+        }
+        ClaimStep::Wait(severity, reason, message) => report(severity, reason, &message),
+        ClaimStep::Lost(..) if claim.status.phase == "Lost" => {}
+        ClaimStep::Lost(reason, message) => {
+            api.update(claim, Part::Status, |stored| {
+                stored.set("/status", json!({"phase": "Lost"}))
+            })
+            .await?;
+            report(Severity::Warning, reason, message);
+        }
+        ClaimStep::Provision(provisioner) => {
+            let ask = |stored: &mut Object| {
+                PROVISIONER.iter().for_each(|key| stored.set_annotation(key, provisioner))
+            };
+            api.update(claim, Part::Main, ask).await?;
+            let message = format!(
+                "Waiting for a volume to be created either by the external provisioner '{provisioner}' \
+                 or manually by the system administrator. If volume creation is delayed, please verify \
+                 that the provisioner is running and correctly registered."
+            );
+            report(Severity::Normal, "ExternalProvisioning", &message);
+        }
+        ClaimStep::DefaultClass => {
+            const CLASS: &str = "/spec/storageClassName";
+            let mut blank = Object::new(&PERSISTENT_VOLUME_CLAIM, &claim.meta.key());
+            api.context().registry.choose_class(&PERSISTENT_VOLUME_CLAIM, &mut blank).await?;
+            if claim.class().is_none() && blank.get(CLASS).is_some() {
+                return api.update(claim, Part::Main, |stored| stored.copy(&blank, CLASS)).await;
+            }
+            let message =
+                "no persistent volumes available for this claim and no storage class is set";
+            report(Severity::Normal, "FailedBinding", message);
+        }
+    }
+    Ok(())
+}
+
+/// Each write to the claim brings the run that makes the next.
+async fn bind(
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+    is_used: bool,
+    api: &Api,
+) -> Result<(), Error> {
+    if volume.spec.claim_ref.as_ref().is_none_or(|reference| reference.uid.is_empty()) {
+        api.modify(&PERSISTENT_VOLUME, &volume.meta.key(), Part::Main, |stored| claim.take(stored))
+            .await?;
+    }
+    if !claim.is_bound() {
+        let point = |stored: &mut Object| {
+            if claim.spec.volume_name.is_empty() {
+                stored.set("/spec/volumeName", volume.meta.name.as_str());
+                stored.set_annotation(BOUND_BY_CONTROLLER, "yes");
+            }
+            stored.set_annotation(BIND_COMPLETED, "yes");
+        };
+        return api.update(claim, Part::Main, point).await;
+    }
+    let (status, reason, message) = match is_used {
+        true => ("False", "PodUsingPVC", "A pod is currently referencing this PVC"),
+        false => ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC"),
+    };
+    let (unused, seen) = (Condition { kind: "Unused", status, reason, message }, &claim.status);
+    let is_told = seen.conditions.iter().any(|it| it.kind == unused.kind && it.status == status);
+    if is_told && seen.phase == "Bound" && seen.access_modes == volume.spec.access_modes {
+        return Ok(());
+    }
+    let tell = |stored: &mut Object| {
+        stored.set("/status/accessModes", volume.spec.access_modes.clone());
+        set_condition(stored, unused, api.now());
+        // From the binding on, the rest is the resizer's.
+        if seen.phase != "Bound" {
+            stored.set("/status/phase", "Bound");
+            stored.set("/status/capacity", volume.spec.capacity.clone());
+            let size = json!(volume.meta.annotation(PRE_RESIZE));
+            if size.is_string() && Quantity::from_json(&size).is_some() {
+                stored.set("/status/capacity/storage", size);
+            }
+            let attributes = volume.spec.volume_attributes_class_name.as_str();
+            if !attributes.is_empty() {
+                stored.set("/status/currentVolumeAttributesClassName", attributes);
+            }
+        }
+    };
+    api.update(claim, Part::Status, tell).await
+}

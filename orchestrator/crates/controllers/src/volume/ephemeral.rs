@@ -1,0 +1,73 @@
+//! Makes the claims of pods' `ephemeral` volumes. The pod owns them, so they go with it.
+
+use serde_json::json;
+
+use api::Key;
+use api::kinds::PERSISTENT_VOLUME_CLAIM;
+use client::view::{Index, ObjectRef, PersistentVolumeClaim, Pod};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+
+/// See the module's text.
+pub(crate) struct Ephemeral {
+    pods: Cache<Pod>,
+    claims: Cache<PersistentVolumeClaim>,
+}
+
+impl Ephemeral {
+    pub(crate) fn new(context: &Context) -> (Self, Work<Key>) {
+        let work = Work::default();
+        let this = Self { pods: context.caches.get(), claims: context.caches.get() };
+        let queue = work.clone();
+        this.pods.subscribe(move |change| {
+            if change.latest().claims.iter().any(|claim| claim.template.is_some()) {
+                queue.add(change.key.clone());
+            }
+        });
+        let (queue, pods) = (work.clone(), this.pods.clone());
+        this.claims.subscribe(move |change| {
+            if change.new.is_none() {
+                pods.by(Index::Claim, &change.key.to_string())
+                    .iter()
+                    .for_each(|pod| queue.add(pod.meta.key()));
+            }
+        });
+        (this, work)
+    }
+}
+
+impl Controller for Ephemeral {
+    type Key = Key;
+    const NAME: &'static str = "ephemeral-volume-controller";
+
+    fn keys(&self) -> Vec<Key> {
+        self.pods.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let Some(pod) = self.pods.subject(key).filter(|pod| pod.is_active()) else {
+            return Ok(Next::Await);
+        };
+        let (about, namespace) = (ObjectRef::to(&*pod), &pod.meta.namespace);
+        for used in &pod.claims {
+            let Some(mut claim) = used.template.clone() else { continue };
+            let failed = |why: String| {
+                let message = format!("ephemeral volume {}: {why}", used.volume);
+                api.report(&about, Severity::Warning, "FailedBinding", message);
+            };
+            if let Some(present) = self.claims.get(&Key::namespaced(namespace, &used.name)) {
+                used.check_owner(&pod.meta, &present.meta).unwrap_or_else(failed);
+                continue;
+            }
+            let owners = [about.controller_reference()];
+            let metadata =
+                json!({"namespace": namespace, "name": used.name, "ownerReferences": owners});
+            json_patch::merge(
+                &mut claim,
+                &json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata}),
+            );
+            let created = api.create(&PERSISTENT_VOLUME_CLAIM, claim).await;
+            created.inspect_err(|error| failed(format!("create PVC {}: {error}", used.name)))?;
+        }
+        Ok(Next::Await)
+    }
+}

@@ -1,0 +1,35 @@
+//! Binds claims to volumes, protects both while they are in use, and releases volumes.
+//!
+//! A binding is two pointers, written in this order: the volume's `claimRef`, whose compare-and-swap
+//! decides between rivals, then the claim's `volumeName`. Every state in between is completed or undone
+//! by the next run. Volumes are made and destroyed by provisioners, which act on annotations and phases.
+
+pub(super) mod attach;
+pub(super) mod claims;
+pub(super) mod ephemeral;
+mod plan;
+pub(super) mod volumes;
+
+use api::Object;
+use client::view::Typed;
+use client::{Api, Error};
+use registry::Part;
+
+/// Keeps a protection finalizer on an object until it is being deleted and not `in_use`. Tells whether
+/// the object was changed.
+async fn protect<T: Typed>(
+    api: &Api,
+    object: &T,
+    finalizer: &str,
+    in_use: impl Future<Output = Result<bool, Error>>,
+) -> Result<bool, Error> {
+    let (deleting, has) = (object.meta().is_deleting(), object.meta().has_finalizer(finalizer));
+    if deleting != has || (deleting && in_use.await?) {
+        return Ok(false);
+    }
+    let change = |stored: &mut Object| match has {
+        true => _ = stored.remove_finalizer(finalizer),
+        false => stored.add_finalizer(finalizer),
+    };
+    api.update(object, Part::Main, change).await.map(|()| true)
+}

@@ -1,0 +1,87 @@
+//! Keeps each volume's phase true, and keeps the volume while it is bound.
+
+use super::plan::{self, VolumeStep};
+use super::protect;
+use crate::work_of;
+use api::kinds::storage::{BOUND_BY_CONTROLLER, VOLUME_PROTECTION};
+use api::object::escape;
+use api::{Key, Object, time};
+use client::view::{Index, ObjectRef, PersistentVolume, PersistentVolumeClaim};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use registry::Part;
+
+/// See the module's text.
+pub(crate) struct Volumes {
+    volumes: Cache<PersistentVolume>,
+    claims: Cache<PersistentVolumeClaim>,
+}
+
+impl Volumes {
+    pub(crate) fn new(context: &Context) -> (Self, Work<Key>) {
+        let work = Work::default();
+        let this = Self { volumes: context.caches.get(), claims: context.caches.get() };
+        this.volumes.subscribe(work_of(&work));
+        let (queue, volumes) = (work.clone(), this.volumes.clone());
+        this.claims.subscribe(move |change| {
+            volumes
+                .by(Index::Claim, &change.key.to_string())
+                .iter()
+                .for_each(|volume| queue.add(volume.meta.key()));
+        });
+        (this, work)
+    }
+}
+
+impl Controller for Volumes {
+    type Key = Key;
+    const NAME: &'static str = "persistentvolume-controller";
+
+    fn keys(&self) -> Vec<Key> {
+        self.volumes.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let Some(volume) = self.volumes.get(key) else { return Ok(Next::Await) };
+        // A claim that is only missing from the cache must not cost the volume its data.
+        self.claims.wait_for(volume.meta.revision).await;
+        let claim = volume.claim().and_then(|key| self.claims.get(&key));
+        let step = plan::volume(&volume, claim.as_deref());
+        let in_use = step == VolumeStep::Phase("Bound");
+        if protect(api, &*volume, VOLUME_PROTECTION, async { Ok(in_use) }).await? {
+            return Ok(Next::Await);
+        }
+        match step {
+            VolumeStep::Wait => {}
+            VolumeStep::Phase(phase) => set_phase(&volume, phase, None, api).await?,
+            VolumeStep::Fail(reason, message) => {
+                set_phase(&volume, "Failed", Some(message), api).await?;
+                api.report(&ObjectRef::to(&*volume), Severity::Warning, reason, message.to_owned());
+            }
+            VolumeStep::Unbind => api.update(&*volume, Part::Main, unbind).await?,
+        }
+        Ok(Next::Await)
+    }
+}
+
+/// A reservation that a user has made stays.
+fn unbind(volume: &mut Object) {
+    let ours = volume.remove(&format!("/metadata/annotations/{}", escape(BOUND_BY_CONTROLLER)));
+    volume.remove(if ours.is_some() { "/spec/claimRef" } else { "/spec/claimRef/uid" });
+}
+
+async fn set_phase(
+    volume: &PersistentVolume,
+    phase: &str,
+    message: Option<&str>,
+    api: &Api,
+) -> Result<(), Error> {
+    if volume.status.phase == phase {
+        return Ok(());
+    }
+    let mut status =
+        serde_json::json!({"phase": phase, "lastPhaseTransitionTime": time::seconds(api.now())});
+    if let Some(message) = message {
+        status["message"] = message.into();
+    }
+    api.update(volume, Part::Status, |stored| stored.set("/status", status.clone())).await
+}

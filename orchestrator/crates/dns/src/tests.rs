@@ -1,0 +1,355 @@
+//! The zone by tables, and whole messages: what is asked of which objects, and what is answered.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use hickory_resolver::proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType, rdata};
+use serde_json::{Value, json};
+
+use super::forward::Forwarder;
+use super::reply::{Reply, Responder};
+use super::zone::{Answer, Objects, Zone};
+use client::view::{EndpointSlice, SERVICE_NAME_LABEL, Service};
+
+/// A cluster of a few objects, by namespace and name.
+#[derive(Default)]
+struct Few {
+    services: BTreeMap<(String, String), Arc<Service>>,
+    slices: Vec<(String, String, Arc<EndpointSlice>)>,
+}
+
+impl Few {
+    fn add_service(&mut self, name: &str, spec: Value) {
+        let metadata = json!({"namespace": "default", "name": name});
+        let service = json!({"metadata": metadata, "spec": spec});
+        let service = Arc::new(serde_json::from_value(service).expect("a Service"));
+        self.services.insert(("default".to_owned(), name.to_owned()), service);
+    }
+
+    fn add_slice(&mut self, service: &str, ports: Value, endpoints: Value) {
+        let labels = json!({SERVICE_NAME_LABEL: service});
+        let metadata = json!({"namespace": "default", "name": service, "labels": labels});
+        let slice = json!({"metadata": metadata, "addressType": "IPv4", "ports": ports,
+            "endpoints": endpoints});
+        let slice = Arc::new(serde_json::from_value(slice).expect("a slice"));
+        self.slices.push(("default".to_owned(), service.to_owned(), slice));
+    }
+}
+
+impl Objects for Few {
+    fn has_namespace(&self, name: &str) -> bool {
+        name == "default"
+    }
+
+    fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>> {
+        self.services.get(&(namespace.to_owned(), name.to_owned())).cloned()
+    }
+
+    fn slices(&self, namespace: &str, service: &str) -> Vec<Arc<EndpointSlice>> {
+        let own = self.slices.iter().filter(|(at, of, _)| at == namespace && of == service);
+        own.map(|(.., slice)| Arc::clone(slice)).collect()
+    }
+
+    fn service_at(&self, address: IpAddr) -> Option<(String, String)> {
+        let text = address.to_string();
+        self.services
+            .iter()
+            .find(|(_, one)| one.spec.cluster_ip == text)
+            .map(|(key, _)| key.clone())
+    }
+
+    fn slices_at(&self, address: IpAddr) -> Vec<(String, String, Arc<EndpointSlice>)> {
+        let text = json!(address.to_string());
+        let holds = |slice: &EndpointSlice| {
+            slice
+                .endpoints
+                .iter()
+                .any(|end| end["addresses"].as_array().is_some_and(|a| a.contains(&text)))
+        };
+        self.slices.iter().filter(|(.., slice)| holds(slice)).cloned().collect()
+    }
+}
+
+fn cluster() -> Few {
+    let mut few = Few::default();
+    let http = json!({"name": "http", "protocol": "TCP", "port": 80});
+    few.add_service(
+        "web",
+        json!({"type": "ClusterIP", "clusterIP": "10.96.7.7", "ports": [http,
+        {"name": "dns", "protocol": "UDP", "port": 53}]}),
+    );
+    few.add_slice(
+        "web",
+        json!([{"name": "http", "port": 8080}]),
+        json!([{"addresses": ["10.244.0.9"]}]),
+    );
+    few.add_service("db", json!({"type": "ClusterIP", "clusterIP": "None", "ports": [http]}));
+    few.add_slice(
+        "db",
+        json!([{"name": "http", "protocol": "TCP", "port": 5432}]),
+        json!([
+            {"addresses": ["10.244.0.5"], "hostname": "db-0", "conditions": {"ready": true}},
+            {"addresses": ["10.244.0.6"], "conditions": {"ready": null}},
+            {"addresses": ["10.244.0.7"], "hostname": "db-2", "conditions": {"ready": false}},
+        ]),
+    );
+    few.add_service("portless", json!({"type": "ClusterIP", "clusterIP": "None"}));
+    few.add_slice("portless", json!(null), json!([{"addresses": ["10.244.0.5"], "hostname": "a"}]));
+    few.add_service("empty", json!({"type": "ClusterIP", "clusterIP": "None", "ports": [http]}));
+    few.add_service("away", json!({"type": "ExternalName", "externalName": "example.com"}));
+    few.add_service(
+        "alias",
+        json!({"type": "ExternalName", "externalName": "web.default.svc.cluster.local"}),
+    );
+    few.add_service(
+        "loop",
+        json!({"type": "ExternalName", "externalName": "loop.default.svc.cluster.local"}),
+    );
+    few.add_service("address", json!({"type": "ExternalName", "externalName": "192.0.2.1"}));
+    few
+}
+
+fn zone() -> Zone {
+    let range = |text: &str| text.parse().expect("a range");
+    let ranges = [range("10.244.0.0/16"), range("10.96.0.0/12")];
+    Zone::new(
+        Name::from_ascii("cluster.local.").expect("a name"),
+        ranges,
+        "10.96.0.10".parse().expect("an address"),
+    )
+}
+
+/// `name type: records + further ones`, or the kind of "no".
+fn asked(question: &str) -> String {
+    let (name, kind) = question.split_once(' ').expect("a name and a type");
+    let name = Name::from_ascii(name).expect("a name");
+    let kind: RecordType = kind.parse().expect("a type");
+    let show = |records: &[Record]| {
+        let mut lines: Vec<String> =
+            records.iter().map(|one| format!("{} {}", one.record_type(), one.data)).collect();
+        lines.sort();
+        lines.join(", ")
+    };
+    match zone().answer(&name, kind, &cluster()) {
+        Answer::Records(records, extra) if extra.is_empty() => show(&records),
+        Answer::Records(records, extra) => format!("{} + {}", show(&records), show(&extra)),
+        Answer::Alias(records, target) => format!("{} then {target}", show(&records)),
+        other => format!("{other:?}"),
+    }
+}
+
+/// Goal: the names of Kubernetes' specification, each with the types it has and no other.
+#[test]
+fn names_stand_for_what_the_specification_says() {
+    for (question, answer) in [
+        ("web.default.svc.cluster.local. A", "A 10.96.7.7"),
+        ("WEB.Default.svc.CLUSTER.local. A", "A 10.96.7.7"),
+        ("web.default.svc.cluster.local. AAAA", "NoData"),
+        ("web.default.svc.cluster.local. MX", "NoData"),
+        ("web.other.svc.cluster.local. A", "NoName"),
+        ("nobody.default.svc.cluster.local. AAAA", "NoName"),
+        (
+            "_http._tcp.web.default.svc.cluster.local. SRV",
+            "SRV 0 100 80 web.default.svc.cluster.local. + A 10.96.7.7",
+        ),
+        ("_dns._udp.web.default.svc.cluster.local. A", "A 10.96.7.7"),
+        ("_http._udp.web.default.svc.cluster.local. SRV", "NoName"),
+        ("10-244-0-9.web.default.svc.cluster.local. A", "A 10.244.0.9"),
+        ("db.default.svc.cluster.local. A", "A 10.244.0.5, A 10.244.0.6"),
+        ("db-0.db.default.svc.cluster.local. A", "A 10.244.0.5"),
+        ("10-244-0-6.db.default.svc.cluster.local. A", "A 10.244.0.6"),
+        ("db-2.db.default.svc.cluster.local. A", "NoName"),
+        (
+            "_http._tcp.db.default.svc.cluster.local. SRV",
+            "SRV 0 50 5432 10-244-0-6.db.default.svc.cluster.local., \
+             SRV 0 50 5432 db-0.db.default.svc.cluster.local. + A 10.244.0.5, A 10.244.0.6",
+        ),
+        ("portless.default.svc.cluster.local. A", "A 10.244.0.5"),
+        ("portless.default.svc.cluster.local. SRV", "NoData"),
+        ("empty.default.svc.cluster.local. A", "NoName"),
+        ("10-244-0-7.default.pod.cluster.local. A", "A 10.244.0.7"),
+        ("fd00--7.default.pod.cluster.local. AAAA", "AAAA fd00::7"),
+        ("10-244-0-7.other.pod.cluster.local. A", "NoName"),
+        ("web.default.pod.cluster.local. A", "NoName"),
+        ("dns-version.cluster.local. TXT", "TXT 1.1.0"),
+    ] {
+        assert_eq!(asked(question), answer, "{question}");
+    }
+}
+
+/// Goal: a name above others exists, so that no resolver takes what is below it for absent.
+#[test]
+fn parents_exist_without_records() {
+    for name in ["", "svc.", "pod.", "default.svc.", "default.pod.", "dns."] {
+        assert_eq!(asked(&format!("{name}cluster.local. A")), "NoData", "{name}");
+    }
+    assert_eq!(asked("other.svc.cluster.local. A"), "NoName");
+    assert_eq!(asked("*.cluster.local. A"), "NoName");
+    assert_eq!(asked("a.b.c.d.e.svc.cluster.local. A"), "NoName");
+    assert_eq!(asked("cluster.local. NS"), "NS ns.dns.cluster.local. + A 10.96.0.10");
+    assert!(asked("cluster.local. SOA").starts_with("SOA ns.dns.cluster.local."));
+    assert_eq!(asked("ns.dns.cluster.local. A"), "A 10.96.0.10");
+}
+
+#[test]
+fn external_names_are_aliases() {
+    for (question, answer) in [
+        ("away.default.svc.cluster.local. A", "CNAME example.com. then example.com."),
+        ("away.default.svc.cluster.local. CNAME", "CNAME example.com."),
+        ("away.default.svc.cluster.local. SRV", "NoData"),
+        ("x.away.default.svc.cluster.local. A", "NoName"),
+        ("alias.default.svc.cluster.local. A", "A 10.96.7.7, CNAME web.default.svc.cluster.local."),
+        ("address.default.svc.cluster.local. A", "NoName"),
+    ] {
+        assert_eq!(asked(question), answer, "{question}");
+    }
+    assert!(asked("loop.default.svc.cluster.local. A").starts_with("CNAME"), "and an end");
+}
+
+/// Goal: addresses have the names that lead to them, and nothing about the cluster is asked elsewhere.
+#[test]
+fn addresses_have_names() {
+    for (question, answer) in [
+        ("7.7.96.10.in-addr.arpa. PTR", "PTR web.default.svc.cluster.local."),
+        ("7.7.96.10.in-addr.arpa. A", "NoData"),
+        ("6.0.244.10.in-addr.arpa. PTR", "PTR 10-244-0-6.db.default.svc.cluster.local."),
+        (
+            "5.0.244.10.in-addr.arpa. PTR",
+            "PTR a.portless.default.svc.cluster.local., PTR db-0.db.default.svc.cluster.local.",
+        ),
+        ("8.8.244.10.in-addr.arpa. PTR", "NoName"),
+        ("1.2.0.192.in-addr.arpa. PTR", "Elsewhere"),
+        ("example.com. A", "Elsewhere"),
+        ("local. A", "Elsewhere"),
+    ] {
+        assert_eq!(asked(question), answer, "{question}");
+    }
+}
+
+fn responder(objects: Few, servers: Vec<std::net::SocketAddr>) -> Responder<Few> {
+    Responder { zone: zone(), objects, forwarder: Forwarder::new(move || servers.clone()) }
+}
+
+fn question(name: &str, kind: RecordType) -> Message {
+    let mut message = Message::new(7, MessageType::Query, OpCode::Query);
+    message.metadata.recursion_desired = true;
+    message.add_query(Query::query(Name::from_ascii(name).expect("a name"), kind));
+    message
+}
+
+fn now(responder: &Responder<Few>, message: &Message) -> Message {
+    let bytes = message.to_vec().expect("a message");
+    match responder.read(&bytes).expect("it is answered") {
+        Reply::Now(response) => Message::from_vec(&response.datagram()).expect("readable"),
+        Reply::After(_) => panic!("others are asked"),
+    }
+}
+
+/// Goal: what is not served is refused by the code that says why.
+#[test]
+fn odd_messages_have_their_codes() {
+    let responder = responder(cluster(), Vec::new());
+    let web = || question("web.default.svc.cluster.local.", RecordType::A);
+    let mut cases = Vec::new();
+    let mut case = |change: &dyn Fn(&mut Message), code| {
+        let mut message = web();
+        change(&mut message);
+        cases.push((message, code));
+    };
+    case(&|_| {}, ResponseCode::NoError);
+    case(&|message| message.metadata.op_code = OpCode::Update, ResponseCode::NotImp);
+    case(&|message| message.queries.clear(), ResponseCode::FormErr);
+    case(
+        &|message| {
+            message.queries[0].set_query_class(DNSClass::CH);
+        },
+        ResponseCode::Refused,
+    );
+    case(
+        &|message| {
+            message.queries[0].set_query_type(RecordType::AXFR);
+        },
+        ResponseCode::Refused,
+    );
+    case(&|message| message.edns = Some(Edns::new().set_version(1).clone()), ResponseCode::BADVERS);
+    for (message, code) in cases {
+        let answer = now(&responder, &message);
+        // BADVERS and BADSIG are one number, which means the first where no signature is.
+        assert_eq!(u16::from(answer.metadata.response_code), u16::from(code), "{message}");
+        assert_eq!((answer.metadata.id, answer.metadata.message_type), (7, MessageType::Response));
+    }
+    assert!(responder.read(&[0; 11]).is_none(), "no header");
+    let mut echo = web();
+    echo.metadata.message_type = MessageType::Response;
+    assert!(responder.read(&echo.to_vec().expect("a message")).is_none(), "no question");
+
+    let none = now(&responder, &question("no.default.svc.cluster.local.", RecordType::A));
+    assert_eq!(none.metadata.response_code, ResponseCode::NXDomain);
+    assert!(none.metadata.authoritative);
+    assert_eq!(none.authorities[0].record_type(), RecordType::SOA, "so that it is remembered");
+}
+
+/// Goal: an answer that does not fit says so, and is whole over a stream.
+#[test]
+fn long_answers_are_cut_to_what_the_client_takes() {
+    let mut few = Few::default();
+    few.add_service("many", json!({"type": "ClusterIP", "clusterIP": "None"}));
+    let endpoints: Vec<Value> =
+        (1..=100).map(|last| json!({"addresses": [format!("10.244.0.{last}")]})).collect();
+    few.add_slice("many", json!(null), json!(endpoints));
+    let responder = responder(few, Vec::new());
+    let mut message = question("many.default.svc.cluster.local.", RecordType::A);
+    let plain = now(&responder, &message);
+    assert!(plain.metadata.truncation && plain.answers.len() < 40, "{}", plain.answers.len());
+    message.edns = Some(Edns::new().set_max_payload(4096).clone());
+    let wide = now(&responder, &message);
+    assert!(
+        wide.metadata.truncation && wide.answers.len() > plain.answers.len() && wide.edns.is_some()
+    );
+    let bytes = message.to_vec().expect("a message");
+    let Some(Reply::Now(response)) = responder.read(&bytes) else { panic!("others are asked") };
+    let whole = Message::from_vec(&response.framed()[2..]).expect("readable");
+    assert_eq!((whole.answers.len(), whole.metadata.truncation), (100, false));
+}
+
+/// Goal: other names are asked of the node's resolvers, and an outage there is told as one.
+#[tokio::test]
+async fn other_names_are_asked_of_the_nodes_resolvers() {
+    let socket = tokio::net::UdpSocket::bind(("127.0.0.1", 0)).await.expect("a port");
+    let upstream = socket.local_addr().expect("bound");
+    let serve = async {
+        let mut buffer = [0; 1500];
+        loop {
+            let (length, client) = socket.recv_from(&mut buffer).await.expect("a question");
+            let mut message =
+                Message::from_vec(&buffer[..length]).expect("readable").into_response();
+            let name = message.queries[0].name().clone();
+            assert!(!name.to_string().contains("cluster.local"), "{name} stays here");
+            message.add_answer(Record::from_rdata(name, 60, RData::A(rdata::A::new(192, 0, 2, 1))));
+            let bytes = message.to_vec().expect("a message");
+            socket.send_to(&bytes, client).await.expect("sent");
+        }
+    };
+    let ask = async {
+        for (servers, code) in
+            [(vec![upstream], ResponseCode::NoError), (vec![], ResponseCode::ServFail)]
+        {
+            let responder = responder(cluster(), servers);
+            for (name, records) in [("example.com.", 1), ("away.default.svc.cluster.local.", 2)] {
+                let bytes = question(name, RecordType::A).to_vec().expect("a message");
+                let Some(Reply::After(open)) = responder.read(&bytes) else { panic!("{name}") };
+                let answer = responder.finish(open).await.datagram();
+                let answer = Message::from_vec(&answer).expect("readable");
+                assert_eq!(answer.metadata.response_code, code, "{name}");
+                let failed = usize::from(code != ResponseCode::NoError);
+                assert_eq!(answer.answers.len(), records - failed, "{name}");
+            }
+        }
+    };
+    tokio::select! {
+        () = serve => {}
+        () = ask => {}
+    }
+}

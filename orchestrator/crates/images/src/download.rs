@@ -1,0 +1,227 @@
+//! One layer on its way: bytes from a registry, unpacked while they come.
+//!
+//! ```text
+//!  registry ──▶ feed (async) ──channel──▶ Incoming (a thread of its own) ──▶ digest, gunzip, untar
+//!                                            └──▶ partial/<digest>: read first by whoever resumes
+//! ```
+//!
+//! The network may fail at any byte. The feed asks again from where it stopped, and the unpacking
+//! thread notices nothing; a process that dies leaves the partial file, and the next one begins with
+//! it. The channel is short, so a slow disk slows the network down instead of filling the memory.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes};
+use nix::fcntl::{Flock, FlockArg};
+use tokio::sync::mpsc;
+
+use super::content::Arrival;
+use super::error::{ImageError, at};
+use super::manifest::Descriptor;
+use super::progress::Layer;
+use super::pull::Failure;
+use super::registry::{RegistryError, Repository};
+use super::store::ImageStore;
+use std::sync::Arc;
+
+const LOG_TARGET: &str = "orchestrator::kubelet::images::download";
+
+/// Pieces between the network and the disk; each is what one read of a connection brought.
+const PIECES: usize = 16;
+/// Failures in a row without a byte in between after which a download is given up.
+const TRIES: u32 = 5;
+const PAUSE_FIRST: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// How often a download that another pull has in hand is looked at.
+const TAKEN_AGAIN: Duration = Duration::from_millis(100);
+
+/// Brings one layer into the store, unless it is there or another pull brings it.
+pub(super) async fn layer(
+    arrival: &Arc<Arrival>,
+    repository: &Repository,
+    descriptor: &Descriptor,
+    diff_id: &str,
+    progress: &Layer,
+) -> Result<(), Failure> {
+    let store = arrival.store().clone();
+    let partial = loop {
+        if store.has_layer(diff_id) {
+            progress.finish();
+            return Ok(());
+        }
+        match Partial::open(&store, &descriptor.digest)? {
+            Some(partial) => break partial,
+            None => tokio::time::sleep(TAKEN_AGAIN).await,
+        }
+    };
+    let stored = partial.length.min(descriptor.size);
+    progress.came(stored);
+    let (sender, receiver) = mpsc::channel(PIECES);
+    let incoming =
+        Incoming { partial, at: 0, stored, size: descriptor.size, piece: Bytes::new(), receiver };
+    let (held, digest, id) = (Arc::clone(arrival), descriptor.digest.clone(), diff_id.to_owned());
+    // It ends with the sender: when all has come, or when this pull is dropped.
+    let unpacking =
+        tokio::task::spawn_blocking(move || incoming.unpack(held.store(), &digest, &id));
+    let fed = feed(repository, descriptor, stored, &sender, progress).await;
+    drop(sender);
+    let unpacked = match unpacking.await {
+        Ok(outcome) => outcome,
+        Err(error) => std::panic::resume_unwind(error.into_panic()),
+    };
+    // If the disk failed, the feed stopped only because nobody took its bytes.
+    match (fed, unpacked) {
+        (Err(Fed::Failed(error)), _) => Err(error.into()),
+        (_, unpacked) => {
+            unpacked?;
+            progress.finish();
+            Ok(())
+        }
+    }
+}
+
+/// Why no more bytes come.
+enum Fed {
+    Failed(RegistryError),
+    /// Nobody takes them any more.
+    Unwanted,
+}
+
+/// Sends a layer from the byte `at` to its end, through as many connections as it takes.
+async fn feed(
+    repository: &Repository,
+    descriptor: &Descriptor,
+    mut at: u64,
+    sender: &mpsc::Sender<Bytes>,
+    progress: &Layer,
+) -> Result<(), Fed> {
+    let mut failures = 0;
+    while at < descriptor.size {
+        let before = at;
+        let error = match piecewise(repository, descriptor, &mut at, sender, progress).await {
+            Ok(()) if at == descriptor.size => return Ok(()),
+            Ok(()) => RegistryError::Unreachable("the connection ended early".to_owned()),
+            Err(Fed::Failed(error)) if error.is_passing() => error,
+            Err(other) => return Err(other),
+        };
+        failures = if at > before { 1 } else { failures + 1 };
+        if failures >= TRIES {
+            return Err(Fed::Failed(error));
+        }
+        tracing::debug!(target: LOG_TARGET, layer = descriptor.digest, at, %error, "the download is resumed");
+        let asked = if let RegistryError::Busy(_, asked) = &error { *asked } else { None };
+        let pause = PAUSE_FIRST * 2_u32.pow(failures - 1);
+        tokio::time::sleep(asked.unwrap_or(pause).min(PAUSE_MAX)).await;
+    }
+    Ok(())
+}
+
+/// Sends what one response brings.
+async fn piecewise(
+    repository: &Repository,
+    descriptor: &Descriptor,
+    at: &mut u64,
+    sender: &mpsc::Sender<Bytes>,
+    progress: &Layer,
+) -> Result<(), Fed> {
+    let response = repository.layer(&descriptor.digest, &descriptor.urls, *at).await;
+    let (mut response, mut here) = response.map_err(Fed::Failed)?;
+    while let Some(mut piece) = response.chunk().await.map_err(|error| Fed::Failed(error.into()))? {
+        let known = usize::try_from(*at - here).unwrap_or(usize::MAX).min(piece.len());
+        here += piece.len() as u64;
+        piece.advance(known);
+        if here > descriptor.size {
+            let text = format!("layer {} is longer than its manifest says", descriptor.digest);
+            return Err(Fed::Failed(RegistryError::Unusable(text)));
+        }
+        if piece.is_empty() {
+            continue;
+        }
+        let length = piece.len() as u64;
+        sender.send(piece).await.map_err(|_| Fed::Unwanted)?;
+        *at += length;
+        progress.came(length);
+    }
+    Ok(())
+}
+
+/// What has come of a layer so far, on disk, locked by the one who adds to it.
+struct Partial {
+    file: Flock<File>,
+    path: PathBuf,
+    length: u64,
+}
+
+impl Partial {
+    /// Opens the file; `None` if somebody else has it.
+    fn open(store: &ImageStore, digest: &str) -> Result<Option<Self>, ImageError> {
+        let path = store.partial(digest);
+        let opened = OpenOptions::new().read(true).append(true).create(true).open(&path);
+        let file = match Flock::lock(opened.map_err(at(&path))?, FlockArg::LockExclusiveNonblock) {
+            Ok(file) => file,
+            Err((_, nix::Error::EWOULDBLOCK)) => return Ok(None),
+            Err((_, errno)) => return Err(at(&path)(errno.into())),
+        };
+        let metadata = file.metadata().map_err(at(&path))?;
+        // Whoever had it may have finished and removed it since it was opened.
+        let current = std::fs::metadata(&path).is_ok_and(|now| now.ino() == metadata.ino());
+        Ok(current.then(|| Self { file, path, length: metadata.len() }))
+    }
+}
+
+/// The layer's bytes in order: those of the partial file first, then what the network brings.
+struct Incoming {
+    partial: Partial,
+    /// Bytes handed out.
+    at: u64,
+    /// Bytes in the file when it was opened.
+    stored: u64,
+    size: u64,
+    piece: Bytes,
+    receiver: mpsc::Receiver<Bytes>,
+}
+
+impl Read for Incoming {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.at < self.stored {
+            let room =
+                usize::try_from(self.stored - self.at).unwrap_or(usize::MAX).min(buffer.len());
+            let length = self.partial.file.read(&mut buffer[..room])?;
+            self.at += length as u64;
+            return if length == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(length) };
+        }
+        if self.piece.is_empty() {
+            match self.receiver.blocking_recv() {
+                Some(piece) => self.piece = piece,
+                None if self.at == self.size => return Ok(0),
+                None => return Err(stopped()),
+            }
+            self.partial.file.write_all(&self.piece)?;
+        }
+        let length = self.piece.len().min(buffer.len());
+        self.piece.copy_to_slice(&mut buffer[..length]);
+        self.at += length as u64;
+        Ok(length)
+    }
+}
+
+/// The one failure after which the partial file is of use.
+fn stopped() -> io::Error {
+    io::Error::new(io::ErrorKind::ConnectionAborted, "the download was stopped")
+}
+
+impl Incoming {
+    fn unpack(mut self, store: &ImageStore, digest: &str, diff_id: &str) -> Result<(), ImageError> {
+        let outcome = store.add_layer(&mut self, Some(digest), diff_id);
+        let stopped = matches!(&outcome, Err(ImageError::Disk { source, .. })
+            if source.kind() == io::ErrorKind::ConnectionAborted);
+        if !stopped {
+            let _ = std::fs::remove_file(&self.partial.path);
+        }
+        outcome
+    }
+}

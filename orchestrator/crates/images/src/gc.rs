@@ -1,0 +1,152 @@
+//! Looking after the images of a node: fresh ones settle on the disk, and before it is full, unused
+//! ones go, by the kubelet's thresholds.
+//!
+//! Only what a registry can bring again is removed, and only what no container runs; the image that
+//! was used longest ago goes first.
+
+use std::time::{Duration, SystemTime};
+
+use nix::sys::statvfs::statvfs;
+use tokio_util::sync::CancellationToken;
+
+use super::error::{ImageError, at};
+use super::store::{Image, ImageStore};
+
+const LOG_TARGET: &str = "orchestrator::kubelet::images::gc";
+
+const PERIOD: Duration = Duration::from_secs(300);
+/// Removing begins when so much of the disk is used …
+const HIGH_PERCENT: u64 = 85;
+/// … and ends when no more than this is.
+const LOW_PERCENT: u64 = 80;
+/// A pod that was just given an image gets the time to start with it.
+const AGE_MIN: Duration = Duration::from_secs(120);
+
+/// Looks after the disk until `stop`.
+pub async fn run(store: ImageStore, stop: CancellationToken) {
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(PERIOD) => {}
+            () = stop.cancelled() => return,
+        }
+        let store = store.clone();
+        let work = move || {
+            store.settle()?;
+            collect(&store, || used(&store))
+        };
+        let collected = tokio::task::spawn_blocking(work);
+        match collected.await {
+            Ok(Ok(removed)) if !removed.is_empty() => {
+                tracing::info!(target: LOG_TARGET, images = removed.join(", "), "removed to free disk space");
+            }
+            Ok(Err(error)) => {
+                tracing::warn!(target: LOG_TARGET, %error, "the images cannot be looked after")
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Removes images until the disk is used less; `used` says how much it is now, in percent.
+fn collect(
+    store: &ImageStore,
+    used: impl Fn() -> Result<u64, ImageError>,
+) -> Result<Vec<String>, ImageError> {
+    let images = store.list()?;
+    for image in images.values() {
+        if !store.is_unused(image)? {
+            store.touch(image);
+        }
+    }
+    if used()? < HIGH_PERCENT {
+        return Ok(Vec::new());
+    }
+    let now = SystemTime::now();
+    let unused_since = |image: &Image| {
+        let file = std::fs::metadata(store.use_file(image));
+        let last = file.and_then(|file| file.modified()).unwrap_or(SystemTime::UNIX_EPOCH);
+        now.duration_since(last).unwrap_or_default()
+    };
+    // A name with a digest is what is left of an image that another one replaced.
+    let spare = |name: &str, image: &Image| image.is_pulled() || name.contains('@');
+    let spare = images.into_iter().filter(|(name, image)| spare(name, image));
+    let mut old: Vec<_> = spare.map(|(name, image)| (unused_since(&image), name)).collect();
+    old.retain(|(age, _)| *age >= AGE_MIN);
+    old.sort_by(|one, other| other.cmp(one));
+    let mut removed = Vec::new();
+    for (_, name) in old {
+        if used()? <= LOW_PERCENT {
+            break;
+        }
+        match store.remove(&name) {
+            Ok(()) => removed.push(name),
+            Err(ImageError::InUse(_) | ImageError::NotFound(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(removed)
+}
+
+/// How much of the store's disk is used, in percent.
+fn used(store: &ImageStore) -> Result<u64, ImageError> {
+    let disk = statvfs(store.root()).map_err(|errno| at(store.root())(errno.into()))?;
+    let free = disk.blocks_available() * 100 / disk.blocks().max(1);
+    Ok(100 - free)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+
+    use nix::fcntl::{Flock, FlockArg};
+
+    use super::super::Reference;
+    use super::super::store::Parts;
+    use super::*;
+
+    /// Names an image without layers that was last used so many minutes ago.
+    fn image(store: &ImageStore, name: &str, target: Option<&str>, minutes: u64) -> Image {
+        let config = store.add_document(name.as_bytes()).expect("is written");
+        let parts = Parts {
+            manifest: config.clone(),
+            config,
+            diff_ids: Vec::new(),
+            layers: Vec::new(),
+            target: target.map(str::to_owned),
+            private: None,
+        };
+        let name = Reference::parse(name).expect("a name");
+        let image = store.name_image(&name, parts).expect("is named");
+        let file = File::options().write(true).open(store.use_file(&image)).expect("is there");
+        let time = SystemTime::now() - Duration::from_secs(minutes * 60);
+        file.set_modified(time).expect("is ours");
+        image
+    }
+
+    #[test]
+    fn the_longest_unused_images_go_until_there_is_room() {
+        let dir = tempfile::tempdir().expect("a directory for the test");
+        let store = ImageStore::open(dir.path().join("images")).expect("opens");
+        let target = format!("sha256:{}", "0".repeat(64));
+        let running = image(&store, "running", Some(&target), 90);
+        image(&store, "imported", None, 80);
+        image(&store, "oldest", Some(&target), 70);
+        image(&store, "older", Some(&target), 60);
+        image(&store, "recent", Some(&target), 50);
+        image(&store, "fresh", Some(&target), 1);
+        let lock = File::open(store.use_file(&running)).expect("is there");
+        let _held = Flock::lock(lock, FlockArg::LockShared).expect("nobody else holds it");
+
+        assert!(collect(&store, || Ok(84)).expect("there is room").is_empty());
+        // Each image that goes frees three percent.
+        let used = || {
+            let pulled = store.list()?.values().filter(|image| image.is_pulled()).count() as u64;
+            Ok(71 + 3 * pulled)
+        };
+        let removed = collect(&store, used).expect("can be removed");
+        let names = ["oldest", "older"].map(|name| format!("docker.io/library/{name}:latest"));
+        assert_eq!(removed, names);
+        let removed = collect(&store, || Ok(99)).expect("removes what may go");
+        assert_eq!(removed, ["docker.io/library/recent:latest"]);
+    }
+}

@@ -1,0 +1,49 @@
+//! Images: a content-addressed store of what containers run, without a daemon. For users there is
+//! `docs/images.md`.
+//!
+//! ```text
+//! images/
+//!   index.json              name → manifest, configuration and layers; replaced by rename
+//!   blobs/sha256/<hex>      manifests and configurations as they came, digests verified
+//!   layers/<hex>/           a layer unpacked, ready to be an overlay lower directory
+//!   implied/<hex>           directories that this layer uses without describing them
+//!   partial/<hex>           a layer's download that is under way, or was
+//!   staging/                what is being unpacked
+//!   boot, unswept            marks: see `settle` and `content`
+//!   use/<hex>               locked shared by each shim that runs a container of that image
+//!   lock, arrivals          writers of the index; who brings content that has no name yet
+//! ```
+//!
+//! An image enters by [`Puller::pull`] from a registry or by [`ImageStore::import`] from a file, also
+//! beside other processes. Nothing is visible before the index names it. A layer's directory is named
+//! by its diff id, so images share layers, and a layer that is here is not fetched again. An image
+//! that a container runs cannot be removed: its shim holds a shared lock on `use/<hex>`, and the
+//! kernel drops the lock with the shim, however that dies.
+//!
+//! Reading order: `reference` and `manifest` (*pure*) say what there is, `store` and `content` keep
+//! it, `tar` and `unpack` make directories of layers, `registry`, `download` and `pull` fetch them.
+
+mod archive;
+mod builtin;
+mod content;
+mod download;
+mod error;
+pub mod gc;
+mod manifest;
+mod parents;
+mod progress;
+mod pull;
+mod reference;
+pub mod registry;
+mod settle;
+mod store;
+mod stream;
+mod tar;
+mod unpack;
+
+pub use builtin::TESTBOX;
+pub use error::ImageError;
+pub use progress::Progress;
+pub use pull::{Cause, Login, PullError, Puller, Sources};
+pub use reference::{Reference, ReferenceError};
+pub use store::{Image, ImageConfig, ImageStore, Imported};

@@ -1,0 +1,356 @@
+//! One repository at one registry: the reading half of the distribution API.
+//!
+//! The `oci-client` crate has no client certificates, no identity tokens and no bound on what it keeps
+//! in memory, so the requests are made here.
+//!
+//! The client is thin on purpose. It authenticates when it is asked to, and again when a token has run
+//! out in the middle of a pull; it bounds what it keeps in memory; everything else, such as trying
+//! again, is up to the pull.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderValue, RANGE, RETRY_AFTER};
+use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
+
+use super::auth::{answer, challenge};
+use super::config::{Endpoint, Tls, is_loopback};
+use super::credentials::Credential;
+use crate::content::DOCUMENT_BYTES_MAX;
+use crate::manifest::ACCEPTED;
+use crate::stream::digest_of;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// A connection that brings nothing for so long is given up.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Of an error's text, this much is worth reading.
+const REASON_CHARS_MAX: usize = 300;
+
+/// Why a registry gave nothing.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum RegistryError {
+    /// It does not have the image, or says so.
+    #[error("{0}: not found")]
+    NotFound(String),
+    /// It wants other credentials, or any.
+    #[error("pull access denied, repository does not exist or may require authorization: {0}")]
+    Denied(String),
+    /// It cannot answer now, and perhaps says for how long.
+    #[error("{0}")]
+    Busy(String, Option<Duration>),
+    /// It did not answer.
+    #[error("failed to do request: {0}")]
+    Unreachable(String),
+    /// It answered what nobody can use.
+    #[error("{0}")]
+    Unusable(String),
+}
+
+impl From<reqwest::Error> for RegistryError {
+    /// A failure of the connection, with its causes: the first one alone says little.
+    fn from(error: reqwest::Error) -> Self {
+        let mut text = error.to_string();
+        let mut cause = std::error::Error::source(&error);
+        while let Some(error) = cause {
+            text.push_str(&format!(": {error}"));
+            cause = error.source();
+        }
+        Self::Unreachable(text)
+    }
+}
+
+impl RegistryError {
+    /// Whether the same request may succeed a little later.
+    pub(in super::super) fn is_passing(&self) -> bool {
+        matches!(self, Self::Busy(..) | Self::Unreachable(_))
+    }
+}
+
+/// A repository at one endpoint, seen with one credential.
+pub(in super::super) struct Repository {
+    http: reqwest::Client,
+    endpoint: Endpoint,
+    credential: Option<Credential>,
+    /// What the last challenge was answered with.
+    authorization: Mutex<Option<HeaderValue>>,
+}
+
+/// A manifest or an index.
+pub(in super::super) struct Found {
+    pub(in super::super) digest: String,
+    pub(in super::super) text: Vec<u8>,
+}
+
+impl Repository {
+    /// Prepares to ask; nothing is sent yet.
+    pub(in super::super) fn new(
+        endpoint: Endpoint,
+        credential: Option<Credential>,
+    ) -> Result<Self, RegistryError> {
+        let http = client(&endpoint)
+            .map_err(|error| RegistryError::Unusable(format!("{}: {error}", endpoint.url)))?;
+        let credential = endpoint.credential.clone().or(credential);
+        Ok(Self { http, endpoint, credential, authorization: Mutex::new(None) })
+    }
+
+    /// The address that errors name.
+    pub(in super::super) fn url(&self) -> &str {
+        &self.endpoint.url
+    }
+
+    /// The digest that a tag has now, if the registry says so without sending the manifest.
+    pub(in super::super) async fn digest(
+        &self,
+        tag: &str,
+    ) -> Result<Option<String>, RegistryError> {
+        let url = self.address("manifests", tag);
+        let accept = |request: RequestBuilder| request.header(ACCEPT, ACCEPTED);
+        let response = self.send(Method::HEAD, &url, accept).await?;
+        let digest = response.headers().get("docker-content-digest");
+        Ok(digest.and_then(|digest| digest.to_str().ok()).map(str::to_owned))
+    }
+
+    /// Fetches a manifest or an index by tag or digest.
+    pub(in super::super) async fn manifest(&self, version: &str) -> Result<Found, RegistryError> {
+        let url = self.address("manifests", version);
+        let accept = |request: RequestBuilder| request.header(ACCEPT, ACCEPTED);
+        let response = self.send(Method::GET, &url, accept).await?;
+        self.document(response, version.starts_with("sha256:").then_some(version)).await
+    }
+
+    /// Fetches a configuration.
+    pub(in super::super) async fn config(&self, digest: &str) -> Result<Found, RegistryError> {
+        let response = self.send(Method::GET, &self.address("blobs", digest), |one| one).await?;
+        self.document(response, Some(digest)).await
+    }
+
+    async fn document(
+        &self,
+        response: Response,
+        digest: Option<&str>,
+    ) -> Result<Found, RegistryError> {
+        let limit = usize::try_from(DOCUMENT_BYTES_MAX).unwrap_or(usize::MAX);
+        let text = read_body(response, limit).await?;
+        let found = digest_of(&text);
+        match digest {
+            Some(digest) if digest != found => Err(RegistryError::Unusable(format!(
+                "{} sent content with digest {found} for {digest}",
+                self.endpoint.url
+            ))),
+            _ => Ok(Found { digest: found, text }),
+        }
+    }
+
+    /// Begins to fetch a layer from the byte `from` on. Returns the response, and the byte that it
+    /// begins with: not every registry can start in the middle. What the registry may not hand out is
+    /// fetched from `elsewhere`, where nobody is told who asks.
+    pub(in super::super) async fn layer(
+        &self,
+        digest: &str,
+        elsewhere: &[String],
+        from: u64,
+    ) -> Result<(Response, u64), RegistryError> {
+        let range = |request: RequestBuilder| match from {
+            0 => request,
+            from => request.header(RANGE, format!("bytes={from}-")),
+        };
+        let mut response = self.send(Method::GET, &self.address("blobs", digest), range).await;
+        for url in elsewhere {
+            if !matches!(response, Err(RegistryError::NotFound(_))) {
+                break;
+            }
+            let other = range(self.http.get(url)).send().await;
+            response = match other {
+                Ok(other) => self.judge(other).await,
+                Err(error) => Err(error.into()),
+            };
+        }
+        let response = response?;
+        let partial = response.status() == StatusCode::PARTIAL_CONTENT;
+        Ok((response, if partial { from } else { 0 }))
+    }
+
+    fn address(&self, kind: &str, what: &str) -> String {
+        let Endpoint { url, repository, namespace, .. } = &self.endpoint;
+        let namespace = namespace.as_ref().map(|name| format!("?ns={name}")).unwrap_or_default();
+        format!("{url}/{repository}/{kind}/{what}{namespace}")
+    }
+
+    /// Sends a request, and once more with the answer to a challenge.
+    async fn send(
+        &self,
+        method: Method,
+        url: &str,
+        shape: impl Fn(RequestBuilder) -> RequestBuilder + Send + Sync,
+    ) -> Result<Response, RegistryError> {
+        let attempt = async |authorization: Option<HeaderValue>| {
+            let request = shape(self.http.request(method.clone(), url));
+            let request = match authorization {
+                Some(header) => request.header(AUTHORIZATION, header),
+                None => request,
+            };
+            request.send().await.map_err(RegistryError::from)
+        };
+        let known = self.authorization.lock().expect("no panic holds it").clone();
+        let response = attempt(known).await?;
+        // Whoever the registry redirects to may not ask for what is meant for the registry.
+        if response.status() != StatusCode::UNAUTHORIZED || !is_origin(response.url(), url) {
+            return self.judge(response).await;
+        }
+        let Some(challenge) = challenge(response.headers()) else {
+            return self.judge(response).await;
+        };
+        let repository = &self.endpoint.repository;
+        let header = answer(&self.http, &challenge, repository, self.credential.as_ref()).await?;
+        *self.authorization.lock().expect("no panic holds it") = Some(header.clone());
+        self.judge(attempt(Some(header)).await?).await
+    }
+
+    /// Tells a useful response from the kinds of refusal.
+    async fn judge(&self, response: Response) -> Result<Response, RegistryError> {
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
+        }
+        let url = response.url().path().to_owned();
+        let wait = response.headers().get(RETRY_AFTER).and_then(|text| text.to_str().ok());
+        let wait = wait.and_then(|text| text.parse().ok()).map(Duration::from_secs);
+        let body = read_body(response, 64 << 10).await.unwrap_or_default();
+        let said = format!("{}{url}: {}", host(&self.endpoint.url), reason(status, &body));
+        Err(match status {
+            StatusCode::NOT_FOUND => RegistryError::NotFound(said),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => RegistryError::Denied(said),
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT => {
+                RegistryError::Busy(said, wait)
+            }
+            status if status.is_server_error() => RegistryError::Busy(said, wait),
+            _ => RegistryError::Unusable(said),
+        })
+    }
+}
+
+/// Whether an answer from `answered` is one of the server that `asked` names.
+fn is_origin(answered: &Url, asked: &str) -> bool {
+    Url::parse(asked).is_ok_and(|asked| asked.origin() == answered.origin())
+}
+
+fn host(url: &str) -> &str {
+    url.split("://").nth(1).and_then(|rest| rest.split('/').next()).unwrap_or(url)
+}
+
+/// A machine that knows no authorities can still do with an endpoint's own, or with none.
+fn client(endpoint: &Endpoint) -> Result<reqwest::Client, String> {
+    configured(endpoint, true).or_else(|_| configured(endpoint, false))
+}
+
+fn configured(endpoint: &Endpoint, system_roots: bool) -> Result<reqwest::Client, String> {
+    // The HTTP client takes the process's provider, and this program has no other than ring.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let mut builder = reqwest::Client::builder()
+        .user_agent(concat!("orchestrator/", env!("CARGO_PKG_VERSION")))
+        .connect_timeout(CONNECT_TIMEOUT)
+        .read_timeout(SILENCE_MAX);
+    if is_loopback(host(&endpoint.url)) {
+        // A proxy has a loopback of its own.
+        builder = builder.no_proxy();
+    }
+    let Tls { ca_file, cert_file, key_file, insecure_skip_verify } = &endpoint.tls;
+    let read = |path: &std::path::Path| {
+        std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))
+    };
+    let certificates = match ca_file {
+        Some(path) => reqwest::Certificate::from_pem_bundle(&read(path)?)
+            .map_err(|error| format!("{}: {error}", path.display()))?,
+        None => Vec::new(),
+    };
+    builder = match system_roots {
+        true => builder.tls_certs_merge(certificates),
+        false => builder.tls_certs_only(certificates),
+    };
+    if let Some(path) = cert_file {
+        let mut pem = read(path)?;
+        // Both may be in one file.
+        if let Some(key) = key_file {
+            pem.push(b'\n');
+            pem.extend(read(key)?);
+        }
+        let identity = reqwest::Identity::from_pem(&pem)
+            .map_err(|error| format!("{}: {error}", path.display()))?;
+        builder = builder.identity(identity);
+    }
+    let builder = builder.tls_danger_accept_invalid_certs(*insecure_skip_verify);
+    builder.build().map_err(|error| error.to_string())
+}
+
+/// Reads a response that must be small.
+pub(super) async fn read_body(
+    mut response: Response,
+    bytes_max: usize,
+) -> Result<Vec<u8>, RegistryError> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        if body.len() + chunk.len() > bytes_max {
+            let url = response.url();
+            return Err(RegistryError::Unusable(format!("{url} is longer than {bytes_max} bytes")));
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Ok(body)
+}
+
+/// A refusal in the registry's own words, or what there is of them.
+pub(super) fn reason(status: StatusCode, body: &[u8]) -> String {
+    let value: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+    let text = |object: &serde_json::Value, keys: [&str; 2]| {
+        let mut texts = keys.iter().filter_map(|key| object[*key].as_str());
+        texts.find(|text| !text.is_empty()).unwrap_or_default().to_owned()
+    };
+    let said = match value["errors"].as_array() {
+        Some(errors) => {
+            let messages = errors.iter().map(|error| text(error, ["message", "code"]));
+            messages.collect::<Vec<_>>().join("; ")
+        }
+        // Token servers have error formats of their own.
+        None => text(&value, ["details", "error"]),
+    };
+    let said: String = said.chars().take(REASON_CHARS_MAX).collect();
+    if said.is_empty() { status.to_string() } else { format!("{status}: {said}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_registry_itself_may_ask_for_credentials() {
+        let asked = "https://reg.example/v2/a/blobs/x";
+        for (answered, is) in [
+            ("https://reg.example/v2/b/blobs/x", true),
+            ("https://reg.example:443/elsewhere", true),
+            ("https://reg.example:8443/v2/a/blobs/x", false),
+            ("http://reg.example/v2/a/blobs/x", false),
+            ("https://storage.example/x", false),
+        ] {
+            assert_eq!(is_origin(&Url::parse(answered).expect("a URL"), asked), is, "{answered}");
+        }
+    }
+
+    #[test]
+    fn refusals_are_told_in_the_registrys_words() {
+        let status = StatusCode::FORBIDDEN;
+        for (body, says) in [
+            (
+                r#"{"errors":[{"code":"DENIED","message":"no such user"}]}"#,
+                "403 Forbidden: no such user",
+            ),
+            (r#"{"errors":[{"code":"DENIED"}]}"#, "403 Forbidden: DENIED"),
+            (
+                r#"{"details":"incorrect username or password"}"#,
+                "403 Forbidden: incorrect username or password",
+            ),
+            ("<html>", "403 Forbidden"),
+        ] {
+            assert_eq!(reason(status, body.as_bytes()), says);
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! The annotations of ingress-nginx, read into options. Pure.
+//!
+//! One that is invalid, or unsupported and meant to restrict access, is an error: its Ingress answers
+//! 503 instead of letting everybody in.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::str::FromStr;
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use regex::Regex;
+
+use super::cors::Cors;
+use super::headers::cookie;
+use super::upstream::Protocol;
+use api::Cidr;
+
+const PREFIX: &str = "nginx.ingress.kubernetes.io/";
+/// Marks the annotations of ingress controllers, Traefik's among them.
+const ANY_CONTROLLER: &str = "ingress.kubernetes.io/";
+/// Parts of the names of annotations that may restrict access.
+const RESTRICTING: [&str; 7] =
+    ["auth-", "snippet", "source-range", "middlewares", "tls.options", "modsecurity", "proxy-ssl-"];
+
+/// How the requests of one Ingress are handled.
+#[derive(Debug, Default)]
+pub(super) struct Options {
+    regex: bool,
+    pub(super) rewrite: Option<String>,
+    pub(super) app_root: Option<HeaderValue>,
+    pub(super) redirect: Option<(StatusCode, HeaderValue)>,
+    pub(super) ssl_redirect: bool,
+    pub(super) force_ssl_redirect: bool,
+    pub(super) protocol: Option<Protocol>,
+    pub(super) body_bytes_max: Option<u64>,
+    pub(super) connect_timeout: Duration,
+    /// For how long an exchange may make no progress in either direction.
+    pub(super) timeout: Duration,
+    pub(super) upstream_host: Option<HeaderValue>,
+    pub(super) forwarded_prefix: Option<HeaderValue>,
+    allowed: Option<Vec<Cidr>>,
+    denied: Option<Vec<Cidr>>,
+    pub(super) auth: Option<Auth>,
+    pub(super) cors: Option<Cors>,
+    pub(super) affinity: Option<Affinity>,
+    pub(super) canary: Option<Canary>,
+    /// Annotations that have no effect.
+    pub(super) ignored: Vec<String>,
+}
+
+/// Basic authentication.
+#[derive(Debug)]
+pub(super) struct Auth {
+    pub(super) secret: String,
+    /// The Secret has a key for each user, instead of one htpasswd file.
+    pub(super) map: bool,
+    pub(super) challenge: HeaderValue,
+}
+
+/// The cookie that keeps a client at its endpoint.
+#[derive(Debug)]
+pub(super) struct Affinity {
+    pub(super) name: String,
+    pub(super) path: Option<String>,
+    pub(super) attributes: String,
+    pub(super) secure: bool,
+}
+
+/// Which requests a second backend takes from the first.
+#[derive(Debug, Default)]
+pub(super) struct Canary {
+    header: Option<HeaderName>,
+    pattern: Option<Regex>,
+    cookie: Option<String>,
+    weight: u32,
+    total: u32,
+}
+
+/// The annotations that have not been read yet.
+pub(super) struct Reader<'a>(BTreeMap<&'a str, &'a str>);
+
+impl<'a> Reader<'a> {
+    fn new(annotations: &'a BTreeMap<String, String>) -> Self {
+        let all = annotations.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        Self(all.filter(|(name, _)| name.contains(ANY_CONTROLLER)).collect())
+    }
+
+    pub(super) fn text(&mut self, name: &str) -> Option<&'a str> {
+        self.0.remove(format!("{PREFIX}{name}").as_str()).map(str::trim).filter(|it| !it.is_empty())
+    }
+
+    fn with<T>(
+        &mut self,
+        name: &str,
+        parse: impl FnOnce(&'a str) -> Option<T>,
+    ) -> Result<Option<T>, String> {
+        let invalid = |text| format!("annotation {PREFIX}{name} cannot be {text:?}");
+        self.text(name).map(|text| parse(text).ok_or_else(|| invalid(text))).transpose()
+    }
+
+    pub(super) fn value<T: FromStr>(&mut self, name: &str) -> Result<Option<T>, String> {
+        self.with(name, |text| text.parse().ok())
+    }
+
+    pub(super) fn flag(&mut self, name: &str, default: bool) -> Result<bool, String> {
+        let flag = self.with(name, |text| match text.to_ascii_lowercase().as_str() {
+            "true" | "t" | "1" => Some(true),
+            "false" | "f" | "0" => Some(false),
+            _ => None,
+        });
+        Ok(flag?.unwrap_or(default))
+    }
+
+    fn seconds(&mut self, name: &str) -> Result<Option<Duration>, String> {
+        let seconds: Option<u32> = self.with(name, |it| it.trim_end_matches('s').parse().ok())?;
+        Ok(seconds.filter(|it| *it > 0).map(|seconds| Duration::from_secs(seconds.into())))
+    }
+}
+
+impl Options {
+    /// Whether a path is a regular expression: by `use-regex`, or because it is rewritten.
+    pub(super) fn is_regex(&self, path: &str) -> bool {
+        self.regex || self.rewrite.as_ref().is_some_and(|to| to != path)
+    }
+
+    pub(super) fn parse(annotations: &BTreeMap<String, String>) -> Result<Self, String> {
+        let read = &mut Reader::new(annotations);
+        let rewrite = read.with("rewrite-target", rewrite_target)?;
+        let timeout = read.seconds("proxy-read-timeout")?.unwrap_or(Duration::from_secs(60));
+        let allowed = read.with("whitelist-source-range", ranges)?;
+        let connect_timeout = read.seconds("proxy-connect-timeout")?;
+        let options = Self {
+            regex: read.flag("use-regex", false)?,
+            rewrite,
+            app_root: read.value("app-root")?,
+            redirect: redirect(read)?,
+            ssl_redirect: read.flag("ssl-redirect", true)?,
+            force_ssl_redirect: read.flag("force-ssl-redirect", false)?,
+            protocol: read.with("backend-protocol", Protocol::parse)?,
+            body_bytes_max: read.with("proxy-body-size", size)?.filter(|bytes| *bytes > 0),
+            connect_timeout: connect_timeout.unwrap_or(Duration::from_secs(5)),
+            timeout: timeout.max(read.seconds("proxy-send-timeout")?.unwrap_or_default()),
+            upstream_host: read.value("upstream-vhost")?,
+            forwarded_prefix: read.value("x-forwarded-prefix")?,
+            allowed: read.with("allowlist-source-range", ranges)?.or(allowed),
+            denied: read.with("denylist-source-range", ranges)?,
+            auth: Auth::read(read)?,
+            cors: Cors::read(read)?,
+            affinity: Affinity::read(read)?,
+            canary: Canary::read(read)?,
+            ignored: read.0.keys().map(ToString::to_string).collect(),
+        };
+        let restricts = |name: &&String| RESTRICTING.iter().any(|part| name.contains(part));
+        match options.ignored.iter().find(restricts) {
+            Some(name) => Err(format!("annotation {name} is not supported")),
+            None => Ok(options),
+        }
+    }
+
+    /// Only what decides which requests an Ingress gets.
+    pub(super) fn matching_only(annotations: &BTreeMap<String, String>) -> Self {
+        let read = &mut Reader::new(annotations);
+        let regex = read.flag("use-regex", false) != Ok(false);
+        let regex = regex || read.text("rewrite-target").is_some();
+        let canary = Canary::read(read).unwrap_or_else(|_| Some(Canary::default()));
+        Self { regex, canary, ..Self::default() }
+    }
+
+    /// Whether the source ranges admit the client.
+    pub(super) fn admits(&self, client: IpAddr) -> bool {
+        let IpAddr::V4(client) = client else {
+            return self.allowed.is_none() && self.denied.is_none();
+        };
+        let lists = |ranges: &Vec<Cidr>| ranges.iter().any(|range| range.contains(client));
+        self.allowed.as_ref().is_none_or(lists) && !self.denied.as_ref().is_some_and(lists)
+    }
+}
+
+/// Of nginx's variables only the groups `$1` to `$9` exist here.
+fn rewrite_target(text: &str) -> Option<String> {
+    let is_group = |rest: &str| rest.starts_with(|first: char| first.is_ascii_digit());
+    (text.starts_with(['/', '$']) && text.split('$').skip(1).all(is_group)).then(|| text.to_owned())
+}
+
+fn redirect(read: &mut Reader<'_>) -> Result<Option<(StatusCode, HeaderValue)>, String> {
+    let code = read.value("permanent-redirect-code")?.filter(StatusCode::is_redirection);
+    let code = code.unwrap_or(StatusCode::MOVED_PERMANENTLY);
+    let permanent = read.value("permanent-redirect")?.map(|to| (code, to));
+    Ok(read.value("temporal-redirect")?.map(|to| (StatusCode::FOUND, to)).or(permanent))
+}
+
+fn size(text: &str) -> Option<u64> {
+    let digits = text.trim_end_matches(char::is_alphabetic);
+    let unit = text[digits.len()..].to_ascii_lowercase();
+    let power = ["", "k", "m", "g"].iter().position(|known| *known == unit)?;
+    digits.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
+}
+
+/// The IPv4 ranges and addresses of a list.
+fn ranges(text: &str) -> Option<Vec<Cidr>> {
+    text.split(',').filter(|range| !range.contains(':')).map(Cidr::lenient).collect()
+}
+
+impl Auth {
+    fn read(read: &mut Reader<'_>) -> Result<Option<Self>, String> {
+        if read.with("auth-type", |text| (text == "basic").then_some(()))?.is_none() {
+            return Ok(None);
+        }
+        let secret = read.text("auth-secret").ok_or("annotation auth-secret is missing")?;
+        let challenge = format!("Basic realm={:?}", read.text("auth-realm").unwrap_or_default());
+        Ok(Some(Self {
+            secret: secret.to_owned(),
+            map: read.text("auth-secret-type") == Some("auth-map"),
+            challenge: challenge.parse().map_err(|_| "annotation auth-realm is invalid")?,
+        }))
+    }
+}
+
+impl Affinity {
+    fn read(read: &mut Reader<'_>) -> Result<Option<Self>, String> {
+        if read.with("affinity", |text| (text == "cookie").then_some(()))?.is_none() {
+            return Ok(None);
+        }
+        let expires = read.text("session-cookie-expires");
+        let attributes = [
+            ("Max-Age", read.text("session-cookie-max-age").or(expires)),
+            ("Domain", read.text("session-cookie-domain")),
+            ("SameSite", read.text("session-cookie-samesite")),
+        ];
+        let attribute = |(name, value): (&str, Option<&str>)| Some(format!("; {name}={}", value?));
+        Ok(Some(Self {
+            name: read.text("session-cookie-name").unwrap_or("INGRESSCOOKIE").to_owned(),
+            path: read.value("session-cookie-path")?,
+            attributes: attributes.into_iter().filter_map(attribute).collect(),
+            secure: read.flag("session-cookie-secure", false)?,
+        }))
+    }
+}
+
+impl Canary {
+    fn read(read: &mut Reader<'_>) -> Result<Option<Self>, String> {
+        if !read.flag("canary", false)? {
+            return Ok(None);
+        }
+        let exactly = |text| Regex::new(&format!("^{}$", regex::escape(text))).ok();
+        let pattern = read.value("canary-by-header-pattern")?;
+        Ok(Some(Self {
+            header: read.value("canary-by-header")?,
+            pattern: read.with("canary-by-header-value", exactly)?.or(pattern),
+            cookie: read.value("canary-by-cookie")?,
+            weight: read.value("canary-weight")?.unwrap_or(0),
+            total: read.value::<u32>("canary-weight-total")?.unwrap_or(0),
+        }))
+    }
+
+    /// The header decides, then the cookie, then the weight.
+    pub(super) fn takes(&self, headers: &HeaderMap, random: u32) -> bool {
+        let wish = |text: &str| ["always", "never"].contains(&text).then_some(text == "always");
+        let header = self.header.as_ref().and_then(|name| headers.get(name)?.to_str().ok());
+        let by_header = header.and_then(|value| match &self.pattern {
+            Some(pattern) => pattern.is_match(value).then_some(true),
+            None => wish(value),
+        });
+        let by_cookie = || wish(cookie(headers, self.cookie.as_ref()?)?);
+        by_header.or_else(by_cookie).unwrap_or_else(|| random % self.total.max(100) < self.weight)
+    }
+}

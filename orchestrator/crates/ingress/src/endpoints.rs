@@ -1,0 +1,67 @@
+//! Which endpoints of a Service take new requests.
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use client::view::{EndpointConditions, EndpointSlice};
+
+/// The ready IPv4 endpoints of the TCP port of this name. If there are none, those that terminate
+/// and still serve, as the Service proxy chooses.
+pub(crate) fn of_tcp_port(slices: &[Arc<EndpointSlice>], name: &str) -> BTreeSet<SocketAddr> {
+    let (mut ready, mut terminating) = (BTreeSet::new(), BTreeSet::new());
+    for slice in slices.iter().filter(|slice| slice.address_type == "IPv4") {
+        for port in port_numbers(slice, name) {
+            for endpoint in &slice.endpoints {
+                let address = endpoint["addresses"][0].as_str().map(str::parse::<Ipv4Addr>);
+                let Some(Ok(address)) = address else { continue };
+                let conditions = EndpointConditions::of(endpoint);
+                if conditions.ready {
+                    ready.insert((address, port).into());
+                } else if conditions.serving && conditions.terminating {
+                    terminating.insert((address, port).into());
+                }
+            }
+        }
+    }
+    if ready.is_empty() { terminating } else { ready }
+}
+
+fn port_numbers(slice: &EndpointSlice, name: &str) -> impl Iterator<Item = u16> {
+    let ports = slice.ports.iter().filter(move |port| {
+        port["name"].as_str().unwrap_or_default() == name
+            && port["protocol"].as_str().unwrap_or("TCP") == "TCP"
+    });
+    ports.filter_map(|port| u16::try_from(port["port"].as_u64()?).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn terminating_endpoints_are_used_only_when_none_is_ready() {
+        let chosen = |second: Value| {
+            let stopping = json!({"ready": false, "serving": true, "terminating": true});
+            let slice = EndpointSlice {
+                address_type: "IPv4".to_owned(),
+                ports: vec![
+                    json!({"name": "web", "port": 80}),
+                    json!({"name": "web", "port": 81, "protocol": "UDP"}),
+                    json!({"name": "other", "port": 82}),
+                ],
+                endpoints: vec![
+                    json!({"addresses": ["10.0.0.1"], "conditions": stopping}),
+                    json!({"addresses": ["10.0.0.2"], "conditions": second}),
+                ],
+                ..EndpointSlice::default()
+            };
+            let chosen = of_tcp_port(&[Arc::new(slice)], "web");
+            chosen.iter().map(ToString::to_string).collect::<Vec<_>>()
+        };
+        assert_eq!(chosen(json!({})), ["10.0.0.2:80"]);
+        assert_eq!(chosen(json!({"ready": false})), ["10.0.0.1:80"]);
+    }
+}

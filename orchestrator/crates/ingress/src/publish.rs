@@ -1,0 +1,157 @@
+//! What the ingress controller writes: its IngressClass, and the addresses of its Ingresses.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+
+use serde_json::json;
+
+use super::lock;
+use api::kinds::INGRESS_CLASS;
+use api::kinds::ingress::{CLASS_ANNOTATION, DEFAULT_ANNOTATION};
+use api::{Key, Object};
+use client::api::exactly;
+use client::view::{Ingress, IngressClass};
+use client::{Api, Cache, Context, Controller, Error, Next, Work};
+use registry::Part;
+
+const CLASS: &str = "orchestrator";
+const CONTROLLER: &str = "orchestrator.local/ingress";
+/// The default mark as this controller last wrote it. One that differs is the user's, and stays.
+const LAST_DEFAULT: &str = "orchestrator.local/last-default";
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Item {
+    Class,
+    Status(Key),
+}
+
+pub(super) struct Publisher {
+    pub(super) ingresses: Cache<Ingress>,
+    pub(super) classes: Cache<IngressClass>,
+    pub(super) work: Work<Item>,
+    address: String,
+    /// Whether an Ingress is to have the address. The status of those not listed is left alone.
+    served: Mutex<BTreeMap<Key, bool>>,
+}
+
+impl Publisher {
+    pub(super) fn new(context: &Context, address: IpAddr) -> Self {
+        let this = Self {
+            ingresses: context.caches.get(),
+            classes: context.caches.get(),
+            work: Work::default(),
+            address: address.to_string(),
+            served: Mutex::default(),
+        };
+        let (classes, statuses) = (this.work.clone(), this.work.clone());
+        this.classes.subscribe(move |_| classes.add(Item::Class));
+        this.ingresses.subscribe(move |change| statuses.add(Item::Status(change.key.clone())));
+        this
+    }
+
+    /// The Ingresses of our classes, oldest first.
+    pub(super) fn ours(&self) -> Vec<Arc<Ingress>> {
+        let (mut classes, mut ingresses) = (self.classes.list(), self.ingresses.list());
+        classes.retain(|class| is_ours(class));
+        ingresses.retain(|ingress| {
+            let named = ingress.spec.ingress_class_name.as_deref();
+            let named = named.or_else(|| ingress.meta.annotation(CLASS_ANNOTATION));
+            let takes = |class: &Arc<IngressClass>| match named {
+                Some(name) => class.meta.name == name,
+                None => class.meta.annotation(DEFAULT_ANNOTATION) == Some("true"),
+            };
+            ingress.meta.malformed.is_none() && classes.iter().any(takes)
+        });
+        ingresses.sort_by_key(|ingress| ingress.meta.created);
+        ingresses
+    }
+
+    /// Whether another ingress controller is installed.
+    pub(super) fn has_other(&self) -> bool {
+        self.classes.list().iter().any(|class| !is_ours(class))
+    }
+
+    /// Takes all our Ingresses, and whether each can be reached.
+    pub(super) fn set_served(&self, mut now: BTreeMap<Key, bool>) {
+        let mut served = lock(&self.served);
+        for key in served.keys() {
+            if !now.contains_key(key) {
+                now.insert(key.clone(), false);
+            }
+        }
+        for (key, _) in now.iter().filter(|(key, is)| served.get(key) != Some(is)) {
+            self.work.add(Item::Status(key.clone()));
+        }
+        *served = now;
+    }
+
+    pub(super) async fn withdraw(&self, api: &Api) -> Result<(), Error> {
+        for ingress in self.ours() {
+            self.write_status(&ingress, false, api).await?;
+        }
+        let key = Key::cluster(CLASS);
+        match self.classes.get(&key).filter(|class| is_ours(class)) {
+            Some(class) => api.delete(&INGRESS_CLASS, &key, &exactly(&class.meta.uid)).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn write_status(&self, ingress: &Ingress, served: bool, api: &Api) -> Result<(), Error> {
+        if served == (ingress.status.address() == Some(self.address.as_str())) {
+            return Ok(());
+        }
+        let status = if served { json!({"ingress": [{"ip": self.address}]}) } else { json!({}) };
+        let set = |object: &mut Object| object.set("/status/loadBalancer", status.clone());
+        api.update(ingress, Part::Status, set).await
+    }
+
+    /// Ours is the default class while no other controller has a class.
+    async fn write_class(&self, api: &Api) -> Result<(), Error> {
+        let (key, default) = (Key::cluster(CLASS), (!self.has_other()).to_string());
+        let mark = |class: &mut Object| {
+            class.set_annotation(DEFAULT_ANNOTATION, &default);
+            class.set_annotation(LAST_DEFAULT, &default);
+        };
+        let Some(class) = self.classes.get(&key) else {
+            let mut class = Object::new(&INGRESS_CLASS, &key);
+            class.set("/spec/controller", CONTROLLER);
+            mark(&mut class);
+            return api.create(&INGRESS_CLASS, class.into_value()).await.map(drop);
+        };
+        let last = class.meta.annotation(LAST_DEFAULT);
+        let untouched = last == class.meta.annotation(DEFAULT_ANNOTATION);
+        if untouched && last.is_some_and(|last| last != default) {
+            api.update(&*class, Part::Main, mark).await?;
+        }
+        Ok(())
+    }
+}
+
+fn is_ours(class: &IngressClass) -> bool {
+    class.spec.controller.as_deref() == Some(CONTROLLER)
+}
+
+impl Controller for Publisher {
+    type Key = Item;
+    const NAME: &'static str = "ingress-controller";
+
+    fn keys(&self) -> Vec<Item> {
+        self.ingresses.keys().into_iter().map(Item::Status).chain([Item::Class]).collect()
+    }
+
+    async fn reconcile(&self, item: &Item, api: &Api) -> Result<Next, Error> {
+        let Item::Status(key) = item else {
+            return self.write_class(api).await.map(|()| Next::Await);
+        };
+        let wanted = lock(&self.served).get(key).copied();
+        if let Some((ingress, wanted)) = self.ingresses.get(key).zip(wanted) {
+            self.write_status(&ingress, wanted, api).await?;
+        }
+        let mut served = lock(&self.served);
+        if wanted == Some(false) && served.get(key) == Some(&false) {
+            served.remove(key);
+        }
+        Ok(Next::Await)
+    }
+}

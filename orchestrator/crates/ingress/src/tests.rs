@@ -1,0 +1,156 @@
+//! Routing, annotations and passwords, without sockets.
+
+use std::sync::Arc;
+
+use http::HeaderMap;
+use serde_json::{Value, json};
+
+use super::basic_auth::Users;
+use super::path::{Normalized, Pattern};
+use super::table::{Compiled, Route, Table};
+use api::bytes;
+
+fn compile(annotations: &[(&str, &str)], host: &str, kind: &str, path: &str) -> Arc<Compiled> {
+    let full = |(name, value): &(&str, &str)| {
+        (format!("nginx.ingress.kubernetes.io/{name}"), json!(value))
+    };
+    let annotations: Value = annotations.iter().map(full).collect();
+    let paths = json!([{"path": path, "pathType": kind, "backend": {}}]);
+    let ingress = serde_json::from_value(json!({
+        "metadata": {"name": format!("{host} {kind} {path}"), "annotations": annotations},
+        "spec": {"rules": [{"host": host, "http": {"paths": paths}}]},
+    }));
+    Arc::new(Compiled::new(Arc::new(ingress.expect("an Ingress"))))
+}
+
+fn route(ingress: Arc<Compiled>) -> Route {
+    let rule = Arc::clone(&ingress.rules[0]);
+    Route { ingress, rule, backend: Arc::default(), users: None, canary: None }
+}
+
+#[test]
+fn the_most_specific_host_and_path_win() {
+    let mut table = Table::default();
+    for (host, kind, path) in [
+        ("a.test", "Prefix", "/"),
+        ("a.test", "Prefix", "/aaa"),
+        ("a.test", "Exact", "/aaa"),
+        ("a.test", "Prefix", "/aaa/bbb/"),
+        ("*.test", "ImplementationSpecific", "/w"),
+        ("", "Prefix", "/any"),
+    ] {
+        table.add(route(compile(&[], host, kind, path))).expect("no conflict");
+    }
+    assert!(table.add(route(compile(&[], "a.test", "Prefix", "/aaa/"))).is_err());
+    for (host, path, wanted) in [
+        ("a.test", "/aaa", "a.test Exact /aaa"),
+        ("a.test", "/aaa/", "a.test Prefix /aaa"),
+        ("a.test", "/aaab", "a.test Prefix /"),
+        ("a.test", "/aaa/bbb", "a.test Prefix /aaa/bbb/"),
+        ("a.test", "//x/../%61aa/./bbb/c", "a.test Prefix /aaa/bbb/"),
+        ("b.test", "/wide", "*.test ImplementationSpecific /w"),
+        ("b.test", "/any", " Prefix /any"),
+        ("c.b.test", "/w", ""),
+        ("test", "/w", ""),
+    ] {
+        let found = table.route(host, &Normalized::new(path).expect("a path").bytes);
+        assert_eq!(found.map_or("", |it| &it.ingress.source.meta.name), wanted, "{host}{path}");
+    }
+    for path in ["*", "/..", "/a/%2e%2e/../b", "/%00"] {
+        assert!(Normalized::new(path).is_none(), "{path}");
+    }
+}
+
+#[test]
+fn a_rewrite_fills_in_groups_and_stays_within_its_target() {
+    for (pattern, target, path, wanted) in [
+        ("/api(/|$)(.*)", "/$2", "/API/a b?", Some("/a%20b%3F")),
+        ("/api(/|$)(.*)", "/$2", "/api", Some("/")),
+        ("/old", "/", "/old/deep", Some("/")),
+        ("/u/(.*)", "/?id=$1", "/u/1&b=2", Some("/?id=1%26b%3D2")),
+        ("/files(.*)", "/public/$1", "/files../secret", None),
+    ] {
+        let pattern = Pattern::new(pattern, "Prefix", true).expect("an expression");
+        assert_eq!(pattern.rewrite(path.as_bytes(), target).as_deref(), wanted, "{path}");
+    }
+}
+
+#[test]
+fn a_restriction_that_cannot_be_enforced_closes_the_paths() {
+    for annotation in [
+        ("auth-url", "http://auth.test"),
+        ("auth-type", "digest"),
+        ("configuration-snippet", "deny all;"),
+        ("whitelist-source-range", "10.0.0.0/33"),
+        ("proxy-body-size", "much"),
+    ] {
+        let ingress = compile(&[annotation, ("use-regex", "true")], "", "Prefix", "/a.*z");
+        assert!(ingress.error.as_ref().is_some_and(|why| why.contains(annotation.0)));
+        assert!(ingress.rules[0].path.matches(b"/abz"), "{annotation:?}");
+    }
+    let harmless = compile(&[("proxy-buffer-size", "8k")], "", "Prefix", "/");
+    assert_eq!((&harmless.error, harmless.options.ignored.len()), (&None, 1));
+}
+
+#[test]
+fn annotations_change_no_more_than_they_say() {
+    let annotations = [
+        ("rewrite-target", "/api"),
+        ("proxy-send-timeout", "10"),
+        ("enable-cors", "true"),
+        ("cors-allow-origin", "http://a.test, *"),
+    ];
+    let ingress = compile(&annotations, "", "Prefix", "/api");
+    assert!(!ingress.rules[0].path.matches(b"/api-docs"));
+    assert_eq!(ingress.options.timeout.as_secs(), 60);
+    let cors = ingress.options.cors.as_ref().expect("enabled");
+    assert_eq!(cors.origin(&HeaderMap::new()).expect("any"), "*");
+}
+
+#[test]
+fn the_wildcard_certificate_of_another_ingress_redirects_nothing() {
+    let (mut table, plain) = (Table::default(), compile(&[], "b.test", "Prefix", "/"));
+    table.secure("*.test", None);
+    assert!(!table.has_tls("b.test", &plain.source));
+    table.secure("b.test", None);
+    assert!(table.has_tls("b.test", &plain.source));
+}
+
+#[test]
+fn a_canary_goes_by_header_then_cookie_then_weight() {
+    let annotations = [
+        ("canary", "true"),
+        ("canary-by-header", "x-try"),
+        ("canary-by-cookie", "try"),
+        ("canary-weight", "30"),
+    ];
+    let ingress = compile(&annotations, "", "Prefix", "/");
+    let canary = ingress.options.canary.as_ref().expect("a canary");
+    for (header, cookie, share) in
+        [("never", "try=always", 0), ("?", "a=b; try=always", 100), ("?", "retry=always", 30)]
+    {
+        let mut headers = HeaderMap::new();
+        headers.insert("x-try", header.parse().expect("a value"));
+        headers.insert("cookie", cookie.parse().expect("a value"));
+        assert_eq!((0..100).filter(|random| canary.takes(&headers, *random)).count(), share);
+    }
+}
+
+/// The first two hashes are OpenSSL's.
+#[tokio::test]
+async fn every_hash_of_htpasswd_is_checked() {
+    let slow = bcrypt::hash_with_salt("a:b", 4, [7; 16]).expect("a hash").to_string();
+    for (hash, password) in [
+        ("$apr1$abcdefgh$MMSsbDlWCydl3aXXAqVkg0", "a password longer than 16"),
+        ("{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=", "secret"),
+        (&slow, "a:b"),
+    ] {
+        let users = Users::parse(&format!("ann:{hash}\n")).expect("a known hash");
+        for (user, said) in [("ann", ""), ("ann", password), ("ann", "other"), ("bob", password)] {
+            let value = format!("Basic {}", bytes::encode(format!("{user}:{said}").as_bytes()));
+            let right = (user, said) == ("ann", password);
+            assert_eq!(users.admit(value.parse().ok()).await, right, "{hash} {user} {said}");
+        }
+    }
+    assert!(Users::parse("ann:plain").is_err());
+}

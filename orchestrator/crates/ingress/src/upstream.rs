@@ -1,0 +1,290 @@
+//! Connections to backends: round robin, pools, retries.
+//!
+//! An HTTP/1 connection has no task. The request that borrows it polls it, which saves two hand-overs
+//! between tasks for each request. An endpoint's one HTTP/2 connection is shared and has a task.
+
+use std::future::poll_fn;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Fuse};
+use http::{Request, Response, StatusCode};
+use hyper::body::Incoming;
+use hyper::client::conn::{TrySendError, http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::task::JoinSet;
+use tokio::task::coop::unconstrained;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+use super::annotations::Options;
+use super::body::{RequestBody, ResponseBody, Watchdog};
+use super::{lock, server};
+use pki::unverified;
+
+/// Attempts for one request, as in ingress-nginx.
+const ATTEMPTS: usize = 3;
+/// Idle connections to one endpoint.
+const IDLE_MAX: usize = 320;
+/// Calls of [`Endpoint::close_idle`] that an unused connection survives.
+const SWEEPS_MAX: u8 = 12;
+
+/// TCP, with TLS or without.
+pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// What a backend speaks.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Protocol {
+    pub(super) tls: bool,
+    pub(super) http2: bool,
+}
+
+impl Protocol {
+    /// Reads the annotation `backend-protocol`, or a port's `appProtocol`.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let (tls, http2) = match text.to_ascii_lowercase().as_str() {
+            "http" | "kubernetes.io/ws" => (false, false),
+            "https" | "kubernetes.io/wss" => (true, false),
+            "grpc" | "kubernetes.io/h2c" => (false, true),
+            "grpcs" => (true, true),
+            _ => return None,
+        };
+        Some(Self { tls, http2 })
+    }
+}
+
+/// A port of a Service.
+#[derive(Default)]
+pub(super) struct Backend {
+    pub(super) endpoints: Vec<Arc<Endpoint>>,
+    pub(super) protocol: Option<Protocol>,
+    pub(super) turn: Arc<AtomicUsize>,
+}
+
+impl Backend {
+    /// Returns the response and the index of its endpoint. A request is repeated if it was not sent,
+    /// or is idempotent and has no body.
+    pub(super) async fn send(
+        &self,
+        mut request: Request<RequestBody>,
+        first: Option<usize>,
+        protocol: Protocol,
+        options: &Options,
+    ) -> Result<(Response<ResponseBody>, usize), StatusCode> {
+        let mut turn = first.unwrap_or_else(|| self.turn.fetch_add(1, Ordering::Relaxed));
+        let mut status = StatusCode::SERVICE_UNAVAILABLE;
+        for attempt in 0..ATTEMPTS {
+            let nth = turn.checked_rem(self.endpoints.len()).ok_or(status)?;
+            let endpoint = &self.endpoints[nth];
+            let idle = if attempt == 0 { endpoint.take_idle(protocol) } else { None };
+            // That a kept connection fails says nothing about its endpoint.
+            turn = nth + usize::from(idle.is_none());
+            let connection = match idle {
+                Some(idle) => Ok(Connection::Http1(idle)),
+                None => Box::pin(endpoint.connect(protocol, options.connect_timeout)).await,
+            };
+            let mut connection = match connection {
+                Ok(connection) => connection,
+                Err(error) => {
+                    logging::debug!(address = %endpoint.address, %error, "cannot reach a backend");
+                    status = match error.kind() {
+                        io::ErrorKind::TimedOut => StatusCode::GATEWAY_TIMEOUT,
+                        _ => StatusCode::BAD_GATEWAY,
+                    };
+                    continue;
+                }
+            };
+            let (copy, mut watchdog) = (copy(&request), Watchdog::new(&request, options.timeout));
+            let sent = tokio::select! {
+                biased;
+                sent = connection.send(request) => sent,
+                () = poll_fn(|cx| watchdog.poll(cx)) => return Err(StatusCode::GATEWAY_TIMEOUT),
+            };
+            match sent {
+                Ok(response) => {
+                    let lease = Lease { endpoint: Arc::clone(endpoint), connection };
+                    return Ok((
+                        response.map(|body| ResponseBody::new(body, lease, watchdog)),
+                        nth,
+                    ));
+                }
+                Err(_) if watchdog.too_large() => return Err(StatusCode::PAYLOAD_TOO_LARGE),
+                Err(mut failed) => {
+                    let (address, error) = (endpoint.address, failed.error());
+                    logging::debug!(%address, %error, "a backend did not answer");
+                    status = StatusCode::BAD_GATEWAY;
+                    request = failed.take_message().or(copy).ok_or(status)?;
+                }
+            }
+        }
+        Err(status)
+    }
+}
+
+/// The request once more, if it may be sent twice.
+fn copy(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
+    (request.method().is_idempotent() && request.body().is_empty()).then(|| {
+        let mut copy = Request::new(RequestBody::default());
+        *copy.method_mut() = request.method().clone();
+        *copy.uri_mut() = request.uri().clone();
+        *copy.version_mut() = request.version();
+        *copy.headers_mut() = request.headers().clone();
+        copy
+    })
+}
+
+/// An address and the connections to it: those in plain text, and those with TLS.
+pub(super) struct Endpoint {
+    address: SocketAddr,
+    /// Its name in affinity cookies.
+    pub(super) id: String,
+    idle: [Mutex<Vec<Http1>>; 2],
+    shared: [tokio::sync::Mutex<Option<Http2>>; 2],
+}
+
+impl Endpoint {
+    pub(super) fn new(address: SocketAddr) -> Self {
+        let mut hasher = DefaultHasher::new();
+        address.hash(&mut hasher);
+        let id = format!("{:016x}", hasher.finish());
+        Self { address, id, idle: Default::default(), shared: Default::default() }
+    }
+
+    /// Drops the connections that the backend has closed, or that nobody needs.
+    pub(super) fn close_idle(&self) {
+        for pool in &self.idle {
+            lock(pool).retain_mut(|connection| {
+                connection.sweeps += 1;
+                connection.sweeps <= SWEEPS_MAX && connection.is_usable()
+            });
+        }
+    }
+
+    fn take_idle(&self, protocol: Protocol) -> Option<Http1> {
+        if protocol.http2 { None } else { lock(&self.idle[usize::from(protocol.tls)]).pop() }
+    }
+
+    async fn connect(&self, protocol: Protocol, within: Duration) -> io::Result<Connection> {
+        if protocol.http2 {
+            return timeout(within, self.multiplexed(protocol)).await?.map(Connection::Http2);
+        }
+        let stream = timeout(within, self.dial(protocol)).await??;
+        let (sender, driver) = http1::handshake(stream).await.map_err(io::Error::other)?;
+        let driver = driver.with_upgrades().boxed().fuse();
+        Ok(Connection::Http1(Http1 { sender, driver, tls: protocol.tls, sweeps: 0 }))
+    }
+
+    async fn multiplexed(&self, protocol: Protocol) -> io::Result<Http2> {
+        let mut shared = self.shared[usize::from(protocol.tls)].lock().await;
+        if let Some(open) = shared.as_ref().filter(|open| !open.sender.is_closed()) {
+            return Ok(open.clone());
+        }
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        // Clients that do not read must not use up the window that all streams share.
+        builder.initial_stream_window_size(256 << 10).initial_connection_window_size(1 << 30);
+        let shaken = builder.handshake(self.dial(protocol).await?).await;
+        let (sender, driver) = shaken.map_err(io::Error::other)?;
+        let mut task = JoinSet::new();
+        task.spawn(driver);
+        Ok(shared.insert(Http2 { sender, _task: Arc::new(task) }).clone())
+    }
+
+    async fn dial(&self, protocol: Protocol) -> io::Result<TokioIo<Box<dyn Stream>>> {
+        let stream = server::socket(self.address)?.connect(self.address).await?;
+        if !protocol.tls {
+            return Ok(TokioIo::new(Box::new(stream)));
+        }
+        let mut config = unverified::client();
+        Arc::make_mut(&mut config).alpn_protocols.extend(protocol.http2.then(|| b"h2".to_vec()));
+        let shaking = TlsConnector::from(config).connect(self.address.ip().into(), stream);
+        Ok(TokioIo::new(Box::new(Box::pin(shaking).await?)))
+    }
+}
+
+enum Connection {
+    Http1(Http1),
+    Http2(Http2),
+}
+
+struct Http1 {
+    sender: http1::SendRequest<RequestBody>,
+    /// Its errors reach the request or the body that they concern.
+    driver: Fuse<BoxFuture<'static, hyper::Result<()>>>,
+    tls: bool,
+    sweeps: u8,
+}
+
+#[derive(Clone)]
+struct Http2 {
+    sender: http2::SendRequest<RequestBody>,
+    _task: Arc<JoinSet<hyper::Result<()>>>,
+}
+
+/// For polls whose outcome only this very task can change.
+pub(super) fn without_waker() -> Context<'static> {
+    Context::from_waker(Waker::noop())
+}
+
+impl Http1 {
+    fn is_usable(&mut self) -> bool {
+        let _ = unconstrained(&mut self.driver).poll_unpin(&mut without_waker());
+        self.sender.is_ready()
+    }
+}
+
+impl Connection {
+    async fn send(
+        &mut self,
+        request: Request<RequestBody>,
+    ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
+        match self {
+            Self::Http2(Http2 { sender, .. }) => sender.try_send_request(request).await,
+            Self::Http1(Http1 { sender, driver, .. }) => {
+                let mut response = pin!(unconstrained(sender.try_send_request(request)));
+                poll_fn(|cx| {
+                    let _ = driver.poll_unpin(cx);
+                    response.as_mut().poll(&mut without_waker())
+                })
+                .await
+            }
+        }
+    }
+}
+
+/// A connection on which a response arrives.
+pub(super) struct Lease {
+    endpoint: Arc<Endpoint>,
+    connection: Connection,
+}
+
+impl Lease {
+    /// Lets the connection read and write.
+    pub(super) fn drive(&mut self, cx: &mut Context<'_>) {
+        if let Connection::Http1(connection) = &mut self.connection {
+            let _ = connection.driver.poll_unpin(cx);
+        }
+    }
+
+    /// Keeps the connection for another request. Both bodies must have ended.
+    pub(super) fn give_back(self) {
+        if let Connection::Http1(mut connection) = self.connection
+            && connection.is_usable()
+        {
+            connection.sweeps = 0;
+            let mut pool = lock(&self.endpoint.idle[usize::from(connection.tls)]);
+            if pool.len() < IDLE_MAX {
+                pool.push(connection);
+            }
+        }
+    }
+}

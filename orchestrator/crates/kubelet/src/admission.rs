@@ -1,0 +1,128 @@
+//! What the pods of this node have been allocated, and whether one more, or a larger one, fits.
+//!
+//! The scheduler counts, so what it binds fits. A pod that names its node itself was never counted:
+//! it is refused here, for good, in the words of upstream's kubelet. A resize waits for room.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use api::resources::{self, Amounts, scalar};
+use api::{Object, Quantity};
+use client::view::{HostPort, Pod};
+
+/// Why a pod is refused.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Refusal {
+    /// `OutOfcpu`, `OutOfpods`, …
+    pub(super) reason: String,
+    /// The whole sentence.
+    pub(super) message: String,
+}
+
+/// The requests of the pods that have not ended, by uid.
+#[derive(Default)]
+pub(super) struct Allocations(watch::Sender<BTreeMap<String, Amounts>>);
+
+impl Allocations {
+    /// Allocates `requests` to a pod, in the place of what it had, if they fit beside the others.
+    /// A resource that `capacity` does not name is not counted by this node.
+    pub(super) fn admit(
+        &self,
+        uid: &str,
+        mut requests: Amounts,
+        capacity: &Amounts,
+    ) -> Result<(), Refusal> {
+        requests.insert("pods".to_owned(), Quantity::from_units(1));
+        let mut refusal = None;
+        self.0.send_if_modified(|pods| {
+            let mut used = Amounts::new();
+            for (_, other) in pods.iter().filter(|(other, _)| *other != uid) {
+                resources::add(&mut used, other);
+            }
+            let grows = |name: &&str| {
+                scalar(&requests, name) > pods.get(uid).map_or(0, |had| scalar(had, name))
+            };
+            let names =
+                ["pods", "cpu", "memory"].into_iter().chain(capacity.keys().map(String::as_str));
+            refusal = names
+                .filter(|name| capacity.contains_key(*name))
+                .filter(grows)
+                .find_map(|name| shortage(name, [&requests, &used, capacity]));
+            if refusal.is_none() {
+                pods.insert(uid.to_owned(), requests);
+            }
+            refusal.is_none()
+        });
+        refusal.map_or(Ok(()), Err)
+    }
+
+    pub(super) fn release(&self, uid: &str) {
+        self.0.send_if_modified(|pods| pods.remove(uid).is_some());
+    }
+
+    /// Tells when there may be more room.
+    pub(super) fn changes(&self) -> watch::Receiver<BTreeMap<String, Amounts>> {
+        self.0.subscribe()
+    }
+}
+
+/// Refuses a pod that wants a host port which one of the `others` holds.
+pub(super) fn check_ports(
+    pod: &Object,
+    others: impl Iterator<Item = Arc<Object>>,
+) -> Result<(), Refusal> {
+    let ports = |pod: &Object| {
+        pod.typed()
+            .ok()
+            .filter(|pod: &Pod| !pod.is_terminal())
+            .map(|pod| HostPort::of_pod(&pod))
+            .unwrap_or_default()
+    };
+    let (wanted, mut held) = (ports(pod), others.flat_map(|other| ports(&other)));
+    if wanted.is_empty() || !held.any(|port| wanted.iter().any(|one| one.conflicts(&port))) {
+        return Ok(());
+    }
+    let why = "node(s) didn't have free ports for the requested pod ports";
+    Err(Refusal {
+        reason: "NodePorts".into(),
+        message: format!("Predicate NodePorts failed: {why}"),
+    })
+}
+
+fn shortage(resource: &str, amounts: [&Amounts; 3]) -> Option<Refusal> {
+    let [requested, used, capacity] = amounts.map(|amounts| scalar(amounts, resource));
+    (requested > capacity.saturating_sub(used)).then(|| Refusal {
+        reason: format!("OutOf{resource}"),
+        message: format!(
+            "Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, \
+             capacity: {capacity}"
+        ),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn what_does_not_fit_is_refused_in_upstreams_words() {
+        let capacity = resources::read(&json!({"cpu": 2, "memory": "1Mi", "pods": 2, "a.b/c": 1}));
+        let node = Allocations::default();
+        let admit = |uid, requests| node.admit(uid, resources::read(&requests), &capacity);
+        let refusal = |uid, requests| admit(uid, requests).expect_err("is too much");
+        assert_eq!(admit("a", json!({"cpu": 1})), Ok(()));
+        assert_eq!(admit("a", json!({"cpu": "1500m", "memory": 1})), Ok(()), "it counts once");
+        let message =
+            "Node didn't have enough resource: cpu, requested: 501, used: 1500, capacity: 2000";
+        assert_eq!(refusal("b", json!({"cpu": "501m"})).message, message);
+        assert_eq!(refusal("b", json!({"memory": "1Mi"})).reason, "OutOfmemory");
+        assert_eq!(refusal("b", json!({"a.b/c": 2})).reason, "OutOfa.b/c");
+        assert_eq!(admit("b", json!({"cpu": "500m", "a.b/uncounted": 1})), Ok(()));
+        assert_eq!(refusal("c", json!({})).reason, "OutOfpods");
+        node.release("a");
+        assert_eq!(admit("c", json!({"cpu": 1})), Ok(()));
+    }
+}

@@ -1,0 +1,110 @@
+//! The cgroups of pods and of their QoS classes: paths, limits and CPU weights.
+//!
+//! libcontainer sets the limits of a container's own cgroup; the levels above it are set here. CPU is
+//! shared by weight: among the pods of a class by their requests, and among classes by the sum of
+//! their pods' requests, so best-effort pods get what the others leave.
+
+use std::io;
+use std::sync::{Mutex, PoisonError};
+
+pub use cgroupfs::{
+    child_names, is_mounted, is_v2, keep_from_swap, kill_all, oom_kills, processes, remove,
+};
+pub(crate) use cgroupfs::{create_for_container, memory_usage, read};
+use cgroupfs::{exists, file, set};
+
+use super::pod::limits::{PodLimits, SHARES_MAX, SHARES_MIN, container_weight, shares, weight};
+use super::pod::oci::{CPU_PERIOD_US, Qos};
+
+/// Where every kubelet with the cgroupfs driver keeps its pods, and where ours did before its root was
+/// named after the data directory. What is below it belongs to others unless its uid says otherwise.
+const SHARED_ROOT: &str = "/kubepods";
+
+/// The cgroup of a pod: below `root`, or where an earlier version started it and it still runs.
+pub fn of_pod(root: &str, qos: Qos, uid: &str) -> String {
+    let own = qos.pod_cgroup(root, uid);
+    let shared = qos.pod_cgroup(SHARED_ROOT, uid);
+    if !exists(&own) && exists(&shared) { shared } else { own }
+}
+
+/// The cgroups that a pod has below the root that other kubelets use too.
+pub(super) fn below_shared_root(uid: &str) -> Vec<String> {
+    let classes = [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort];
+    let cgroups = classes.map(|qos| qos.pod_cgroup(SHARED_ROOT, uid));
+    cgroups.into_iter().filter(|cgroup| exists(cgroup)).collect()
+}
+
+/// Creates a pod's cgroup with its limits, for containers to come below it, and weighs its class anew.
+///
+/// Pods start side by side and share the upper ones. On v2, libcontainer fails where another process
+/// makes a directory between its look and its own attempt.
+pub fn create(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
+    if is_v2() {
+        cgroupfs::create_v2(cgroup)?;
+    }
+    set(cgroup, "pids", "pids.max", "pids.max", &limits.pids.to_string())?;
+    set_weight(cgroup, limits.cpu_shares)?;
+    set_limits(cgroup, limits)?;
+    weigh_class(cgroup)
+}
+
+/// Changes the limits of a container that runs.
+pub(super) fn resize(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
+    let weight = if is_v2() { container_weight(limits.cpu_shares) } else { limits.cpu_shares };
+    set(cgroup, "cpu", "cpu.shares", "cpu.weight", &weight.to_string())?;
+    // On v1 the limit of memory cannot pass that of memory and swap, where the kernel has one.
+    if let Some(file) = file(cgroup, "memory", "memory.memsw.limit_in_bytes") {
+        let _ = std::fs::write(file, "-1");
+    }
+    let written = set_limits(cgroup, limits);
+    keep_from_swap(cgroup);
+    written
+}
+
+fn set_limits(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
+    let unlimited = if is_v2() { "max" } else { "-1" };
+    let text = |limit: Option<i64>| limit.map_or_else(|| unlimited.to_owned(), |it| it.to_string());
+    let period = if is_v2() { format!(" {CPU_PERIOD_US}") } else { String::new() };
+    let memory = set(cgroup, "memory", "memory.limit_in_bytes", "memory.max", &text(limits.memory));
+    let cpu =
+        set(cgroup, "cpu", "cpu.cfs_quota_us", "cpu.max", &(text(limits.cpu_quota_us) + &period));
+    // A kernel that knows no such limit refuses to lift it, too.
+    limits.memory.map_or(Ok(()), |_| memory)?;
+    limits.cpu_quota_us.map_or(Ok(()), |_| cpu)
+}
+
+/// Gives all pods together the weight of this many processors.
+pub fn weigh_node(cgroup_root: &str, processors: i64) -> io::Result<()> {
+    set_weight(cgroup_root, shares(processors.saturating_mul(1000)))
+}
+
+/// Gives the class of a pod that came or went the weight of its pods together.
+pub fn weigh_class(pod_cgroup: &str) -> io::Result<()> {
+    /// Two pods that come together must not both count without the other.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let class = pod_cgroup.rsplit_once('/').map_or("", |(class, _)| class);
+    // Another kubelet weighs its own classes, and guaranteed pods have none above them.
+    let ours = !class.starts_with(&format!("{SHARED_ROOT}/")) && exists(class);
+    match class.rsplit('/').next() {
+        Some("besteffort") if ours => set_weight(class, SHARES_MIN),
+        Some("burstable") if ours => {
+            let file = if is_v2() { "cpu.weight" } else { "cpu.shares" };
+            let pods = cgroupfs::read_children(class, "cpu", file);
+            let weights = pods.iter().filter_map(|weight| weight.trim().parse::<u64>().ok());
+            set_class_weight(class, weights.sum())
+        }
+        _ => Ok(()),
+    }
+}
+
+fn set_weight(cgroup: &str, shares: u64) -> io::Result<()> {
+    let text = if is_v2() { weight(shares) } else { shares }.to_string();
+    set(cgroup, "cpu", "cpu.shares", "cpu.weight", &text)
+}
+
+/// The sum is in the units of the version that is mounted.
+fn set_class_weight(cgroup: &str, sum: u64) -> io::Result<()> {
+    let (least, most) = if is_v2() { (1, weight(SHARES_MAX)) } else { (SHARES_MIN, SHARES_MAX) };
+    set(cgroup, "cpu", "cpu.shares", "cpu.weight", &sum.clamp(least, most).to_string())
+}

@@ -1,0 +1,273 @@
+//! Volumes of CSI drivers.
+//!
+//! Workers say which volumes their pods need and wait to be told; a controller here, with one key
+//! for each volume, calls the drivers ([`operations`]). So calls for a volume never overlap, and a
+//! driver that hangs holds up no worker. Every call may be repeated, which is how a new kubelet
+//! goes on from the records in [`root`]. None of it runs until a pod has to do with a driver.
+
+mod operations;
+mod registration;
+mod root;
+mod rpc;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::PodSpec;
+use serde_json::Value;
+use tokio::sync::{SetOnce, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use self::operations::{Operation, Unattached};
+pub(super) use self::root::Root;
+use self::root::User;
+use super::KubeletConfig;
+use api::{Object, Status};
+use client::view::{CsiVolume, PersistentVolumeClaim, VolumeAttachment};
+use client::{Api, Context, Controller, Error, Next, Work, controller};
+use pki::jwt::SigningKeys;
+
+const SCAN_EVERY: Duration = Duration::from_secs(1);
+/// While a volume waits to be attached, a CSIDriver may appear that says it need not be.
+const RECHECK: Duration = Duration::from_secs(10);
+/// For drivers with `requiresRepublish`.
+const REPUBLISH_EVERY: Duration = Duration::from_secs(60);
+
+/// A volume as one pod wants it.
+pub(super) struct Mount {
+    pub(super) pod: Arc<Object>,
+    /// The name of the PersistentVolume; none for an inline volume.
+    pub(super) persistent: Option<String>,
+    /// The spec of the PersistentVolume, or the volume of the pod: either has the field `csi`.
+    pub(super) spec: Value,
+    pub(super) read_only: bool,
+}
+
+/// A volume that is ready for a pod.
+#[derive(Clone)]
+pub(super) struct Published {
+    pub(super) path: PathBuf,
+    /// It is for the kubelet to apply `fsGroup`.
+    pub(super) chown: bool,
+    again: Option<Instant>,
+}
+
+/// The use of a volume by a pod.
+#[derive(Clone, Default)]
+struct Usage {
+    /// None while only a record of an earlier kubelet tells of it.
+    mount: Option<Arc<Mount>>,
+    outcome: Option<Result<Published, String>>,
+    released: bool,
+}
+
+#[derive(Default)]
+struct State {
+    sockets: registration::Sockets,
+    /// By the socket of the registrar.
+    drivers: BTreeMap<PathBuf, registration::Driver>,
+    volumes: BTreeMap<CsiVolume, BTreeMap<User, Usage>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Item {
+    Scan,
+    Socket(PathBuf),
+    Volume(CsiVolume),
+    /// The claim or the attachment of the PersistentVolume of this name has changed.
+    Changed(String),
+}
+
+/// See the module's text.
+pub(super) struct Csi {
+    pub(super) root: Root,
+    node: String,
+    token_keys: SigningKeys,
+    state: Mutex<State>,
+    work: Work<Item>,
+    needed: SetOnce<()>,
+    changes: watch::Sender<()>,
+}
+
+impl Csi {
+    pub(super) fn new(config: &KubeletConfig) -> Self {
+        let (root, mut state) = (Root::of(&config.data_dir), State::default());
+        for (volume, user) in root.records() {
+            state
+                .volumes
+                .entry(volume)
+                .or_default()
+                .extend(user.map(|user| (user, Usage::default())));
+        }
+        Self {
+            needed: SetOnce::new_with(root.0.exists().then_some(())),
+            root,
+            node: config.node_name.clone(),
+            token_keys: config.token_keys.clone(),
+            state: Mutex::new(state),
+            work: Work::default(),
+            changes: watch::Sender::default(),
+        }
+    }
+
+    pub(super) async fn run(&self, context: Context, stop: CancellationToken) {
+        if stop.run_until_cancelled(self.needed.wait()).await.is_none() {
+            return;
+        }
+        let work = self.work.clone();
+        context.caches.get::<VolumeAttachment>().subscribe(move |change| {
+            work.add(Item::Changed(change.latest().volume().unwrap_or_default().into()))
+        });
+        let work = self.work.clone();
+        context.caches.get::<PersistentVolumeClaim>().subscribe(move |change| {
+            work.add(Item::Changed(change.latest().spec.volume_name.clone()))
+        });
+        controller::run(self, &self.work, &context.api(Self::NAME), stop).await;
+    }
+
+    /// Gets ready for a pod that mounts the kubelet's directory, as drivers do.
+    pub(super) fn prepare_for(&self, spec: &PodSpec) -> std::io::Result<()> {
+        let mut paths = spec.volumes.iter().flatten().filter_map(|one| one.host_path.as_ref());
+        if paths.any(|one| std::path::Path::new(&one.path).starts_with(&self.root.0)) {
+            let _one_at_a_time = self.state();
+            self.root.prepare()?;
+            let _ = self.needed.set(());
+        }
+        Ok(())
+    }
+
+    /// Asks for a volume, which the pod calls `name`, and tells what has come of that so far.
+    pub(super) fn mount(
+        &self,
+        volume: CsiVolume,
+        name: &str,
+        mount: Mount,
+    ) -> Option<Result<Published, String>> {
+        let (user, mut state) = ((mount.pod.uid().to_owned(), name.to_owned()), self.state());
+        let usage = state.volumes.entry(volume.clone()).or_default().entry(user).or_default();
+        if usage.mount.replace(Arc::new(mount)).is_none() {
+            self.work.add(Item::Volume(volume));
+            let _ = self.needed.set(());
+        }
+        usage.outcome.clone()
+    }
+
+    /// Has the volumes unmounted of the pods whose uids are `over`. Tells whether they are.
+    pub(super) fn release(&self, over: impl Fn(&str) -> bool) -> bool {
+        let mut done = true;
+        for (volume, users) in &mut self.state().volumes {
+            for (_, usage) in users.iter_mut().filter(|((uid, _), _)| over(uid)) {
+                done = false;
+                if !std::mem::replace(&mut usage.released, true) {
+                    self.work.add(Item::Volume(volume.clone()));
+                }
+            }
+        }
+        done
+    }
+
+    /// Tells when a volume has been published.
+    pub(super) fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// One pod's failure does not hold up the others.
+    async fn sync(&self, volume: &CsiVolume, api: &Api) -> anyhow::Result<Next> {
+        let Some(users) = self.state().volumes.get(volume).cloned() else { return Ok(Next::Await) };
+        let operation = Operation { csi: self, api, volume };
+        let (mut next, mut failure) = (Next::Await, None);
+        for (user, usage) in &users {
+            match Box::pin(self.sync_user(&operation, user, usage)).await {
+                Ok(wanted) => next = next.sooner(wanted),
+                Err(error) if error.is::<Unattached>() => next = next.sooner(Next::After(RECHECK)),
+                Err(error) => failure = Some(error),
+            }
+        }
+        let unused = |state: &State| state.volumes.get(volume).is_some_and(BTreeMap::is_empty);
+        if unused(&self.state()) {
+            Box::pin(operation.unstage()).await?;
+            let mut state = self.state();
+            if unused(&state) {
+                state.volumes.remove(volume);
+            }
+        }
+        failure.map_or(Ok(next), Err)
+    }
+
+    async fn sync_user(
+        &self,
+        operation: &Operation<'_>,
+        user: &User,
+        usage: &Usage,
+    ) -> anyhow::Result<Next> {
+        if usage.released {
+            operation.unpublish(user).await?;
+            self.state().volumes.get_mut(operation.volume).and_then(|users| users.remove(user));
+            return Ok(Next::Await);
+        }
+        let Some(mount) = &usage.mount else { return Ok(Next::Await) };
+        let settle = |outcome| {
+            let mut state = self.state();
+            if let Some(usage) =
+                state.volumes.get_mut(operation.volume).and_then(|users| users.get_mut(user))
+            {
+                usage.outcome = Some(outcome);
+            }
+        };
+        let published = match &usage.outcome {
+            Some(Ok(done)) if done.again.is_none_or(|at| Instant::now() < at) => done.clone(),
+            // If it fails, the volume is still there.
+            Some(Ok(_)) => Box::pin(operation.publish(user, mount)).await?,
+            _ => Box::pin(operation.publish(user, mount))
+                .await
+                .inspect_err(|why| settle(Err(format!("{why:#}"))))?,
+        };
+        let again = published.again;
+        // Before the pod starts, which may need the room.
+        let expanded = Box::pin(operation.expand(user, mount)).await;
+        settle(Ok(published));
+        self.changes.send_replace(());
+        expanded?;
+        Ok(again.map_or(Next::Await, |at| Next::After(at - Instant::now())))
+    }
+}
+
+impl Controller for Csi {
+    type Key = Item;
+    const NAME: &'static str = "kubelet";
+
+    fn keys(&self) -> Vec<Item> {
+        self.state().volumes.keys().cloned().map(Item::Volume).chain([Item::Scan]).collect()
+    }
+
+    async fn reconcile(&self, item: &Item, api: &Api) -> Result<Next, Error> {
+        let done = match item {
+            Item::Scan => {
+                self.scan();
+                Ok(Next::After(SCAN_EVERY))
+            }
+            Item::Socket(socket) => self.register(socket, api).await.map(|()| Next::Await),
+            Item::Volume(volume) => self.sync(volume, api).await,
+            Item::Changed(name) => {
+                for (volume, users) in &self.state().volumes {
+                    if users
+                        .values()
+                        .flat_map(|usage| &usage.mount)
+                        .any(|one| one.persistent.as_ref() == Some(name))
+                    {
+                        self.work.add(Item::Volume(volume.clone()));
+                    }
+                }
+                Ok(Next::Await)
+            }
+        };
+        Ok(done.map_err(|why| Status::unavailable(format!("{why:#}")))?)
+    }
+}

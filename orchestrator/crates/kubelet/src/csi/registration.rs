@@ -1,0 +1,170 @@
+//! Drivers come and go with the sockets of their registrars, and are listed in the node's CSINode.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use prost::Message;
+use serde_json::{Value, json};
+
+use super::rpc::{
+    self, NodeGetCapabilitiesResponse, NodeGetInfoResponse, PluginInfo, RegistrationStatus, Strings,
+};
+use super::{Csi, Item};
+use api::kinds::{CSI_NODE, NODE};
+use api::{Key, Object, Status};
+use client::Api;
+use registry::Part;
+
+const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
+
+/// Inode and time of each socket: a registrar that restarts makes another of the same name.
+pub(super) type Sockets = BTreeMap<PathBuf, (u64, i64, i64)>;
+
+/// A registered driver.
+#[derive(Clone)]
+pub(super) struct Driver {
+    name: String,
+    endpoint: PathBuf,
+    capabilities: Vec<i32>,
+}
+
+impl Driver {
+    pub(super) fn can(&self, capability: i32) -> bool {
+        self.capabilities.contains(&capability)
+    }
+
+    pub(super) async fn call<A: Message + Default + 'static>(
+        &self,
+        method: &str,
+        request: impl Message + 'static,
+    ) -> anyhow::Result<A> {
+        rpc::call(&self.endpoint, &format!("/csi.v1.Node/{method}"), request).await
+    }
+}
+
+impl Csi {
+    pub(super) fn driver(&self, name: &str) -> anyhow::Result<Driver> {
+        let found = self.state().drivers.values().find(|one| one.name == name).cloned();
+        found.with_context(|| {
+            format!("driver name {name} not found in the list of registered CSI drivers")
+        })
+    }
+
+    /// Queues the sockets that came, went or were replaced.
+    pub(super) fn scan(&self) {
+        let identify = |path: PathBuf| {
+            let file = path.metadata().ok().filter(|file| file.file_type().is_socket())?;
+            Some((path, (file.ino(), file.mtime(), file.mtime_nsec())))
+        };
+        let new: Sockets = self.root.sockets().filter_map(identify).collect();
+        let old = std::mem::replace(&mut self.state().sockets, new.clone());
+        for path in old.keys().chain(new.keys()).filter(|path| old.get(*path) != new.get(*path)) {
+            self.work.add(Item::Socket(path.clone()));
+        }
+    }
+
+    pub(super) async fn register(&self, socket: &Path, api: &Api) -> anyhow::Result<()> {
+        if !socket.exists() {
+            return self.deregister(socket, api).await;
+        }
+        let info = rpc::call(socket, "/pluginregistration.Registration/GetInfo", ()).await?;
+        let driver = Box::pin(self.install(socket, info, api)).await;
+        let error = driver.as_ref().err().map(|why| format!("{why:#}")).unwrap_or_default();
+        let status = RegistrationStatus { plugin_registered: driver.is_ok(), error };
+        let told =
+            rpc::call(socket, "/pluginregistration.Registration/NotifyRegistrationStatus", status)
+                .await;
+        let (driver, mut state) = (driver?, self.state());
+        state.drivers.retain(|_, old| old.name != driver.name);
+        for volume in state.volumes.keys().filter(|volume| volume.driver == driver.name) {
+            self.work.add(Item::Volume(volume.clone()));
+        }
+        state.drivers.insert(socket.to_owned(), driver);
+        told
+    }
+
+    async fn deregister(&self, socket: &Path, api: &Api) -> anyhow::Result<()> {
+        let Some(driver) = self.state().drivers.get(socket).cloned() else { return Ok(()) };
+        Box::pin(self.announce(&driver.name, None, &Strings::new(), api)).await?;
+        self.state().drivers.remove(socket);
+        Ok(())
+    }
+
+    async fn install(&self, socket: &Path, info: PluginInfo, api: &Api) -> anyhow::Result<Driver> {
+        let PluginInfo { kind, name, endpoint, supported_versions } = info;
+        ensure!(kind == "CSIPlugin", "no handler registered for plugin type: {kind}");
+        let current =
+            supported_versions.iter().any(|one| one.trim_start_matches('v').starts_with("1."));
+        ensure!(current, "CSI driver {name} supports no version 1.x: {supported_versions:?}");
+        let endpoint =
+            if endpoint.is_empty() { socket.into() } else { self.root.on_node(&endpoint) };
+        let mut driver = Driver { name, endpoint, capabilities: Vec::new() };
+        let can: NodeGetCapabilitiesResponse = driver.call("NodeGetCapabilities", ()).await?;
+        driver
+            .capabilities
+            .extend(can.capabilities.into_iter().filter_map(|one| Some(one.rpc?.value)));
+        let node: NodeGetInfoResponse = driver.call("NodeGetInfo", ()).await?;
+        let topology = node.accessible_topology.unwrap_or_default().segments;
+        let keys: Vec<&String> = topology.keys().collect();
+        let mut entry = json!({"name": driver.name, "nodeID": node.node_id, "topologyKeys": keys});
+        if node.max_volumes_per_node > 0 {
+            entry["allocatable"] = json!({"count": node.max_volumes_per_node.min(i32::MAX.into())});
+        }
+        self.announce(&driver.name, Some(&entry), &topology, api).await?;
+        Ok(driver)
+    }
+
+    /// Writes a driver into the Node and the CSINode, or takes it out.
+    async fn announce(
+        &self,
+        name: &str,
+        entry: Option<&Value>,
+        topology: &Strings,
+        api: &Api,
+    ) -> anyhow::Result<()> {
+        let key = Key::cluster(&self.node);
+        let mark = |node: &mut Object| {
+            let mut ids =
+                node.annotation(NODE_IDS).and_then(|text| text.parse().ok()).unwrap_or_default();
+            json_patch::merge(&mut ids, &json!({name: entry.map(|entry| &entry["nodeID"])}));
+            node.set_annotation(NODE_IDS, &ids.to_string());
+            label(node, topology)
+        };
+        let node = api.modify(&NODE, &key, Part::Main, mark).await?;
+        if api.get(&CSI_NODE, &key).await?.is_none() {
+            let mut new = Object::new(&CSI_NODE, &key);
+            let owner =
+                json!({"apiVersion": "v1", "kind": "Node", "name": self.node, "uid": node.uid()});
+            new.set("/metadata/ownerReferences", [owner]);
+            new.set("/spec/drivers", json!([]));
+            api.create(&CSI_NODE, new.into_value()).await?;
+        }
+        // An entry is immutable: one that differs goes first, in a write of its own.
+        for add in [None, entry] {
+            let list = |object: &mut Object| {
+                let mut all = object.items("/spec/drivers").to_vec();
+                all.retain(|one| one["name"] != name || Some(one) == entry);
+                all.extend(add.filter(|entry| !all.contains(entry)).cloned());
+                object.set("/spec/drivers", all);
+                Ok(())
+            };
+            api.modify(&CSI_NODE, &key, Part::Main, list).await?;
+        }
+        Ok(())
+    }
+}
+
+fn label(node: &mut Object, topology: &Strings) -> Result<(), Status> {
+    for (key, value) in topology {
+        if let Some(old) = node.label(key).filter(|old| old != value) {
+            return Err(Status::bad_request(format!(
+                "detected topology value collision: driver reported {key:?}:{value:?} but existing \
+                 label is {key:?}:{old:?}"
+            )));
+        }
+        node.set_label(key, value);
+    }
+    Ok(())
+}

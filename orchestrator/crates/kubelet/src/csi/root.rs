@@ -1,0 +1,149 @@
+//! The directory that drivers know as `/var/lib/kubelet`.
+//!
+//! Their manifests name that path, and a cluster keeps to its data directory. So `hostPath` volumes
+//! below it are redirected to `DATA_DIR/csi`, and drivers are told paths as they see them.
+//!
+//! ```text
+//! plugins_registry/*.sock                                 registrars
+//! plugins/kubernetes.io/csi/DRIVER/DIGEST/globalmount     a staged volume
+//! pods/UID/volumes/kubernetes.io~csi/NAME/mount           a published one
+//! ```
+//!
+//! Beside each mount point a record names its volume, from before the driver is asked to mount it
+//! until it has unmounted it. Nothing here is removed recursively: it might be somebody's data.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use k8s_openapi::api::core::v1::PodSpec;
+use nix::mount::{MntFlags, umount2};
+
+use crate::volumes;
+use client::view::CsiVolume;
+
+const SEEN_AS: &str = "/var/lib/kubelet";
+const RECORD: &str = "volume.json";
+const REGISTRY: &str = "plugins_registry";
+const OF_POD: &str = "volumes/kubernetes.io~csi";
+
+/// The uid of a pod, and the name of a volume in it.
+pub(super) type User = (String, String);
+
+/// See the module's text. Mount points are given relative to it.
+pub(crate) struct Root(pub(super) PathBuf);
+
+pub(super) fn staging(volume: &CsiVolume) -> String {
+    format!("{}/globalmount", volume.directory())
+}
+
+pub(super) fn target((uid, name): &User) -> String {
+    format!("pods/{uid}/{OF_POD}/{name}/mount")
+}
+
+pub(super) fn for_driver(point: &str) -> String {
+    format!("{SEEN_AS}/{point}")
+}
+
+impl Root {
+    pub(crate) fn of(data_dir: &Path) -> Self {
+        // As the table of mounts has it.
+        Self(data_dir.canonicalize().unwrap_or_else(|_| data_dir.to_owned()).join("csi"))
+    }
+
+    /// Where a path that a driver names lies on the node.
+    pub(super) fn on_node(&self, path: &str) -> PathBuf {
+        Path::new(path).strip_prefix(SEEN_AS).map_or_else(|_| path.into(), |rest| self.0.join(rest))
+    }
+
+    pub(crate) fn redirect(&self, spec: &mut PodSpec) {
+        for source in spec.volumes.iter_mut().flatten().filter_map(|one| one.host_path.as_mut()) {
+            source.path = self.on_node(&source.path).to_string_lossy().into_owned();
+        }
+    }
+
+    /// Whether a mount point is there. It is not looked at: that hangs if its server is gone.
+    pub(super) fn has(&self, point: &str) -> io::Result<bool> {
+        let path = self.0.join(point);
+        let beside = std::fs::read_dir(path.parent().unwrap_or(&self.0))?;
+        Ok(beside.collect::<io::Result<Vec<_>>>()?.iter().any(|entry| entry.path() == path))
+    }
+
+    /// Makes it a shared mount, so that what a driver mounts in its container reaches the node.
+    pub(super) fn prepare(&self) -> io::Result<()> {
+        for part in [REGISTRY, "plugins", "pods"] {
+            std::fs::create_dir_all(self.0.join(part))?;
+        }
+        volumes::share_on_node(&self.0)
+    }
+
+    /// Detaches it and all that drivers have mounted, so that removing it reaches no volume.
+    pub(crate) fn unmount(&self) -> io::Result<()> {
+        let mounted = || -> io::Result<Vec<PathBuf>> {
+            let table = std::fs::read("/proc/thread-self/mountinfo")?;
+            let points = String::from_utf8_lossy(&table)
+                .lines()
+                .map(volumes::mount_point)
+                .collect::<Vec<_>>();
+            Ok(points.into_iter().filter(|point| point.starts_with(&self.0)).collect())
+        };
+        for point in mounted()?.iter().rev() {
+            // One may have gone with another. What counts is what is left.
+            let _ = umount2(point, MntFlags::MNT_DETACH);
+        }
+        mounted()?.first().map_or(Ok(()), |left| {
+            Err(io::Error::other(format!("{} stays mounted", left.display())))
+        })
+    }
+
+    pub(super) fn sockets(&self) -> impl Iterator<Item = PathBuf> {
+        children(self.0.join(REGISTRY))
+    }
+
+    pub(super) fn is_recorded(&self, point: &str) -> bool {
+        self.0.join(point).with_file_name(RECORD).exists()
+    }
+
+    pub(super) fn record(&self, point: &str, volume: &CsiVolume) -> io::Result<()> {
+        let (file, text) = (self.0.join(point).with_file_name(RECORD), serde_json::to_vec(volume)?);
+        if std::fs::read(&file).is_ok_and(|old| old == text) {
+            return Ok(());
+        }
+        std::fs::create_dir_all(file.with_file_name(""))?;
+        std::fs::write(file, text)
+    }
+
+    /// Removes a mount point, which must be empty, and its record.
+    pub(super) fn erase(&self, point: &str) -> io::Result<()> {
+        let gone = |error: io::Error| {
+            if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
+        };
+        std::fs::remove_dir(self.0.join(point)).or_else(gone)?;
+        std::fs::remove_file(self.0.join(point).with_file_name(RECORD)).or_else(gone)?;
+        for above in Path::new(point).ancestors().skip(1).filter(|one| one.iter().count() > 1) {
+            // It stays while other volumes are in it.
+            let _ = std::fs::remove_dir(self.0.join(above));
+        }
+        Ok(())
+    }
+
+    /// What may be staged, and what may be published for whom.
+    pub(super) fn records(&self) -> Vec<(CsiVolume, Option<User>)> {
+        let read = |directory: &Path| {
+            serde_json::from_slice(&std::fs::read(directory.join(RECORD)).ok()?).ok()
+        };
+        let name = |path: &Path| Some(path.file_name()?.to_str()?.to_owned());
+        let staged = children(self.0.join("plugins/kubernetes.io/csi")).flat_map(children);
+        let mut all: Vec<_> = staged.filter_map(|one| Some((read(&one)?, None))).collect();
+        for pod in children(self.0.join("pods")) {
+            all.extend(
+                children(pod.join(OF_POD))
+                    .filter_map(|one| Some((read(&one)?, name(&pod).zip(name(&one))))),
+            );
+        }
+        all
+    }
+}
+
+fn children(directory: PathBuf) -> impl Iterator<Item = PathBuf> {
+    std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+}

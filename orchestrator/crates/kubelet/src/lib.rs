@@ -1,0 +1,510 @@
+//! The node agent: runs the pods that are bound to this node.
+//!
+//! Reading order: [`pod`] decides (pure), the `worker` of each pod acts, the [`shim`] holds its
+//! processes, [`images`] what they run, [`network`] how they are reached, `volumes` what they see of
+//! the node. `configs` follows the ConfigMaps and Secrets that pods refer to,
+//! `node` is the node's own object and heartbeat, `server` answers the apiserver.
+//!
+//! On disk, below the data directory: `pods/<uid>/` (one pod: its shim's socket and state, its
+//! volumes, the bundles of its containers), `kubelet/addresses.json` (who holds which pod address),
+//! `images/`, `storage/` (persistent volumes), `csi/` (sockets and mounts of drivers). Logs are where
+//! every tool looks for them, in `/var/log/pods`.
+//!
+//! The kubelet can die at any moment: pods live in their shims, and the next kubelet adopts them.
+
+mod admission;
+pub mod cgroup;
+pub mod host;
+mod configs;
+mod csi;
+mod device_filter;
+mod local_path;
+mod log_reader;
+mod logs;
+mod node;
+pub mod pod;
+pub mod probes;
+mod running;
+mod server;
+mod stats;
+mod streaming;
+mod port_forward;
+mod teardown;
+mod volumes;
+mod worker;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+pub use device_filter::DeviceFilter;
+pub use server::ServerTls;
+pub use teardown::{Leftovers, teardown};
+pub use volumes::Dns;
+
+pub use images;
+pub use pod_network as network;
+pub use pod_network::resolv_conf::name_servers;
+pub use shim;
+
+use admission::Allocations;
+use api::kinds::POD;
+use api::resources::{Amounts, PodResources};
+use api::{Key, Object};
+use client::node_pods::{self, Change};
+use client::view::{Node, Service, ServicePort};
+use client::{Cache, Context};
+use configs::Configs;
+use images::{ImageError, ImageStore, Puller, Sources};
+use network::{Network, NetworkConfig, NetworkError};
+use pod::oci::Host;
+use registry::{Actor, Registry};
+use running::Running;
+use server::Server;
+use worker::{End, Told, Worker};
+
+/// Changes of pods that wait to be handed to workers.
+const CHANGES: usize = 256;
+
+/// How the kubelet is started.
+pub struct KubeletConfig {
+    /// Caches, events, and the registry.
+    pub context: Context,
+    /// This node's name.
+    pub node_name: String,
+    /// This node's address, as others reach it.
+    pub node_ip: IpAddr,
+    /// Below it: `pods`, `images`, `kubelet`.
+    pub data_dir: PathBuf,
+    /// `/var/log/pods`.
+    pub log_dir: PathBuf,
+    /// The cgroup above this kubelet's pods, and no one else's.
+    pub cgroup_root: String,
+    /// This very program: what shims are started from.
+    pub program: PathBuf,
+    /// Where images are pulled from.
+    pub images: Sources,
+    /// Pod network.
+    pub network: NetworkConfig,
+    /// Name service inside pods.
+    pub dns: Dns,
+    /// Where pods find the API: address and port of the `kubernetes` Service.
+    pub api_service: (Ipv4Addr, u16),
+    /// Where the kubelet's own server listens.
+    pub listener: TcpListener,
+    /// Its certificates, and whom it admits.
+    pub tls: ServerTls,
+    /// What signs the tokens that pods find in their volumes.
+    pub token_keys: pki::jwt::SigningKeys,
+}
+
+impl KubeletConfig {
+    /// The Service by which pods find the API, until it can be read.
+    fn api_service(&self) -> Service {
+        let (ip, port) = self.api_service;
+        let port =
+            ServicePort { name: "https".to_owned(), port: port.into(), ..Default::default() };
+        let mut service = Service::default();
+        service.meta.name = "kubernetes".to_owned();
+        service.spec.cluster_ip = ip.to_string();
+        service.spec.ports = vec![port];
+        service
+    }
+}
+
+/// Why the kubelet cannot run.
+#[derive(Debug, thiserror::Error)]
+pub enum KubeletError {
+    /// Containers cannot be held.
+    #[error(
+        "no cgroups are mounted at /sys/fs/cgroup, so no container can start here: mount them, or \
+         run the node elsewhere"
+    )]
+    NoCgroups,
+    /// The image store.
+    #[error(transparent)]
+    Images(#[from] ImageError),
+    /// The pod network.
+    #[error(transparent)]
+    Network(#[from] NetworkError),
+    /// A directory.
+    #[error("{path}: {source}")]
+    Directory {
+        /// Which.
+        path: PathBuf,
+        /// What the disk said.
+        #[source]
+        source: std::io::Error,
+    },
+    /// Certificates of the server.
+    #[error("{0}")]
+    Tls(String),
+}
+
+/// What becomes of the pods when the kubelet ends; can be decided until it does.
+#[derive(Debug, Clone, Default)]
+pub struct AtEnd {
+    stop_pods: watch::Sender<bool>,
+    left: watch::Sender<Option<usize>>,
+}
+
+impl AtEnd {
+    /// Pods are left running for the next kubelet unless this is called before the end.
+    pub fn stop_pods(&self) {
+        self.stop_pods.send_replace(true);
+    }
+
+    /// How many pods still stop, once they do: for a progress display.
+    pub fn left(&self) -> watch::Receiver<Option<usize>> {
+        self.left.subscribe()
+    }
+}
+
+/// What all workers share.
+struct Shared {
+    config: KubeletConfig,
+    actor: Actor,
+    configs: Configs,
+    images: ImageStore,
+    puller: Puller,
+    network: Network,
+    host: Host,
+    /// On cgroup v2.
+    device_filter: Option<DeviceFilter>,
+    /// Labels of containers are enforced here.
+    selinux: bool,
+    running: Arc<Running>,
+    allocations: Allocations,
+    nodes: Cache<Node>,
+    csi: csi::Csi,
+}
+
+impl Shared {
+    fn registry(&self) -> &Registry {
+        &self.config.context.registry
+    }
+
+    /// What this node has for pods, with the extended resources that its object declares.
+    fn capacity(&self) -> Amounts {
+        let node = self.nodes.get(&Key::cluster(&self.config.node_name));
+        let mut capacity = node.map(|node| node.status.capacity.clone()).unwrap_or_default();
+        capacity.extend(api::resources::read(&node::capacity(&self.config.data_dir)));
+        capacity
+    }
+
+    fn pod_dir(&self, uid: &str) -> PathBuf {
+        self.config.data_dir.join("pods").join(uid)
+    }
+
+    /// The command that imports an image into this node, to be typed as it stands.
+    fn import_hint(&self) -> String {
+        let data_dir = self.config.data_dir.display();
+        format!("orchestrator image import --data-dir {data_dir} FILE")
+    }
+
+    fn log_dir(&self, pod: &Key, uid: &str) -> PathBuf {
+        let namespace = pod.namespace.as_deref().unwrap_or_default();
+        server::log_directory(&self.config.log_dir, namespace, &pod.name, uid)
+    }
+}
+
+/// Runs the kubelet until `stop`. Pods go on running afterwards, unless `at_end` says otherwise.
+pub async fn run(
+    config: KubeletConfig,
+    stop: CancellationToken,
+    at_end: AtEnd,
+) -> Result<(), KubeletError> {
+    let (shared, server, listener) = prepare(config).await?;
+    let facts = node::Facts {
+        name: shared.config.node_name.clone(),
+        address: shared.config.node_ip,
+        pod_cidr: shared.config.network.pod_cidr,
+        port: listener.local_addr().map_or(10250, |address| address.port()),
+        data_dir: shared.config.data_dir.clone(),
+    };
+    let (sender, changes) = mpsc::channel(CHANGES);
+    let registry = shared.registry().clone();
+    let store = registry.store().clone();
+    // The heart beats on while pods stop, so that nobody takes the node for dead meanwhile.
+    let quiet = CancellationToken::new();
+    let background = async {
+        tokio::join!(
+            node::run(registry, shared.actor.clone(), facts, &shared.nodes, quiet.clone()),
+            server.run(listener, quiet.clone()),
+            Box::pin(local_path::run(
+                shared.config.context.separate(),
+                shared.config.node_name.clone(),
+                shared.config.data_dir.join("storage"),
+                quiet.clone()
+            )),
+            Box::pin(shared.csi.run(shared.config.context.separate(), quiet.clone())),
+            images::gc::run(shared.images.clone(), quiet.clone()),
+            node_pods::follow(store, shared.config.node_name.clone(), sender, quiet.clone()),
+        );
+    };
+    let pods = async {
+        Pods::new(Arc::clone(&shared)).run(changes, &stop, &at_end).await;
+        quiet.cancel();
+    };
+    tokio::join!(background, pods);
+    Ok(())
+}
+
+/// Opens everything that can fail before the first pod.
+async fn prepare(
+    mut config: KubeletConfig,
+) -> Result<(Arc<Shared>, Server, TcpListener), KubeletError> {
+    if !cgroup::is_mounted() {
+        return Err(KubeletError::NoCgroups);
+    }
+    if let Err(error) = cgroup::weigh_node(&config.cgroup_root, host::processors()) {
+        logging::warn!(%error, "pods and the rest of the node share the processors evenly");
+    }
+    let directory =
+        |path: PathBuf| move |source| KubeletError::Directory { path: path.clone(), source };
+    for path in ["pods", "kubelet"].map(|part| config.data_dir.join(part)) {
+        std::fs::create_dir_all(&path).map_err(directory(path))?;
+    }
+    std::fs::create_dir_all(&config.log_dir).map_err(directory(config.log_dir.clone()))?;
+    let image_dir = config.data_dir.join("images");
+    let images = tokio::task::spawn_blocking(move || ImageStore::open(image_dir));
+    let record = config.data_dir.join("kubelet/addresses.json");
+    let network = Network::open(config.network.clone(), &record).await?;
+    let images = match images.await {
+        Ok(images) => images?,
+        Err(error) => std::panic::resume_unwind(error.into_panic()),
+    };
+    let running = Arc::new(Running::default());
+
+    // The listener is the server's; everything else of the configuration is shared.
+    let placeholder = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+        .await
+        .map_err(directory(PathBuf::from("127.0.0.1:0")))?;
+    let listener = std::mem::replace(&mut config.listener, placeholder);
+    let actor = Actor {
+        user: format!("system:node:{}", config.node_name),
+        groups: vec!["system:nodes".to_owned(), "system:authenticated".to_owned()],
+        ..Actor::default()
+    };
+    let puller = Puller::new(images.clone(), config.images.clone());
+    let configs = Configs::new(config.context.registry.store().clone());
+    let (host, selinux) = (host::host(), host::selinux());
+    let device_filter = DeviceFilter::load();
+    if let Some(error) = device_filter.as_ref().and_then(DeviceFilter::error) {
+        logging::warn!(%error, "only privileged containers can start");
+    }
+    let csi = csi::Csi::new(&config);
+    let (allocations, nodes) = (Allocations::default(), config.context.caches.get());
+    let shared = Shared {
+        config,
+        actor,
+        configs,
+        images,
+        puller,
+        network,
+        host,
+        device_filter,
+        selinux,
+        running,
+        allocations,
+        nodes,
+        csi,
+    };
+    let shared = Arc::new(shared);
+    let server = Server::new(Arc::clone(&shared)).map_err(KubeletError::Tls)?;
+    Ok((shared, server, listener))
+}
+
+/// The pods of this node, one worker each.
+struct Pods {
+    shared: Arc<Shared>,
+    /// By uid: what each worker is told.
+    told: BTreeMap<String, watch::Sender<Told>>,
+    workers: JoinSet<(String, End)>,
+}
+
+impl Pods {
+    fn new(shared: Arc<Shared>) -> Self {
+        Self { shared, told: BTreeMap::new(), workers: JoinSet::new() }
+    }
+
+    async fn run(
+        mut self,
+        mut changes: mpsc::Receiver<Change>,
+        stop: &CancellationToken,
+        at_end: &AtEnd,
+    ) {
+        // Admission needs the extended resources.
+        stop.run_until_cancelled(self.shared.nodes.synced()).await;
+        // Pods of the first list: those that are at home here come before those that are new.
+        let mut first = Some(Vec::new());
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => break,
+                Some(ended) = self.workers.join_next(), if !self.workers.is_empty() => {
+                    self.ended(ended);
+                }
+                change = changes.recv() => match change {
+                    Some(Change::Now(object)) => match &mut first {
+                        Some(first) => first.push(object),
+                        None => self.tell(object),
+                    },
+                    Some(Change::Gone(key)) => match &mut first {
+                        Some(first) => first.retain(|object| object.key() != key),
+                        None => self.gone(&key),
+                    },
+                    Some(Change::Synced) => {
+                        if let Some(first) = first.take() {
+                            self.begin(first);
+                        }
+                    }
+                    None => break,
+                },
+            }
+        }
+        if *at_end.stop_pods.borrow() {
+            self.stop_pods(at_end).await;
+        }
+        // Workers end with this set, pods do not: their shims hold them.
+        self.workers.shutdown().await;
+    }
+
+    fn begin(&mut self, mut pods: Vec<Arc<Object>>) {
+        pods.sort_by_key(|pod| {
+            (!self.shared.pod_dir(pod.uid()).exists(), pod.creation_timestamp())
+        });
+        pods.into_iter().for_each(|pod| self.tell(pod));
+        self.clear_orphans();
+        self.shared.csi.release(|uid| !self.told.contains_key(uid));
+    }
+
+    /// Hands a pod to its worker, which is made if there is none.
+    fn tell(&mut self, object: Arc<Object>) {
+        let uid = object.uid().to_owned();
+        // Another pod of this name took the place of the one we know.
+        let key = object.key();
+        let replaced: Vec<String> = self
+            .told
+            .iter()
+            .filter(|(known, told)| **known != uid && told.borrow().object.key() == key)
+            .map(|(known, _)| known.clone())
+            .collect();
+        for known in replaced {
+            self.shared.allocations.release(&known);
+            self.told[&known].send_modify(|told| told.gone = true);
+        }
+        // Before the pods that the scheduler has bound in its place.
+        if POD.strategy().ended(&object).is_some() {
+            self.shared.allocations.release(&uid);
+        }
+        match self.told.get(&uid) {
+            Some(told) => told.send_modify(|told| {
+                told.object = object;
+                told.gone = false;
+            }),
+            None => self.employ(Told { object, gone: false, stop: false, refusal: None }),
+        }
+    }
+
+    fn employ(&mut self, mut told: Told) {
+        let uid = told.object.uid().to_owned();
+        let directory = self.shared.pod_dir(&uid);
+        let new = !directory.exists() && !told.object.is_deleting();
+        let ended = POD.strategy().ended(&told.object).is_some();
+        // A pod that is over and left no traces needs no worker.
+        if new && ended {
+            return;
+        }
+        let allocated =
+            worker::read_record(&directory).map_or_else(|| Arc::clone(&told.object), Arc::new);
+        if new && !told.gone {
+            let others = self.told.values().map(|other| other.borrow().clone());
+            let others = others.filter(|other| !other.gone && other.refusal.is_none());
+            told.refusal =
+                admission::check_ports(&told.object, others.map(|other| other.object)).err();
+        }
+        if !ended && !told.gone && told.refusal.is_none() {
+            // What an earlier kubelet has admitted stays, whatever the capacity is now.
+            let capacity = if new { self.shared.capacity() } else { Amounts::new() };
+            let requests = PodResources::of(&allocated).requests();
+            told.refusal = self.shared.allocations.admit(&uid, requests, &capacity).err();
+        }
+        let (sender, receiver) = watch::channel(told);
+        match Worker::new(Arc::clone(&self.shared), receiver, &allocated) {
+            Ok(worker) => {
+                self.told.insert(uid.clone(), sender);
+                self.workers.spawn(async move { (uid, Box::pin(worker.run()).await) });
+            }
+            Err(error) => logging::error!(%error, "a pod bound here is no readable pod"),
+        }
+    }
+
+    fn gone(&mut self, key: &Key) {
+        for told in self.told.values().filter(|told| told.borrow().object.key() == *key) {
+            self.shared.allocations.release(told.borrow().object.uid());
+            told.send_modify(|told| told.gone = true);
+        }
+    }
+
+    fn ended(&mut self, ended: Result<(String, End), tokio::task::JoinError>) {
+        match ended {
+            Ok((uid, _)) => {
+                self.told.remove(&uid);
+                self.shared.allocations.release(&uid);
+            }
+            Err(error) if error.is_panic() => {
+                // One pod is stuck until the next change of it; the others go on.
+                logging::error!(%error, "a pod's worker panicked");
+                self.told.retain(|_, told| told.receiver_count() > 0);
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// Pod directories that no pod of the registry owns: remains of pods deleted while no kubelet
+    /// ran. A worker that is told its pod is gone takes care of each.
+    fn clear_orphans(&mut self) {
+        let Ok(entries) = std::fs::read_dir(self.shared.config.data_dir.join("pods")) else {
+            return;
+        };
+        for entry in entries.flatten() {
+            let uid = entry.file_name().to_string_lossy().into_owned();
+            if self.told.contains_key(&uid) {
+                continue;
+            }
+            match worker::read_record(&entry.path()) {
+                Some(object) => {
+                    logging::info!(pod = %object.key(), "removing a pod that was deleted meanwhile");
+                    self.employ(Told {
+                        object: Arc::new(object),
+                        gone: true,
+                        stop: false,
+                        refusal: None,
+                    });
+                }
+                None => {
+                    logging::warn!(uid, "removing a pod directory without a record");
+                    let _ = std::fs::remove_dir_all(entry.path());
+                }
+            }
+        }
+    }
+
+    /// Stops every pod gracefully and says how many are left.
+    async fn stop_pods(&mut self, at_end: &AtEnd) {
+        for told in self.told.values() {
+            told.send_modify(|told| told.stop = true);
+        }
+        at_end.left.send_replace(Some(self.workers.len()));
+        while let Some(ended) = self.workers.join_next().await {
+            self.ended(ended);
+            at_end.left.send_replace(Some(self.workers.len()));
+        }
+    }
+}

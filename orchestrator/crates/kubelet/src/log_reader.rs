@@ -1,0 +1,179 @@
+//! Reads and follows a container's log, while its shim rotates the files.
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use jiff::Timestamp;
+use tokio::fs::File;
+use tokio::io::{AsyncBufReadExt as _, AsyncSeekExt as _, BufReader};
+use tokio::sync::mpsc;
+
+use super::logs::{Filter, Lines, Query, entry};
+use super::running::Running;
+use api::Key;
+use shim::log_files;
+
+/// How often a followed log is looked at once everything in it is told.
+const FOLLOW_STEP: Duration = Duration::from_millis(50);
+/// Log text is handed over in pieces of about this size.
+const CHUNK: usize = 32 << 10;
+/// Longer lines than any writer of ours makes end the reading.
+const LINE_MAX: usize = 1 << 20;
+
+pub(super) struct LogReader {
+    pub(super) path: PathBuf,
+    pub(super) query: Query,
+    pub(super) running: Arc<Running>,
+    pub(super) key: Key,
+    pub(super) container: String,
+    pub(super) attempt: u32,
+}
+
+/// An open file of the log. Its name changes with each rotation.
+struct Part {
+    inode: u64,
+    reader: BufReader<File>,
+}
+
+impl LogReader {
+    pub(super) async fn send(self, pieces: &mpsc::Sender<io::Result<Bytes>>) -> io::Result<()> {
+        let now = Timestamp::now();
+        let lines = if self.query.tail_lines.is_some() { self.count(now).await? } else { 0 };
+        let mut filter = Filter::new(&self.query, now, lines);
+        let mut newer = self.parts_after(None).await?;
+        let mut part = newer.pop().ok_or(io::ErrorKind::NotFound)?;
+        loop {
+            // Both are asked before reading: what was written before an end is read after it.
+            let alive = self.running.is_running(&self.key, &self.container, self.attempt);
+            if self.query.follow && newer.is_empty() {
+                newer = self.parts_after(Some(part.inode)).await?;
+            }
+            if !drain(&mut part.reader, &mut filter, pieces).await? {
+                return Ok(());
+            }
+            if let Some(next) = newer.pop() {
+                part = next;
+                continue;
+            }
+            if !self.query.follow || !alive {
+                return Ok(());
+            }
+            tokio::select! {
+                () = pieces.closed() => return Ok(()),
+                () = tokio::time::sleep(FOLLOW_STEP) => {}
+            }
+        }
+    }
+
+    /// Opens the files that are newer than one, the newest first. A rotation moves them in the same
+    /// direction, so one may be met twice, but none is missed.
+    async fn parts_after(&self, last: Option<u64>) -> io::Result<Vec<Part>> {
+        let mut parts: Vec<Part> = Vec::new();
+        for name in log_files(&self.path) {
+            let file = match File::open(name).await {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                opened => opened?,
+            };
+            let inode = file.metadata().await?.ino();
+            if Some(inode) == last {
+                break;
+            }
+            if parts.iter().all(|part| part.inode != inode) {
+                parts.push(Part { inode, reader: BufReader::new(file) });
+            }
+        }
+        Ok(parts)
+    }
+
+    /// Counts the lines that the time and the stream asked for let through.
+    async fn count(&self, now: Timestamp) -> io::Result<u64> {
+        let filter = Filter::new(&self.query, now, 0);
+        let mut lines = Lines::default();
+        for Part { mut reader, .. } in self.parts_after(None).await?.into_iter().rev() {
+            let mut line = Vec::new();
+            while reader.read_until(b'\n', &mut line).await? > 0 {
+                let text = line.strip_suffix(b"\n").unwrap_or(&line);
+                if let Some(one) = entry(text).filter(|one| filter.admits(one)) {
+                    lines.see(&one);
+                }
+                line.clear();
+            }
+        }
+        Ok(lines.count)
+    }
+}
+
+/// Hands over every whole line there is; says whether more may be given out.
+async fn drain(
+    reader: &mut BufReader<File>,
+    filter: &mut Filter,
+    pieces: &mpsc::Sender<io::Result<Bytes>>,
+) -> io::Result<bool> {
+    let mut out = Vec::new();
+    let mut line = Vec::new();
+    loop {
+        line.clear();
+        let length = reader.read_until(b'\n', &mut line).await?;
+        let whole = line.last() == Some(&b'\n');
+        if !whole || length > LINE_MAX {
+            // The writer is in the middle of a line: take it up again from its start.
+            let back = i64::try_from(length).unwrap_or(0);
+            if back > 0 {
+                reader.seek(io::SeekFrom::Current(-back)).await?;
+            }
+            break;
+        }
+        line.pop();
+        let more = entry(&line).is_none_or(|entry| filter.render(&entry, &mut out));
+        if !more || out.len() >= CHUNK {
+            let piece = Bytes::from(std::mem::take(&mut out));
+            if pieces.send(Ok(piece)).await.is_err() || !more {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(out.is_empty() || pieces.send(Ok(Bytes::from(out))).await.is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_follower_that_is_rotations_behind_misses_no_file() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("0.log");
+        let names: Vec<PathBuf> = log_files(&path).collect();
+        let rotate = |text: &str| {
+            names.windows(2).rev().for_each(|pair| _ = std::fs::rename(&pair[0], &pair[1]));
+            let line = format!("2026-01-01T00:00:00Z stdout F {text}\n");
+            std::fs::write(&names[0], line).expect("written");
+        };
+        ["a", "b", "c"].into_iter().for_each(rotate);
+        let reader = LogReader {
+            path,
+            query: Query { follow: true, ..Query::default() },
+            running: Arc::default(),
+            key: Key::namespaced("ns", "pod"),
+            container: "c".into(),
+            attempt: 0,
+        };
+        let (pieces, mut received) = mpsc::channel::<io::Result<Bytes>>(1);
+        let client = async {
+            let mut all = Vec::new();
+            while let Some(piece) = received.recv().await {
+                if all.is_empty() {
+                    ["d", "e", "f"].into_iter().for_each(rotate);
+                }
+                all.extend(piece.expect("read"));
+            }
+            all
+        };
+        let sending = async move { reader.send(&pieces).await.expect("sent") };
+        assert_eq!(tokio::join!(client, sending).0, b"a\nb\nc\nd\ne\nf\n");
+    }
+}

@@ -1,0 +1,80 @@
+//! The devices that a container without privileges may use: runc's `AllowedDevices`.
+//!
+//! Cgroup v1 gets these rules through the OCI configuration, cgroup v2 as an eBPF program.
+
+use serde_json::{Value, json};
+
+/// The type of a device node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DeviceType {
+    Block,
+    Char,
+}
+
+/// What a rule allows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Permissions {
+    /// Making the node, but not opening it.
+    Mknod,
+    /// Reading, writing and making the node.
+    All,
+}
+
+/// One entry of the allow list. A number that is absent matches any.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DeviceRule {
+    pub(crate) kind: DeviceType,
+    pub(crate) major: Option<u16>,
+    pub(crate) minor: Option<u16>,
+    pub(crate) permissions: Permissions,
+}
+
+/// Whatever no rule allows is refused.
+pub(crate) const ALLOWED_DEVICES: [DeviceRule; 11] = [
+    mknod(DeviceType::Char),
+    mknod(DeviceType::Block),
+    char_device(1, Some(3)),    // /dev/null
+    char_device(1, Some(5)),    // /dev/zero
+    char_device(1, Some(7)),    // /dev/full
+    char_device(1, Some(8)),    // /dev/random
+    char_device(1, Some(9)),    // /dev/urandom
+    char_device(5, Some(0)),    // /dev/tty
+    char_device(5, Some(2)),    // /dev/ptmx
+    char_device(136, None),     // /dev/pts/*
+    char_device(10, Some(200)), // /dev/net/tun
+];
+
+const fn mknod(kind: DeviceType) -> DeviceRule {
+    DeviceRule { kind, major: None, minor: None, permissions: Permissions::Mknod }
+}
+
+const fn char_device(major: u16, minor: Option<u16>) -> DeviceRule {
+    DeviceRule { kind: DeviceType::Char, major: Some(major), minor, permissions: Permissions::All }
+}
+
+/// `linux.resources.devices` of a container's OCI configuration.
+pub(super) fn oci_rules(privileged: bool) -> Vec<Value> {
+    let mut rules = vec![json!({"allow": privileged, "access": "rwm"})];
+    if !privileged {
+        rules.extend(ALLOWED_DEVICES.iter().map(oci_rule));
+    }
+    rules
+}
+
+fn oci_rule(rule: &DeviceRule) -> Value {
+    let kind = match rule.kind {
+        DeviceType::Block => "b",
+        DeviceType::Char => "c",
+    };
+    let access = match rule.permissions {
+        Permissions::Mknod => "m",
+        Permissions::All => "rwm",
+    };
+    let mut value = json!({"allow": true, "type": kind, "access": access});
+    for (name, number) in [("major", rule.major), ("minor", rule.minor)] {
+        if let Some(number) = number {
+            value[name] = number.into();
+        }
+    }
+    value
+}

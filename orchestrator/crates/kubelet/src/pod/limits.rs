@@ -1,0 +1,134 @@
+//! What the kernel enforces for a pod as a whole: a share of the processors by what it asks for, and the
+//! limits of its containers together.
+
+use k8s_openapi::api::core::v1::{Container, PodSpec};
+
+use super::oci::{CPU_PERIOD_US, PIDS_MAX};
+use api::resources::{PodResources, scalar};
+
+/// The least and the most that the kernel takes.
+pub const SHARES_MIN: u64 = 2;
+pub const SHARES_MAX: u64 = 262_144;
+
+/// Settings of a pod's cgroup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PodLimits {
+    /// 1024 for each processor it asks for.
+    pub cpu_shares: u64,
+    /// Microseconds in each period; `None` where a container has no limit.
+    pub cpu_quota_us: Option<i64>,
+    /// Bytes; `None` where a container has no limit.
+    pub memory: Option<i64>,
+    /// Processes and threads.
+    pub pids: i64,
+}
+
+impl PodLimits {
+    /// The settings for one container.
+    pub fn of_container(container: &Container) -> Self {
+        Self::of(&PodSpec { containers: vec![container.clone()], ..PodSpec::default() })
+    }
+
+    /// The same, with room for what `other` allows.
+    #[must_use]
+    pub fn widened(self, other: Self) -> Self {
+        let wider = |one: Option<i64>, other: Option<i64>| Some(one?.max(other?));
+        Self {
+            cpu_quota_us: wider(self.cpu_quota_us, other.cpu_quota_us),
+            memory: wider(self.memory, other.memory),
+            ..self
+        }
+    }
+
+    /// The settings for a pod.
+    pub fn of(spec: &PodSpec) -> Self {
+        let resources = PodResources::from(spec);
+        let limit = |name: &str| {
+            let mut all = resources.containers.iter().chain(&resources.init_containers);
+            all.all(|one| scalar(&one.resources.limits, name) > 0)
+                .then(|| scalar(&resources.limits(), name))
+        };
+        let quota = |milli: i64| (milli.saturating_mul(CPU_PERIOD_US) / 1000).max(1000);
+        Self {
+            cpu_shares: shares(scalar(&resources.requests(), "cpu")),
+            cpu_quota_us: limit("cpu").map(quota),
+            memory: limit("memory"),
+            pids: PIDS_MAX,
+        }
+    }
+}
+
+/// The weight of so many thousandths of a processor.
+pub fn shares(milli: i64) -> u64 {
+    u64::try_from(milli.saturating_mul(1024) / 1000).unwrap_or(0).clamp(SHARES_MIN, SHARES_MAX)
+}
+
+/// The same on cgroup v2, whose weights go from 1 to 10000.
+pub fn weight(shares: u64) -> u64 {
+    1 + (shares.clamp(SHARES_MIN, SHARES_MAX) - SHARES_MIN) * 9999 / (SHARES_MAX - SHARES_MIN)
+}
+
+/// Container runtimes convert along a curve instead, which takes the default of v1 to that of v2.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "between 1 and 10000")]
+pub fn container_weight(shares: u64) -> u64 {
+    let bits = (shares.clamp(SHARES_MIN, SHARES_MAX) as f64).log2();
+    10_f64.powf((bits - 1.0) * (bits + 126.0) / 612.0).ceil() as u64
+}
+
+/// Main and init containers.
+pub fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
+    spec.containers.iter().chain(spec.init_containers.iter().flatten())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn limits(spec: Value) -> PodLimits {
+        PodLimits::of(&serde_json::from_value(spec).expect("a spec"))
+    }
+
+    fn container(requests: Value, limits: Value) -> Value {
+        json!({"name": "a", "resources": {"requests": requests, "limits": limits}})
+    }
+
+    #[test]
+    fn a_pod_weighs_what_its_containers_ask_for() {
+        let two = container(json!({"cpu": "2"}), json!({}));
+        let half = container(json!({"cpu": "500m"}), json!({"cpu": "1", "memory": "1Mi"}));
+        let pod = limits(json!({"containers": [two, half]}));
+        assert_eq!((pod.cpu_shares, pod.cpu_quota_us, pod.memory), (2560, None, None));
+        let pod = limits(json!({"containers": [half, half]}));
+        assert_eq!(pod.cpu_quota_us, Some(200_000), "every container has a limit");
+        assert_eq!((pod.cpu_shares, pod.memory), (1024, Some(2 << 20)));
+        let none = limits(json!({"containers": [{"name": "a"}]}));
+        assert_eq!((none.cpu_shares, none.memory), (SHARES_MIN, None));
+    }
+
+    #[test]
+    fn steps_of_the_start_count_when_they_need_more() {
+        let one = container(json!({"cpu": "1"}), json!({}));
+        let big = container(json!({"cpu": "4"}), json!({}));
+        let mut sidecar = one.clone();
+        sidecar["restartPolicy"] = json!("Always");
+        for (init, shares) in [
+            (json!([big]), 4096),
+            (json!([sidecar]), 2048),
+            (json!([sidecar, big]), 5120),
+            (json!([big, sidecar]), 4096),
+        ] {
+            let spec = json!({"initContainers": init, "containers": [one]});
+            assert_eq!(limits(spec).cpu_shares, shares, "{init}");
+        }
+        let spec = json!({"containers": [one], "overhead": {"cpu": "250m"}});
+        assert_eq!(limits(spec).cpu_shares, 1280);
+    }
+
+    #[test]
+    fn weights_of_both_versions_agree_at_the_ends() {
+        assert_eq!([SHARES_MIN, 1024, SHARES_MAX].map(weight), [1, 39, 10_000]);
+        assert_eq!([0, 1000, i64::MAX].map(shares), [2, 1024, SHARES_MAX]);
+    }
+}

@@ -1,0 +1,539 @@
+//! A container as the OCI runtime specification words it.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use k8s_openapi::api::core::v1::{Container, PodSpec};
+use serde_json::{Value, json};
+
+use super::devices;
+use super::env::{ConfigError, expand, find};
+use super::limits::PodLimits;
+use super::user::User;
+use api::quantity::Quantity;
+pub use api::resources::QosClass as Qos;
+use images::ImageConfig;
+
+/// What container engines give a program that is root in its container.
+const DEFAULT_CAPABILITIES: [&str; 14] = [
+    "CAP_AUDIT_WRITE",
+    "CAP_CHOWN",
+    "CAP_DAC_OVERRIDE",
+    "CAP_FOWNER",
+    "CAP_FSETID",
+    "CAP_KILL",
+    "CAP_MKNOD",
+    "CAP_NET_BIND_SERVICE",
+    "CAP_NET_RAW",
+    "CAP_SETFCAP",
+    "CAP_SETGID",
+    "CAP_SETPCAP",
+    "CAP_SETUID",
+    "CAP_SYS_CHROOT",
+];
+const MASKED_PATHS: [&str; 11] = [
+    "/proc/acpi",
+    "/proc/asound",
+    "/proc/interrupts",
+    "/proc/kcore",
+    "/proc/keys",
+    "/proc/latency_stats",
+    "/proc/sched_debug",
+    "/proc/scsi",
+    "/proc/timer_list",
+    "/sys/devices/virtual/powercap",
+    "/sys/firmware",
+];
+const READONLY_PATHS: [&str; 5] =
+    ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// More processes than this in one container are refused: a fork bomb stays in its pod.
+pub(super) const PIDS_MAX: i64 = 8192;
+pub(crate) const CPU_PERIOD_US: i64 = 100_000;
+
+/// A directory or file of the node that appears in the container.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Bind {
+    /// On the node.
+    pub source: PathBuf,
+    /// In the container.
+    pub target: String,
+    /// The container may not write there.
+    pub read_only: bool,
+    /// Nor to what is mounted below it.
+    pub recursive_read_only: bool,
+    /// What the container mounts there is seen outside.
+    pub shared: bool,
+}
+
+/// Facts about the node that shape every container.
+#[derive(Debug, Clone)]
+pub struct Host {
+    /// The node runs cgroup v2 alone.
+    pub cgroup_v2: bool,
+    /// Capabilities this process itself has; no container can have more.
+    pub capabilities: BTreeSet<String>,
+    /// The least OOM score adjustment this process may set.
+    pub oom_score_floor: i64,
+    /// The node's memory in bytes.
+    pub memory: i64,
+}
+
+/// All that a container's configuration is made from.
+#[derive(Debug)]
+pub struct Ingredients<'a> {
+    /// The pod's spec.
+    pub spec: &'a PodSpec,
+    /// The container's.
+    pub container: &'a Container,
+    /// The image's wishes.
+    pub image: &'a ImageConfig,
+    /// From [`super::env::environment`].
+    pub environment: &'a [(String, String)],
+    /// From [`super::user::resolve`].
+    pub user: &'a User,
+    /// Volumes and the files every pod gets.
+    pub binds: &'a [Bind],
+    /// Shared memory of the pod, on the node.
+    pub shm: PathBuf,
+    /// `HOSTNAME`.
+    pub hostname: &'a str,
+    /// A process whose pid namespace the container joins.
+    pub pids_of: Option<i32>,
+    /// Cgroup path.
+    pub cgroup: &'a str,
+    /// Quality of service class.
+    pub qos: Qos,
+    /// The node.
+    pub host: &'a Host,
+}
+
+/// The OCI configuration, and the capabilities to keep after the system call filter is loaded,
+/// where one is asked for.
+pub fn build(with: &Ingredients<'_>) -> Result<(Value, Option<Vec<String>>), ConfigError> {
+    let security = with.container.security_context.as_ref();
+    let privileged = is_privileged(with.container);
+    let wanted = if privileged { with.host.capabilities.clone() } else { capabilities(with)? };
+    let filter = wants_filter(with);
+    // Mounts inside can only be seen outside if the container's whole tree has peers.
+    let peers = if with.binds.iter().any(|bind| bind.shared) { "shared" } else { "slave" };
+    let open = privileged
+        || security.and_then(|context| context.proc_mount.as_deref()) == Some("Unmasked");
+    let (masked, read_only) =
+        if open { (&[][..], &[][..]) } else { (&MASKED_PATHS[..], &READONLY_PATHS[..]) };
+    let spec = json!({
+        "ociVersion": "1.0.2",
+        "process": process(with, &wanted, filter)?,
+        "root": {
+            "path": "",
+            "readonly": security.and_then(|context| context.read_only_root_filesystem) == Some(true),
+        },
+        "mounts": mounts(with),
+        "linux": {
+            "namespaces": namespaces(with),
+            "cgroupsPath": with.cgroup,
+            "rootfsPropagation": peers,
+            "resources": resources(with.container),
+            "maskedPaths": masked,
+            "readonlyPaths": read_only,
+        },
+    });
+    Ok((spec, filter.then(|| wanted.into_iter().collect())))
+}
+
+/// The program and what it may do. `wanted` are its capabilities, `filter` whether it gets a system
+/// call filter.
+fn process(
+    with: &Ingredients<'_>,
+    wanted: &BTreeSet<String>,
+    filter: bool,
+) -> Result<Value, ConfigError> {
+    let security = with.container.security_context.as_ref();
+    let no_new_privileges =
+        security.and_then(|context| context.allow_privilege_escalation) == Some(false);
+    let mut granted = wanted.clone();
+    if filter && !no_new_privileges {
+        // Needed to load the filter and to drop to the wanted set afterwards.
+        granted.extend(["CAP_SYS_ADMIN".to_owned(), "CAP_SETPCAP".to_owned()]);
+    }
+    let mut environment = environment(with);
+    environment.insert(0, format!("HOSTNAME={}", with.hostname));
+    let terminal = with.container.tty == Some(true);
+    if terminal && !environment.iter().any(|line| line.starts_with("TERM=")) {
+        environment.push("TERM=xterm".to_owned());
+    }
+    let directory = [with.container.working_dir.as_deref(), Some(with.image.working_dir.as_str())]
+        .into_iter()
+        .flatten()
+        .find(|directory| !directory.is_empty())
+        .unwrap_or("/");
+    let mut process = json!({
+        "terminal": terminal,
+        "user": {"uid": with.user.uid, "gid": with.user.gid, "additionalGids": with.user.groups},
+        "args": arguments(with)?,
+        "env": environment,
+        "cwd": directory,
+        "capabilities": {
+            "bounding": granted, "effective": granted, "permitted": granted,
+            "inheritable": [], "ambient": [],
+        },
+        "oomScoreAdj": oom_score(with),
+    });
+    // Left out when false: libcontainer takes its mere presence as a wish.
+    if no_new_privileges {
+        process["noNewPrivileges"] = json!(true);
+    }
+    Ok(process)
+}
+
+/// Whether the container may do all that this node's own root may.
+pub fn is_privileged(container: &Container) -> bool {
+    container.security_context.as_ref().and_then(|context| context.privileged) == Some(true)
+}
+
+/// Network, ipc and uts are the shim's, inherited by not being named. On v1 the cgroup tree is
+/// mounted for the container alone; on v2 it takes a namespace to hide the rest of the node.
+fn namespaces(with: &Ingredients<'_>) -> Vec<Value> {
+    let pid = match with.pids_of {
+        _ if with.spec.host_pid == Some(true) => None,
+        Some(process) => Some(json!({"type": "pid", "path": format!("/proc/{process}/ns/pid")})),
+        None => Some(json!({"type": "pid"})),
+    };
+    let cgroup = with.host.cgroup_v2 && !is_privileged(with.container);
+    let all = [pid, Some(json!({"type": "mount"})), cgroup.then(|| json!({"type": "cgroup"}))];
+    all.into_iter().flatten().collect()
+}
+
+fn environment(with: &Ingredients<'_>) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    let own = |name: &str| find(with.environment, name).is_some();
+    for line in &with.image.env {
+        let name = line.split('=').next().unwrap_or(line);
+        if !own(name) {
+            lines.push(line.clone());
+        }
+    }
+    lines.extend(with.environment.iter().map(|(name, value)| format!("{name}={value}")));
+    if !lines.iter().any(|line| line.starts_with("PATH=")) {
+        lines.push(format!("PATH={DEFAULT_PATH}"));
+    }
+    lines
+}
+
+/// The pod's command replaces the image's entry point and its arguments; its args only those.
+fn arguments(with: &Ingredients<'_>) -> Result<Vec<String>, ConfigError> {
+    let list = |words: &Option<Vec<String>>| words.clone().filter(|words| !words.is_empty());
+    let (command, args) = match (list(&with.container.command), list(&with.container.args)) {
+        (Some(command), args) => (command, args.unwrap_or_default()),
+        (None, Some(args)) => (with.image.entrypoint.clone(), args),
+        (None, None) => (with.image.entrypoint.clone(), with.image.cmd.clone()),
+    };
+    let words: Vec<String> = command
+        .iter()
+        .chain(&args)
+        .map(|word| expand(word, |name| find(with.environment, name)))
+        .collect();
+    if words.is_empty() {
+        return Err(ConfigError("no command specified".to_owned()));
+    }
+    Ok(words)
+}
+
+fn capabilities(with: &Ingredients<'_>) -> Result<BTreeSet<String>, ConfigError> {
+    let host = with.host;
+    let mut set: BTreeSet<String> =
+        DEFAULT_CAPABILITIES.iter().map(|name| (*name).to_owned()).collect();
+    let wishes =
+        with.container.security_context.as_ref().and_then(|context| context.capabilities.as_ref());
+    let names = |list: Option<&Vec<String>>| -> Vec<String> {
+        list.into_iter()
+            .flatten()
+            .map(|name| {
+                let name = name.to_ascii_uppercase();
+                if name == "ALL" || name.starts_with("CAP_") { name } else { format!("CAP_{name}") }
+            })
+            .collect()
+    };
+    let add = names(wishes.and_then(|wishes| wishes.add.as_ref()));
+    let drop = names(wishes.and_then(|wishes| wishes.drop.as_ref()));
+    if add.iter().any(|name| name == "ALL") {
+        set = host.capabilities.clone();
+    }
+    if drop.iter().any(|name| name == "ALL") {
+        set.clear();
+    }
+    for name in add.into_iter().filter(|name| name != "ALL") {
+        if !host.capabilities.contains(&name) {
+            return Err(ConfigError(format!("capability {name} is unknown or not this node's")));
+        }
+        set.insert(name);
+    }
+    for name in &drop {
+        set.remove(name);
+    }
+    set.retain(|name| host.capabilities.contains(name));
+    Ok(set)
+}
+
+fn wants_filter(with: &Ingredients<'_>) -> bool {
+    if is_privileged(with.container) {
+        return false;
+    }
+    let own = with.container.security_context.as_ref().and_then(|c| c.seccomp_profile.as_ref());
+    let pod = with.spec.security_context.as_ref().and_then(|c| c.seccomp_profile.as_ref());
+    own.or(pod).is_some_and(|profile| profile.type_ == "RuntimeDefault")
+}
+
+fn mounts(with: &Ingredients<'_>) -> Vec<Value> {
+    let plain = |target: &str, kind: &str, options: &[&str]| json!({"destination": target, "type": kind, "source": kind, "options": options});
+    let access = if is_privileged(with.container) { "rw" } else { "ro" };
+    // Programs open their terminal by name, which takes its owner. Root makes them for others too.
+    let owner = format!("uid={}", with.user.uid);
+    let mut terminals =
+        vec!["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"];
+    if with.user.uid != 0 {
+        terminals.push(&owner);
+    }
+    let mut mounts = vec![
+        plain("/proc", "proc", &["nosuid", "noexec", "nodev"]),
+        plain("/dev", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=65536k"]),
+        plain("/dev/pts", "devpts", &terminals),
+        plain("/dev/mqueue", "mqueue", &["nosuid", "noexec", "nodev"]),
+        plain("/sys", "sysfs", &["nosuid", "noexec", "nodev", access]),
+        plain("/sys/fs/cgroup", "cgroup", &["nosuid", "noexec", "nodev", "relatime", access]),
+        bind(&with.shm.to_string_lossy(), "/dev/shm", "rw"),
+    ];
+    // A mount over a mount must come after it.
+    let mut binds: Vec<&Bind> = with.binds.iter().collect();
+    binds.sort_by(|one, two| one.target.cmp(&two.target));
+    for wish in binds {
+        let access = match (wish.read_only, wish.recursive_read_only) {
+            (false, _) => "rw",
+            (true, false) => "ro",
+            (true, true) => "rro",
+        };
+        mounts.push(bind(&wish.source.to_string_lossy(), &wish.target, access));
+    }
+    mounts
+}
+
+fn bind(source: &str, target: &str, access: &str) -> Value {
+    json!({
+        "destination": target, "type": "bind", "source": source,
+        "options": ["rbind", "rprivate", access],
+    })
+}
+
+/// A limit or request of a container.
+pub fn amount(container: &Container, kind: &str, name: &str) -> Option<Quantity> {
+    let resources = container.resources.as_ref()?;
+    let map = match kind {
+        "limits" => resources.limits.as_ref()?,
+        _ => resources.requests.as_ref()?,
+    };
+    Quantity::parse(&map.get(name)?.0)
+}
+
+fn resources(container: &Container) -> Value {
+    let limits = PodLimits::of_container(container);
+    let mut cpu = json!({"shares": limits.cpu_shares, "period": CPU_PERIOD_US});
+    if let Some(quota) = limits.cpu_quota_us {
+        cpu["quota"] = quota.into();
+    }
+    let mut resources = json!({
+        "cpu": cpu,
+        "pids": {"limit": PIDS_MAX},
+        "devices": devices::oci_rules(is_privileged(container)),
+    });
+    if let Some(limit) = limits.memory {
+        resources["memory"] = json!({"limit": limit});
+    }
+    resources
+}
+
+/// Kubernetes' scores: who reserves more is killed later, and what the node needs last.
+fn oom_score(with: &Ingredients<'_>) -> i64 {
+    let node_critical = with.spec.priority_class_name.as_deref() == Some("system-node-critical");
+    let wanted = match with.qos {
+        _ if node_critical => -997,
+        Qos::Guaranteed => -997,
+        Qos::BestEffort => 1000,
+        Qos::Burstable => {
+            let request = amount(with.container, "requests", "memory").map_or(0, Quantity::units);
+            (1000 - request.saturating_mul(1000) / with.host.memory.max(1)).clamp(3, 999)
+        }
+    };
+    wanted.max(with.host.oom_score_floor)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn host() -> Host {
+        Host {
+            cgroup_v2: false,
+            capabilities: DEFAULT_CAPABILITIES
+                .iter()
+                .chain(&["CAP_SYS_ADMIN", "CAP_NET_ADMIN"])
+                .map(|name| (*name).to_owned())
+                .collect(),
+            oom_score_floor: -1000,
+            memory: 1 << 30,
+        }
+    }
+
+    fn run(container: Value) -> (Value, Option<Vec<String>>) {
+        run_on(&host(), json!({"containers": [container]}))
+    }
+
+    /// Builds the first container of a pod.
+    fn run_on(host: &Host, spec: Value) -> (Value, Option<Vec<String>>) {
+        let spec: PodSpec = serde_json::from_value(spec).expect("a spec");
+        let image = ImageConfig {
+            env: vec!["PATH=/bin".into(), "A=image".into()],
+            entrypoint: vec!["/entry".into()],
+            cmd: vec!["default".into()],
+            ..ImageConfig::default()
+        };
+        build(&Ingredients {
+            pids_of: None,
+            spec: &spec,
+            container: &spec.containers[0],
+            image: &image,
+            environment: &[("A".into(), "pod".into())],
+            user: &User { uid: 1, gid: 2, groups: vec![3] },
+            binds: &[],
+            shm: "/pod/shm".into(),
+            hostname: "h",
+            cgroup: "/kubepods/podu/c",
+            qos: Qos::of(&spec),
+            host,
+        })
+        .expect("builds")
+    }
+
+    #[test]
+    fn command_and_args_replace_what_the_image_says() {
+        let args = |container| run(container).0["process"]["args"].clone();
+        assert_eq!(args(json!({"name": "c"})), json!(["/entry", "default"]));
+        assert_eq!(
+            args(json!({"name": "c", "args": ["x", "$(A)"]})),
+            json!(["/entry", "x", "pod"])
+        );
+        assert_eq!(args(json!({"name": "c", "command": ["/c"]})), json!(["/c"]));
+    }
+
+    #[test]
+    fn a_privileged_container_is_not_confined() {
+        let (spec, filter) = run(json!({
+            "name": "c", "tty": true,
+            "securityContext": {
+                "privileged": true, "capabilities": {"drop": ["ALL"]},
+                "seccompProfile": {"type": "RuntimeDefault"},
+            },
+        }));
+        assert_eq!(filter, None);
+        let granted = spec["process"]["capabilities"]["bounding"].as_array().expect("a list");
+        assert_eq!(granted.len(), host().capabilities.len());
+        assert_eq!(spec["linux"]["maskedPaths"], json!([]));
+        assert_eq!(spec["linux"]["readonlyPaths"], json!([]));
+        assert_eq!(
+            spec["linux"]["resources"]["devices"],
+            json!([{"allow": true, "access": "rwm"}])
+        );
+        let options = |target| {
+            let mounts = spec["mounts"].as_array().expect("a list");
+            let found = mounts.iter().find(|mount| mount["destination"] == target);
+            found.expect("is mounted")["options"].to_string()
+        };
+        assert!(options("/sys").contains("rw") && options("/sys/fs/cgroup").contains("rw"));
+        assert!(options("/dev/pts").contains("uid=1"), "a terminal belongs to the user");
+        assert_eq!(spec["process"]["terminal"], true);
+        assert!(spec["process"]["env"].to_string().contains("TERM=xterm"));
+    }
+
+    #[test]
+    fn on_cgroup_v2_only_a_privileged_container_sees_the_nodes_tree() {
+        let host = Host { cgroup_v2: true, ..host() };
+        for (privileged, hidden) in [(false, true), (true, false)] {
+            let container = json!({"name": "c", "securityContext": {"privileged": privileged}});
+            let (spec, _) = run_on(&host, json!({"containers": [container]}));
+            let namespaces = spec["linux"]["namespaces"].as_array().expect("a list");
+            assert_eq!(namespaces.contains(&json!({"type": "cgroup"})), hidden);
+        }
+    }
+
+    #[test]
+    fn what_the_node_needs_is_killed_last() {
+        let score = |class: &str| {
+            let spec = json!({"priorityClassName": class, "containers": [{"name": "c"}]});
+            run_on(&host(), spec).0["process"]["oomScoreAdj"].clone()
+        };
+        assert_eq!(score("system-node-critical"), -997);
+        assert_eq!(score("system-cluster-critical"), 1000);
+    }
+
+    #[test]
+    fn a_limit_of_nothing_is_no_limit() {
+        let (spec, _) = run(json!({
+            "name": "c", "resources": {"limits": {"cpu": "0", "memory": "0"}},
+        }));
+        assert!(spec["linux"]["resources"]["cpu"].get("quota").is_none());
+        assert!(spec["linux"]["resources"].get("memory").is_none());
+    }
+
+    #[test]
+    fn the_pods_environment_wins_over_the_images() {
+        let (spec, _) = run(json!({"name": "c"}));
+        assert_eq!(spec["process"]["env"], json!(["HOSTNAME=h", "PATH=/bin", "A=pod"]));
+    }
+
+    #[test]
+    fn limits_become_cgroup_settings() {
+        let (spec, _) = run(json!({
+            "name": "c", "resources": {"limits": {"cpu": "250m", "memory": "64Mi"}},
+        }));
+        let resources = &spec["linux"]["resources"];
+        assert_eq!(resources["cpu"], json!({"shares": 256, "period": 100_000, "quota": 25_000}));
+        assert_eq!(resources["memory"], json!({"limit": 64 << 20}));
+        assert_eq!(spec["process"]["oomScoreAdj"], json!(-997), "limits alone make it guaranteed");
+    }
+
+    #[test]
+    fn privileges_are_dropped_added_and_locked() {
+        let (spec, filter) = run(json!({
+            "name": "c",
+            "securityContext": {
+                "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]},
+                "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true,
+                "seccompProfile": {"type": "RuntimeDefault"},
+            },
+        }));
+        assert_eq!(spec["process"]["capabilities"]["bounding"], json!(["CAP_NET_BIND_SERVICE"]));
+        assert_eq!(spec["process"]["noNewPrivileges"], json!(true));
+        assert_eq!(spec["root"]["readonly"], json!(true));
+        assert_eq!(filter, Some(vec!["CAP_NET_BIND_SERVICE".to_owned()]));
+        let (plain, none) = run(json!({"name": "c"}));
+        assert!(plain["process"].get("noNewPrivileges").is_none());
+        assert_eq!(none, None);
+    }
+
+    #[test]
+    fn loading_the_filter_needs_more_than_the_program_gets() {
+        let (spec, filter) = run(json!({
+            "name": "c",
+            "securityContext": {
+                "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
+            },
+        }));
+        let granted = &spec["process"]["capabilities"]["bounding"];
+        assert_eq!(granted, &json!(["CAP_SETPCAP", "CAP_SYS_ADMIN"]));
+        assert_eq!(filter, Some(Vec::new()));
+    }
+
+    #[test]
+    fn classes_have_cgroups_of_their_own() {
+        assert_eq!(Qos::Burstable.pod_cgroup("/kubepods", "u"), "/kubepods/burstable/podu");
+    }
+}

@@ -1,0 +1,369 @@
+//! The plans for a pod's life, from its sandbox to its removal.
+
+use super::*;
+use serde_json::{Value, json};
+
+fn wish_of(spec: Value) -> Wish {
+    let object = json!({"metadata": {"name": "p"}, "spec": spec});
+    let object = api::Object::from_value(object).expect("an object");
+    Wish::of(&object, &object.typed().expect("a pod"), false)
+}
+
+fn wish(policy: &str) -> Wish {
+    wish_of(json!({"restartPolicy": policy, "containers": [{"name": "a"}]}))
+}
+
+fn seen() -> Seen {
+    Seen { sandbox_ms: Some(0), ..Seen::default() }
+}
+
+fn exited(code: i32, finished_ms: i64) -> ContainerPhase {
+    ContainerPhase::Exited { code, signal: 0, oom: false, finished_ms }
+}
+
+fn state(containers: &[(&str, u32, i64, ContainerPhase)]) -> State {
+    let mut state = State::default();
+    for (name, attempt, started_ms, phase) in containers {
+        state.containers.insert(
+            id(name, *attempt),
+            ContainerState {
+                name: (*name).to_owned(),
+                attempt: *attempt,
+                image: String::new(),
+                image_id: String::new(),
+                pid: 1,
+                started_ms: *started_ms,
+                phase: phase.clone(),
+            },
+        );
+    }
+    state
+}
+
+/// The actions in short: `start a 0`, `kill a-0` …
+fn steps(plan: &Plan) -> Vec<String> {
+    plan.actions
+        .iter()
+        .map(|action| match action {
+            Action::MakeSandbox => "make sandbox".to_owned(),
+            Action::Start { name, attempt } => format!("start {name} {attempt}"),
+            Action::BackOff { name } => format!("back off {name}"),
+            Action::Killing { why, .. } => why.clone(),
+            Action::PreStop { id } => format!("hook {id}"),
+            Action::Terminate { id } => format!("terminate {id}"),
+            Action::Kill { id } => format!("kill {id}"),
+            Action::Forget { id } => format!("forget {id}"),
+            Action::ReleaseSandbox => "release sandbox".to_owned(),
+            Action::Remove => "remove".to_owned(),
+        })
+        .collect()
+}
+
+const NOTHING: [&str; 0] = [];
+const RUNNING: ContainerPhase = ContainerPhase::Running;
+
+#[test]
+fn a_new_pod_gets_a_sandbox_then_its_containers() {
+    let wish = wish("Always");
+    let mut memory = Memory::default();
+    let first = plan(&wish, &State::default(), &Seen::default(), &mut memory, 0);
+    assert_eq!(steps(&first), ["make sandbox"]);
+    let second = plan(&wish, &State::default(), &seen(), &mut memory, 0);
+    assert_eq!(steps(&second), ["start a 0"]);
+    let running = state(&[("a", 0, 0, RUNNING)]);
+    assert_eq!(plan(&wish, &running, &seen(), &mut memory, 0), Plan::default());
+}
+
+#[test]
+fn the_first_restart_is_immediate_and_later_ones_back_off() {
+    let wish = wish("Always");
+    let mut memory = Memory::default();
+    let mut now = 1000;
+    let mut delays = Vec::new();
+    for attempt in 0..8 {
+        let crashed = state(&[("a", attempt, now, exited(1, now))]);
+        let planned = plan(&wish, &crashed, &seen(), &mut memory, now);
+        let at = planned.wake_ms.unwrap_or(now);
+        if at > now {
+            assert_eq!(steps(&planned), ["back off a"], "it is told once");
+            assert_eq!(steps(&plan(&wish, &crashed, &seen(), &mut memory, now)), NOTHING);
+        }
+        delays.push((at - now) / 1000);
+        let later = plan(&wish, &crashed, &seen(), &mut memory, at);
+        assert_eq!(steps(&later), [format!("start a {}", attempt + 1)]);
+        now = at;
+    }
+    assert_eq!(delays, [0, 10, 20, 40, 80, 160, 300, 300]);
+}
+
+#[test]
+fn a_long_run_clears_the_slate() {
+    let mut memory = Memory::default();
+    let crash = Crash { attempt: 3, delay_ms: 300_000, until_ms: 0 };
+    memory.crashes.insert("a".into(), crash);
+    let crashed = state(&[("a", 4, 0, exited(1, BACKOFF_RESET_MS))]);
+    let planned = plan(&wish("Always"), &crashed, &seen(), &mut memory, BACKOFF_RESET_MS);
+    assert_eq!(steps(&planned), ["start a 5"]);
+}
+
+#[test]
+fn a_pod_whose_containers_rest_lets_go_of_its_sandbox() {
+    for (policy, code) in [("OnFailure", 0), ("Never", 1)] {
+        let ended = state(&[("a", 0, 0, exited(code, 5))]);
+        let planned = plan(&wish(policy), &ended, &seen(), &mut Memory::default(), 5);
+        assert_eq!(steps(&planned), ["release sandbox"], "{policy} {code}");
+    }
+}
+
+#[test]
+fn deletion_drains_terminates_waits_kills_and_removes() {
+    let wish = Wish { deleting: Some(10_000), ..wish("Always") };
+    let mut memory = Memory::default();
+    let ready = Seen { ready: true, ..seen() };
+    let running = state(&[("a", 0, 0, RUNNING)]);
+    let mut at = |now| {
+        let planned = plan(&wish, &running, &ready, &mut memory, now);
+        (steps(&planned).join(", "), planned.wake_ms)
+    };
+    assert_eq!(at(0), ("Stopping container a".into(), Some(500)));
+    assert_eq!(at(500), ("terminate a-0".into(), Some(10_000)));
+    assert_eq!(at(600), (String::new(), Some(10_000)));
+    assert_eq!(at(10_000), ("kill a-0".into(), Some(15_000)));
+    assert_eq!(at(10_001), (String::new(), Some(15_000)));
+    assert_eq!(at(15_000), ("kill a-0".into(), Some(20_000)));
+    let gone = state(&[("a", 0, 0, exited(137, 1))]);
+    let last = plan(&wish, &gone, &ready, &mut memory, 15_001);
+    assert_eq!(steps(&last), ["remove"]);
+}
+
+#[test]
+fn a_short_grace_still_leaves_two_seconds_after_the_signal() {
+    let wish = Wish { deleting: Some(1_000), ..wish("Always") };
+    let mut memory = Memory::default();
+    let running = state(&[("a", 0, 0, RUNNING)]);
+    let mut at = |now| steps(&plan(&wish, &running, &seen(), &mut memory, now));
+    assert_eq!(at(0), ["Stopping container a", "terminate a-0"]);
+    assert_eq!((at(1_999), at(2_000)), (vec![], vec!["kill a-0".to_owned()]));
+}
+
+#[test]
+fn a_second_deletion_without_grace_is_obeyed_at_once() {
+    let mut wish = Wish { deleting: Some(30_000), ..wish("Always") };
+    let mut memory = Memory::default();
+    let running = state(&[("a", 0, 0, RUNNING)]);
+    let first = plan(&wish, &running, &seen(), &mut memory, 0);
+    assert_eq!(steps(&first), ["Stopping container a", "terminate a-0"]);
+    wish.deleting = Some(0);
+    assert_eq!(steps(&plan(&wish, &running, &seen(), &mut memory, 100)), ["kill a-0"]);
+}
+
+#[test]
+fn the_pre_stop_hook_is_part_of_the_grace() {
+    let hook = json!({"preStop": {"sleep": {"seconds": 5}}});
+    let spec = json!({"containers": [{"name": "a", "lifecycle": hook}]});
+    let wish = Wish { deleting: Some(10_000), ..wish_of(spec) };
+    let running = state(&[("a", 0, 0, RUNNING)]);
+    let hooked = Seen { hooked: BTreeSet::from(["a-0".to_owned()]), ..seen() };
+    let mut memory = Memory::default();
+    let mut at = |seen: &Seen, now| steps(&plan(&wish, &running, seen, &mut memory, now));
+    assert_eq!(at(&seen(), 0), ["Stopping container a", "hook a-0"]);
+    assert_eq!(at(&hooked, 4_999), NOTHING);
+    assert_eq!(at(&seen(), 5_000), ["terminate a-0"]);
+    assert_eq!(at(&seen(), 10_000), ["kill a-0"]);
+    // A hook that takes all of it leaves the program two seconds.
+    memory = Memory::default();
+    let mut at = |now| steps(&plan(&wish, &running, &hooked, &mut memory, now));
+    assert_eq!(at(0).len(), 2);
+    assert_eq!((at(9_999), at(10_000)), (vec![], vec!["terminate a-0".to_owned()]));
+    assert_eq!((at(11_999), at(12_000)), (vec![], vec!["kill a-0".to_owned()]));
+}
+
+#[test]
+fn init_containers_run_one_after_the_other() {
+    let spec =
+        json!({"initContainers": [{"name": "i"}, {"name": "j"}], "containers": [{"name": "a"}]});
+    let wish = wish_of(spec);
+    let mut memory = Memory::default();
+    let mut next = |state: &State| steps(&plan(&wish, state, &seen(), &mut memory, 100));
+    assert_eq!(next(&State::default()), ["start i 0"]);
+    assert_eq!(next(&state(&[("i", 0, 0, RUNNING)])), NOTHING);
+    assert_eq!(next(&state(&[("i", 0, 0, exited(1, 50))])), ["start i 1"]);
+    let one = ("i", 0, 0, exited(0, 50));
+    assert_eq!(next(&state(std::slice::from_ref(&one))), ["start j 0"]);
+    assert_eq!(next(&state(&[one, ("j", 0, 0, exited(0, 60))])), ["start a 0"]);
+}
+
+#[test]
+fn a_new_sandbox_is_initialized_again() {
+    let wish = wish_of(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}]}));
+    let lost = ContainerPhase::Lost { finished_ms: 90 };
+    let old = [("i", 0, 0, exited(0, 10)), ("a", 0, 20, lost)];
+    let new = Seen { sandbox_ms: Some(100), ..Seen::default() };
+    let mut memory = Memory::default();
+    let mut next = |state: &State| steps(&plan(&wish, state, &new, &mut memory, 200));
+    assert_eq!(next(&state(&old)), ["start i 1"]);
+    let [first, main] = old;
+    let again = ("i", 1, 110, exited(0, 120));
+    assert_eq!(next(&state(&[first, again, main])), ["start a 1"]);
+}
+
+#[test]
+fn a_failed_init_container_ends_a_pod_that_never_restarts() {
+    let spec = json!({"restartPolicy": "Never",
+        "initContainers": [{"name": "i"}], "containers": [{"name": "a"}]});
+    let failed = state(&[("i", 0, 0, exited(1, 50))]);
+    let planned = plan(&wish_of(spec), &failed, &seen(), &mut Memory::default(), 100);
+    assert_eq!(steps(&planned), ["release sandbox"]);
+}
+
+fn with_sidecars(policy: &str) -> Wish {
+    let sidecar = |name: &str| json!({"name": name, "restartPolicy": "Always"});
+    wish_of(json!({
+        "restartPolicy": policy, "containers": [{"name": "a"}],
+        "initContainers": [sidecar("s"), {"name": "i"}, sidecar("t")],
+    }))
+}
+
+#[test]
+fn sidecars_come_up_in_turn_and_run_on() {
+    let wish = with_sidecars("Always");
+    let up =
+        |ids: &[&str]| Seen { started: ids.iter().map(|id| (*id).to_owned()).collect(), ..seen() };
+    let mut memory = Memory::default();
+    let mut next = |state: &State, seen: &Seen| steps(&plan(&wish, state, seen, &mut memory, 100));
+    assert_eq!(next(&State::default(), &seen()), ["start s 0"]);
+    let s = ("s", 0, 0, RUNNING);
+    assert_eq!(
+        next(&state(std::slice::from_ref(&s)), &seen()),
+        NOTHING,
+        "its startup probe has not passed"
+    );
+    assert_eq!(next(&state(std::slice::from_ref(&s)), &up(&["s-0"])), ["start i 0"]);
+    let i = ("i", 0, 0, RUNNING);
+    let crashed = ("s", 0, 0, exited(1, 50));
+    let beside = state(&[crashed.clone(), i]);
+    assert_eq!(next(&beside, &seen()), ["start s 1"], "beside a later one");
+    let done = ("i", 0, 0, exited(0, 60));
+    assert_eq!(next(&state(&[s.clone(), done.clone()]), &up(&["s-0"])), ["start t 0"]);
+    let t = ("t", 0, 0, RUNNING);
+    let all = state(&[s, done.clone(), t.clone()]);
+    assert_eq!(next(&all, &up(&["s-0", "t-0"])), ["start a 0"]);
+    let main = ("a", 0, 70, RUNNING);
+    let later = state(&[("s", 0, 0, RUNNING), done, ("t", 0, 0, exited(0, 90)), main]);
+    assert_eq!(next(&later, &up(&["s-0"])), ["start t 1"], "whatever its exit code");
+}
+
+#[test]
+fn sidecars_stop_last_and_in_reverse() {
+    let wish = with_sidecars("Never");
+    let mut memory = Memory::default();
+    let mut next = |containers: &[(&str, u32, i64, ContainerPhase)], now| {
+        let mut all = vec![("i", 0, 0, exited(0, 1))];
+        all.extend_from_slice(containers);
+        steps(&plan(&wish, &state(&all), &seen(), &mut memory, now)).join(", ")
+    };
+    let (s, t) = (("s", 0, 0, RUNNING), ("t", 0, 0, RUNNING));
+    let main = ("a", 0, 0, exited(0, 5));
+    let over = [s.clone(), t, main.clone()];
+    let first = "Stopping container s, Stopping container t, terminate t-0";
+    assert_eq!(next(&over, 10), first);
+    assert_eq!(next(&over, 11), "");
+    let stopped = ("t", 0, 0, exited(143, 20));
+    assert_eq!(next(&[s, stopped.clone(), main.clone()], 20), "terminate s-0");
+    let ended = ("s", 0, 0, exited(0, 30));
+    assert_eq!(next(&[ended, stopped, main], 30), "release sandbox");
+}
+
+#[test]
+fn a_rule_restarts_the_whole_pod() {
+    let rule = json!({"action": "RestartAllContainers",
+        "exitCodes": {"operator": "In", "values": [42]}});
+    let wish = wish_of(json!({
+        "restartPolicy": "Never", "initContainers": [{"name": "i"}],
+        "containers": [
+            {"name": "a", "restartPolicy": "Never", "restartPolicyRules": [rule]},
+            {"name": "b"}],
+    }));
+    let mut memory = Memory::default();
+    let mut next = |state: &State, now| steps(&plan(&wish, state, &seen(), &mut memory, now));
+    let i = ("i", 0, 0, exited(0, 5));
+    let a = ("a", 0, 10, exited(42, 50));
+    let first = next(&state(&[i.clone(), a.clone(), ("b", 0, 10, RUNNING)]), 50);
+    assert_eq!(first, ["Stopping container b", "terminate b-0"]);
+    let b = ("b", 0, 10, exited(0, 60));
+    assert_eq!(next(&state(&[i.clone(), a.clone(), b.clone()]), 60), ["start i 1"]);
+    let again = ("i", 1, 61, exited(0, 70));
+    assert_eq!(next(&state(&[i, again, a, b]), 70), ["start a 1", "start b 1"]);
+}
+
+#[test]
+fn a_post_start_hook_holds_back_the_next_container() {
+    let hook = json!({"postStart": {"sleep": {"seconds": 5}}});
+    let spec = json!({"containers": [{"name": "a", "lifecycle": hook}, {"name": "b"}]});
+    let wish = wish_of(spec);
+    let mut memory = Memory::default();
+    let mut next = |state: &State, seen: &Seen| steps(&plan(&wish, state, seen, &mut memory, 100));
+    assert_eq!(next(&State::default(), &seen()), ["start a 0"]);
+    let running = state(&[("a", 0, 0, RUNNING)]);
+    let hooked = Seen { hooked: BTreeSet::from(["a-0".to_owned()]), ..seen() };
+    assert_eq!(next(&running, &hooked), NOTHING);
+    assert_eq!(next(&running, &seen()), ["start b 0"]);
+    let leaving = Wish { deleting: Some(10_000), ..wish };
+    let stopped = plan(&leaving, &running, &hooked, &mut Memory::default(), 100);
+    assert_eq!(steps(&stopped), ["Stopping container a", "terminate a-0"]);
+}
+
+#[test]
+fn a_container_that_could_not_start_waits_its_turn() {
+    let wish = wish("Always");
+    let mut memory = Memory::default();
+    let wait =
+        Wait { reason: "ErrImagePull", message: String::new(), failed_ms: 0, until_ms: 5000 };
+    memory.waits.insert("a".into(), wait);
+    let early = plan(&wish, &State::default(), &seen(), &mut memory, 100);
+    assert_eq!(early, Plan { actions: vec![], wake_ms: Some(5000) });
+    let later = plan(&wish, &State::default(), &seen(), &mut memory, 5000);
+    assert_eq!(steps(&later), ["start a 0"]);
+}
+
+#[test]
+fn an_unhealthy_container_is_stopped_and_then_restarted() {
+    let wish = wish("Always");
+    let mut memory = Memory::default();
+    let running = state(&[("a", 0, 0, RUNNING)]);
+    let failed = Unhealthy { why: "failed liveness probe".to_owned(), grace_ms: Some(7_000) };
+    let unhealthy = Seen { unhealthy: BTreeMap::from([("a-0".to_owned(), failed)]), ..seen() };
+    let first = plan(&wish, &running, &unhealthy, &mut memory, 0);
+    let why = "Container a failed liveness probe, will be restarted";
+    assert_eq!(
+        (steps(&first), first.wake_ms),
+        (vec![why.into(), "terminate a-0".into()], Some(7_000))
+    );
+    assert_eq!(steps(&plan(&wish, &running, &unhealthy, &mut memory, 6_999)), NOTHING);
+    assert_eq!(steps(&plan(&wish, &running, &unhealthy, &mut memory, 7_000)), ["kill a-0"]);
+    let gone = state(&[("a", 0, 0, exited(137, 30_001))]);
+    let next = plan(&wish, &gone, &unhealthy, &mut memory, 30_001);
+    assert_eq!(steps(&next), ["start a 1"]);
+}
+
+#[test]
+fn an_overdue_pod_is_stopped_and_failed() {
+    let wish = Wish { active_until_ms: Some(1000), ..wish("Always") };
+    let mut memory = Memory::default();
+    let running = state(&[("a", 0, 0, RUNNING)]);
+    assert_eq!(plan(&wish, &running, &seen(), &mut memory, 0).wake_ms, Some(1000));
+    let late = plan(&wish, &running, &seen(), &mut memory, 1000);
+    assert_eq!(steps(&late), ["Stopping container a", "terminate a-0"]);
+    let gone = state(&[("a", 0, 0, exited(143, 1001))]);
+    let last = plan(&wish, &gone, &seen(), &mut memory, 1001);
+    assert_eq!(steps(&last), ["release sandbox"]);
+    assert_eq!(memory.failed.as_ref().map(|why| why.reason.as_str()), Some("DeadlineExceeded"));
+}
+
+#[test]
+fn only_two_attempts_are_kept() {
+    let history =
+        state(&[("a", 0, 0, exited(1, 1)), ("a", 1, 0, exited(1, 2)), ("a", 2, 0, RUNNING)]);
+    let planned = plan(&wish("Always"), &history, &seen(), &mut Memory::default(), 10);
+    assert_eq!(steps(&planned), ["forget a-0"]);
+}

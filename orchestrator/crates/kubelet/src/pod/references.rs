@@ -1,0 +1,51 @@
+//! The ConfigMaps, Secrets and tokens that a pod's containers and volumes refer to.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::{
+    PodCertificateProjection, PodSpec, ServiceAccountTokenProjection, VolumeProjection,
+};
+
+pub use client::references::{Reference, references};
+use registry::token::{DEFAULT_SECONDS, ISSUER};
+
+/// A certificate of the pod.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Credential {
+    /// What asks for it.
+    pub source: PodCertificateProjection,
+    /// The private key and the chain, or why there are none.
+    pub pem: Result<(String, String), String>,
+}
+
+/// A token of the pod's service account.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Token {
+    /// Whom it is for.
+    pub audience: String,
+    /// How long it lasts.
+    pub seconds: i64,
+}
+
+impl Token {
+    /// The one that a volume asks for.
+    pub fn of(source: &ServiceAccountTokenProjection) -> Self {
+        let audience = source.audience.as_deref().filter(|one| !one.is_empty()).unwrap_or(ISSUER);
+        let seconds = source.expiration_seconds.unwrap_or(DEFAULT_SECONDS);
+        Self { audience: audience.to_owned(), seconds }
+    }
+}
+
+/// The tokens that the pod's volumes show.
+pub fn tokens(spec: &PodSpec) -> BTreeSet<Token> {
+    projections(spec)
+        .filter_map(|part| part.service_account_token.as_ref())
+        .map(Token::of)
+        .collect()
+}
+
+/// The sources of all projected volumes.
+pub fn projections(spec: &PodSpec) -> impl Iterator<Item = &VolumeProjection> {
+    let volumes = spec.volumes.iter().flatten().filter_map(|volume| volume.projected.as_ref());
+    volumes.flat_map(|volume| volume.sources.iter().flatten())
+}

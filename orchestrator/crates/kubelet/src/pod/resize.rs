@@ -1,0 +1,74 @@
+//! In-place resize: what differs between the resources that a pod desires (its spec), those that the
+//! node has allocated to it, and those that are actuated in its cgroups.
+
+use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
+use serde_json::{Value, json};
+
+use super::limits::containers;
+use super::oci::amount;
+use api::resources::RESIZABLE;
+use api::validate::error::list;
+
+/// The condition while more is desired than allocated.
+pub const PENDING: &str = "PodResizePending";
+/// The condition while what is allocated is not actuated.
+pub const IN_PROGRESS: &str = "PodResizeInProgress";
+
+/// How a running container gets its new resources.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Step {
+    /// Its cgroup is changed.
+    InPlace,
+    /// Its `resizePolicy` asks for a restart.
+    Restart,
+}
+
+/// What it takes to get from `old` to `new`, if they differ.
+pub fn step(old: &Container, new: &Container) -> Option<Step> {
+    let differs = |name: &&str| {
+        ["requests", "limits"].iter().any(|side| amount(old, side, name) != amount(new, side, name))
+    };
+    let step = |name: &str| {
+        let policy = new.resize_policy.iter().flatten().find(|one| one.resource_name == name);
+        match policy {
+            Some(policy) if policy.restart_policy == "RestartContainer" => Step::Restart,
+            _ => Step::InPlace,
+        }
+    };
+    RESIZABLE.into_iter().filter(differs).map(step).max()
+}
+
+/// Gives each container of `spec` the resources that `of` has for its name.
+pub fn assign(spec: &mut PodSpec, of: impl Fn(&str) -> Option<ResourceRequirements>) {
+    for one in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
+        one.resources = of(&one.name).or_else(|| one.resources.take());
+    }
+}
+
+/// Gives `spec` all the resources of `source`.
+pub fn copy(spec: &mut PodSpec, source: &PodSpec) {
+    assign(spec, |name| containers(source).find(|one| one.name == name)?.resources.clone());
+    spec.resources.clone_from(&source.resources);
+}
+
+/// The resources that a pod's status reports for the container with this `containerID`.
+pub fn reported(status: &Value, id: &str) -> Option<ResourceRequirements> {
+    let mut all =
+        list(&status["containerStatuses"]).iter().chain(list(&status["initContainerStatuses"]));
+    serde_json::from_value(all.find(|one| one["containerID"] == id)?["resources"].clone()).ok()
+}
+
+/// The text of an event about a resize to `spec`.
+pub fn event_text(what: &str, spec: &PodSpec, generation: i64, error: &str) -> String {
+    let brief = |all: &[Container]| -> Value {
+        all.iter().map(|one| json!({"name": one.name, "resources": one.resources})).collect()
+    };
+    let mut summary = json!({"containers": brief(&spec.containers), "generation": generation});
+    if let Some(init) = &spec.init_containers {
+        summary["initContainers"] = brief(init);
+    }
+    if !error.is_empty() {
+        summary["error"] = error.into();
+    }
+    format!("Pod resize {what}: {summary}")
+}

@@ -1,0 +1,574 @@
+//! What to tell the world about a pod: its `status`, from what is known now.
+//!
+//! Pure: times come in, and what must survive from the last status (when a condition changed, when
+//! the pod started) is read from it.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Container, PodSpec, VolumeMount};
+use serde_json::{Map, Value, json};
+
+use super::conditions::{Facts, conditions};
+use super::oci::Qos;
+use super::plan::{FAILED_MOUNT, Memory, SANDBOX, ended, newest, over, runs};
+use super::wish::{Wanted, Wish, ephemeral};
+use api::time;
+use shim::{ContainerPhase, ContainerState, State};
+
+/// What a status is made from.
+#[derive(Clone, Copy)]
+pub struct Known<'a> {
+    /// The pod's uid.
+    pub uid: &'a str,
+    /// `namespace_name`.
+    pub name: &'a str,
+    /// Its spec.
+    pub spec: &'a PodSpec,
+    /// The same, as the plan reads it.
+    pub wish: &'a Wish,
+    /// What the shim says.
+    pub state: &'a State,
+    /// What the plan remembers.
+    pub memory: &'a Memory,
+    /// The sandbox stands.
+    pub sandbox: bool,
+    /// Running containers that answer their readiness probe, or have none.
+    pub ready: &'a dyn Fn(&str) -> bool,
+    /// Running containers that have passed their startup probe, or have none.
+    pub started: &'a dyn Fn(&str) -> bool,
+    /// Running containers whose `postStart` hook runs: they do not count as running yet.
+    pub starting: &'a dyn Fn(&str) -> bool,
+    /// Termination messages, by container id.
+    pub messages: &'a BTreeMap<String, String>,
+    /// The pod's address, once it has one.
+    pub pod_ip: Option<&'a str>,
+    /// The node's address.
+    pub host_ip: &'a str,
+    /// Which version of the spec all this follows.
+    pub generation: i64,
+    /// The time.
+    pub now_ms: i64,
+}
+
+/// The whole status. `last` is the status before this one.
+pub fn status(known: &Known<'_>, last: &Value) -> Value {
+    let list = |containers: &[Container], wanted: &[Wanted]| -> Vec<Value> {
+        containers.iter().zip(wanted).map(|(one, wanted)| container(known, one, wanted)).collect()
+    };
+    let main = list(&known.spec.containers, &known.wish.main);
+    let init = list(known.spec.init_containers.as_deref().unwrap_or_default(), &known.wish.init);
+    let phase = match last.get("phase").and_then(Value::as_str) {
+        // Whoever saw the pod end has replaced it: it never comes back.
+        Some("Succeeded") => "Succeeded",
+        Some("Failed") => "Failed",
+        _ => phase(known, &init),
+    };
+    let now = time::seconds(timestamp(known.now_ms));
+    let facts = Facts {
+        spec: known.spec,
+        wish: known.wish,
+        init: &init,
+        main: &main,
+        phase,
+        failing: known.memory.failed.is_some(),
+        sandbox: known.sandbox,
+        begun: begun(known),
+        generation: known.generation,
+        now: &now,
+    };
+    let mut status = Map::new();
+    status.insert("phase".into(), phase.into());
+    status.insert("observedGeneration".into(), known.generation.into());
+    status.insert("conditions".into(), conditions(&facts, last).into());
+    // A reason belongs to its phase, which waits for the containers to end.
+    if let Some(failure) = &known.memory.failed
+        && phase == "Failed"
+    {
+        for (name, text) in [("reason", &failure.reason), ("message", &failure.message)] {
+            if !text.is_empty() {
+                status.insert(name.into(), text.as_str().into());
+            }
+        }
+    }
+    status.insert("hostIP".into(), known.host_ip.into());
+    status.insert("hostIPs".into(), json!([{"ip": known.host_ip}]));
+    if let Some(ip) = known.pod_ip {
+        status.insert("podIP".into(), ip.into());
+        status.insert("podIPs".into(), json!([{"ip": ip}]));
+    }
+    let start = last.get("startTime").and_then(Value::as_str).unwrap_or(&now);
+    status.insert("startTime".into(), start.into());
+    if !init.is_empty() {
+        status.insert("initContainerStatuses".into(), init.into());
+    }
+    status.insert("containerStatuses".into(), main.into());
+    let ephemeral = list(&ephemeral(known.spec), &known.wish.ephemeral);
+    if !ephemeral.is_empty() {
+        status.insert("ephemeralContainerStatuses".into(), ephemeral.into());
+    }
+    // The class that the pod was created with cannot be changed.
+    let class = last["qosClass"].as_str().unwrap_or_else(|| Qos::of(known.spec).text());
+    status.insert("qosClass".into(), class.into());
+    Value::Object(status)
+}
+
+/// The status of a pod this node does not run, and why.
+pub fn refused(last: &Value, phase: &str, reason: &str, message: &str, generation: i64) -> Value {
+    let mut status = last.as_object().cloned().unwrap_or_default();
+    status.insert("phase".into(), phase.into());
+    status.insert("observedGeneration".into(), generation.into());
+    status.insert("reason".into(), reason.into());
+    status.insert("message".into(), message.into());
+    Value::Object(status)
+}
+
+fn timestamp(ms: i64) -> Timestamp {
+    Timestamp::from_millisecond(ms).unwrap_or(Timestamp::UNIX_EPOCH)
+}
+
+fn phase(known: &Known<'_>, init: &[Value]) -> &'static str {
+    let (wish, state) = (known.wish, known.state);
+    // While a program runs, whoever waits for the pod's end must not take its place.
+    if !runs(state) {
+        if known.memory.failed.is_some() {
+            return "Failed";
+        }
+        // What is being deleted runs no more, whatever its restart policy.
+        let leaves = wish.deleting.is_some()
+            && wish.main.iter().all(|wanted| newest(state, &wanted.name).is_some());
+        if leaves || over(wish, state) {
+            let succeeded = |wanted: &Wanted| {
+                let end = newest(state, &wanted.name).and_then(|(_, one)| ended(&one.phase));
+                end.is_some_and(|(code, _)| code == 0)
+            };
+            return if wish.main.iter().all(succeeded) { "Succeeded" } else { "Failed" };
+        }
+    }
+    let started = |wanted: &Wanted| {
+        newest(state, &wanted.name).is_some_and(|(id, one)| {
+            one.attempt > 0 || (one.phase != ContainerPhase::Starting && !(known.starting)(id))
+        })
+    };
+    let initialized = begun(known)
+        || init
+            .iter()
+            .zip(&wish.init)
+            .all(|(status, one)| status[if one.sidecar { "started" } else { "ready" }] == true);
+    if initialized && wish.main.iter().all(started) { "Running" } else { "Pending" }
+}
+
+/// Whether any main container has ever started: the pod was initialized, whatever came later.
+fn begun(known: &Known<'_>) -> bool {
+    known.wish.main.iter().any(|wanted| newest(known.state, &wanted.name).is_some())
+}
+
+fn container(known: &Known<'_>, spec: &Container, wanted: &Wanted) -> Value {
+    let latest = newest(known.state, &spec.name);
+    let (state, last) = states(known, spec, latest);
+    let id = latest.map_or("", |(id, _)| id.as_str());
+    let running = latest.is_some_and(|(_, one)| one.phase == ContainerPhase::Running)
+        && !(known.starting)(id);
+    let succeeded =
+        latest.and_then(|(_, one)| ended(&one.phase)).is_some_and(|(code, _)| code == 0);
+    let before_main = !wanted.sidecar && known.wish.init.contains(wanted);
+    let mut value = json!({
+        "name": spec.name,
+        "image": latest.map_or_else(|| spec.image.as_deref().unwrap_or(""), |(_, one)| &one.image),
+        "imageID": latest.map_or("", |(_, one)| &one.image_id),
+        "restartCount": latest.map_or(0, |(_, one)| one.attempt),
+        "ready": if before_main { succeeded } else { running && (known.ready)(id) },
+        "started": running && (before_main || (known.started)(id)),
+        "state": state,
+        "lastState": last,
+    });
+    if !id.is_empty() {
+        value["containerID"] = container_id(known.uid, id).into();
+        let mounts = spec.volume_mounts.iter().flatten().map(mount);
+        value["volumeMounts"] = mounts.collect::<Vec<_>>().into();
+        if let Some(resources) = &spec.resources {
+            value["resources"] = json!(resources);
+            if let Some(requests) = &resources.requests {
+                value["allocatedResources"] = json!(requests);
+            }
+        }
+    }
+    value
+}
+
+fn mount(mount: &VolumeMount) -> Value {
+    let mut value = json!({"name": mount.name, "mountPath": mount.mount_path});
+    if mount.read_only == Some(true) {
+        value["readOnly"] = true.into();
+        let recursive =
+            matches!(mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible"));
+        value["recursiveReadOnly"] = if recursive { "Enabled" } else { "Disabled" }.into();
+    }
+    value
+}
+
+/// The id by which the world knows a container: the node's runtime, the pod, the attempt.
+pub fn container_id(uid: &str, id: &str) -> String {
+    format!("orchestrator://{uid}/{id}")
+}
+
+fn states(
+    known: &Known<'_>,
+    spec: &Container,
+    latest: Option<(&String, &ContainerState)>,
+) -> (Value, Value) {
+    let name = spec.name.as_str();
+    let waiting = |reason: &str, message: Option<&str>| {
+        let mut inner = json!({"reason": reason});
+        if let Some(message) = message.filter(|message| !message.is_empty()) {
+            inner["message"] = message.into();
+        }
+        json!({"waiting": inner})
+    };
+    let previous = latest.and_then(|(_, one)| {
+        let before = super::plan::id(name, one.attempt.checked_sub(1)?);
+        let container = known.state.containers.get(&before)?;
+        Some(terminated(known, &before, container))
+    });
+    let previous = previous.unwrap_or_else(|| json!({}));
+    let failure = known.memory.waits.get(name).or_else(|| known.memory.waits.get(SANDBOX));
+    // A container whose volumes are missing counts as being created; events say why it takes long.
+    let failure = failure.filter(|wait| wait.reason != FAILED_MOUNT);
+    let Some((id, container)) = latest else {
+        return match failure {
+            Some(wait) => (waiting(wait.reason, Some(&wait.message)), json!({})),
+            None if !known.wish.init.is_empty() && known.wish.find(name).is_some() => {
+                (waiting("PodInitializing", None), json!({}))
+            }
+            None => (waiting("ContainerCreating", None), json!({})),
+        };
+    };
+    match &container.phase {
+        ContainerPhase::Starting => (waiting("ContainerCreating", None), previous),
+        ContainerPhase::Running if (known.starting)(id) => {
+            (waiting("ContainerCreating", None), previous)
+        }
+        ContainerPhase::Running => {
+            let started = time::seconds(timestamp(container.started_ms));
+            (json!({"running": {"startedAt": started}}), previous)
+        }
+        ContainerPhase::Failed { .. }
+        | ContainerPhase::Exited { .. }
+        | ContainerPhase::Lost { .. } => {
+            let end = terminated(known, id, container);
+            if let Some(wait) = failure {
+                return (waiting(wait.reason, Some(&wait.message)), end);
+            }
+            let crash = known.memory.crashes.get(name).filter(|crash| {
+                crash.attempt == container.attempt && crash.until_ms > known.now_ms
+            });
+            match crash {
+                Some(crash) if known.wish.deleting.is_none() && known.memory.failed.is_none() => {
+                    let message = format!(
+                        "back-off {} restarting failed container={name} pod={}({})",
+                        span(crash.delay_ms),
+                        known.name,
+                        known.uid
+                    );
+                    (waiting("CrashLoopBackOff", Some(&message)), end)
+                }
+                _ => (end, previous),
+            }
+        }
+    }
+}
+
+/// A wait as Go prints durations: `10s`, `2m40s`.
+fn span(ms: i64) -> String {
+    let seconds = ms / 1000;
+    match (seconds / 60, seconds % 60) {
+        (0, seconds) => format!("{seconds}s"),
+        (minutes, seconds) => format!("{minutes}m{seconds}s"),
+    }
+}
+
+fn terminated(known: &Known<'_>, id: &str, container: &ContainerState) -> Value {
+    let (code, signal, reason, message, finished) = match &container.phase {
+        ContainerPhase::Failed { message, finished_ms } => {
+            (128, 0, "StartError", Some(message.clone()), *finished_ms)
+        }
+        ContainerPhase::Exited { code, signal, oom, finished_ms } => {
+            let reason = match (code, oom) {
+                (0, _) => "Completed",
+                (_, true) => "OOMKilled",
+                (_, false) => "Error",
+            };
+            (*code, *signal, reason, None, *finished_ms)
+        }
+        ContainerPhase::Lost { finished_ms } => {
+            let message = "The container could not be located when the pod was taken over";
+            (137, 0, "ContainerStatusUnknown", Some(message.to_owned()), *finished_ms)
+        }
+        ContainerPhase::Starting | ContainerPhase::Running => return json!({}),
+    };
+    let mut inner = json!({
+        "exitCode": code,
+        "reason": reason,
+        "startedAt": time::seconds(timestamp(container.started_ms)),
+        "finishedAt": time::seconds(timestamp(finished)),
+        "containerID": container_id(known.uid, id),
+    });
+    if signal != 0 {
+        inner["signal"] = signal.into();
+    }
+    if let Some(message) = message.or_else(|| known.messages.get(id).cloned()) {
+        inner["message"] = message.into();
+    }
+    json!({"terminated": inner})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pod::plan::{Crash, Failure, Wait};
+    use crate::pod::wish::RestartPolicy;
+
+    struct Case {
+        spec: PodSpec,
+        wish: Wish,
+        state: State,
+        memory: Memory,
+    }
+
+    fn case(restart: RestartPolicy, containers: &[(u32, ContainerPhase)]) -> Case {
+        let spec = json!({"containers": [{"name": "a", "image": "testbox:v1"}]});
+        Case {
+            spec: serde_json::from_value(spec).expect("a spec"),
+            wish: Wish {
+                init: vec![],
+                ephemeral: vec![],
+                main: vec![Wanted::plain("a", restart)],
+                grace_ms: 0,
+                deleting: None,
+                active_until_ms: None,
+            },
+            state: state_of(containers),
+            memory: Memory::default(),
+        }
+    }
+
+    fn state_of(containers: &[(u32, ContainerPhase)]) -> State {
+        let mut state = State::default();
+        for (attempt, phase) in containers {
+            state.containers.insert(
+                format!("a-{attempt}"),
+                ContainerState {
+                    name: "a".into(),
+                    attempt: *attempt,
+                    image: "testbox:v1".into(),
+                    image_id: "sha256:0".into(),
+                    pid: 1,
+                    started_ms: 1000,
+                    phase: phase.clone(),
+                },
+            );
+        }
+        state
+    }
+
+    fn run(case: &Case, now_ms: i64, last: &Value) -> Value {
+        status(
+            &Known {
+                uid: "u",
+                name: "n_p",
+                spec: &case.spec,
+                wish: &case.wish,
+                state: &case.state,
+                memory: &case.memory,
+                sandbox: true,
+                ready: &|_| true,
+                started: &|_| true,
+                starting: &|_| false,
+                messages: &BTreeMap::from([("a-0".to_owned(), "bye".to_owned())]),
+                pod_ip: Some("10.0.0.2"),
+                host_ip: "192.0.2.1",
+                generation: 3,
+                now_ms,
+            },
+            last,
+        )
+    }
+
+    #[test]
+    fn a_deleted_pod_whose_containers_ended_has_a_last_phase() {
+        for (containers, phase) in [
+            (vec![(0, exited(0, false))], "Succeeded"),
+            (vec![(0, exited(143, false))], "Failed"),
+            (vec![(0, ContainerPhase::Running)], "Running"),
+            (vec![], "Pending"),
+        ] {
+            let mut case = case(RestartPolicy::Always, &containers);
+            case.wish.deleting = Some(0);
+            assert_eq!(run(&case, 5_000, &Value::Null)["phase"], phase, "{containers:?}");
+        }
+    }
+
+    fn condition_of<'a>(status: &'a Value, kind: &str) -> &'a Value {
+        status["conditions"]
+            .as_array()
+            .expect("a list")
+            .iter()
+            .find(|one| one["type"] == kind)
+            .expect("is there")
+    }
+
+    fn exited(code: i32, oom: bool) -> ContainerPhase {
+        ContainerPhase::Exited { code, signal: 0, oom, finished_ms: 2000 }
+    }
+
+    #[test]
+    fn a_running_pod_is_ready_and_keeps_its_times() {
+        let case = case(RestartPolicy::Always, &[(0, ContainerPhase::Running)]);
+        let first = run(&case, 5_000, &Value::Null);
+        assert_eq!(first["phase"], "Running");
+        assert_eq!(first["podIP"], "10.0.0.2");
+        assert_eq!(condition_of(&first, "Ready")["status"], "True");
+        assert_eq!(first["containerStatuses"][0]["ready"], true);
+        assert_eq!(first["containerStatuses"][0]["containerID"], "orchestrator://u/a-0");
+        let observed =
+            (&first["observedGeneration"], &condition_of(&first, "Ready")["observedGeneration"]);
+        assert_eq!(observed, (&json!(3), &json!(3)));
+        let second = run(&case, 60_000, &first);
+        assert_eq!(second, first, "nothing changed, so nothing is written");
+    }
+
+    #[test]
+    fn before_the_first_start_it_is_pending() {
+        let case = case(RestartPolicy::Always, &[]);
+        let status = run(&case, 0, &Value::Null);
+        assert_eq!(status["phase"], "Pending");
+        let state = &status["containerStatuses"][0]["state"];
+        assert_eq!(state["waiting"]["reason"], "ContainerCreating");
+        let ready = condition_of(&status, "Ready");
+        assert_eq!(ready["message"], "containers with unready status: [a]");
+    }
+
+    #[test]
+    fn a_crash_loop_says_so_and_why_it_ended() {
+        let mut case =
+            case(RestartPolicy::Always, &[(0, exited(1, false)), (1, exited(137, true))]);
+        let crash = Crash { attempt: 1, delay_ms: 160_000, until_ms: 9_000_000 };
+        case.memory.crashes.insert("a".into(), crash);
+        let status = run(&case, 3_000, &Value::Null);
+        let container = &status["containerStatuses"][0];
+        assert_eq!(container["state"]["waiting"]["reason"], "CrashLoopBackOff");
+        assert_eq!(
+            container["state"]["waiting"]["message"],
+            "back-off 2m40s restarting failed container=a pod=n_p(u)"
+        );
+        assert_eq!(container["lastState"]["terminated"]["reason"], "OOMKilled");
+        assert_eq!(container["restartCount"], 1);
+        assert_eq!(status["phase"], "Running");
+    }
+
+    #[test]
+    fn ended_pods_are_succeeded_or_failed() {
+        let done = case(RestartPolicy::Never, &[(0, exited(0, false))]);
+        let status = run(&done, 3_000, &Value::Null);
+        assert_eq!(status["phase"], "Succeeded");
+        assert_eq!(condition_of(&status, "Ready")["reason"], "PodCompleted");
+        let end = &status["containerStatuses"][0]["state"]["terminated"];
+        assert_eq!((&end["reason"], &end["message"]), (&json!("Completed"), &json!("bye")));
+        let failed = run(&case(RestartPolicy::Never, &[(0, exited(3, false))]), 0, &Value::Null);
+        assert_eq!(failed["phase"], "Failed");
+        let lost = ContainerPhase::Lost { finished_ms: 1 };
+        let lost = run(&case(RestartPolicy::Never, &[(0, lost)]), 0, &Value::Null);
+        let end = &lost["containerStatuses"][0]["state"]["terminated"];
+        assert_eq!(end["reason"], "ContainerStatusUnknown");
+    }
+
+    #[test]
+    fn a_pod_that_must_end_is_failed_only_when_nothing_runs() {
+        let mut late = case(RestartPolicy::Always, &[(0, ContainerPhase::Running)]);
+        late.memory.failed = Some(Failure {
+            reason: "DeadlineExceeded".into(),
+            message: "too long".into(),
+            grace_ms: None,
+        });
+        let status = run(&late, 0, &Value::Null);
+        assert_eq!((&status["phase"], status.get("reason")), (&json!("Running"), None));
+        assert_eq!(condition_of(&status, "Ready")["reason"], "PodFailed");
+        late.state = case(RestartPolicy::Always, &[(0, exited(0, false))]).state;
+        let status = run(&late, 0, &Value::Null);
+        assert_eq!(status["phase"], "Failed");
+        assert_eq!(
+            (&status["reason"], &status["message"]),
+            (&json!("DeadlineExceeded"), &json!("too long"))
+        );
+    }
+
+    #[test]
+    fn no_phase_follows_a_last_one() {
+        let running = case(RestartPolicy::Always, &[(0, ContainerPhase::Running)]);
+        for last in ["Succeeded", "Failed"] {
+            assert_eq!(run(&running, 0, &json!({"phase": last}))["phase"], last);
+        }
+    }
+
+    #[test]
+    fn a_waiting_container_says_why() {
+        let mut case = case(RestartPolicy::Always, &[]);
+        for message in ["no such image", ""] {
+            let (failed_ms, until_ms) = (1000, 6000);
+            let wait =
+                Wait { reason: "ErrImagePull", message: message.into(), failed_ms, until_ms };
+            case.memory.waits.insert("a".into(), wait);
+            let status = run(&case, 1000, &Value::Null);
+            let waiting = &status["containerStatuses"][0]["state"]["waiting"];
+            assert_eq!(waiting["reason"], "ErrImagePull");
+            assert_eq!(waiting["message"].as_str().unwrap_or(""), message);
+        }
+    }
+
+    #[test]
+    fn only_what_is_not_done_is_named_as_incomplete() {
+        let mut case = case(RestartPolicy::Always, &[]);
+        let names = ["done", "sidecar", "next"];
+        let spec = json!({
+            "initContainers": names.map(|name| json!({"name": name})), "containers": [{"name": "a"}],
+        });
+        case.spec = serde_json::from_value(spec).expect("a spec");
+        case.wish.init = names.map(|name| Wanted::plain(name, RestartPolicy::Always)).into();
+        case.wish.init[1].sidecar = true;
+        for (name, phase) in [("done", exited(0, false)), ("sidecar", ContainerPhase::Running)] {
+            let mut one = state_of(&[(0, phase)]).containers.remove("a-0").expect("is there");
+            one.name = name.into();
+            case.state.containers.insert(format!("{name}-0"), one);
+        }
+        let status = run(&case, 0, &Value::Null);
+        let initialized = condition_of(&status, "Initialized");
+        assert_eq!(initialized["message"], "containers with incomplete status: [next]");
+        let ready = condition_of(&status, "Ready");
+        assert_eq!(ready["message"], "containers with unready status: [a]");
+        assert_eq!(status["phase"], "Pending");
+    }
+
+    #[test]
+    fn readiness_gates_hold_back_ready_alone() {
+        let mut case = case(RestartPolicy::Always, &[(0, ContainerPhase::Running)]);
+        let spec = json!({
+            "containers": [{"name": "a"}], "readinessGates": [{"conditionType": "example.com/gate"}],
+        });
+        case.spec = serde_json::from_value(spec).expect("a spec");
+        let gate = |status: &str| {
+            let last = json!({"conditions": [{"type": "example.com/gate", "status": status}]});
+            let status = run(&case, 0, &last);
+            ["Ready", "ContainersReady"].map(|kind| condition_of(&status, kind)["status"].clone())
+        };
+        assert_eq!(gate("False"), ["False", "True"]);
+        assert_eq!(gate("True"), ["True", "True"]);
+    }
+
+    #[test]
+    fn conditions_of_others_stay() {
+        let case = case(RestartPolicy::Always, &[]);
+        let last = json!({"conditions": [{"type": "example.com/gate", "status": "True"}]});
+        let status = run(&case, 0, &last);
+        assert_eq!(condition_of(&status, "example.com/gate")["status"], "True");
+    }
+}

@@ -1,0 +1,408 @@
+//! What of a pod's spec this node honours. Everything else is named, never ignored.
+//!
+//! The table below mirrors the shape of a PodSpec. A field that is set and not in the table keeps
+//! the pod Pending, with an event that lists it: better a pod that waits than one that runs without
+//! what its author asked for.
+//!
+//! What is null, `false`, zero or empty asks for nothing, however deep it is nested, so it holds no
+//! pod back. There are two exceptions, and the table marks them: fields that are true by default,
+//! and unions, where an empty member is a choice too (`emptyDir: {}`).
+
+use serde_json::Value;
+
+use api::Quantity;
+
+/// What is honoured at one place of the spec.
+enum Honoured {
+    /// Anything, or somebody else's business (the scheduler's, the apiserver's).
+    All,
+    /// These values only.
+    Values(&'static [&'static str]),
+    /// `true` or nothing: what is true by default asks for something when it is `false`.
+    True,
+    /// An object with these fields.
+    Fields(&'static [(&'static str, Self)]),
+    /// An object with these fields, some of which are the members of a union.
+    Union(&'static [(&'static str, Self)]),
+    /// Amounts of these resources, and of extended ones, which are only counted.
+    Amounts(&'static [&'static str]),
+    /// A list of such elements.
+    Each(&'static Self),
+}
+
+use Honoured::{All, Amounts, Each, Fields, True, Union, Values};
+
+const POD: Honoured = Fields(&[
+    ("activeDeadlineSeconds", All),
+    ("affinity", All),
+    ("automountServiceAccountToken", All),
+    ("containers", Each(&CONTAINER)),
+    ("dnsConfig", Fields(&[("nameservers", All), ("searches", All), ("options", All)])),
+    ("dnsPolicy", All),
+    ("enableServiceLinks", All),
+    // Each is checked when it starts, and holds back nothing else.
+    ("ephemeralContainers", All),
+    ("hostAliases", All),
+    ("hostIPC", All),
+    ("hostNetwork", All),
+    ("hostPID", All),
+    ("hostUsers", True),
+    ("hostname", All),
+    ("imagePullSecrets", All),
+    ("initContainers", Each(&CONTAINER)),
+    ("nodeName", All),
+    ("nodeSelector", All),
+    ("os", Fields(&[("name", Values(&["linux"]))])),
+    ("overhead", All),
+    ("preemptionPolicy", All),
+    ("priority", All),
+    ("priorityClassName", All),
+    ("readinessGates", All),
+    ("restartPolicy", All),
+    ("runtimeClassName", All),
+    ("schedulerName", All),
+    ("securityContext", POD_SECURITY),
+    ("serviceAccount", All),
+    ("serviceAccountName", All),
+    ("shareProcessNamespace", All),
+    ("subdomain", All),
+    ("terminationGracePeriodSeconds", All),
+    ("tolerations", All),
+    ("topologySpreadConstraints", All),
+    ("volumes", Each(&VOLUME)),
+]);
+
+const POD_SECURITY: Honoured = Fields(&[
+    ("fsGroup", All),
+    ("fsGroupChangePolicy", All),
+    ("runAsGroup", All),
+    ("runAsNonRoot", All),
+    ("runAsUser", All),
+    ("seccompProfile", SECCOMP),
+    ("supplementalGroups", All),
+    ("supplementalGroupsPolicy", Values(&["Merge", "Strict"])),
+    ("sysctls", Each(&Fields(&[("name", Values(&SAFE_SYSCTLS)), ("value", All)]))),
+]);
+
+/// Settings of the kernel that belong to a pod's namespaces and harm nobody else, as upstream lists
+/// them.
+const SAFE_SYSCTLS: [&str; 14] = [
+    "kernel.shm_rmid_forced",
+    "net.ipv4.ip_local_port_range",
+    "net.ipv4.ip_local_reserved_ports",
+    "net.ipv4.ip_unprivileged_port_start",
+    "net.ipv4.ping_group_range",
+    "net.ipv4.tcp_fin_timeout",
+    "net.ipv4.tcp_keepalive_intvl",
+    "net.ipv4.tcp_keepalive_probes",
+    "net.ipv4.tcp_keepalive_time",
+    "net.ipv4.tcp_notsent_lowat",
+    "net.ipv4.tcp_rmem",
+    "net.ipv4.tcp_slow_start_after_idle",
+    "net.ipv4.tcp_syncookies",
+    "net.ipv4.tcp_wmem",
+];
+
+const SECCOMP: Honoured = Fields(&[("type", Values(&["RuntimeDefault", "Unconfined"]))]);
+
+const VOLUME: Honoured = Union(&[
+    ("name", All),
+    (
+        "configMap",
+        Fields(&[("defaultMode", All), ("items", KEYS), ("name", All), ("optional", All)]),
+    ),
+    ("downwardAPI", Fields(&[("defaultMode", All), ("items", Each(&DOWNWARD_FILE))])),
+    ("emptyDir", Fields(&[("medium", Values(&["", "Memory"])), ("sizeLimit", All)])),
+    ("csi", All),
+    ("ephemeral", All),
+    ("hostPath", All),
+    ("image", All),
+    ("persistentVolumeClaim", All),
+    ("projected", Fields(&[("defaultMode", All), ("sources", Each(&PROJECTION))])),
+    (
+        "secret",
+        Fields(&[("defaultMode", All), ("items", KEYS), ("optional", All), ("secretName", All)]),
+    ),
+]);
+
+const PROJECTION: Honoured = Fields(&[
+    (
+        "clusterTrustBundle",
+        Fields(&[
+            ("labelSelector", All),
+            ("name", All),
+            ("optional", All),
+            ("path", All),
+            ("signerName", All),
+        ]),
+    ),
+    ("configMap", Fields(&[("items", KEYS), ("name", All), ("optional", All)])),
+    ("downwardAPI", Fields(&[("items", Each(&DOWNWARD_FILE))])),
+    (
+        "podCertificate",
+        Fields(&[
+            ("certificateChainPath", All),
+            ("credentialBundlePath", All),
+            ("keyPath", All),
+            ("keyType", All),
+            ("maxExpirationSeconds", All),
+            ("signerName", All),
+            ("userAnnotations", All),
+        ]),
+    ),
+    ("secret", Fields(&[("items", KEYS), ("name", All), ("optional", All)])),
+    (
+        "serviceAccountToken",
+        Fields(&[("audience", All), ("expirationSeconds", All), ("path", All)]),
+    ),
+]);
+
+const KEYS: Honoured = Each(&Fields(&[("key", All), ("mode", All), ("path", All)]));
+
+const DOWNWARD_FILE: Honoured =
+    Fields(&[("fieldRef", All), ("mode", All), ("path", All), ("resourceFieldRef", All)]);
+
+const CONTAINER: Honoured = Fields(&[
+    ("args", All),
+    ("command", All),
+    ("env", Each(&ENV)),
+    ("envFrom", Each(&Fields(&[("prefix", All), ("configMapRef", All), ("secretRef", All)]))),
+    ("image", All),
+    ("imagePullPolicy", All),
+    ("lifecycle", LIFECYCLE),
+    ("livenessProbe", PROBE),
+    ("name", All),
+    ("ports", Each(&PORT)),
+    ("readinessProbe", PROBE),
+    ("resizePolicy", All),
+    ("resources", RESOURCES),
+    ("restartPolicy", All),
+    ("restartPolicyRules", All),
+    ("securityContext", CONTAINER_SECURITY),
+    ("startupProbe", PROBE),
+    ("stdin", All),
+    ("stdinOnce", All),
+    ("terminationMessagePath", All),
+    ("terminationMessagePolicy", All),
+    ("tty", All),
+    ("volumeMounts", Each(&MOUNT)),
+    ("workingDir", All),
+]);
+
+const LIFECYCLE: Honoured =
+    Fields(&[("postStart", HANDLER), ("preStop", HANDLER), ("stopSignal", All)]);
+
+const HANDLER: Honoured =
+    Union(&[("exec", All), ("httpGet", HTTP_GET), ("sleep", Fields(&[("seconds", All)]))]);
+
+const HTTP_GET: Honoured =
+    Fields(&[("host", All), ("httpHeaders", All), ("path", All), ("port", All), ("scheme", All)]);
+
+const ENV: Honoured = Fields(&[
+    ("name", All),
+    ("value", All),
+    (
+        "valueFrom",
+        Union(&[
+            ("configMapKeyRef", All),
+            ("fieldRef", All),
+            ("resourceFieldRef", All),
+            ("secretKeyRef", All),
+        ]),
+    ),
+]);
+
+const PORT: Honoured = Fields(&[
+    ("containerPort", All),
+    ("hostIP", All),
+    ("hostPort", All),
+    ("name", All),
+    ("protocol", All),
+]);
+
+const MOUNT: Honoured = Fields(&[
+    ("mountPath", All),
+    ("mountPropagation", All),
+    ("name", All),
+    ("readOnly", All),
+    ("recursiveReadOnly", All),
+    ("subPath", All),
+    ("subPathExpr", All),
+]);
+
+const RESOURCES: Honoured = Fields(&[
+    ("limits", Amounts(&["cpu", "memory", "ephemeral-storage"])),
+    ("requests", Amounts(&["cpu", "memory", "ephemeral-storage"])),
+]);
+
+const PROBE: Honoured = Union(&[
+    ("exec", All),
+    ("failureThreshold", All),
+    ("grpc", Fields(&[("port", All), ("service", All)])),
+    ("httpGet", HTTP_GET),
+    ("initialDelaySeconds", All),
+    ("periodSeconds", All),
+    ("successThreshold", All),
+    ("tcpSocket", All),
+    ("terminationGracePeriodSeconds", All),
+    ("timeoutSeconds", All),
+]);
+
+const CONTAINER_SECURITY: Honoured = Fields(&[
+    ("allowPrivilegeEscalation", All),
+    ("capabilities", Fields(&[("add", All), ("drop", All)])),
+    ("privileged", All),
+    ("procMount", Values(&["Default", "Unmasked"])),
+    ("readOnlyRootFilesystem", All),
+    ("runAsGroup", All),
+    ("runAsNonRoot", All),
+    ("runAsUser", All),
+    ("seccompProfile", SECCOMP),
+]);
+
+/// The fields of a pod's spec that are set and not honoured, as dotted paths; empty if all are.
+/// `selinux` says whether this node enforces SELinux labels: where it does not, they are left out, as
+/// container runtimes do.
+pub fn unsupported(spec: &Value, selinux: bool) -> Vec<String> {
+    let mut found = Vec::new();
+    walk(&POD, spec, "spec", &mut found);
+    if !selinux {
+        let label = [".seLinuxOptions", ".seLinuxChangePolicy"];
+        found.retain(|path| !label.iter().any(|field| path.ends_with(field)));
+    }
+    found
+}
+
+fn walk(honoured: &Honoured, value: &Value, path: &str, found: &mut Vec<String>) {
+    if let (True, Value::Bool(false)) = (honoured, value) {
+        found.push(format!("{path}=false"));
+        return;
+    }
+    if asks_nothing(value) {
+        return;
+    }
+    match (honoured, value) {
+        (All, _) | (True, Value::Bool(_)) => {}
+        (Fields(known) | Union(known), Value::Object(fields)) => {
+            for (name, value) in fields {
+                let path = format!("{path}.{name}");
+                let chosen = matches!(honoured, Union(_)) && value.is_object();
+                match known.iter().find(|(known, _)| known == name) {
+                    Some((_, honoured)) => walk(honoured, value, &path, found),
+                    None if asks_nothing(value) && !chosen => {}
+                    None => found.push(path),
+                }
+            }
+        }
+        (Amounts(known), Value::Object(amounts)) => {
+            let asked = |amount| Quantity::from_json(amount).is_none_or(|one| !one.is_zero());
+            let unknown = amounts.iter().filter(|(name, amount)| {
+                !known.contains(&name.as_str()) && !name.contains('/') && asked(amount)
+            });
+            found.extend(unknown.map(|(name, _)| format!("{path}.{name}")));
+        }
+        (Each(honoured), Value::Array(elements)) => {
+            for (index, element) in elements.iter().enumerate() {
+                walk(honoured, element, &format!("{path}[{index}]"), found);
+            }
+        }
+        (Values(known), Value::String(text)) if known.contains(&text.as_str()) => {}
+        (Values(_), value) => found.push(format!("{path}={value}")),
+        // A shape the schema does not allow; the apiserver lets none through.
+        _ => found.push(path.to_owned()),
+    }
+}
+
+fn asks_nothing(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(on) => !on,
+        Value::Number(number) => number.as_f64() == Some(0.0),
+        Value::String(text) => text.is_empty(),
+        Value::Array(elements) => elements.iter().all(asks_nothing),
+        Value::Object(fields) => fields.values().all(asks_nothing),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn an_ordinary_pod_is_honoured() {
+        let spec = json!({
+            "containers": [{
+                "name": "a", "image": "testbox:v1", "stdin": false, "env": [],
+                "ports": [{"containerPort": 8080, "hostPort": 80, "protocol": "TCP"}],
+                "readinessProbe": {"httpGet": {"path": "/", "port": 8080, "scheme": "HTTP"}},
+                "resources": {"limits": {"cpu": "1", "memory": "64Mi"}},
+                "securityContext": {"privileged": false},
+                "volumeMounts": [{"name": "v", "mountPath": "/v"}],
+            }],
+            "volumes": [{"name": "v", "emptyDir": {}}],
+            "hostPID": false, "securityContext": {}, "dnsPolicy": "ClusterFirst",
+        });
+        assert_eq!(unsupported(&spec, true), Vec::<String>::new());
+    }
+
+    #[test]
+    fn what_is_not_honoured_is_named() {
+        let spec = json!({
+            "containers": [{
+                "name": "a", "lifecycle": {"preStop": {"tcpSocket": {"port": 1}}},
+                "securityContext": {"seccompProfile": {"type": "Localhost"}},
+            }],
+            "volumes": [
+                {"name": "v", "nfs": {"path": "/"}}, {"name": "m", "emptyDir": {"medium": "HugePages"}},
+                {"name": "t", "projected": {"sources": [
+                    {"secret": {"name": "s"}}, {"podCertificate": {"path": "token"}}]}}],
+            "hostPID": true, "hostUsers": false,
+        });
+        let mut found = unsupported(&spec, true);
+        found.sort();
+        assert_eq!(
+            found,
+            [
+                "spec.containers[0].lifecycle.preStop.tcpSocket",
+                "spec.containers[0].securityContext.seccompProfile.type=\"Localhost\"",
+                "spec.hostUsers=false",
+                "spec.volumes[0].nfs",
+                "spec.volumes[1].emptyDir.medium=\"HugePages\"",
+                "spec.volumes[2].projected.sources[1].podCertificate.path",
+            ]
+        );
+    }
+
+    #[test]
+    fn what_asks_for_nothing_holds_no_pod_back() {
+        let spec = json!({
+            "containers": [{
+                "name": "a", "lifecycle": {}, "volumeDevices": [], "stdinOnce": false,
+                "ports": [{"containerPort": 80, "hostPort": 0, "hostIP": ""}],
+                "resources": {"limits": {"example.com/gpu": "0"}, "claims": []},
+                "securityContext": {"seLinuxOptions": {}, "windowsOptions": {"hostProcess": false}},
+            }],
+            "volumes": [{"name": "v", "emptyDir": {}, "hostPath": null}],
+            "securityContext": {"seLinuxOptions": {"level": ""}, "sysctls": []},
+            "runtimeClassName": "", "readinessGates": [], "overhead": {},
+        });
+        assert_eq!(unsupported(&spec, true), Vec::<String>::new());
+    }
+
+    #[test]
+    fn an_empty_member_of_a_union_is_a_choice() {
+        let spec = json!({"containers": [], "volumes": [{"name": "v", "flocker": {}}]});
+        assert_eq!(unsupported(&spec, true), ["spec.volumes[0].flocker"]);
+    }
+
+    #[test]
+    fn selinux_labels_matter_where_selinux_is() {
+        let spec = json!({
+            "securityContext": {"seLinuxOptions": {"level": "s0:c1,c2"}},
+            "containers": [{"name": "a", "securityContext": {"seLinuxOptions": {"level": "s0"}}}],
+        });
+        assert_eq!(unsupported(&spec, true).len(), 2);
+        assert_eq!(unsupported(&spec, false), Vec::<String>::new());
+    }
+}

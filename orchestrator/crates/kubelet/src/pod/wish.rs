@@ -1,0 +1,230 @@
+//! What a pod's spec wishes, as far as planning cares: its containers in order, and when each runs
+//! again.
+
+use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, Pod, PodSpec};
+
+use api::Object;
+
+/// When an ended container runs again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RestartPolicy {
+    /// Whatever its exit code.
+    Always,
+    /// If it failed.
+    OnFailure,
+    /// Not at all.
+    Never,
+}
+
+impl RestartPolicy {
+    fn of(text: Option<&str>) -> Option<Self> {
+        match text {
+            Some("Always") => Some(Self::Always),
+            Some("OnFailure") => Some(Self::OnFailure),
+            Some("Never") => Some(Self::Never),
+            _ => None,
+        }
+    }
+}
+
+/// What follows a container's end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Next {
+    /// Nothing: it is over for good.
+    Rest,
+    /// It runs again.
+    Again,
+    /// Every container of the pod runs again, from the first init container on.
+    All,
+}
+
+/// A rule that looks at the exit code before the policy does.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Rule {
+    next: Next,
+    /// Whether the code must be among `codes`, or must not.
+    within: bool,
+    codes: Vec<i32>,
+}
+
+/// One container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Wanted {
+    /// Its name.
+    pub name: String,
+    /// An init container that goes on running beside the main containers.
+    pub sidecar: bool,
+    /// It has a `postStart` hook: those after it wait until that is done.
+    pub post_start: bool,
+    /// It has a `preStop` hook.
+    pub pre_stop: bool,
+    /// When no rule fits.
+    pub policy: RestartPolicy,
+    rules: Vec<Rule>,
+}
+
+impl Wanted {
+    /// A container without hooks and rules.
+    #[cfg(test)]
+    pub fn plain(name: &str, policy: RestartPolicy) -> Self {
+        Self {
+            name: name.to_owned(),
+            sidecar: false,
+            post_start: false,
+            pre_stop: false,
+            policy,
+            rules: Vec::new(),
+        }
+    }
+
+    fn of(container: &Container, pod: RestartPolicy, init: bool) -> Self {
+        let own = RestartPolicy::of(container.restart_policy.as_deref());
+        let hooks = container.lifecycle.as_ref();
+        Self {
+            name: container.name.clone(),
+            sidecar: init && own == Some(RestartPolicy::Always),
+            post_start: hooks.is_some_and(|hooks| hooks.post_start.is_some()),
+            pre_stop: hooks.is_some_and(|hooks| hooks.pre_stop.is_some()),
+            policy: own.unwrap_or(pod),
+            rules: container.restart_policy_rules.iter().flatten().filter_map(rule).collect(),
+        }
+    }
+
+    /// What follows its end with this exit code.
+    pub fn after(&self, code: i32) -> Next {
+        let rule = self.rules.iter().find(|rule| rule.codes.contains(&code) == rule.within);
+        if let Some(rule) = rule {
+            return rule.next;
+        }
+        match self.policy {
+            RestartPolicy::Always => Next::Again,
+            RestartPolicy::OnFailure if code != 0 => Next::Again,
+            RestartPolicy::OnFailure | RestartPolicy::Never => Next::Rest,
+        }
+    }
+}
+
+fn rule(rule: &ContainerRestartRule) -> Option<Rule> {
+    let codes = rule.exit_codes.as_ref()?;
+    let next = match rule.action.as_str() {
+        "Restart" => Next::Again,
+        "RestartAllContainers" => Next::All,
+        _ => return None,
+    };
+    let within = codes.operator == "In";
+    Some(Rule { next, within, codes: codes.values.clone().unwrap_or_default() })
+}
+
+/// A grace in milliseconds. One of more than 68 years is as good as one without an end, and can be added
+/// to any time.
+pub fn millis(seconds: i64) -> i64 {
+    seconds.clamp(0, i64::from(i32::MAX)) * 1000
+}
+
+/// The ephemeral containers of a pod as ordinary ones, whose fields they have.
+pub fn ephemeral(spec: &PodSpec) -> Vec<Container> {
+    serde_json::from_value(serde_json::json!(spec.ephemeral_containers)).unwrap_or_default()
+}
+
+/// The whole pod.
+#[derive(Debug, Clone)]
+pub struct Wish {
+    /// Init containers, in order.
+    pub init: Vec<Wanted>,
+    /// The others, in order.
+    pub main: Vec<Wanted>,
+    /// Ephemeral containers, which run once.
+    pub ephemeral: Vec<Wanted>,
+    /// Grace before SIGKILL when the node stops a container by itself.
+    pub grace_ms: i64,
+    /// The pod is to go, with this much grace.
+    pub deleting: Option<i64>,
+    /// The pod may not run after this moment.
+    pub active_until_ms: Option<i64>,
+}
+
+impl Wish {
+    /// Reads the wishes out of a pod. `leave` asks it to go although nobody deleted it.
+    pub fn of(object: &Object, pod: &Pod, leave: bool) -> Self {
+        let nothing = PodSpec::default();
+        let spec = pod.spec.as_ref().unwrap_or(&nothing);
+        let grace_ms = millis(spec.termination_grace_period_seconds.unwrap_or(30));
+        let policy =
+            RestartPolicy::of(spec.restart_policy.as_deref()).unwrap_or(RestartPolicy::Always);
+        let deleting = object
+            .deletion_timestamp()
+            .map(|_| millis(object.int("/metadata/deletionGracePeriodSeconds").unwrap_or(30)));
+        let begun = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
+        let list = |containers: &[Container], init| {
+            containers.iter().map(|one| Wanted::of(one, policy, init)).collect()
+        };
+        Self {
+            init: list(spec.init_containers.as_deref().unwrap_or_default(), true),
+            main: list(&spec.containers, false),
+            ephemeral: ephemeral(spec)
+                .iter()
+                .map(|one| Wanted::of(one, RestartPolicy::Never, false))
+                .collect(),
+            grace_ms,
+            deleting: deleting.or_else(|| leave.then_some(grace_ms)),
+            active_until_ms: spec.active_deadline_seconds.zip(begun).map(|(seconds, begun)| {
+                begun.0.as_millisecond().saturating_add(seconds.saturating_mul(1000))
+            }),
+        }
+    }
+
+    /// Init and main containers.
+    pub fn all(&self) -> impl Iterator<Item = &Wanted> {
+        self.init.iter().chain(&self.main)
+    }
+
+    /// The container of this name.
+    pub fn find(&self, name: &str) -> Option<&Wanted> {
+        self.all().find(|wanted| wanted.name == name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn wish(spec: Value) -> Wish {
+        let object = Object::from_value(json!({"metadata": {"name": "p"}, "spec": spec}))
+            .expect("an object");
+        let pod = object.typed().expect("a pod");
+        Wish::of(&object, &pod, false)
+    }
+
+    #[test]
+    fn policies_decide_who_runs_again() {
+        for (policy, code, next) in [
+            ("Always", 0, Next::Again),
+            ("OnFailure", 0, Next::Rest),
+            ("OnFailure", 1, Next::Again),
+            ("Never", 1, Next::Rest),
+        ] {
+            let wish = wish(json!({"restartPolicy": policy, "containers": [{"name": "a"}]}));
+            assert_eq!(wish.main[0].after(code), next, "{policy} {code}");
+        }
+    }
+
+    #[test]
+    fn the_first_rule_that_fits_wins_over_the_policies() {
+        let rule = |action: &str, operator: &str, codes: &[i32]| json!({"action": action, "exitCodes": {"operator": operator, "values": codes}});
+        let wish = wish(json!({"restartPolicy": "Always", "containers": [{
+            "name": "a", "restartPolicy": "Never",
+            "restartPolicyRules": [
+                rule("Restart", "In", &[42]), rule("RestartAllContainers", "NotIn", &[0, 1, 42])],
+        }]}));
+        let next = [0, 1, 42, 2].map(|code| wish.main[0].after(code));
+        assert_eq!(next, [Next::Rest, Next::Rest, Next::Again, Next::All]);
+    }
+
+    #[test]
+    fn only_init_containers_become_sidecars() {
+        let always = json!({"name": "a", "restartPolicy": "Always"});
+        let wish = wish(json!({"initContainers": [always], "containers": [always]}));
+        assert_eq!((wish.init[0].sidecar, wish.main[0].sidecar), (true, false));
+    }
+}

@@ -1,0 +1,310 @@
+//! Probes: asking a container, from the node, whether it is well.
+//!
+//! [`Schedule`] is the pure part: when to ask, and what the answers add up to. [`ask`] is the asking:
+//! a program in the container, an HTTP request, a gRPC health check or a TCP connection.
+
+mod grpc;
+pub mod http;
+mod schedule;
+
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Container, ExecAction, Probe};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::pod::env::expand;
+pub use schedule::{Schedule, Taken};
+use shim::{Shim, ShimError};
+
+/// What a probe is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Purpose {
+    /// Slow starters: the others wait for it.
+    Startup,
+    /// May traffic be sent?
+    Readiness,
+    /// Should it be restarted?
+    Liveness,
+}
+
+impl Purpose {
+    /// As events word it, at the beginning of a sentence.
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Startup => "Startup",
+            Self::Readiness => "Readiness",
+            Self::Liveness => "Liveness",
+        }
+    }
+}
+
+/// The probe of a container for a purpose, if it has one.
+pub fn of(container: &Container, purpose: Purpose) -> Option<&Probe> {
+    match purpose {
+        Purpose::Startup => container.startup_probe.as_ref(),
+        Purpose::Readiness => container.readiness_probe.as_ref(),
+        Purpose::Liveness => container.liveness_probe.as_ref(),
+    }
+}
+
+/// A probe's timing, defaults filled in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Timing {
+    /// Before the first question.
+    pub initial_delay: Duration,
+    /// Between questions.
+    pub period: Duration,
+    /// For an answer.
+    pub timeout: Duration,
+}
+
+/// The timing of a probe.
+pub fn timing(probe: &Probe) -> Timing {
+    // Zero asks for the default, as an absent field does.
+    let seconds = |value: Option<i32>, default: u64| {
+        let given = value.and_then(|seconds| u64::try_from(seconds).ok());
+        Duration::from_secs(given.filter(|seconds| *seconds > 0).unwrap_or(default))
+    };
+    Timing {
+        initial_delay: seconds(probe.initial_delay_seconds, 0),
+        period: seconds(probe.period_seconds, 10),
+        timeout: seconds(probe.timeout_seconds, 1),
+    }
+}
+
+/// A running container, as probes and hooks reach it.
+#[derive(Debug, Clone)]
+pub struct Target {
+    /// Its id.
+    pub id: String,
+    /// Its spec.
+    pub container: Container,
+    /// Where the pod is reached.
+    pub address: IpAddr,
+    /// What holds its processes.
+    pub shim: Shim,
+}
+
+/// An answer to a probe.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Answer {
+    /// All is well.
+    Good,
+    /// Well enough, but somebody should know this.
+    Doubtful(String),
+    /// Not well, and what was said.
+    Bad(String),
+    /// The question could not be asked; that says nothing about the container.
+    Unasked(String),
+}
+
+/// Asks once.
+pub async fn ask(probe: &Probe, target: &Target) -> Answer {
+    let limit = timing(probe).timeout;
+    let (container, address) = (&target.container, target.address.to_string());
+    if let Some(action) = &probe.exec {
+        return ask_program(action, target, limit).await;
+    }
+    if let Some(action) = &probe.http_get {
+        return match http::Get::new(action, container, &address, "probe") {
+            Ok(get) => ask_http(get, limit).await,
+            Err(message) => Answer::Unasked(message),
+        };
+    }
+    if let Some(action) = &probe.grpc {
+        let Ok(port) = u16::try_from(action.port) else {
+            return Answer::Unasked(format!("invalid port number: {}", action.port));
+        };
+        let service = action.service.as_deref().unwrap_or_default();
+        return match grpc::check(&address, port, service, limit).await {
+            Ok(()) => Answer::Good,
+            Err(message) => Answer::Bad(message),
+        };
+    }
+    let Some(action) = &probe.tcp_socket else {
+        return Answer::Unasked("missing probe handler".to_owned());
+    };
+    let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&address);
+    let port = match port(&action.port, container) {
+        Ok(port) => port,
+        Err(message) => return Answer::Unasked(message),
+    };
+    match timeout(limit, dial(host, port)).await {
+        Ok(Ok(_)) => Answer::Good,
+        Ok(Err(message)) => Answer::Bad(message),
+        Err(_) => Answer::Bad(format!("dial tcp {host}:{port}: i/o timeout")),
+    }
+}
+
+/// Asks by a program in the container: its exit code is the answer, its output the words.
+async fn ask_program(action: &ExecAction, target: &Target, limit: Duration) -> Answer {
+    let variables = target.container.env.iter().flatten();
+    // Only what the spec spells out is known here.
+    let find = |name: &str| {
+        let named = variables.clone().filter(|one| one.name == name);
+        named.filter_map(|one| one.value.clone()).next_back()
+    };
+    let words = action.command.iter().flatten();
+    let command: Vec<String> = words.map(|word| expand(word, find)).collect();
+    match target.shim.exec(&target.id, &command, limit).await {
+        Ok(done) if done.code == 0 => Answer::Good,
+        Ok(done) => Answer::Bad(String::from_utf8_lossy(&done.text).into_owned()),
+        Err(ShimError::TimedOut(limit)) => Answer::Bad(format!(
+            "command timed out: \"{}\" timed out after {}s",
+            command.join(" "),
+            limit.as_secs()
+        )),
+        Err(error) => Answer::Unasked(error.to_string()),
+    }
+}
+
+async fn ask_http(get: http::Get, limit: Duration) -> Answer {
+    let late = format!(
+        "Get \"{}\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)",
+        get.url()
+    );
+    match timeout(limit, get.send()).await {
+        Err(_) => Answer::Bad(late),
+        Ok(Err(error)) => Answer::Bad(error.to_string()),
+        Ok(Ok(response)) if response.status.is_success() => Answer::Good,
+        Ok(Ok(response)) if response.status.is_redirection() => Answer::Doubtful(format!(
+            "Probe terminated redirects, Response body: {}",
+            response.body
+        )),
+        // Without the body, which may hold what events should not.
+        Ok(Ok(response)) => {
+            Answer::Bad(format!("HTTP probe failed with statuscode: {}", response.status.as_u16()))
+        }
+    }
+}
+
+/// Opens a connection; the error reads as Go's does.
+async fn dial(host: &str, port: u16) -> Result<TcpStream, String> {
+    TcpStream::connect((host, port)).await.map_err(|error: io::Error| {
+        let text = error.raw_os_error().map_or_else(
+            || error.to_string(),
+            |code| nix::errno::Errno::from_raw(code).desc().to_lowercase(),
+        );
+        let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+        format!("dial tcp {host}:{port}: connect: {text}")
+    })
+}
+
+/// A port by number, or by its name in the container.
+fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
+    let number = match port {
+        IntOrString::Int(number) => *number,
+        IntOrString::String(name) => container
+            .ports
+            .iter()
+            .flatten()
+            .find(|port| port.name.as_deref() == Some(name))
+            .map(|port| port.container_port)
+            .ok_or_else(|| format!("port \"{name}\" not found"))?,
+    };
+    let valid = u16::try_from(number).ok().filter(|port| *port > 0);
+    valid.ok_or_else(|| format!("invalid port number: {number}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    fn container() -> Container {
+        let ports = json!([{"name": "web", "containerPort": 80}]);
+        serde_json::from_value(json!({"name": "c", "ports": ports})).expect("a container")
+    }
+
+    async fn answer(probe: Value) -> Answer {
+        let probe = serde_json::from_value(probe).expect("a probe");
+        let target = Target {
+            id: "c-0".into(),
+            container: container(),
+            address: IpAddr::from([127, 0, 0, 1]),
+            shim: Shim::at("/nonexistent"),
+        };
+        ask(&probe, &target).await
+    }
+
+    #[test]
+    fn ports_go_by_name_too() {
+        let named = |name: &str| port(&IntOrString::String(name.into()), &container());
+        assert_eq!(named("web"), Ok(80));
+        assert_eq!(named("no"), Err("port \"no\" not found".to_owned()));
+        assert_eq!(port(&IntOrString::Int(81), &container()), Ok(81));
+        assert!(port(&IntOrString::Int(0), &container()).is_err());
+    }
+
+    #[tokio::test]
+    async fn http_answers_are_judged_by_their_status() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
+        let port = listener.local_addr().expect("has an address").port();
+        let answers = ["204 No Content", "500 Oh", "302 Found\r\nLocation: http://localhost/"];
+        let server = async {
+            for answer in answers {
+                let (mut stream, _) = listener.accept().await.expect("accepts");
+                let _ = stream.read(&mut [0_u8; 512]).await;
+                let text = format!("HTTP/1.1 {answer}\r\nConnection: close\r\n\r\n");
+                stream.write_all(text.as_bytes()).await.expect("writes");
+            }
+        };
+        let client = async {
+            let probe = || json!({"httpGet": {"port": port}});
+            [answer(probe()).await, answer(probe()).await, answer(probe()).await]
+        };
+        let ((), [good, bad, doubtful]) = tokio::join!(server, client);
+        assert_eq!(good, Answer::Good);
+        assert_eq!(bad, Answer::Bad("HTTP probe failed with statuscode: 500".to_owned()));
+        assert!(matches!(doubtful, Answer::Doubtful(_)), "{doubtful:?}");
+    }
+
+    #[tokio::test]
+    async fn a_refused_connection_reads_as_everywhere() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
+        let port = listener.local_addr().expect("has an address").port();
+        assert_eq!(answer(json!({"tcpSocket": {"port": port}})).await, Answer::Good);
+        drop(listener);
+        let refused = format!("dial tcp 127.0.0.1:{port}: connect: connection refused");
+        let dialled = answer(json!({"tcpSocket": {"port": port}})).await;
+        assert_eq!(dialled, Answer::Bad(refused.clone()));
+        let got = answer(json!({"httpGet": {"port": port, "path": "x"}})).await;
+        assert_eq!(got, Answer::Bad(format!("Get \"http://127.0.0.1:{port}/x\": {refused}")));
+    }
+
+    #[tokio::test]
+    async fn what_cannot_be_asked_says_nothing_about_the_container() {
+        assert!(matches!(answer(json!({"tcpSocket": {"port": "no"}})).await, Answer::Unasked(_)));
+        assert!(matches!(answer(json!({})).await, Answer::Unasked(_)));
+        let command = json!({"exec": {"command": ["true"]}});
+        assert!(matches!(answer(command).await, Answer::Unasked(_)), "its shim is gone");
+    }
+
+    #[tokio::test]
+    async fn grpc_servers_tell_whether_a_service_serves() {
+        let (reporter, health) = tonic_health::server::health_reporter();
+        reporter.set_service_status("up", tonic_health::ServingStatus::Serving).await;
+        reporter.set_service_status("down", tonic_health::ServingStatus::NotServing).await;
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
+        let port = listener.local_addr().expect("has an address").port();
+        let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
+        let server = tonic::transport::Server::builder();
+        let asking = async {
+            let probe = |service: &str| json!({"grpc": {"port": port, "service": service}});
+            [answer(probe("up")).await, answer(probe("down")).await]
+        };
+        let [up, down] = tokio::select! {
+            answers = asking => answers,
+            _ = server.serve_with_incoming(health, incoming) => panic!("the server ended"),
+        };
+        assert_eq!(up, Answer::Good);
+        let why = "service unhealthy (responded with \"NOT_SERVING\")";
+        assert_eq!(down, Answer::Bad(why.to_owned()));
+    }
+}

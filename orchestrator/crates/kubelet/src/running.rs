@@ -1,0 +1,167 @@
+//! What runs on this node right now, for those who ask while workers work.
+//!
+//! Workers publish; the server and the shutdown read. Short sections under one lock.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use serde_json::Value;
+
+use super::pod::plan::{ended, newest};
+use api::{Key, Object};
+use shim::{ContainerPhase, State};
+
+/// All pods of the node.
+#[derive(Debug, Default)]
+pub(super) struct Running {
+    pods: Mutex<BTreeMap<Key, Entry>>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    object: Arc<Object>,
+    state: State,
+}
+
+/// Where a container stands, as a reader of logs needs it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Attempt {
+    /// The pod's uid.
+    pub(super) uid: String,
+    /// The latest attempt that was started.
+    pub(super) latest: Option<u32>,
+    /// The one that the status shows as `lastState`.
+    pub(super) previous: Option<u32>,
+    /// Why none was started.
+    pub(super) waiting: String,
+}
+
+impl Running {
+    /// Records what a worker knows of its pod.
+    pub(super) fn publish(&self, object: &Arc<Object>, state: &State) {
+        let mut pods = self.lock();
+        let key = object.key();
+        // A pod that still stops does not hide the one that took its place.
+        let replaced = pods.get(&key).is_some_and(|entry| {
+            let known = &entry.object;
+            known.uid() != object.uid() && known.resource_version() > object.resource_version()
+        });
+        if !replaced {
+            pods.insert(key, Entry { object: Arc::clone(object), state: state.clone() });
+        }
+    }
+
+    /// Forgets a pod, unless another of the same name took its place.
+    pub(super) fn forget(&self, key: &Key, uid: &str) {
+        let mut pods = self.lock();
+        if pods.get(key).is_some_and(|entry| entry.object.uid() == uid) {
+            pods.remove(key);
+        }
+    }
+
+    /// The container's latest attempt; `None` if the pod or the container is unknown.
+    pub(super) fn attempt(&self, key: &Key, container: &str) -> Option<Attempt> {
+        let pods = self.lock();
+        let entry = pods.get(key)?;
+        let named = |list: &str| {
+            entry
+                .object
+                .items(list)
+                .iter()
+                .any(|one| one.get("name").and_then(Value::as_str) == Some(container))
+        };
+        if !named("/spec/containers")
+            && !named("/spec/initContainers")
+            && !named("/spec/ephemeralContainers")
+        {
+            return None;
+        }
+        let waiting = [
+            "/status/containerStatuses",
+            "/status/initContainerStatuses",
+            "/status/ephemeralContainerStatuses",
+        ]
+        .iter()
+        .flat_map(|list| entry.object.items(list))
+        .find(|one| one.get("name").and_then(Value::as_str) == Some(container))
+        .and_then(|one| one.pointer("/state/waiting/reason"))
+        .and_then(Value::as_str);
+        let latest = newest(&entry.state, container).map(|(_, one)| one);
+        let awaits_restart = latest.and_then(|one| ended(&one.phase)).and(waiting).is_some();
+        let waiting = match waiting.unwrap_or("ContainerCreating") {
+            "ErrImagePull" => "image can't be pulled",
+            "ImagePullBackOff" => "trying and failing to pull image",
+            reason => reason,
+        };
+        Some(Attempt {
+            uid: entry.object.uid().to_owned(),
+            latest: latest.map(|one| one.attempt),
+            previous: latest.and_then(|one| one.attempt.checked_sub((!awaits_restart).into())),
+            waiting: waiting.to_owned(),
+        })
+    }
+
+    /// The uid of the pod and the id of the container, if that runs.
+    pub(super) fn container(&self, key: &Key, container: &str) -> Option<(String, String)> {
+        let pods = self.lock();
+        let entry = pods.get(key)?;
+        let (id, one) = newest(&entry.state, container)?;
+        let runs = one.phase == ContainerPhase::Running;
+        runs.then(|| (entry.object.uid().to_owned(), id.to_owned()))
+    }
+
+    /// The uid of the pod and the process that holds its namespaces, while a container runs.
+    pub(super) fn sandbox(&self, key: &Key) -> Option<(String, i32)> {
+        let pods = self.lock();
+        let Entry { object, state } = pods.get(key)?;
+        let runs = state.containers.values().any(|one| one.phase == ContainerPhase::Running);
+        runs.then(|| (object.uid().to_owned(), state.pid))
+    }
+
+    /// Whether that very attempt still runs.
+    pub(super) fn is_running(&self, key: &Key, container: &str, attempt: u32) -> bool {
+        let pods = self.lock();
+        pods.get(key).and_then(|entry| newest(&entry.state, container)).is_some_and(|(_, one)| {
+            one.attempt == attempt
+                && matches!(one.phase, ContainerPhase::Running | ContainerPhase::Starting)
+        })
+    }
+
+    /// Every pod with its containers.
+    pub(super) fn states(&self) -> Vec<(Arc<Object>, State)> {
+        self.lock().values().map(|entry| (Arc::clone(&entry.object), entry.state.clone())).collect()
+    }
+
+    /// Every pod's object.
+    pub(super) fn objects(&self) -> Vec<Value> {
+        self.lock().values().map(|entry| entry.object.as_value().clone()).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Entry>> {
+        self.pods.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_pod_that_was_replaced_does_not_come_back() {
+        let pod = |uid: &str, revision: &str| {
+            let meta = json!({"name": "p", "uid": uid, "resourceVersion": revision});
+            let object = json!({"metadata": meta, "spec": {"containers": [{"name": "c"}]}});
+            Arc::new(Object::from_value(object).expect("an object"))
+        };
+        let running = Running::default();
+        let (old, new) = (pod("old", "5"), pod("new", "7"));
+        let known = || running.attempt(&new.key(), "c").map(|attempt| attempt.uid);
+        for (pod, uid) in [(&old, "old"), (&new, "new"), (&old, "new"), (&new, "new")] {
+            running.publish(pod, &State::default());
+            assert_eq!(known().as_deref(), Some(uid));
+        }
+        running.forget(&old.key(), "old");
+        assert_eq!(known().as_deref(), Some("new"));
+    }
+}

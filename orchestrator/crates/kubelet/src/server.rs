@@ -1,0 +1,350 @@
+//! The kubelet's own HTTPS server on port 10250: container logs, programs run in containers, health,
+//! forwarded ports, the pods it runs.
+//!
+//! The apiserver is admitted to all of it, by a certificate of the cluster's CA with the apiserver's
+//! name. Others get one request a connection, for statistics only, by a token. Of upstream's metrics
+//! only those of resources are built; the others answer 501.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::request::Parts;
+use http::{Request, Response, StatusCode};
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::{Frame, Incoming};
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio_rustls::TlsAcceptor;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+
+use super::Shared;
+use super::log_reader::LogReader;
+use super::logs::Query;
+use super::port_forward::{self, Pod};
+use super::stats::{self, Stats};
+use super::streaming::{self, Wish};
+use api::limits::KUBELET_CONNECTIONS_MAX;
+use api::{Key, x509};
+use shim::Shim;
+use streams::upgrade::{Afterwards, Upgrade};
+
+/// A client that does not finish the handshake within this long is dropped.
+const HANDSHAKE: Duration = Duration::from_secs(10);
+
+/// How long anybody but the apiserver may hold a connection.
+const SCRAPE: Duration = Duration::from_secs(15);
+const UPGRADE_REQUIRED: &str = "Upgrade request required";
+
+type Body = BoxBody<Bytes, io::Error>;
+
+/// Certificates of the server, and who may come.
+#[derive(Clone)]
+pub struct ServerTls {
+    /// The server's certificate chain, PEM.
+    pub certificate: String,
+    /// Its key, PEM.
+    pub key: String,
+    /// The CA that vouches for clients, PEM.
+    pub client_ca: String,
+    /// Common names of the clients that are admitted.
+    pub admitted: BTreeSet<String>,
+}
+
+impl std::fmt::Debug for ServerTls {
+    /// Without the key: it must not reach a log.
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("ServerTls").field("admitted", &self.admitted).finish_non_exhaustive()
+    }
+}
+
+/// The server.
+pub(super) struct Server {
+    acceptor: TlsAcceptor,
+    shared: Arc<Shared>,
+    stats: Stats,
+}
+
+impl Server {
+    /// Checks the certificates.
+    pub(super) fn new(shared: Arc<Shared>) -> Result<Self, String> {
+        let tls = &shared.config.tls;
+        let chain = CertificateDer::pem_slice_iter(tls.certificate.as_bytes())
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|error| format!("the kubelet's certificate: {error}"))?;
+        let key = PrivateKeyDer::from_pem_slice(tls.key.as_bytes())
+            .map_err(|error| format!("the kubelet's key: {error}"))?;
+        let mut roots = RootCertStore::empty();
+        for root in CertificateDer::pem_slice_iter(tls.client_ca.as_bytes()) {
+            root.map_err(|error| error.to_string())
+                .and_then(|root| roots.add(root).map_err(|error| error.to_string()))
+                .map_err(|error| format!("the client CA: {error}"))?;
+        }
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
+                .allow_unauthenticated()
+                .build()
+                .map_err(|error| format!("the client CA: {error}"))?;
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|error| error.to_string())?
+            .with_client_cert_verifier(verifier)
+            .with_single_cert(chain, key)
+            .map_err(|error| format!("the kubelet's certificate: {error}"))?;
+        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), shared, stats: Stats::default() })
+    }
+
+    /// Serves until `stop`; running answers are cut off.
+    pub(super) async fn run(self, listener: TcpListener, stop: CancellationToken) {
+        let server = Arc::new(self);
+        let mut connections = JoinSet::new();
+        loop {
+            let room = connections.len() < KUBELET_CONNECTIONS_MAX;
+            tokio::select! {
+                () = stop.cancelled() => return,
+                Some(_) = connections.join_next(), if !connections.is_empty() => {}
+                accepted = listener.accept(), if room => match accepted {
+                    Ok((stream, _)) => {
+                        connections.spawn(Arc::clone(&server).serve(stream));
+                    }
+                    Err(error) => {
+                        logging::warn!(%error, "the kubelet's server cannot accept");
+                        tokio::time::sleep(Duration::from_millis(100)).await;
+                    }
+                },
+            }
+        }
+    }
+
+    async fn serve(self: Arc<Self>, stream: TcpStream) {
+        // Streams are interactive. A socket that has failed shows in the handshake.
+        let _ = stream.set_nodelay(true);
+        let handshake = tokio::time::timeout(HANDSHAKE, self.acceptor.accept(stream)).await;
+        let stream = match handshake {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) => {
+                logging::debug!(%error, "a client of the kubelet failed its handshake");
+                return;
+            }
+            Err(_) => return,
+        };
+        let admitted = stream
+            .get_ref()
+            .1
+            .peer_certificates()
+            .and_then(|chain| x509::common_name(x509::certificate(chain.first()?)?.subject()))
+            .is_some_and(|name| self.shared.config.tls.admitted.contains(&name));
+        let afterwards = Afterwards::default();
+        let later = afterwards.clone();
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            let server = Arc::clone(&self);
+            request.extensions_mut().insert(later.clone());
+            async move {
+                Ok::<_, std::convert::Infallible>(if admitted {
+                    server.answer(request).await
+                } else {
+                    Box::pin(server.answer_scraper(request)).await
+                })
+            }
+        });
+        let connection = hyper::server::conn::http1::Builder::new()
+            .keep_alive(admitted)
+            .serve_connection(TokioIo::new(stream), service)
+            .with_upgrades();
+        // A client that goes away mid-answer is its own business.
+        let _ =
+            tokio::time::timeout(if admitted { Duration::MAX } else { SCRAPE }, connection).await;
+        afterwards.run().await;
+    }
+
+    async fn answer_scraper(&self, request: Request<Incoming>) -> Response<Body> {
+        let Some(subresource @ ("metrics" | "stats")) = request.uri().path().split('/').nth(1)
+        else {
+            return text(StatusCode::FORBIDDEN, "Forbidden: only the apiserver is admitted");
+        };
+        match stats::authorize(&self.shared, request.headers(), subresource).await {
+            Ok(()) => self.answer(request).await,
+            Err((status, why)) => text(status, why),
+        }
+    }
+
+    async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+        let (mut head, _) = request.into_parts();
+        let path = head.uri.path().to_owned();
+        let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
+        let streams = matches!(parts[0], "exec" | "attach" | "portForward");
+        if head.method != http::Method::GET && !(streams && head.method == http::Method::POST) {
+            return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is served");
+        }
+        match parts.as_slice() {
+            ["healthz"] => text(StatusCode::OK, "ok"),
+            ["pods"] => self.pods(),
+            ["stats", "summary"] => {
+                let brief =
+                    head.uri.query().is_some_and(|it| it.contains("only_cpu_and_memory=true"));
+                document("application/json", self.stats.summary(&self.shared, !brief).await)
+            }
+            ["metrics", "resource"] => {
+                document("text/plain; version=0.0.4", stats::resource_metrics(&self.shared).await)
+            }
+            ["containerLogs", namespace, pod, container] => {
+                let query = head.uri.query().unwrap_or("");
+                self.logs(namespace, pod, container, query).await
+            }
+            [what @ ("exec" | "attach"), namespace, pod, container] => {
+                let key = Key::namespaced(*namespace, *pod);
+                upgraded(self.stream(&mut head, *what == "exec", &key, container))
+            }
+            ["portForward", namespace, pod] => {
+                upgraded(self.port_forward(&mut head, Key::namespaced(*namespace, *pod)))
+            }
+            ["run" | "metrics" | "stats" | "checkpoint", ..] => {
+                text(StatusCode::NOT_IMPLEMENTED, "this kubelet does not serve that yet")
+            }
+            _ => text(StatusCode::NOT_FOUND, "404 page not found"),
+        }
+    }
+
+    /// Agrees to run a program in a container, or to connect to the container's own.
+    fn stream(
+        &self,
+        head: &mut Parts,
+        exec: bool,
+        key: &Key,
+        container: &str,
+    ) -> Result<Response<()>, String> {
+        let Some((uid, id)) = self.shared.running.container(key, container) else {
+            return Err(format!("container {container:?} in pod {:?} is not running", key.name));
+        };
+        let wish = Wish::parse(head.uri.query().unwrap_or(""))?;
+        if exec == wish.command.is_empty() {
+            return Err(
+                if exec { "you must specify a command" } else { "unknown parameter" }.into()
+            );
+        }
+        let upgrade = Upgrade::take(head).ok_or(UPGRADE_REQUIRED)?;
+        let shim = Shim::at(self.shared.pod_dir(&uid));
+        streaming::accept(shim, id, wish, &head.headers, upgrade)
+    }
+
+    /// Agrees to forward ports of a pod.
+    fn port_forward(&self, head: &mut Parts, key: Key) -> Result<Response<()>, String> {
+        let not_running = || format!("pod {:?} is not running", key.name);
+        let (uid, shim) = self.shared.running.sandbox(&key).ok_or_else(not_running)?;
+        let netns =
+            std::fs::File::open(format!("/proc/{shim}/ns/net")).map_err(|_| not_running())?;
+        let upgrade = Upgrade::take(head).ok_or(UPGRADE_REQUIRED)?;
+        port_forward::accept(Pod { name: key.name, uid, netns: netns.into() }, head, upgrade)
+    }
+
+    fn pods(&self) -> Response<Body> {
+        let list = serde_json::json!({
+            "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": self.shared.running.objects(),
+        });
+        document("application/json", list.to_string())
+    }
+
+    async fn logs(
+        &self,
+        namespace: &str,
+        pod: &str,
+        container: &str,
+        query: &str,
+    ) -> Response<Body> {
+        let query = match Query::parse(query) {
+            Ok(query) => query,
+            Err(message) => return text(StatusCode::BAD_REQUEST, message),
+        };
+        let key = Key::namespaced(namespace, pod);
+        let Some(attempt) = self.shared.running.attempt(&key, container) else {
+            let message = format!("container \"{container}\" in pod \"{pod}\" is not on this node");
+            return text(StatusCode::NOT_FOUND, message);
+        };
+        let wanted = if query.previous { attempt.previous } else { attempt.latest };
+        let Some(wanted) = wanted else {
+            let message = if query.previous {
+                format!("previous terminated container \"{container}\" in pod \"{pod}\" not found")
+            } else {
+                format!(
+                    "container \"{container}\" in pod \"{pod}\" is waiting to start: {}",
+                    attempt.waiting
+                )
+            };
+            return text(StatusCode::BAD_REQUEST, message);
+        };
+        let directory = self.shared.log_dir(&key, &attempt.uid);
+        let path = directory.join(container).join(format!("{wanted}.log"));
+        let reader = LogReader {
+            path,
+            query,
+            running: Arc::clone(&self.shared.running),
+            key,
+            container: container.to_owned(),
+            attempt: wanted,
+        };
+        let (pieces, stream) = mpsc::channel(4);
+        // The body drives the reading: it ends with the connection, or with the log.
+        let produce = async move {
+            if let Err(error) = reader.send(&pieces).await {
+                let _ = pieces.send(Err(error)).await;
+            }
+        };
+        let body = StreamBody::new(driven(produce, stream));
+        let mut response = Response::new(BodyExt::boxed(body));
+        let kind = http::HeaderValue::from_static("text/plain");
+        response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
+        response
+    }
+}
+
+/// A stream of what `produce` sends, which polls `produce` itself: no task is left behind.
+fn driven(
+    produce: impl Future<Output = ()> + Send + Sync + 'static,
+    pieces: mpsc::Receiver<io::Result<Bytes>>,
+) -> impl tokio_stream::Stream<Item = io::Result<Frame<Bytes>>> + Send + Sync {
+    let produce = Box::pin(produce);
+    let nothing = futures_util::stream::once(produce).filter_map(|()| None);
+    ReceiverStream::new(pieces).map(|piece| piece.map(Frame::data)).merge(nothing)
+}
+
+/// Where a pod's logs are.
+pub(super) fn log_directory(root: &Path, namespace: &str, pod: &str, uid: &str) -> PathBuf {
+    root.join(format!("{namespace}_{pod}_{uid}"))
+}
+
+/// The answer to a handshake.
+fn upgraded(agreed: Result<Response<()>, String>) -> Response<Body> {
+    match agreed {
+        Ok(response) => response.map(|()| Body::default()),
+        Err(why) => text(StatusCode::BAD_REQUEST, why),
+    }
+}
+
+fn document(media: &'static str, body: String) -> Response<Body> {
+    let mut response = text(StatusCode::OK, body);
+    response
+        .headers_mut()
+        .insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static(media));
+    response
+}
+
+fn text(status: StatusCode, body: impl Into<String>) -> Response<Body> {
+    let body = Full::new(Bytes::from(body.into())).map_err(|never| match never {});
+    let mut response = Response::new(BodyExt::boxed(body));
+    *response.status_mut() = status;
+    response
+}

@@ -1,0 +1,127 @@
+//! What the node and its pods use: `/stats/summary` and `/metrics/resource`.
+//!
+//! Nothing is sampled until somebody asks. A rate of processor use is that since the last question,
+//! and the first question in a while waits a second for it.
+
+mod access;
+mod counters;
+mod render;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+pub(super) use self::access::authorize;
+use super::worker::off_thread;
+use super::{Shared, cgroup};
+use api::Object;
+use api::resources::PodResources;
+use shim::{ContainerPhase, State};
+
+/// A sample answers all who ask within this time.
+const FRESH: Duration = Duration::from_secs(5);
+/// The times over which a rate is taken.
+const WINDOW_MIN: Duration = Duration::from_secs(1);
+const WINDOW_MAX: Duration = Duration::from_secs(90);
+
+/// Those who ask take turns.
+#[derive(Default)]
+pub(super) struct Stats {
+    last: Mutex<Option<Arc<Sample>>>,
+    /// Held while the pods' files are counted, which goes on when a client has given up.
+    walk: Arc<Mutex<()>>,
+}
+
+struct Sample {
+    taken: Instant,
+    time: Timestamp,
+    window: Duration,
+    /// By cgroup.
+    usage: BTreeMap<String, Usage>,
+    pods: Vec<Pod>,
+}
+
+struct Usage {
+    cpu_ns: i64,
+    nano_cores: i64,
+    memory: counters::Memory,
+}
+
+/// A pod with those of its containers that run.
+struct Pod {
+    object: Arc<Object>,
+    cgroup: String,
+    state: State,
+}
+
+impl Stats {
+    /// The Summary API. Without `full` it tells of processors and memory only.
+    pub(super) async fn summary(&self, shared: &Arc<Shared>, full: bool) -> String {
+        let mut last = self.last.lock().await;
+        let sample = match last.clone().filter(|last| last.taken.elapsed() < WINDOW_MAX) {
+            Some(last) if last.taken.elapsed() < FRESH => last,
+            Some(last) => Sample::take(shared, Some(last)).await,
+            None => {
+                let first = Sample::take(shared, None).await;
+                tokio::time::sleep(WINDOW_MIN).await;
+                Sample::take(shared, Some(first)).await
+            }
+        };
+        *last = Some(Arc::clone(&sample));
+        drop(last);
+        let shared = Arc::clone(shared);
+        let walk = if full { Some(Arc::clone(&self.walk).lock_owned().await) } else { None };
+        off_thread(move || render::summary(&sample, &shared, walk.is_some()).to_string()).await
+    }
+}
+
+/// The present counters in the text format of Prometheus.
+pub(super) async fn resource_metrics(shared: &Arc<Shared>) -> String {
+    render::prometheus(&*Sample::take(shared, None).await)
+}
+
+impl Sample {
+    async fn take(shared: &Arc<Shared>, before: Option<Arc<Self>>) -> Arc<Self> {
+        let shared = Arc::clone(shared);
+        Arc::new(off_thread(move || Self::read(&shared, before.as_deref())).await)
+    }
+
+    fn read(shared: &Shared, before: Option<&Self>) -> Self {
+        let (taken, time) = (Instant::now(), Timestamp::now());
+        let window = before.map_or(WINDOW_MIN, |before| taken - before.taken);
+        let (mut usage, mut pods) = (BTreeMap::new(), Vec::new());
+        let mut count = |group: String, started_ms: i64| {
+            let Some((cpu_ns, memory)) = counters::cpu(&group).zip(counters::memory(&group)) else {
+                return;
+            };
+            // A cgroup that is new has counted from its start.
+            let (used_ns, span_ms) = match before.and_then(|before| before.usage.get(&group)) {
+                Some(old) if old.cpu_ns <= cpu_ns => {
+                    (cpu_ns - old.cpu_ns, window.as_millis().try_into().unwrap_or(i64::MAX))
+                }
+                _ => (cpu_ns, time.as_millisecond() - started_ms),
+            };
+            let nano_cores = used_ns.saturating_mul(1000) / span_ms.max(1000);
+            usage.insert(group, Usage { cpu_ns, nano_cores, memory });
+        };
+        count(counters::ROOT.to_owned(), 0);
+        for (object, mut state) in shared.running.states() {
+            state.containers.retain(|_, one| one.phase == ContainerPhase::Running);
+            let Some(since) = state.containers.values().map(|one| one.started_ms).min() else {
+                continue;
+            };
+            let class = PodResources::of(&object).qos_class();
+            let cgroup = cgroup::of_pod(&shared.config.cgroup_root, class, object.uid());
+            count(cgroup.clone(), since);
+            for (id, one) in &state.containers {
+                count(format!("{cgroup}/{id}"), one.started_ms);
+            }
+            pods.push(Pod { object, cgroup, state });
+        }
+        Self { taken, time, window, usage, pods }
+    }
+}

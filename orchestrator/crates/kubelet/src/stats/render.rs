@@ -1,0 +1,129 @@
+//! A sample as the Summary API and as Prometheus have it.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::counters::{self, ROOT};
+use super::{Pod, Sample};
+use crate::worker::disk_usage;
+use crate::{Shared, cgroup};
+use api::time;
+use api::validate::error::text;
+
+pub(super) fn summary(sample: &Sample, shared: &Shared, full: bool) -> Value {
+    let (now, mut node) = (time::seconds(sample.time), usage(sample, ROOT));
+    node["nodeName"] = shared.config.node_name.as_str().into();
+    if full {
+        node["fs"] = counters::disk(&shared.config.data_dir, &now);
+        node["network"] = counters::network("thread-self", &now);
+    }
+    let pods = sample.pods.iter().map(|pod| {
+        let mut stats = of_pod(sample, pod);
+        if full {
+            add_storage(&mut stats, pod, shared, &node["fs"]);
+            stats["network"] = counters::network(&pod.state.pid.to_string(), &now);
+            stats["process_stats"] = json!({"process_count": cgroup::processes(&pod.cgroup).len()});
+        }
+        stats
+    });
+    // `window` is ours: the metrics API has to say over what time its rates were taken.
+    let window = format!("{:.3}s", sample.window.as_secs_f64());
+    json!({"node": node, "pods": pods.collect::<Value>(), "window": window})
+}
+
+fn usage(sample: &Sample, group: &str) -> Value {
+    let Some(usage) = sample.usage.get(group) else { return json!({}) };
+    let (time, mut memory) = (time::seconds(sample.time), json!(usage.memory));
+    memory["time"] = time.as_str().into();
+    let cpu = json!({
+        "time": time, "usageNanoCores": usage.nano_cores, "usageCoreNanoSeconds": usage.cpu_ns,
+    });
+    json!({"cpu": cpu, "memory": memory})
+}
+
+fn of_pod(sample: &Sample, Pod { object, cgroup, state }: &Pod) -> Value {
+    let containers = state.containers.iter().map(|(id, one)| {
+        let mut stats = usage(sample, &format!("{cgroup}/{id}"));
+        stats["name"] = one.name.as_str().into();
+        stats["startTime"] =
+            Timestamp::from_millisecond(one.started_ms).ok().map(time::seconds).into();
+        stats
+    });
+    let mut stats = usage(sample, cgroup);
+    stats["podRef"] =
+        json!({"name": object.name(), "namespace": object.namespace(), "uid": object.uid()});
+    stats["startTime"] = object.text("/status/startTime").into();
+    stats["containers"] = containers.collect();
+    stats
+}
+
+/// Writable layers, logs, and `emptyDir` volumes on the disk.
+fn add_storage(stats: &mut Value, Pod { object, state, .. }: &Pod, shared: &Shared, disk: &Value) {
+    let (own, logs) = (shared.pod_dir(object.uid()), shared.log_dir(&object.key(), object.uid()));
+    let used = |bytes: i64| {
+        let mut stats = disk.clone();
+        stats["usedBytes"] = bytes.into();
+        stats
+    };
+    let mut total = 0;
+    let mut measure = |path: PathBuf| {
+        let bytes = disk_usage(&[path]);
+        total += bytes;
+        used(bytes)
+    };
+    for (nth, (id, one)) in state.containers.iter().enumerate() {
+        stats["containers"][nth]["rootfs"] = measure(own.join("containers").join(id).join("upper"));
+        stats["containers"][nth]["logs"] = measure(logs.join(&one.name));
+    }
+    let on_disk =
+        |one: &&Value| one.get("emptyDir").is_some_and(|it| text(it, "medium").is_empty());
+    let volumes = object.items("/spec/volumes").iter().filter(on_disk).map(|volume| {
+        let mut stats = measure(own.join("volumes").join(text(volume, "name")));
+        stats["name"] = volume["name"].clone();
+        stats
+    });
+    stats["volume"] = volumes.collect();
+    stats["ephemeral-storage"] = used(total);
+}
+
+/// Written by hand because metrics-server needs a timestamp on each sample, and labels in this
+/// order. Names of objects have nothing to escape.
+pub(super) fn prometheus(sample: &Sample) -> String {
+    let mut families = BTreeMap::<String, String>::new();
+    let mut add = |name: String, help: &str, labels: &str, value: f64| {
+        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+        let line = format!("{name}{labels} {value} {}\n", sample.time.as_millisecond());
+        let head = |name: &String| format!("# HELP {name} [STABLE] {help}\n# TYPE {name} {kind}\n");
+        families.entry(name).or_insert_with_key(head).push_str(&line);
+    };
+    let mut groups = vec![("node", ROOT.to_owned(), String::new())];
+    for Pod { object, cgroup, state } in &sample.pods {
+        let pod =
+            format!("namespace={:?},pod={:?}", object.namespace().unwrap_or(""), object.name());
+        groups.push(("pod", cgroup.clone(), format!("{{{pod}}}")));
+        for (id, one) in &state.containers {
+            let labels = format!("{{container={:?},{pod}}}", one.name);
+            let help = "Start time of the container since unix epoch in seconds";
+            add("container_start_time_seconds".into(), help, &labels, one.started_ms as f64 / 1e3);
+            groups.push(("container", format!("{cgroup}/{id}"), labels));
+        }
+    }
+    for (level, group, labels) in groups {
+        let Some(usage) = sample.usage.get(&group) else { continue };
+        let help = format!("Cumulative cpu time consumed by the {level} in core-seconds");
+        add(format!("{level}_cpu_usage_seconds_total"), &help, &labels, usage.cpu_ns as f64 / 1e9);
+        let help = format!("Current working set of the {level} in bytes");
+        add(
+            format!("{level}_memory_working_set_bytes"),
+            &help,
+            &labels,
+            usage.memory.working_set_bytes as f64,
+        );
+    }
+    let help = "1 if there was an error while getting container metrics, 0 otherwise";
+    add("resource_scrape_error".into(), help, "", f64::from(!sample.usage.contains_key(ROOT)));
+    families.into_values().collect()
+}

@@ -1,0 +1,302 @@
+//! Programs run in containers for somebody at the other end of a stream: `exec` and `attach`.
+//!
+//! A session moves bytes between the socket's channels and the program's pipes, both ways at once and
+//! only as fast as the slower side takes them. It ends with the program, whose exit code is the last
+//! message, or with the client, whose program is killed.
+
+use std::time::Duration;
+
+use futures_util::{SinkExt as _, StreamExt as _};
+use http::{HeaderMap, Response};
+use tokio::time::{Instant, interval_at, timeout};
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::CloseFrame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+
+use super::logs::decode;
+use api::limits::LINGER;
+use shim::{ExecRequest, Pipe, Session, Shim, Terminal, WindowSize, read};
+use streams::channels::{End, Input, Output, Protocol, SPDY_PROTOCOLS, Size};
+use streams::spdy::remote_command;
+use streams::upgrade::{self, MessageSink, MessageStream, Messages, Upgrade};
+
+/// What is moved at once.
+const CHUNK: usize = 32 << 10;
+/// A client with a terminal tells its size at once; others are not waited for any longer.
+const FIRST_SIZE: Duration = Duration::from_millis(250);
+/// A sign of life for the client, which cannot be answered while its input is not taken.
+const ALIVE: Duration = Duration::from_secs(20);
+/// How long a program may go on with the input of a client that has left: before the fifth version
+/// of the protocol, leaving is the only way to end the input.
+const GRACE: Duration = Duration::from_secs(15);
+
+/// What somebody asked for, in the parameters of upstream's kubelets.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Wish {
+    /// Empty for an `attach`.
+    pub(super) command: Vec<String>,
+    stdin: bool,
+    stdout: bool,
+    stderr: bool,
+    tty: bool,
+}
+
+impl Wish {
+    /// Reads the query part of a request's address.
+    pub(super) fn parse(query: &str) -> Result<Self, String> {
+        let mut wish = Self::default();
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let value = decode(value).ok_or_else(|| format!("{name}: badly escaped"))?;
+            let on = value == "1" || value == "true";
+            match name {
+                "command" => wish.command.push(value),
+                "input" => wish.stdin = on,
+                "output" => wish.stdout = on,
+                "error" => wish.stderr = on,
+                "tty" => wish.tty = on,
+                other => return Err(format!("unknown parameter {other}")),
+            }
+        }
+        if !(wish.stdin || wish.stdout || wish.stderr) {
+            return Err("you must specify at least 1 of stdin, stdout, stderr".to_owned());
+        }
+        // A terminal has one output.
+        wish.stderr &= !wish.tty;
+        Ok(wish)
+    }
+}
+
+/// One client's session.
+struct Conversation {
+    protocol: Protocol,
+    wish: Wish,
+    sink: MessageSink,
+    stream: MessageStream,
+    /// Read while waiting for something else.
+    early: Option<Input>,
+}
+
+/// Agrees to a session over WebSocket or SPDY.
+pub(super) fn accept(
+    shim: Shim,
+    container: String,
+    wish: Wish,
+    headers: &HeaderMap,
+    upgrade: Upgrade,
+) -> Result<Response<()>, String> {
+    if upgrade.is_websocket() {
+        let protocol =
+            Protocol::negotiate(upgrade::offered(headers)).ok_or(upgrade::NO_PROTOCOL)?;
+        let session = move |socket| serve(shim, container, wish, protocol, Messages::from(socket));
+        return Ok(upgrade.accept(headers, protocol.name, session)?);
+    }
+    upgrade.accept_spdy(headers, &SPDY_PROTOCOLS, |name, connection| async move {
+        let protocol = Protocol::of_spdy(name);
+        let asked = [wish.stdin, wish.stdout, wish.stderr, wish.tty && protocol.resizes()];
+        // The error stream is always there.
+        let streams = 1 + asked.into_iter().filter(|asked| *asked).count();
+        if let Some(messages) = remote_command::accept(connection, streams).await {
+            serve(shim, container, wish, protocol, messages).await;
+        }
+    })
+}
+
+/// Serves a client until its program or the client is gone.
+async fn serve(shim: Shim, container: String, wish: Wish, protocol: Protocol, messages: Messages) {
+    let Messages { sink, stream } = messages;
+    let mut talk = Conversation { protocol, wish, sink, stream, early: None };
+    let first = [Output::Stdout, Output::Stderr].into_iter().find(|one| talk.wish.hears(*one));
+    if !talk.say(protocol.begin(first)).await {
+        return;
+    }
+    let session = if talk.wish.command.is_empty() {
+        let Wish { stdin, stdout, stderr, .. } = talk.wish;
+        shim.attach(&container, stdin, stdout, stderr).await
+    } else {
+        let size = if talk.wish.tty { talk.first_size().await } else { None };
+        let Wish { command, tty, .. } = talk.wish.clone();
+        shim.open_exec(ExecRequest { id: container, command, tty, size }).await
+    };
+    let end = match session {
+        Ok(session) => talk.transfer(session).await,
+        Err(error) => Some(End::Failed(error.to_string())),
+    };
+    if let Some(end) = end {
+        talk.finish(&end).await;
+    }
+}
+
+impl Conversation {
+    /// Sends a message; false if nobody is there any more.
+    async fn say(&mut self, message: Message) -> bool {
+        self.sink.send(message).await.is_ok()
+    }
+
+    /// The terminal's size, if the client tells it before anything else.
+    async fn first_size(&mut self) -> Option<WindowSize> {
+        let message = timeout(FIRST_SIZE, self.stream.next()).await.ok()??.ok()?;
+        match self.protocol.input(message) {
+            Input::Resize(size) => Some(window(size)),
+            other => {
+                self.early = Some(other);
+                None
+            }
+        }
+    }
+
+    /// Moves bytes both ways. `None` when the client has left.
+    async fn transfer(&mut self, session: Session) -> Option<End> {
+        let Session { stdin, stdout, stderr, terminal, mut exit } = session;
+        let (protocol, wish) = (self.protocol, &self.wish);
+        let attached = wish.command.is_empty();
+        let code = async {
+            if attached {
+                // A container's own end is told by its streams.
+                return std::future::pending().await;
+            }
+            exit.code().await.map_or_else(|error| End::Failed(error.to_string()), End::Exited)
+        };
+        let stdin = stdin.filter(|_| wish.stdin);
+        // What is read from a container's terminal here is missing in its log.
+        let stdout = stdout.filter(|_| wish.stdout || !attached);
+        let early = self.early.take();
+        let stream = &mut self.stream;
+        let left = async {
+            inward(protocol, stream, stdin, terminal, early).await;
+            if wish.stdin && !wish.tty && !attached {
+                tokio::time::sleep(GRACE).await;
+            }
+        };
+        tokio::select! {
+            end = outward(protocol, wish, &mut self.sink, [stdout, stderr], code) => end,
+            () = left => None,
+        }
+    }
+
+    /// Tells how it ended and closes the connection in order, so that nothing on its way is lost.
+    async fn finish(mut self, end: &End) {
+        let last = self.protocol.end(end);
+        let close = CloseFrame { code: CloseCode::Normal, reason: "".into() };
+        for message in last.into_iter().chain([Message::Close(Some(close))]) {
+            if !self.say(message).await {
+                return;
+            }
+        }
+        let rest = async { while let Some(Ok(_)) = self.stream.next().await {} };
+        // Who does not answer is cut off.
+        let _ = timeout(LINGER, rest).await;
+    }
+}
+
+fn window(size: Size) -> WindowSize {
+    WindowSize { columns: size.width, rows: size.height }
+}
+
+/// From the program to the client, until the program ends. `None` when the client has left.
+async fn outward(
+    protocol: Protocol,
+    wish: &Wish,
+    sink: &mut MessageSink,
+    [mut stdout, mut stderr]: [Option<Pipe>; 2],
+    code: impl Future<Output = End>,
+) -> Option<End> {
+    let mut chunks = (vec![0; CHUNK], vec![0; CHUNK]);
+    let mut alive = interval_at(Instant::now() + ALIVE, ALIVE);
+    tokio::pin!(code);
+    let follows = wish.command.is_empty() && (wish.stdout || wish.stderr);
+    // Output for a client that is gone is dropped, so that the program can finish its input.
+    let mut gone = false;
+    let end = loop {
+        // The container may have closed them before anybody came.
+        if follows && stdout.is_none() && stderr.is_none() {
+            return Some(End::Exited(0));
+        }
+        let (channel, bytes) = tokio::select! {
+            end = &mut code => break end,
+            length = read(&mut stdout, &mut chunks.0) => (Output::Stdout, &chunks.0[..length]),
+            length = read(&mut stderr, &mut chunks.1) => (Output::Stderr, &chunks.1[..length]),
+            _ = alive.tick() => {
+                if gone {
+                    return None;
+                }
+                gone = sink.send(Message::Pong(bytes::Bytes::new())).await.is_err();
+                continue;
+            }
+        };
+        if !bytes.is_empty() && wish.hears(channel) && !gone {
+            gone = sink.send(protocol.output(channel, bytes)).await.is_err();
+            alive.reset();
+        }
+    };
+    if gone {
+        return None;
+    }
+    // It wrote all this before it ended. What it left running may hold the pipes for ever.
+    for (channel, pipe) in [(Output::Stdout, stdout), (Output::Stderr, stderr)] {
+        let Some(mut pipe) = pipe.filter(|_| wish.hears(channel)) else { continue };
+        while let Some(length) = pipe.leftover(&mut chunks.0) {
+            sink.send(protocol.output(channel, &chunks.0[..length])).await.ok()?;
+        }
+    }
+    Some(end)
+}
+
+impl Wish {
+    fn hears(&self, channel: Output) -> bool {
+        match channel {
+            Output::Stdout => self.stdout,
+            Output::Stderr => self.stderr,
+        }
+    }
+}
+
+/// From the client to the program, until the client leaves.
+async fn inward(
+    protocol: Protocol,
+    stream: &mut MessageStream,
+    mut stdin: Option<Pipe>,
+    terminal: Option<Terminal>,
+    early: Option<Input>,
+) {
+    let mut next = early;
+    loop {
+        match next.take() {
+            Some(Input::Stdin(bytes)) => {
+                if let Some(pipe) = &stdin
+                    && pipe.write_all(&bytes).await.is_err()
+                {
+                    // The program closed its input; what still comes is for nobody.
+                    stdin = None;
+                }
+            }
+            Some(Input::End) => stdin = None,
+            Some(Input::Resize(size)) => {
+                // It may have ended just now.
+                let _ = terminal.as_ref().map(|terminal| terminal.resize(window(size)));
+            }
+            Some(Input::Other) | None => {}
+        }
+        match stream.next().await {
+            Some(Ok(message)) => next = Some(protocol.input(message)),
+            Some(Err(_)) | None => return,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wish_is_read_from_the_query() {
+        let wish = Wish::parse("command=sh&command=-c&command=a%26b+c&output=1&error=1");
+        let wish = wish.expect("a wish");
+        assert_eq!(wish.command, ["sh", "-c", "a&b c"]);
+        assert!(wish.stdout && wish.stderr && !wish.stdin && !wish.tty);
+        let terminal = Wish::parse("input=1&output=1&error=1&tty=1").expect("a wish");
+        assert!(!terminal.stderr, "a terminal has one output");
+        assert!(Wish::parse("command=x").is_err_and(|why| why.contains("at least 1 of")));
+        assert!(Wish::parse("colour=1&output=1").is_err());
+    }
+}

@@ -1,0 +1,134 @@
+//! Removing everything a kubelet made on this machine: `down`.
+//!
+//! Works without a kubelet and without the registry, from what is on disk and in the kernel: shims
+//! by the pod directories, containers by cgroup, the pod network by the bridge. What cannot be
+//! removed is named, and the rest is removed all the same.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::worker::kill_shim;
+use super::{cgroup, network};
+use shim::{STATE_FILE, State};
+
+const DEATH: Duration = Duration::from_secs(10);
+
+/// What to remove.
+#[derive(Debug, Clone)]
+pub struct Leftovers {
+    /// The kubelet's data directory.
+    pub data_dir: PathBuf,
+    /// `/var/log/pods`.
+    pub log_dir: PathBuf,
+    /// The cgroup above this kubelet's pods, and no one else's.
+    pub cgroup_root: String,
+    /// The bridge.
+    pub bridge: String,
+}
+
+/// Removes every pod, process, mount, namespace, cgroup, link and log; returns what could not be.
+/// Images stay: they are the caller's to remove with the data directory.
+pub async fn teardown(leftovers: &Leftovers) -> Vec<String> {
+    let what = leftovers.clone();
+    let uids = uids(&leftovers.data_dir);
+    let blocking = tokio::task::spawn_blocking(move || remove_pods(&what)).await;
+    let mut failures = blocking.unwrap_or_else(|error| vec![format!("removing the pods: {error}")]);
+    if let Err(error) = network::remove(&leftovers.bridge, &uids).await {
+        failures.push(error.to_string());
+    }
+    failures
+}
+
+/// The pods that this kubelet made, by their directories.
+fn uids(data_dir: &Path) -> Vec<String> {
+    let pods = std::fs::read_dir(data_dir.join("pods"));
+    let names = pods.into_iter().flatten().flatten().map(|entry| entry.file_name());
+    names.map(|name| name.to_string_lossy().into_owned()).collect()
+}
+
+fn remove_pods(what: &Leftovers) -> Vec<String> {
+    let mut failures = Vec::new();
+    let pods = what.data_dir.join("pods");
+    let uids = uids(&what.data_dir);
+    // Shims first: nobody may restart or start anything behind our back. Their mounts and network
+    // namespaces go with them.
+    for directory in uids.iter().map(|uid| pods.join(uid)) {
+        let state = std::fs::read(directory.join(STATE_FILE)).ok();
+        let state = state.and_then(|text| serde_json::from_slice::<State>(&text).ok());
+        if let Some(state) = state.filter(|state| state.pid > 1) {
+            kill_shim(state.pid, &directory);
+        }
+    }
+    remove_cgroup(&what.cgroup_root, &mut failures);
+    for uid in &uids {
+        for shared in cgroup::below_shared_root(uid) {
+            remove_cgroup(&shared, &mut failures);
+        }
+        remove(&pods.join(uid), &mut failures);
+        remove_logs(&what.log_dir, uid, &mut failures);
+    }
+    remove(&pods, &mut failures);
+    failures.extend(
+        super::csi::Root::of(&what.data_dir).unmount().err().map(|error| error.to_string()),
+    );
+    remove(&what.data_dir.join("kubelet"), &mut failures);
+    // Only if nobody else's logs are there.
+    let _ = std::fs::remove_dir(&what.log_dir);
+    failures
+}
+
+fn remove_cgroup(cgroup: &str, failures: &mut Vec<String>) {
+    for done in [cgroup::kill_all(cgroup, DEATH), cgroup::remove(cgroup)] {
+        failures.extend(done.err().map(|error| error.to_string()));
+    }
+}
+
+fn remove_logs(log_dir: &Path, uid: &str, failures: &mut Vec<String>) {
+    let suffix = format!("_{uid}");
+    for entry in std::fs::read_dir(log_dir).into_iter().flatten().flatten() {
+        if !uid.is_empty() && entry.file_name().to_string_lossy().ends_with(&suffix) {
+            remove(&entry.path(), failures);
+        }
+    }
+}
+
+fn remove(path: &Path, failures: &mut Vec<String>) {
+    match std::fs::remove_dir_all(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            failures.push(format!("{}: {error}", path.display()));
+        }
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: what cannot be removed is named, and keeps nothing else. Method: a file stands where a
+    /// pod's directory should.
+    #[test]
+    fn the_rest_is_removed_all_the_same() {
+        let dir = tempfile::tempdir().expect("a directory for the test");
+        let (data_dir, log_dir) = (dir.path().join("data"), dir.path().join("logs"));
+        let uids = ["1-in-the-way", "2-ordinary", "3-ordinary"];
+        for uid in uids {
+            std::fs::create_dir_all(log_dir.join(format!("default_p_{uid}"))).expect("made");
+            std::fs::create_dir_all(data_dir.join("pods").join(uid)).expect("made");
+        }
+        std::fs::create_dir_all(data_dir.join("kubelet")).expect("made");
+        let odd = data_dir.join("pods").join(uids[0]);
+        std::fs::remove_dir(&odd).expect("is empty");
+        std::fs::write(&odd, "").expect("written");
+
+        let failures = remove_pods(&Leftovers {
+            data_dir: data_dir.clone(),
+            log_dir: log_dir.clone(),
+            cgroup_root: format!("/kubepods-none-{}", std::process::id()),
+            bridge: "unused".into(),
+        });
+        assert_eq!(failures.len(), 1, "{failures:?}");
+        assert!(failures[0].starts_with(&format!("{}: ", odd.display())), "{failures:?}");
+        assert!(data_dir.read_dir().expect("there").next().is_none() && !log_dir.exists());
+    }
+}

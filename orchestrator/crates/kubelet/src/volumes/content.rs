@@ -1,0 +1,356 @@
+//! What a volume of ConfigMaps, Secrets or pod fields shows: its files, before any is written.
+
+use std::collections::BTreeMap;
+use std::path::{Component, Path, PathBuf};
+
+use k8s_openapi::api::core::v1::{
+    ConfigMap, ConfigMapProjection, ConfigMapVolumeSource, DownwardAPIVolumeFile, KeyToPath, Pod,
+    PodSpec, Secret, SecretProjection, SecretVolumeSource, Volume, VolumeProjection,
+};
+
+use super::atomic::{File, Payload};
+use crate::pod::env::{ConfigError, Surroundings, field_value, resource_value_of};
+use crate::pod::references::Token;
+
+/// Permissions of files whose author asks for none.
+const DEFAULT_MODE: i32 = 0o644;
+const NAME_BYTES_MAX: usize = 255;
+
+/// The files of a volume; none where its content is not written by the node.
+pub(super) fn of(
+    pod: &Pod,
+    volume: &Volume,
+    around: &Surroundings,
+) -> Result<Option<Payload>, ConfigError> {
+    let files = Files { pod, around };
+    if let Some(source) = &volume.config_map {
+        let ConfigMapVolumeSource { default_mode, items, name, optional, .. } = source.clone();
+        let source = ConfigMapProjection { items, name, optional };
+        return files.config_map(&source, default_mode).map(Some);
+    }
+    if let Some(source) = &volume.secret {
+        let SecretVolumeSource { default_mode, items, secret_name, optional, .. } = source.clone();
+        let name = secret_name.unwrap_or_default();
+        let source = SecretProjection { items, name, optional };
+        return files.secret(&source, default_mode).map(Some);
+    }
+    if let Some(source) = &volume.downward_api {
+        return files.downward(source.items.as_deref(), source.default_mode).map(Some);
+    }
+    let Some(source) = &volume.projected else { return Ok(None) };
+    let mut all = Payload::new();
+    let mut errors = Vec::new();
+    for part in source.sources.iter().flatten() {
+        match files.projection(part, source.default_mode) {
+            // A later source wins over an earlier one.
+            Ok(part) => all.extend(part),
+            Err(error) => errors.push(error.0),
+        }
+    }
+    match errors.as_slice() {
+        [] => Ok(Some(all)),
+        [one] => Err(ConfigError(one.clone())),
+        _ => Err(ConfigError(format!("[{}]", errors.join(", ")))),
+    }
+}
+
+/// Where the content comes from.
+struct Files<'a> {
+    pod: &'a Pod,
+    around: &'a Surroundings,
+}
+
+impl Files<'_> {
+    fn projection(
+        &self,
+        part: &VolumeProjection,
+        default: Option<i32>,
+    ) -> Result<Payload, ConfigError> {
+        if let Some(source) = &part.config_map {
+            return self.config_map(source, default);
+        }
+        if let Some(source) = &part.secret {
+            return self.secret(source, default);
+        }
+        if let Some(source) = &part.downward_api {
+            return self.downward(source.items.as_deref(), default);
+        }
+        if let Some(source) = &part.service_account_token {
+            let token = self.around.tokens.get(&Token::of(source)).cloned();
+            let token = token.unwrap_or_else(|| Err("the token was not fetched".to_owned()));
+            return self.credential(&source.path, token.map_err(ConfigError)?, default);
+        }
+        if let Some(source) = &part.cluster_trust_bundle {
+            let anchors = super::trust::anchors(source, &self.around.trust_bundles);
+            return self.credential(&source.path, anchors.map_err(ConfigError)?, default);
+        }
+        if let Some(held) = self
+            .around
+            .certificates
+            .iter()
+            .find(|one| Some(&one.source) == part.pod_certificate.as_ref())
+        {
+            let ((key, chain), mut files) =
+                (held.pem.clone().map_err(ConfigError)?, Payload::new());
+            for (path, text) in [
+                (&held.source.credential_bundle_path, format!("{key}{chain}")),
+                (&held.source.key_path, key),
+                (&held.source.certificate_chain_path, chain),
+            ] {
+                if let Some(path) = path.as_ref().filter(|path| !path.is_empty()) {
+                    files.extend(self.credential(path, text, default)?);
+                }
+            }
+            return Ok(files);
+        }
+        Err(ConfigError("a source of a projected volume that is not built yet".to_owned()))
+    }
+
+    /// Where the pod says who will read such a file, nobody else can.
+    fn credential(
+        &self,
+        path: &str,
+        text: String,
+        default: Option<i32>,
+    ) -> Result<Payload, ConfigError> {
+        let spec = self.pod.spec.as_ref();
+        let owner = spec.and_then(sole_user);
+        let private = owner.is_some() || spec.and_then(super::fs_group).is_some();
+        let mode = if private { 0o600 } else { mode(default)? };
+        Ok([(relative(path)?, File { data: text.into_bytes(), mode, owner })].into())
+    }
+
+    fn config_map(
+        &self,
+        source: &ConfigMapProjection,
+        default: Option<i32>,
+    ) -> Result<Payload, ConfigError> {
+        let optional = source.optional == Some(true);
+        let nothing = ConfigMap::default();
+        let map = match self.around.config_map(&source.name) {
+            Err(_) if optional => &nothing,
+            found => found?,
+        };
+        let binary = map.binary_data.iter().flatten().map(|(key, data)| (key, data.0.as_slice()));
+        let text = map.data.iter().flatten().map(|(key, text)| (key, text.as_bytes()));
+        let data: BTreeMap<&String, &[u8]> = binary.chain(text).collect();
+        let missing = |key: &str| format!("configmap references non-existent config key: {key}");
+        project(&data, source.items.as_deref(), default, optional, missing)
+    }
+
+    fn secret(
+        &self,
+        source: &SecretProjection,
+        default: Option<i32>,
+    ) -> Result<Payload, ConfigError> {
+        let optional = source.optional == Some(true);
+        let nothing = Secret::default();
+        let secret = match self.around.secret(&source.name) {
+            Err(_) if optional => &nothing,
+            found => found?,
+        };
+        let data = secret.data.iter().flatten().map(|(key, data)| (key, data.0.as_slice()));
+        let missing = |key: &str| format!("references non-existent secret key: {key}");
+        project(&data.collect(), source.items.as_deref(), default, optional, missing)
+    }
+
+    fn downward(
+        &self,
+        items: Option<&[DownwardAPIVolumeFile]>,
+        default: Option<i32>,
+    ) -> Result<Payload, ConfigError> {
+        let mut files = Payload::new();
+        for item in items.unwrap_or_default() {
+            let text = match (&item.field_ref, &item.resource_field_ref) {
+                (Some(field), _) => field_value(self.pod, field, self.around)?,
+                (None, Some(resource)) => resource_value_of(self.pod, resource, self.around)?,
+                (None, None) => String::new(),
+            };
+            let mode = mode(item.mode.or(default))?;
+            files
+                .insert(relative(&item.path)?, File { data: text.into_bytes(), mode, owner: None });
+        }
+        Ok(files)
+    }
+}
+
+/// The user that all containers are told to run as, if it is one.
+fn sole_user(spec: &PodSpec) -> Option<u32> {
+    let of_pod = spec.security_context.as_ref().and_then(|context| context.run_as_user);
+    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let own = containers.map(|container| container.security_context.as_ref()?.run_as_user);
+    let mut users = own.map(|user| user.or(of_pod));
+    let first = users.next()??;
+    users.all(|user| user == Some(first)).then(|| u32::try_from(first).ok())?
+}
+
+/// All keys as files of their names, or the chosen ones at the paths chosen for them.
+fn project(
+    data: &BTreeMap<&String, &[u8]>,
+    items: Option<&[KeyToPath]>,
+    default: Option<i32>,
+    optional: bool,
+    missing: impl Fn(&str) -> String,
+) -> Result<Payload, ConfigError> {
+    let mut files = Payload::new();
+    let Some(items) = items.filter(|items| !items.is_empty()) else {
+        for (key, data) in data {
+            let file = File { data: data.to_vec(), mode: mode(default)?, owner: None };
+            files.insert(relative(key)?, file);
+        }
+        return Ok(files);
+    };
+    for item in items {
+        match data.get(&item.key) {
+            Some(data) => {
+                let file =
+                    File { data: data.to_vec(), mode: mode(item.mode.or(default))?, owner: None };
+                files.insert(relative(&item.path)?, file);
+            }
+            None if optional => {}
+            None => return Err(ConfigError(missing(&item.key))),
+        }
+    }
+    Ok(files)
+}
+
+fn mode(bits: Option<i32>) -> Result<u32, ConfigError> {
+    let bits = bits.unwrap_or(DEFAULT_MODE);
+    u32::try_from(bits)
+        .ok()
+        .filter(|bits| *bits <= 0o777)
+        .ok_or_else(|| ConfigError(format!("{bits} is no file mode")))
+}
+
+/// A path that stays in its volume, and apart from the names that exchange it.
+fn relative(path: &str) -> Result<PathBuf, ConfigError> {
+    let error = |why: &str| Err(ConfigError(format!("invalid path: {why}: {path:?}")));
+    if path.is_empty() {
+        return error("must not be empty");
+    }
+    let mut clean = PathBuf::new();
+    for part in Path::new(path).components() {
+        match part {
+            Component::Normal(name) if name.len() > NAME_BYTES_MAX => {
+                return error("filenames must be less than or equal to 255 characters");
+            }
+            Component::Normal(name) => clean.push(name),
+            Component::CurDir => {}
+            Component::ParentDir => return error("must not contain '..'"),
+            Component::RootDir | Component::Prefix(_) => return error("must be relative path"),
+        }
+    }
+    if clean.as_os_str().is_empty() || clean.as_os_str().as_encoded_bytes().starts_with(b"..") {
+        return error("must not start with '..'");
+    }
+    Ok(clean)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+    use std::sync::Arc;
+
+    fn run(volume: Value) -> Result<Vec<String>, String> {
+        let pod: Pod = serde_json::from_value(json!({
+            "metadata": {"name": "p", "labels": {"a": "1", "b": "2"}},
+            "spec": {"containers": [{"name": "c", "resources": {"limits": {"memory": "64Mi"}}}]},
+        }))
+        .expect("a pod");
+        let map = json!({"apiVersion": "v1", "kind": "ConfigMap",
+            "data": {"text": "t"}, "binaryData": {"raw": "/wA="}});
+        let secret =
+            json!({"apiVersion": "v1", "kind": "Secret", "data": {"key": "cw==", "text": "dQ=="}});
+        let around = Surroundings {
+            config_maps: [(
+                "m".to_owned(),
+                Arc::new(serde_json::from_value(map).expect("a ConfigMap")),
+            )]
+            .into(),
+            secrets: [(
+                "s".to_owned(),
+                Arc::new(serde_json::from_value(secret).expect("a Secret")),
+            )]
+            .into(),
+            ..Surroundings::default()
+        };
+        let mut volume = volume;
+        volume["name"] = json!("v");
+        let volume: Volume = serde_json::from_value(volume).expect("a volume");
+        let files = of(&pod, &volume, &around).map_err(|error| error.0)?.expect("it has content");
+        let line = |(path, file): (&PathBuf, &File)| {
+            format!("{}={} {:o}", path.display(), file.data.escape_ascii(), file.mode)
+        };
+        Ok(files.iter().map(line).collect())
+    }
+
+    #[test]
+    fn volumes_show_what_their_sources_hold() {
+        let table: [(Value, &[&str]); 9] = [
+            (json!({"configMap": {"name": "m"}}), &[r"raw=\xff\x00 644", "text=t 644"]),
+            (
+                json!({"configMap": {"name": "m", "defaultMode": 256, "items": [
+                    {"key": "raw", "path": "x/./y"}, {"key": "text", "path": "z", "mode": 511}]}}),
+                &[r"x/y=\xff\x00 400", "z=t 777"],
+            ),
+            (
+                json!({"configMap": {"name": "m", "optional": true, "items": [
+                    {"key": "no", "path": "no"}, {"key": "text", "path": "z"}]}}),
+                &["z=t 644"],
+            ),
+            (json!({"configMap": {"name": "no", "optional": true}}), &[]),
+            (json!({"secret": {"secretName": "s"}}), &["key=s 644", "text=u 644"]),
+            (json!({"secret": {"secretName": "no", "optional": true}}), &[]),
+            (
+                json!({"downwardAPI": {"items": [
+                    {"path": "labels", "fieldRef": {"fieldPath": "metadata.labels"}},
+                    {"path": "memory", "resourceFieldRef": {
+                        "containerName": "c", "resource": "limits.memory", "divisor": "1Mi"}}]}}),
+                &[r#"labels=a=\"1\"\nb=\"2\" 644"#, "memory=64 644"],
+            ),
+            (
+                json!({"projected": {"defaultMode": 288, "sources": [
+                    {"configMap": {"name": "m", "items": [{"key": "text", "path": "text"}]}},
+                    {"secret": {"name": "s"}},
+                    {"downwardAPI": {"items": [
+                        {"path": "name", "fieldRef": {"fieldPath": "metadata.name"}}]}}]}}),
+                &["key=s 440", "name=p 440", "text=u 440"],
+            ),
+            (json!({"projected": {"sources": []}}), &[]),
+        ];
+        for (volume, expected) in table {
+            let files = run(volume.clone()).unwrap_or_else(|error| panic!("{volume}: {error}"));
+            assert_eq!(files, expected, "{volume}");
+        }
+    }
+
+    #[test]
+    fn what_is_missing_or_leaves_the_volume_is_named() {
+        let item = |path: &str| json!({"configMap": {"name": "m", "items": [{"key": "text", "path": path}]}});
+        let table = [
+            (json!({"configMap": {"name": "no"}}), "configmap \"no\" not found"),
+            (json!({"secret": {"secretName": "no"}}), "secret \"no\" not found"),
+            (
+                json!({"secret": {"secretName": "s", "items": [{"key": "no", "path": "x"}]}}),
+                "references non-existent secret key: no",
+            ),
+            (
+                json!({"configMap": {"name": "m", "items": [{"key": "no", "path": "x"}]}}),
+                "configmap references non-existent config key: no",
+            ),
+            (
+                json!({"projected": {"sources": [
+                    {"configMap": {"name": "a"}}, {"secret": {"name": "b"}}]}}),
+                "[configmap \"a\" not found, secret \"b\" not found]",
+            ),
+            (item("../x"), "invalid path: must not contain '..': \"../x\""),
+            (item("/x"), "invalid path: must be relative path: \"/x\""),
+            (item("..data"), "invalid path: must not start with '..': \"..data\""),
+            (item(""), "invalid path: must not be empty: \"\""),
+        ];
+        for (volume, expected) in table {
+            assert_eq!(run(volume.clone()), Err(expected.to_owned()), "{volume}");
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! The files that every container gets: `hosts`, `hostname`, `resolv.conf`, and its last words.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use k8s_openapi::api::core::v1::Pod;
+
+use super::dns::{self, Dns, Warning};
+use super::{VolumeError, disk, hosts};
+
+/// Where a container's last words are on the node.
+pub(crate) fn message_file(pod_dir: &Path, id: &str) -> PathBuf {
+    pod_dir.join("messages").join(id)
+}
+
+/// Makes the file for a container's last words: anybody may write to it.
+pub(crate) fn make_message_file(pod_dir: &Path, id: &str) -> Result<(), VolumeError> {
+    let file = message_file(pod_dir, id);
+    let write = || {
+        std::fs::create_dir_all(pod_dir.join("messages"))?;
+        std::fs::write(&file, "")?;
+        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o666))
+    };
+    write().map_err(disk(&file))
+}
+
+/// Writes the files that all containers of the pod share; returns what its owner should know.
+pub(crate) fn write_etc(
+    pod: &Pod,
+    pod_dir: &Path,
+    hostname: &str,
+    address: &str,
+    dns: &Dns,
+) -> Result<Vec<Warning>, VolumeError> {
+    let Some(spec) = &pod.spec else { return Ok(Vec::new()) };
+    let etc = pod_dir.join("etc");
+    std::fs::create_dir_all(&etc).map_err(disk(&etc))?;
+    let meta = &pod.metadata;
+    let namespace = meta.namespace.as_deref().unwrap_or("default");
+    let text = |field: &Option<String>| field.clone().unwrap_or_default();
+    let name = format!("{}_{namespace}({})", text(&meta.name), text(&meta.uid));
+    let (resolver, warnings) =
+        dns::resolver(spec, namespace, &name, dns, pod_network::resolv_conf::of_node());
+    let hosts = if spec.host_network == Some(true) {
+        hosts::of_node(spec, &std::fs::read_to_string("/etc/hosts").unwrap_or_default())
+    } else {
+        hosts::own(spec, namespace, hostname, address, &dns.domain)
+    };
+    let files =
+        [("hostname", format!("{hostname}\n")), ("hosts", hosts), ("resolv.conf", resolver.text())];
+    for (name, text) in files {
+        let path = etc.join(name);
+        std::fs::write(&path, text).map_err(disk(&path))?;
+    }
+    Ok(warnings)
+}

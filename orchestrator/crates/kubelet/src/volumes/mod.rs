@@ -1,0 +1,244 @@
+//! A pod's volumes and the files every container gets, laid out in the pod's directory.
+//!
+//! ```text
+//! pods/<uid>/volumes/<name>/     emptyDir; and what the node writes out: configMap, secret,
+//!                                downwardAPI and projected, mounted read-only
+//! pods/<uid>/mounts/<container>/ parts of volumes and paths of the node, made ready for a container
+//! pods/<uid>/etc/hosts …         hosts, hostname, resolv.conf
+//! pods/<uid>/messages/<id>       a container's termination message file
+//! ```
+//!
+//! Everything is made in the mount namespace of the pod's shim, where its containers get their
+//! mounts from. Volumes in memory, Secrets among them, are mounted only there: they never touch a
+//! disk, and go with the pod.
+//!
+//! Reading order: [`content`] decides what a volume shows (pure), [`atomic`] shows it, [`ownership`]
+//! gives it to the pod's group. [`mounts`] says where a container sees it; [`wanted`] reads what it
+//! asks for (pure), [`stage`] makes parts of volumes and paths of the node ready, [`image`] what images
+//! declare. [`files`] writes the rest, with the help of [`dns`] and [`hosts`] (pure).
+
+mod atomic;
+mod content;
+mod dns;
+mod files;
+mod host_path;
+mod hosts;
+mod image;
+mod inside;
+mod mounts;
+mod namespace;
+mod ownership;
+pub(super) mod persistent;
+mod stage;
+mod trust;
+mod wanted;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
+
+pub use self::dns::Dns;
+pub(super) use self::dns::Warning;
+pub(super) use self::files::{make_message_file, message_file, write_etc};
+pub(super) use self::image::{Declared, mount_image};
+pub(super) use self::mounts::{Ingredients, binds};
+pub(super) use self::stage::{mount_point, share_on_node};
+use super::pod::env::{ConfigError, Surroundings};
+use super::pod::oci::amount;
+use api::quantity::Quantity;
+use shim::Tmpfs;
+
+/// Why volumes are not ready.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum VolumeError {
+    /// One volume cannot be set up; in the words that tools look for.
+    #[error("MountVolume.SetUp failed for volume \"{volume}\" : {message}")]
+    SetUp {
+        /// Its name.
+        volume: String,
+        /// What is missing or wrong.
+        message: String,
+    },
+    /// A driver is at work.
+    #[error("waiting for a CSI driver")]
+    Pending,
+    /// The disk refused.
+    #[error("{path}: {source}")]
+    Disk {
+        /// Where.
+        path: PathBuf,
+        /// What the disk said.
+        source: io::Error,
+    },
+}
+
+fn disk(path: &Path) -> impl FnOnce(io::Error) -> VolumeError {
+    let path = path.to_owned();
+    move |source| VolumeError::Disk { path, source }
+}
+
+fn directory(pod_dir: &Path, name: &str) -> PathBuf {
+    pod_dir.join("volumes").join(name)
+}
+
+/// The memory-backed volumes, for the shim to mount. `memory` is the node's.
+pub(super) fn tmpfs(spec: &PodSpec, pod_dir: &Path, memory: i64) -> Vec<Tmpfs> {
+    let memory = memory_limit(spec).map_or(memory, |limit| limit.min(memory));
+    let group = fs_group(spec);
+    let volumes = spec.volumes.iter().flatten().filter(|volume| in_memory(volume));
+    let mount = |volume: &Volume| Tmpfs {
+        path: directory(pod_dir, &volume.name),
+        size: Some(size(volume, memory)),
+        group,
+    };
+    volumes.map(mount).collect()
+}
+
+/// What holds secrets, or may, is kept off the disk.
+fn in_memory(volume: &Volume) -> bool {
+    let medium = volume.empty_dir.as_ref().and_then(|source| source.medium.as_deref());
+    medium == Some("Memory")
+        || volume.secret.is_some()
+        || volume.projected.is_some()
+        || volume.downward_api.is_some()
+}
+
+/// The memory that all containers of the pod together may use; none where one has no limit.
+fn memory_limit(spec: &PodSpec) -> Option<i64> {
+    let limit = |container: &Container| {
+        amount(container, "limits", "memory").map(Quantity::units).filter(|limit| *limit > 0)
+    };
+    let main: Option<i64> = spec.containers.iter().map(limit).sum();
+    let init: Option<Vec<i64>> = spec.init_containers.iter().flatten().map(limit).collect();
+    // They run one after another, before the others.
+    Some(init?.into_iter().max().unwrap_or(0).max(main?)).filter(|limit| *limit > 0)
+}
+
+/// No volume in memory may take more than the pod may use, or the node has.
+fn size(volume: &Volume, memory: i64) -> i64 {
+    let limit = volume.empty_dir.as_ref().and_then(|source| source.size_limit.as_ref());
+    let limit = limit.and_then(|limit| Quantity::parse(&limit.0)).map(Quantity::units);
+    limit.filter(|limit| *limit > 0).map_or(memory, |limit| limit.min(memory))
+}
+
+fn fs_group(spec: &PodSpec) -> Option<u32> {
+    let group = spec.security_context.as_ref().and_then(|context| context.fs_group);
+    group.and_then(|group| u32::try_from(group).ok())
+}
+
+/// Makes every volume of the pod, and brings those up to date whose content the node writes. `shim`
+/// is the pod's; may be called at any time, and again. One that fails does not hold up the others.
+pub(super) fn set_up(
+    pod: &Pod,
+    pod_dir: &Path,
+    around: &Surroundings,
+    shim: i32,
+) -> Result<(), VolumeError> {
+    let volumes = || pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let of_node = volumes().filter_map(|volume| {
+        let failed = |message| VolumeError::SetUp { volume: volume.name.clone(), message };
+        Some(host_path::check(volume.host_path.as_ref()?).map_err(failed))
+    });
+    let of_node: Vec<Result<(), VolumeError>> = of_node.collect();
+    let work = || {
+        let own = volumes().filter(|volume| {
+            volume.host_path.is_none()
+                && volume.persistent_volume_claim.is_none()
+                && volume.ephemeral.is_none()
+                && volume.csi.is_none()
+        });
+        own.map(|volume| set_up_one(pod, volume, pod_dir, around)).collect::<Vec<_>>()
+    };
+    let own = namespace::within(shim, work).map_err(disk(pod_dir))?;
+    of_node.into_iter().chain(own).collect()
+}
+
+fn set_up_one(
+    pod: &Pod,
+    volume: &Volume,
+    pod_dir: &Path,
+    around: &Surroundings,
+) -> Result<(), VolumeError> {
+    let failed = |message| VolumeError::SetUp { volume: volume.name.clone(), message };
+    let path = directory(pod_dir, &volume.name);
+    let group = pod.spec.as_ref().and_then(fs_group);
+    let written = match content::of(pod, volume, around) {
+        Ok(Some(payload)) => make_directory(&path, None)
+            .and_then(|()| atomic::write(&path, &payload, group))
+            .and_then(|()| mounts::make_nested(pod, volume, &path)),
+        Ok(None) => make_directory(&path, group),
+        Err(ConfigError(message)) => return Err(failed(message)),
+    };
+    let shared = pod.spec.as_ref().is_some_and(|spec| wanted::is_shared(spec, &volume.name));
+    let written = written.and_then(|()| if shared { stage::share(&path) } else { Ok(()) });
+    written.map_err(|error| failed(error.to_string()))
+}
+
+/// Makes a directory that anybody may write to, and that belongs to the pod's group where there is
+/// one. It appears complete: what containers made of one that is there is left alone.
+fn make_directory(path: &Path, group: Option<u32>) -> io::Result<()> {
+    use std::os::unix::fs::PermissionsExt;
+    if path.exists() {
+        return Ok(());
+    }
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let fresh = path.with_file_name(format!(".{name}"));
+    std::fs::create_dir_all(&fresh)?;
+    std::fs::set_permissions(&fresh, std::fs::Permissions::from_mode(0o777))?;
+    if let Some(group) = group {
+        ownership::give(&fresh, group, ownership::Access::ReadWrite)?;
+    }
+    std::fs::rename(fresh, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn secrets_are_kept_in_memory_and_memory_is_bounded() {
+        let spec: PodSpec = serde_json::from_value(json!({
+            "containers": [], "securityContext": {"fsGroup": 7},
+            "volumes": [
+                {"name": "disk", "emptyDir": {}}, {"name": "map", "configMap": {"name": "m"}},
+                {"name": "all", "emptyDir": {"medium": "Memory"}},
+                {"name": "some", "emptyDir": {"medium": "Memory", "sizeLimit": "1Ki"}},
+                {"name": "too-much", "emptyDir": {"medium": "Memory", "sizeLimit": "1Gi"}},
+                {"name": "secret", "secret": {"secretName": "s"}},
+                {"name": "mixed", "projected": {"sources": []}}],
+        }))
+        .expect("a spec");
+        let found = tmpfs(&spec, Path::new("/pod"), 1 << 20);
+        let found: Vec<(String, Option<i64>, Option<u32>)> = found
+            .into_iter()
+            .map(|one| (one.path.to_string_lossy().into_owned(), one.size, one.group))
+            .collect();
+        let whole = Some(1 << 20);
+        let expected = [
+            ("all", whole),
+            ("some", Some(1024)),
+            ("too-much", whole),
+            ("secret", whole),
+            ("mixed", whole),
+        ];
+        let expected = expected.map(|(name, size)| (format!("/pod/volumes/{name}"), size, Some(7)));
+        assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn a_pod_has_a_memory_limit_if_all_its_containers_have_one() {
+        let limit = |main: &[&str], init: &[&str]| {
+            let container = |(nth, limit): (usize, &&str)| json!({"name": format!("c{nth}"), "resources": {"limits": {"memory": limit}}});
+            let all =
+                |limits: &[&str]| limits.iter().enumerate().map(container).collect::<Vec<_>>();
+            let spec = json!({"containers": all(main), "initContainers": all(init)});
+            memory_limit(&serde_json::from_value(spec).expect("a spec"))
+        };
+        assert_eq!(limit(&["1Ki", "1Ki"], &["1Ki"]), Some(2048));
+        assert_eq!(limit(&["1Ki"], &["3Ki", "1Ki"]), Some(3072));
+        assert_eq!(limit(&["1Ki", "0"], &[]), None);
+        assert_eq!(limit(&["1Ki"], &["0"]), None);
+    }
+}

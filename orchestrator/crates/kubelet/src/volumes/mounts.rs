@@ -1,0 +1,178 @@
+//! Where a container sees its volumes and the files every container gets.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
+
+use super::image::{self, Declared};
+use super::stage::{self, Stage};
+use super::wanted::{Wanted, absolute};
+use super::{message_file, namespace};
+use crate::pod::env::ConfigError;
+use crate::pod::oci::Bind;
+
+/// Where a container's last words go unless its spec says otherwise.
+const DEFAULT_MESSAGE_PATH: &str = "/dev/termination-log";
+
+/// What a container's mounts are made from.
+#[derive(Debug)]
+pub(crate) struct Ingredients {
+    /// The pod's spec.
+    pub(crate) spec: PodSpec,
+    /// The container's.
+    pub(crate) container: Container,
+    /// The container's variables.
+    pub(crate) environment: Vec<(String, String)>,
+    /// What its image declares.
+    pub(crate) declared: Declared,
+    /// The pod's directory.
+    pub(crate) pod_dir: PathBuf,
+    /// The container's name in it.
+    pub(crate) id: String,
+    /// The process of the pod's shim.
+    pub(crate) shim: i32,
+}
+
+/// What of the node a container sees: its volumes and the pod's own files.
+pub(crate) fn binds(with: &Ingredients) -> Result<Vec<Bind>, ConfigError> {
+    let (container, pod_dir) = (&with.container, with.pod_dir.as_path());
+    let mut binds = own_files(container, pod_dir, &with.id);
+    let mut wanted = Vec::new();
+    for (nth, mount) in container.volume_mounts.iter().flatten().enumerate() {
+        let one = Wanted::new(&with.spec, container, mount, nth, &with.environment, pod_dir)?;
+        // A mount of the pod's own wins over the files everybody gets.
+        binds.retain(|bind| bind.target != one.bind.target);
+        wanted.push(one);
+    }
+    let failed = |error: io::Error| ConfigError(error.to_string());
+    if wanted.iter().any(|one| one.staged.is_some()) {
+        make_ready(&mut wanted, with)?;
+    }
+    binds.extend(wanted.into_iter().map(|one| one.bind));
+    let bundle = pod_dir.join("containers").join(&with.id);
+    binds.extend(image::make(&with.declared, &bundle, &binds).map_err(failed)?);
+    Ok(binds)
+}
+
+/// The files that every container gets.
+fn own_files(container: &Container, pod_dir: &Path, id: &str) -> Vec<Bind> {
+    let security = container.security_context.as_ref();
+    let read_only = security.and_then(|context| context.read_only_root_filesystem) == Some(true);
+    let file = |name: &str| Bind {
+        source: pod_dir.join("etc").join(name),
+        target: format!("/etc/{name}"),
+        // Only the hosts file may be changed in any container.
+        read_only: read_only && name != "hosts",
+        ..Bind::default()
+    };
+    let mut binds: Vec<Bind> = ["hosts", "hostname", "resolv.conf"].map(file).into();
+    let message = container.termination_message_path.as_deref().filter(|path| !path.is_empty());
+    binds.push(Bind {
+        source: message_file(pod_dir, id),
+        target: message.unwrap_or(DEFAULT_MESSAGE_PATH).to_owned(),
+        ..Bind::default()
+    });
+    binds
+}
+
+/// Makes ready what cannot be mounted as it is. Paths of the node are opened where the node sees
+/// them, everything else where the pod does.
+fn make_ready(wanted: &mut [Wanted], with: &Ingredients) -> Result<(), ConfigError> {
+    let name = &with.container.name;
+    let open = |one: &Wanted, of_node: bool| {
+        let staged = one.staged.as_ref().filter(|staged| staged.of_node == of_node);
+        staged.map(|staged| stage::open(&one.bind.source, staged, name)).transpose()
+    };
+    let of_node: Vec<Option<OwnedFd>> =
+        wanted.iter().map(|one| open(one, true)).collect::<Result<_, _>>()?;
+    let ready = || {
+        let stage = Stage::new(&with.pod_dir, name)?;
+        for (one, tree) in wanted.iter_mut().zip(of_node) {
+            let tree = tree.map_or_else(|| open(one, false), |tree| Ok(Some(tree)))?;
+            if let (Some(tree), Some(staged)) = (tree, &one.staged) {
+                one.bind.source = stage.show(staged, &tree)?;
+            }
+        }
+        Ok(())
+    };
+    namespace::within(with.shim, ready).map_err(|error| ConfigError(error.to_string()))?
+}
+
+/// Makes the directories of a read-only volume on which others are mounted.
+pub(super) fn make_nested(pod: &Pod, volume: &Volume, path: &Path) -> io::Result<()> {
+    let nested = pod.spec.iter().flat_map(|spec| nested(spec, &volume.name));
+    // What the volume shows there itself is a mount point too.
+    let missing = nested.map(|nested| path.join(nested)).filter(|point| !point.exists());
+    missing.into_iter().try_for_each(std::fs::create_dir_all)
+}
+
+/// Paths in a volume on which some container mounts another, but none below another of them.
+fn nested(spec: &PodSpec, volume: &str) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
+        let mounts = || container.volume_mounts.iter().flatten();
+        let mut targets: Vec<PathBuf> =
+            mounts().map(|mount| absolute(&mount.mount_path).into()).collect();
+        targets.sort();
+        for mount in mounts().filter(|mount| mount.name == volume) {
+            let own = PathBuf::from(absolute(&mount.mount_path));
+            let mut last: Option<&PathBuf> = None;
+            for target in targets.iter().filter(|target| **target != own) {
+                let Ok(inside) = target.strip_prefix(&own) else { continue };
+                if last.is_none_or(|last| !target.starts_with(last)) {
+                    last = Some(target);
+                    found.push(inside.to_owned());
+                }
+            }
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn every_container_gets_its_own_files() {
+        let files = |container: serde_json::Value| {
+            let container = serde_json::from_value(container).expect("a container");
+            let line = |bind: Bind| {
+                let access = if bind.read_only { "ro" } else { "rw" };
+                format!("{} {} {access}", bind.source.display(), bind.target)
+            };
+            let files = own_files(&container, Path::new("/pod"), "c-0");
+            files.into_iter().map(line).collect::<Vec<_>>()
+        };
+        let plain = [
+            "/pod/etc/hosts /etc/hosts rw",
+            "/pod/etc/hostname /etc/hostname rw",
+            "/pod/etc/resolv.conf /etc/resolv.conf rw",
+            "/pod/messages/c-0 /dev/termination-log rw",
+        ];
+        assert_eq!(files(json!({"name": "c"})), plain);
+        let locked = json!({"name": "c", "terminationMessagePath": "/end",
+                            "securityContext": {"readOnlyRootFilesystem": true}});
+        let expected = [
+            "/pod/etc/hosts /etc/hosts rw",
+            "/pod/etc/hostname /etc/hostname ro",
+            "/pod/etc/resolv.conf /etc/resolv.conf ro",
+            "/pod/messages/c-0 /end rw",
+        ];
+        assert_eq!(files(locked), expected);
+    }
+
+    #[test]
+    fn mount_points_in_a_volume_are_found() {
+        let mounts = ["/dir", "/dir/nested", "/dir/nested-vol", "/dir/nested/double", "/direct"];
+        let mounts = mounts
+            .map(|path| json!({"name": if path == "/dir" { "m" } else { "a" }, "mountPath": path}));
+        let spec = json!({"containers": [{"name": "c", "volumeMounts": mounts}]});
+        let spec: PodSpec = serde_json::from_value(spec).expect("a spec");
+        assert_eq!(nested(&spec, "m"), ["nested", "nested-vol"].map(PathBuf::from));
+        assert_eq!(nested(&spec, "a"), ["double"].map(PathBuf::from));
+    }
+}

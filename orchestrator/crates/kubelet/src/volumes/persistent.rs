@@ -1,0 +1,147 @@
+//! The volumes behind a pod's claims, and its inline CSI volumes. Each is a path of the node (`local`,
+//! `hostPath`) or is published at one, so it is replaced by a hostPath volume before a container's
+//! mounts are made.
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{
+    HostPathVolumeSource, PersistentVolume, PersistentVolumeSpec, PodSpec,
+};
+
+use super::ownership::{self, Access};
+use super::{VolumeError, directory, fs_group, host_path};
+use crate::Shared;
+use crate::csi::Mount;
+use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
+use api::validate::error::text;
+use api::{Key, Object};
+use client::view::{self, ClaimUse, CsiVolume, Meta, PersistentVolumeClaim};
+use registry::Registry;
+
+/// A volume of the pod, and the path that stands behind its claim.
+pub(crate) struct Claimed {
+    name: String,
+    source: HostPathVolumeSource,
+    /// `fsGroup` applies to it.
+    managed: bool,
+}
+
+/// Follows the pod's claims to their volumes, and asks drivers for theirs, all at once.
+pub(crate) async fn resolve(
+    shared: &Shared,
+    pod: &Arc<Object>,
+) -> Result<Vec<Claimed>, VolumeError> {
+    let view: view::Pod = pod.typed().unwrap_or_default();
+    let mut all = Vec::new();
+    for volume in pod.items("/spec/volumes") {
+        let name = text(volume, "name");
+        let failed = |message| VolumeError::SetUp { volume: name.to_owned(), message };
+        let publish = |id, persistent, spec: serde_json::Value| {
+            let read_only = spec["csi"]["readOnly"] == true
+                || volume["persistentVolumeClaim"]["readOnly"] == true;
+            let mount = Mount { pod: Arc::clone(pod), persistent, spec, read_only };
+            let done =
+                shared.csi.mount(id, name, mount).ok_or(VolumeError::Pending)?.map_err(failed)?;
+            Ok((existing(done.path.to_string_lossy().into_owned()), done.chown))
+        };
+        let found = if let Some(used) = view.claims.iter().find(|used| used.volume == name) {
+            let (persistent, spec) = find(shared.registry(), &view.meta, used)
+                .await
+                .map_err(|why| failed(why.to_string()))?;
+            match spec.csi.clone() {
+                Some(csi) => publish(
+                    CsiVolume { driver: csi.driver, volume_handle: csi.volume_handle },
+                    Some(persistent),
+                    serde_json::json!(spec),
+                ),
+                None => of_node(spec).map_err(|why| failed(format!("PV {persistent}: {why}"))),
+            }
+        } else if let Some(source) = volume.get("csi") {
+            publish(
+                CsiVolume::inline(text(source, "driver"), pod.uid(), name),
+                None,
+                volume.clone(),
+            )
+        } else {
+            continue;
+        };
+        all.push(found.map(|(source, managed)| Claimed { name: name.to_owned(), source, managed }));
+    }
+    all.into_iter().collect()
+}
+
+/// The name and the spec of the volume that a claim is bound to.
+async fn find(
+    registry: &Registry,
+    pod: &Meta,
+    used: &ClaimUse,
+) -> anyhow::Result<(String, PersistentVolumeSpec)> {
+    let key = Key::namespaced(&pod.namespace, &used.name);
+    let claim: PersistentVolumeClaim =
+        registry.get(&PERSISTENT_VOLUME_CLAIM, &key).await?.typed()?;
+    used.check_owner(pod, &claim.meta).map_err(anyhow::Error::msg)?;
+    let name = &claim.spec.volume_name;
+    anyhow::ensure!(!name.is_empty(), "error processing PVC {key}: PVC is not bound");
+    let volume: PersistentVolume =
+        registry.get(&PERSISTENT_VOLUME, &Key::cluster(name)).await?.typed()?;
+    let spec = volume.spec.unwrap_or_default();
+    let owner = spec.claim_ref.clone().and_then(|claim| claim.uid);
+    anyhow::ensure!(owner == Some(claim.meta.uid), "PV {name} is not bound to PVC {key}");
+    anyhow::ensure!(
+        claim.spec.volume_mode != "Block",
+        "PV {name}: block volumes are not supported"
+    );
+    Ok((name.clone(), spec))
+}
+
+fn of_node(spec: PersistentVolumeSpec) -> Result<(HostPathVolumeSource, bool), &'static str> {
+    match (spec.local, spec.host_path) {
+        _ if spec.mount_options.is_some_and(|all| !all.is_empty()) => {
+            Err("mountOptions are not supported")
+        }
+        (Some(local), _) => Ok((existing(local.path), true)),
+        (_, Some(source)) => Ok((source, false)),
+        _ => Err("only csi, local and hostPath volumes are supported"),
+    }
+}
+
+fn existing(path: String) -> HostPathVolumeSource {
+    HostPathVolumeSource { path, type_: Some("Directory".into()) }
+}
+
+/// Makes the paths ready, and gives the spec with them in the place of its claims.
+pub(crate) fn substitute(
+    mut spec: PodSpec,
+    all: Vec<Claimed>,
+    pod_dir: &Path,
+) -> Result<PodSpec, VolumeError> {
+    for Claimed { name, source, managed } in all {
+        let failed = |message| VolumeError::SetUp { volume: name.clone(), message };
+        host_path::check(&source).map_err(failed)?;
+        let Some(volume) = spec.volumes.iter_mut().flatten().find(|one| one.name == name) else {
+            continue;
+        };
+        volume.host_path = Some(source.clone());
+        if managed && !super::wanted::is_read_only(volume) {
+            let done = directory(pod_dir, &name);
+            apply_fs_group(&spec, Path::new(&source.path), &done)
+                .map_err(|why| failed(why.to_string()))?;
+        }
+    }
+    Ok(spec)
+}
+
+/// Once for each pod, which `done` records: what its containers make of the modes afterwards stays.
+fn apply_fs_group(spec: &PodSpec, path: &Path, done: &Path) -> io::Result<()> {
+    let Some(group) = fs_group(spec).filter(|_| !done.exists()) else { return Ok(()) };
+    let policy =
+        spec.security_context.as_ref().and_then(|one| one.fs_group_change_policy.as_deref());
+    let root = path.metadata()?;
+    if policy != Some("OnRootMismatch") || root.gid() != group || root.mode() & 0o2770 != 0o2770 {
+        ownership::give(&path.canonicalize()?, group, Access::ReadWrite)?;
+    }
+    std::fs::create_dir_all(done)
+}

@@ -1,0 +1,237 @@
+//! Mounts made ready for one container: parts of volumes, paths of the node, and shared volumes.
+//!
+//! ```text
+//! pods/<uid>/mounts/<container>/        bound to itself, unbindable
+//! pods/<uid>/mounts/<container>/<nth>   what the container's nth volumeMount shows
+//! ```
+//!
+//! They exist in the pod's mount namespace only. Their root cannot be bound, so that a container
+//! that mounts all of the node does not get them a second time; and to take it away takes all of a
+//! former attempt's along.
+
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use libcontainer::syscall::linux::{MOVE_MOUNT_F_EMPTY_PATH, MOVE_MOUNT_T_EMPTY_PATH};
+use libcontainer::syscall::syscall::create_syscall;
+use nix::errno::Errno;
+use nix::libc;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+
+use super::inside::{at, is_directory, make_inside, open_inside};
+use super::wanted::{Propagation, Staged};
+use crate::pod::env::ConfigError;
+
+/// Copies the mount that shows the wanted part of a volume, or of a path of the node, and makes the
+/// part where it is missing. The copy is attached nowhere yet.
+pub(super) fn open(
+    volume: &Path,
+    wanted: &Staged,
+    container: &str,
+) -> Result<OwnedFd, ConfigError> {
+    let whole = wanted.part.as_os_str().is_empty();
+    if wanted.of_node && wanted.propagation != Propagation::Private {
+        check_propagation(volume, wanted.propagation)?;
+    }
+    if whole && !volume.exists() {
+        // A path of the node of which nothing is expected.
+        std::fs::create_dir_all(volume).map_err(|error| {
+            ConfigError(format!("failed to mkdir \"{}\": {error}", volume.display()))
+        })?;
+    } else if !at(volume, &wanted.part).exists() {
+        let made = make_inside(volume, &wanted.part);
+        made.map_err(failed("create subPath directory", wanted, container))?;
+    }
+    let copy = open_inside(volume, &wanted.part).and_then(|file| copy(&file, whole));
+    copy.map_err(failed("prepare subPath", wanted, container))
+}
+
+/// What exactly is wrong may tell about the node: that is for its log, not for the pod's owner.
+fn failed(
+    what: &'static str,
+    wanted: &Staged,
+    container: &str,
+) -> impl FnOnce(io::Error) -> ConfigError {
+    move |error| {
+        let mount = &wanted.name;
+        logging::warn!(container, mount, %error, "failed to {what}");
+        ConfigError(format!(
+            "failed to {what} for volumeMount \"{mount}\" of container \"{container}\""
+        ))
+    }
+}
+
+/// The mount of an open file, beginning there; with those below it if `whole`.
+fn copy(file: &OwnedFd, whole: bool) -> io::Result<OwnedFd> {
+    let below = if whole { libc::AT_RECURSIVE } else { 0 };
+    let flags = (libc::AT_EMPTY_PATH | below).cast_unsigned()
+        | libc::OPEN_TREE_CLONE
+        | libc::OPEN_TREE_CLOEXEC;
+    create_syscall().open_tree(file.as_raw_fd(), None, flags).map_err(io::Error::other)
+}
+
+fn check_propagation(path: &Path, wanted: Propagation) -> Result<(), ConfigError> {
+    let mounts = std::fs::read_to_string("/proc/thread-self/mountinfo");
+    let mounts = mounts.map_err(|error| ConfigError(error.to_string()))?;
+    let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let (point, peers) = mount_of(&mounts, &real);
+    let (expected, fits) = match wanted {
+        Propagation::Bidirectional => ("shared", peers == Peers::Shared),
+        _ => ("shared or slave", peers != Peers::None),
+    };
+    if fits {
+        return Ok(());
+    }
+    Err(ConfigError(format!(
+        "path \"{}\" is mounted on \"{point}\" but it is not a {expected} mount",
+        path.display()
+    )))
+}
+
+/// With whom a mount exchanges later ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Peers {
+    /// With nobody.
+    None,
+    /// It only receives.
+    Master,
+    /// It also sends.
+    Shared,
+}
+
+/// The mount that holds `path`, by the text of a `mountinfo`: where it is, and its peers.
+fn mount_of<'a>(mounts: &'a str, path: &Path) -> (&'a str, Peers) {
+    let mut found = ("/", Peers::None);
+    for line in mounts.lines() {
+        let fields = || line.split(' ');
+        let point = fields().nth(4).unwrap_or("/");
+        // A later mount on the same point hides the earlier one.
+        if !path.starts_with(mount_point(line)) || point.len() < found.0.len() {
+            continue;
+        }
+        let mut options = fields().skip(6).take_while(|field| *field != "-");
+        let is = |kind: &str| options.clone().any(|option| option.starts_with(kind));
+        let peers = if is("shared:") {
+            Peers::Shared
+        } else if options.any(|option| option.starts_with("master:")) {
+            Peers::Master
+        } else {
+            Peers::None
+        };
+        found = (point, peers);
+    }
+    found
+}
+
+/// Lets containers of a pod share what they mount in a volume: its directory becomes a mount that
+/// has peers. Runs in the pod's mount namespace.
+pub(super) fn share(volume: &Path) -> io::Result<()> {
+    let mounts = std::fs::read_to_string("/proc/thread-self/mountinfo")?;
+    let (point, peers) = mount_of(&mounts, volume);
+    let own = Path::new(point) == volume;
+    if own && peers == Peers::Shared {
+        return Ok(());
+    }
+    if !own {
+        bind(volume)?;
+    }
+    Ok(change(volume, MsFlags::MS_SHARED)?)
+}
+
+/// Sees to it that a directory of the node lies on a shared mount.
+pub(crate) fn share_on_node(directory: &Path) -> io::Result<()> {
+    check_propagation(directory, Propagation::Bidirectional).or_else(|_| share(directory))
+}
+
+/// The mount point in a line of a `mountinfo`.
+pub(crate) fn mount_point(line: &str) -> PathBuf {
+    let escapes = [(r"\040", " "), (r"\011", "\t"), (r"\012", "\n"), (r"\134", r"\")];
+    let point = line.split(' ').nth(4).unwrap_or("/").to_owned();
+    escapes.iter().fold(point, |point, (escape, plain)| point.replace(escape, plain)).into()
+}
+
+/// Where one container's mounts are made ready. Lives in the pod's mount namespace.
+pub(super) struct Stage(PathBuf);
+
+impl Stage {
+    /// An empty stage. What was made ready for the container's last attempt goes.
+    pub(super) fn new(pod_dir: &Path, container: &str) -> Result<Self, ConfigError> {
+        let directory = pod_dir.join("mounts").join(container);
+        let make = || {
+            std::fs::create_dir_all(&directory)?;
+            match umount2(&directory, MntFlags::MNT_DETACH) {
+                // There was none.
+                Ok(()) | Err(Errno::EINVAL) => {}
+                Err(error) => return Err(error.into()),
+            }
+            bind(&directory)?;
+            Ok(change(&directory, MsFlags::MS_UNBINDABLE)?)
+        };
+        let made: io::Result<()> = make();
+        made.map_err(|error| ConfigError(format!("{}: {error}", directory.display())))?;
+        Ok(Self(directory))
+    }
+
+    /// Attaches a copied mount; returns where.
+    pub(super) fn show(&self, wanted: &Staged, tree: &OwnedFd) -> Result<PathBuf, ConfigError> {
+        let target = self.0.join(wanted.nth.to_string());
+        let shown = attach(tree, &target).and_then(|()| {
+            let peers = match wanted.propagation {
+                Propagation::Private => MsFlags::MS_PRIVATE,
+                Propagation::HostToContainer => MsFlags::MS_SLAVE,
+                Propagation::Bidirectional => return Ok(()),
+            };
+            Ok(change(&target, peers | MsFlags::MS_REC)?)
+        });
+        shown.map_err(|error| ConfigError(format!("{}: {error}", target.display())))?;
+        Ok(target)
+    }
+}
+
+fn attach(tree: &OwnedFd, target: &Path) -> io::Result<()> {
+    // One of the two kinds is left from the last attempt. Neither call removes a mount, or anything
+    // that is not empty.
+    let _ = std::fs::remove_dir(target);
+    if is_directory(tree)? {
+        let _ = std::fs::remove_file(target);
+        std::fs::create_dir(target)?;
+    } else {
+        std::fs::write(target, "")?;
+    }
+    let point = nix::fcntl::open(target, nix::fcntl::OFlag::O_PATH, nix::sys::stat::Mode::empty())?;
+    let flags = MOVE_MOUNT_F_EMPTY_PATH | MOVE_MOUNT_T_EMPTY_PATH;
+    let moved = create_syscall().move_mount(tree.as_fd(), None, point.as_fd(), None, flags);
+    moved.map_err(io::Error::other)
+}
+
+/// Binds a directory to itself, so that it is a mount of its own.
+fn bind(directory: &Path) -> nix::Result<()> {
+    mount(Some(directory), directory, None::<&str>, MsFlags::MS_BIND, None::<&str>)
+}
+
+/// Changes with whom a mount exchanges later ones.
+fn change(target: &Path, peers: MsFlags) -> nix::Result<()> {
+    mount(None::<&str>, target, None::<&str>, peers, None::<&str>)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_mount_of_a_path_is_the_last_and_deepest_above_it() {
+        let mounts = "29 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw\n\
+                      30 29 0:5 / /srv rw shared:2 - tmpfs tmpfs rw\n\
+                      31 29 0:6 / /srv rw - tmpfs shared:x rw\n\
+                      32 31 0:7 / /srv/slave rw master:1 - tmpfs tmpfs rw\n";
+        for (path, expected) in [
+            ("/etc", ("/", Peers::Shared)),
+            ("/srv/x", ("/srv", Peers::None)),
+            ("/srvx", ("/", Peers::Shared)),
+            ("/srv/slave", ("/srv/slave", Peers::Master)),
+        ] {
+            assert_eq!(mount_of(mounts, Path::new(path)), expected, "{path}");
+        }
+    }
+}

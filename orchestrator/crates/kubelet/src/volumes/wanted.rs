@@ -1,0 +1,263 @@
+//! One `volumeMount`, from its text to what has to be mounted.
+
+use std::collections::BTreeSet;
+use std::path::{Component, Path, PathBuf};
+
+use k8s_openapi::api::core::v1::{Container, PodSpec, Volume, VolumeMount};
+
+use super::directory;
+use crate::pod::env::{ConfigError, expand, find};
+use crate::pod::oci::Bind;
+
+/// What of later mounts below a path is seen on the other side.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Propagation {
+    /// Nothing.
+    Private,
+    /// The container sees what is mounted outside.
+    HostToContainer,
+    /// Outside is seen what the container mounts, too.
+    Bidirectional,
+}
+
+impl Propagation {
+    fn of(mount: &VolumeMount) -> Self {
+        match mount.mount_propagation.as_deref() {
+            Some("HostToContainer") => Self::HostToContainer,
+            Some("Bidirectional") => Self::Bidirectional,
+            _ => Self::Private,
+        }
+    }
+}
+
+/// What a `volumeMount` asks for.
+#[derive(Debug)]
+pub(super) struct Wanted {
+    /// The mount, as far as it is known.
+    pub(super) bind: Bind,
+    /// What has to be made ready first, where the volume cannot be mounted as it is.
+    pub(super) staged: Option<Staged>,
+}
+
+/// A mount that has to be made ready.
+#[derive(Debug)]
+pub(super) struct Staged {
+    /// Which of the container's mounts this is.
+    pub(super) nth: usize,
+    /// The volume's name.
+    pub(super) name: String,
+    /// The part of the volume that is mounted; empty for all of it.
+    pub(super) part: PathBuf,
+    /// Who sees later mounts below it.
+    pub(super) propagation: Propagation,
+    /// It is a path of the node, and not of the pod.
+    pub(super) of_node: bool,
+}
+
+impl Wanted {
+    /// Reads the `nth` mount of a container.
+    pub(super) fn new(
+        spec: &PodSpec,
+        container: &Container,
+        mount: &VolumeMount,
+        nth: usize,
+        environment: &[(String, String)],
+        pod_dir: &Path,
+    ) -> Result<Self, ConfigError> {
+        let mut volumes = spec.volumes.iter().flatten();
+        let volume = volumes.find(|volume| volume.name == mount.name).ok_or_else(|| {
+            ConfigError(format!(
+                "cannot find volume \"{}\" to mount into container \"{}\"",
+                mount.name, container.name
+            ))
+        })?;
+        let part = part(mount, environment)?;
+        let propagation = Propagation::of(mount);
+        let source = match &volume.host_path {
+            Some(path) => path.path.clone().into(),
+            None => directory(pod_dir, &volume.name),
+        };
+        let bind = Bind {
+            source,
+            target: absolute(&mount.mount_path),
+            read_only: mount.read_only == Some(true) || is_read_only(volume),
+            recursive_read_only: recursive_read_only(mount)?,
+            shared: propagation == Propagation::Bidirectional,
+        };
+        let of_node = volume.host_path.is_some();
+        let staged = Staged { nth, name: mount.name.clone(), part, propagation, of_node };
+        let whole = staged.part.as_os_str().is_empty();
+        let needed = of_node || !whole || is_shared(spec, &volume.name);
+        Ok(Self { bind, staged: needed.then_some(staged) })
+    }
+}
+
+/// What the node writes out is read-only whatever a mount says, and so is a claim that says so.
+pub(super) fn is_read_only(volume: &Volume) -> bool {
+    (volume.empty_dir.is_none() && volume.host_path.is_none())
+        || volume.csi.as_ref().is_some_and(|source| source.read_only == Some(true))
+        || volume
+            .persistent_volume_claim
+            .as_ref()
+            .is_some_and(|claim| claim.read_only == Some(true))
+}
+
+/// Whether some container shares with others what is mounted in a volume.
+pub(super) fn is_shared(spec: &PodSpec, volume: &str) -> bool {
+    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let mut mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten());
+    mounts.any(|mount| mount.name == volume && Propagation::of(mount) != Propagation::Private)
+}
+
+/// The part of its volume that a mount asks for; empty for all of it.
+fn part(mount: &VolumeMount, environment: &[(String, String)]) -> Result<PathBuf, ConfigError> {
+    let mut missing = BTreeSet::new();
+    let text = match mount.sub_path_expr.as_deref().filter(|text| !text.is_empty()) {
+        Some(text) => expand(text, |name| {
+            let value = find(environment, name).filter(|value| !value.is_empty());
+            if value.is_none() {
+                missing.insert(name.to_owned());
+            }
+            value
+        }),
+        None => mount.sub_path.clone().unwrap_or_default(),
+    };
+    if !missing.is_empty() {
+        let names: Vec<String> = missing.into_iter().collect();
+        return Err(ConfigError(format!("missing value for {}", names.join(", "))));
+    }
+    let path = PathBuf::from(&text);
+    if path.is_absolute() {
+        return Err(ConfigError(format!("error SubPath `{text}` must not be an absolute path")));
+    }
+    if path.components().any(|part| part == Component::ParentDir) {
+        let message = format!("unable to provision SubPath `{text}`: must not contain '..'");
+        return Err(ConfigError(message));
+    }
+    Ok(path)
+}
+
+fn recursive_read_only(mount: &VolumeMount) -> Result<bool, ConfigError> {
+    let mode = mount.recursive_read_only.as_deref().unwrap_or("Disabled");
+    let wrong = |why: &str| {
+        let name = &mount.name;
+        Err(ConfigError(format!("volume \"{name}\" requested recursive read-only mode, but {why}")))
+    };
+    match mount.mount_propagation.as_deref() {
+        _ if mode == "Disabled" => Ok(false),
+        _ if mount.read_only != Some(true) => wrong("it is not read-only"),
+        None | Some("None") => Ok(true),
+        Some(other) => wrong(&format!("it is not compatible with propagation \"{other}\"")),
+    }
+}
+
+/// A mount path without what means nothing in it: doubled and trailing slashes, `.`.
+pub(super) fn absolute(path: &str) -> String {
+    let parts = Path::new(path).components();
+    let clean: PathBuf = parts.filter(|part| matches!(part, Component::Normal(_))).collect();
+    format!("/{}", clean.display())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn run(mounts: Value) -> Result<Vec<Wanted>, ConfigError> {
+        let spec: PodSpec = serde_json::from_value(json!({
+            "containers": [{"name": "c", "volumeMounts": mounts}],
+            "volumes": [
+                {"name": "a", "emptyDir": {}}, {"name": "m", "configMap": {"name": "m"}},
+                {"name": "s", "emptyDir": {}}, {"name": "h", "hostPath": {"path": "/srv"}}],
+        }))
+        .expect("a spec");
+        let (container, pod) = (&spec.containers[0], Path::new("/pod"));
+        let mounts = container.volume_mounts.iter().flatten().enumerate();
+        mounts.map(|(nth, mount)| Wanted::new(&spec, container, mount, nth, &[], pod)).collect()
+    }
+
+    #[test]
+    fn mounts_say_what_is_shown_where_and_to_whom() {
+        let wanted = run(json!([
+            {"name": "a", "mountPath": "/data/"}, {"name": "a", "mountPath": "ro", "readOnly": true},
+            {"name": "a", "mountPath": "/all", "readOnly": true, "recursiveReadOnly": "Enabled"},
+            {"name": "a", "mountPath": "/part", "subPath": "x"}, {"name": "m", "mountPath": "/m"},
+            {"name": "h", "mountPath": "/h", "mountPropagation": "HostToContainer"},
+            {"name": "s", "mountPath": "/s", "mountPropagation": "Bidirectional"},
+            {"name": "s", "mountPath": "/s2"}]));
+        let line = |Wanted { bind, staged }: &Wanted| {
+            let access = match (bind.read_only, bind.recursive_read_only) {
+                (false, _) => "rw",
+                (true, false) => "ro",
+                (true, true) => "rro",
+            };
+            let staged = staged.as_ref().map_or_else(String::new, |staged| {
+                let place = if staged.of_node { "node" } else { "pod" };
+                format!(" {place} {:?} {:?}", staged.propagation, staged.part)
+            });
+            format!("{} {} {access}{staged}", bind.source.display(), bind.target)
+        };
+        assert_eq!(
+            wanted.expect("all there").iter().map(line).collect::<Vec<_>>(),
+            [
+                "/pod/volumes/a /data rw",
+                "/pod/volumes/a /ro ro",
+                "/pod/volumes/a /all rro",
+                "/pod/volumes/a /part rw pod Private \"x\"",
+                "/pod/volumes/m /m ro",
+                "/srv /h rw node HostToContainer \"\"",
+                "/pod/volumes/s /s rw pod Bidirectional \"\"",
+                "/pod/volumes/s /s2 rw pod Private \"\"",
+            ]
+        );
+    }
+
+    #[test]
+    fn parts_of_volumes_are_named_by_their_mounts() {
+        let named = |mount: Value| {
+            let mut mount = mount;
+            mount["name"] = json!("a");
+            mount["mountPath"] = json!("/x");
+            let environment =
+                [("POD".to_owned(), "p".to_owned()), ("NO".to_owned(), String::new())];
+            let mount = serde_json::from_value(mount).expect("a mount");
+            part(&mount, &environment).map_err(|error| error.0)
+        };
+        for (mount, expected) in [
+            (json!({}), Ok("")),
+            (json!({"subPath": "a/b"}), Ok("a/b")),
+            (json!({"subPathExpr": "$(POD)/$$(POD)"}), Ok("p/$(POD)")),
+            (json!({"subPathExpr": "$(X)$(NO)$(X)"}), Err("missing value for NO, X")),
+            (json!({"subPath": "/a"}), Err("error SubPath `/a` must not be an absolute path")),
+            (
+                json!({"subPath": "a/../b"}),
+                Err("unable to provision SubPath `a/../b`: must not contain '..'"),
+            ),
+        ] {
+            let expected = expected.map(PathBuf::from).map_err(str::to_owned);
+            assert_eq!(named(mount.clone()), expected, "{mount}");
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_mounted_is_named() {
+        for (mount, expected) in [
+            (json!({"name": "no"}), "cannot find volume \"no\" to mount into container \"c\""),
+            (
+                json!({"name": "a", "recursiveReadOnly": "Enabled"}),
+                "volume \"a\" requested recursive read-only mode, but it is not read-only",
+            ),
+            (
+                json!({"name": "a", "readOnly": true, "recursiveReadOnly": "IfPossible",
+                       "mountPropagation": "HostToContainer"}),
+                "volume \"a\" requested recursive read-only mode, but it is not compatible with \
+                 propagation \"HostToContainer\"",
+            ),
+        ] {
+            let mut mount = mount;
+            mount["mountPath"] = json!("/x");
+            let error = run(json!([mount])).expect_err("is wrong");
+            assert_eq!(error, ConfigError(expected.into()));
+        }
+    }
+}

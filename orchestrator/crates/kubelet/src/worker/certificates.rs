@@ -1,0 +1,179 @@
+//! The certificates in a pod's volumes: a key made here, a PodCertificateRequest, a signer's answer.
+
+use k8s_openapi::api::core::v1::PodCertificateProjection;
+use rcgen::{CertificateParams, DistinguishedName, KeyPair};
+use serde_json::json;
+use tokio::sync::watch;
+
+use super::{Worker, now_ms};
+use crate::pod::references::{Credential, projections};
+use api::kinds::certificates::pod_request::{decision, second};
+use api::kinds::{NODE, POD_CERTIFICATE_REQUEST as REQUEST, SERVICE_ACCOUNT};
+use api::validate::error::text;
+use api::x509::{self, CERTIFICATE};
+use api::{Key, Object, bytes};
+use client::Error;
+
+/// Pause after a request could not be made or read, and between two certificates.
+const RETRY_MS: i64 = 10_000;
+
+/// The certificates of one pod.
+#[derive(Default)]
+pub(super) struct Certificates {
+    all: Vec<(Credential, State)>,
+    /// Changes with the requests, while one is open.
+    pub(super) answers: Option<watch::Receiver<i64>>,
+}
+
+enum State {
+    /// The next request is due at this time.
+    Due(i64),
+    Requested {
+        request: Key,
+        private_key: String,
+    },
+    Refused,
+}
+
+impl Worker {
+    /// Asks for what is missing or due. A certificate serves until the next one is issued.
+    pub(super) async fn renew_certificates(&mut self) -> Vec<Credential> {
+        let mut all = std::mem::take(&mut self.certificates).all;
+        let parts = self.pod.spec.iter().flat_map(projections);
+        for source in parts.filter_map(|part| part.pod_certificate.clone()).skip(all.len()) {
+            all.push((
+                Credential { source, pem: Err("credential bundle is not issued yet".into()) },
+                State::Due(0),
+            ));
+        }
+        for (credential, state) in &mut all {
+            // Before the request is read, so that no answer is missed.
+            let answers = self.shared.config.context.caches.any(&REQUEST).revisions();
+            let due = match (Box::pin(self.advance_certificate(credential, state)).await, &*state) {
+                (Err(error), _) => {
+                    if let Err(why) = &mut credential.pem {
+                        *why = error.to_string();
+                    }
+                    Some(now_ms() + RETRY_MS)
+                }
+                (_, State::Due(at)) => Some(*at),
+                (_, State::Requested { .. }) => {
+                    self.certificates.answers.get_or_insert(answers);
+                    None
+                }
+                (_, State::Refused) => None,
+            };
+            self.refresh_ms = self.refresh_ms.into_iter().chain(due).min();
+        }
+        self.certificates.all = all;
+        self.certificates.all.iter().map(|(credential, _)| credential.clone()).collect()
+    }
+
+    async fn advance_certificate(
+        &self,
+        credential: &mut Credential,
+        state: &mut State,
+    ) -> Result<(), Error> {
+        let next = match &*state {
+            State::Due(at) if *at <= now_ms() => {
+                Some(self.request_certificate(&credential.source).await?)
+            }
+            State::Requested { request, private_key } => {
+                match self.shared.registry().find(&REQUEST, request).await? {
+                    Some(request) => answered(&request, private_key, credential),
+                    None => Some(State::Due(now_ms() + RETRY_MS)),
+                }
+            }
+            State::Due(_) | State::Refused => None,
+        };
+        if let Some(next) = next {
+            *state = next;
+        }
+        Ok(())
+    }
+
+    async fn request_certificate(&self, source: &PodCertificateProjection) -> Result<State, Error> {
+        let (private_key, stub) = generate(&source.key_type).map_err(Error::Malformed)?;
+        let (registry, config) = (self.shared.registry(), &self.shared.config);
+        let name = self.object.text("/spec/serviceAccountName").unwrap_or_default().to_owned();
+        let account = registry.get(&SERVICE_ACCOUNT, &Key { name, ..self.key.clone() }).await?;
+        let node = registry.get(&NODE, &Key::cluster(&config.node_name)).await?;
+        let owner =
+            json!({"apiVersion": "v1", "kind": "Pod", "name": self.key.name, "uid": self.uid});
+        let request = json!({
+            "metadata": {"generateName": "req-", "namespace": self.key.namespace, "ownerReferences": [owner]},
+            "spec": {
+                "signerName": source.signer_name, "stubPKCS10Request": stub,
+                "podName": self.key.name, "podUID": self.uid,
+                "serviceAccountName": account.name(), "serviceAccountUID": account.uid(),
+                "nodeName": node.name(), "nodeUID": node.uid(),
+                "maxExpirationSeconds": source.max_expiration_seconds,
+                "unverifiedUserAnnotations": source.user_annotations,
+            },
+        });
+        let request = config.context.api("kubelet").create(&REQUEST, request).await?.key();
+        Ok(State::Requested { request, private_key })
+    }
+}
+
+/// Takes the signer's answer, if there is one.
+fn answered(request: &Object, private_key: &str, credential: &mut Credential) -> Option<State> {
+    let decision = decision(request)?;
+    let [verdict, reason, message] =
+        ["type", "reason", "message"].map(|field| text(decision, field));
+    if verdict != "Issued" {
+        let verdict = verdict.to_lowercase();
+        credential.pem = Err(format!(
+            "PodCertificateRequest was permanently {verdict}: reason={reason:?} message={message:?}"
+        ));
+        return Some(State::Refused);
+    }
+    let blocks = x509::blocks(request.text("/status/certificateChain")?.as_bytes()).ok()?;
+    let chain = blocks.iter().map(|block| x509::to_pem(CERTIFICATE, &block.contents));
+    credential.pem = Ok((private_key.to_owned(), chain.collect()));
+    Some(State::Due((second(request, "beginRefreshAt")? * 1000).max(now_ms() + RETRY_MS)))
+}
+
+/// A private key in PEM, and an empty request in base64 that proves its possession.
+fn generate(key_type: &str) -> Result<(String, String), String> {
+    let algorithm = match key_type {
+        "ECDSAP256" => &rcgen::PKCS_ECDSA_P256_SHA256,
+        "ECDSAP384" => &rcgen::PKCS_ECDSA_P384_SHA384,
+        "ED25519" => return ed25519().and_then(prove).map_err(|error| error.to_string()),
+        other => return Err(format!("keyType {other} is not supported by this node")),
+    };
+    KeyPair::generate_for(algorithm).and_then(prove).map_err(|error| error.to_string())
+}
+
+/// In the first version of PKCS #8 (RFC 8410): OpenSSL does not read the second, which ring makes.
+fn ed25519() -> Result<KeyPair, rcgen::Error> {
+    const HEADER: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+    let seed = ring::rand::generate::<[u8; 32]>(&ring::rand::SystemRandom::new());
+    KeyPair::try_from([HEADER, &seed.map_err(|_| rcgen::Error::RingUnspecified)?.expose()].concat())
+}
+
+fn prove(key: KeyPair) -> Result<(String, String), rcgen::Error> {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    Ok((key.serialize_pem(), bytes::encode(params.serialize_request(&key)?.der())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_proves_the_possession_of_its_key() {
+        for key_type in ["ECDSAP256", "ECDSAP384", "ED25519"] {
+            let (key, stub) = generate(key_type).expect("supported");
+            let request =
+                x509::Request::from_der(&bytes::decode(&stub).expect("base64")).expect("signed");
+            assert!(
+                request
+                    .public_key
+                    .ends_with(KeyPair::from_pem(&key).expect("PEM").public_key_raw())
+            );
+        }
+        assert!(generate("RSA3072").is_err_and(|why| why.contains("RSA3072")));
+    }
+}

@@ -1,0 +1,137 @@
+//! What a pod refers to beyond its own object, and the volumes that show it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::super::host;
+use super::super::pod::env::Surroundings;
+use super::super::pod::plan::FAILED_MOUNT;
+use super::super::pod::references::{projections, references};
+use super::super::pod::services;
+use super::super::volumes::{self, VolumeError};
+use super::start::CONFIG_ERROR;
+use super::{Worker, now_ms, off_thread};
+use api::{Key, Status};
+use client::Severity;
+use client::view::{ClusterTrustBundle, Service};
+
+/// The Service by which pods find the API, whatever their namespace.
+const API_SERVICE: (&str, &str) = ("default", "kubernetes");
+/// How long a container waits for the newest Services before it starts with those that are known.
+const SERVICES_WAIT: Duration = Duration::from_secs(2);
+/// Pause after what a running pod refers to could not be read.
+const LOOK_AGAIN_MS: i64 = 5_000;
+/// Pause after a running pod's volumes could not be brought up to date. A change of what they show
+/// ends it.
+const SET_UP_AGAIN_MS: i64 = 120_000;
+
+impl Worker {
+    /// The outside world as this pod's containers and volumes see it now.
+    pub(super) async fn surroundings(&mut self) -> Result<Surroundings, Status> {
+        if self.references.is_none() {
+            let spec = self.pod.spec.as_ref();
+            let all = spec.map(references).unwrap_or_default();
+            let namespace = self.key.namespace.as_deref().unwrap_or_default();
+            self.references = Some(self.shared.configs.follow(namespace, all).await?);
+        }
+        self.renew_tokens().await;
+        let certificates = self.renew_certificates().await;
+        let trust_bundles = self.follow_trust_bundles().await?;
+        let config = &self.shared.config;
+        let mut around = Surroundings {
+            pod_ip: self.host_or_pod_address().map(|ip| ip.to_string()).unwrap_or_default(),
+            host_ip: config.node_ip.to_string(),
+            node_name: config.node_name.clone(),
+            services: self.service_variables().await?,
+            tokens: self.tokens.current(),
+            certificates,
+            trust_bundles,
+            node_cpu_milli: host::processors().saturating_mul(1000),
+            node_memory: host::memory(),
+            node_storage: host::storage(&config.data_dir),
+            ..Surroundings::default()
+        };
+        if let Some(references) = &mut self.references {
+            references.fill(&mut around);
+        }
+        Ok(around)
+    }
+
+    /// The bundles that were made before the pod, and maybe later ones, if it mounts any.
+    async fn follow_trust_bundles(&mut self) -> Result<Vec<Arc<ClusterTrustBundle>>, Status> {
+        if self
+            .pod
+            .spec
+            .iter()
+            .flat_map(projections)
+            .all(|part| part.cluster_trust_bundle.is_none())
+        {
+            return Ok(Vec::new());
+        }
+        let cache = self.shared.config.context.caches.get::<ClusterTrustBundle>();
+        let fresh = cache.wait_for(self.object.resource_version().unwrap_or(1));
+        let fresh = tokio::time::timeout(SERVICES_WAIT, fresh).await;
+        fresh.map_err(|_| Status::unavailable("the ClusterTrustBundles have not been read yet"))?;
+        self.trust_bundles = Some(cache.revisions());
+        Ok(cache.list())
+    }
+
+    /// Variables of the Services that were made before the pod, and maybe of later ones.
+    async fn service_variables(&self) -> Result<Vec<(String, String)>, Status> {
+        let config = &self.shared.config;
+        let cache = config.context.caches.get::<Service>();
+        let fresh = cache.wait_for(self.object.resource_version().unwrap_or(1));
+        if tokio::time::timeout(SERVICES_WAIT, fresh).await.is_err() && cache.revision() == 0 {
+            let message = "services have not yet been read at least once, cannot construct envvars";
+            return Err(Status::unavailable(message));
+        }
+        let links = self.pod.spec.as_ref().and_then(|spec| spec.enable_service_links);
+        let namespace = self.key.namespace.as_deref().unwrap_or_default();
+        let mut visible = match links {
+            Some(false) => Vec::new(),
+            _ => cache.in_namespace(namespace),
+        };
+        let (home, name) = API_SERVICE;
+        if !visible.iter().any(|service| service.meta.name == name) {
+            let api = cache.get(&Key::namespaced(home, name));
+            visible.push(api.unwrap_or_else(|| Arc::new(config.api_service())));
+        }
+        Ok(services::variables(visible.iter().map(AsRef::as_ref)).into_iter().collect())
+    }
+
+    /// Something changed that the pod refers to: containers that wait for it are tried at once, and
+    /// volumes show it.
+    pub(super) async fn refresh(&mut self) {
+        self.refresh_ms = None;
+        let waits = self.memory.waits.values_mut();
+        for wait in waits.filter(|wait| [FAILED_MOUNT, CONFIG_ERROR].contains(&wait.reason)) {
+            wait.until_ms = 0;
+        }
+        if self.sandbox_ms.is_some() && self.wish.deleting.is_none() {
+            self.update_volumes().await;
+        }
+    }
+
+    /// Lets the volumes of a running pod show what they should, or tries again later.
+    pub(super) async fn update_volumes(&mut self) {
+        let around = match self.surroundings().await {
+            Ok(around) => around,
+            Err(error) => {
+                logging::warn!(pod = %self.key, %error, "the pod's volumes are not brought up to date");
+                self.refresh_ms = Some(now_ms() + LOOK_AGAIN_MS);
+                return;
+            }
+        };
+        if let Err(error) = self.set_up_volumes(&around).await {
+            self.event(Severity::Warning, FAILED_MOUNT, error.to_string());
+            self.refresh_ms = Some(now_ms() + SET_UP_AGAIN_MS);
+        }
+    }
+
+    /// Makes the pod's volumes, and lets them show what they should.
+    pub(super) async fn set_up_volumes(&self, around: &Surroundings) -> Result<(), VolumeError> {
+        let (pod, dir, shim) = (self.pod.clone(), self.dir.clone(), self.state.pid);
+        let around = around.clone();
+        off_thread(move || volumes::set_up(&pod, &dir, &around, shim)).await
+    }
+}

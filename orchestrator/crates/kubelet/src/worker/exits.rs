@@ -1,0 +1,104 @@
+//! Keeping containers that have exited out of the published status.
+//!
+//! The worker's state lags behind the kernel's: a process tears down its namespaces before its parent
+//! hears of its end, and the shim cleans up before it reports. So `/proc` is asked before a container
+//! is published as running.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::Worker;
+use shim::{ContainerPhase, ContainerState};
+
+/// How long a status is held back for the shim's report of an exit.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// In the flags of a thread, from the moment that it begins to exit.
+const PF_EXITING: u32 = 0x4;
+
+impl Worker {
+    /// Waits for the shim's next state if a container has exited unreported. Returns whether one came.
+    pub(super) async fn await_exit_report(&mut self) -> bool {
+        let unreported = self.state.containers.values().any(has_unreported_exit);
+        let Some(watch) = self.watch.as_mut().filter(|_| unreported) else { return false };
+        let Ok(state) = tokio::time::timeout(REPORT_TIMEOUT, watch.next()).await else {
+            return false;
+        };
+        self.update_state(state).await;
+        true
+    }
+
+    /// Publishes a container's exit before it is restarted, which may take long.
+    ///
+    /// Only in a pod that always restarts: in others the API may hold a terminated container to that
+    /// state, and would refuse every status after a restart for a resize or by a rule.
+    pub(super) async fn publish_exit(&mut self, name: &str) {
+        let policy = self.pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
+        if policy == Some("Always") && is_running(&self.written, name) {
+            self.learn();
+            self.tell().await;
+        }
+    }
+}
+
+/// Whether a pod's status shows the container as running.
+fn is_running(status: &Value, name: &str) -> bool {
+    let lists = ["containerStatuses", "initContainerStatuses"];
+    let mut all = lists.into_iter().filter_map(|list| status[list].as_array()).flatten();
+    all.any(|one| one["name"] == name && one["state"]["running"].is_object())
+}
+
+/// Whether the shim's state says "running" of a container whose process has exited or is exiting.
+pub(super) fn has_unreported_exit(container: &ContainerState) -> bool {
+    container.phase == ContainerPhase::Running && has_exited(container.pid)
+}
+
+fn has_exited(pid: i32) -> bool {
+    let thread_exited = |directory: &Path| match std::fs::read(directory.join("stat")) {
+        Ok(stat) => is_exiting(&String::from_utf8_lossy(&stat)),
+        Err(_) => matches!(directory.try_exists(), Ok(false)),
+    };
+    let process = Path::new("/proc").join(pid.to_string());
+    if !thread_exited(&process) {
+        return false;
+    }
+    // A program may end its main thread and run on in others.
+    match std::fs::read_dir(process.join("task")) {
+        Ok(threads) => threads.flatten().all(|thread| thread_exited(&thread.path())),
+        Err(_) => matches!(process.try_exists(), Ok(false)),
+    }
+}
+
+/// Reads the flags, the ninth field of proc_pid_stat(5). The second, the name, may hold any character.
+fn is_exiting(stat: &str) -> bool {
+    let flags = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(6));
+    flags.and_then(|flags| flags.parse::<u32>().ok()).is_some_and(|flags| flags & PF_EXITING != 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::sys::wait::{Id, WaitPidFlag, waitid};
+    use nix::unistd::Pid;
+
+    use super::*;
+
+    #[test]
+    fn a_process_has_exited_before_and_after_it_is_reaped() {
+        let mut child = std::process::Command::new("sleep").arg("600").spawn().expect("starts");
+        let pid = child.id().cast_signed();
+        let running = has_exited(pid);
+        child.kill().expect("it runs");
+        let unreaped = WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT;
+        waitid(Id::Pid(Pid::from_raw(pid)), unreaped).expect("it is our child");
+        let zombie = has_exited(pid);
+        child.wait().expect("it is our child");
+        assert_eq!([running, zombie, has_exited(pid)], [false, true, true]);
+    }
+
+    #[test]
+    fn a_name_cannot_pass_for_the_flags() {
+        assert!(!is_exiting("7 (a) 4 4 4 4 4 4 4) S 1 7 7 0 -1 4194560 4"));
+        assert!(is_exiting("7 (a b) R 1 7 7 0 -1 4194564 0"));
+    }
+}

@@ -1,0 +1,146 @@
+//! Lifecycle hooks of running containers: a task for each, and how it ended.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::LifecycleHandler;
+use tokio::task::{AbortHandle, JoinSet};
+
+use super::super::pod::plan::Unhealthy;
+use super::super::probes::Target;
+use super::super::probes::http::{Get, GetError};
+use shim::{ContainerPhase, State};
+
+/// For a program that a hook runs. The end of the container comes first, as a rule.
+const PATIENCE: Duration = Duration::from_secs(24 * 3600);
+
+/// When a hook runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Moment {
+    /// Right after the container's start; until it is done the container does not count as running.
+    PostStart,
+    /// Before the container gets its stop signal.
+    PreStop,
+}
+
+/// A hook that ended.
+#[derive(Debug)]
+pub(super) struct Done {
+    /// The container's id.
+    pub(super) id: String,
+    /// Which hook.
+    pub(super) moment: Moment,
+    /// What to tell about a success, or what went wrong.
+    pub(super) outcome: Result<Option<String>, String>,
+}
+
+/// All hooks of a pod.
+#[derive(Default)]
+pub(super) struct Hooks {
+    tasks: JoinSet<Done>,
+    running: BTreeMap<String, (Moment, AbortHandle)>,
+    /// Containers whose `postStart` hook failed.
+    failed: BTreeSet<String>,
+}
+
+impl Hooks {
+    /// Runs a container's hook, if it has one for this moment.
+    pub(super) fn begin(&mut self, target: Target, moment: Moment) {
+        let hooks = target.container.lifecycle.clone().unwrap_or_default();
+        let handler = match moment {
+            Moment::PostStart => hooks.post_start,
+            Moment::PreStop => hooks.pre_stop,
+        };
+        let Some(handler) = handler else { return };
+        let id = target.id.clone();
+        let task = self.tasks.spawn(async move {
+            let outcome = run(&handler, &target).await;
+            Done { id: target.id, moment, outcome }
+        });
+        if let Some((_, former)) = self.running.insert(id, (moment, task)) {
+            former.abort();
+        }
+    }
+
+    /// Ends the hooks of containers that do not run any more.
+    pub(super) fn follow(&mut self, state: &State) {
+        let runs = |id: &String| {
+            state.containers.get(id).is_some_and(|one| one.phase == ContainerPhase::Running)
+        };
+        self.running.retain(|id, (_, task)| {
+            let keep = runs(id);
+            if !keep {
+                task.abort();
+            }
+            keep
+        });
+        self.failed.retain(runs);
+    }
+
+    /// The next hook that ends; `None` if none runs.
+    pub(super) async fn next(&mut self) -> Option<Done> {
+        loop {
+            // A hook that was aborted has nothing to say.
+            let Ok(done) = self.tasks.join_next().await? else { continue };
+            if self.running.get(&done.id).is_none_or(|(moment, _)| *moment != done.moment) {
+                continue;
+            }
+            self.running.remove(&done.id);
+            if done.moment == Moment::PostStart && done.outcome.is_err() {
+                self.failed.insert(done.id.clone());
+            }
+            return Some(done);
+        }
+    }
+
+    /// Containers one of whose hooks runs.
+    pub(super) fn hooked(&self) -> BTreeSet<String> {
+        self.running.keys().cloned().collect()
+    }
+
+    /// Whether the container's `postStart` hook runs.
+    pub(super) fn is_starting(&self, id: &str) -> bool {
+        self.running.get(id).is_some_and(|(moment, _)| *moment == Moment::PostStart)
+    }
+
+    /// Containers that cannot stay because their `postStart` hook failed.
+    pub(super) fn unhealthy(&self) -> impl Iterator<Item = (String, Unhealthy)> + '_ {
+        let failed = || Unhealthy { why: "failed postStart hook".to_owned(), grace_ms: None };
+        self.failed.iter().map(move |id| (id.clone(), failed()))
+    }
+}
+
+async fn run(handler: &LifecycleHandler, target: &Target) -> Result<Option<String>, String> {
+    if let Some(sleep) = &handler.sleep {
+        let seconds = u64::try_from(sleep.seconds).unwrap_or(0);
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
+        return Ok(None);
+    }
+    if let Some(action) = &handler.exec {
+        let command = action.command.clone().unwrap_or_default();
+        let done = target.shim.exec(&target.id, &command, PATIENCE).await;
+        return match done.map_err(|error| error.to_string())? {
+            done if done.code == 0 => Ok(None),
+            done => {
+                let text = String::from_utf8_lossy(&done.text);
+                Err(format!("exit code {}: {text}", done.code))
+            }
+        };
+    }
+    let Some(action) = &handler.http_get else {
+        return Err("the hook asks for nothing this node knows".to_owned());
+    };
+    // Any answer will do: the hook tells the program something, and asks nothing.
+    let get = Get::new(action, &target.container, &target.address.to_string(), "lifecycle")?;
+    match get.clone().send().await {
+        Ok(_) => Ok(None),
+        Err(GetError::Plain(url)) => {
+            get.plain().send().await.map_err(|error| error.to_string())?;
+            Ok(Some(format!(
+                "request to HTTPS lifecycle hook {} got HTTP response, retry with HTTP succeeded",
+                url.authority()
+            )))
+        }
+        Err(error) => Err(error.to_string()),
+    }
+}

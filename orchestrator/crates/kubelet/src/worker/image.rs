@@ -1,0 +1,423 @@
+//! The image of each container: found on the node, or pulled, in the kubelet's words.
+//!
+//! ```text
+//!  is it here? ──yes, and the policy is content──▶ ready
+//!      │ no
+//!  backing off? ──yes──▶ ImagePullBackOff, until the back-off is over
+//!      │ no
+//!  pull (beside everything else the worker does) ──▶ ready, or ErrImagePull
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use k8s_openapi::api::core::v1::{
+    Container, LocalObjectReference, PodSpec, Secret, ServiceAccount,
+};
+use tokio::task::JoinSet;
+
+use super::super::pod::plan::{Unhealthy, Wait, newest};
+use super::super::pod::wish::RestartPolicy;
+use super::start::{CREATE_AGAIN_MS, Failure, create_error};
+use super::{Worker, now_ms, off_thread};
+use api::Key;
+use api::kinds::{SECRET, SERVICE_ACCOUNT};
+use client::Severity;
+use images::registry::Keyring;
+use images::{Cause, Image, ImageError, Login, Progress, PullError, Reference};
+use shim::ContainerPhase;
+
+/// A failed pull is tried again after so long, then after twice that, and so on.
+const BACKOFF_FIRST_MS: i64 = 10_000;
+const BACKOFF_MAX_MS: i64 = 300_000;
+/// How long a failure shows its own name before it shows the waiting after it.
+const FAILURE_SHOWN_MS: i64 = 2_000;
+/// Looking for an image that may not be pulled is cheap, and somebody may just have imported it.
+const LOOK_AGAIN_MS: i64 = 3_000;
+
+/// The images of one pod. Its pulls end with it, unless another pod wants the same.
+#[derive(Default)]
+pub(super) struct Images {
+    /// By container: what it can be started with.
+    ready: BTreeMap<String, (Reference, Image)>,
+    /// By container and volume: what its `image` volumes show at its next start.
+    pub(super) volumes: BTreeMap<String, BTreeMap<String, Image>>,
+    pulls: JoinSet<Pulled>,
+    /// By container: pulls that ended and were not looked at yet.
+    ended: BTreeMap<String, Pulled>,
+    /// By image.
+    backoffs: BTreeMap<String, Backoff>,
+}
+
+struct Pulled {
+    container: String,
+    image: String,
+    outcome: Result<Image, PullError>,
+    took: Duration,
+}
+
+/// The wait after a failed pull.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Backoff {
+    delay_ms: i64,
+    until_ms: i64,
+    message: String,
+}
+
+impl Backoff {
+    fn after(previous: Option<&Self>, now: i64, message: String) -> Self {
+        let doubled = previous.map_or(BACKOFF_FIRST_MS, |one| one.delay_ms * 2);
+        let delay_ms = doubled.min(BACKOFF_MAX_MS);
+        Self { delay_ms, until_ms: now + delay_ms, message }
+    }
+}
+
+impl Images {
+    /// Takes the image that [`Worker::has_image`] found.
+    pub(super) fn take(&mut self, container: &str) -> Result<(Reference, Image), Failure> {
+        self.ready.remove(container).ok_or_else(|| create_error("the image was not looked for"))
+    }
+
+    /// Waits for the next pull to end; names the container it was for.
+    pub(super) async fn pulled(&mut self) -> String {
+        match self.pulls.join_next().await {
+            Some(Ok(pulled)) => {
+                let container = pulled.container.clone();
+                self.ended.insert(container.clone(), pulled);
+                container
+            }
+            Some(Err(error)) => std::panic::resume_unwind(error.into_panic()),
+            None => std::future::pending().await,
+        }
+    }
+}
+
+impl Worker {
+    /// Running containers whose image is not the one that the pod asks for any more. Only those that
+    /// run again after any end: the pod of another might be over.
+    pub(super) fn outdated(&self) -> impl Iterator<Item = (String, Unhealthy)> + '_ {
+        let sidecars = self.wish.init.iter().filter(|wanted| wanted.sidecar);
+        let lasting = self.wish.main.iter().chain(sidecars);
+        lasting.filter(|wanted| wanted.policy == RestartPolicy::Always).filter_map(move |wanted| {
+            let (id, one) = newest(&self.state, &wanted.name)?;
+            let image = self.container(&wanted.name)?.image.as_deref()?;
+            let outdated = one.phase == ContainerPhase::Running && differ(&one.image, image);
+            let why = || Unhealthy { why: "definition changed".to_owned(), grace_ms: None };
+            outdated.then(|| (id.clone(), why()))
+        })
+    }
+
+    /// Whether a container's image is here. If not, the container waits: for a pull that is under way,
+    /// or for the next try.
+    pub(super) async fn has_image(&mut self, name: &str) -> bool {
+        let spec = self.pod.spec.clone().unwrap_or_default();
+        let Some(container) = &self.container(name).cloned() else { return false };
+        match Box::pin(self.look_with_volumes(&spec, container)).await {
+            Ok(Some(found)) => {
+                self.images.ready.insert(name.to_owned(), found);
+                return true;
+            }
+            Ok(None) => {
+                let initializing = spec.init_containers.is_some_and(|all| !all.is_empty());
+                let reason = if initializing { "PodInitializing" } else { "ContainerCreating" };
+                let (failed_ms, until_ms) = (now_ms(), i64::MAX);
+                let wait = Wait { reason, message: String::new(), failed_ms, until_ms };
+                self.memory.waits.insert(name.to_owned(), wait);
+            }
+            Err(failure) => {
+                let known = self.memory.waits.get(name);
+                if known.is_none_or(|wait| wait.reason != failure.reason) {
+                    let text = format!("Error: {}", failure.reason);
+                    self.event_of(name, Severity::Warning, "Failed", text);
+                }
+                self.fail(name, failure.reason, failure.message, failure.again_ms);
+            }
+        }
+        false
+    }
+
+    /// The images of a container's volumes one after the other, then its own.
+    async fn look_with_volumes(
+        &mut self,
+        spec: &PodSpec,
+        container: &Container,
+    ) -> Result<Option<(Reference, Image)>, Failure> {
+        for volume in spec.volumes.iter().flatten() {
+            let mounted =
+                container.volume_mounts.iter().flatten().any(|one| one.name == volume.name);
+            let found = self
+                .images
+                .volumes
+                .get(&container.name)
+                .is_some_and(|all| all.contains_key(&volume.name));
+            let Some(source) = volume.image.clone().filter(|_| mounted && !found) else { continue };
+            let wanted = Container {
+                image: source.reference,
+                image_pull_policy: source.pull_policy,
+                ..container.clone()
+            };
+            let Some((_, image)) = self.look(&wanted).await? else { return Ok(None) };
+            self.images.volumes.entry(wanted.name).or_default().insert(volume.name.clone(), image);
+        }
+        self.look(container).await
+    }
+
+    /// The image, nothing if it is being pulled, or why there is none.
+    async fn look(&mut self, container: &Container) -> Result<Option<(Reference, Image)>, Failure> {
+        let text = container.image.as_deref().unwrap_or("");
+        let reference = Reference::parse(text).map_err(|error| {
+            let message = format!("Failed to apply default image tag \"{text}\": {error}");
+            self.once(&container.name, Severity::Warning, "InspectFailed", &message);
+            Failure { reason: "InvalidImageName", message, again_ms: CREATE_AGAIN_MS }
+        })?;
+        let ended = self.images.ended.remove(&container.name);
+        if let Some(pulled) = ended.filter(|pulled| pulled.image == text) {
+            return self.conclude(pulled).map(|image| Some((reference, image)));
+        }
+        let (store, wanted) = (self.shared.images.clone(), reference.clone());
+        let find = move || {
+            let found = store.find(&wanted)?;
+            found.iter().for_each(|image| store.touch(image));
+            Ok::<_, ImageError>(found)
+        };
+        let found = off_thread(find).await.map_err(create_error)?;
+        let policy = container.image_pull_policy.as_deref();
+        // What came out of a file has no newer version anywhere.
+        let usable = found.filter(|image| policy != Some("Always") || !image.is_pulled());
+        if let Some(image) = usable
+            && self.may_use(&reference, &image).await
+        {
+            let text = format!(
+                "Container image \"{text}\" already present on machine and can be accessed by the pod"
+            );
+            self.event_of(&container.name, Severity::Normal, "Pulled", text);
+            return Ok(Some((reference, image)));
+        }
+        if policy == Some("Never") {
+            let message = format!(
+                "Container image \"{text}\" is not present with pull policy of Never; import it with: \
+                 {}",
+                self.shared.import_hint()
+            );
+            self.once(&container.name, Severity::Warning, "ErrImageNeverPull", &message);
+            return Err(Failure { reason: "ErrImageNeverPull", message, again_ms: LOOK_AGAIN_MS });
+        }
+        self.pull(container, text, reference).await.map(|()| None)
+    }
+
+    /// Begins to pull, unless the last failure is too fresh.
+    async fn pull(
+        &mut self,
+        container: &Container,
+        text: &str,
+        reference: Reference,
+    ) -> Result<(), Failure> {
+        let now = now_ms();
+        if let Some(backoff) = self.images.backoffs.get(text).filter(|one| one.until_ms > now) {
+            let said = format!("Back-off pulling image \"{text}\"");
+            let message = format!("{said}: ErrImagePull: {}", backoff.message);
+            let again_ms = backoff.until_ms - now;
+            self.once(&container.name, Severity::Normal, "BackOff", &said);
+            return Err(Failure { reason: "ImagePullBackOff", message, again_ms });
+        }
+        let said = format!("Pulling image \"{text}\"");
+        self.event_of(&container.name, Severity::Normal, "Pulling", said);
+        let begun = Instant::now();
+        let logins = self.logins(&reference).await;
+        let pull = self.shared.puller.pull(&reference, logins, Arc::new(Progress::default()));
+        let (container, image) = (container.name.clone(), text.to_owned());
+        self.images.pulls.spawn(async move {
+            let outcome = pull.await;
+            Pulled { container, image, outcome, took: begun.elapsed() }
+        });
+        Ok(())
+    }
+
+    /// Tells how a pull ended.
+    fn conclude(&mut self, pulled: Pulled) -> Result<Image, Failure> {
+        let Pulled { container, image: text, outcome, took } = pulled;
+        match outcome {
+            Ok(image) => {
+                self.images.backoffs.remove(&text);
+                let (took, size) = (duration(took), image.size);
+                let said = format!(
+                    "Successfully pulled image \"{text}\" in {took} ({took} including waiting). Image \
+                     size: {size} bytes."
+                );
+                self.event_of(&container, Severity::Normal, "Pulled", said);
+                Ok(image)
+            }
+            Err(error) => {
+                let mut message = error.to_string();
+                if error.cause() == Cause::Unreachable {
+                    let hint = self.shared.import_hint();
+                    message.push_str(&format!("; an image from a file needs no registry: {hint}"));
+                }
+                let said = format!("Failed to pull image \"{text}\": {message}");
+                self.event_of(&container, Severity::Warning, "Failed", said);
+                let previous = self.images.backoffs.get(&text);
+                let backoff = Backoff::after(previous, now_ms(), message.clone());
+                self.images.backoffs.insert(text, backoff);
+                Err(Failure { reason: "ErrImagePull", message, again_ms: FAILURE_SHOWN_MS })
+            }
+        }
+    }
+
+    /// An event that is not repeated while the container waits for the same reason.
+    fn once(&self, container: &str, severity: Severity, reason: &str, message: &str) {
+        let known = self.memory.waits.get(container);
+        if known.is_none_or(|wait| !wait.message.starts_with(message)) {
+            self.event_of(container, severity, reason, message.to_owned());
+        }
+    }
+
+    /// Whether the pod could have pulled the image itself: one pod's Secret opens it for no other.
+    async fn may_use(&self, reference: &Reference, image: &Image) -> bool {
+        if image.private.is_empty() {
+            return true;
+        }
+        let logins = self.logins(reference).await;
+        logins.iter().any(|login| image.private.contains(&login.credential.fingerprint()))
+    }
+
+    /// What to show to the registry: the pod's Secrets, then what this node has.
+    async fn logins(&self, image: &Reference) -> Vec<Login> {
+        let mut keyring = Keyring::default();
+        let mut missing = Vec::new();
+        for name in self.pull_secrets().await {
+            if let Err(error) = self.add_secret(&mut keyring, &name).await {
+                logging::info!(pod = %self.key, secret = name, error, "a pull secret is of no use");
+                missing.push(name);
+            }
+        }
+        if !missing.is_empty() {
+            let text = format!(
+                "Unable to retrieve some image pull secrets ({}); attempting to pull the image may \
+                 not succeed.",
+                missing.join(", ")
+            );
+            self.event(Severity::Warning, "FailedToRetrieveImagePullSecret", text);
+        }
+        let node = Keyring::of_user().unwrap_or_else(|error| {
+            logging::warn!(error, "the node's own credentials cannot be read");
+            Keyring::default()
+        });
+        let login = |private| move |credential| Login { credential, private };
+        let own = keyring.lookup(image).into_iter().map(login(true));
+        own.chain(node.lookup(image).into_iter().map(login(false))).collect()
+    }
+
+    /// The pod's pull secrets, or those of its service account.
+    async fn pull_secrets(&self) -> Vec<String> {
+        let names = |list: Option<Vec<LocalObjectReference>>| -> Vec<String> {
+            let names = list.unwrap_or_default().into_iter().map(|one| one.name);
+            names.filter(|name| !name.is_empty()).collect()
+        };
+        let spec = self.pod.spec.as_ref();
+        let own = names(spec.and_then(|spec| spec.image_pull_secrets.clone()));
+        if !own.is_empty() {
+            return own;
+        }
+        let account = spec.and_then(|spec| spec.service_account_name.as_deref());
+        let key = self.beside(account.unwrap_or("default"));
+        match self.shared.registry().get(&SERVICE_ACCOUNT, &key).await {
+            Ok(object) => {
+                names(object.typed::<ServiceAccount>().ok().and_then(|one| one.image_pull_secrets))
+            }
+            Err(_) => Vec::new(),
+        }
+    }
+
+    async fn add_secret(&self, keyring: &mut Keyring, name: &str) -> Result<(), String> {
+        let object = self.shared.registry().get(&SECRET, &self.beside(name)).await;
+        let object = object.map_err(|error| error.to_string())?;
+        let secret: Secret = object.typed().map_err(|error| error.to_string())?;
+        let data = secret.data.unwrap_or_default();
+        match secret.type_.as_deref() {
+            Some("kubernetes.io/dockerconfigjson") => {
+                keyring.add_config(&data.get(".dockerconfigjson").ok_or("is empty")?.0)
+            }
+            Some("kubernetes.io/dockercfg") => {
+                keyring.add_old_config(&data.get(".dockercfg").ok_or("is empty")?.0)
+            }
+            other => Err(format!("is of type {other:?}")),
+        }
+    }
+
+    /// An object of the pod's namespace.
+    fn beside(&self, name: &str) -> Key {
+        Key::namespaced(self.key.namespace.as_deref().unwrap_or_default(), name)
+    }
+}
+
+/// Whether two names are known to mean different images.
+fn differ(one: &str, other: &str) -> bool {
+    let names = Reference::parse(one).ok().zip(Reference::parse(other).ok());
+    names.is_some_and(|(one, other)| one != other)
+}
+
+/// A duration as Go prints it, to the millisecond: `823ms`, `1.2s`, `1m2.345s`.
+fn duration(span: Duration) -> String {
+    let millis = span.as_millis();
+    if millis < 1000 {
+        return format!("{millis}ms");
+    }
+    let (minutes, rest) = (millis / 60_000, millis % 60_000);
+    let fraction = format!("{:03}", rest % 1000);
+    let fraction = fraction.trim_end_matches('0');
+    let dot = if fraction.is_empty() { "" } else { "." };
+    let seconds = format!("{}{dot}{fraction}s", rest / 1000);
+    match (minutes / 60, minutes % 60) {
+        (0, 0) => seconds,
+        (0, minutes) => format!("{minutes}m{seconds}"),
+        (hours, minutes) => format!("{hours}h{minutes}m{seconds}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_those_of_go() {
+        for (millis, text) in [
+            (0, "0ms"),
+            (823, "823ms"),
+            (1200, "1.2s"),
+            (2000, "2s"),
+            (62_345, "1m2.345s"),
+            (3_600_010, "1h0m0.01s"),
+        ] {
+            assert_eq!(duration(Duration::from_millis(millis)), text);
+        }
+    }
+
+    #[test]
+    fn an_image_is_another_one_only_if_its_full_name_is() {
+        let digest = format!("a@sha256:{}", "0".repeat(64));
+        for (ran, wished, other) in [
+            ("docker.io/library/a:latest", "a", false),
+            ("a:1", "docker.io/library/a:1", false),
+            (digest.as_str(), digest.as_str(), false),
+            ("", "a", false),
+            ("a:1", "a:2", true),
+            ("a:1", "registry.test/a:1", true),
+        ] {
+            assert_eq!(differ(ran, wished), other, "{ran} {wished}");
+        }
+    }
+
+    #[test]
+    fn the_back_off_doubles_up_to_five_minutes() {
+        let mut backoff = None;
+        let mut delays = Vec::new();
+        for _ in 0..7 {
+            let next = Backoff::after(backoff.as_ref(), 1_000, "no".to_owned());
+            assert_eq!(next.until_ms, 1_000 + next.delay_ms);
+            delays.push(next.delay_ms / 1000);
+            backoff = Some(next);
+        }
+        assert_eq!(delays, [10, 20, 40, 80, 160, 300, 300]);
+    }
+}

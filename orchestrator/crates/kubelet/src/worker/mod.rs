@@ -1,0 +1,595 @@
+//! One worker per pod: asks the plan, does what it says, tells the world, waits.
+//!
+//! ```text
+//!  pod object ─┐                         ┌─▶ sandbox: shim, network, files of the pod
+//!  shim state ─┼─▶ plan ──▶ actions ─────┼─▶ start: image, environment, volumes, container
+//!  probes     ─┤                         ├─▶ hooks: postStart, preStop
+//!  hooks      ─┤                         └─▶ signal, forget, remove
+//!  the clock  ─┘         └─▶ status ─────▶ the registry
+//! ```
+//!
+//! A worker owns its pod's directory and everything made for it. It begins by adopting what it
+//! finds there: a shim that lives on from a former kubelet, or the traces of one that died. It ends
+//! when everything of the pod is gone.
+
+mod certificates;
+mod config;
+mod devices;
+mod disk;
+mod exits;
+mod hooks;
+mod image;
+mod probing;
+mod resizing;
+mod sandbox;
+mod start;
+mod telling;
+mod tokens;
+mod words;
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use serde_json::Value;
+use tokio::sync::watch;
+
+use super::admission::Refusal;
+use super::configs::References;
+use super::pod::oci::Qos;
+use super::pod::plan::{Action, Failure, Memory, Seen, Wait, ended, id, newest, plan, runs};
+use super::pod::stop::signal_number;
+use super::pod::wish::{RestartPolicy, Wish, ephemeral};
+use super::pod::{references, resize};
+use super::probes::Target;
+use super::{Shared, cgroup, volumes};
+use api::kinds::POD;
+use api::{Key, Object, schema};
+use client::Severity;
+use disk::Measuring;
+pub(super) use disk::bytes as disk_usage;
+use hooks::{Hooks, Moment};
+use image::Images;
+use probing::{Probes, Scene};
+use registry::{DeleteOptions, Preconditions};
+use shim::{ContainerPhase, ContainerState, Shim, ShimError, State, Watch};
+
+pub(super) use sandbox::{kill_shim, read_record};
+
+/// Pauses after failed writes to the registry.
+const WRITE_RETRY: Duration = Duration::from_millis(500);
+const SIGTERM: i32 = 15;
+const SIGKILL: i32 = 9;
+
+/// What a worker is told from outside; only the latest counts.
+#[derive(Debug, Clone)]
+pub(super) struct Told {
+    /// The pod as the registry has it.
+    pub(super) object: Arc<Object>,
+    /// It has been removed there: clean up, nobody needs to be told.
+    pub(super) gone: bool,
+    /// The node stops and takes its pods along.
+    pub(super) stop: bool,
+    /// It does not fit here, and never will.
+    pub(super) refusal: Option<Refusal>,
+}
+
+/// How a worker ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum End {
+    /// Nothing of the pod is left.
+    Removed,
+    /// The node stops; the pod is stopped and waits for the next start.
+    Stopped,
+    /// Nobody tells this worker anything any more; the pod is left as it is.
+    Left,
+}
+
+/// A pod in a worker's care.
+pub(super) struct Worker {
+    shared: Arc<Shared>,
+    told: watch::Receiver<Told>,
+    object: Arc<Object>,
+    key: Key,
+    uid: String,
+    /// With the resources that are allocated to it.
+    pod: Pod,
+    ephemeral: Vec<Container>,
+    resizing: resizing::Resizing,
+    dir: PathBuf,
+    cgroup: String,
+    shim: Shim,
+    wish: Wish,
+    state: State,
+    memory: Memory,
+    /// Since when the shim answers and the network is up.
+    sandbox_ms: Option<i64>,
+    address: Option<Ipv4Addr>,
+    watch: Option<Watch>,
+    probes: Probes,
+    hooks: Hooks,
+    measuring: Measuring,
+    messages: BTreeMap<String, String>,
+    images: Images,
+    /// ConfigMaps and Secrets, from the first time a container is started.
+    references: Option<References>,
+    tokens: tokens::Tokens,
+    certificates: certificates::Certificates,
+    /// Tells when trust bundles may have changed, if the pod mounts any.
+    trust_bundles: Option<watch::Receiver<i64>>,
+    /// Tells a pod that waits for volumes when a driver has published one.
+    published: Option<watch::Receiver<()>>,
+    /// The last status that was written.
+    written: Value,
+    retry: bool,
+    /// When volumes that could not be brought up to date are tried again.
+    refresh_ms: Option<i64>,
+}
+
+impl Worker {
+    /// Takes a pod into care, with the resources of `allocated`. Fails if that is no pod at all.
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        told: watch::Receiver<Told>,
+        allocated: &Object,
+    ) -> Result<Self, serde_json::Error> {
+        let Told { object, gone, stop, .. } = told.borrow().clone();
+        let pod: Pod = schema::typed(&POD.definition, allocated)?;
+        let uid = object.uid().to_owned();
+        let spec = pod.spec.clone().unwrap_or_default();
+        let dir = shared.pod_dir(&uid);
+        Ok(Self {
+            key: object.key(),
+            cgroup: cgroup::of_pod(&shared.config.cgroup_root, Qos::of(&spec), &uid),
+            shim: Shim::at(&dir),
+            wish: Wish::of(&object, &pod, gone || stop),
+            state: State::default(),
+            ephemeral: Vec::new(),
+            resizing: resizing::Resizing::default(),
+            memory: Memory::after(failed(&object)),
+            sandbox_ms: None,
+            address: None,
+            watch: None,
+            probes: Probes::default(),
+            hooks: Hooks::default(),
+            measuring: Measuring::default(),
+            messages: BTreeMap::new(),
+            images: Images::default(),
+            references: None,
+            trust_bundles: None,
+            published: None,
+            tokens: tokens::Tokens::default(),
+            certificates: certificates::Certificates::default(),
+            written: object.get("/status").cloned().unwrap_or(Value::Null),
+            retry: false,
+            refresh_ms: None,
+            shared,
+            told,
+            object,
+            uid,
+            pod,
+            dir,
+        })
+    }
+
+    /// Runs until the pod is gone or the node stops.
+    pub(super) async fn run(mut self) -> End {
+        self.hear();
+        self.adopt().await;
+        loop {
+            let end = self.turn().await;
+            if let Some(end) = end {
+                if end == End::Removed {
+                    self.shared.running.forget(&self.key, &self.uid);
+                }
+                return end;
+            }
+        }
+    }
+
+    /// Plans, acts, tells, waits.
+    async fn turn(&mut self) -> Option<End> {
+        if self.refresh_ms.is_some_and(|at| at <= now_ms()) {
+            self.refresh().await;
+        }
+        if self.tokens.due_ms().is_some_and(|at| at <= now_ms()) {
+            self.rotate_tokens().await;
+        }
+        let nothing_runs = self.state.containers.is_empty() && self.sandbox_ms.is_none();
+        if nothing_runs && self.wish.deleting.is_none() && self.refuse().await {
+            let wake = self.wake(None, now_ms());
+            return self.wait(wake).await;
+        }
+        Box::pin(self.resize()).await;
+        let now = now_ms();
+        let seen = self.seen();
+        let planned = plan(&self.wish, &self.state, &seen, &mut self.memory, now);
+        let acted = !planned.actions.is_empty();
+        for action in planned.actions {
+            if let Some(end) = self.act(action).await {
+                return Some(end);
+            }
+        }
+        self.learn();
+        if acted {
+            return None;
+        }
+        let stopping = self.told.borrow().stop;
+        if stopping && !runs(&self.state) {
+            return Some(End::Stopped);
+        }
+        if Box::pin(self.await_exit_report()).await {
+            return None;
+        }
+        self.tell().await;
+        let wake = self.wake(planned.wake_ms, now);
+        self.wait(wake).await
+    }
+
+    fn seen(&self) -> Seen {
+        let ready = self
+            .written
+            .get("conditions")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten()
+            .any(|one| one["type"] == "Ready" && one["status"] == "True");
+        Seen {
+            sandbox_ms: self.sandbox_ms,
+            ready,
+            started: self.probes.all_started(),
+            hooked: self.hooks.hooked(),
+            unhealthy: self
+                .outdated()
+                .chain(self.resizing.to_restart())
+                .chain(self.probes.unhealthy())
+                .chain(self.hooks.unhealthy())
+                .collect(),
+        }
+    }
+
+    /// When to look again if nothing happens.
+    fn wake(&self, planned: Option<i64>, now: i64) -> Option<i64> {
+        let retry = self.retry.then(|| now + i64::try_from(WRITE_RETRY.as_millis()).unwrap_or(500));
+        let all = [planned, retry, self.refresh_ms, self.tokens.due_ms(), self.resizing.retry_ms()];
+        all.into_iter().flatten().min()
+    }
+
+    async fn act(&mut self, action: Action) -> Option<End> {
+        match action {
+            Action::MakeSandbox => self.make_sandbox().await,
+            Action::Start { name, attempt } => {
+                Box::pin(self.publish_exit(&name)).await;
+                if self.has_image(&name).await {
+                    self.start(&name, attempt).await;
+                    self.hook(&id(&name, attempt), Moment::PostStart);
+                }
+            }
+            Action::BackOff { name } => self.tell_back_off(&name),
+            Action::Killing { name, why } => {
+                self.event_of(&name, Severity::Normal, "Killing", why);
+            }
+            Action::PreStop { id } => self.hook(&id, Moment::PreStop),
+            Action::Terminate { id } => {
+                let signal = self.stop_signal(&id);
+                self.signal(&id, signal).await;
+            }
+            Action::Kill { id } => self.signal(&id, SIGKILL).await,
+            Action::Forget { id } => self.forget(&id).await,
+            Action::ReleaseSandbox => {
+                self.release_sandbox().await;
+                self.reclaim_disk().await;
+            }
+            Action::Remove => {
+                let told = self.told.borrow().clone();
+                if told.stop && !told.gone && self.object.deletion_timestamp().is_none() {
+                    self.rest().await;
+                    return Some(End::Stopped);
+                }
+                return self.remove().await;
+            }
+        }
+        None
+    }
+
+    async fn signal(&mut self, id: &str, signal: i32) {
+        if let Err(error) = self.shim.signal(id, signal).await {
+            self.shim_failed(&error).await;
+        }
+    }
+
+    /// What asks a container to end: the pod's wish, the image's, or SIGTERM.
+    fn stop_signal(&self, id: &str) -> i32 {
+        let name = self.state.containers.get(id).map_or("", |one| one.name.as_str());
+        let hooks = self.container(name).and_then(|container| container.lifecycle.as_ref());
+        let wished = hooks.and_then(|hooks| hooks.stop_signal.clone());
+        let named = wished.or_else(|| start::image_stop_signal(&self.dir, id));
+        named.and_then(|name| signal_number(&name)).unwrap_or(SIGTERM)
+    }
+
+    /// Runs a hook of a container that runs, if it has one.
+    fn hook(&mut self, id: &str, moment: Moment) {
+        let running = |one: &&ContainerState| one.phase == ContainerPhase::Running;
+        let Some(one) = self.state.containers.get(id).filter(running) else { return };
+        let container = self.container(&one.name).cloned();
+        let Some((container, address)) = container.zip(self.host_or_pod_address()) else { return };
+        let target = Target { id: id.to_owned(), container, address, shim: self.shim.clone() };
+        self.hooks.begin(target, moment);
+    }
+
+    async fn forget(&mut self, id: &str) {
+        let outcome = self.shim.forget(id).await;
+        let Some(container) = self.state.containers.remove(id) else { return };
+        let bundle = self.dir.join("containers").join(id);
+        let log = self.log_file(&container.name, container.attempt);
+        let message = volumes::message_file(&self.dir, id);
+        self.messages.remove(id);
+        off_thread(move || {
+            let _ = std::fs::remove_dir_all(bundle);
+            let _ = std::fs::remove_file(message);
+            let _ = std::fs::remove_file(&log);
+            for old in 1..=4 {
+                let mut name = log.clone().into_os_string();
+                name.push(format!(".{old}"));
+                let _ = std::fs::remove_file(name);
+            }
+        })
+        .await;
+        if let Err(error) = outcome {
+            self.shim_failed(&error).await;
+        }
+    }
+
+    fn log_file(&self, container: &str, attempt: u32) -> PathBuf {
+        self.shared.log_dir(&self.key, &self.uid).join(container).join(format!("{attempt}.log"))
+    }
+
+    /// Brings everything derived up to what is known now.
+    fn learn(&mut self) {
+        let scene = Scene {
+            pod: &self.pod,
+            shim: &self.shim,
+            state: &self.state,
+            status: &self.written,
+            address: self.host_or_pod_address(),
+            stopping: self.wish.deleting.is_some() || self.memory.failed.is_some(),
+            starting: &|id| self.hooks.is_starting(id),
+        };
+        self.probes.follow(&scene);
+        self.hooks.follow(&self.state);
+        self.measure_later();
+        for (id, container) in &self.state.containers {
+            let Some((code, _)) = ended(&container.phase) else { continue };
+            if self.messages.contains_key(id) {
+                continue;
+            }
+            let text = self.last_words(id, &container.name, container.attempt, code);
+            self.messages.insert(id.clone(), text);
+        }
+        self.shared.running.publish(&self.object, &self.state);
+    }
+
+    fn host_or_pod_address(&self) -> Option<std::net::IpAddr> {
+        if self.pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true) {
+            return Some(self.shared.config.node_ip);
+        }
+        self.address.map(Into::into)
+    }
+
+    /// The spec of a container of any kind.
+    fn container(&self, name: &str) -> Option<&Container> {
+        let spec = self.pod.spec.as_ref()?;
+        let mut all = super::pod::limits::containers(spec).chain(&self.ephemeral);
+        all.find(|container| container.name == name)
+    }
+
+    /// Waits until something changed or `wake` came.
+    async fn wait(&mut self, wake: Option<i64>) -> Option<End> {
+        let now = now_ms();
+        let sleep = wake.map(|at| Duration::from_millis(u64::try_from(at - now).unwrap_or(0)));
+        let shim = async {
+            match &mut self.watch {
+                Some(watch) => watch.next().await,
+                None => std::future::pending().await,
+            }
+        };
+        let clock = async {
+            match sleep {
+                Some(span) => tokio::time::sleep(span).await,
+                None => std::future::pending().await,
+            }
+        };
+        let certificates = async { self.certificates.answers.as_mut()?.changed().await.ok() };
+        let trust_bundles = async { self.trust_bundles.as_mut()?.changed().await.ok() };
+        let published = async { self.published.as_mut()?.changed().await.ok() };
+        let room = async { self.resizing.room.as_mut()?.changed().await.ok() };
+        let references = async {
+            match &mut self.references {
+                Some(references) => references.changed().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            changed = self.told.changed() => {
+                if changed.is_err() {
+                    return Some(End::Left);
+                }
+                let before = self.pod.metadata.clone();
+                self.hear();
+                let now = &self.pod.metadata;
+                if (&before.labels, &before.annotations) != (&now.labels, &now.annotations) {
+                    self.refresh().await;
+                }
+            }
+            // Its container is tried again, and finds the image or the reason.
+            name = self.images.pulled() => drop(self.memory.waits.remove(&name)),
+            () = references => self.refresh().await,
+            Some(()) = certificates => self.refresh().await,
+            Some(()) = trust_bundles => self.refresh().await,
+            state = shim => self.update_state(state).await,
+            Some(verdict) = self.probes.next() => self.judge(&verdict),
+            Some(done) = self.hooks.next() => self.tell_hook(&done),
+            Some(usage) = self.measuring.join_next() => {
+                // A measurement that was called off has no result.
+                if let Ok(usage) = usage {
+                    self.judge_usage(&usage);
+                }
+            }
+            Some(()) = room => {}
+            Some(()) = published => self.refresh().await,
+            () = clock => {}
+        }
+        None
+    }
+
+    /// Takes the next item of the shim's watch, which ends with the shim.
+    async fn update_state(&mut self, state: Option<State>) {
+        match state {
+            Some(state) if state.version > self.state.version => self.state = state,
+            // Sent before the state that is known already was asked for.
+            Some(_) => {}
+            None => self.lost().await,
+        }
+    }
+
+    fn hear(&mut self) {
+        let told = self.told.borrow_and_update().clone();
+        if told.object.resource_version() >= self.object.resource_version() {
+            self.object = told.object;
+        }
+        match schema::typed(&POD.definition, &self.object) {
+            Ok(pod) => self.update_pod(pod),
+            Err(error) => logging::error!(pod = %self.key, %error, "is no readable pod"),
+        }
+        self.update_wish();
+        // Somebody else may have ended it: no phase follows a last one.
+        self.memory.failed = self.memory.failed.take().or_else(|| failed(&self.object));
+    }
+
+    /// Takes over a new version of the pod, but for resources, which have to be allocated first.
+    fn update_pod(&mut self, mut pod: Pod) {
+        if let (Some(new), Some(old)) = (&mut pod.spec, &self.pod.spec) {
+            self.shared.csi.root.redirect(new);
+            let desired = new.clone();
+            resize::copy(new, old);
+            self.resizing.desired = (desired != *new).then_some(desired);
+            self.ephemeral = ephemeral(new);
+            if references::references(new) != references::references(old) {
+                self.references = None;
+                self.refresh_ms = Some(0);
+            }
+        }
+        self.pod = pod;
+    }
+
+    /// Of the spec that is acted on. A write of the status may have brought a newer object.
+    fn generation(&self) -> i64 {
+        self.pod.metadata.generation.unwrap_or(0)
+    }
+
+    fn update_wish(&mut self) {
+        let told = self.told.borrow();
+        self.wish = Wish::of(&self.object, &self.pod, told.gone || told.stop);
+        // What is stopped for a resize runs again, whatever its exit code.
+        for wanted in &mut self.wish.main {
+            if newest(&self.state, &wanted.name)
+                .is_some_and(|(id, _)| self.resizing.restarting.contains(id))
+            {
+                wanted.policy = RestartPolicy::Always;
+            }
+        }
+    }
+
+    /// Confirms the deletion once nothing is left.
+    async fn remove(&mut self) -> Option<End> {
+        (self.probes, self.hooks) = (Probes::default(), Hooks::default());
+        self.release_sandbox().await;
+        // The end of the containers belongs to the record of the pod, which others may keep. It is told
+        // while the traces are there: without them, a next kubelet would know less than the record.
+        if !self.state.containers.is_empty() {
+            self.learn();
+            self.tell().await;
+        }
+        // The pod holds its claims until drivers have unmounted them.
+        if !self.shared.csi.release(|uid| uid == self.uid) && !self.told.borrow().gone {
+            tokio::time::sleep(WRITE_RETRY).await;
+            return self.told.borrow().stop.then_some(End::Stopped);
+        }
+        if let Err(message) = self.remove_traces().await {
+            logging::warn!(pod = %self.key, message, "the pod cannot be removed yet");
+            tokio::time::sleep(WRITE_RETRY).await;
+            return None;
+        }
+        if self.told.borrow().gone {
+            return Some(End::Removed);
+        }
+        let options = DeleteOptions {
+            grace_period_seconds: Some(0),
+            preconditions: Preconditions { uid: Some(self.uid.clone()), resource_version: None },
+            ..DeleteOptions::default()
+        };
+        match self.shared.registry().delete(&self.shared.actor, &POD, &self.key, &options).await {
+            Ok(_) => Some(End::Removed),
+            Err(error) if error.is_not_found() || error.is_conflict() => Some(End::Removed),
+            // A webhook that refuses may have stopped with the node. The next kubelet confirms.
+            Err(_) if self.told.borrow().stop => Some(End::Stopped),
+            Err(error) => {
+                logging::warn!(pod = %self.key, %error, "the pod's end cannot be confirmed yet");
+                tokio::time::sleep(WRITE_RETRY).await;
+                None
+            }
+        }
+    }
+
+    /// The shim refused or is gone; the next plan sees which.
+    async fn shim_failed(&mut self, error: &ShimError) {
+        logging::warn!(pod = %self.key, %error, "the shim failed");
+        if matches!(error, ShimError::Gone(_)) {
+            self.lost().await;
+        }
+    }
+
+    fn fail(&mut self, name: &str, reason: &'static str, message: String, again_ms: i64) {
+        let now = now_ms();
+        let known = self.memory.waits.get(name);
+        // The same failure goes on: only its next try moves.
+        let failed_ms = known
+            .filter(|wait| wait.reason == reason && wait.message == message)
+            .map_or(now, |wait| wait.failed_ms);
+        let wait = Wait { reason, message, failed_ms, until_ms: now + again_ms };
+        self.memory.waits.insert(name.to_owned(), wait);
+    }
+}
+
+/// Why the pod has failed, if a former kubelet said that it has: no phase follows that one.
+fn failed(object: &Object) -> Option<Failure> {
+    let text = |name: &str| object.text(&format!("/status/{name}")).unwrap_or_default().to_owned();
+    let failure = || Failure { reason: text("reason"), message: text("message"), grace_ms: None };
+    (text("phase") == "Failed").then(failure)
+}
+
+fn now_ms() -> i64 {
+    Timestamp::now().as_millisecond()
+}
+
+/// Runs blocking work on a thread of its own kind.
+pub(super) async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(value) => value,
+        // A panic there is a panic here.
+        Err(error) => std::panic::resume_unwind(error.into_panic()),
+    }
+}
+
+/// Marks everything that ran under a dead shim.
+fn mark_lost(state: &mut State) {
+    for container in state.containers.values_mut() {
+        if ended(&container.phase).is_none() {
+            container.phase = ContainerPhase::Lost { finished_ms: now_ms() };
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! A pod's sandbox: made, adopted, lost, released, and what is left of it removed.
+
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use k8s_openapi::api::core::v1::PodSpec;
+
+use super::super::pod::limits::PodLimits;
+use super::super::pod::plan::{SANDBOX, over};
+use super::super::{cgroup, volumes};
+use super::{Worker, mark_lost, off_thread};
+use api::Object;
+use client::Severity;
+use shim::{SANDBOX_FILE, Sandbox};
+
+/// How long processes may take to die of SIGKILL.
+const DEATH: Duration = Duration::from_secs(10);
+/// Pause before a sandbox that failed is tried again.
+const AGAIN_MS: i64 = 5_000;
+/// The pod as it was admitted, with the resources that are allocated to it.
+const RECORD_FILE: &str = "pod.json";
+
+/// What a pod's directory says of its pod.
+pub(crate) fn read_record(pod_dir: &Path) -> Option<Object> {
+    let text = std::fs::read(pod_dir.join(RECORD_FILE)).ok()?;
+    Object::from_value(serde_json::from_slice(&text).ok()?)
+}
+
+impl Worker {
+    /// Takes over what a former kubelet left: a living shim, or what a dead one recorded.
+    pub(super) async fn adopt(&mut self) {
+        if !self.dir.exists() {
+            return;
+        }
+        let living = match self.shim.watch().await {
+            Ok(mut watch) => watch.next().await.map(|state| (watch, state)),
+            Err(_) => None,
+        };
+        match living {
+            Some((watch, state)) => {
+                logging::info!(pod = %self.key, "adopted");
+                self.state = state;
+                self.watch = Some(watch);
+                self.sandbox_ms = Some(self.made_ms());
+                self.address = self.known_address();
+                self.filter_adopted_devices().await;
+                self.resume_resize();
+                // Drivers go on expanding and republishing. A failure shows when a container starts.
+                let _ = Box::pin(volumes::persistent::resolve(&self.shared, &self.object)).await;
+                // What the pod refers to may have changed while no kubelet ran.
+                self.refresh().await;
+            }
+            None => {
+                self.state = self.shim.recorded_state().unwrap_or_default();
+                self.lost().await;
+            }
+        }
+        self.learn();
+    }
+
+    fn known_address(&self) -> Option<std::net::Ipv4Addr> {
+        if self.host_network() {
+            return None;
+        }
+        self.shared.network.address(&self.uid).ok()
+    }
+
+    /// When the sandbox was made: its description is written just before.
+    fn made_ms(&self) -> i64 {
+        let written = std::fs::metadata(self.dir.join(SANDBOX_FILE)).and_then(|it| it.modified());
+        let since = written.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        since.and_then(|since| i64::try_from(since.as_millis()).ok()).unwrap_or(0)
+    }
+
+    fn host_network(&self) -> bool {
+        self.pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true)
+    }
+
+    /// The host name inside the pod.
+    pub(super) fn hostname(&self) -> String {
+        if self.host_network() {
+            return self.shared.config.node_name.clone();
+        }
+        let own = self.pod.spec.as_ref().and_then(|spec| spec.hostname.clone());
+        let mut name = own.filter(|name| !name.is_empty()).unwrap_or_else(|| self.key.name.clone());
+        // The kernel's limit; the cut must not leave a dash or a dot at the end.
+        name.truncate(63);
+        name.trim_end_matches(['-', '.']).to_owned()
+    }
+
+    /// The shim is dead: what it held is killed and forgotten, what it recorded stays.
+    pub(super) async fn lost(&mut self) {
+        self.watch = None;
+        self.sandbox_ms = None;
+        mark_lost(&mut self.state);
+        let group = self.cgroup.clone();
+        let outcome = off_thread(move || {
+            cgroup::kill_all(&group, DEATH).and_then(|()| cgroup::remove(&group))
+        })
+        .await;
+        if let Err(error) = outcome {
+            logging::warn!(pod = %self.key, %error, "orphans of a dead shim are left");
+        }
+        // A pod that is over gets no new sandbox, and none that could be released.
+        if self.memory.failed.is_some() || over(&self.wish, &self.state) {
+            self.free_address_and_volumes().await;
+        }
+    }
+
+    /// Starts the shim and connects the network.
+    pub(super) async fn make_sandbox(&mut self) {
+        if !self.state.containers.is_empty() && !self.memory.waits.contains_key(SANDBOX) {
+            let text = "Pod sandbox changed, it will be killed and re-created.".to_owned();
+            self.event(Severity::Normal, "SandboxChanged", text);
+        }
+        match self.try_sandbox().await {
+            Ok(()) => {
+                self.memory.waits.remove(SANDBOX);
+                self.sandbox_ms = Some(self.made_ms());
+            }
+            Err(message) => {
+                let text = format!("Failed to create pod sandbox: {message}");
+                self.event(Severity::Warning, "FailedCreatePodSandBox", text.clone());
+                self.fail(SANDBOX, "CreatePodSandboxError", text, AGAIN_MS);
+                // Half a sandbox is none.
+                self.end_shim().await;
+            }
+        }
+    }
+
+    async fn try_sandbox(&mut self) -> Result<(), String> {
+        let spec = self.pod.spec.clone().unwrap_or_default();
+        let host_network = self.host_network();
+        let address = if host_network {
+            None
+        } else {
+            Some(self.shared.network.address(&self.uid).map_err(|error| error.to_string())?)
+        };
+        self.write_record(&spec).await?;
+        for warning in self.write_files(address).await? {
+            self.event(Severity::Warning, warning.reason, warning.message);
+        }
+        let sysctls =
+            spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
+        let sandbox = Sandbox {
+            hostname: self.hostname(),
+            host_network,
+            host_ipc: spec.host_ipc == Some(true),
+            share_pids: spec.share_process_namespace == Some(true),
+            sysctls: sysctls.map(|one| (one.name.clone(), one.value.clone())).collect(),
+            tmpfs: volumes::tmpfs(&spec, &self.dir, self.shared.host.memory),
+        };
+        let program = &self.shared.config.program;
+        self.shim.spawn(program, &sandbox).await.map_err(|error| error.to_string())?;
+        let mut watch = self.shim.watch().await.map_err(|error| error.to_string())?;
+        self.state = watch.next().await.ok_or("the shim ended at once")?;
+        self.watch = Some(watch);
+        if let Some(address) = address {
+            let path = format!("/proc/{}/ns/net", self.state.pid);
+            let netns = std::fs::File::open(&path).map_err(|error| format!("{path}: {error}"))?;
+            self.shared
+                .network
+                .attach(&self.uid, netns.into())
+                .await
+                .map_err(|error| error.to_string())?;
+            self.address = Some(address);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn write_record(&self, spec: &PodSpec) -> Result<(), String> {
+        let (dir, mut record) = (self.dir.clone(), Object::clone(&self.object));
+        record.set("/spec", serde_json::json!(spec));
+        let written = off_thread(move || {
+            let fresh = dir.join(RECORD_FILE).with_added_extension("new");
+            std::fs::create_dir_all(&dir)?;
+            std::fs::write(&fresh, record.as_value().to_string())?;
+            std::fs::rename(fresh, dir.join(RECORD_FILE))
+        });
+        written.await.map_err(|error| format!("{}: {error}", self.dir.display()))
+    }
+
+    /// The files that the pod's containers get, and the cgroup above theirs.
+    async fn write_files(
+        &self,
+        address: Option<std::net::Ipv4Addr>,
+    ) -> Result<Vec<volumes::Warning>, String> {
+        let (dir, pod, group) = (self.dir.clone(), self.pod.clone(), self.cgroup.clone());
+        let (hostname, dns) = (self.hostname(), self.shared.config.dns.clone());
+        let limits = PodLimits::of(&self.pod.spec.clone().unwrap_or_default());
+        let address = address
+            .map_or_else(|| self.shared.config.node_ip.to_string(), |address| address.to_string());
+        off_thread(move || {
+            cgroup::create(&group, &limits).map_err(|error| format!("cgroup {group}: {error}"))?;
+            volumes::write_etc(&pod, &dir, &hostname, &address, &dns)
+                .map_err(|error| error.to_string())
+        })
+        .await
+    }
+
+    /// Lets go of the shim and the network of a pod that is over; its traces stay for readers.
+    pub(super) async fn release_sandbox(&mut self) {
+        self.end_shim().await;
+        self.free_address_and_volumes().await;
+    }
+
+    async fn free_address_and_volumes(&mut self) {
+        self.shared.csi.release(|uid| uid == self.uid);
+        self.address = None;
+        if !self.host_network()
+            && let Err(error) = self.shared.network.detach(&self.uid).await
+        {
+            logging::warn!(pod = %self.key, %error, "the pod's network is left");
+        }
+    }
+
+    /// Lets go of the shim of a pod that stops with its node: it keeps its address for the next start.
+    pub(super) async fn rest(&mut self) {
+        self.end_shim().await;
+        if !self.host_network()
+            && let Err(error) = self.shared.network.disconnect(&self.uid).await
+        {
+            logging::warn!(pod = %self.key, %error, "the pod's network is left");
+        }
+    }
+
+    /// Ends the shim, by force if it will not.
+    async fn end_shim(&mut self) {
+        self.watch = None;
+        self.sandbox_ms = None;
+        let pid = self.state.pid;
+        if self.shim.shutdown().await.is_err() && pid > 1 {
+            kill_shim(pid, &self.dir);
+        }
+        self.lost_quietly().await;
+    }
+
+    /// Removes the pod's cgroup once its shim has let go.
+    async fn lost_quietly(&mut self) {
+        mark_lost(&mut self.state);
+        let group = self.cgroup.clone();
+        let outcome = off_thread(move || {
+            cgroup::kill_all(&group, DEATH)
+                .and_then(|()| cgroup::remove(&group))
+                .and_then(|()| cgroup::weigh_class(&group))
+        })
+        .await;
+        if let Err(error) = outcome {
+            logging::warn!(pod = %self.key, %error, "the pod's cgroup is left");
+        }
+    }
+
+    /// Removes what the pod has on disk.
+    pub(super) async fn remove_traces(&self) -> Result<(), String> {
+        let dir = self.dir.clone();
+        let logs = self.shared.log_dir(&self.key, &self.uid);
+        off_thread(move || super::disk::remove_all(&[dir, logs])).await
+    }
+}
+
+/// Kills a shim by number, if that number still is this pod's shim.
+pub(crate) fn kill_shim(pid: i32, pod_dir: &Path) {
+    let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let ours =
+        command.split(|byte| *byte == 0).any(|word| word == pod_dir.as_os_str().as_encoded_bytes());
+    if ours {
+        let _ = nix::sys::signal::kill(
+            nix::unistd::Pid::from_raw(pid),
+            nix::sys::signal::Signal::SIGKILL,
+        );
+    }
+}

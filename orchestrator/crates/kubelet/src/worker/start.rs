@@ -1,0 +1,305 @@
+//! Starting one container: environment, identity, volumes, then the shim.
+
+use std::path::{Path, PathBuf};
+
+use k8s_openapi::api::core::v1::{Container, PodSpec};
+use serde_json::Value;
+
+use super::super::pod::env::{ConfigError, Surroundings, environment};
+use super::super::pod::oci::{Ingredients, Qos, build, is_privileged};
+use super::super::pod::plan::{FAILED_MOUNT, id, newest};
+use super::super::pod::support::unsupported;
+use super::super::pod::user;
+use super::super::volumes::{self, VolumeError};
+use super::{Worker, off_thread};
+use api::Status;
+use client::Severity;
+use images::{Image, Reference};
+use shim::{ContainerPhase, StartRequest};
+
+/// Why a container waits whose configuration is missing or wrong.
+pub(super) const CONFIG_ERROR: &str = "CreateContainerConfigError";
+const CONFIG_AGAIN_MS: i64 = 3_000;
+pub(super) const CREATE_AGAIN_MS: i64 = 10_000;
+
+/// Where the OCI image specification puts an image's stop signal in the runtime configuration, which
+/// lives as long as the container does.
+const STOP_SIGNAL: &str = "org.opencontainers.image.stopSignal";
+
+/// The stop signal of the image that a container was started from, if it names one.
+pub(super) fn image_stop_signal(pod_dir: &Path, id: &str) -> Option<String> {
+    let config = std::fs::read(pod_dir.join("containers").join(id).join("config.json")).ok()?;
+    let config: Value = serde_json::from_slice(&config).ok()?;
+    config.get("annotations")?.get(STOP_SIGNAL)?.as_str().map(str::to_owned)
+}
+
+/// Why a container was not started, in Kubernetes' word and ours, and when to try again.
+pub(super) struct Failure {
+    pub(super) reason: &'static str,
+    pub(super) message: String,
+    pub(super) again_ms: i64,
+}
+
+impl From<ConfigError> for Failure {
+    fn from(error: ConfigError) -> Self {
+        Self { reason: CONFIG_ERROR, message: error.0, again_ms: CONFIG_AGAIN_MS }
+    }
+}
+
+impl From<Status> for Failure {
+    fn from(error: Status) -> Self {
+        Self::from(ConfigError(error.to_string()))
+    }
+}
+
+impl From<VolumeError> for Failure {
+    fn from(error: VolumeError) -> Self {
+        match error {
+            VolumeError::SetUp { .. } => {
+                Self { reason: FAILED_MOUNT, message: error.to_string(), again_ms: CONFIG_AGAIN_MS }
+            }
+            // No event: that is how every volume of a driver begins.
+            VolumeError::Pending => {
+                Self { reason: FAILED_MOUNT, message: String::new(), again_ms: CONFIG_AGAIN_MS }
+            }
+            VolumeError::Disk { .. } => create_error(error),
+        }
+    }
+}
+
+pub(super) fn create_error(message: impl ToString) -> Failure {
+    Failure {
+        reason: "CreateContainerError",
+        message: message.to_string(),
+        again_ms: CREATE_AGAIN_MS,
+    }
+}
+
+impl Worker {
+    /// Starts a container's next attempt, or remembers why not.
+    pub(super) async fn start(&mut self, name: &str, attempt: u32) {
+        let spec = self.pod.spec.clone().unwrap_or_default();
+        let Some(container) = &self.container(name).cloned() else { return };
+        match self.try_start(&spec, container, attempt).await {
+            Ok(started) => {
+                self.memory.waits.remove(name);
+                if started {
+                    self.event_of(name, Severity::Normal, "Started", "Container started".into());
+                }
+            }
+            Err(failure) => {
+                let known = self.memory.waits.get(name);
+                let news = known.is_none_or(|wait| wait.message != failure.message);
+                if news && !failure.message.is_empty() {
+                    self.report(name, &failure);
+                }
+                self.fail(name, failure.reason, failure.message, failure.again_ms);
+            }
+        }
+    }
+
+    fn report(&self, name: &str, failure: &Failure) {
+        if failure.reason == FAILED_MOUNT {
+            self.event(Severity::Warning, FAILED_MOUNT, failure.message.clone());
+            return;
+        }
+        let text = format!("Error: {}", failure.message);
+        self.event_of(name, Severity::Warning, "Failed", text);
+    }
+
+    /// Tells whether the program ran; if not, that counts as an attempt all the same.
+    async fn try_start(
+        &mut self,
+        spec: &PodSpec,
+        container: &Container,
+        attempt: u32,
+    ) -> Result<bool, Failure> {
+        self.check_ephemeral(container)?;
+        let around = self.surroundings().await?;
+        self.shared.csi.prepare_for(spec).map_err(create_error)?;
+        self.set_up_volumes(&around).await?;
+        let spec = &self.with_persistent_volumes(spec.clone()).await?;
+        let (reference, image) = self.images.take(&container.name)?;
+        let volume_use_files = self.mount_images(&container.name).await?;
+        let request = self.request(spec, container, attempt, &reference, image, &around).await?;
+        let request = StartRequest { volume_use_files, ..request };
+        let id = request.id.clone();
+        self.filter_devices(&container.name, &id).await.map_err(create_error)?;
+        let outcome = self.shim.start(request).await;
+        // The shim's word, not the watch's, which may lag.
+        match self.shim.state().await {
+            Ok(state) => self.state = state,
+            Err(error) => self.shim_failed(&error).await,
+        }
+        if self.state.containers.contains_key(&id) {
+            let text = "Container created".to_owned();
+            self.event_of(&container.name, Severity::Normal, "Created", text);
+        }
+        let Err(error) = outcome else { return Ok(true) };
+        let message = error.to_string();
+        match self.state.containers.get(&id).map(|one| &one.phase) {
+            // It counts as an attempt that ended at once; the restart policy decides what is next.
+            Some(ContainerPhase::Failed { .. }) => {
+                let text =
+                    format!("Error: failed to start container \"{}\": {message}", container.name);
+                self.event_of(&container.name, Severity::Warning, "Failed", text);
+                Ok(false)
+            }
+            _ => Err(create_error(message)),
+        }
+    }
+
+    /// The pod was checked for unsupported fields before it had ephemeral containers.
+    fn check_ephemeral(&self, container: &Container) -> Result<(), ConfigError> {
+        if !self.ephemeral.contains(container) {
+            return Ok(());
+        }
+        let found =
+            unsupported(&serde_json::json!({"containers": [container]}), self.shared.selinux);
+        let fields = found.join(", ").replace("spec.containers[0].", "");
+        if found.is_empty() {
+            Ok(())
+        } else {
+            Err(ConfigError(format!("this node does not honour yet: {fields}")))
+        }
+    }
+
+    /// The process whose pid namespace a container joins: the pod's pause process, or the target of
+    /// an ephemeral container.
+    fn pids_of(&self, spec: &PodSpec, name: &str) -> Result<Option<i32>, ConfigError> {
+        let ephemeral = spec.ephemeral_containers.iter().flatten().find(|one| one.name == name);
+        let target = ephemeral.and_then(|one| one.target_container_name.as_deref());
+        let Some(target) = target.filter(|name| !name.is_empty() && self.state.pause.is_none())
+        else {
+            return Ok(self.state.pause);
+        };
+        match newest(&self.state, target) {
+            Some((_, one)) if one.phase == ContainerPhase::Running => Ok(Some(one.pid)),
+            _ => Err(ConfigError(format!("unable to find target container {target}"))),
+        }
+    }
+
+    /// Mounts the `image` volumes of a container, and gives the files that keep their images.
+    async fn mount_images(&mut self, container: &str) -> Result<Vec<PathBuf>, VolumeError> {
+        let (store, mut use_files) = (&self.shared.images, Vec::new());
+        for (volume, image) in self.images.volumes.remove(container).unwrap_or_default() {
+            let (layers_dir, layers) = (store.layers_dir(), store.layer_names(&image));
+            let (dir, shim) = (self.dir.clone(), self.state.pid);
+            off_thread(move || {
+                let mounted = volumes::mount_image(&layers_dir, &layers, &dir, &volume, shim);
+                mounted.map_err(|error| VolumeError::SetUp { volume, message: error.to_string() })
+            })
+            .await?;
+            use_files.push(store.use_file(&image));
+        }
+        Ok(use_files)
+    }
+
+    /// The spec with paths of the node in the place of its claims.
+    async fn with_persistent_volumes(&mut self, spec: PodSpec) -> Result<PodSpec, VolumeError> {
+        self.published = Some(self.shared.csi.changes());
+        let claimed = Box::pin(volumes::persistent::resolve(&self.shared, &self.object)).await?;
+        self.published = None;
+        let dir = self.dir.clone();
+        off_thread(move || volumes::persistent::substitute(spec, claimed, &dir)).await
+    }
+
+    async fn request(
+        &self,
+        spec: &PodSpec,
+        container: &Container,
+        attempt: u32,
+        reference: &Reference,
+        image: Image,
+        around: &Surroundings,
+    ) -> Result<StartRequest, Failure> {
+        let id = id(&container.name, attempt);
+        let store = self.shared.images.clone();
+        let (dir, message) = (self.dir.clone(), id.clone());
+        let prepared = off_thread(move || {
+            let config = store.config(&image).map_err(create_error)?;
+            let files = ["etc/passwd", "etc/group"].map(|path| store.read_file(&image, path));
+            volumes::make_message_file(&dir, &message)?;
+            Ok::<_, Failure>((store, image, config, files))
+        });
+        let (store, image, config, [passwd, group]) = prepared.await?;
+        let environment = environment(&self.pod, container, around)?;
+        let identity =
+            user::resolve(spec, container, &config.user, passwd.as_deref(), group.as_deref())?;
+        let layers = store.layer_names(&image);
+        let mounts = volumes::Ingredients {
+            spec: spec.clone(),
+            container: container.clone(),
+            environment: environment.clone(),
+            declared: volumes::Declared {
+                volumes: config.volumes.keys().cloned().collect(),
+                layers_dir: store.layers_dir(),
+                layers: layers.clone(),
+            },
+            pod_dir: self.dir.clone(),
+            id: id.clone(),
+            shim: self.state.pid,
+        };
+        let binds = off_thread(move || volumes::binds(&mounts)).await?;
+        let cgroup = format!("{}/{id}", self.cgroup);
+        let (mut oci, seccomp) = build(&Ingredients {
+            spec,
+            container,
+            image: &config,
+            environment: &environment,
+            user: &identity,
+            binds: &binds,
+            shm: if spec.host_ipc == Some(true) { "/dev/shm".into() } else { self.dir.join("shm") },
+            pids_of: self.pids_of(spec, &container.name)?,
+            hostname: &self.hostname(),
+            cgroup: &cgroup,
+            qos: Qos::of(spec),
+            host: &self.shared.host,
+        })?;
+        if !config.stop_signal.is_empty() {
+            oci["annotations"][STOP_SIGNAL] = config.stop_signal.as_str().into();
+        }
+        Ok(StartRequest {
+            name: container.name.clone(),
+            attempt,
+            // What the runtime calls it: the full name, unless the pod pins a digest.
+            image: match reference.tag() {
+                Some(_) => reference.to_string(),
+                None => container.image.clone().unwrap_or_default(),
+            },
+            image_id: format!("{}@{}", reference.name(), image.digest()),
+            spec: oci,
+            layers_dir: store.layers_dir(),
+            layers,
+            use_file: store.use_file(&image),
+            volume_use_files: Vec::new(),
+            log: self.log_file(&container.name, attempt),
+            cgroup,
+            seccomp,
+            host_devices: is_privileged(container),
+            stdin: container.stdin == Some(true),
+            stdin_once: container.stdin_once == Some(true),
+            id,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_container_remembers_the_stop_signal_of_its_image() {
+        let pod = tempfile::tempdir().expect("a directory");
+        let bundle = |id: &str, config: Value| {
+            let bundle = pod.path().join("containers").join(id);
+            std::fs::create_dir_all(&bundle).expect("is made");
+            std::fs::write(bundle.join("config.json"), config.to_string()).expect("is written");
+        };
+        bundle("a-0", json!({"annotations": {STOP_SIGNAL: "SIGQUIT"}}));
+        bundle("b-0", json!({}));
+        let signals = ["a-0", "b-0", "c-0"].map(|id| image_stop_signal(pod.path(), id));
+        assert_eq!(signals, [Some("SIGQUIT".to_owned()), None, None]);
+    }
+}

@@ -1,0 +1,119 @@
+//! The service-account tokens in a pod's volumes, and when each is renewed.
+
+use std::collections::BTreeMap;
+
+use super::{Worker, now_ms};
+use crate::pod::references::{Token, tokens};
+use api::kinds::{POD, SERVICE_ACCOUNT};
+use api::{Key, Status};
+use registry::token::{BoundObject, Request};
+
+/// No token is kept for longer, however long it lasts.
+const AGE_MAX_MS: i64 = 24 * 3600 * 1000;
+/// Pause after a token could not be had.
+const RETRY_MS: i64 = 5_000;
+
+/// The tokens of one pod.
+#[derive(Default)]
+pub(super) struct Tokens(BTreeMap<Token, Held>);
+
+struct Held {
+    token: Result<String, String>,
+    renew_ms: i64,
+    expires_ms: i64,
+}
+
+impl Tokens {
+    /// When the first of them is to be renewed.
+    pub(super) fn due_ms(&self) -> Option<i64> {
+        self.0.values().map(|held| held.renew_ms).min()
+    }
+
+    /// Each token, or why there is none.
+    pub(super) fn current(&self) -> BTreeMap<Token, Result<String, String>> {
+        self.0.iter().map(|(wanted, held)| (wanted.clone(), held.token.clone())).collect()
+    }
+
+    fn needs(&self, wanted: &Token, now: i64) -> bool {
+        self.0.get(wanted).is_none_or(|held| held.token.is_err() || held.renew_ms <= now)
+    }
+
+    /// A token is renewed after four fifths of its life. If that fails, it serves to its end.
+    fn record(&mut self, wanted: Token, token: Result<String, String>, now: i64) {
+        let life = wanted.seconds.saturating_mul(1000);
+        let held = match (&token, self.0.remove(&wanted)) {
+            (Ok(_), _) => {
+                let renew_ms = now + (life / 5 * 4).clamp(RETRY_MS, AGE_MAX_MS);
+                Held { token, renew_ms, expires_ms: now.saturating_add(life) }
+            }
+            (Err(_), Some(old)) if now < old.expires_ms => Held { renew_ms: now + RETRY_MS, ..old },
+            (Err(_), _) => Held { token, renew_ms: now + RETRY_MS, expires_ms: now },
+        };
+        self.0.insert(wanted, held);
+    }
+}
+
+impl Worker {
+    /// Fetches the tokens that are missing or due.
+    pub(super) async fn renew_tokens(&mut self) {
+        for wanted in self.pod.spec.as_ref().map(tokens).unwrap_or_default() {
+            if self.tokens.needs(&wanted, now_ms()) {
+                let token = Box::pin(self.fetch_token(&wanted)).await;
+                let token = token.map_err(|status| format!("failed to fetch token: {status}"));
+                self.tokens.record(wanted, token, now_ms());
+            }
+        }
+    }
+
+    /// Replaces the tokens that are due in the volumes, also while the pod takes its time to stop.
+    pub(super) async fn rotate_tokens(&mut self) {
+        if self.sandbox_ms.is_none() {
+            self.tokens = Tokens::default();
+            return;
+        }
+        let before = self.tokens.current();
+        self.renew_tokens().await;
+        if self.tokens.current() != before {
+            self.update_volumes().await;
+        }
+    }
+
+    async fn fetch_token(&self, wanted: &Token) -> Result<String, Status> {
+        let registry = self.shared.registry();
+        let name = self.object.text("/spec/serviceAccountName").unwrap_or_default().to_owned();
+        let account = registry.get(&SERVICE_ACCOUNT, &Key { name, ..self.key.clone() }).await?;
+        let request = Request {
+            audiences: vec![wanted.audience.clone()],
+            expiration_seconds: wanted.seconds,
+            bound_object_ref: Some(BoundObject {
+                api_version: POD.api_version(),
+                kind: POD.kind.clone(),
+                name: self.key.name.clone(),
+                uid: self.uid.clone(),
+            }),
+        };
+        Ok(registry.issue_token(&self.shared.config.token_keys, &account, &request).await?.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_renewed_early_and_serves_to_its_end() {
+        let wanted = Token { audience: "a".into(), seconds: 600 };
+        let mut tokens = Tokens::default();
+        tokens.record(wanted.clone(), Ok("first".into()), 0);
+        assert!(!tokens.needs(&wanted, 479_999) && tokens.needs(&wanted, 480_000));
+        tokens.record(wanted.clone(), Err("away".into()), 480_000);
+        assert_eq!(tokens.current()[&wanted], Ok("first".into()));
+        assert_eq!(tokens.due_ms(), Some(480_000 + RETRY_MS));
+        tokens.record(wanted.clone(), Err("away".into()), 600_000);
+        assert_eq!(tokens.current()[&wanted], Err("away".into()));
+
+        let mut tokens = Tokens::default();
+        tokens.record(Token { seconds: 1 << 32, ..wanted }, Ok("long".into()), 0);
+        assert_eq!(tokens.due_ms(), Some(AGE_MAX_MS));
+    }
+}

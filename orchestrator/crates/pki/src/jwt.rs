@@ -1,0 +1,177 @@
+//! JSON Web Tokens: signed with the cluster's key, verified against a key set.
+//!
+//! The cluster signs with ES256, because such a key is made in microseconds. Which algorithms a
+//! key verifies follows from the key, never from the token alone.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use rcgen::PublicKeyData as _;
+use ring::rand::SystemRandom;
+use ring::signature::{
+    self, EcdsaKeyPair, KeyPair as _, RsaPublicKeyComponents, UnparsedPublicKey,
+};
+use rustls::pki_types::PrivatePkcs8KeyDer;
+use rustls::pki_types::pem::PemObject as _;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+/// The algorithm that the cluster signs with.
+pub const ALGORITHM: &str = "ES256";
+
+/// The keys of service-account tokens. The first signs; tokens of all are accepted.
+#[derive(Debug, Clone)]
+pub struct SigningKeys {
+    first: Arc<EcdsaKeyPair>,
+    public: Arc<[Value]>,
+}
+
+impl SigningKeys {
+    /// Reads P-256 keys in PKCS #8. `None` unless there is one at least and all can be used.
+    pub fn from_pem(text: &str) -> Option<Self> {
+        let (mut first, mut public) = (None, Vec::new());
+        for der in PrivatePkcs8KeyDer::pem_slice_iter(text.as_bytes()) {
+            let der = der.ok()?;
+            let curve = &signature::ECDSA_P256_SHA256_FIXED_SIGNING;
+            let pair =
+                EcdsaKeyPair::from_pkcs8(curve, der.secret_pkcs8_der(), &SystemRandom::new());
+            let pair = pair.ok()?;
+            let info = rcgen::KeyPair::try_from(&der).ok()?.subject_public_key_info();
+            let (x, y) = pair.public_key().as_ref()[1..].split_at(32);
+            public.push(json!({
+                "use": "sig", "kty": "EC", "crv": "P-256", "alg": ALGORITHM,
+                "kid": BASE64.encode(Sha256::digest(info)),
+                "x": BASE64.encode(x), "y": BASE64.encode(y),
+            }));
+            first.get_or_insert(pair);
+        }
+        Some(Self { first: Arc::new(first?), public: public.into() })
+    }
+
+    /// The public keys, as JSON Web Keys.
+    pub fn public(&self) -> &[Value] {
+        &self.public
+    }
+
+    /// A token with these claims.
+    pub fn sign(&self, claims: &Value) -> String {
+        let header = json!({"alg": ALGORITHM, "kid": self.public[0]["kid"]});
+        let signed = [&header, claims].map(|part| BASE64.encode(part.to_string())).join(".");
+        let signature = self.first.sign(&SystemRandom::new(), signed.as_bytes());
+        format!("{signed}.{}", BASE64.encode(signature.expect("the system has randomness")))
+    }
+}
+
+/// A token that has been read and is not believed yet.
+pub struct Jwt<'a> {
+    header: Value,
+    claims: Value,
+    signed: &'a str,
+    signature: Vec<u8>,
+}
+
+impl<'a> Jwt<'a> {
+    /// Reads the compact form.
+    pub fn parse(token: &'a str) -> Option<Self> {
+        let (signed, signature) = token.rsplit_once('.')?;
+        let (header, claims) = signed.split_once('.')?;
+        let read = |part| serde_json::from_slice::<Value>(&BASE64.decode(part).ok()?).ok();
+        // No extension is understood here, so none may be critical.
+        let header = read(header).filter(|header| header.get("crit").is_none())?;
+        let signature = BASE64.decode(signature).ok()?;
+        Some(Self { header, claims: read(claims)?, signed, signature })
+    }
+
+    /// Who it says has issued it.
+    pub fn issuer(&self) -> &str {
+        self.claims["iss"].as_str().unwrap_or_default()
+    }
+
+    /// How it says it is signed.
+    pub fn algorithm(&self) -> &str {
+        self.header["alg"].as_str().unwrap_or_default()
+    }
+
+    /// Its claims, if one of these JSON Web Keys signed it.
+    pub fn verify(&self, keys: &[Value]) -> Option<&Value> {
+        let id = self.header["kid"].as_str().unwrap_or_default();
+        let mut named = keys.iter().filter(|key| id.is_empty() || key["kid"] == id);
+        named.find_map(|key| self.check(key)).map(|()| &self.claims)
+    }
+
+    fn check(&self, key: &Value) -> Option<()> {
+        let message = self.signed.as_bytes();
+        let number = |name: &str| BASE64.decode(key[name].as_str()?).ok();
+        let curve = |algorithm| {
+            let uncompressed = [vec![4], number("x")?, number("y")?].concat();
+            UnparsedPublicKey::new(algorithm, uncompressed).verify(message, &self.signature).ok()
+        };
+        let rsa = |algorithm| {
+            // Providers written in Java publish a sign byte, which ring refuses.
+            let n: Vec<u8> = number("n")?.into_iter().skip_while(|byte| *byte == 0).collect();
+            let key = RsaPublicKeyComponents { n, e: number("e")? };
+            key.verify(algorithm, message, &self.signature).ok()
+        };
+        match (key["kty"].as_str()?, self.algorithm()) {
+            ("EC", "ES256") => curve(&signature::ECDSA_P256_SHA256_FIXED),
+            ("EC", "ES384") => curve(&signature::ECDSA_P384_SHA384_FIXED),
+            ("RSA", "RS256") => rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
+            ("RSA", "RS384") => rsa(&signature::RSA_PKCS1_2048_8192_SHA384),
+            ("RSA", "RS512") => rsa(&signature::RSA_PKCS1_2048_8192_SHA512),
+            ("RSA", "PS256") => rsa(&signature::RSA_PSS_2048_8192_SHA256),
+            ("RSA", "PS384") => rsa(&signature::RSA_PSS_2048_8192_SHA384),
+            ("RSA", "PS512") => rsa(&signature::RSA_PSS_2048_8192_SHA512),
+            _ => None,
+        }
+    }
+}
+
+/// A claim that is one text or a list of them.
+pub fn texts(claim: &Value) -> Vec<String> {
+    let list = claim.as_array().map_or_else(|| std::slice::from_ref(claim), Vec::as_slice);
+    api::table::texts(list)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_a_known_key_signed_is_believed() {
+        let [old, new] =
+            [(); 2].map(|()| rcgen::KeyPair::generate().expect("a key").serialize_pem());
+        let keys = |pem: &str| SigningKeys::from_pem(pem).expect("usable");
+        let good = |token: &str, pem: &str| {
+            Jwt::parse(token).is_some_and(|jwt| jwt.verify(keys(pem).public()).is_some())
+        };
+        let (token, both) = (keys(&old).sign(&json!({"sub": "a"})), format!("{new}{old}"));
+        assert!(good(&token, &old) && good(&token, &both) && !good(&token, &new));
+        assert!(good(&keys(&both).sign(&json!({})), &new), "the first key signs");
+
+        let parts: Vec<&str> = token.split('.').collect();
+        let changed = [parts[0], &BASE64.encode(r#"{"sub":"b"}"#), parts[2]].join(".");
+        let unsigned = [&BASE64.encode(r#"{"alg":"none"}"#), parts[1], ""].join(".");
+        assert!(!good(&changed, &old) && !good(&unsigned, &old));
+        assert!(SigningKeys::from_pem("").is_none());
+    }
+
+    /// Method: key and signature are OpenSSL's.
+    #[test]
+    fn an_rsa_modulus_may_have_a_sign_byte() {
+        let modulus = "\
+            AI5Rmq97zAHQlcJPERG14I4HKYclfHT8_MTAG8p46Qe4C_QQqAZAvA8Wf_zc1DdofSp5tck-Zr-ntYhoOouSAp\
+            8NOI0hSumqSoznubFnXOghQhBn0ccGIazZ5-F0BKhm7_Wbhp0xbtaNbmoeiVBcurq-GJ-SJy947frGcLyLRUb0\
+            jrITcCyclY6TLpOW1Vrf-OyYtqTIzz6x4GcGfhHhGnrTUhdMOo8r7mn0I5ixOpDi9DC1lLZrRdscTCHm-QI_Wm\
+            UIyNLpOYN3Kq6wlgIV29TFlLCLL12iwU_I_LQyJV7o6r9CtC7gwI2NM4q5XANf8XsVVfB_4i4Akwgo_AQF9c0";
+        let token = "\
+            eyJhbGciOiJSUzI1NiJ9.e30.fa0v51wZab10wGuE0irgKHwMtsHpqS1sQrqSQFi-hQcFHWfJ7v5jJzXM3D3KK\
+            ggd0yCbpyeE46FiSf1lKgXDIbecZPxgFiRrBczjQYdFa40vuMqHWqjdSsGGcj7907b1CMyNq1tZhPL8SOuyrdN\
+            Kel_uKqE6xctKOnt6YEAuXonW4vudamc_15lJPTPnwr-DkuZeK82LxzT8TC6z-lT8MWOkreWzfOJCzE1q9pjac\
+            KnjbSAb7hUBDaHeQHy43sp_e2LFwdwWXkjcOZHeCNBKVzxH-ouq8XvrGlZ_6j6I8_1a5YNmnSfKTHszA9LGewJ\
+            0NMEG_VxDQl67bjwy0bJlQQ";
+        let keys = [json!({"kty": "RSA", "n": modulus, "e": "AQAB"})];
+        let good = |token: &str| Jwt::parse(token).expect("a token").verify(&keys).is_some();
+        assert!(good(token) && !good(&token.replace(".e30.", ".W10.")));
+    }
+}

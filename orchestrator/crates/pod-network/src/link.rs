@@ -1,0 +1,267 @@
+//! The rtnetlink side: making, wiring and removing links and their addresses.
+//!
+//! A netlink socket belongs to the network namespace of the thread that opened it. What happens on
+//! the node runs where the caller runs; what happens in a pod runs on a thread made for it, which
+//! enters the namespace and ends.
+
+use std::collections::BTreeSet;
+use std::future::Future;
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use futures_util::TryStreamExt;
+use nix::sched::{CloneFlags, setns};
+use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkMessage};
+use rtnetlink::{
+    Handle, LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth,
+    RouteMessageBuilder, new_connection,
+};
+
+use super::{NetworkConfig, NetworkError, SHARED_BRIDGE, alias, kernel};
+use api::Cidr;
+
+/// Runs `operation` with a netlink connection of its own.
+pub(super) async fn with_netlink<T, F: Future<Output = Result<T, NetworkError>>>(
+    operation: impl FnOnce(Handle) -> F,
+) -> Result<T, NetworkError> {
+    let (connection, handle, _messages) = new_connection().map_err(kernel("netlink"))?;
+    tokio::select! {
+        () = connection => Err(kernel("netlink")(io::ErrorKind::ConnectionAborted.into())),
+        outcome = operation(handle) => outcome,
+    }
+}
+
+pub(super) fn failed(context: impl Into<String>) -> impl FnOnce(rtnetlink::Error) -> NetworkError {
+    move |error| kernel(context)(to_io(error))
+}
+
+fn to_io(error: rtnetlink::Error) -> io::Error {
+    match error {
+        rtnetlink::Error::NetlinkError(message) => message.to_io(),
+        other => io::Error::other(other.to_string()),
+    }
+}
+
+pub(super) fn is(error: &rtnetlink::Error, errno: nix::Error) -> bool {
+    matches!(error, rtnetlink::Error::NetlinkError(message)
+        if message.to_io().raw_os_error() == Some(errno as i32))
+}
+
+async fn index_of(handle: &Handle, name: &str) -> Result<Option<u32>, NetworkError> {
+    let mut links = handle.link().get().match_name(name.to_owned()).execute();
+    match links.try_next().await {
+        Ok(link) => Ok(link.map(|link| link.header.index)),
+        Err(error) if is(&error, nix::Error::ENODEV) => Ok(None),
+        Err(error) => Err(failed(name)(error)),
+    }
+}
+
+/// The node's end of a pod's pair: short, and derivable from the uid alone.
+pub(super) fn host_link(uid: &str) -> String {
+    let hex: String = uid.chars().filter(char::is_ascii_hexdigit).collect();
+    // The tail of a random uid is as unique as its head, and differs for made-up uids in tests.
+    format!("ve{}", &hex[hex.len().saturating_sub(12)..])
+}
+
+/// A hardware address that says the IP address, so that stale neighbour entries are never wrong.
+fn hardware_address(address: Ipv4Addr) -> Vec<u8> {
+    [&[0x0a, 0x58][..], &address.octets()].concat()
+}
+
+/// Makes the bridge and its address.
+pub(super) async fn ensure_bridge(
+    config: &NetworkConfig,
+    gateway: Ipv4Addr,
+) -> Result<(), NetworkError> {
+    with_netlink(async |handle| {
+        let name = config.bridge.as_str();
+        if index_of(&handle, name).await?.is_none() {
+            let bridge = LinkBridge::new(name).address(hardware_address(gateway)).up().build();
+            match handle.link().add(bridge).execute().await {
+                Err(error) if !is(&error, nix::Error::EEXIST) => return Err(failed(name)(error)),
+                _ => {}
+            }
+        }
+        let index = index_of(&handle, name)
+            .await?
+            .ok_or_else(|| kernel(name)(io::ErrorKind::NotFound.into()))?;
+        // `ip link` shows whose it is.
+        let up = LinkUnspec::new_with_index(index)
+            .up()
+            .append_extra_attribute(LinkAttribute::IfAlias(alias(&config.owner).to_owned()))
+            .build();
+        handle.link().set(up).execute().await.map_err(failed(name))?;
+        handle
+            .address()
+            .add(index, gateway.into(), config.pod_cidr.prefix_length())
+            .replace()
+            .execute()
+            .await
+            .map_err(failed(format!("{name}: address {gateway}")))
+    })
+    .await
+}
+
+/// Makes the pair with one end in `netns`, and plugs the other into the bridge.
+pub(super) async fn connect(
+    config: &NetworkConfig,
+    uid: &str,
+    netns: &OwnedFd,
+) -> Result<(), NetworkError> {
+    let name = host_link(uid);
+    with_netlink(async |handle| {
+        let bridge = index_of(&handle, &config.bridge)
+            .await?
+            .ok_or_else(|| kernel(config.bridge.clone())(io::ErrorKind::NotFound.into()))?;
+        if let Some(stale) = index_of(&handle, &name).await? {
+            handle.link().del(stale).execute().await.map_err(failed(name.clone()))?;
+        }
+        let inside = LinkMessageBuilder::<LinkUnspec>::new()
+            .name("eth0".to_owned())
+            .append_extra_attribute(LinkAttribute::NetNsFd(netns.as_raw_fd()))
+            .build();
+        let pair = LinkMessageBuilder::<LinkVeth>::new(&name, "eth0")
+            .set_info_data(InfoData::Veth(InfoVeth::Peer(inside)))
+            .controller(bridge)
+            .up()
+            .build();
+        handle.link().add(pair).execute().await.map_err(failed(name.clone()))?;
+        let index = index_of(&handle, &name)
+            .await?
+            .ok_or_else(|| kernel(name.clone())(io::ErrorKind::NotFound.into()))?;
+        let port = LinkBridgePort::new(index).hairpin(true).build();
+        handle.link().set_port(port).execute().await.map_err(failed(format!("{name}: hairpin")))
+    })
+    .await
+}
+
+/// Inside the pod: loopback, the address, the default route.
+pub(super) async fn configure(
+    netns: OwnedFd,
+    address: Ipv4Addr,
+    range: Cidr,
+    gateway: Ipv4Addr,
+) -> Result<(), NetworkError> {
+    in_namespace(netns, move || async move {
+        with_netlink(async |handle| {
+            // Loopback is the first link of every namespace.
+            let lo = LinkUnspec::new_with_index(1).up().build();
+            handle.link().set(lo).execute().await.map_err(failed("lo"))?;
+            let index = index_of(&handle, "eth0")
+                .await?
+                .ok_or_else(|| kernel("eth0")(io::ErrorKind::NotFound.into()))?;
+            let link =
+                LinkUnspec::new_with_index(index).address(hardware_address(address)).up().build();
+            handle.link().set(link).execute().await.map_err(failed("eth0"))?;
+            handle
+                .address()
+                .add(index, address.into(), range.prefix_length())
+                .replace()
+                .execute()
+                .await
+                .map_err(failed(format!("eth0: address {address}")))?;
+            let route = RouteMessageBuilder::<Ipv4Addr>::new().gateway(gateway).build();
+            handle
+                .route()
+                .add(route)
+                .replace()
+                .execute()
+                .await
+                .map_err(failed(format!("default route by {gateway}")))
+        })
+        .await
+    })
+    .await
+}
+
+/// Runs a future on a thread of its own that has entered `netns`.
+pub async fn in_namespace<T: Send + 'static, F: Future<Output = Result<T, NetworkError>>>(
+    netns: OwnedFd,
+    operation: impl FnOnce() -> F + Send + 'static,
+) -> Result<T, NetworkError> {
+    let (done, outcome) = tokio::sync::oneshot::channel();
+    std::thread::Builder::new()
+        .name("pod-netns".to_owned())
+        .spawn(move || {
+            let run = || {
+                setns(&netns, CloneFlags::CLONE_NEWNET)
+                    .map_err(|errno| kernel("entering the pod's network")(errno.into()))?;
+                tokio::runtime::Builder::new_current_thread()
+                    .enable_io()
+                    .build()
+                    .map_err(kernel("a runtime for netlink"))?
+                    .block_on(operation())
+            };
+            // Nobody waits any more if the caller was cancelled.
+            let _ = done.send(run());
+        })
+        .map_err(kernel("a thread for the pod's network"))?;
+    outcome.await.unwrap_or_else(|_| {
+        Err(kernel("the pod's network")(io::Error::other("its thread ended early")))
+    })
+}
+
+/// Removes the node's end of a pod's pair, and the pod's with it.
+pub(super) async fn disconnect(uid: &str) -> Result<(), NetworkError> {
+    let name = host_link(uid);
+    with_netlink(async |handle| match index_of(&handle, &name).await? {
+        Some(index) => delete(&handle, index, &name).await,
+        None => Ok(()),
+    })
+    .await
+}
+
+/// Removes the bridge and the links on it. The bridge that several clusters may share loses only the
+/// links of `uids`, and stays while there are others on it.
+pub(super) async fn remove_bridge(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
+    with_netlink(async |handle| {
+        let Some(index) = index_of(&handle, bridge).await? else { return Ok(()) };
+        let links: Vec<_> =
+            handle.link().get().execute().try_collect().await.map_err(failed("links"))?;
+        let own: BTreeSet<String> = uids.iter().map(|uid| host_link(uid)).collect();
+        let mut others = Vec::new();
+        for link in &links {
+            if !link.attributes.contains(&LinkAttribute::Controller(index)) {
+                continue;
+            }
+            match name_of(link).filter(|name| bridge == SHARED_BRIDGE && !own.contains(*name)) {
+                Some(other) => others.push(other),
+                None => delete(&handle, link.header.index, bridge).await?,
+            }
+        }
+        if others.is_empty() {
+            return delete(&handle, index, bridge).await;
+        }
+        let others = format!("other pods are on it by {}", others.join(", "));
+        Err(kernel(bridge)(io::Error::new(io::ErrorKind::ResourceBusy, others)))
+    })
+    .await
+}
+
+async fn delete(handle: &Handle, index: u32, context: &str) -> Result<(), NetworkError> {
+    match handle.link().del(index).execute().await {
+        Err(error) if !is(&error, nix::Error::ENODEV) => Err(failed(context)(error)),
+        _ => Ok(()),
+    }
+}
+
+/// A link's name.
+pub(super) fn name_of(link: &LinkMessage) -> Option<&str> {
+    link.attributes.iter().find_map(|attribute| match attribute {
+        LinkAttribute::IfName(name) => Some(name.as_str()),
+        _ => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn link_names_fit_the_kernel_and_differ() {
+        let one = host_link("6f1c2a34-5b6c-4d7e-8f90-a1b2c3d4e5f6");
+        let two = host_link("6f1c2a34-5b6c-4d7e-8f90-a1b2c3d4e5f7");
+        assert!(one.len() <= 15 && one != two, "{one} {two}");
+    }
+}

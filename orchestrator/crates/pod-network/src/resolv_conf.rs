@@ -1,0 +1,121 @@
+//! The node's own `resolv.conf`, which pods inherit and the cluster's name server forwards to.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+/// Where the node's own resolver is configured.
+const RESOLV_CONF: &str = "/etc/resolv.conf";
+/// The servers behind systemd-resolved, whose own address only the node itself can reach.
+const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
+
+/// What a `resolv.conf` says.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ResolvConf {
+    /// The `nameserver` lines.
+    pub servers: Vec<String>,
+    /// The search domains.
+    pub searches: Vec<String>,
+    /// The options, such as `ndots:5`.
+    pub options: Vec<String>,
+}
+
+/// The resolver that pods inherit from this node.
+pub fn of_node() -> ResolvConf {
+    let read = |path: &str| std::fs::read_to_string(Path::new(path)).unwrap_or_default();
+    reachable(ResolvConf::parse(&read(RESOLV_CONF)), || {
+        ResolvConf::parse(&read(SYSTEMD_RESOLV_CONF))
+    })
+}
+
+/// The servers that this node's own names are asked of.
+pub fn name_servers() -> Vec<IpAddr> {
+    of_node().servers.iter().filter_map(|server| server.parse().ok()).collect()
+}
+
+/// `own`, unless all its servers listen on the node's loopback, where no pod reaches them.
+fn reachable(own: ResolvConf, behind: impl FnOnce() -> ResolvConf) -> ResolvConf {
+    if !own.is_local() {
+        return own;
+    }
+    let behind = behind();
+    if behind.is_local() { own } else { behind }
+}
+
+impl ResolvConf {
+    /// Reads the text of a `resolv.conf`.
+    pub fn parse(text: &str) -> Self {
+        let mut found = Self::default();
+        for line in text.lines() {
+            let mut words = line.split_whitespace();
+            match words.next() {
+                Some("nameserver") => found.servers.extend(words.next().map(str::to_owned)),
+                // The last line wins.
+                Some("search") => {
+                    let domains = words.filter(|word| *word != ".");
+                    let domains = domains.map(|word| word.strip_suffix('.').unwrap_or(word));
+                    found.searches = domains.map(str::to_owned).collect();
+                }
+                Some("options") => {
+                    words.for_each(|option| found.set_option(option));
+                }
+                _ => {}
+            }
+        }
+        found
+    }
+
+    /// No server of it can be reached from another network namespace.
+    fn is_local(&self) -> bool {
+        let local =
+            |server: &String| server.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
+        self.servers.iter().all(local)
+    }
+
+    /// As a file.
+    pub fn text(&self) -> String {
+        let mut text = String::new();
+        if !self.searches.is_empty() {
+            text.push_str(&format!("search {}\n", self.searches.join(" ")));
+        }
+        text.extend(self.servers.iter().map(|server| format!("nameserver {server}\n")));
+        if !self.options.is_empty() {
+            text.push_str(&format!("options {}\n", self.options.join(" ")));
+        }
+        text
+    }
+
+    /// Adds an option, or replaces the one of its name: `ndots:5` and `ndots:2` do not go together.
+    pub fn set_option(&mut self, option: &str) {
+        let is_same = |known: &&mut String| known.split(':').next() == option.split(':').next();
+        match self.options.iter_mut().find(is_same) {
+            Some(known) => option.clone_into(known),
+            None => self.options.push(option.to_owned()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_that_only_the_node_reaches_give_way_to_those_behind_them() {
+        let parse = ResolvConf::parse;
+        let stub = "nameserver 127.0.0.53\noptions edns0\n";
+        let behind = "nameserver 192.0.2.1\n";
+        let table = [
+            (stub, behind, behind),
+            (stub, "", stub),
+            (
+                "nameserver 127.0.0.53\nnameserver 192.0.2.9\n",
+                behind,
+                "nameserver 127.0.0.53\nnameserver 192.0.2.9\n",
+            ),
+            ("nameserver ::1\n", behind, behind),
+            ("", behind, behind),
+        ];
+        for (own, other, expected) in table {
+            assert_eq!(reachable(parse(own), || parse(other)), parse(expected), "{own:?}");
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Routes of the node: which ranges it already uses, and the one that refuses what no pod holds.
+
+use std::net::Ipv4Addr;
+
+use futures_util::TryStreamExt;
+use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
+use rtnetlink::packet_route::route::{
+    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteScope, RouteType,
+};
+use rtnetlink::{Handle, RouteMessageBuilder};
+
+use super::NetworkError;
+use super::link::{failed, is, name_of, with_netlink};
+use api::Cidr;
+
+/// A range that the node's main table routes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Routed {
+    pub range: Cidr,
+    /// The link that leads there; none for a route that refuses.
+    pub link: Option<String>,
+    /// What `ip link` calls the link besides: our bridges tell their data directory by it.
+    pub alias: Option<String>,
+    pub metric: u32,
+}
+
+/// Refuses what is sent to an address of the cluster that nobody holds. Its metric is above that of
+/// any real route to the same range, which therefore wins.
+pub(super) async fn refuse(range: Cidr, metric: u32) -> Result<(), NetworkError> {
+    let route = RouteMessageBuilder::<Ipv4Addr>::new()
+        .destination_prefix(range.network(), range.prefix_length())
+        .kind(RouteType::Unreachable)
+        .scope(RouteScope::Universe)
+        .priority(metric)
+        .build();
+    with_netlink(async |handle| {
+        let added = handle.route().add(route).replace().execute().await;
+        added.map_err(failed(format!("unreachable route {range}")))
+    })
+    .await
+}
+
+/// Leads a range to a neighbour.
+pub async fn route_via(range: Cidr, gateway: Ipv4Addr, metric: u32) -> Result<(), NetworkError> {
+    let route = RouteMessageBuilder::<Ipv4Addr>::new()
+        .destination_prefix(range.network(), range.prefix_length())
+        .gateway(gateway)
+        .priority(metric)
+        .build();
+    with_netlink(async |handle| {
+        let added = handle.route().add(route).replace().execute().await;
+        added.map_err(failed(format!("route {range} via {gateway}")))
+    })
+    .await
+}
+
+/// Every range that is routed.
+pub(super) async fn all() -> Result<Vec<Routed>, NetworkError> {
+    with_netlink(async |handle| {
+        Ok(list(&handle).await?.into_iter().map(|(_, read)| read).collect())
+    })
+    .await
+}
+
+/// Removes the routes that `own` picks.
+pub(super) async fn remove(own: impl Fn(&Routed) -> bool) -> Result<(), NetworkError> {
+    with_netlink(async |handle| {
+        for (route, read) in list(&handle).await?.into_iter().filter(|(_, read)| own(read)) {
+            match handle.route().del(route).execute().await {
+                Err(error) if !is(&error, nix::Error::ESRCH) => {
+                    return Err(failed(format!("route {}", read.range))(error));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    })
+    .await
+}
+
+async fn list(handle: &Handle) -> Result<Vec<(RouteMessage, Routed)>, NetworkError> {
+    let links: Vec<_> =
+        handle.link().get().execute().try_collect().await.map_err(failed("links"))?;
+    let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
+    let routes: Vec<_> =
+        handle.route().get(all).execute().try_collect().await.map_err(failed("routes"))?;
+    let read = |route: RouteMessage| read(&route, &links).map(|read| (route, read));
+    Ok(routes.into_iter().filter_map(read).collect())
+}
+
+/// `None` for other tables than the main one.
+fn read(route: &RouteMessage, links: &[LinkMessage]) -> Option<Routed> {
+    let (mut table, mut metric) = (u32::from(route.header.table), 0);
+    let (mut network, mut index) = (Ipv4Addr::UNSPECIFIED, None);
+    for attribute in &route.attributes {
+        match attribute {
+            RouteAttribute::Table(number) => table = *number,
+            RouteAttribute::Priority(number) => metric = *number,
+            RouteAttribute::Destination(RouteAddress::Inet(address)) => network = *address,
+            RouteAttribute::Oif(number) => index = Some(*number),
+            _ => {}
+        }
+    }
+    let refuses = route.header.kind != RouteType::Unicast;
+    let link = links.iter().find(|link| Some(link.header.index) == index);
+    let alias = link.and_then(|link| {
+        link.attributes.iter().find_map(|attribute| match attribute {
+            LinkAttribute::IfAlias(alias) => Some(alias.clone()),
+            _ => None,
+        })
+    });
+    Some(Routed {
+        range: format!("{network}/{}", route.header.destination_prefix_length).parse().ok()?,
+        link: (!refuses).then(|| link.and_then(name_of).unwrap_or("several links").to_owned()),
+        alias,
+        metric,
+    })
+    .filter(|_| table == u32::from(RouteHeader::RT_TABLE_MAIN))
+}

@@ -1,0 +1,151 @@
+//! Host ports of this node's pods, as Services of one endpoint each: what the CNI plugin `portmap` does.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::Marked;
+use super::plan::{Endpoint, Protocol, Service, ServicePort, Slice};
+use api::{Key, Object};
+use client::node_pods;
+use client::view::Pod;
+use etcd::Store;
+
+/// Changes that wait to be read.
+const CHANGES: usize = 64;
+/// What no Service is called.
+const PREFIX: &str = "pod:";
+
+/// The pods of this node that have host ports, by the names they are marked with.
+#[derive(Debug, Clone, Default)]
+pub(super) struct HostPorts {
+    ports: Arc<Mutex<BTreeMap<String, (Service, Slice)>>>,
+    synced: watch::Sender<bool>,
+}
+
+impl HostPorts {
+    /// What the plan takes for a marked name; `None` for a Service.
+    pub(super) fn get(&self, name: &str) -> Option<Option<(Service, Slice)>> {
+        name.starts_with(PREFIX).then(|| self.lock().get(name).cloned())
+    }
+
+    /// Returns once all pods that are there have been seen.
+    pub(super) async fn synced(&self) {
+        // It fails only when the sender is gone, which this is.
+        let _ = self.synced.subscribe().wait_for(|synced| *synced).await;
+    }
+
+    /// Follows the node's pods until `stop`, and marks those whose host ports change.
+    pub(super) async fn follow(
+        &self,
+        store: Store,
+        node: &str,
+        marked: &Marked,
+        stop: CancellationToken,
+    ) {
+        let (sender, mut changes) = mpsc::channel(CHANGES);
+        let read = async {
+            while let Some(change) = changes.recv().await {
+                match change {
+                    node_pods::Change::Now(pod) => self.set(&pod.key(), ports(&pod), marked),
+                    node_pods::Change::Gone(key) => self.set(&key, None, marked),
+                    node_pods::Change::Synced => {
+                        self.synced.send_replace(true);
+                    }
+                }
+            }
+        };
+        tokio::join!(node_pods::follow(store, node.to_owned(), sender, stop), read);
+    }
+
+    fn set(&self, pod: &Key, ports: Option<(Service, Slice)>, marked: &Marked) {
+        let name = format!("{PREFIX}{pod}");
+        let mut all = self.lock();
+        let before = match ports.clone() {
+            Some(ports) => all.insert(name.clone(), ports),
+            None => all.remove(&name),
+        };
+        if before != ports {
+            marked.add(name);
+        }
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, (Service, Slice)>> {
+        self.ports.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The host ports of a pod that runs in a network of its own.
+fn ports(object: &Object) -> Option<(Service, Slice)> {
+    if object.get("/spec/hostNetwork").is_some_and(|host| host == true) {
+        return None;
+    }
+    let pod: Pod = object.typed().ok()?;
+    let address = pod.addresses.first()?.parse().ok().filter(|_| !pod.is_terminal())?;
+    let (mut service, mut slice) = (Service::default(), Slice::default());
+    for (nth, port) in pod.host_ports.iter().enumerate() {
+        let (Ok(outside), Ok(inside), Some(protocol)) = (
+            u16::try_from(port.host_port),
+            u16::try_from(port.container_port),
+            Protocol::parse(Some(&port.protocol)),
+        ) else {
+            continue;
+        };
+        let at = port.host_ip.parse().ok().filter(|ip: &std::net::Ipv4Addr| !ip.is_unspecified());
+        let target =
+            ServicePort { name: nth.to_string(), protocol, port: inside, ..ServicePort::default() };
+        service.ports.push(ServicePort {
+            node_port: Some(outside),
+            node_address: at,
+            ..target.clone()
+        });
+        slice.ports.push(target);
+    }
+    slice.endpoints.push(Endpoint {
+        address,
+        ready: true,
+        serving: true,
+        terminating: false,
+        local: true,
+    });
+    (!service.ports.is_empty()).then_some((service, slice))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn pod(spec: Value, status: Value) -> Object {
+        let metadata = json!({"name": "web", "namespace": "default", "uid": "u"});
+        let object = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec, "status": status});
+        Object::from_value(object).expect("an object")
+    }
+
+    #[test]
+    fn a_running_pod_has_its_host_ports_and_no_other() {
+        let ports_of = |extra: Value, status: Value| {
+            let mut spec = json!({"containers": [{"name": "a", "ports": [
+                {"containerPort": 8080, "hostPort": 80, "protocol": "TCP"},
+                {"containerPort": 53, "hostPort": 53, "hostIP": "127.0.0.1", "protocol": "UDP"},
+                {"containerPort": 9090, "protocol": "TCP"},
+            ]}]});
+            spec["hostNetwork"] = extra;
+            ports(&pod(spec, status))
+        };
+        let running = json!({"phase": "Running", "podIP": "10.244.0.5"});
+        let (service, slice) = ports_of(json!(false), running.clone()).expect("it has some");
+        let node_ports: Vec<_> =
+            service.ports.iter().map(|port| (port.node_port, port.node_address)).collect();
+        assert_eq!(node_ports, [(Some(80), None), (Some(53), "127.0.0.1".parse().ok())]);
+        assert_eq!(slice.ports[0].port, 8080);
+        assert_eq!(slice.endpoints.len(), 1);
+        assert_eq!(ports_of(json!(true), running), None, "its ports are the host's");
+        assert_eq!(ports_of(json!(false), json!({"phase": "Pending"})), None, "no address yet");
+        let over = json!({"phase": "Succeeded", "podIP": "10.244.0.5"});
+        assert_eq!(ports_of(json!(false), over), None);
+    }
+}

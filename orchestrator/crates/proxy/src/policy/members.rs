@@ -1,0 +1,92 @@
+//! Which elements each pod puts into the sets. Pure.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use super::compile::{Labels, Rules, Set};
+use crate::plan::{Front, Protocol, Slice};
+use client::view::Pod;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Element {
+    /// The policies of the pod at this address are in force.
+    Known(Ipv4Addr),
+    Address(usize, Ipv4Addr),
+    Port(usize, Front),
+    NameServer(Front),
+}
+
+/// Elements, and whether each is there now.
+pub(super) type Changes = BTreeMap<Element, bool>;
+
+#[derive(Debug, Default)]
+pub(super) struct Members {
+    by_owner: BTreeMap<String, Vec<Element>>,
+    /// Two pods may show one address for a moment.
+    counts: BTreeMap<Element, usize>,
+}
+
+impl Members {
+    /// Takes what some owners have now, and returns the net difference.
+    pub(super) fn update(
+        &mut self,
+        owners: impl Iterator<Item = (String, Vec<Element>)>,
+    ) -> Changes {
+        let mut changes = Changes::new();
+        let mut turn = |element: Element, present| {
+            if changes.remove(&element).is_none() {
+                changes.insert(element, present);
+            }
+        };
+        for (owner, elements) in owners {
+            for element in &elements {
+                let count = self.counts.entry(*element).or_default();
+                *count += 1;
+                if *count == 1 {
+                    turn(*element, true);
+                }
+            }
+            for element in self.by_owner.remove(&owner).unwrap_or_default() {
+                let count = self.counts.get_mut(&element).expect("counted when it was added");
+                *count -= 1;
+                if *count == 0 {
+                    self.counts.remove(&element);
+                    turn(element, false);
+                }
+            }
+            if !elements.is_empty() {
+                self.by_owner.insert(owner, elements);
+            }
+        }
+        changes
+    }
+}
+
+/// A pod in the host's network is the node, and one that has ended has given its address back.
+pub(super) fn of_pod(pod: &Pod, namespace: &Labels, rules: &Rules) -> Vec<Element> {
+    let address = pod.addresses.iter().find_map(|address| address.parse().ok());
+    let Some(address) = address.filter(|_| !pod.host_network && !pod.is_terminal()) else {
+        return Vec::new();
+    };
+    let mut elements = vec![Element::Known(address)];
+    for (nth, set) in rules.sets.iter().enumerate() {
+        if let Set::Port(name) = set {
+            elements.extend(pod.ports().filter(|port| port.name == *name).filter_map(|port| {
+                let protocol = Protocol::parse(Some(&port.protocol))?;
+                let port = u16::try_from(port.container_port).ok()?;
+                Some(Element::Port(nth, Front { address, protocol, port }))
+            }));
+        } else if set.selects(&pod.meta.labels, &pod.meta.namespace, namespace) {
+            elements.push(Element::Address(nth, address));
+        }
+    }
+    elements
+}
+
+pub(super) fn of_name_server(slice: &Slice) -> Vec<Element> {
+    let sockets = slice.endpoints.iter().flat_map(|endpoint| {
+        let address = endpoint.address;
+        slice.ports.iter().map(move |it| Front { address, protocol: it.protocol, port: it.port })
+    });
+    sockets.map(Element::NameServer).collect()
+}

@@ -1,0 +1,181 @@
+//! Rules and elements as nf_tables messages. As `nft` would print them:
+//!
+//! ```text
+//! table ip policy-orchestrator-… {
+//!   set pods { type ipv4_addr . ipv4_addr }                    each pod's address, twice
+//!   set dns { type ipv4_addr . inet_proto . inet_service }
+//!   set s0 { type ipv4_addr }                                  one for each selector or port name
+//!   chain ingress-forward { hook forward; goto ingress }
+//!   chain egress-forward { hook forward; goto egress }
+//!   chain egress-input { hook input; iif lo accept; goto egress }
+//!   chain ingress {
+//!     ct state established,related accept
+//!     ip saddr . ip daddr @pods accept                         a pod reaches itself
+//!     ip daddr @s0 ip saddr @s1 jump ingress-0                 for each peer of each rule
+//!     ip daddr @s0 drop                                        for each isolated set
+//!     ip daddr . ip daddr @pods accept
+//!     ip daddr 10.244.0.0/16 drop }                            a pod that is not known yet
+//!   chain ingress-0 { tcp dport 8000-8080 accept }
+//!   chain egress { the same, with the addresses exchanged }
+//! }
+//! ```
+//!
+//! A packet must pass both directions, after a Service's address has been translated. What the node
+//! itself sends meets neither.
+
+use std::collections::BTreeMap;
+
+use super::compile::{Direction, Peer, Port, Rules, Set};
+use super::members::{Changes, Element};
+use crate::message::{Attributes, Batch, DEL_ELEMENT, F_CREATE, NEW_ELEMENT, NEW_SET, NEW_TABLE};
+use crate::rules::{
+    ACCEPT, Address, DROP, EQUAL, GOTO, JUMP, KEY, between, compare, compare_address,
+    compare_with_loopback, established, load_address, load_front, load_protocol_and_port, lookup,
+    rule, verdict,
+};
+use crate::ruleset::{
+    CHUNK, HOOK_FORWARD, HOOK_INPUT, TYPE_ADDRESS, TYPE_PORT, TYPE_PROTOCOL, base_chain, chain,
+    drop_table, front_key, set_head,
+};
+use api::Cidr;
+
+const SET_PODS: &str = "pods";
+const SET_NAME_SERVER: &str = "dns";
+/// After the rejects of Services without endpoints.
+const PRIORITY: i32 = 10;
+
+pub(super) fn replace(batch: &mut Batch<'_>, rules: &Rules, elements: &Changes, pods: Cidr) {
+    drop_table(batch);
+    if rules.is_empty() {
+        return;
+    }
+    batch.push(NEW_TABLE, F_CREATE, |_| {});
+    let socket = &[TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT][..];
+    let fixed = [(SET_PODS.into(), &[TYPE_ADDRESS; 2][..]), (SET_NAME_SERVER.into(), socket)];
+    let key = |set: &Set| if matches!(set, Set::Port(_)) { socket } else { &socket[..1] };
+    let sets = rules.sets.iter().enumerate().map(|(nth, set)| (set_name(nth), key(set)));
+    for (id, (name, key)) in (1..).zip(sets.chain(fixed)) {
+        batch.push(NEW_SET, F_CREATE, |set| set_head(set, &name, id, 0, key));
+    }
+    change(batch, elements);
+    if !rules.ingress.isolated.is_empty() {
+        direction(batch, "ingress", &rules.ingress, [Address::Destination, Address::Source], pods);
+    }
+    if !rules.egress.isolated.is_empty() {
+        direction(batch, "egress", &rules.egress, [Address::Source, Address::Destination], pods);
+        base_chain(batch, "egress-input", "filter", HOOK_INPUT, PRIORITY);
+        decide(batch, "egress-input", ACCEPT, |rule| compare_with_loopback(rule, EQUAL));
+        rule(batch, "egress-input", |rule| verdict(rule, GOTO, Some("egress")));
+    }
+}
+
+pub(super) fn change(batch: &mut Batch<'_>, changes: &Changes) {
+    let mut keys: BTreeMap<(bool, String), Vec<Vec<u8>>> = BTreeMap::new();
+    for (element, present) in changes {
+        let (set, key) = match *element {
+            Element::Known(address) => (SET_PODS.to_owned(), address.octets().repeat(2)),
+            Element::Address(set, address) => (set_name(set), address.octets().to_vec()),
+            Element::Port(set, socket) => (set_name(set), front_key(socket).to_vec()),
+            Element::NameServer(socket) => (SET_NAME_SERVER.to_owned(), front_key(socket).to_vec()),
+        };
+        keys.entry((*present, set)).or_default().push(key);
+    }
+    for ((present, set), keys) in keys {
+        let (message, flags) = if present { (NEW_ELEMENT, F_CREATE) } else { (DEL_ELEMENT, 0) };
+        for chunk in keys.chunks(CHUNK) {
+            batch.push(message, flags, |list| {
+                list.text(2, &set);
+                list.nest(3, |elements| {
+                    for key in chunk {
+                        elements.nest(1, |element| element.nest(1, |out| out.bytes(1, key)));
+                    }
+                });
+            });
+        }
+    }
+}
+
+fn direction(
+    batch: &mut Batch<'_>,
+    name: &str,
+    rules: &Direction,
+    [subject, other]: [Address; 2],
+    pods: Cidr,
+) {
+    chain(batch, name);
+    decide(batch, name, ACCEPT, established);
+    decide(batch, name, ACCEPT, |rule| in_set(rule, &[subject, other], SET_PODS));
+    for (nth, allow) in rules.allowed.iter().enumerate() {
+        let ports = format!("{name}-{nth}");
+        chain(batch, &ports);
+        for port in &allow.ports {
+            decide(batch, &ports, ACCEPT, |rule| match_port(rule, port));
+        }
+        for peer in &allow.peers {
+            rule(batch, name, |rule| {
+                in_set(rule, &[subject], &set_name(allow.subjects));
+                match_peer(rule, other, peer);
+                verdict(rule, JUMP, Some(&ports));
+            });
+        }
+    }
+    for set in &rules.isolated {
+        decide(batch, name, DROP, |rule| in_set(rule, &[subject], &set_name(*set)));
+    }
+    decide(batch, name, ACCEPT, |rule| in_set(rule, &[subject, subject], SET_PODS));
+    // A new pod runs a moment before its address is reported. TCP tries again after a second; a lost
+    // DNS query would cost five.
+    decide(batch, name, ACCEPT, |rule| to_socket(rule, SET_NAME_SERVER));
+    decide(batch, name, DROP, |rule| compare_address(rule, subject, pods, EQUAL));
+    let hook = format!("{name}-forward");
+    base_chain(batch, &hook, "filter", HOOK_FORWARD, PRIORITY);
+    rule(batch, &hook, |rule| verdict(rule, GOTO, Some(name)));
+}
+
+fn match_peer(rule: &mut Attributes<'_>, address: Address, peer: &Peer) {
+    match peer {
+        Peer::Any => {}
+        Peer::Set(set) => in_set(rule, &[address], &set_name(*set)),
+        Peer::Addresses(range) => {
+            load_address(rule, address, KEY);
+            between(rule, KEY, &range.start().to_be_bytes(), &range.end().to_be_bytes());
+        }
+    }
+}
+
+fn match_port(rule: &mut Attributes<'_>, port: &Port) {
+    if let Port::Numbers(protocol, _) | Port::Named(protocol, _) | Port::NameServer(protocol) = port
+    {
+        load_protocol_and_port(rule, KEY);
+        compare(rule, EQUAL, &[protocol.number()]);
+    }
+    match port {
+        Port::Any => {}
+        Port::Numbers(_, range) => {
+            between(rule, KEY + 1, &range.start().to_be_bytes(), &range.end().to_be_bytes());
+        }
+        Port::Named(_, set) => to_socket(rule, &set_name(*set)),
+        Port::NameServer(_) => to_socket(rule, SET_NAME_SERVER),
+    }
+}
+
+fn decide(batch: &mut Batch<'_>, chain: &str, code: i32, which: impl FnOnce(&mut Attributes<'_>)) {
+    rule(batch, chain, |rule| {
+        which(rule);
+        verdict(rule, code, None);
+    });
+}
+
+fn in_set(rule: &mut Attributes<'_>, key: &[Address], set: &str) {
+    (KEY..).zip(key).for_each(|(register, address)| load_address(rule, *address, register));
+    lookup(rule, set, KEY, None);
+}
+
+fn to_socket(rule: &mut Attributes<'_>, set: &str) {
+    load_front(rule, false);
+    lookup(rule, set, KEY, None);
+}
+
+fn set_name(nth: usize) -> String {
+    format!("s{nth}")
+}

@@ -1,0 +1,502 @@
+//! The table as messages: its maps, chains and rules once, then elements.
+//!
+//! As `nft` would print it, for a cluster range 10.244.0.0/16 and a Service range 10.96.0.0/12:
+//!
+//! ```text
+//! table ip orchestrator-… {
+//!   map svc { type ipv4_addr . inet_proto . inet_service : verdict }
+//!   map ports { type inet_proto . inet_service : verdict }
+//!   map ep { type ipv4_addr . inet_proto . inet_service . mark : ipv4_addr . inet_service }
+//!   map clients { type ipv4_addr . ipv4_addr . inet_proto . inet_service : ipv4_addr . inet_service }
+//!   set sticky { type ipv4_addr . inet_proto . inet_service . ipv4_addr . inet_service }
+//!   set closed { type ipv4_addr . inet_proto . inet_service }
+//!   set hairpin { type ipv4_addr . ipv4_addr }
+//!   set restricted { type ipv4_addr . inet_proto . inet_service }
+//!   set admitted { type ipv4_addr . inet_proto . inet_service . ipv4_addr . ipv4_addr }
+//!   chain sources { for each prefix length: front . the source's range @admitted return; else drop }
+//!   chain c3 { dnat ip to ip daddr . meta l4proto . th dport . numgen random mod 3 map @ep }
+//!   chain n3 { dnat ip to 0.0.0.0 . meta l4proto . th dport . numgen random mod 3 map @ep }
+//!   chain c3-10800 {
+//!     where @clients knows this client and @sticky its endpoint: dnat there
+//!     else as c3, and update @clients, for 10800 s }
+//!   chain prerouting { type nat hook prerouting priority dstnat
+//!     ip daddr . meta l4proto . th dport @restricted jump sources
+//!     ip daddr . meta l4proto . th dport vmap @svc
+//!     fib daddr type local meta l4proto . th dport vmap @ports }
+//!   chain output { type nat hook output priority -100
+//!     the same three rules }
+//!   chain postrouting { type nat hook postrouting priority srcnat
+//!     ip saddr . ip daddr @hairpin masquerade
+//!     ip saddr 127.0.0.0/8 oif != lo masquerade
+//!     ip saddr 10.244.0.0/16 ip daddr != 10.244.0.0/16 oif != lo masquerade }
+//!   chain loopback { type filter hook prerouting priority raw
+//!     ip daddr 127.0.0.0/8 iif != lo drop }
+//!   chain forward { type filter hook forward priority filter
+//!     ip daddr 10.96.0.0/12 meta l4proto tcp reject with tcp reset
+//!     ip daddr 10.96.0.0/12 reject
+//!     ip daddr . meta l4proto . th dport @closed, the same two }
+//!   chain local { type filter hook output priority filter
+//!     the same four rules }
+//!   chain input { type filter hook input priority filter
+//!     the last two }
+//! }
+//! ```
+//!
+//! The chains `cN` and `nN` serve every Service with `N` endpoints, so a Service costs elements only;
+//! `nN` is for node ports, whose keys hold no address. The drawn number is part of the key (shown as
+//! `mark`, the 32-bit type whose listing is unambiguous). Services with session affinity share a chain
+//! with those that have as many endpoints and the same time-out.
+//!
+//! What is still addressed to the Service range after translation has no Service, and is rejected at
+//! once instead of following the default route; so is what an external address without endpoints gets.
+//! Fronts whose endpoints are all out of reach for their traffic policy have the verdict `drop` in `svc`
+//! or `ports`.
+//! A pod that meets itself through a Service must see the
+//! answer come from elsewhere: such packets are masqueraded. So are those of the node's own programs to
+//! a node port at 127.0.0.1, which a pod could not answer; the bridge lets them pass (`route_localnet`),
+//! and the chain `loopback` keeps everybody else out of what listens there.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use super::message::{
+    self, Attributes, Batch, DEL_ELEMENT, DEL_TABLE, F_CREATE, Finished, GET_ELEMENT, GET_TABLE,
+    NEW_CHAIN, NEW_ELEMENT, NEW_SET, NEW_TABLE,
+};
+use super::plan::{Changes, Element, Front, Protocol};
+use super::rules::{
+    Address, CLIENT, DATA, DROP, EQUAL, GOTO, JUMP, KEY, NOT_EQUAL, NUMBER, RETURN, VERDICT,
+    compare_address, drop_from_outside, expression, load_address, load_front,
+    load_protocol_and_port, load_source_range, lookup, loopback, masquerade_outside, opening,
+    reject, rule, to_this_node, translate, verdict,
+};
+use api::Cidr;
+
+/// Elements per message: the attribute that holds them counts its bytes in 16 bits, and an element
+/// takes less than 100.
+pub(super) const CHUNK: usize = 400;
+
+const MAP_SERVICES: &str = "svc";
+const MAP_PORTS: &str = "ports";
+const MAP_ENDPOINTS: &str = "ep";
+const MAP_CLIENTS: &str = "clients";
+const SET_STICKY: &str = "sticky";
+const SET_CLOSED: &str = "closed";
+const SET_RESTRICTED: &str = "restricted";
+const SET_ADMITTED: &str = "admitted";
+const SET_HAIRPIN: &str = "hairpin";
+
+const MAP_FLAG: u32 = 0x8;
+/// Rules add to it, and what they add ends by itself.
+const LEARNED_FLAGS: u32 = 0x10 | 0x20;
+/// Clients remembered at the same time; further ones are spread like those of any Service.
+const CLIENTS_MAX: u32 = 1 << 16;
+const VERDICT_TYPE: u32 = 0xffff_ff00;
+pub(super) const TYPE_ADDRESS: u32 = 7;
+pub(super) const TYPE_PROTOCOL: u32 = 12;
+pub(super) const TYPE_PORT: u32 = 13;
+const TYPE_MARK: u32 = 19;
+/// Bits one component takes in the number of a joined type.
+const TYPE_BITS: u32 = 6;
+
+const UPDATE: u32 = 1;
+const FORGET: u32 = 2;
+
+const HOOK_PREROUTING: u32 = 0;
+pub(super) const HOOK_INPUT: u32 = 1;
+pub(super) const HOOK_FORWARD: u32 = 2;
+const HOOK_OUTPUT: u32 = 3;
+const HOOK_POSTROUTING: u32 = 4;
+
+/// The ranges the rules speak of.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Ranges {
+    pub(super) cluster: Cidr,
+    pub(super) service: Cidr,
+}
+
+/// Builds transactions and knows which of the chains that choose exist.
+#[derive(Debug)]
+pub(super) struct Writer {
+    table: String,
+    ranges: Ranges,
+    chains: BTreeSet<Choice>,
+    sequence: u32,
+}
+
+/// What a chain that chooses an endpoint is made for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Choice {
+    node_port: bool,
+    count: u32,
+    /// In seconds.
+    affinity: Option<u32>,
+}
+
+impl Choice {
+    fn name(self) -> String {
+        let kind = if self.node_port { 'n' } else { 'c' };
+        let affinity = self.affinity.map(|seconds| format!("-{seconds}")).unwrap_or_default();
+        format!("{kind}{}{affinity}", self.count)
+    }
+}
+
+impl Writer {
+    pub(super) fn new(table: &str, ranges: Ranges) -> Self {
+        Self { table: table.to_owned(), ranges, chains: BTreeSet::new(), sequence: 1 }
+    }
+
+    /// Replaces the table, elements and all, in one step: nothing is ever missing in between.
+    pub(super) fn replace(&mut self, elements: &[Element]) -> Finished {
+        let mut batch = Batch::new(&self.table, self.sequence);
+        drop_table(&mut batch);
+        batch.push(NEW_TABLE, F_CREATE, |_| {});
+        declare_sets(&mut batch);
+        self.declare_chains(&mut batch);
+        self.chains.clear();
+        add(&mut batch, &mut self.chains, elements);
+        let finished = batch.finish();
+        self.sequence = finished.next;
+        finished
+    }
+
+    /// Asks whether the table is there.
+    pub(super) fn look(&mut self) -> Finished {
+        let finished = message::query(&self.table, GET_TABLE, self.sequence, |_| {});
+        self.sequence = finished.next;
+        finished
+    }
+
+    /// Writes what changed.
+    pub(super) fn change(&mut self, changes: &Changes) -> Finished {
+        let mut batch = Batch::new(&self.table, self.sequence);
+        push_elements(&mut batch, DEL_ELEMENT, 0, &changes.remove);
+        add(&mut batch, &mut self.chains, &changes.add);
+        let finished = batch.finish();
+        self.sequence = finished.next;
+        finished
+    }
+
+    fn declare_chains(&self, batch: &mut Batch<'_>) {
+        declare_sources(batch);
+        for (name, hook) in [("prerouting", HOOK_PREROUTING), ("output", HOOK_OUTPUT)] {
+            base_chain(batch, name, "nat", hook, -100);
+            rule(batch, name, |rule| {
+                load_front(rule, false);
+                lookup(rule, SET_RESTRICTED, KEY, None);
+                verdict(rule, JUMP, Some("sources"));
+            });
+            rule(batch, name, |rule| {
+                load_front(rule, false);
+                lookup(rule, MAP_SERVICES, KEY, Some(VERDICT));
+            });
+            rule(batch, name, |rule| {
+                to_this_node(rule);
+                load_protocol_and_port(rule, KEY);
+                lookup(rule, MAP_PORTS, KEY, Some(VERDICT));
+            });
+        }
+        self.declare_masquerade(batch);
+        base_chain(batch, "loopback", "filter", HOOK_PREROUTING, -300);
+        rule(batch, "loopback", |rule| {
+            compare_address(rule, Address::Destination, loopback(), EQUAL);
+            drop_from_outside(rule);
+        });
+        for (name, hook) in [("forward", HOOK_FORWARD), ("local", HOOK_OUTPUT)] {
+            base_chain(batch, name, "filter", hook, 0);
+            reject(batch, name, |rule| {
+                compare_address(rule, Address::Destination, self.ranges.service, EQUAL);
+            });
+        }
+        base_chain(batch, "input", "filter", HOOK_INPUT, 0);
+        for name in ["forward", "local", "input"] {
+            reject(batch, name, |rule| {
+                opening(rule);
+                load_front(rule, false);
+                lookup(rule, SET_CLOSED, KEY, None);
+            });
+        }
+    }
+
+    fn declare_masquerade(&self, batch: &mut Batch<'_>) {
+        base_chain(batch, "postrouting", "nat", HOOK_POSTROUTING, 100);
+        rule(batch, "postrouting", |rule| {
+            load_address(rule, Address::Source, KEY);
+            load_address(rule, Address::Destination, KEY + 1);
+            lookup(rule, SET_HAIRPIN, KEY, None);
+            expression(rule, "masq", |_| {});
+        });
+        rule(batch, "postrouting", |rule| {
+            compare_address(rule, Address::Source, loopback(), EQUAL);
+            masquerade_outside(rule);
+        });
+        rule(batch, "postrouting", |rule| {
+            compare_address(rule, Address::Source, self.ranges.cluster, EQUAL);
+            compare_address(rule, Address::Destination, self.ranges.cluster, NOT_EQUAL);
+            masquerade_outside(rule);
+        });
+    }
+}
+
+/// Drops clients outside a load balancer's source ranges. A lookup for each prefix length lets a plain
+/// hash set hold ranges that overlap.
+fn declare_sources(batch: &mut Batch<'_>) {
+    chain(batch, "sources");
+    for prefix_length in (0..=32).rev() {
+        rule(batch, "sources", |rule| {
+            load_front(rule, false);
+            load_source_range(rule, prefix_length, NUMBER);
+            lookup(rule, SET_ADMITTED, KEY, None);
+            verdict(rule, RETURN, None);
+        });
+    }
+    rule(batch, "sources", |rule| verdict(rule, DROP, None));
+}
+
+/// Adds elements, and the chains they lead to that are not there yet.
+fn add(batch: &mut Batch<'_>, chains: &mut BTreeSet<Choice>, elements: &[Element]) {
+    for element in elements {
+        if let Element::Service { front, count, affinity } = *element {
+            let choice = Choice { node_port: front.is_node_port(), count, affinity };
+            if chains.insert(choice) {
+                declare_choice(batch, choice);
+            }
+        }
+    }
+    push_elements(batch, NEW_ELEMENT, F_CREATE, elements);
+}
+
+/// Removes the table, if it is there.
+pub(super) fn remove(table: &str, sequence: u32) -> Finished {
+    let mut batch = Batch::new(table, sequence);
+    drop_table(&mut batch);
+    batch.finish()
+}
+
+/// Asks for the element of a node port: refused when there is none.
+pub(super) fn look_for_node_port(table: &str, protocol: Protocol, port: u16) -> Finished {
+    let front = Front { address: Ipv4Addr::UNSPECIFIED, protocol, port };
+    message::query(table, GET_ELEMENT, 1, |list| {
+        list.text(2, MAP_PORTS);
+        list.nest(3, |elements| {
+            elements.nest(1, |out| out.nest(1, |out| out.bytes(1, &front_key(front)[4..])));
+        });
+    })
+}
+
+/// Creating it first makes the removal hold whether or not the table exists.
+pub(super) fn drop_table(batch: &mut Batch<'_>) {
+    batch.push(NEW_TABLE, F_CREATE, |_| {});
+    batch.push(DEL_TABLE, 0, |_| {});
+}
+
+fn declare_sets(batch: &mut Batch<'_>) {
+    let front = [TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT];
+    let drawn = [TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT, TYPE_MARK];
+    batch.push(NEW_SET, F_CREATE, |set| {
+        set_head(set, MAP_SERVICES, 1, MAP_FLAG, &front);
+        set.u32(6, VERDICT_TYPE);
+        set.u32(7, 0);
+    });
+    batch.push(NEW_SET, F_CREATE, |set| {
+        set_head(set, MAP_PORTS, 4, MAP_FLAG, &front[1..]);
+        set.u32(6, VERDICT_TYPE);
+        set.u32(7, 0);
+    });
+    batch.push(NEW_SET, F_CREATE, |set| {
+        set_head(set, MAP_ENDPOINTS, 2, MAP_FLAG, &drawn);
+        set.u32(6, joined(&[TYPE_ADDRESS, TYPE_PORT]));
+        set.u32(7, 8);
+    });
+    batch.push(NEW_SET, F_CREATE, |set| {
+        set_head(set, SET_HAIRPIN, 3, 0, &[TYPE_ADDRESS, TYPE_ADDRESS]);
+    });
+    batch.push(NEW_SET, F_CREATE, |set| set_head(set, SET_CLOSED, 7, 0, &front));
+    batch.push(NEW_SET, F_CREATE, |set| set_head(set, SET_RESTRICTED, 8, 0, &front));
+    let admitted = [TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT, TYPE_ADDRESS, TYPE_ADDRESS];
+    batch.push(NEW_SET, F_CREATE, |set| set_head(set, SET_ADMITTED, 9, 0, &admitted));
+    let client = [TYPE_ADDRESS, TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT];
+    batch.push(NEW_SET, F_CREATE, |set| {
+        set_head(set, MAP_CLIENTS, 5, MAP_FLAG | LEARNED_FLAGS, &client);
+        set.u32(6, joined(&[TYPE_ADDRESS, TYPE_PORT]));
+        set.u32(7, 8);
+        set.nest(9, |description| description.u32(1, CLIENTS_MAX));
+    });
+    let sticky = [TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT, TYPE_ADDRESS, TYPE_PORT];
+    batch.push(NEW_SET, F_CREATE, |set| set_head(set, SET_STICKY, 6, 0, &sticky));
+}
+
+pub(super) fn set_head(set: &mut Attributes<'_>, name: &str, id: u32, flags: u32, key: &[u32]) {
+    set.text(2, name);
+    set.u32(3, flags);
+    set.u32(4, joined(key));
+    set.u32(5, u32::try_from(key.len() * 4).expect("a key has five parts at most"));
+    set.u32(10, id);
+}
+
+fn joined(types: &[u32]) -> u32 {
+    types.iter().fold(0, |joined, part| (joined << TYPE_BITS) | part)
+}
+
+/// A chain that draws one of `count` endpoints, or finds the one that the client had.
+fn declare_choice(batch: &mut Batch<'_>, choice: Choice) {
+    let name = choice.name();
+    chain(batch, &name);
+    if let Some(seconds) = choice.affinity {
+        rule(batch, &name, |rule| {
+            load_address(rule, Address::Source, CLIENT);
+            load_front(rule, choice.node_port);
+            lookup(rule, MAP_CLIENTS, CLIENT, Some(NUMBER));
+            lookup(rule, SET_STICKY, KEY, None);
+            learn(rule, UPDATE, NUMBER, seconds);
+            translate(rule, NUMBER);
+        });
+        rule(batch, &name, |rule| {
+            load_address(rule, Address::Source, CLIENT);
+            load_front(rule, choice.node_port);
+            draw(rule, choice.count);
+            // An update would leave the client the endpoint that it had.
+            learn(rule, FORGET, DATA, seconds);
+            learn(rule, UPDATE, DATA, seconds);
+            translate(rule, DATA);
+        });
+    }
+    rule(batch, &name, |rule| {
+        load_front(rule, choice.node_port);
+        draw(rule, choice.count);
+        translate(rule, DATA);
+    });
+}
+
+/// Draws a number below `count`, and finds the endpoint with that number.
+fn draw(rule: &mut Attributes<'_>, count: u32) {
+    expression(rule, "numgen", |numgen| {
+        numgen.u32(1, NUMBER);
+        numgen.u32(2, count);
+        numgen.u32(3, 1); // random
+    });
+    lookup(rule, MAP_ENDPOINTS, KEY, Some(DATA));
+}
+
+/// Writes down for so long which endpoint this client has, or forgets it. The rule ends here when there
+/// is no room.
+fn learn(rule: &mut Attributes<'_>, operation: u32, endpoint: u32, seconds: u32) {
+    expression(rule, "dynset", |update| {
+        update.text(1, MAP_CLIENTS);
+        update.u32(3, operation);
+        update.u32(4, CLIENT);
+        update.u32(5, endpoint);
+        update.bytes(6, &(u64::from(seconds) * 1000).to_be_bytes());
+    });
+}
+
+pub(super) fn chain(batch: &mut Batch<'_>, name: &str) {
+    batch.push(NEW_CHAIN, F_CREATE, |chain| chain.text(3, name));
+}
+
+pub(super) fn base_chain(batch: &mut Batch<'_>, name: &str, kind: &str, hook: u32, priority: i32) {
+    batch.push(NEW_CHAIN, F_CREATE, |chain| {
+        chain.text(3, name);
+        chain.nest(4, |place| {
+            place.u32(1, hook);
+            place.i32(2, priority);
+        });
+        chain.u32(5, 1); // accept what no rule takes
+        chain.text(7, kind);
+    });
+}
+
+fn push_elements(batch: &mut Batch<'_>, message: u16, flags: u16, elements: &[Element]) {
+    let sets = [
+        MAP_SERVICES,
+        MAP_PORTS,
+        MAP_ENDPOINTS,
+        SET_STICKY,
+        SET_CLOSED,
+        SET_RESTRICTED,
+        SET_ADMITTED,
+        SET_HAIRPIN,
+    ];
+    for set in sets {
+        let of_set: Vec<&Element> =
+            elements.iter().filter(|element| set_of(element) == set).collect();
+        for chunk in of_set.chunks(CHUNK) {
+            batch.push(message, flags, |list| {
+                list.text(2, set);
+                list.nest(3, |elements| {
+                    chunk
+                        .iter()
+                        .for_each(|element| elements.nest(1, |out| push_element(out, element)));
+                });
+            });
+        }
+    }
+}
+
+fn set_of(element: &Element) -> &'static str {
+    match element {
+        Element::Service { front, .. } if front.is_node_port() => MAP_PORTS,
+        Element::Dropped(front) if front.is_node_port() => MAP_PORTS,
+        Element::Service { .. } | Element::Dropped(_) => MAP_SERVICES,
+        Element::Endpoint { .. } => MAP_ENDPOINTS,
+        Element::Sticky { .. } => SET_STICKY,
+        Element::Closed(_) => SET_CLOSED,
+        Element::Restricted(_) => SET_RESTRICTED,
+        Element::Admitted { .. } => SET_ADMITTED,
+        Element::Hairpin(_) => SET_HAIRPIN,
+    }
+}
+
+fn push_element(out: &mut Attributes<'_>, element: &Element) {
+    match *element {
+        Element::Service { front, count, affinity } => {
+            let choice = Choice { node_port: front.is_node_port(), count, affinity };
+            push_verdict(out, front, |verdict| {
+                verdict.i32(1, GOTO);
+                verdict.text(2, &choice.name());
+            });
+        }
+        Element::Dropped(front) => push_verdict(out, front, |verdict| verdict.i32(1, DROP)),
+        Element::Endpoint { front, index, back } => {
+            let mut key = front_key(front).to_vec();
+            key.extend_from_slice(&index.to_ne_bytes());
+            out.nest(1, |out| out.bytes(1, &key));
+            out.nest(2, |out| out.bytes(1, &address_and_port(back.address, back.port)));
+        }
+        Element::Sticky { front, back } => {
+            let key = [&front_key(front)[..], &address_and_port(back.address, back.port)].concat();
+            out.nest(1, |out| out.bytes(1, &key));
+        }
+        Element::Admitted { front, sources } => {
+            let (first, last) = (sources.network().octets(), sources.last().octets());
+            out.nest(1, |out| out.bytes(1, &[&front_key(front)[..], &first, &last].concat()));
+        }
+        Element::Closed(front) | Element::Restricted(front) => {
+            out.nest(1, |out| out.bytes(1, &front_key(front)))
+        }
+        Element::Hairpin(address) => {
+            let key = [address.octets(), address.octets()].concat();
+            out.nest(1, |out| out.bytes(1, &key));
+        }
+    }
+}
+
+fn push_verdict(out: &mut Attributes<'_>, front: Front, verdict: impl FnOnce(&mut Attributes<'_>)) {
+    let key = front_key(front);
+    let key = if front.is_node_port() { &key[4..] } else { &key };
+    out.nest(1, |out| out.bytes(1, key));
+    out.nest(2, |data| data.nest(2, verdict));
+}
+
+/// Each part of a key is padded to four bytes, as it lies in the registers.
+pub(super) fn front_key(front: Front) -> [u8; 12] {
+    let [a, b, c, d] = front.address.octets();
+    let [high, low] = front.port.to_be_bytes();
+    [a, b, c, d, front.protocol.number(), 0, 0, 0, high, low, 0, 0]
+}
+
+fn address_and_port(address: Ipv4Addr, port: u16) -> [u8; 8] {
+    let [a, b, c, d] = address.octets();
+    let [high, low] = port.to_be_bytes();
+    [a, b, c, d, high, low, 0, 0]
+}

@@ -1,0 +1,331 @@
+//! What the cluster adds to objects and asks of their surroundings before it takes them.
+
+mod certificates;
+mod limit_ranger;
+mod placement;
+mod pod_security;
+mod resize;
+mod runtime_class;
+mod service_account;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use serde_json::{Value, json};
+
+use super::commit::Change;
+use super::write::Write;
+use super::{Actor, Part, Registry, WriteOptions, codec, key};
+use api::rbac::Attributes;
+use api::status::{Cause, Details};
+use api::{Key, Kind, Object, Status, kinds};
+
+/// How long a pod stays on a node that does not answer, unless it says otherwise.
+const UNREACHABLE_TOLERATION_S: i64 = 300;
+/// Namespaces remembered as taking new objects.
+const NAMESPACES_MAX: usize = 4096;
+
+/// A valid write that is about to be made. It has an object on one side at least.
+#[derive(Debug, Clone, Copy)]
+pub struct Attempt<'a> {
+    /// Who writes.
+    pub actor: &'a Actor,
+    /// The kind, in the version whose rules apply.
+    pub kind: &'a Kind,
+    /// The part that is written.
+    pub part: Part,
+    /// The stored object; none for a create.
+    pub before: Option<&'a Object>,
+    /// What it is to be; none for a delete.
+    pub after: Option<&'a Object>,
+    /// Whether it is a dry run, and where warnings go.
+    pub options: &'a WriteOptions,
+}
+
+impl<'a> Attempt<'a> {
+    /// The object as it is to be, or the one that is deleted.
+    pub fn object(&self) -> &'a Object {
+        self.after.or(self.before).expect("a write has an object on one side")
+    }
+
+    /// The object's namespace; empty if it has none.
+    pub fn namespace(&self) -> &'a str {
+        self.object().namespace().filter(|_| self.kind.namespaced).unwrap_or_default()
+    }
+
+    /// The refusal of this write.
+    pub fn forbidden(&self, why: &str) -> Status {
+        Status::forbidden(self.kind, self.object().name(), why)
+    }
+}
+
+/// Judges writes by what a layer above the registry knows, such as the writer's permissions.
+pub trait Validator: Send + Sync {
+    /// Whether a user may do something, and why.
+    fn allows<'a>(
+        &'a self,
+        user: &'a Actor,
+        wanted: &'a Attributes<'a>,
+    ) -> BoxFuture<'a, Result<(bool, String), Status>>;
+
+    /// Refuses the write, or lets it pass.
+    fn validate<'a>(&'a self, attempt: &'a Attempt<'a>) -> BoxFuture<'a, Result<(), Status>>;
+}
+
+impl std::fmt::Debug for dyn Validator {
+    fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        to.write_str("Validator")
+    }
+}
+
+/// Gives a pod the priority of its class.
+fn priority(pod: &mut Object, class: Option<&Object>) -> Result<(), Status> {
+    let value = class.and_then(|class| class.int("/value")).unwrap_or(0);
+    let policy = class.and_then(|class| class.text("/preemptionPolicy"));
+    let policy = policy.unwrap_or("PreemptLowerPriority");
+    let refuse = |what: &str, own: &str, computed: &str| {
+        let why = format!(
+            "the {what} ({own}) must not be provided in pod spec; priority admission controller \
+             computed {computed} from the given PriorityClass name"
+        );
+        Err(Status::forbidden(&kinds::POD, pod.name(), &why))
+    };
+    match (pod.int("/spec/priority"), pod.text("/spec/preemptionPolicy")) {
+        (Some(own), _) if own != value => {
+            refuse("integer value of priority", &own.to_string(), &value.to_string())
+        }
+        (_, Some(own)) if own != policy => refuse("string value of PreemptionPolicy", own, policy),
+        _ => {
+            pod.set("/spec/priority", value);
+            pod.set("/spec/preemptionPolicy", policy);
+            Ok(())
+        }
+    }
+}
+
+/// What admission gave a new pod is given again to an update that leaves it out.
+pub(super) fn complete_update(kind: &Kind, before: &Object, pod: &mut Object) {
+    if kind != &*kinds::POD {
+        return;
+    }
+    tolerations(pod);
+    for field in ["/spec/priority", "/spec/preemptionPolicy"] {
+        if pod.get(field).is_none() {
+            pod.copy(before, field);
+        }
+    }
+}
+
+fn tolerations(pod: &mut Object) {
+    let mut all = pod.items("/spec/tolerations").to_vec();
+    for taint in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
+        if !all.iter().any(|toleration| tolerates(toleration, taint)) {
+            all.push(json!({
+                "key": taint, "operator": "Exists", "effect": "NoExecute",
+                "tolerationSeconds": UNREACHABLE_TOLERATION_S,
+            }));
+        }
+    }
+    pod.set("/spec/tolerations", all);
+}
+
+fn tolerates(toleration: &Value, taint: &str) -> bool {
+    let text = |field| toleration.get(field).and_then(Value::as_str).unwrap_or("");
+    (text("key") == taint || text("key").is_empty()) && matches!(text("effect"), "NoExecute" | "")
+}
+
+/// Namespaces known to take new objects, each with the revision at which they did. A write compares
+/// the revision, so what is remembered wrongly costs a second try and nothing else.
+pub(super) type ActiveNamespaces = BTreeMap<String, i64>;
+
+impl Registry {
+    /// A handle on the same objects whose writes must also pass a validator.
+    #[must_use]
+    pub fn validated_by(&self, validator: Arc<dyn Validator>) -> Self {
+        Self { validator: Some(validator), ..self.clone() }
+    }
+
+    /// A handle without validator and hooks, for the writes that carry out an admitted request.
+    #[must_use]
+    pub fn admitted(&self) -> Self {
+        Self { validator: None, calls_hooks: false, ..self.clone() }
+    }
+
+    /// The built-in checks of a write that is valid by itself.
+    pub(super) async fn validate_admission(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
+        certificates::check_subject(attempt)?;
+        certificates::check_start(attempt)?;
+        if let Some(validator) = &self.validator {
+            validator.validate(attempt).await?;
+        }
+        Box::pin(self.check_default_priority(attempt)).await?;
+        Box::pin(self.check_admin_access(attempt)).await?;
+        Box::pin(self.check_limit_ranges(attempt)).await?;
+        Box::pin(self.check_pod_security(attempt)).await?;
+        self.check_ephemeral_secrets(attempt).await?;
+        self.check_resize(attempt).await?;
+        // A real write is charged to its quotas when it is committed.
+        if attempt.options.dry_run {
+            let (Attempt { kind, before, after, .. }, key) = (*attempt, attempt.object().key());
+            Box::pin(self.charge(&Change::new(kind, &key, before, after))).await?;
+        }
+        Ok(())
+    }
+
+    /// Fills in what a new object needs from the cluster.
+    pub(super) async fn admit_create(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        object: &mut Object,
+    ) -> Result<(), Status> {
+        // First, so that no other plugin and no hook complains of what a missing namespace lacks.
+        self.active_namespace(kind, object).await?;
+        if kind == &*kinds::POD {
+            self.apply_runtime_class(object).await?;
+            self.apply_limit_ranges(object).await?;
+            self.apply_account(object).await?;
+            let class = self.priority_class(object).await?;
+            priority(object, class.as_ref())?;
+            tolerations(object);
+            self.copy_topology_labels(object).await?;
+        } else if kind == &*kinds::NODE && self.validator.is_some() {
+            // Not for our own kubelet, which writes without the API server.
+            placement::taint_not_ready(object);
+        } else if kind == &*kinds::CERTIFICATE_SIGNING_REQUEST {
+            certificates::record_requester(actor, object);
+        }
+        Ok(())
+    }
+
+    /// The class that a pod names for its priority.
+    async fn priority_class(&self, pod: &Object) -> Result<Option<Object>, Status> {
+        let name = pod.text("/spec/priorityClassName").filter(|class| !class.is_empty());
+        let Some(name) = name else { return Ok(None) };
+        match self.lookup(&kinds::PRIORITY_CLASS, &Key::cluster(name)).await {
+            Err(status) if status.is_not_found() => {
+                let why = format!("no PriorityClass with name {name} was found");
+                Err(Status::forbidden(&kinds::POD, pod.name(), &why))
+            }
+            found => found.map(Some),
+        }
+    }
+
+    /// What must stay true of the namespace for a new object in it. Refuses when the namespace
+    /// takes none.
+    pub(super) async fn active_namespace(
+        &self,
+        kind: &Kind,
+        object: &Object,
+    ) -> Result<Option<(String, i64)>, Status> {
+        let Some(name) = object.namespace().filter(|_| kind.namespaced) else { return Ok(None) };
+        let path = key::object(&kinds::NAMESPACE, &Key::cluster(name));
+        if let Some(revision) = self.namespaces().get(name) {
+            return Ok(Some((path, *revision)));
+        }
+        let entry = self.entry(&kinds::NAMESPACE, &Key::cluster(name)).await?;
+        let namespace = codec::decode(&entry)?;
+        if namespace.is_deleting() || namespace.text("/status/phase") == Some("Terminating") {
+            return Err(terminating(kind, object, name));
+        }
+        let mut known = self.namespaces();
+        if known.len() >= NAMESPACES_MAX {
+            known.clear();
+        }
+        known.insert(name.to_owned(), entry.mod_revision);
+        Ok(Some((path, entry.mod_revision)))
+    }
+
+    /// Refuses unless the namespace takes new objects, for a request that has no transaction to
+    /// compare it in.
+    pub async fn check_namespace(&self, kind: &Kind, object: &Object) -> Result<(), Status> {
+        self.forget_namespace(object);
+        self.active_namespace(kind, object).await.map(drop)
+    }
+
+    pub(super) fn forget_namespace(&self, object: &Object) {
+        if let Some(name) = object.namespace() {
+            self.namespaces().remove(name);
+        }
+    }
+}
+
+impl Write<'_> {
+    /// [`Registry::validate_admission`] of a create or an update.
+    pub(super) async fn validate_admission(
+        &self,
+        before: Option<&Object>,
+        after: &Object,
+    ) -> Result<(), Status> {
+        let Self { registry, actor, kind, part, options, .. } = *self;
+        let attempt =
+            Attempt { actor, kind: kind.hub(), part, before, after: Some(after), options };
+        Box::pin(registry.validate_admission(&attempt)).await
+    }
+}
+
+fn terminating(kind: &Kind, object: &Object, namespace: &str) -> Status {
+    let why = format!(
+        "unable to create new content in namespace {namespace} because it is being terminated"
+    );
+    let mut status = Status::forbidden(kind, object.name(), &why);
+    let cause = Cause {
+        reason: "NamespaceTerminating",
+        message: format!("namespace {namespace} is being terminated"),
+        field: "metadata.namespace".into(),
+    };
+    let details = status.details.get_or_insert_with(|| Box::new(Details::default()));
+    details.causes.push(cause);
+    status
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pod(spec: Value) -> Object {
+        Object::from_value(json!({"metadata": {"name": "p"}, "spec": spec})).expect("an object")
+    }
+
+    #[test]
+    fn a_pod_gets_tolerations() {
+        let mut plain = pod(json!({}));
+        tolerations(&mut plain);
+        assert_eq!(plain.items("/spec/tolerations").len(), 2);
+        assert_eq!(plain.int("/spec/tolerations/1/tolerationSeconds"), Some(300));
+    }
+
+    #[test]
+    fn own_tolerations_are_kept() {
+        let own = json!({"key": "node.kubernetes.io/not-ready", "operator": "Exists"});
+        let mut careful = pod(json!({"tolerations": [own]}));
+        tolerations(&mut careful);
+        assert_eq!(careful.items("/spec/tolerations").len(), 2);
+        let mut all = pod(json!({"tolerations": [{"operator": "Exists"}]}));
+        tolerations(&mut all);
+        assert_eq!(all.items("/spec/tolerations").len(), 1);
+    }
+
+    #[test]
+    fn a_pod_has_the_priority_of_its_class() {
+        let class = json!({"value": 7, "preemptionPolicy": "Never"});
+        let class = Object::from_value(class).expect("an object");
+        for (class, value, policy) in
+            [(None, 0, "PreemptLowerPriority"), (Some(&class), 7, "Never")]
+        {
+            let mut plain = pod(json!({}));
+            priority(&mut plain, class).expect("allowed");
+            assert_eq!(plain.int("/spec/priority"), Some(value));
+            assert_eq!(plain.text("/spec/preemptionPolicy"), Some(policy));
+            // What is computed may be sent along.
+            priority(&mut plain, class).expect("allowed");
+        }
+        let refused = priority(&mut pod(json!({"priority": 9})), Some(&class)).expect_err("forged");
+        assert_eq!(
+            refused.message,
+            "pods \"p\" is forbidden: the integer value of priority (9) must not be provided in \
+             pod spec; priority admission controller computed 7 from the given PriorityClass name"
+        );
+    }
+}

@@ -1,0 +1,148 @@
+//! What there is only once in the cluster, such as the addresses of services.
+//!
+//! Each claim in use is a key of its own, which the transaction that writes the object takes only if
+//! it is free and gives back when the object lets go of it. So two objects can never hold one
+//! address, whoever writes and however many servers there are, and no repair loop is needed.
+
+use std::collections::BTreeSet;
+
+use super::{Registry, codec, key};
+use api::claim::{Choice, Claim, Pool};
+use api::{Kind, Object, Status};
+use etcd::Range;
+
+/// Random tries before all that are taken are listed.
+const RANDOM_TRIES: usize = 8;
+
+/// What a write must take and give back.
+#[derive(Debug)]
+pub(super) struct Plan {
+    /// What the server is to choose.
+    choices: Vec<Choice>,
+    /// What the object holds before and after the write.
+    before: BTreeSet<Claim>,
+    after: BTreeSet<Claim>,
+}
+
+/// The keys of what an object holds.
+pub(super) fn held(kind: &Kind, object: &Object) -> Vec<String> {
+    kind.strategy().claims(object).iter().map(key::claim).collect()
+}
+
+impl Plan {
+    pub(super) fn new(kind: &Kind, before: Option<&Object>, after: &Object) -> Self {
+        let strategy = kind.strategy();
+        let held = before.map(|before| strategy.claims(before));
+        Self {
+            choices: strategy.choices(after),
+            before: held.into_iter().flatten().collect(),
+            after: BTreeSet::new(),
+        }
+    }
+
+    /// Keys that must be free.
+    pub(super) fn taken(&self) -> impl Iterator<Item = String> {
+        self.after.difference(&self.before).map(key::claim)
+    }
+
+    /// Keys that become free.
+    pub(super) fn given_back(&self) -> impl Iterator<Item = String> {
+        self.before.difference(&self.after).map(key::claim)
+    }
+}
+
+impl Registry {
+    /// Chooses what the client left to us, and checks what it named. What is free now may be taken
+    /// when the write comes: then this runs again.
+    pub(super) async fn allocate(
+        &self,
+        kind: &Kind,
+        plan: &mut Plan,
+        object: &mut Object,
+    ) -> Result<(), Status> {
+        let strategy = kind.strategy();
+        for choice in &plan.choices {
+            object.remove(&choice.field);
+        }
+        for choice in &plan.choices {
+            match &choice.pool {
+                Pool::ServiceAddresses => {
+                    let address = self.free_address().await?;
+                    object.set(&choice.field, address.to_string());
+                }
+                Pool::NodePorts(protocol) => {
+                    let port = self.free_port(protocol, &strategy.claims(object)).await?;
+                    object.set(&choice.field, port);
+                }
+            }
+        }
+        strategy.complete_claims(object);
+        plan.after = strategy.claims(object).into_iter().collect();
+        for claim in plan.after.difference(&plan.before) {
+            let owner = self.store().get(key::claim(claim)).await;
+            if owner.map_err(|error| codec::store_error(&error))?.is_some() {
+                let cause = strategy.already_claimed(object, claim);
+                return Err(Status::invalid(kind, object.name(), vec![cause]));
+            }
+        }
+        Ok(())
+    }
+
+    async fn free_address(&self) -> Result<std::net::Ipv4Addr, Status> {
+        let range = self.config().service_cidr;
+        // Neither the address of the network nor its broadcast address.
+        let (first, last) = (1, range.size().saturating_sub(2));
+        let path = |n: u64| Some(key::claim(&Claim::ServiceAddress(range.nth(n)?)));
+        // The first addresses go last: they are for Services that name theirs, such as cluster DNS.
+        let named = if range.size() > 16 { (range.size() / 16).clamp(16, 256) } else { 0 };
+        let mut chosen = self.free(first + named, last, key::service_ips(), path).await?;
+        if chosen.is_none() {
+            chosen = self.free(first, named, key::service_ips(), path).await?;
+        }
+        chosen
+            .and_then(|n| range.nth(n))
+            .ok_or_else(|| Status::internal("failed to allocate a serviceIP: range is full"))
+    }
+
+    /// One number may serve TCP and UDP, so it may not be one that the object has for another
+    /// protocol: whoever names one port for both means that.
+    async fn free_port(&self, protocol: &str, held: &[Claim]) -> Result<u16, Status> {
+        let (first, last) = self.config().node_ports;
+        let is_held = |port| {
+            held.iter().any(|claim| matches!(claim, Claim::NodePort(_, own) if *own == port))
+        };
+        let path = |n: u64| {
+            let port = u16::try_from(n).ok().filter(|port| !is_held(*port))?;
+            Some(key::claim(&Claim::NodePort(protocol.to_owned(), port)))
+        };
+        let chosen = self.free(first.into(), last.into(), key::node_ports(), path).await?;
+        chosen
+            .and_then(|n| u16::try_from(n).ok())
+            .ok_or_else(|| Status::internal("failed to allocate a nodePort: range is full"))
+    }
+
+    /// A number whose key is free, by chance first and by search when chance finds none.
+    async fn free(
+        &self,
+        first: u64,
+        last: u64,
+        prefix: &str,
+        path: impl Fn(u64) -> Option<String>,
+    ) -> Result<Option<u64>, Status> {
+        if first > last {
+            return Ok(None);
+        }
+        for _ in 0..RANDOM_TRIES {
+            let n = rand::random_range(first..=last);
+            let Some(path) = path(n) else { continue };
+            let found = self.store().get(path).await.map_err(|error| codec::store_error(&error))?;
+            if found.is_none() {
+                return Ok(Some(n));
+            }
+        }
+        let range = Range { keys_only: true, ..Range::prefix(prefix.to_owned()) };
+        let all = self.store().range(&range).await.map_err(|error| codec::store_error(&error))?;
+        let taken: BTreeSet<&[u8]> = all.entries.iter().map(|entry| &entry.key[..]).collect();
+        Ok((first..=last).find(|n| path(*n).is_some_and(|path| !taken.contains(path.as_bytes()))))
+    }
+}

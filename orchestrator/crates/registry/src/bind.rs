@@ -1,0 +1,113 @@
+//! Binding: a pod is given its node, once and for all.
+
+use serde_json::json;
+
+use super::commit::{Change, Outcome};
+use super::options::{Actor, WriteOptions};
+use super::{Registry, codec};
+use api::validate::error::{Causes, Path};
+use api::validate::{meta, names};
+use api::{Key, Object, Status, kinds, time};
+
+/// Writers that race for one pod; the kubelet does not touch it before it is bound.
+const ATTEMPTS_MAX: usize = 16;
+
+impl Registry {
+    /// Binds a pod to a node, once. A `uid` makes sure that it is still the same pod.
+    pub async fn bind(
+        &self,
+        actor: &Actor,
+        pod: &Key,
+        uid: Option<&str>,
+        node: &str,
+        options: &WriteOptions,
+    ) -> Result<Object, Status> {
+        let binding = json!({
+            "apiVersion": "v1", "kind": "Binding", "target": {"kind": "Node", "name": node},
+            "metadata": {"name": pod.name, "namespace": pod.namespace, "uid": uid},
+        });
+        self.create_binding(actor, Object::from_value(binding).expect("made as one"), options).await
+    }
+
+    /// Carries out a Binding, whose labels and annotations go to the pod.
+    pub async fn create_binding(
+        &self,
+        actor: &Actor,
+        binding: Object,
+        options: &WriteOptions,
+    ) -> Result<Object, Status> {
+        let pod = &binding.key();
+        let binding =
+            Box::pin(self.admit_subresource(actor, &kinds::POD, pod, "binding", binding, options))
+                .await?;
+        validate(&binding)?;
+        let node = binding.text("/target/name").unwrap_or("");
+        let mut entry = self.entry(&kinds::POD, pod).await?;
+        for _ in 0..ATTEMPTS_MAX {
+            let current = codec::decode(&entry)?;
+            check(&current, binding.text("/metadata/uid"))?;
+            let mut bound = current.clone();
+            bound.set("/spec/nodeName", node);
+            binding.labels().for_each(|(key, value)| bound.set_label(key, value));
+            binding.annotations().for_each(|(key, value)| bound.set_annotation(key, value));
+            self.copy_topology_labels(&mut bound).await?;
+            bound.remove("/status/nominatedNodeName");
+            bound.set_condition(json!({
+                "type": "PodScheduled", "status": "True",
+                "lastProbeTime": null, "lastTransitionTime": time::seconds(super::now()),
+                "observedGeneration": current.generation(),
+            }));
+            if options.dry_run {
+                return Ok(bound);
+            }
+            let change = Change::new(&kinds::POD, pod, Some(&current), Some(&bound));
+            match self.commit(&change).await? {
+                Outcome::Done(revision) => {
+                    logging::debug!(%pod, node, user = actor.user, "bound");
+                    bound.set_resource_version(revision);
+                    return Ok(bound);
+                }
+                Outcome::Changed(Some(newer)) => entry = newer,
+                Outcome::Changed(None) => return Err(Status::not_found(&kinds::POD, &pod.name)),
+                Outcome::Refused => entry = self.entry(&kinds::POD, pod).await?,
+            }
+        }
+        Err(Status::modified(&kinds::POD, &pod.name))
+    }
+}
+
+fn check(pod: &Object, uid: Option<&str>) -> Result<(), Status> {
+    let name = pod.name();
+    let refuse = |why: String| Err(Status::conflict_as("pods/binding", &kinds::POD, name, &why));
+
+    if let Some(uid) = uid.filter(|uid| !uid.is_empty() && *uid != pod.uid()) {
+        return refuse(format!(
+            "Precondition failed: UID in precondition: {uid}, UID in object meta: {}",
+            pod.uid()
+        ));
+    }
+    if pod.is_deleting() {
+        return refuse(format!("pod {name} is being deleted, cannot be assigned to a host"));
+    }
+    if let Some(held) = pod.text("/spec/nodeName").filter(|held| !held.is_empty()) {
+        return refuse(format!("pod {name} is already assigned to node {held:?}"));
+    }
+    if !pod.items("/spec/schedulingGates").is_empty() {
+        return refuse(format!("pod {name} has non-empty .spec.schedulingGates"));
+    }
+    Ok(())
+}
+
+fn validate(binding: &Object) -> Result<(), Status> {
+    let (mut causes, target, path) =
+        (Causes::default(), &binding.as_value()["target"], Path::root("target"));
+    if target.get("kind").is_some_and(|kind| kind != "Node" && kind != "") {
+        causes.unsupported(&path.child("kind"), &target["kind"], &["Node", "<empty>"]);
+    }
+    causes.name(target, "name", &path, names::dns_subdomain);
+    meta::check(&kinds::POD, binding, &mut causes);
+    match causes.count() {
+        0 => Ok(()),
+        _ => Err(Status::invalid_as("", "Binding", binding.name(), causes.into_vec())),
+    }
+}

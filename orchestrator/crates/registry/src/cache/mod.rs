@@ -1,0 +1,335 @@
+//! The watch cache: one watch of the store for a kind feeds all lists and watches of clients.
+//!
+//! Each object is decoded once, encoded once, and copied from there into every answer. A list is as
+//! consistent as one from the store: it asks the store for its revision, and waits until the watch
+//! has reported that much progress.
+//!
+//! The cache is never needed. It starts with the first watch or long list of its kind, and ends when
+//! nobody uses it, when the store is lost, when a conversion webhook fails, or when all caches together
+//! grow too large. What it cannot answer at that moment, [`Listing`](super::Listing) and
+//! [`Watch`](super::Watch) read from the store.
+
+mod state;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, interval_at, sleep, timeout};
+
+pub(super) use self::state::{Change, State};
+use super::{Encoded, Registry, Shared, codec, convert, key};
+use api::limits::CACHE_BYTES_MAX;
+use api::{Kind, Object, Status};
+use etcd::{Entry, EventKind, Range, Store, StoreError, WatchBatch, WatchFrom};
+
+/// Changes are kept, and an unused cache lives, for one to two of these.
+const PERIOD: Duration = Duration::from_secs(60);
+/// A reader asks so often for progress, and waits so long each time, before it turns to the store.
+const WAITS: (usize, Duration) = (10, Duration::from_millis(100));
+/// Pauses before a cache starts again that lost the store, and one that was too large.
+const PAUSE_LOST: Duration = Duration::from_secs(1);
+const PAUSE_FULL: Duration = Duration::from_secs(600);
+/// Objects of one read of the first list, and where a webhook gets them in one call.
+const PAGE: i64 = 100;
+const PAGE_CONVERTED: i64 = 16;
+
+/// The caches of one registry, whose tasks end with it.
+#[derive(Debug, Default)]
+pub(super) struct Caches {
+    running: Mutex<BTreeMap<Kind, Running>>,
+    bytes: Arc<AtomicUsize>,
+}
+
+/// A cache and the task that feeds it.
+type Running = (Arc<Cache>, JoinSet<()>);
+
+impl Caches {
+    /// The cache of a kind, if it runs.
+    pub(super) fn get(&self, kind: &Kind) -> Option<Arc<Cache>> {
+        let running = lock(&self.running);
+        let cache = &running.get(kind)?.0;
+        cache.used.store(true, Relaxed);
+        (cache.kind.is(kind) && cache.runs()).then(|| Arc::clone(cache))
+    }
+
+    /// The same, started if need be and may be.
+    pub(super) fn start(&self, registry: &Registry, kind: &Kind) -> Option<Arc<Cache>> {
+        let mut running = lock(&self.running);
+        running.retain(|_, (_, task)| task.try_join_next().is_none());
+        if !running.get(kind).is_some_and(|(cache, _)| cache.kind.is(kind)) {
+            let (feeder, mut task) = (Feeder::new(registry, kind), JoinSet::new());
+            let cache = Arc::clone(&feeder.cache);
+            task.spawn(feeder.run());
+            running.insert(kind.clone(), (cache, task));
+        }
+        drop(running);
+        self.get(kind)
+    }
+
+    /// This process has changed an object of the kind at a revision.
+    pub(super) fn note_write(&self, kind: &Kind, revision: i64) {
+        if let Some((cache, _)) = lock(&self.running).get(kind) {
+            cache.written.fetch_max(revision, Relaxed);
+        }
+    }
+}
+
+/// The cache of one kind in one version.
+#[derive(Debug)]
+pub(super) struct Cache {
+    kind: Kind,
+    state: Mutex<State>,
+    /// The revision that is reached.
+    progress: watch::Receiver<i64>,
+    /// The revision of the last change: progress alone wakes no watcher.
+    pub(super) changed: watch::Receiver<i64>,
+    /// Somebody waits for progress.
+    behind: Notify,
+    used: AtomicBool,
+    /// The revision of this process's last write of the kind.
+    written: AtomicI64,
+}
+
+impl Cache {
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    pub(super) fn runs(&self) -> bool {
+        self.progress.has_changed().is_ok()
+    }
+
+    /// The objects from one key up to another, unless a write of this process is still on its way.
+    pub(super) fn latest(&self, from: &[u8], to: &[u8]) -> Option<Vec<Object>> {
+        let revision = self.written.load(Relaxed).max(*self.progress.borrow());
+        let found: Vec<_> =
+            self.state().range(from, to, revision)?.map(|(_, one)| Arc::clone(one)).collect();
+        Some(found.iter().map(|one| one.decode()).collect())
+    }
+
+    /// Waits a short while for a revision, and tells whether it is reached.
+    pub(super) async fn reach(&self, revision: i64) -> bool {
+        let mut progress = self.progress.clone();
+        // The store does not answer a request for progress while the watch catches up.
+        for _ in 0..WAITS.0 {
+            if *progress.borrow() < revision {
+                self.behind.notify_one();
+            }
+            if let Ok(reached) = timeout(WAITS.1, progress.wait_for(|at| *at >= revision)).await {
+                return reached.is_ok();
+            }
+        }
+        false
+    }
+}
+
+/// Keeps a cache up to date, and empties it when it ends.
+struct Feeder {
+    /// The registry owns this task.
+    registry: Weak<Shared>,
+    store: Store,
+    cache: Arc<Cache>,
+    progress: watch::Sender<i64>,
+    changed: watch::Sender<i64>,
+    /// Of all caches, and the part of this one.
+    all_bytes: Arc<AtomicUsize>,
+    bytes: usize,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Conversion(#[from] Status),
+    #[error("the caches hold more than {CACHE_BYTES_MAX} bytes")]
+    Full,
+}
+
+impl Feeder {
+    fn new(registry: &Registry, kind: &Kind) -> Self {
+        let (progress, changed) = (watch::Sender::new(0), watch::Sender::new(0));
+        let cache = Arc::new(Cache {
+            kind: kind.clone(),
+            state: Mutex::default(),
+            progress: progress.subscribe(),
+            changed: changed.subscribe(),
+            behind: Notify::new(),
+            used: AtomicBool::new(true),
+            written: AtomicI64::new(0),
+        });
+        Self {
+            registry: Arc::downgrade(&registry.shared),
+            store: registry.store().clone(),
+            cache,
+            progress,
+            changed,
+            all_bytes: Arc::clone(&registry.shared.caches.bytes),
+            bytes: 0,
+        }
+    }
+
+    async fn run(mut self) {
+        let Err(failure) = self.follow().await else { return };
+        let kind = self.cache.kind.clone();
+        drop(self);
+        let pause = match failure {
+            Failure::Store(_) => {
+                logging::debug!(?kind, "the watch cache has lost the store: {failure}");
+                return sleep(PAUSE_LOST).await;
+            }
+            Failure::Conversion(_) => PERIOD,
+            Failure::Full => PAUSE_FULL,
+        };
+        logging::warn!(?kind, "served without a watch cache: {failure}");
+        sleep(pause).await;
+    }
+
+    /// Returns when nobody uses the cache.
+    async fn follow(&mut self) -> Result<(), Failure> {
+        let all = Range::prefix(key::prefix(&self.cache.kind, None));
+        let limit = convert::webhook(&self.cache.kind).map_or(PAGE, |_| PAGE_CONVERTED);
+        let mut mark = self.load(Range { limit, ..all.clone() }).await?;
+        let (key, range_end, start_revision) = (all.key, all.range_end, mark + 1);
+        let from = WatchFrom { key, range_end, start_revision, ..WatchFrom::default() };
+        let mut changes = self.store.watch(from).await?;
+        let mut periods = interval_at(Instant::now() + PERIOD, PERIOD);
+        loop {
+            tokio::select! {
+                batch = changes.recv() => self.apply(batch.ok_or(StoreError::Overrun)??).await?,
+                () = self.cache.behind.notified() => changes.request_progress(),
+                _ = periods.tick() => {
+                    // Beside this task and the map, each reader holds it.
+                    if !self.cache.used.swap(false, Relaxed) && Arc::strong_count(&self.cache) <= 2 {
+                        return Ok(());
+                    }
+                    self.cache.state().forget(mark);
+                    mark = *self.progress.borrow();
+                    // Bookmarks must not fall behind the compaction.
+                    changes.request_progress();
+                }
+            }
+        }
+    }
+
+    async fn load(&mut self, mut range: Range) -> Result<i64, Failure> {
+        loop {
+            let mut page = self.store.page(&mut range).await?;
+            self.convert(page.entries.iter_mut().collect()).await?;
+            if range.revision == 0 {
+                range.revision = page.revision;
+            }
+            for entry in &page.entries {
+                if let Some(object) = self.encode(entry) {
+                    self.cache.state().load(own_key(entry), object);
+                }
+            }
+            self.count_bytes()?;
+            match page.entries.last().filter(|_| page.more) {
+                Some(last) => range.key = [&last.key, &b"\0"[..]].concat().into(),
+                None => break,
+            }
+        }
+        self.cache.state().advance(range.revision);
+        self.changed.send_replace(range.revision);
+        self.progress.send_replace(range.revision);
+        Ok(range.revision)
+    }
+
+    async fn apply(&mut self, mut batch: WatchBatch) -> Result<(), Failure> {
+        self.convert(batch.events.iter_mut().map(|event| &mut event.entry).collect()).await?;
+        let put =
+            batch.events.iter().map(|event| (event.kind == EventKind::Put).then_some(&event.entry));
+        let objects: Vec<_> = put.map(|entry| self.encode(entry?)).collect();
+        let mut state = self.cache.state();
+        for (event, object) in batch.events.iter().zip(objects) {
+            state.apply(event.entry.mod_revision, own_key(&event.entry), object);
+        }
+        state.advance(batch.revision);
+        drop(state);
+        if !batch.events.is_empty() {
+            self.changed.send_replace(batch.revision);
+        }
+        self.progress.send_modify(|reached| *reached = batch.revision.max(*reached));
+        self.count_bytes()
+    }
+
+    async fn convert(&self, entries: Vec<&mut Entry>) -> Result<(), Status> {
+        let shared = self.registry.upgrade().ok_or_else(|| Status::unavailable("shutting down"))?;
+        let registry = Registry { shared, validator: None, calls_hooks: false };
+        registry.convert_entries(&self.cache.kind, entries).await
+    }
+
+    fn encode(&self, entry: &Entry) -> Option<Arc<Encoded>> {
+        let kind = &self.cache.kind;
+        key::parse(kind, &entry.key)?;
+        Some(Encoded::new(kind, &codec::sight(kind, &entry.key, &entry.value, entry.mod_revision)?))
+    }
+
+    fn count_bytes(&mut self) -> Result<(), Failure> {
+        let before = std::mem::replace(&mut self.bytes, self.cache.state().bytes());
+        self.all_bytes.fetch_sub(before, Relaxed);
+        let all = self.all_bytes.fetch_add(self.bytes, Relaxed) + self.bytes;
+        if all > CACHE_BYTES_MAX && self.bytes > before { Err(Failure::Full) } else { Ok(()) }
+    }
+}
+
+impl Drop for Feeder {
+    fn drop(&mut self) {
+        *self.cache.state() = State::default();
+        self.all_bytes.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
+/// A key that does not keep the whole answer of the store alive.
+fn own_key(entry: &Entry) -> Bytes {
+    Bytes::copy_from_slice(&entry.key)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api::Key;
+    use api::kinds::SECRET;
+    use etcd::WatchEvent;
+
+    fn created(revision: i64, bytes: usize) -> WatchBatch {
+        let mut object = Object::new(&SECRET, &Key::namespaced("a", revision.to_string()));
+        object.set_annotation("fill", &"x".repeat(bytes));
+        let entry = Entry {
+            key: key::object(&SECRET, &object.key()).into(),
+            value: codec::encode(&object),
+            create_revision: revision,
+            mod_revision: revision,
+            version: 1,
+            lease: 0,
+        };
+        WatchBatch {
+            revision,
+            events: vec![WatchEvent { kind: EventKind::Put, entry, prev: None }],
+        }
+    }
+
+    #[tokio::test]
+    async fn the_cache_that_exceeds_the_limit_ends_and_frees_its_share() {
+        let unused = tonic::transport::Endpoint::from_static("http://127.0.0.1:0").connect_lazy();
+        let registry = Registry::new(Store::from_channel(unused), Default::default());
+        let (all, of_others) = (&registry.shared.caches.bytes, CACHE_BYTES_MAX - 10_000);
+        all.store(of_others, Relaxed);
+        let mut feeder = Feeder::new(&registry, &SECRET);
+        let cache = Arc::clone(&feeder.cache);
+        feeder.apply(created(1, 100)).await.expect("there is room");
+        assert!(matches!(feeder.apply(created(2, 10_000)).await, Err(Failure::Full)));
+        drop(feeder);
+        assert_eq!((all.load(Relaxed), cache.runs()), (of_others, false));
+    }
+}

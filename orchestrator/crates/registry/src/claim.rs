@@ -1,0 +1,76 @@
+//! Whose store it is.
+//!
+//! A key names the format of ours: an empty store is marked with it, and one with another mark is
+//! refused. A store that kube-apiserver wrote is taken over, because its objects are ours; but not
+//! while a kube-apiserver runs on it, whose cluster the components here would take for their own,
+//! and not if they cannot be read, as when they are encrypted. What is refused is not touched.
+
+use super::{codec, key};
+use etcd::{Range, Store, StoreError, Txn};
+
+/// The format this version writes.
+const FORMAT: &str = "1";
+
+/// Why a store is not ours to use.
+#[derive(Debug, thiserror::Error)]
+pub enum ClaimError {
+    /// Another API server uses it.
+    #[error(
+        "a kube-apiserver is running on the store ({0}): stop it and its cluster first, or use \
+         another store"
+    )]
+    InUse(String),
+    /// It holds objects that cannot be read.
+    #[error(
+        "the store holds objects of another API server that cannot be read ({0}): use an empty \
+         store, or the one this cluster was made with"
+    )]
+    Foreign(String),
+    /// It was written by a version with another format.
+    #[error("the store has format {0}, this version reads and writes format {FORMAT}")]
+    Format(String),
+    /// It could not be asked.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// Makes sure that the store is ours: marks one that is empty or can be taken over.
+pub async fn claim(store: &Store) -> Result<(), ClaimError> {
+    if let Some(entry) = store.get(key::FORMAT).await? {
+        return check(&entry.value);
+    }
+    let first = |prefix: &'static str| async move {
+        let range = Range { limit: 1, ..Range::prefix(prefix) };
+        Ok::<_, StoreError>(store.range(&range).await?.entries.pop())
+    };
+    let name = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
+    if let Some(running) = first(key::MASTER_LEASES).await? {
+        return Err(ClaimError::InUse(name(&running.key)));
+    }
+    // Every cluster has namespaces; other prefixes may hold what is no object.
+    let namespace = first(key::NAMESPACES).await?;
+    match namespace.or(first(key::REGISTRY).await?) {
+        Some(entry) if codec::decode(&entry).is_err() => {
+            return Err(ClaimError::Foreign(name(&entry.key)));
+        }
+        Some(_) => logging::info!("taking over the objects of another API server"),
+        None => {}
+    }
+    let mark = Txn::new()
+        .when_absent(key::FORMAT)
+        .put(key::FORMAT, FORMAT)
+        .else_read(&Range::key(key::FORMAT));
+    let answer = store.txn(mark).await?;
+    match answer.entry(0) {
+        Some(entry) if !answer.succeeded => check(&entry.value),
+        _ => Ok(()),
+    }
+}
+
+fn check(mark: &[u8]) -> Result<(), ClaimError> {
+    if mark == FORMAT.as_bytes() {
+        Ok(())
+    } else {
+        Err(ClaimError::Format(String::from_utf8_lossy(mark).into_owned()))
+    }
+}

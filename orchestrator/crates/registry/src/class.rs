@@ -1,0 +1,43 @@
+//! The class of a new object, which depends on the classes of the cluster.
+
+use std::cmp::Reverse;
+
+use super::{ListOptions, Registry};
+use api::kinds::{self, ingress};
+use api::{Key, Kind, Object, Status};
+
+impl Registry {
+    /// Gives an object that names no class the default one, if there is one: the newest, and by name
+    /// among equally new ones.
+    pub async fn choose_class(&self, kind: &Kind, object: &mut Object) -> Result<(), Status> {
+        let Some(choice) = kind.strategy().class(object) else { return Ok(()) };
+        // A controller gives claims a class when it sees one, which may be before the cache does.
+        let classes = if kind == &*kinds::POD {
+            self.lookup_all(choice.of, None).await?
+        } else {
+            self.list(choice.of, None, &ListOptions::default()).await?.items
+        };
+        let defaults = classes.iter().filter(|class| (choice.is_default)(class));
+        let best = defaults.map(|class| (Reverse(class.creation_timestamp()), class.name())).min();
+        if let Some((_, name)) = best {
+            object.set(choice.field, name);
+        }
+        Ok(())
+    }
+
+    /// What the writer of a new, valid object should know.
+    pub(super) async fn warnings_of_new(&self, kind: &Kind, object: &Object) -> Vec<String> {
+        if kind != &*kinds::INGRESS {
+            return Vec::new();
+        }
+        let served = match ingress::class(object) {
+            // A store that does not answer says nothing about the class.
+            Some(class) => match self.get(&kinds::INGRESS_CLASS, &Key::cluster(class)).await {
+                Ok(_) => true,
+                Err(status) => !status.is_not_found(),
+            },
+            None => false,
+        };
+        (!served).then(|| ingress::unserved(object)).into_iter().collect()
+    }
+}

@@ -1,0 +1,166 @@
+//! The one transaction by which an object changes.
+//!
+//! It compares the object's revision, and whatever else must hold at that moment; it writes the
+//! object, and whatever must change with it. A lost answer is settled by reading the object back:
+//! only we can have written exactly these bytes.
+
+use bytes::Bytes;
+
+use super::{Registry, codec, key};
+use api::managed::MANAGED_FIELDS;
+use api::{Key, Kind, Object, Status};
+use etcd::{Entry, Range, StoreError, Txn};
+
+/// A change of one object.
+#[derive(Debug)]
+pub(super) struct Change<'a> {
+    pub kind: &'a Kind,
+    pub key: &'a Key,
+    /// The object as it is, `None` when it is to be created.
+    pub before: Option<&'a Object>,
+    /// The object as it shall be, `None` when it is to go.
+    pub after: Option<&'a Object>,
+    /// Lease on which the object hangs; 0 for none.
+    pub lease: i64,
+    /// Keys that must be as the writer saw them.
+    pub unchanged: Vec<(String, i64)>,
+    /// Keys to take, which must be free.
+    pub take: Vec<String>,
+    /// Keys to give back.
+    pub give_back: Vec<String>,
+}
+
+/// How a change ended.
+#[derive(Debug)]
+pub(super) enum Outcome {
+    /// It is done, at this revision.
+    Done(i64),
+    /// Nothing is done: the object is not as it was seen. This is how it is.
+    Changed(Option<Entry>),
+    /// Nothing is done, though the object is as it was seen: another compare failed.
+    Refused,
+}
+
+impl<'a> Change<'a> {
+    pub(super) fn new(
+        kind: &'a Kind,
+        key: &'a Key,
+        before: Option<&'a Object>,
+        after: Option<&'a Object>,
+    ) -> Self {
+        let (unchanged, take, give_back) = (Vec::new(), Vec::new(), Vec::new());
+        Self { kind: kind.stored(), key, before, after, lease: 0, unchanged, take, give_back }
+    }
+
+    fn revision(&self) -> i64 {
+        self.before.and_then(Object::resource_version).unwrap_or(0)
+    }
+
+    fn txn(&self, begun: Txn, path: &str, value: Option<&Bytes>) -> Txn {
+        let mut txn = begun.when_modified_at(path.to_owned(), self.revision());
+        for (key, revision) in &self.unchanged {
+            txn = txn.when_modified_at(key.clone(), *revision);
+        }
+        for taken in &self.take {
+            txn = txn.when_absent(taken.clone()).put(taken.clone(), self.key.to_string());
+        }
+        for given in &self.give_back {
+            txn = txn.delete(given.clone());
+        }
+        txn = match value {
+            Some(value) => txn.put_with_lease(path.to_owned(), value.clone(), self.lease),
+            None => txn.delete(path.to_owned()),
+        };
+        self.index(txn, value).else_read(&Range::key(path.to_owned()))
+    }
+
+    /// The copy that a pod's node watches goes and changes with the pod.
+    fn index(&self, mut txn: Txn, value: Option<&Bytes>) -> Txn {
+        let strategy = self.kind.strategy();
+        let node = |object: Option<&'a Object>| object.and_then(|object| strategy.node(object));
+        let (old, new) = (node(self.before), node(self.after));
+        if let Some(old) = old.filter(|old| Some(*old) != new) {
+            txn = txn.delete(key::pod_by_node(old, self.key));
+        }
+        match (new, value) {
+            (Some(new), Some(value)) => txn.put(key::pod_by_node(new, self.key), value.clone()),
+            _ => txn,
+        }
+    }
+}
+
+impl Registry {
+    /// Carries a change out together with what is `begun`. A change that would write what is there
+    /// already is done without a write.
+    pub(super) async fn transact(
+        &self,
+        change: &Change<'_>,
+        begun: Txn,
+    ) -> Result<Outcome, Status> {
+        assert!(change.before.is_some() || change.after.is_some(), "a change changes something");
+        let path = key::object(change.kind, change.key);
+        if change.before == change.after {
+            return Ok(Outcome::Done(change.revision()));
+        }
+        let value = change.after.map(codec::encode);
+        let answer = self.store().txn(change.txn(begun, &path, value.as_ref())).await;
+        self.shared.hooks.note_write(change.kind);
+        let outcome = match answer {
+            Ok(answer) if answer.succeeded => Ok(Outcome::Done(answer.revision)),
+            Ok(answer) => {
+                let found = answer.entry(0).cloned();
+                let revision = found.as_ref().map_or(0, |entry| entry.mod_revision);
+                if revision == change.revision() {
+                    Ok(Outcome::Refused)
+                } else {
+                    Ok(Outcome::Changed(found))
+                }
+            }
+            Err(StoreError::Unknown(why)) => self.settle(change, path, value, &why).await,
+            Err(error) => Err(codec::store_error(&error)),
+        };
+        if let Ok(Outcome::Done(revision)) = outcome {
+            self.shared.caches.note_write(change.kind, revision);
+        }
+        outcome
+    }
+
+    /// The same, but an object that is too large only with its managed fields is stored without them,
+    /// and answered so. One that an applier relies on is refused.
+    pub(super) async fn commit_fitting(
+        &self,
+        change: Change<'_>,
+    ) -> Result<(Outcome, Option<Object>), Status> {
+        let is_applied = |object: &Object| {
+            object.items(MANAGED_FIELDS).iter().any(|entry| entry["operation"] == "Apply")
+        };
+        match (self.commit(&change).await, change.after) {
+            (Err(status), Some(after)) if status.code == 413 && !is_applied(after) => {
+                let mut smaller = after.clone();
+                smaller.remove(MANAGED_FIELDS).ok_or(status)?;
+                let outcome = self.commit(&Change { after: Some(&smaller), ..change }).await?;
+                Ok((outcome, Some(smaller)))
+            }
+            (outcome, _) => Ok((outcome?, None)),
+        }
+    }
+
+    /// Finds out what became of a change whose answer was lost.
+    async fn settle(
+        &self,
+        change: &Change<'_>,
+        path: String,
+        value: Option<Bytes>,
+        why: &str,
+    ) -> Result<Outcome, Status> {
+        let lost = || codec::store_error(&StoreError::Unknown(why.to_owned()));
+        let found = self.store().get(path).await.map_err(|_| lost())?;
+        let found_value = found.as_ref().map(|entry| &entry.value);
+        let revision = found.as_ref().map_or(0, |entry| entry.mod_revision);
+        if revision != change.revision() && found_value == value.as_ref() {
+            return Ok(Outcome::Done(revision));
+        }
+        // Still as before, the change may be on its way; otherwise it may have been overwritten.
+        Err(lost())
+    }
+}

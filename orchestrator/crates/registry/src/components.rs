@@ -1,0 +1,28 @@
+//! Which components run. Among several processes each has a key in its election; in a process that
+//! is alone there is no election, and a component registers here.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use super::{Registry, key};
+use etcd::{Range, StoreError};
+
+/// The components of this process, by name.
+pub(super) type Local = Mutex<BTreeMap<String, Weak<()>>>;
+
+impl Registry {
+    /// Counts a component of this process as running until the result is dropped.
+    pub fn register(&self, component: &str) -> Arc<()> {
+        let running = Arc::new(());
+        let mut local = self.shared.components.lock().unwrap_or_else(PoisonError::into_inner);
+        local.insert(component.to_owned(), Arc::downgrade(&running));
+        running
+    }
+
+    /// Whether a component runs in this process, or holds a lease in its election.
+    pub async fn is_running(&self, component: &str) -> Result<bool, StoreError> {
+        let candidates = self.store().range(&Range::prefix(key::election(component))).await?;
+        let local = self.shared.components.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(candidates.count > 0 || local.get(component).is_some_and(|one| one.strong_count() > 0))
+    }
+}

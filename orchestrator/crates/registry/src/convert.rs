@@ -1,0 +1,143 @@
+//! Between the versions of a kind.
+//!
+//! Built-in kinds convert by their strategies. A custom resource says in itself which version it
+//! has, because the storage version of its definition may have changed since it was written; it
+//! keeps its fields, or goes through the conversion webhook of its definition.
+
+use std::borrow::Cow;
+
+use serde_json::{Value, json};
+
+use super::{Registry, codec};
+use api::admission::review;
+use api::kinds::custom::conversion;
+use api::{Kind, Object, Status};
+use etcd::Entry;
+
+/// How long a conversion webhook may take, as upstream.
+const TIMEOUT_S: u64 = 30;
+
+/// The conversion webhook of a kind.
+pub(super) fn webhook(kind: &Kind) -> Option<&Value> {
+    kind.strategy().custom()?.conversion_webhook()
+}
+
+impl Registry {
+    /// All kinds that serve the objects of this one.
+    pub(super) fn versions(&self, kind: &Kind) -> Vec<Kind> {
+        let kinds = self.catalog().now();
+        kinds.iter().filter(|other| other.stored() == kind.stored()).cloned().collect()
+    }
+
+    /// An object of one version in another.
+    pub(super) async fn convert(
+        &self,
+        from: &Kind,
+        to: &Kind,
+        object: Object,
+    ) -> Result<Object, Status> {
+        if from == to {
+            return Ok(object);
+        }
+        self.present(to, from.strategy().to_stored(object)).await
+    }
+
+    /// The same without a copy where the versions are one.
+    pub(super) async fn converted<'a>(
+        &self,
+        from: &Kind,
+        to: &Kind,
+        object: &'a Object,
+    ) -> Result<Cow<'a, Object>, Status> {
+        if from == to {
+            return Ok(Cow::Borrowed(object));
+        }
+        self.convert(from, to, object.clone()).await.map(Cow::Owned)
+    }
+
+    /// An object in another version with no field defaulted or pruned, for it may be half an object.
+    pub(super) async fn convert_partial(
+        &self,
+        from: &Kind,
+        to: &Kind,
+        mut object: Object,
+    ) -> Result<Object, Status> {
+        if from == to || to.strategy().custom().is_none() {
+            return self.convert(from, to, object).await;
+        }
+        if let Some(webhook) = webhook(to) {
+            return Ok(Box::pin(self.review(webhook, to, vec![object])).await?.remove(0));
+        }
+        object.set("/apiVersion", to.api_version());
+        Ok(object)
+    }
+
+    /// An object as it is stored, in the version that is asked for.
+    pub(super) async fn present(&self, kind: &Kind, mut stored: Object) -> Result<Object, Status> {
+        if let Some(webhook) = webhook(kind).filter(|_| stored.api_version() != kind.api_version())
+        {
+            let objects = self.defaulted(kind, vec![stored]);
+            stored = Box::pin(self.review(webhook, kind, objects)).await?.remove(0);
+        }
+        Ok(codec::present(kind, stored))
+    }
+
+    /// Converts those values of a page that need the webhook, in one call.
+    pub(super) async fn convert_entries(
+        &self,
+        kind: &Kind,
+        entries: Vec<&mut Entry>,
+    ) -> Result<(), Status> {
+        let Some(webhook) = webhook(kind) else { return Ok(()) };
+        let decoded =
+            entries.into_iter().filter_map(|entry| Some((codec::decode(entry).ok()?, entry)));
+        let (objects, entries): (Vec<_>, Vec<_>) =
+            decoded.filter(|(object, _)| object.api_version() != kind.api_version()).unzip();
+        if !objects.is_empty() {
+            let objects = self.defaulted(kind, objects);
+            let converted = Box::pin(self.review(webhook, kind, objects)).await?;
+            entries
+                .into_iter()
+                .zip(converted)
+                .for_each(|(entry, one)| entry.value = codec::encode(&one));
+        }
+        Ok(())
+    }
+
+    /// Fills in the defaults that their own versions have got since the objects were written.
+    fn defaulted(&self, kind: &Kind, mut objects: Vec<Object>) -> Vec<Object> {
+        for version in self.versions(kind) {
+            let name = version.api_version();
+            let own = objects.iter_mut().filter(|object| object.api_version() == name);
+            own.for_each(|object| version.strategy().default(object));
+        }
+        objects
+    }
+
+    async fn review(
+        &self,
+        webhook: &Value,
+        to: &Kind,
+        objects: Vec<Object>,
+    ) -> Result<Vec<Object>, Status> {
+        let sent: Vec<_> = objects.iter().map(Object::as_value).collect();
+        let request = json!({"uid": super::new_uid(), "desiredAPIVersion": to.api_version(), "objects": sent});
+        let asked = review::new(
+            "apiextensions.k8s.io",
+            "ConversionReview",
+            &webhook["conversionReviewVersions"],
+            request,
+        );
+        let answer = self.post(&webhook["clientConfig"], TIMEOUT_S, &asked).await;
+        let response = answer.and_then(|answer| review::response(&asked, &answer));
+        response.and_then(|response| conversion::converted(to, &objects, &response)).map_err(
+            |why| {
+                Status::new(
+                    500,
+                    "",
+                    format!("conversion webhook for {} failed: {why}", objects[0].gvk()),
+                )
+            },
+        )
+    }
+}

@@ -1,0 +1,175 @@
+//! The write path of a new object, which a client sends or applies.
+
+use super::commit::{Change, Outcome};
+use super::options::{Actor, WriteOptions};
+use super::write::normalize;
+use super::write::{ATTEMPTS_MAX, Write, check_name, fill_type, inactive};
+use super::{Registry, allocate};
+use api::lifecycle::{self, Part};
+use api::{Key, Kind, Object, Status, schema, validate};
+use etcd::Entry;
+
+/// Tries to find a free generated name.
+const NAMES_MAX: usize = 8;
+
+impl Registry {
+    /// Creates an object. Its namespace must be set for kinds that have one.
+    pub async fn create(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        mut object: Object,
+        options: &WriteOptions,
+    ) -> Result<Object, Status> {
+        let write = Write { registry: self, actor, kind, part: Part::Main, options };
+        fill_type(kind, &mut object)?;
+        object.remove("/metadata/deletionTimestamp");
+        object.remove("/metadata/deletionGracePeriodSeconds");
+        options.warn(schema::check(kind, &mut object, options.field_validation)?);
+        normalize(kind, &mut object);
+        options.warn(Vec::from_iter(lifecycle::drop_repeated_owners(&mut object)));
+        write.own_created(&mut object).await;
+        Box::pin(write.create(object)).await
+    }
+
+    /// Creates an object by server-side apply. It takes another permission than
+    /// [`Registry::apply`], which is why that does not create.
+    pub async fn create_applied(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        key: &Key,
+        config: &Object,
+        options: &WriteOptions,
+    ) -> Result<Object, Status> {
+        let write = Write { registry: self, actor, kind, part: Part::Main, options };
+        let mut object = write.apply(None, config, false).await?;
+        check_name(key, &object)?;
+        if !object.uid().is_empty() {
+            let why = format!(
+                "uid mismatch: the provided object specified uid {}, and no existing object was found",
+                object.uid()
+            );
+            return Err(Status::conflict(kind, &key.name, &why));
+        }
+        object.remove("/metadata/resourceVersion");
+        let place = Object::new(kind, key);
+        object.copy(&place, "/metadata/name");
+        object.copy(&place, "/metadata/namespace");
+        normalize(kind, &mut object);
+        Box::pin(write.create(object)).await
+    }
+}
+
+impl Write<'_> {
+    async fn create(&self, object: Object) -> Result<Object, Status> {
+        let object = self.registry.convert(self.kind, self.kind.hub(), object).await?;
+        let prefix = object.text("/metadata/generateName").unwrap_or("");
+        if !object.name().is_empty() || prefix.is_empty() {
+            return self.create_named(object, false).await;
+        }
+        for _ in 0..NAMES_MAX {
+            let mut attempt = object.clone();
+            attempt.set("/metadata/name", super::generate_name(prefix));
+            match self.create_named(attempt, true).await {
+                Err(status) if status.is_already_exists() => {}
+                done => return done,
+            }
+        }
+        Err(Status::generate_name_conflict(self.kind.hub(), prefix))
+    }
+
+    async fn create_named(&self, mut object: Object, generated: bool) -> Result<Object, Status> {
+        let (Self { registry, options, .. }, kind) = (*self, self.kind.hub());
+        let strategy = kind.strategy();
+        registry.choose_class(kind, &mut object).await?;
+        registry.admit_create(self.actor, kind, &mut object).await?;
+        Box::pin(self.mutate_new(&mut object, generated)).await?;
+        lifecycle::begin(kind, &mut object, &super::new_uid(), super::now())?;
+        // Some defaults follow from the name and from what the server has just decided.
+        normalize(kind, &mut object);
+        let mut causes = validate::create(kind, &object, registry.limits());
+        causes.extend(validate::version(self.kind, None, &object));
+        if !causes.is_empty() {
+            return Err(Status::invalid(kind, object.name(), causes));
+        }
+        self.validate_admission(None, &object).await?;
+        self.validate_by_hooks("CREATE", None, &object).await?;
+        options.warn(strategy.warnings(&object));
+        options.warn(strategy.spec_warnings(&object));
+        options.warn(inactive(kind));
+        options.warn(registry.warnings_of_new(kind, &object).await);
+        let stored = self.insert(registry.convert(kind, kind.stored(), object).await?).await?;
+        registry.present(self.kind, stored).await
+    }
+
+    /// Lets the mutating hooks change a new object. A name that is generated is not theirs to see.
+    async fn mutate_new(&self, object: &mut Object, generated: bool) -> Result<(), Status> {
+        let (registry, hub, mut key) = (self.registry, self.kind.hub(), object.key());
+        if generated {
+            key.name.clear();
+        }
+        let Some(admission) = self.admission("CREATE", "", &key).await? else { return Ok(()) };
+        let mut sent = self.as_sent(object).await?;
+        if generated {
+            sent.remove("/metadata/name");
+        }
+        let Some(mutated) = admission.mutate(None, Some(&sent)).await? else { return Ok(()) };
+        *object = registry.convert(self.kind, hub, mutated).await?;
+        if let Some(prefix) =
+            object.text("/metadata/generateName").filter(|_| object.name().is_empty())
+        {
+            object.set("/metadata/name", super::generate_name(prefix));
+        }
+        // A container that a hook has added gets what the others have.
+        registry.admit_create(self.actor, hub, object).await
+    }
+
+    async fn insert(&self, mut object: Object) -> Result<Object, Status> {
+        let (Self { registry, actor, options, .. }, kind) = (*self, self.kind.stored());
+        let mut claims = allocate::Plan::new(kind, None, &object);
+        let key = Key::of(&object);
+        super::check_scope(kind, &key)?;
+        let lease = if options.dry_run { 0 } else { registry.lease_for(kind).await? };
+        for _ in 0..ATTEMPTS_MAX {
+            // No transaction tells a dry run that what is remembered of the namespace is stale.
+            if options.dry_run {
+                registry.forget_namespace(&object);
+            }
+            let namespace = registry.active_namespace(kind, &object).await?;
+            registry.allocate(kind, &mut claims, &mut object).await?;
+            let mut change = Change::new(kind, &key, None, Some(&object));
+            change.lease = lease;
+            change.unchanged.extend(namespace);
+            change.take.extend(claims.taken());
+            if options.dry_run {
+                return match registry.entry(kind, &key).await {
+                    Ok(entry) => Err(taken(kind, &key, Some(entry))),
+                    Err(status) if status.is_not_found() => Ok(object),
+                    Err(status) => Err(status),
+                };
+            }
+            match registry.commit_fitting(change).await? {
+                (Outcome::Done(revision), smaller) => {
+                    let mut object = smaller.unwrap_or(object);
+                    object.set_resource_version(revision);
+                    logging::debug!(kind = kind.kind, %key, user = actor.user, "created");
+                    return Ok(object);
+                }
+                (Outcome::Changed(entry), _) => return Err(taken(kind, &key, entry)),
+                // The namespace changed, or an address that was free is taken: look again.
+                (Outcome::Refused, _) => registry.forget_namespace(&object),
+            }
+        }
+        Err(Status::timeout("the object could not be created: others kept changing its namespace"))
+    }
+}
+
+/// The refusal of a name that `holder` has.
+fn taken(kind: &Kind, key: &Key, holder: Option<Entry>) -> Status {
+    let mut status = Status::already_exists(kind, &key.name);
+    if holder.is_some_and(|entry| super::codec::decode(&entry).is_ok_and(|one| one.is_deleting())) {
+        status.message.insert_str(0, "object is being deleted: ");
+    }
+    status
+}

@@ -1,0 +1,287 @@
+//! Custom resources: the kinds that definitions in the store add to the catalog.
+//!
+//! Whoever needs the kinds follows the definitions. The API server also tells each definition what
+//! became of it: its kind is established only when it is served.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use super::{Actor, Event, Part, Registry, Watch, WatchOptions};
+use api::kinds::{CUSTOM_RESOURCE_DEFINITION, custom};
+use api::{Key, Kind, Kinds, Object, Status, time};
+
+/// Pause after the store refused.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The definitions as they were last seen.
+#[derive(Debug)]
+pub struct Definitions {
+    registry: Registry,
+    /// Whether definitions are told what became of them.
+    tells: bool,
+    /// What each of them has added, by name.
+    added: BTreeMap<String, Added>,
+    /// Those whose names may be taken.
+    refused: BTreeSet<String>,
+    changes: Option<Watch>,
+}
+
+#[derive(Debug)]
+struct Added {
+    kinds: Vec<Kind>,
+    /// Generation of the definition, which also counts its deletion.
+    generation: i64,
+    uid: String,
+}
+
+impl Definitions {
+    /// Serves the kinds of all definitions that there are. They are told so if `tells`.
+    pub async fn read(registry: &Registry, tells: bool) -> Result<Self, Status> {
+        let registry = registry.clone();
+        let mut definitions = Self {
+            registry,
+            tells: false,
+            added: BTreeMap::new(),
+            refused: BTreeSet::new(),
+            changes: None,
+        };
+        definitions.list().await?;
+        // They are told in a second pass: a webhook that refuses must not keep the server from starting.
+        Ok(Self { tells, changes: definitions.changes.filter(|_| !tells), ..definitions })
+    }
+
+    async fn list(&mut self) -> Result<(), Status> {
+        let options = WatchOptions { tell_complete: true, ..WatchOptions::default() };
+        let mut changes = self.registry.watch(&CUSTOM_RESOURCE_DEFINITION, None, options).await?;
+        self.refused.clear();
+        let (mut seen, mut told) = (BTreeSet::new(), Ok(()));
+        while let Some(event) = changes.recv().await.transpose()? {
+            match event {
+                Event::Added(definition) | Event::Modified(definition) => {
+                    seen.insert(definition.name().to_owned());
+                    // Those that hold their names come first.
+                    if definition.get("/spec/names") == definition.get("/status/acceptedNames") {
+                        told = told.and(self.serve(&definition).await);
+                    } else {
+                        self.refused.insert(definition.name().to_owned());
+                    }
+                }
+                Event::Deleted(definition) => self.forget(definition.name()),
+                Event::Bookmark(_) => {}
+                Event::Complete(_) => break,
+            }
+        }
+        let gone: Vec<String> =
+            self.added.keys().filter(|name| !seen.contains(*name)).cloned().collect();
+        gone.iter().for_each(|name| self.forget(name));
+        self.changes = Some(changes);
+        told.and(self.retry_refused().await)
+    }
+
+    /// Follows the definitions until `stop`.
+    pub async fn follow(mut self, stop: CancellationToken) {
+        while !stop.is_cancelled() {
+            let Some(outcome) = stop.run_until_cancelled(self.round()).await else { return };
+            if let Err(status) = outcome {
+                logging::warn!("cannot follow the definitions of custom resources: {status}");
+                self.changes = None;
+                stop.run_until_cancelled(tokio::time::sleep(RETRY)).await;
+            }
+        }
+    }
+
+    async fn round(&mut self) -> Result<(), Status> {
+        let Some(changes) = &mut self.changes else { return self.list().await };
+        match changes.recv().await.transpose()? {
+            Some(Event::Added(definition) | Event::Modified(definition)) => {
+                let is_renamed = custom::is_established(&definition)
+                    && definition.get("/spec/names") != definition.get("/status/acceptedNames");
+                self.serve(&definition).await?;
+                if is_renamed {
+                    self.retry_refused().await?;
+                }
+            }
+            Some(Event::Deleted(definition)) => {
+                self.forget(definition.name());
+                self.retry_refused().await?;
+            }
+            Some(Event::Bookmark(_) | Event::Complete(_)) => {}
+            None => self.changes = None,
+        }
+        Ok(())
+    }
+
+    /// Names may have become free.
+    async fn retry_refused(&mut self) -> Result<(), Status> {
+        let mut told = Ok(());
+        for name in std::mem::take(&mut self.refused) {
+            if let Some(definition) =
+                self.registry.find(&CUSTOM_RESOURCE_DEFINITION, &Key::cluster(name)).await?
+            {
+                told = told.and(self.serve(&definition).await);
+            }
+        }
+        told
+    }
+
+    fn forget(&mut self, name: &str) {
+        for kind in self.added.remove(name).into_iter().flat_map(|added| added.kinds) {
+            self.registry.catalog().remove(&kind);
+        }
+    }
+
+    /// Serves the kinds of a definition, unless its names are taken.
+    async fn serve(&mut self, definition: &Object) -> Result<(), Status> {
+        let (name, generation) = (definition.name(), definition.generation());
+        let before = self.added.get(name);
+        let own = before.map_or(&[][..], |added| &added.kinds);
+        let conflict = conflict(definition, &self.registry.catalog().now(), own);
+        if conflict.is_some() {
+            self.refused.insert(name.to_owned());
+        } else if before
+            .is_none_or(|added| added.generation != generation || added.uid != definition.uid())
+        {
+            let kinds = custom::kinds_of(definition);
+            for gone in own.iter().filter(|kind| !kinds.contains(kind)) {
+                self.registry.catalog().remove(gone);
+            }
+            kinds.iter().cloned().for_each(|kind| self.registry.catalog().insert(kind));
+            self.added.insert(
+                name.to_owned(),
+                Added { kinds, generation, uid: definition.uid().to_owned() },
+            );
+        }
+        if self.tells { self.tell(definition, conflict).await } else { Ok(()) }
+    }
+
+    async fn tell(&self, definition: &Object, conflict: Option<Conflict>) -> Result<(), Status> {
+        let actor = Actor::system("system:apiserver");
+        let change = |object: &mut Object| {
+            if object.uid() == definition.uid() {
+                accept(object, conflict.as_ref(), Timestamp::now());
+            }
+            Ok(())
+        };
+        let (kind, key) = (&CUSTOM_RESOURCE_DEFINITION, definition.key());
+        match self.registry.modify(&actor, kind, &key, Part::Status, change).await {
+            Err(status) if !status.is_not_found() => Err(status),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+}
+
+/// Why names are refused: the reason in one word, and the name that is taken.
+type Conflict = (&'static str, String);
+
+/// Names of a group belong to one kind only.
+fn conflict(definition: &Object, served: &Kinds, own: &[Kind]) -> Option<Conflict> {
+    let group = definition.text("/spec/group").unwrap_or("");
+    let others: Vec<&Kind> =
+        served.iter().filter(|kind| kind.group == group && !own.contains(kind)).collect();
+    let is_resource = |name: &str| {
+        let same = |kind: &&Kind| {
+            kind.plural == name
+                || kind.singular == name
+                || kind.short_names.iter().any(|one| one == name)
+        };
+        others.iter().any(same)
+    };
+    let is_kind = |name: &str| others.iter().any(|one| one.kind == name || one.list_kind == name);
+    let named = |field: &str| definition.text(&format!("/spec/names/{field}")).unwrap_or("");
+    let conflict =
+        |field: &str, is_taken: bool, reason| is_taken.then(|| (reason, named(field).into()));
+    let mut short = definition.items("/spec/names/shortNames").iter().filter_map(Value::as_str);
+    conflict("plural", is_resource(named("plural")), "PluralConflict")
+        .or_else(|| conflict("singular", is_resource(named("singular")), "SingularConflict"))
+        .or_else(|| conflict("kind", is_kind(named("kind")), "KindConflict"))
+        .or_else(|| conflict("listKind", is_kind(named("listKind")), "ListKindConflict"))
+        .or_else(|| Some(("ShortNamesConflict", short.find(|name| is_resource(name))?.into())))
+}
+
+/// Says on a definition whether its names are accepted and its kind is served.
+fn accept(definition: &mut Object, conflict: Option<&Conflict>, now: Timestamp) {
+    if let Some((reason, name)) = conflict {
+        let message = format!("{name:?} is already in use");
+        set(definition, ["NamesAccepted", "False", reason, &message], now);
+        if !custom::is_established(definition) {
+            let why = "not all names are accepted";
+            set(definition, ["Established", "False", "NotAccepted", why], now);
+        }
+        return;
+    }
+    set(definition, ["NamesAccepted", "True", "NoConflicts", "no conflicts found"], now);
+    let why = "the initial names have been accepted";
+    set(definition, ["Established", "True", "InitialNamesAccepted", why], now);
+    let names = definition.get("/spec/names").cloned().unwrap_or_default();
+    definition.set("/status/acceptedNames", names);
+    let mut stored = definition.items("/status/storedVersions").to_vec();
+    let versions = definition.items("/spec/versions").iter();
+    let new = versions.filter(|one| one["storage"] == true).map(|one| one["name"].clone());
+    let new: Vec<Value> = new.filter(|name| !stored.contains(name)).collect();
+    if !new.is_empty() {
+        stored.extend(new);
+        definition.set("/status/storedVersions", stored);
+    }
+}
+
+/// Sets a condition: type, status, reason and message. It is as old as its status.
+fn set(definition: &mut Object, condition: [&str; 4], now: Timestamp) {
+    let [kind, status, reason, message] = condition;
+    let old = definition.condition(kind).filter(|old| old["status"] == status);
+    if old.is_none_or(|old| old["reason"] != reason) {
+        let since = old.and_then(|old| old.get("lastTransitionTime").cloned());
+        definition.set_condition(json!({
+            "type": kind, "status": status, "reason": reason, "message": message,
+            "lastTransitionTime": since.unwrap_or_else(|| time::seconds(now).into()),
+        }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn definition(plural: &str, kind: &str) -> Object {
+        let value = json!({
+            "metadata": {"name": format!("{plural}.example.com")},
+            "spec": {
+                "group": "example.com", "scope": "Namespaced",
+                "names": {"plural": plural, "singular": kind.to_lowercase(), "kind": kind,
+                    "listKind": format!("{kind}List")},
+                "versions": [{"name": "v1", "served": true, "storage": true}],
+            },
+        });
+        Object::from_value(value).expect("an object")
+    }
+
+    #[test]
+    fn names_belong_to_who_came_first() {
+        let mut served = Kinds::default();
+        let first = definition("cats", "Cat");
+        let own = custom::kinds_of(&first);
+        own.iter().cloned().for_each(|kind| served.insert(kind));
+        assert_eq!(conflict(&first, &served, &own), None);
+        let other = conflict(&definition("felines", "Cat"), &served, &[]);
+        assert_eq!(other, Some(("SingularConflict", "cat".into())));
+        assert_eq!(conflict(&definition("dogs", "Dog"), &served, &[]), None);
+    }
+
+    #[test]
+    fn a_definition_is_told_what_became_of_it() {
+        let mut one = definition("cats", "Cat");
+        accept(&mut one, None, Timestamp::UNIX_EPOCH);
+        assert!(custom::is_established(&one));
+        assert_eq!(one.text("/status/acceptedNames/plural"), Some("cats"));
+        assert_eq!(one.get("/status/storedVersions"), Some(&json!(["v1"])));
+        let told = one.clone();
+        accept(&mut one, None, Timestamp::UNIX_EPOCH + jiff::SignedDuration::from_secs(5));
+        assert_eq!(one, told, "telling the same again changes nothing");
+        let mut late = definition("felines", "Cat");
+        accept(&mut late, Some(&("KindConflict", "Cat".into())), Timestamp::UNIX_EPOCH);
+        assert!(!custom::is_established(&late));
+    }
+}

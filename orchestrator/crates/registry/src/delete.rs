@@ -1,0 +1,122 @@
+//! Deleting: one object or all that are selected.
+
+use futures_util::StreamExt;
+
+use super::commit::{Change, Outcome};
+use super::options::{Actor, Deleted, ListEnd, ListOptions};
+use super::write::{ATTEMPTS_MAX, Write};
+use super::{Attempt, Part, Registry, WriteOptions, allocate, codec};
+use api::lifecycle::{self, DeleteOptions, Deletion};
+use api::{Key, Kind, Object, Status};
+use etcd::Entry;
+
+/// Objects of a collection that are deleted at once.
+const AT_ONCE: usize = 16;
+
+impl Registry {
+    /// Deletes an object, or marks it as being deleted.
+    pub async fn delete(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        key: &Key,
+        options: &DeleteOptions,
+    ) -> Result<Deleted, Status> {
+        let (own, kind) = (kind, kind.stored());
+        let mut entry = self.entry(kind, key).await?;
+        for _ in 0..ATTEMPTS_MAX {
+            let current = match codec::decode(&entry) {
+                Err(_) if options.ignore_read_error => bare(kind, key, &entry),
+                read => read?,
+            };
+            let how = WriteOptions {
+                dry_run: options.dry_run,
+                warnings: options.warnings.clone(),
+                ..WriteOptions::default()
+            };
+            let attempt = Attempt {
+                actor,
+                kind,
+                part: Part::Main,
+                before: Some(&current),
+                after: None,
+                options: &how,
+            };
+            self.validate_admission(&attempt).await?;
+            let write = Write { registry: self, actor, kind: own, part: Part::Main, options: &how };
+            Box::pin(write.admit_delete(key, &current, options)).await?;
+            let deletion = lifecycle::decide(kind, &current, options, super::now())?;
+            let after = match &deletion {
+                Deletion::Wait => return Ok(Deleted::Waiting(self.present(own, current).await?)),
+                Deletion::Mark(marked) => Some(marked),
+                Deletion::Remove => None,
+            };
+            let mut change = Change::new(kind, key, Some(&current), after);
+            match after {
+                // An event keeps its end when it is marked.
+                Some(_) => change.lease = entry.lease,
+                None => change.give_back = allocate::held(kind, &current),
+            }
+            let done = if options.dry_run {
+                Outcome::Done(entry.mod_revision)
+            } else {
+                self.commit(&change).await?
+            };
+            match done {
+                Outcome::Done(revision) => {
+                    logging::debug!(kind = kind.kind, %key, user = actor.user, "deleted");
+                    let mut object = after.unwrap_or(&current).clone();
+                    object.set_resource_version(revision);
+                    if after.is_none() && kind.strategy().is_graceful() {
+                        lifecycle::mark(&mut object, 0, super::now());
+                    }
+                    let object = self.present(own, object).await?;
+                    return Ok(match after {
+                        Some(_) => Deleted::Waiting(object),
+                        None => Deleted::Gone(object),
+                    });
+                }
+                Outcome::Changed(Some(newer)) => entry = newer,
+                Outcome::Changed(None) => return Err(Status::not_found(kind, &key.name)),
+                Outcome::Refused => entry = self.entry(kind, key).await?,
+            }
+        }
+        Err(Status::modified(kind, &key.name))
+    }
+
+    /// Deletes all selected objects of a kind in a namespace, one by one, and hands out what each of them
+    /// was: together they may be more than fits into memory.
+    pub async fn delete_collection(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        namespace: Option<&str>,
+        options: &DeleteOptions,
+        which: &ListOptions,
+        mut gone: impl FnMut(Object) + Send,
+    ) -> Result<ListEnd, Status> {
+        let mut listing = self.listing(kind, namespace, which).await?;
+        let mut keys = Vec::new();
+        while let Some(object) = listing.next().await? {
+            keys.push(Key::of(&object));
+        }
+        let mut deletions = futures_util::stream::iter(keys)
+            .map(|key| async move { self.delete(actor, kind, &key, options).await })
+            .buffered(AT_ONCE);
+        while let Some(deleted) = deletions.next().await {
+            match deleted {
+                Ok(deleted) => gone(deleted.into_object()),
+                Err(status) if status.is_not_found() => {}
+                Err(status) => return Err(status),
+            }
+        }
+        Ok(listing.end().expect("told after the last object").clone())
+    }
+}
+
+/// What is known of an object whose stored value is none: its name and its revision.
+fn bare(kind: &Kind, key: &Key, entry: &Entry) -> Object {
+    let mut object = Object::new(kind, key);
+    object.set_resource_version(entry.mod_revision);
+    object
+}

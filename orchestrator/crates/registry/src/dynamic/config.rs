@@ -1,0 +1,88 @@
+//! The webhooks and policies of this moment.
+//!
+//! Every write asks, so the answer is kept until the watch cache of one of their kinds has changed.
+//! What this process has written itself holds from its next write on.
+
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use futures_util::future::{join_all, try_join_all};
+
+use crate::cache::Cache;
+use crate::{ListOptions, Registry};
+use api::admission::{self, Hook};
+use api::{Kind, Status, kinds};
+
+/// See the module's text.
+#[derive(Debug, Default)]
+pub(crate) struct Latest {
+    hooks: Mutex<Option<Arc<Hooks>>>,
+    reading: tokio::sync::Mutex<()>,
+    /// Counts this process's writes of their kinds.
+    writes: AtomicU64,
+}
+
+#[derive(Debug)]
+pub(super) struct Hooks {
+    pub(super) mutating: Vec<Hook>,
+    pub(super) validating: Vec<Hook>,
+    /// Each cache, and its last change before these were read.
+    sources: Vec<Option<(Arc<Cache>, i64)>>,
+    writes: u64,
+}
+
+impl Latest {
+    /// An object of a kind may have been written.
+    pub(crate) fn note_write(&self, kind: &Kind) {
+        if kind.group == kinds::ADMISSION_GROUP {
+            self.writes.fetch_add(1, SeqCst);
+        }
+    }
+
+    fn current(&self) -> Option<Arc<Hooks>> {
+        let hooks = self.hooks.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let same = |(cache, at): &(Arc<Cache>, i64)| cache.runs() && *cache.changed.borrow() == *at;
+        let same = hooks.sources.iter().all(|source| source.as_ref().is_some_and(same));
+        (same && hooks.writes == self.writes.load(SeqCst)).then_some(hooks)
+    }
+}
+
+impl Registry {
+    pub(super) async fn hooks(&self) -> Result<Arc<Hooks>, Status> {
+        match self.shared.hooks.current() {
+            Some(hooks) => Ok(hooks),
+            None => Box::pin(self.read_hooks()).await,
+        }
+    }
+
+    async fn read_hooks(&self) -> Result<Arc<Hooks>, Status> {
+        let latest = &self.shared.hooks;
+        let _turn = latest.reading.lock().await;
+        if let Some(hooks) = latest.current() {
+            return Ok(hooks);
+        }
+        let all: [&Kind; 6] = [
+            &kinds::MUTATING_ADMISSION_POLICY,
+            &kinds::MUTATING_ADMISSION_POLICY_BINDING,
+            &kinds::MUTATING_WEBHOOK_CONFIGURATION,
+            &kinds::VALIDATING_ADMISSION_POLICY,
+            &kinds::VALIDATING_ADMISSION_POLICY_BINDING,
+            &kinds::VALIDATING_WEBHOOK_CONFIGURATION,
+        ];
+        let (writes, everything) = (latest.writes.load(SeqCst), ListOptions::default());
+        let sources = join_all(all.map(|kind| self.source(kind))).await;
+        let lists = try_join_all(all.map(|kind| self.list(kind, None, &everything))).await?;
+        let [mutating, validating] = [&lists[..3], &lists[3..]]
+            .map(|of| admission::hooks(&of[0].items, &of[1].items, &of[2].items));
+        let hooks = Arc::new(Hooks { mutating, validating, sources, writes });
+        *latest.hooks.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&hooks));
+        Ok(hooks)
+    }
+
+    async fn source(&self, kind: &Kind) -> Option<(Arc<Cache>, i64)> {
+        let cache = self.cache(kind)?;
+        cache.reach(1).await;
+        let changed = *cache.changed.borrow();
+        Some((cache, changed))
+    }
+}

@@ -1,0 +1,233 @@
+//! Dynamic admission in the write path (see [`api::admission`]).
+//!
+//! It is part of the registry, so hooks see the writes of components as they see those of clients.
+//! Mutating hooks run one after another before validation, and once more where they ask for it;
+//! validating ones run after it, the webhooks among them at the same time. No hook sees the objects
+//! that configure hooks: a broken one can always be removed.
+
+mod call;
+mod config;
+mod policy;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use tokio::sync::OnceCell;
+
+use self::config::Hooks;
+pub(super) use self::config::Latest;
+use super::write::Write;
+use super::{Actor, DeleteOptions, Part, Registry, Warnings, WriteOptions};
+use api::admission::{Action, Attributes, Hook};
+use api::cel::Authorizer;
+use api::kinds::{ADMISSION_GROUP, NAMESPACE};
+use api::{Key, Kind, Object, Status};
+
+/// One request on its way through the hooks. Its objects are in the version that the writer speaks.
+pub(super) struct Admission<'a> {
+    registry: &'a Registry,
+    actor: &'a Actor,
+    hooks: Arc<Hooks>,
+    attributes: Attributes<'a>,
+    namespace: Option<&'a str>,
+    /// `CreateOptions` and the like.
+    options: Value,
+    warnings: &'a Warnings,
+    versions: Vec<Kind>,
+    namespace_object: OnceCell<Object>,
+    authorizer: Authorizer,
+    /// For the audit log.
+    failures: Mutex<Vec<Value>>,
+}
+
+impl<'a> Write<'a> {
+    /// `None` where no hook can be concerned, which is all that most writes pay.
+    pub(super) async fn admission(
+        &self,
+        operation: &'static str,
+        subresource: &'a str,
+        key: &'a Key,
+    ) -> Result<Option<Box<Admission<'a>>>, Status> {
+        let Self { registry, actor, kind, options, .. } = *self;
+        if kind.group == ADMISSION_GROUP || !registry.calls_hooks {
+            return Ok(None);
+        }
+        let (hooks, attributes) =
+            (registry.hooks().await?, Attributes { kind, subresource, operation, name: &key.name });
+        let mut all = hooks.mutating.iter().chain(&hooks.validating);
+        Ok(all.any(|hook| hook.criteria[0].concerns(&attributes)).then(|| {
+            Box::new(Admission {
+                registry,
+                actor,
+                hooks,
+                attributes,
+                namespace: if *kind == *NAMESPACE {
+                    Some(&key.name)
+                } else {
+                    key.namespace.as_deref()
+                },
+                options: describe(operation, options),
+                warnings: &options.warnings,
+                versions: registry.versions(kind),
+                namespace_object: OnceCell::new(),
+                authorizer: Authorizer::default(),
+                failures: Mutex::default(),
+            })
+        }))
+    }
+}
+
+impl Write<'_> {
+    /// Refuses the deletion of a stored object if a hook does.
+    pub(super) async fn admit_delete(
+        &self,
+        key: &Key,
+        stored: &Object,
+        options: &DeleteOptions,
+    ) -> Result<(), Status> {
+        let Some(mut admission) = self.admission("DELETE", "", key).await? else { return Ok(()) };
+        let more = json!({
+            "gracePeriodSeconds": options.grace_period_seconds,
+            "propagationPolicy": options.propagation.map(|policy| format!("{policy:?}")),
+        });
+        json_patch::merge(&mut admission.options, &more);
+        let old = self.registry.present(self.kind, stored.clone()).await?;
+        admission.mutate(Some(&old), None).await?;
+        admission.validate(Some(&old), None).await
+    }
+}
+
+fn describe(operation: &str, options: &WriteOptions) -> Value {
+    let kind = match operation {
+        "CREATE" => "CreateOptions",
+        "UPDATE" => "UpdateOptions",
+        "DELETE" => "DeleteOptions",
+        _ => return Value::Null,
+    };
+    let mut described = json!({"apiVersion": "meta.k8s.io/v1", "kind": kind});
+    if options.dry_run {
+        described["dryRun"] = json!(["All"]);
+    }
+    if let Some(manager) = &options.field_manager {
+        described["fieldManager"] = json!(manager);
+    }
+    described
+}
+
+impl Registry {
+    /// Passes what is sent to a sub-resource and not stored through the hooks: a Binding, an
+    /// Eviction, the options of a connection.
+    pub async fn admit_subresource(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        key: &Key,
+        subresource: &str,
+        sent: Object,
+        options: &WriteOptions,
+    ) -> Result<Object, Status> {
+        let write = Write { registry: self, actor, kind, part: Part::Main, options };
+        let operation = if sent.kind().ends_with("Options") { "CONNECT" } else { "CREATE" };
+        let Some(admission) = write.admission(operation, subresource, key).await? else {
+            return Ok(sent);
+        };
+        let sent = admission.mutate(None, Some(&sent)).await?.unwrap_or(sent);
+        admission.validate(None, Some(&sent)).await?;
+        Ok(sent)
+    }
+}
+
+impl Admission<'_> {
+    /// What the mutating hooks make of the new object, if that is something else.
+    pub(super) async fn mutate(
+        &self,
+        old: Option<&Object>,
+        new: Option<&Object>,
+    ) -> Result<Option<Object>, Status> {
+        let (mut mutated, mut invoked, mut again) = (None, Vec::new(), BTreeSet::new());
+        for first in [true, false] {
+            for (nth, hook) in self.hooks.mutating.iter().enumerate() {
+                if !first && !again.contains(&nth) {
+                    continue;
+                }
+                let current = mutated.as_ref().or(new);
+                let Some(call) = Box::pin(self.call(hook, old, current)).await? else { continue };
+                if let Some(changed) = Box::pin(call.mutate()).await? {
+                    mutated = Some(changed);
+                    again.extend(invoked.drain(..));
+                }
+                invoked.extend(hook.reinvoked.then_some(nth));
+            }
+        }
+        Ok(mutated)
+    }
+
+    /// Refuses what a validating hook refuses.
+    pub(super) async fn validate(
+        &self,
+        old: Option<&Object>,
+        new: Option<&Object>,
+    ) -> Result<(), Status> {
+        // Every policy warns and audits, also after another has refused.
+        let (mut webhooks, mut verdict) = (Vec::new(), Ok(()));
+        for hook in &self.hooks.validating {
+            let Some(call) = Box::pin(self.call(hook, old, new)).await? else { continue };
+            match &hook.action {
+                Action::Policy(policy) => {
+                    verdict = verdict.and(Box::pin(call.validate_by(policy)).await)
+                }
+                Action::Webhook(_) => webhooks.push(async move { call.review(false).await }),
+            }
+        }
+        verdict?;
+        join_all(webhooks).await.into_iter().try_for_each(|outcome| outcome.map(drop))
+    }
+
+    /// The version in which a hook wants to see this request, if its rules and selectors match.
+    async fn matches(
+        &self,
+        hook: &Hook,
+        old: Option<&Object>,
+        new: Option<&Object>,
+    ) -> Result<Option<&Kind>, Status> {
+        let mut first = None;
+        for criteria in &hook.criteria {
+            let selected = match self.attributes.operation {
+                // The options of a connection cannot have labels.
+                "CONNECT" => criteria.objects.is_everything(),
+                _ => old.into_iter().chain(new).any(|one| criteria.objects.matches(one)),
+            };
+            let version = criteria.version(&self.attributes, &self.versions);
+            let Some(version) = version.filter(|_| selected) else { return Ok(None) };
+            if !criteria.namespaces.is_everything() {
+                let namespace = if *version == *NAMESPACE {
+                    new.filter(|_| self.attributes.subresource.is_empty()).or(old)
+                } else {
+                    self.namespace_object().await?
+                };
+                if namespace.is_some_and(|namespace| !criteria.namespaces.matches(namespace)) {
+                    return Ok(None);
+                }
+            }
+            first.get_or_insert(version);
+        }
+        Ok(first)
+    }
+
+    async fn namespace_object(&self) -> Result<Option<&Object>, Status> {
+        let Some(name) = self.namespace.filter(|_| self.attributes.kind.namespaced) else {
+            return Ok(None);
+        };
+        let key = Key::cluster(name);
+        self.namespace_object
+            .get_or_try_init(|| self.registry.get(&NAMESPACE, &key))
+            .await
+            .map(Some)
+    }
+
+    fn forbidden(&self, why: &str) -> Status {
+        Status::forbidden(self.attributes.kind, self.attributes.name, why)
+    }
+}

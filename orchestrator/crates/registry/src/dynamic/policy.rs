@@ -1,0 +1,255 @@
+//! Fetches what the expressions of a policy need, and carries out what they say.
+
+use serde_json::{Value, json};
+
+use super::Admission;
+use super::call::Call;
+use crate::annotations::annotate;
+use crate::write::Write;
+use crate::{Actor, ListOptions};
+use api::admission::{Denial, Input, Policy};
+use api::cel::Check;
+use api::managed::Type;
+use api::status::Cause;
+use api::validate::error::text;
+use api::{FieldSelector, Key, Kind, LabelSelector, Object, Selector, Status, rbac, user};
+
+/// Authorization checks that depend on each other's answers.
+const ROUNDS_MAX: usize = 8;
+/// Failed validations of one request that the audit log gets, as upstream.
+const AUDITED_MAX: usize = 50;
+
+impl Write<'_> {
+    /// A policy can show its parameters, so who names them in one or in a binding must be allowed to
+    /// read them.
+    pub(crate) async fn authorize_params(
+        &self,
+        old: Option<&Object>,
+        new: &Object,
+    ) -> Result<(), Status> {
+        let same = |field| old.is_some_and(|old| old.get(field) == new.get(field));
+        let unchanged =
+            ["/spec/paramKind", "/spec/paramRef", "/spec/policyName"].into_iter().all(same);
+        let Some(validator) = self.registry.validator.as_ref().filter(|_| !unchanged) else {
+            return Ok(());
+        };
+        let (spec, kinds) = (&new.as_value()["spec"], self.registry.catalog().now());
+        let (policy, namespace, name) = match (spec.get("paramRef"), spec.get("paramKind")) {
+            (None, None) => return Ok(()),
+            (None, Some(_)) => (Some(new.clone()), "*", "*"),
+            (Some(reference), _) => {
+                let kind = kinds
+                    .of(new.api_version(), new.kind().trim_end_matches("Binding"))
+                    .unwrap_or(self.kind);
+                let policy = self.registry.get(kind, &Key::cluster(text(spec, "policyName"))).await;
+                (policy.ok(), text(reference, "namespace"), text(reference, "name"))
+            }
+        };
+        let of = policy.as_ref().and_then(|policy| policy.get("/spec/paramKind"));
+        let kind = of.and_then(|of| kinds.of(text(of, "apiVersion"), text(of, "kind")));
+        let group =
+            of.map_or("*", |of| text(of, "apiVersion").split_once('/').unwrap_or_default().0);
+        let resource = kind.map_or("*", |kind| &kind.plural);
+        let verb = if name.is_empty() { "list" } else { "get" };
+        let wanted =
+            rbac::Attributes { verb, group, resource, namespace, name, ..Default::default() };
+        if validator.allows(self.actor, &wanted).await?.0 {
+            return Ok(());
+        }
+        let why = format!(
+            "user {:?} must have {verb:?} permission on the parameters ({resource})",
+            self.actor.user
+        );
+        Err(Status::forbidden(self.kind, new.name(), &why))
+    }
+}
+
+impl Admission<'_> {
+    /// Evaluates expressions until all their authorization checks have answers.
+    pub(super) async fn evaluate<T>(&self, expressions: impl Fn() -> T) -> Result<T, Status> {
+        for _ in 0..ROUNDS_MAX {
+            let outcome = expressions();
+            if self.authorizer.open().is_none() {
+                return Ok(outcome);
+            }
+            while let Some(check) = self.authorizer.open() {
+                let (allowed, reason) = self.authorize(&check).await?;
+                self.authorizer.answer(check, allowed, reason);
+            }
+        }
+        Ok(expressions())
+    }
+
+    /// Notes a failed validation for the audit log.
+    fn audit(&self, failure: Value) {
+        let mut failures = self.failures.lock().expect("no code panics while it holds the list");
+        if failures.len() < AUDITED_MAX {
+            failures.push(failure);
+            annotate(
+                "validation.policy.admission.k8s.io/validation_failure",
+                &json!(*failures).to_string(),
+            );
+        }
+    }
+
+    async fn authorize(&self, check: &Check) -> Result<(bool, String), Status> {
+        let Some(validator) = &self.registry.validator else {
+            return Ok((false, "roles are not read for the writes of components".into()));
+        };
+        let said = |name: &str| check.get(name).map(String::as_str);
+        let [verb, group, resource, subresource, namespace, name] =
+            ["check", "group", "resource", "subresource", "namespace", "name"]
+                .map(|one| said(one).unwrap_or(""));
+        let wanted = rbac::Attributes {
+            verb,
+            group,
+            resource,
+            subresource,
+            namespace,
+            name,
+            path: said("path"),
+            ..rbac::Attributes::default()
+        };
+        let account =
+            said("serviceAccount").and_then(|one| one.split_once(':')).map(|(namespace, name)| {
+                Actor {
+                    user: user::of_account(namespace, name),
+                    groups: user::account_groups(namespace),
+                    ..Actor::default()
+                }
+            });
+        validator.allows(account.as_ref().unwrap_or(self.actor), &wanted).await
+    }
+}
+
+impl Call<'_> {
+    pub(super) async fn validate_by(&self, policy: &Policy) -> Result<(), Status> {
+        let (name, binding) = (&policy.name, &self.hook.name);
+        let namespace = self.admission.namespace_object().await?;
+        let actions = self.hook.spec["validationActions"].as_array();
+        let does = |action: &str| actions.is_some_and(|all| all.iter().any(|one| one == action));
+        let mut verdict = Ok(());
+        for params in self.params(policy).await? {
+            let input = Input { namespace, params: params.as_ref(), ..self.input() };
+            let (denials, annotations) = self.admission.evaluate(|| policy.validate(input)).await?;
+            for denial in denials.iter().filter(|one| !(one.is_error && self.hook.fails_open)) {
+                let message = &denial.message;
+                if does("Audit") {
+                    self.admission.audit(json!({
+                        "message": message, "policy": name, "binding": binding,
+                        "expressionIndex": denial.index, "validationActions": actions,
+                    }));
+                }
+                if does("Warn") {
+                    self.admission.warnings.add(format!(
+                        "Validation failed for ValidatingAdmissionPolicy '{name}' with binding \
+                         '{binding}': {message}"
+                    ));
+                }
+                if does("Deny") {
+                    verdict = verdict.and_then(|()| self.deny(policy, denial));
+                }
+            }
+            for annotation in annotations {
+                match annotation {
+                    Ok((key, value)) => annotate(&format!("{name}/{key}"), &value),
+                    // Whatever the actions of the binding are.
+                    Err(why) => {
+                        verdict = verdict.and_then(|()| self.deny(policy, &Denial::error(why)))
+                    }
+                }
+            }
+        }
+        verdict
+    }
+
+    pub(super) async fn mutate_by(&self, policy: &Policy) -> Result<Option<Object>, Status> {
+        let (admission, Some(mut object)) = (self.admission, self.new.clone()) else {
+            return Ok(None);
+        };
+        let (namespace, of) =
+            (admission.namespace_object().await?, self.kind.map_or(Type::Deduced, Type::of));
+        for params in self.params(policy).await? {
+            let input = Input { namespace, params: params.as_ref(), ..self.input() };
+            let hold = || policy.conditions.hold(Input { object: Some(&object), ..input });
+            let hold = admission.evaluate(hold).await?;
+            if !hold.or_else(|why| self.deny(policy, &Denial::error(why)).map(|()| false))? {
+                continue;
+            }
+            for nth in 0..policy.mutations.len() {
+                match admission.evaluate(|| policy.mutate(nth, of, &object, input)).await? {
+                    Ok(mutated) => object = self.tidy(&object, mutated)?,
+                    Err(why) => self.deny(policy, &Denial::error(why))?,
+                }
+            }
+        }
+        Ok(Some(object))
+    }
+
+    /// Refuses the request, unless it is for an error that the policy ignores.
+    fn deny(&self, policy: &Policy, denial: &Denial) -> Result<(), Status> {
+        if denial.is_error && self.hook.fails_open {
+            return Ok(());
+        }
+        let what = if policy.mutations.is_empty() { "ValidatingAdmissionPolicy" } else { "policy" };
+        let (name, binding, why) = (&policy.name, &self.hook.name, &denial.message);
+        let message = format!("{what} '{name}' with binding '{binding}' denied request: {why}");
+        let mut status = Status {
+            code: denial.code,
+            reason: denial.reason,
+            ..self.admission.forbidden(&message)
+        };
+        if !policy.mutations.is_empty() {
+            (status.code, status.message) = (403, message.clone());
+        }
+        let cause = Cause { reason: "", message, field: String::new() };
+        status.details.get_or_insert_default().causes.push(cause);
+        Err(status)
+    }
+
+    /// The policy is evaluated once for each of these.
+    async fn params(&self, policy: &Policy) -> Result<Vec<Option<Object>>, Status> {
+        let Some(of) = policy.spec.get("paramKind") else { return Ok(vec![None]) };
+        let (version, name) = (text(of, "apiVersion"), text(of, "kind"));
+        let kinds = self.admission.registry.catalog().now();
+        let why = match (kinds.of(version, name), self.hook.spec.get("paramRef")) {
+            (None, _) => format!(
+                "failed to configure policy: failed to find resource referenced by paramKind: \
+                 '{version}, Kind={name}'"
+            ),
+            (_, None) => return Ok(vec![None]),
+            (Some(kind), Some(reference)) => match self.find_params(kind, reference).await {
+                Ok(found) => return Ok(found.into_iter().map(Some).collect()),
+                Err(why) => format!("failed to configure binding: {why}"),
+            },
+        };
+        self.deny(policy, &Denial::error(why)).map(|()| Vec::new())
+    }
+
+    async fn find_params(&self, kind: &Kind, reference: &Value) -> Result<Vec<Object>, String> {
+        let registry = self.admission.registry;
+        let namespace = match (kind.namespaced, text(reference, "namespace")) {
+            (false, "") => None,
+            (false, _) => Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`")?,
+            (true, "") => Some(self.admission.namespace.ok_or(
+                "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources",
+            )?),
+            (true, named) => Some(named),
+        };
+        let selector = match reference.get("selector").and_then(LabelSelector::from_json) {
+            Some(labels) => Selector { labels, ..Selector::default() },
+            None => Selector {
+                fields: FieldSelector::name(text(reference, "name")),
+                ..Selector::default()
+            },
+        };
+        let which = ListOptions { selector, cached: true, ..ListOptions::default() };
+        let found = registry.list(kind, namespace, &which).await.map_err(|why| why.message)?.items;
+        if found.is_empty() && reference["parameterNotFoundAction"] == "Deny" {
+            return Err(
+                "no params found for policy binding with `Deny` parameterNotFoundAction".into()
+            );
+        }
+        Ok(found)
+    }
+}

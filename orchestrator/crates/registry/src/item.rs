@@ -1,0 +1,91 @@
+//! An object on its way to a reader: decoded for this one, or encoded once for all.
+
+use std::borrow::Cow;
+use std::sync::{Arc, OnceLock};
+
+use serde::Serializer as _;
+
+use super::protobuf::encode;
+use api::selector::Selectable;
+use api::{Kind, Object};
+
+/// One object of a list or a watch.
+#[derive(Debug, Clone)]
+pub enum Item {
+    /// Read from the store.
+    Decoded(Object),
+    /// Taken from the watch cache.
+    Encoded(Arc<Encoded>),
+}
+
+impl Item {
+    /// The object in protobuf, without an envelope.
+    pub fn protobuf(&self) -> Cow<'_, [u8]> {
+        match self {
+            Self::Decoded(object) => encode::bare(object.as_value()).into(),
+            Self::Encoded(one) => Cow::Borrowed(
+                one.protobuf.get_or_init(|| encode::bare(one.decode().as_value())[..].into()),
+            ),
+        }
+    }
+
+    /// The object.
+    pub fn into_object(self) -> Object {
+        match self {
+            Self::Decoded(object) => object,
+            Self::Encoded(encoded) => encoded.decode(),
+        }
+    }
+}
+
+/// An object as clients get it, with what selectors look at.
+#[derive(Debug)]
+pub struct Encoded {
+    /// Begins with `apiVersion` and `kind`.
+    json: Box<[u8]>,
+    /// Where the other fields begin.
+    untyped: usize,
+    /// Made for the first client that wants it.
+    protobuf: OnceLock<Box<[u8]>>,
+    pub(super) selectable: Selectable,
+}
+
+impl Encoded {
+    pub(super) fn new(kind: &Kind, object: &Object) -> Arc<Self> {
+        let head = serde_json::json!({"apiVersion": kind.api_version(), "kind": kind.kind});
+        let mut json = head.to_string().into_bytes();
+        let untyped = json.len();
+        json.reserve(4096);
+        json.pop();
+        // Never empty: there is at least the revision.
+        let rest = object.fields().iter().filter(|(name, _)| head.get(name).is_none());
+        serde_json::Serializer::new(&mut json)
+            .collect_map(rest)
+            .expect("JSON values always encode");
+        json[untyped - 1] = b',';
+        // A copy, because an allocator need not give back what a shrunk buffer had to spare.
+        Arc::new(Self {
+            json: json[..].into(),
+            protobuf: OnceLock::new(),
+            untyped,
+            selectable: Selectable::of(kind, object),
+        })
+    }
+
+    /// Appends its JSON, with or without `apiVersion` and `kind`.
+    pub fn write_json(&self, typed: bool, to: &mut Vec<u8>) {
+        // With room for what closes an event.
+        to.reserve(self.json.len() + 2);
+        to.push(b'{');
+        to.extend_from_slice(&self.json[if typed { 1 } else { self.untyped }..]);
+    }
+
+    pub(super) fn decode(&self) -> Object {
+        serde_json::from_slice(&self.json).ok().and_then(Object::from_value).expect("encoded here")
+    }
+
+    /// About the memory that it takes before anybody wants protobuf, which is less again.
+    pub(super) fn bytes(&self) -> usize {
+        self.json.len() + 512
+    }
+}

@@ -1,0 +1,208 @@
+//! The one way to read and write objects.
+//!
+//! Whoever writes, over HTTP or from inside, takes the same path: check against the schema →
+//! default → admit → validate → one compare-and-swap transaction. The transaction carries all that
+//! must hold at that moment (the revision the writer saw, the namespace that is not ending) and
+//! all that must change with the object (the pods-by-node copy). It changes at most one object, so
+//! that a revision names one change.
+//!
+//! A [`Registry`] is a cheap handle; every component holds one.
+
+mod admission;
+mod allocate;
+pub mod annotations;
+mod bind;
+mod cache;
+mod item;
+mod catalog;
+mod claim;
+mod class;
+pub mod codec;
+mod commit;
+mod components;
+mod convert;
+mod create;
+pub mod custom;
+pub mod compact;
+mod delete;
+mod dynamic;
+mod outbound;
+pub mod key;
+mod leases;
+mod listing;
+mod lookup;
+mod options;
+mod ownership;
+pub mod protobuf;
+mod quota;
+mod read;
+mod repair;
+pub mod token;
+mod watch;
+mod write;
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use jiff::Timestamp;
+
+pub use self::admission::{Attempt, Validator};
+pub use self::catalog::Catalog;
+pub use self::claim::{ClaimError, claim};
+pub use self::item::{Encoded, Item};
+pub use self::listing::ContinueToken;
+pub use self::listing::Listing;
+pub use self::options::{
+    Actor, Config, Deleted, List, ListEnd, ListOptions, Match, Warnings, WatchOptions, WriteOptions,
+};
+pub use self::watch::{Event, Watch};
+pub use self::write::fill_type;
+pub use api::lifecycle::{DeleteOptions, Part, Preconditions, Propagation};
+use api::lifecycle::{SUFFIX_ALPHABET, SUFFIX_LENGTH, generated_name, scale};
+use api::validate::Limits;
+use api::{Key, Kind, Object, Status};
+use etcd::{Range, Store, StoreError};
+
+/// A handle on all objects.
+#[derive(Debug, Clone)]
+pub struct Registry {
+    shared: Arc<Shared>,
+    validator: Option<Arc<dyn Validator>>,
+    calls_hooks: bool,
+}
+
+#[derive(Debug)]
+struct Shared {
+    store: Store,
+    config: Config,
+    catalog: Catalog,
+    hooks: dynamic::Latest,
+    clients: outbound::Clients,
+    caches: cache::Caches,
+    namespaces: Mutex<admission::ActiveNamespaces>,
+    limited: quota::Limited,
+    components: components::Local,
+    event_lease: tokio::sync::Mutex<Option<leases::Shared>>,
+}
+
+impl Registry {
+    /// A registry over a store.
+    pub fn new(store: Store, config: Config) -> Self {
+        let (catalog, caches, namespaces) = Default::default();
+        let event_lease = tokio::sync::Mutex::default();
+        Self {
+            validator: None,
+            calls_hooks: true,
+            shared: Arc::new(Shared {
+                hooks: dynamic::Latest::default(),
+                clients: Mutex::default(),
+                limited: quota::Limited::default(),
+                components: Mutex::default(),
+                store,
+                config,
+                catalog,
+                caches,
+                namespaces,
+                event_lease,
+            }),
+        }
+    }
+
+    /// The store below.
+    pub fn store(&self) -> &Store {
+        &self.shared.store
+    }
+
+    /// How this cluster is served.
+    pub fn config(&self) -> &Config {
+        &self.shared.config
+    }
+
+    /// The kinds that are served, and how they change.
+    pub fn catalog(&self) -> &Catalog {
+        &self.shared.catalog
+    }
+
+    /// The watch cache of a kind, which is started if it does not run.
+    fn cache(&self, kind: &Kind) -> Option<Arc<cache::Cache>> {
+        self.shared.caches.get(kind).or_else(|| self.shared.caches.start(self, kind))
+    }
+
+    /// The store's revision; for another than 0, that one if the store can still be read at it.
+    async fn revision(&self, revision: i64) -> Result<i64, StoreError> {
+        let probe = Range { revision, count_only: true, ..Range::key(key::REGISTRY) };
+        let answer = self.store().range(&probe).await?;
+        Ok(if revision == 0 { answer.revision } else { revision })
+    }
+
+    fn limits(&self) -> Limits {
+        let Config { service_cidr, node_ports, .. } = *self.config();
+        Limits { service_cidr, node_ports }
+    }
+
+    fn namespaces(&self) -> MutexGuard<'_, admission::ActiveNamespaces> {
+        self.shared.namespaces.lock().expect("no code panics while it holds the map")
+    }
+
+    /// One object, if it is there.
+    pub async fn find(&self, kind: &Kind, key: &Key) -> Result<Option<Object>, Status> {
+        match self.get(kind, key).await {
+            Err(status) if status.is_not_found() => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// The revision of the store's last write.
+    pub async fn newest_revision(&self) -> Result<i64, Status> {
+        self.revision(0).await.map_err(|error| codec::store_error(&error))
+    }
+
+    /// One part of one object: its Scale for [`Part::Scale`], the object otherwise.
+    pub async fn get_part(&self, kind: &Kind, key: &Key, part: Part) -> Result<Object, Status> {
+        let object = self.get(kind, key).await?;
+        Ok(match part {
+            Part::Scale => scale(kind, &object),
+            _ => object,
+        })
+    }
+}
+
+/// The time, read in this one place for all that is written.
+fn now() -> Timestamp {
+    Timestamp::now()
+}
+
+fn new_uid() -> String {
+    uuid::Uuid::new_v4().to_string()
+}
+
+fn generate_name(prefix: &str) -> String {
+    let letter = || {
+        let nth = rand::random_range(0..SUFFIX_ALPHABET.len());
+        char::from(SUFFIX_ALPHABET[nth])
+    };
+    let suffix: String = std::iter::repeat_with(letter).take(SUFFIX_LENGTH).collect();
+    generated_name(prefix, &suffix)
+}
+
+/// Reads a resource version; absent and `0` both mean no particular one.
+pub fn parse_revision(text: &str) -> Result<i64, Status> {
+    if text.is_empty() {
+        return Ok(0);
+    }
+    text.parse().ok().filter(|revision| *revision >= 0).ok_or_else(|| {
+        Status::bad_request(format!("resourceVersion: Invalid value: {text:?}: must be a number"))
+    })
+}
+
+/// A key must have a namespace exactly if the kind does.
+fn check_scope(kind: &Kind, key: &Key) -> Result<(), Status> {
+    match (&key.namespace, kind.namespaced) {
+        (Some(_), true) | (None, false) => Ok(()),
+        (None, true) => {
+            Err(Status::bad_request("an empty namespace may not be set during creation"))
+        }
+        (Some(_), false) => {
+            Err(Status::bad_request("namespace may not be set for a cluster-wide resource"))
+        }
+    }
+}

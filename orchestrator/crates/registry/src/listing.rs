@@ -1,0 +1,410 @@
+//! Lists: objects in key order, all of one revision, read piece by piece.
+//!
+//! A list that does not fit one answer is asked for in pages, and every page is read at the revision
+//! of the first, so that together they are one consistent list. The token a client goes on with names
+//! that revision and the key to begin at; its form is upstream's, because a client may have got it
+//! from another server. When the revision has been compacted meanwhile, the refusal carries a token
+//! that goes on at the newest revision, for clients who prefer an inconsistent list to none.
+//!
+//! A selector is applied here, not in the store: a page of selected objects may take several reads.
+//! However long a list is, a [`Listing`] holds one read of it, encoded, and that read is kept small.
+//! Each read is served by the watch cache if that has the revision, and else by the store.
+
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use bytes::Bytes;
+use serde_json::json;
+
+use super::cache::Cache;
+use super::options::{ListEnd, ListOptions, Match};
+use super::{Encoded, Item, Registry, codec, key};
+use api::validate::error::Path;
+use api::{Key, Kind, Object, Selector, Status};
+use etcd::{Entry, Range, RangeAnswer, StoreError};
+
+/// Objects of the first read, whose size nobody knows: as many of the largest fit one answer.
+const FIRST_READ: usize = 32;
+/// Objects of any read: what comes next may be much larger than what came before.
+const READ_MAX: usize = 250;
+/// Bytes that a read should bring, by the size of the objects before.
+const READ_BYTES: usize = 512 << 10;
+/// A list of more objects is worth a watch cache.
+const LONG: i64 = 250;
+const TOKEN_VERSION: &str = "meta.k8s.io/v1";
+/// Revision of a token that does not ask for one.
+const ANY_REVISION: i64 = -1;
+const INCONSISTENT: &str = "The provided continue parameter is too old to display a consistent list \
+    result. You can start a new list without the continue parameter, or use the continue token in \
+    this response to retrieve the remainder of the results. Continuing with the provided token \
+    results in an inconsistent list - objects that were created, modified, or deleted between the \
+    time the first chunk was returned and now may show up in the list.";
+
+/// Where a page begins.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ContinueToken {
+    pub revision: i64,
+    /// Key below the prefix of the list.
+    pub start: String,
+}
+
+impl ContinueToken {
+    pub fn encode(&self) -> String {
+        let json = json!({"v": TOKEN_VERSION, "rv": self.revision, "start": self.start});
+        URL_SAFE_NO_PAD.encode(json.to_string())
+    }
+
+    pub fn decode(text: &str) -> Result<Self, Status> {
+        let bad = |why: &str| Status::bad_request(format!("continue key is not valid: {why}"));
+        let bytes = URL_SAFE_NO_PAD
+            .decode(text.trim_end_matches('='))
+            .or_else(|_| STANDARD.decode(text))
+            .map_err(|error| bad(&error.to_string()))?;
+        let json: serde_json::Value =
+            serde_json::from_slice(&bytes).map_err(|error| bad(&error.to_string()))?;
+        if json["v"] != TOKEN_VERSION {
+            return Err(bad("server does not recognize this encoded version"));
+        }
+        let revision = json["rv"].as_i64().filter(|rv| *rv == ANY_REVISION || *rv > 0);
+        let revision = revision.ok_or_else(|| bad("incorrect encoded start resourceVersion"))?;
+        match json["start"].as_str().filter(|start| !start.is_empty()) {
+            Some(start) => Ok(Self { revision, start: start.to_owned() }),
+            None => Err(bad("encoded start key empty")),
+        }
+    }
+}
+
+/// A list on its way from the store.
+#[derive(Debug, Clone)]
+pub struct Listing {
+    registry: Registry,
+    kind: Kind,
+    selector: Selector,
+    /// The keys of the list begin with this.
+    prefix: String,
+    /// Key to read next.
+    next: Vec<u8>,
+    /// 0 until the first read, which may ask for the newest.
+    revision: i64,
+    /// The list is a later page of one that began before.
+    continued: bool,
+    /// Objects still wanted.
+    left: usize,
+    /// Objects of the next read.
+    read: usize,
+    /// What was read and not looked at yet.
+    waiting: std::vec::IntoIter<Found>,
+    /// Objects from `next` to the end, where a page needs to tell.
+    count: i64,
+    /// The store has more behind what is waiting.
+    more: bool,
+    end: Option<ListEnd>,
+    cache: Option<Arc<Cache>>,
+}
+
+#[derive(Debug, Clone)]
+enum Found {
+    Stored(Entry),
+    Cached(Bytes, Arc<Encoded>),
+}
+
+impl Registry {
+    /// Begins to list the objects of a kind, in one namespace or in all.
+    pub async fn listing(
+        &self,
+        kind: &Kind,
+        namespace: Option<&str>,
+        options: &ListOptions,
+    ) -> Result<Listing, Status> {
+        let token = options.continue_token.as_deref().map(ContinueToken::decode).transpose()?;
+        let wanted = revision_wanted(options)?;
+        let prefix = key::prefix(kind, namespace);
+        let mut next = prefix.clone();
+        if let Some(token) = &token {
+            next.push_str(&token.start);
+        }
+        let mut listing = Listing {
+            registry: self.clone(),
+            kind: kind.clone(),
+            selector: options.selector.clone(),
+            prefix,
+            next: next.into_bytes(),
+            revision: token.as_ref().map_or(wanted.exactly, |token| token.revision.max(0)),
+            continued: token.is_some(),
+            left: if options.limit == 0 { usize::MAX } else { options.limit },
+            read: FIRST_READ,
+            waiting: Vec::new().into_iter(),
+            count: 0,
+            more: true,
+            end: None,
+            cache: None,
+        };
+        match only(kind, namespace, options) {
+            Some(key) => listing.read_one(&key).await?,
+            None if options.cached => listing.read_first_cached().await?,
+            None => listing.read().await?,
+        }
+        if listing.revision < wanted.at_least {
+            return Err(Status::too_large_revision(wanted.at_least, listing.revision));
+        }
+        Ok(listing)
+    }
+}
+
+/// The object of a list that can hold only one.
+fn only(kind: &Kind, namespace: Option<&str>, options: &ListOptions) -> Option<Key> {
+    let newest = matches!(options.resource_version.as_str(), "" | "0");
+    let name = options.selector.fields.required("metadata.name")?;
+    if options.continue_token.is_some() || !newest || name.contains('/') {
+        return None;
+    }
+    match namespace {
+        Some(namespace) if kind.namespaced => Some(Key::namespaced(namespace, name)),
+        _ if !kind.namespaced => Some(Key::cluster(name)),
+        _ => None,
+    }
+}
+
+impl Listing {
+    /// The revision that all objects are of.
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// The next object. After the last one, [`Listing::end`] tells how to go on.
+    pub async fn next(&mut self) -> Result<Option<Object>, Status> {
+        Ok(self.next_item().await?.map(Item::into_object))
+    }
+
+    /// The same without decoding what the watch cache has encoded.
+    pub async fn next_item(&mut self) -> Result<Option<Item>, Status> {
+        while self.end.is_none() {
+            let Some(found) = self.waiting.next() else {
+                if self.more {
+                    self.read().await?;
+                } else {
+                    self.end = Some(self.end_here(None, None));
+                }
+                continue;
+            };
+            self.count -= 1;
+            let Some(object) = self.pass(found) else { continue };
+            self.left -= 1;
+            if self.left == 0 && (self.more || self.waiting.len() > 0) {
+                let start = self.position();
+                let token =
+                    start.map(|start| ContinueToken { revision: self.revision, start }.encode());
+                let remaining = self.selector.is_everything().then_some(self.count);
+                self.end = Some(self.end_here(token, remaining));
+            }
+            return Ok(Some(object));
+        }
+        Ok(None)
+    }
+
+    /// Goes past an object, and answers it if it is selected.
+    fn pass(&mut self, found: Found) -> Option<Item> {
+        let (Found::Stored(Entry { key, .. }) | Found::Cached(key, _)) = &found;
+        self.next.clear();
+        self.next.extend_from_slice(key);
+        self.next.push(0);
+        match found {
+            Found::Cached(_, one) => {
+                self.selector.selects(&one.selectable).then_some(Item::Encoded(one))
+            }
+            Found::Stored(entry) => {
+                codec::sight(&self.kind, &entry.key, &entry.value, entry.mod_revision)
+                    .filter(|object| self.selector.matches(object))
+                    .map(Item::Decoded)
+            }
+        }
+    }
+
+    /// What follows the objects, once [`Listing::next`] has told that there are no more.
+    pub fn end(&self) -> Option<&ListEnd> {
+        self.end.as_ref()
+    }
+
+    pub(super) fn has_more(&self) -> bool {
+        self.waiting.len() > 0
+    }
+
+    fn end_here(&self, continue_token: Option<String>, remaining: Option<i64>) -> ListEnd {
+        ListEnd { resource_version: self.revision, continue_token, remaining }
+    }
+
+    async fn read_one(&mut self, key: &Key) -> Result<(), Status> {
+        let range = Range::key(key::object(&self.kind, key));
+        let answer = self.registry.store().range(&range).await;
+        self.take(answer.map_err(|error| codec::store_error(&error))?).await
+    }
+
+    /// The first read of a list that may come from the watch cache. A long one starts that.
+    async fn read_first_cached(&mut self) -> Result<(), Status> {
+        if let Some(cache) = self.registry.shared.caches.get(&self.kind) {
+            let revision = self.registry.revision(self.revision).await;
+            self.revision = revision.map_err(|error| self.refusal(&error))?;
+            self.cache = cache.reach(self.revision).await.then_some(cache);
+        }
+        self.read().await?;
+        if self.cache.is_none() && self.count > LONG && self.left > FIRST_READ {
+            self.registry.cache(&self.kind);
+        }
+        Ok(())
+    }
+
+    fn read_cached(&mut self) -> Option<()> {
+        let (state, end) = (self.cache.as_ref()?.state(), etcd::prefix_end(self.prefix.as_bytes()));
+        let mut rest = state.range(&self.next, &end, self.revision)?.peekable();
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        while let Some((key, object)) = rest.next_if(|_| bytes < READ_BYTES) {
+            bytes += object.bytes();
+            found.push(Found::Cached(key.clone(), Arc::clone(object)));
+        }
+        self.more = rest.peek().is_some();
+        if self.selector.is_everything() && self.left <= found.len() {
+            self.count = i64::try_from(found.len() + rest.count()).unwrap_or(i64::MAX);
+        }
+        self.waiting = found.into_iter();
+        Some(())
+    }
+
+    /// Reads on.
+    async fn read(&mut self) -> Result<(), Status> {
+        if self.read_cached().is_some() {
+            return Ok(());
+        }
+        let wanted = if self.selector.is_everything() { self.left } else { usize::MAX };
+        let mut range = Range {
+            key: self.next.clone().into(),
+            range_end: etcd::prefix_end(self.prefix.as_bytes()),
+            limit: i64::try_from(wanted.min(self.read)).unwrap_or(i64::MAX),
+            revision: self.revision,
+            ..Range::default()
+        };
+        let answer = self.registry.store().page(&mut range).await;
+        let answer = answer.map_err(|error| self.refusal(&error))?;
+        let bytes: usize = answer.entries.iter().map(|entry| entry.value.len()).sum();
+        let fitting = READ_BYTES * answer.entries.len() / bytes.max(1);
+        self.read = fitting.clamp(1, READ_MAX);
+        self.take(answer).await
+    }
+
+    async fn take(&mut self, mut answer: RangeAnswer) -> Result<(), Status> {
+        self.registry.convert_entries(&self.kind, answer.entries.iter_mut().collect()).await?;
+        if self.revision == 0 {
+            self.revision = answer.revision;
+        }
+        self.more = answer.more;
+        self.count = answer.count;
+        self.waiting =
+            answer.entries.into_iter().map(Found::Stored).collect::<Vec<_>>().into_iter();
+        Ok(())
+    }
+
+    fn refusal(&self, error: &StoreError) -> Status {
+        match (error, self.position()) {
+            (StoreError::Compacted { .. }, Some(start)) if self.continued => {
+                let fresh = ContinueToken { revision: ANY_REVISION, start };
+                let mut status = Status::expired(INCONSISTENT);
+                status.continue_token = Some(fresh.encode());
+                status
+            }
+            (StoreError::FutureRevision, _) => Status::too_large_revision(self.revision, 0),
+            (error, _) => codec::store_error(error),
+        }
+    }
+
+    /// The place the list has come to, below the prefix.
+    fn position(&self) -> Option<String> {
+        let rest = self.next.get(self.prefix.len()..)?;
+        String::from_utf8(rest.to_vec()).ok().filter(|rest| !rest.is_empty())
+    }
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Wanted {
+    /// Read at this revision; 0: the newest.
+    exactly: i64,
+    /// The answer must be at least so new.
+    at_least: i64,
+}
+
+fn revision_wanted(options: &ListOptions) -> Result<Wanted, Status> {
+    let text = options.resource_version.as_str();
+    if options.continue_token.is_some() && !matches!(text, "" | "0") {
+        return Err(Status::bad_request(
+            "specifying resource version is not allowed when using continue",
+        ));
+    }
+    if options.version_match.is_some() && text.is_empty() {
+        return Err(list_option(
+            "resourceVersionMatch is forbidden unless resourceVersion is provided",
+        ));
+    }
+    if options.version_match.is_some() && options.continue_token.is_some() {
+        return Err(list_option("resourceVersionMatch is forbidden when continue is provided"));
+    }
+    if options.version_match == Some(Match::Exact) && text == "0" {
+        return Err(list_option(
+            "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"",
+        ));
+    }
+    let revision = super::parse_revision(text)?;
+    // A page asked for by revision means that revision: the rule from before the match was named.
+    let exact = match options.version_match {
+        Some(how) => how == Match::Exact,
+        None => options.limit > 0,
+    };
+    Ok(if exact {
+        Wanted { exactly: revision, at_least: 0 }
+    } else {
+        Wanted { exactly: 0, at_least: revision }
+    })
+}
+
+fn list_option(why: &str) -> Status {
+    Status::invalid_options("ListOptions", |causes| {
+        causes.forbidden(&Path::root("resourceVersionMatch"), why)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_survive_the_trip() {
+        let token = ContinueToken { revision: 7, start: "default/web\0".into() };
+        assert_eq!(ContinueToken::decode(&token.encode()), Ok(token));
+        for bad in ["", "%%", "e30", &URL_SAFE_NO_PAD.encode("{\"v\":\"meta.k8s.io/v1\",\"rv\":0}")]
+        {
+            assert_eq!(ContinueToken::decode(bad).map_err(|status| status.code), Err(400), "{bad}");
+        }
+    }
+
+    #[test]
+    fn revisions_mean_what_kubernetes_says() {
+        let wanted = |version: &str, limit, version_match| {
+            let options = ListOptions {
+                resource_version: version.into(),
+                limit,
+                version_match,
+                ..ListOptions::default()
+            };
+            revision_wanted(&options)
+        };
+        assert_eq!(wanted("", 0, None), Ok(Wanted::default()));
+        assert_eq!(wanted("0", 500, None), Ok(Wanted::default()));
+        assert_eq!(wanted("9", 0, None), Ok(Wanted { exactly: 0, at_least: 9 }));
+        assert_eq!(wanted("9", 500, None), Ok(Wanted { exactly: 9, at_least: 0 }));
+        assert_eq!(
+            wanted("9", 500, Some(Match::NotOlderThan)),
+            Ok(Wanted { exactly: 0, at_least: 9 })
+        );
+        assert!(wanted("", 0, Some(Match::Exact)).is_err());
+        assert!(wanted("0", 0, Some(Match::Exact)).is_err());
+        assert!(wanted("x", 0, None).is_err());
+    }
+}

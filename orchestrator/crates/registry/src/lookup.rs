@@ -1,0 +1,33 @@
+//! What admission reads for every pod: from the watch cache, without a round trip to the store.
+//!
+//! As with upstream's informers, a write of another process counts once its event has come. A write
+//! of this process counts at once, and an object that the cache lacks is looked for in the store.
+
+use super::{ListOptions, Registry, key};
+use api::{Key, Kind, Object, Status};
+use etcd::prefix_end;
+
+impl Registry {
+    /// One object.
+    pub(super) async fn lookup(&self, kind: &Kind, key: &Key) -> Result<Object, Status> {
+        let path = key::object(kind, key);
+        let end = [path.as_bytes(), b"\0"].concat();
+        match self.cache(kind).and_then(|cache| cache.latest(path.as_bytes(), &end)?.pop()) {
+            Some(object) => Ok(object),
+            None => Box::pin(self.get(kind, key)).await,
+        }
+    }
+
+    /// All objects of a kind that has few, in one namespace or in all.
+    pub(super) async fn lookup_all(
+        &self,
+        kind: &Kind,
+        namespace: Option<&str>,
+    ) -> Result<Vec<Object>, Status> {
+        let prefix = key::prefix(kind, namespace).into_bytes();
+        match self.cache(kind).and_then(|cache| cache.latest(&prefix, &prefix_end(&prefix))) {
+            Some(objects) => Ok(objects),
+            None => Ok(Box::pin(self.list(kind, namespace, &ListOptions::default())).await?.items),
+        }
+    }
+}

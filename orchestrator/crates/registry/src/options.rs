@@ -1,0 +1,194 @@
+//! Who asks, what for, and under which conditions.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api::schema::FieldValidation;
+use api::user::{self, AUTHENTICATED, NODE_PREFIX, NODES};
+pub use api::warnings::Warnings;
+use api::{Object, Selector};
+
+/// Who writes: a person, a program or a component. Its JSON is Kubernetes' `UserInfo`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
+pub struct Actor {
+    /// User name.
+    #[serde(rename = "username")]
+    pub user: String,
+    /// Tells the user from an earlier one of that name; may be empty.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub uid: String,
+    /// Groups the user is in.
+    pub groups: Vec<String>,
+    /// What else the credential tells.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub extra: BTreeMap<String, Vec<String>>,
+}
+
+impl Actor {
+    /// A user in some groups.
+    pub fn new(user: &str, groups: &[&str]) -> Self {
+        let groups = groups.iter().map(|group| (*group).to_owned()).collect();
+        Self { user: user.to_owned(), groups, ..Self::default() }
+    }
+
+    /// A component of ours, such as `system:kube-scheduler`.
+    pub fn system(user: &str) -> Self {
+        Self::new(user, &[AUTHENTICATED])
+    }
+
+    /// The user that upstream's component of this name is: webhooks and policies exempt them by it.
+    pub fn component(name: &str) -> Self {
+        let account = match name {
+            "kube-scheduler" | "kubelet" => return Self::system(&format!("system:{name}")),
+            "tokens-controller" => return Self::system("system:kube-controller-manager"),
+            "daemonset-controller" => "daemon-set-controller",
+            "job-orphan-controller" => "job-controller",
+            "persistentvolume-controller" => "persistent-volume-binder",
+            "taint-eviction-controller" => "node-controller",
+            "validatingadmissionpolicy-status" => "validatingadmissionpolicy-status-controller",
+            same => same,
+        };
+        let mut groups = user::account_groups("kube-system");
+        groups.push(AUTHENTICATED.to_owned());
+        Self { user: user::of_account("kube-system", account), groups, ..Self::default() }
+    }
+
+    /// The name of the node that the user is.
+    pub fn node(&self) -> Option<&str> {
+        self.user.strip_prefix(NODE_PREFIX).filter(|_| self.is_in(NODES))
+    }
+
+    /// Whether the user is in a group.
+    pub fn is_in(&self, group: &str) -> bool {
+        self.groups.iter().any(|one| one == group)
+    }
+}
+
+/// How a create, update or patch is done.
+#[derive(Debug, Clone, Default)]
+pub struct WriteOptions {
+    /// Do everything but the write.
+    pub dry_run: bool,
+    /// Name of the program that manages the fields written; without one, that of the actor.
+    pub field_manager: Option<String>,
+    /// An apply takes the fields that it changes from their managers instead of failing.
+    pub force: bool,
+    /// What becomes of fields the schema does not know.
+    pub field_validation: FieldValidation,
+    /// Where warnings for the writer go.
+    pub warnings: Warnings,
+}
+
+impl WriteOptions {
+    /// Hands warnings to the writer.
+    pub(super) fn warn(&self, warnings: Vec<String>) {
+        warnings.into_iter().for_each(|warning| self.warnings.add(warning));
+    }
+
+    /// For components: unknown fields are an error, because only we can have made them.
+    pub fn strict() -> Self {
+        Self { field_validation: FieldValidation::Strict, ..Self::default() }
+    }
+}
+
+/// What a delete came to.
+#[derive(Debug, Clone)]
+pub enum Deleted {
+    /// The object is gone; this is its last state.
+    Gone(Object),
+    /// The object waits for a pod to stop or for finalizers.
+    Waiting(Object),
+}
+
+impl Deleted {
+    /// The object in either case.
+    pub fn into_object(self) -> Object {
+        match self {
+            Self::Gone(object) | Self::Waiting(object) => object,
+        }
+    }
+}
+
+/// How the revision a reader names is meant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Match {
+    /// This revision and no other.
+    Exact,
+    /// This revision or a later one.
+    NotOlderThan,
+}
+
+/// How a list is read.
+#[derive(Debug, Clone, Default)]
+pub struct ListOptions {
+    /// Which objects.
+    pub selector: Selector,
+    /// At most so many; 0: all.
+    pub limit: usize,
+    /// Where the last page ended.
+    pub continue_token: Option<String>,
+    /// Revision the reader names; empty and `0` mean the newest.
+    pub resource_version: String,
+    /// How it is meant.
+    pub version_match: Option<Match>,
+    /// May be served by the watch cache, and may start it: for clients, who are many.
+    pub cached: bool,
+}
+
+/// What a list tells after its objects.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ListEnd {
+    /// Revision the list was read at.
+    pub resource_version: i64,
+    /// Where the next page begins.
+    pub continue_token: Option<String>,
+    /// Objects after this page, when they can be counted.
+    pub remaining: Option<i64>,
+}
+
+/// Objects of one kind at one revision.
+#[derive(Debug, Clone)]
+pub struct List {
+    /// The objects in key order.
+    pub items: Vec<Object>,
+    /// The revision, and how to go on.
+    pub end: ListEnd,
+}
+
+/// How changes are followed.
+#[derive(Debug, Clone, Default)]
+pub struct WatchOptions {
+    /// Which objects.
+    pub selector: Selector,
+    /// Changes after this revision, or from now on for 0; `None` begins with all present objects.
+    pub since: Option<i64>,
+    /// The present objects must be of this revision or a later one.
+    pub at_least: i64,
+    /// Tell when all present objects have been told.
+    pub tell_complete: bool,
+    /// Tell the revision now and then when nothing happens.
+    pub bookmarks: bool,
+    /// May be served by the watch cache, and may start it: for clients, who are many.
+    pub cached: bool,
+}
+
+/// How the registry serves this cluster.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// Addresses of services.
+    pub service_cidr: api::Cidr,
+    /// Ports of services on nodes, first and last.
+    pub node_ports: (u16, u16),
+    /// How long events are kept.
+    pub event_ttl: Duration,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            service_cidr: "10.96.0.0/12".parse().expect("a valid range"),
+            node_ports: (30_000, 32_767),
+            event_ttl: Duration::from_secs(3600),
+        }
+    }
+}

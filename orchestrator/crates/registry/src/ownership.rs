@@ -1,0 +1,304 @@
+//! Keeps `metadata.managedFields` through updates and applies (see [`api::managed`]).
+//!
+//! Each manager's fields are paths in the version that it wrote, so objects are compared and pruned
+//! in every version that some manager has. Mostly there is one, and nothing is converted.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::protobuf;
+use super::write::Write;
+use api::lifecycle::Part;
+use api::managed::{
+    self, Comparison, Entry, FieldSet, MANAGED_FIELDS, Manager, Managers, Type, last_applied,
+};
+use api::{Kind, Object, Status, schema, time};
+
+/// Owns all that an object had when it was first applied to, if it had no managers.
+const BEFORE_FIRST_APPLY: &str = "before-first-apply";
+
+impl Write<'_> {
+    /// Records the writer as the owner of a new object.
+    pub(super) async fn own_created(&self, object: &mut Object) {
+        let managers = Managers::sent(object).unwrap_or_default();
+        self.record(managers, &self.empty(), object).await;
+    }
+
+    /// Records the writer as the owner of what it changes. An object without managers stays so
+    /// until somebody applies.
+    pub(super) async fn own_updated(&self, old: &Object, new: &mut Object) {
+        if old == new {
+            return;
+        }
+        let sent = if self.part == Part::Main { Managers::sent(new) } else { None };
+        match sent.or_else(|| Managers::read(old)).filter(|managers| !managers.0.is_empty()) {
+            Some(managers) => self.record(managers, old, new).await,
+            None => drop(new.remove(MANAGED_FIELDS)),
+        }
+    }
+
+    async fn record(&self, mut managers: Managers, old: &Object, new: &mut Object) {
+        self.reconcile(&mut managers);
+        let comparison = self.compare(self.kind, old, new);
+        if let Err(error) = self.take(&mut managers, old, new, &comparison).await {
+            // A conversion webhook that is gone must not keep a finalizer from being removed.
+            logging::warn!(%error, name = new.name(), "managedFields stay as they were");
+            new.copy(old, MANAGED_FIELDS);
+            return;
+        }
+        self.add_update(&mut managers, self.manager(), comparison.changed);
+        managers.cap_updaters();
+        managers.write(new);
+    }
+
+    /// What applying `config` makes of `live`, which is `None` where the object is to be created.
+    pub(super) async fn apply(
+        &self,
+        live: Option<&Object>,
+        config: &Object,
+        force: bool,
+    ) -> Result<Object, Status> {
+        let (of, config) = (Type::of(self.kind), self.stated(config)?);
+        let mut managers = live.and_then(Managers::read).unwrap_or_default();
+        if let Some(live) = live.filter(|_| managers.0.is_empty()) {
+            let all = self.compare(self.kind, &self.empty(), live).changed;
+            self.add_update(&mut managers, BEFORE_FIRST_APPLY, all);
+        }
+        self.reconcile(&mut managers);
+        let mut live = live.map_or_else(|| object(Value::Null), Object::clone);
+        live.remove(MANAGED_FIELDS);
+
+        let applier = self.identity(self.manager(), None);
+        let last = managers.0.remove(&applier).unwrap_or_default();
+        let (api_version, fields) = (self.kind.api_version(), of.fields(config.as_value()));
+        let mut entry = Entry { api_version, time: last.time.clone(), fields };
+        let merged = object(of.merge(live.as_value(), config.as_value()));
+        let owners: Vec<&Entry> = managers.0.values().chain([&entry]).collect();
+        let mut new = self.prune(merged, &last, &owners).await?;
+        let overwritten = self.compare(self.kind, &live, &new).changed;
+        // Before the comparison: `labels: {}`, or `cpu: 1` for "1", changes nothing.
+        let checked = schema::unknown_fields_of(self.kind, new.as_value_mut());
+        checked.map_err(|why| schema::refusal(&self.kind.version, &self.kind.kind, &why))?;
+
+        let mut comparison = self.compare(self.kind, &live, &new);
+        // An empty value is stored as none, yet it replaces what another manager has written.
+        comparison.changed.extend(overwritten.intersection(&comparison.removed));
+        let mut taken = self.take(&mut managers, &live, &new, &comparison).await?;
+        if new != live {
+            entry.time = time::seconds(super::now());
+        }
+        if applier.name == last_applied::MANAGER && self.part == Part::Main {
+            let free = last_applied::unchanged(of, &live);
+            taken.iter_mut().for_each(|(_, fields)| fields.subtract(&free));
+            last_applied::update(&mut new, &config);
+        }
+        if let Some(conflict) = managed::conflict(&taken).filter(|_| !force) {
+            return Err(conflict);
+        }
+        entry.fields.strip_identity();
+        managers.0.insert(applier, entry);
+        managers.write(&mut new);
+        Ok(new)
+    }
+
+    /// Checks a configuration, and answers what of the object it states by way of this part.
+    fn stated(&self, config: &Object) -> Result<Object, Status> {
+        let (of, api_version, kind) = match self.part {
+            Part::Scale => (Type::definition(schema::SCALE), "autoscaling/v1".into(), "Scale"),
+            _ => (Type::of(self.kind), self.kind.api_version(), self.kind.kind.as_str()),
+        };
+        if config.api_version() != api_version || config.kind() != kind {
+            return Err(Status::bad_request(format!("invalid object type: {}", config.gvk())));
+        }
+        if config.get(MANAGED_FIELDS).is_some_and(|entries| !entries.is_null()) {
+            return Err(Status::bad_request("metadata.managedFields must be nil"));
+        }
+        of.validate(config.as_value()).map_err(|why| {
+            let (namespace, name) = (config.namespace().unwrap_or(""), config.name());
+            let which = format!("{namespace}/{name}; {}", config.gvk());
+            Status::new(500, "", format!("failed to create typed patch object ({which}): {why}"))
+        })?;
+        let strategy = self.kind.strategy();
+        let only = |from: &str, to: &str| {
+            let mut stated =
+                object(json!({"apiVersion": self.kind.api_version(), "kind": self.kind.kind}));
+            for field in ["name", "namespace", "uid", "resourceVersion"] {
+                stated.copy(config, &format!("/metadata/{field}"));
+            }
+            config.get(from).into_iter().for_each(|value| stated.set(to, value.clone()));
+            stated
+        };
+        let without = |fields: &[&str]| {
+            let mut stated = config.clone();
+            fields.iter().for_each(|field| drop(stated.remove(field)));
+            stated
+        };
+        let mut stated = match self.part {
+            Part::Scale => only("/spec/replicas", strategy.replicas().0),
+            Part::EphemeralContainers => {
+                only("/spec/ephemeralContainers", "/spec/ephemeralContainers")
+            }
+            Part::Resize => only("/spec", "/spec"),
+            Part::Status if strategy.custom().is_some() => only("/status", "/status"),
+            Part::Status | Part::Approval => without(strategy.kept_by_status()),
+            _ => without(if self.ignores_status() { &["/status"] } else { &[] }),
+        };
+        // Metadata that nobody states would be pruned with its last label.
+        if stated.get("/metadata").is_none() {
+            stated.set("/metadata", json!({}));
+        }
+        Ok(stated)
+    }
+
+    /// Takes out what the applier stated `last` time and none of the `owners` has.
+    async fn prune(
+        &self,
+        merged: Object,
+        last: &Entry,
+        owners: &[&Entry],
+    ) -> Result<Object, Status> {
+        let mut dropped = last.fields.clone();
+        let alike = owners.iter().filter(|owner| owner.api_version == last.api_version);
+        alike.for_each(|owner| dropped.subtract(&owner.fields));
+        let Some(first) = self.version(&last.api_version).filter(|_| !dropped.is_empty()) else {
+            return Ok(merged);
+        };
+        let (of, whole) = (Type::of(&first), self.seen_as(&first, &merged).await?);
+        // Conversion needs to know which object it is, also half way.
+        let identified = |value| {
+            let mut pruned = object(value);
+            for field in ["/metadata/name", "/metadata/namespace", "/metadata/uid"] {
+                pruned.copy(&merged, field);
+            }
+            pruned
+        };
+        let (mut pruned, mut at) =
+            (identified(of.without(whole.as_value(), &last.fields)), first.clone());
+        let mut others: BTreeSet<&String> = owners.iter().map(|one| &one.api_version).collect();
+        others.remove(&last.api_version);
+        for version in [&last.api_version].into_iter().chain(others) {
+            let Some(kind) = self.version(version) else { continue };
+            let mut owned = FieldSet::default();
+            let alike = owners.iter().filter(|owner| owner.api_version == *version);
+            alike.for_each(|owner| owned.extend(owner.fields.clone()));
+            let all = self.seen_as(&kind, &merged).await?;
+            let rest = self.registry.convert_partial(&at, &kind, pruned).await?;
+            pruned =
+                identified(Type::of(&kind).restore_owned(all.as_value(), rest.as_value(), owned));
+            at = kind;
+        }
+        let pruned = self.registry.convert_partial(&at, &first, pruned).await?;
+        let pruned = of.restore_unowned(whole.as_value(), pruned.as_value(), &last.fields);
+        self.registry.convert_partial(&first, self.kind, object(pruned)).await
+    }
+
+    /// Takes what changed or went from its owners, and answers who owned what changed.
+    async fn take(
+        &self,
+        managers: &mut Managers,
+        old: &Object,
+        new: &Object,
+        own: &Comparison,
+    ) -> Result<Vec<(Manager, FieldSet)>, Status> {
+        let versions: BTreeSet<_> =
+            managers.0.values().map(|one| one.api_version.clone()).collect();
+        let mut taken = Vec::new();
+        for version in versions {
+            let converted;
+            let comparison = match self.version(&version) {
+                Some(kind) if kind != *self.kind && !old.uid().is_empty() => {
+                    let old = self.seen_as(&kind, old).await?;
+                    converted = self.compare(&kind, &old, &*self.seen_as(&kind, new).await?);
+                    &converted
+                }
+                _ => own,
+            };
+            for (manager, entry) in &mut managers.0 {
+                if entry.api_version == version {
+                    let lost = entry.fields.intersection(&comparison.changed);
+                    entry.fields.subtract(&lost);
+                    entry.fields.subtract(&comparison.removed);
+                    taken.push((manager.clone(), lost));
+                }
+            }
+        }
+        Ok(taken)
+    }
+
+    /// Follows changes of the kind: versions that are gone, fields that became atomic.
+    fn reconcile(&self, managers: &mut Managers) {
+        managers.0.retain(|_, entry| {
+            let kind = self.version(&entry.api_version);
+            if let Some(kind) = kind.as_ref().filter(|kind| kind.strategy().custom().is_some()) {
+                Type::of(kind).reconcile(&mut entry.fields);
+            }
+            kind.is_some()
+        });
+    }
+
+    fn compare(&self, kind: &Kind, old: &Object, new: &Object) -> Comparison {
+        let mut comparison = Type::of(kind).compare(old.as_value(), new.as_value());
+        comparison.changed.strip_identity();
+        if self.ignores_status() {
+            comparison.changed.remove_field("status");
+            comparison.removed.remove_field("status");
+        }
+        comparison
+    }
+
+    fn ignores_status(&self) -> bool {
+        self.part == Part::Main && self.kind.has_status()
+    }
+
+    fn add_update(&self, managers: &mut Managers, name: &str, changed: FieldSet) {
+        if !changed.is_empty() {
+            let version = self.kind.api_version();
+            let entry = managers.0.entry(self.identity(name, Some(version.clone()))).or_default();
+            (entry.api_version, entry.time) = (version, time::seconds(super::now()));
+            entry.fields.extend(changed);
+        }
+    }
+
+    fn identity(&self, name: &str, updates: Option<String>) -> Manager {
+        Manager { name: name.to_owned(), updates, subresource: self.part.name().to_owned() }
+    }
+
+    /// A component that names no manager is one itself.
+    fn manager(&self) -> &str {
+        let user = self.actor.user.trim_start_matches("system:serviceaccount:kube-system:");
+        self.options.field_manager.as_deref().unwrap_or_else(|| user.trim_start_matches("system:"))
+    }
+
+    /// The object before anybody wrote to it.
+    fn empty(&self) -> Object {
+        object(protobuf::zero(&self.kind.api_version(), &self.kind.kind))
+    }
+
+    /// The kind in another version. One that is defined and not served is taken for this one.
+    fn version(&self, api_version: &str) -> Option<Kind> {
+        if api_version == self.kind.api_version() {
+            return Some(self.kind.clone());
+        }
+        let mut served = self.registry.versions(self.kind).into_iter();
+        served.find(|kind| kind.api_version() == api_version).or_else(|| {
+            self.kind.strategy().custom()?.defines(api_version).then(|| self.kind.clone())
+        })
+    }
+
+    async fn seen_as<'o>(
+        &self,
+        kind: &Kind,
+        object: &'o Object,
+    ) -> Result<Cow<'o, Object>, Status> {
+        if kind == self.kind {
+            return Ok(Cow::Borrowed(object));
+        }
+        self.registry.convert_partial(self.kind, kind, object.clone()).await.map(Cow::Owned)
+    }
+}
+
+fn object(value: Value) -> Object {
+    Object::from_value(value).or_else(|| Object::from_value(json!({}))).expect("made as one")
+}

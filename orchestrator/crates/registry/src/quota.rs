@@ -1,0 +1,215 @@
+//! ResourceQuotas, enforced in the transaction that writes the object.
+//!
+//! Beside each quota the store keeps an upper bound of its usage. A write that takes more raises
+//! the bound by compare-and-swap, in its own transaction: of two that race, one loses and looks
+//! again. Nothing lowers the bound when objects go; instead the objects are counted anew before a
+//! write is refused. So a quota holds from the moment at which it is written, room is free from the
+//! moment of a delete, and neither waits for a controller. `status.used` is only a report.
+//! As upstream, a node's late report of a resize that was taken back is never refused.
+//!
+//! In a namespace without quotas a write reads nothing: its transaction compares that there is none.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::commit::{Change, Outcome};
+use super::{ListOptions, Registry, codec, key};
+use api::kinds::{POD, RESOURCE_QUOTA, usage};
+use api::quantity::Format;
+use api::resources::{self, Amounts};
+use api::{Kind, Object, Quantity, Status};
+use etcd::Txn;
+
+/// Rounds that a write may lose to other processes.
+const ATTEMPTS_MAX: usize = 256;
+/// Namespaces remembered as having quotas.
+const NAMESPACES_MAX: usize = 4096;
+
+/// Writers of one process take turns at a namespace's quotas, since only one of them could win.
+type Turn = Arc<tokio::sync::Mutex<()>>;
+
+/// The namespaces known to have quotas. What is remembered wrongly costs a read or a second try.
+#[derive(Debug, Default)]
+pub(super) struct Limited(Mutex<BTreeMap<String, Turn>>);
+
+impl Limited {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Turn>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn turn(&self, namespace: &str) -> Turn {
+        let mut all = self.all();
+        if all.len() >= NAMESPACES_MAX {
+            all.clear();
+        }
+        Arc::clone(all.entry(namespace.to_owned()).or_default())
+    }
+}
+
+impl<'a> Change<'a> {
+    /// Namespace and object, if the change may count against a quota.
+    fn charged(&self) -> Option<(&'a str, &'a Object)> {
+        let after = self.after.filter(|_| usage::is_counted(self.kind))?;
+        let grows = |before| usage::may_grow(self.kind, before, after, super::now());
+        self.before.is_none_or(grows).then_some((self.key.namespace.as_deref()?, after))
+    }
+
+    /// The bound of a quota goes when the quota comes, goes or asks for something else.
+    fn forget_bound(&self) -> Txn {
+        let spec = |side: Option<&'a Object>| side.map(|quota| quota.get("/spec"));
+        if self.kind == &*RESOURCE_QUOTA && spec(self.before) != spec(self.after) {
+            return Txn::new().delete(key::quota_usage(self.key));
+        }
+        Txn::new()
+    }
+}
+
+impl Registry {
+    /// Carries a change out, unless it exceeds a quota.
+    pub(super) async fn commit(&self, change: &Change<'_>) -> Result<Outcome, Status> {
+        let Some((namespace, _)) = change.charged() else {
+            return self.transact(change, change.forget_bound()).await;
+        };
+        if !self.shared.limited.all().contains_key(namespace) {
+            let quotas = key::prefix(&RESOURCE_QUOTA, Some(namespace));
+            match self.transact(change, change.forget_bound().when_none_after(&quotas, 0)).await? {
+                Outcome::Refused => {}
+                done => return Ok(done),
+            }
+        }
+        Box::pin(self.commit_charged(change, namespace)).await
+    }
+
+    async fn commit_charged(
+        &self,
+        change: &Change<'_>,
+        namespace: &str,
+    ) -> Result<Outcome, Status> {
+        let mut lost = None;
+        let mut turn = Some(self.shared.limited.turn(namespace).lock_owned().await);
+        for _ in 0..ATTEMPTS_MAX {
+            let (txn, seen) = self.charge(change).await?;
+            if lost.as_ref() == Some(&seen) {
+                // Quotas and bounds are as they were: another compare failed.
+                break;
+            }
+            if seen.bounds.is_empty() {
+                drop(turn.take());
+            }
+            match self.transact(change, txn).await? {
+                Outcome::Refused => lost = Some(seen),
+                done => return Ok(done),
+            }
+        }
+        Ok(Outcome::Refused)
+    }
+
+    /// The compares and writes by which a change is counted, or its refusal.
+    pub(super) async fn charge(&self, change: &Change<'_>) -> Result<(Txn, Seen), Status> {
+        let (mut txn, mut seen) = (change.forget_bound(), Seen::default());
+        let Some((namespace, after)) = change.charged() else { return Ok((txn, seen)) };
+        let quotas = self.list(&RESOURCE_QUOTA, Some(namespace), &ListOptions::default()).await?;
+        if quotas.items.is_empty() {
+            self.shared.limited.all().remove(namespace);
+        }
+        seen.quotas = quotas.items.iter().filter_map(Object::resource_version).collect();
+        let refuse = |why: String| Status::forbidden(change.kind, after.name(), &why);
+        // A quota that is created a second time is not counted against itself.
+        let other =
+            |quota: &&Object| change.kind != &*RESOURCE_QUOTA || quota.name() != after.name();
+        for quota in quotas.items.iter().filter(other) {
+            let requested = requested(quota, change, after).map_err(refuse)?;
+            if requested.is_empty() {
+                continue;
+            }
+            let path = key::quota_usage(&quota.key());
+            let entry = self.store().get(path.clone()).await;
+            let entry = entry.map_err(|error| codec::store_error(&error))?;
+            let revision = entry.as_ref().map_or(0, |entry| entry.mod_revision);
+            let used = entry.and_then(|entry| serde_json::from_slice(&entry.value).ok());
+            let mut used: Amounts = used.unwrap_or_default();
+            let known = requested.keys().all(|name| used.contains_key(name));
+            if !known || check(quota, &used, &requested).is_err() {
+                used.extend(self.count_usage(quota, change.kind).await?);
+                check(quota, &used, &requested).map_err(refuse)?;
+            }
+            resources::add(&mut used, &requested);
+            txn = txn.when_modified_at(path.clone(), revision).put(path, encode(&used));
+            seen.bounds.push(revision);
+        }
+        let all = key::prefix(&RESOURCE_QUOTA, Some(namespace));
+        Ok((txn.when_none_after(&all, quotas.end.resource_version), seen))
+    }
+
+    /// What the stored objects of a kind use of all that a quota limits about that kind.
+    pub async fn count_usage(&self, quota: &Object, kind: &Kind) -> Result<Amounts, Status> {
+        let names = hard(quota).into_keys().filter(|name| usage::is_about(name, kind));
+        let mut used: Amounts = names.map(|name| (name, Quantity::ZERO)).collect();
+        if used.is_empty() {
+            return Ok(used);
+        }
+        let mut objects = self.listing(kind, quota.namespace(), &ListOptions::default()).await?;
+        while let Some(object) = objects.next().await? {
+            if usage::in_scope(quota, kind, &object) {
+                let mut own = usage::of(kind, &object, super::now());
+                own.retain(|name, _| used.contains_key(name));
+                resources::add(&mut used, &own);
+            }
+        }
+        Ok(used)
+    }
+}
+
+/// The revisions of what a charge was computed from.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Seen {
+    quotas: Vec<i64>,
+    bounds: Vec<i64>,
+}
+
+fn hard(quota: &Object) -> Amounts {
+    resources::read(&quota.as_value()["spec"]["hard"])
+}
+
+fn encode(used: &Amounts) -> String {
+    let texts = used.iter().map(|(name, amount)| (name, amount.to_text(Format::Decimal)));
+    texts.collect::<serde_json::Value>().to_string()
+}
+
+/// How much more a change takes of what a quota limits.
+fn requested(quota: &Object, change: &Change<'_>, after: &Object) -> Result<Amounts, String> {
+    let (kind, hard) = (change.kind, hard(quota));
+    let counted = |object: &Object| {
+        usage::in_scope(quota, kind, object).then(|| usage::of(kind, object, super::now()))
+    };
+    let Some(mut more) = counted(after) else { return Ok(Amounts::new()) };
+    let unstated = if kind == &*POD { usage::unstated(after, &hard) } else { Vec::new() };
+    if !unstated.is_empty() {
+        return Err(format!(
+            "failed quota: {}: must specify {}",
+            quota.name(),
+            unstated.join("; ")
+        ));
+    }
+    let before = change.before.and_then(counted).unwrap_or_default();
+    more.retain(|name, amount| {
+        *amount = amount.minus(before.get(name).copied().unwrap_or_default());
+        hard.contains_key(name) && *amount > Quantity::ZERO
+    });
+    Ok(more)
+}
+
+/// `used` and the quota have every name that is `requested`.
+fn check(quota: &Object, used: &Amounts, requested: &Amounts) -> Result<(), String> {
+    let hard = hard(quota);
+    let over = || requested.keys().filter(|name| used[*name].plus(requested[*name]) > hard[*name]);
+    if over().next().is_none() {
+        return Ok(());
+    }
+    let [requested, used, limited] = [requested, used, &hard].map(|amounts| {
+        let parts = over().map(|name| format!("{name}={}", usage::show(name, amounts[name])));
+        parts.collect::<Vec<_>>().join(",")
+    });
+    let name = quota.name();
+    Err(format!("exceeded quota: {name}, requested: {requested}, used: {used}, limited: {limited}"))
+}

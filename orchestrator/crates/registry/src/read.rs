@@ -1,0 +1,39 @@
+//! Reading one object, or a whole list into memory.
+
+use super::options::{List, ListOptions};
+use super::{Registry, codec, key};
+use api::{Key, Kind, Object, Status};
+use etcd::Entry;
+
+impl Registry {
+    /// One object.
+    pub async fn get(&self, kind: &Kind, key: &Key) -> Result<Object, Status> {
+        let entry = self.entry(kind, key).await?;
+        self.present(kind, codec::decode(&entry)?).await
+    }
+
+    pub(super) async fn entry(&self, kind: &Kind, key: &Key) -> Result<Entry, Status> {
+        super::check_scope(kind, key)?;
+        let found = self.store().get(key::object(kind, key)).await;
+        found
+            .map_err(|error| codec::store_error(&error))?
+            .ok_or_else(|| Status::not_found(kind, &key.name))
+    }
+
+    /// The objects of a kind, in one namespace or in all. For lists whose length a client decides,
+    /// [`Registry::listing`] gives one object after another.
+    pub async fn list(
+        &self,
+        kind: &Kind,
+        namespace: Option<&str>,
+        options: &ListOptions,
+    ) -> Result<List, Status> {
+        let mut listing = self.listing(kind, namespace, options).await?;
+        let mut items = Vec::new();
+        while let Some(object) = listing.next().await? {
+            items.push(object);
+        }
+        let end = listing.end().expect("told after the last object").clone();
+        Ok(List { items, end })
+    }
+}

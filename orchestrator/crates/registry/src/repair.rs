@@ -1,0 +1,140 @@
+//! Checking the keys that are made from others: the copies of pods by node and the marks of taken
+//! addresses and ports.
+//!
+//! Every write keeps them right in its own transaction, so this finds something only after a store
+//! was edited by hand or restored in part. It runs when an API server starts. Both sides are read at
+//! one revision, and each correction happens only if what it rests on is still so.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::{Registry, allocate, codec, key};
+use api::{Kind, Object, Status, kinds};
+use etcd::{Entry, Range, StoreError, Txn, prefix_end};
+
+/// Entries per read.
+const CHUNK: i64 = 500;
+
+/// What should exist beside the objects of a kind.
+struct Derived {
+    keys: BTreeMap<String, Origin>,
+    /// Objects that cannot be read. What stands beside them is left as it is.
+    unread: BTreeSet<String>,
+}
+
+/// The value of a key that should exist, and the object it comes from.
+struct Origin {
+    value: Bytes,
+    source: Bytes,
+    source_revision: i64,
+}
+
+impl Registry {
+    /// Makes the derived keys agree with the objects. Answers how many did not.
+    pub async fn repair(&self) -> Result<usize, Status> {
+        let failed = |error: StoreError| codec::store_error(&error);
+        let now = self.store().range(&Range::key(key::FORMAT)).await.map_err(failed)?.revision;
+        let pods = self.all(&key::prefix(&kinds::POD, None), now).await.map_err(failed)?;
+        let copies = self.all(key::pods_by_node_all(), now).await.map_err(failed)?;
+        let services = self.all(&key::prefix(&kinds::SERVICE, None), now).await.map_err(failed)?;
+        let mut taken = self.all(key::service_ips(), now).await.map_err(failed)?;
+        taken.extend(self.all(key::node_ports(), now).await.map_err(failed)?);
+
+        let mut corrected =
+            self.agree(Derived::of(&kinds::POD, &pods), copies).await.map_err(failed)?;
+        corrected +=
+            self.agree(Derived::of(&kinds::SERVICE, &services), taken).await.map_err(failed)?;
+        if corrected > 0 {
+            logging::warn!(corrected, "derived keys did not agree with the objects");
+        }
+        Ok(corrected)
+    }
+
+    async fn all(&self, prefix: &str, revision: i64) -> Result<Vec<Entry>, StoreError> {
+        let mut entries: Vec<Entry> = Vec::new();
+        loop {
+            let start = entries.last().map_or_else(
+                || Bytes::copy_from_slice(prefix.as_bytes()),
+                |last| [&last.key[..], b"\0"].concat().into(),
+            );
+            let mut range = Range {
+                key: start,
+                range_end: prefix_end(prefix.as_bytes()),
+                limit: CHUNK,
+                revision,
+                ..Range::default()
+            };
+            let answer = self.store().page(&mut range).await?;
+            entries.extend(answer.entries);
+            if !answer.more {
+                return Ok(entries);
+            }
+        }
+    }
+
+    async fn agree(&self, wanted: Derived, present: Vec<Entry>) -> Result<usize, StoreError> {
+        let mut corrected = 0;
+        let mut right = BTreeSet::new();
+        for entry in present {
+            let path = String::from_utf8_lossy(&entry.key).into_owned();
+            match wanted.keys.get(&path) {
+                Some(origin) if origin.value == entry.value => {
+                    right.insert(path);
+                }
+                None if wanted.unread.contains(&owner(&entry)) => {}
+                _ => {
+                    let txn = Txn::new().when_modified_at(entry.key.clone(), entry.mod_revision);
+                    self.store().txn(txn.delete(entry.key)).await?;
+                    corrected += 1;
+                }
+            }
+        }
+        for (path, origin) in wanted.keys.into_iter().filter(|(path, _)| !right.contains(path)) {
+            let txn = Txn::new().when_modified_at(origin.source, origin.source_revision);
+            self.store().txn(txn.put(path, origin.value)).await?;
+            corrected += 1;
+        }
+        Ok(corrected)
+    }
+}
+
+/// The object that a derived key stands beside: a copy's key names it, a mark's value does.
+fn owner(entry: &Entry) -> String {
+    match key::parse_pod_by_node(&entry.key) {
+        Some((_, pod)) => pod.to_string(),
+        None => String::from_utf8_lossy(&entry.value).into_owned(),
+    }
+}
+
+impl Derived {
+    /// What follows from the objects of a kind.
+    fn of(kind: &Kind, entries: &[Entry]) -> Self {
+        let mut derived = Self { keys: BTreeMap::new(), unread: BTreeSet::new() };
+        for entry in entries {
+            match codec::decode(entry) {
+                Ok(object) => derived.add(kind, entry, &object),
+                Err(error) => {
+                    logging::error!(key = ?entry.key, %error, "a stored object cannot be read");
+                    derived.unread.extend(key::parse(kind, &entry.key).map(|key| key.to_string()));
+                }
+            }
+        }
+        derived
+    }
+
+    fn add(&mut self, kind: &Kind, entry: &Entry, object: &Object) {
+        let origin = |value: Bytes| Origin {
+            value,
+            source: entry.key.clone(),
+            source_revision: entry.mod_revision,
+        };
+        if let Some(node) = kind.strategy().node(object) {
+            let path = key::pod_by_node(node, &object.key());
+            self.keys.insert(path, origin(entry.value.clone()));
+        }
+        for path in allocate::held(kind, object) {
+            self.keys.insert(path, origin(object.key().to_string().into()));
+        }
+    }
+}

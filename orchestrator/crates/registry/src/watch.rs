@@ -1,0 +1,432 @@
+//! Watching: the changes of a kind as a stream.
+//!
+//! The store tells of keys that were put or deleted; a watcher wants to know of objects that came
+//! into its sight, changed in it or left it. With a selector these differ, and the value before
+//! each change, which the store sends along, decides: an object that stops matching is *deleted*
+//! for this watcher, in its last matching state but with the revision of the change.
+//!
+//! A watcher that may use the watch cache reads from there whenever that has its revision, and from a
+//! watch of the store of its own before and after.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::cache::{Cache, Change};
+use super::listing::Listing;
+use super::options::{ListOptions, WatchOptions};
+use super::{Item, Registry, codec, key};
+use api::{Key, Kind, Object, Selector, Status};
+use etcd::{Entry, EventKind, StoreError, WatchEvent, WatchFrom, WatchStream};
+
+/// How often a watcher that asked for bookmarks gets one. What happens out of its sight must not keep
+/// them from it: it could not resume once that is compacted.
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
+/// Changes that are taken from the watch cache at once, and kept alive while the watcher sleeps.
+const CHANGES_AT_ONCE: usize = 16;
+
+/// One change of one object, as a watcher sees it.
+#[derive(Debug, Clone)]
+pub enum Event<T = Object> {
+    /// The object came into sight.
+    Added(T),
+    /// The object changed.
+    Modified(T),
+    /// The object went out of sight; its last state in sight.
+    Deleted(T),
+    /// Everything up to this revision has been told.
+    Bookmark(i64),
+    /// Every object that there was at this revision has been told: changes follow.
+    Complete(i64),
+}
+
+impl<T> Event<T> {
+    fn map<U>(self, change: impl FnOnce(T) -> U) -> Event<U> {
+        match self {
+            Self::Added(one) => Event::Added(change(one)),
+            Self::Modified(one) => Event::Modified(change(one)),
+            Self::Deleted(one) => Event::Deleted(change(one)),
+            Self::Bookmark(revision) => Event::Bookmark(revision),
+            Self::Complete(revision) => Event::Complete(revision),
+        }
+    }
+}
+
+/// A running watch. An error is its last item.
+#[derive(Debug)]
+pub struct Watch {
+    registry: Registry,
+    kind: Kind,
+    namespace: Option<String>,
+    options: WatchOptions,
+    told: Told,
+    /// When the next bookmark is due.
+    bookmark: Pin<Box<Sleep>>,
+    /// When one is due whatever the interval says.
+    last_bookmark: Option<Instant>,
+    /// All changes up to this revision are told, or wait in `told`.
+    revision: i64,
+    cache: Option<Arc<Cache>>,
+}
+
+/// How far a watch has come.
+#[derive(Debug)]
+enum Told {
+    /// Objects that were there at the beginning come first.
+    Present(Box<Listing>),
+    /// Changes that have come from the store stay encoded until they are looked at.
+    Changes {
+        stream: WatchStream,
+        waiting: std::vec::IntoIter<WatchEvent>,
+    },
+    Cached {
+        changed: watch::Receiver<i64>,
+        prefix: String,
+        waiting: std::vec::IntoIter<Arc<Change>>,
+    },
+    End,
+}
+
+impl Registry {
+    /// Follows the changes of a kind, in one namespace or in all.
+    pub async fn watch(
+        &self,
+        kind: &Kind,
+        namespace: Option<&str>,
+        options: WatchOptions,
+    ) -> Result<Watch, Status> {
+        let mut watch = Watch {
+            registry: self.clone(),
+            kind: kind.clone(),
+            namespace: namespace.map(str::to_owned),
+            told: Told::End,
+            bookmark: Box::pin(sleep(BOOKMARK_INTERVAL)),
+            last_bookmark: None,
+            revision: options.since.unwrap_or(0),
+            cache: options.cached.then(|| self.cache(kind)).flatten(),
+            options,
+        };
+        watch.told = match watch.options.since {
+            Some(revision) => {
+                if revision == 0 {
+                    watch.revision = self.revision(0).await.map_err(|error| watch_error(&error))?;
+                }
+                watch.changes().await?
+            }
+            None => {
+                let all = ListOptions {
+                    selector: watch.options.selector.clone(),
+                    resource_version: watch.options.at_least.to_string(),
+                    cached: watch.options.cached,
+                    ..ListOptions::default()
+                };
+                Told::Present(Box::new(self.listing(kind, namespace, &all).await?))
+            }
+        };
+        Ok(watch)
+    }
+}
+
+/// The keys to watch: one when the selector names one object, else all of the kind.
+fn range(kind: &Kind, namespace: Option<&str>, selector: &Selector) -> (String, bytes::Bytes) {
+    let name = selector.fields.required("metadata.name").filter(|name| !name.contains('/'));
+    let one = match (name, namespace) {
+        (Some(name), Some(namespace)) if kind.namespaced => Some(Key::namespaced(namespace, name)),
+        (Some(name), _) if !kind.namespaced => Some(Key::cluster(name)),
+        _ => None,
+    };
+    match one {
+        Some(one) => (key::object(kind, &one), bytes::Bytes::new()),
+        None => {
+            let prefix = key::prefix(kind, namespace);
+            let end = etcd::prefix_end(prefix.as_bytes());
+            (prefix, end)
+        }
+    }
+}
+
+fn watch_error(error: &StoreError) -> Status {
+    match error {
+        StoreError::Compacted { oldest: Some(oldest) } => {
+            Status::expired(format!("too old resource version: the oldest is {oldest}"))
+        }
+        StoreError::Compacted { oldest: None } => {
+            Status::expired("The resourceVersion for the provided watch is too old.")
+        }
+        other => codec::store_error(other),
+    }
+}
+
+fn next_bookmark(last: Option<Instant>) -> Instant {
+    let now = Instant::now();
+    let regular = now + BOOKMARK_INTERVAL;
+    last.filter(|last| *last > now).map_or(regular, |last| last.min(regular))
+}
+
+impl Watch {
+    /// Asks for one more bookmark, if the watcher takes any.
+    pub fn bookmark_after(&mut self, time: Duration) {
+        self.last_bookmark = Some(Instant::now() + time);
+        self.bookmark.as_mut().reset(next_bookmark(self.last_bookmark));
+    }
+
+    /// The watch cache as the source of changes, if it has all that are to come.
+    fn cached(&self) -> Option<Told> {
+        let cache = self.cache.as_ref()?;
+        (cache.state().oldest()? <= self.revision).then(|| Told::Cached {
+            changed: cache.changed.clone(),
+            prefix: key::prefix(&self.kind, self.namespace.as_deref()),
+            waiting: Vec::new().into_iter(),
+        })
+    }
+
+    async fn changes(&self) -> Result<Told, Status> {
+        if let Some(cached) = self.cached() {
+            return Ok(cached);
+        }
+        let (from, to) = range(&self.kind, self.namespace.as_deref(), &self.options.selector);
+        let from = WatchFrom {
+            key: from.into(),
+            range_end: to,
+            start_revision: self.revision.saturating_add(1),
+            prev_kv: true,
+            progress: false,
+        };
+        let stream =
+            self.registry.store().watch(from).await.map_err(|error| watch_error(&error))?;
+        Ok(Told::Changes { stream, waiting: Vec::new().into_iter() })
+    }
+
+    /// The next change. `None` after the end; an error is the last item. Safe to drop while it
+    /// waits: nothing is lost.
+    pub async fn recv(&mut self) -> Option<Result<Event, Status>> {
+        Some(self.recv_item().await?.map(|event| event.map(Item::into_object)))
+    }
+
+    /// The same without decoding what the watch cache has encoded.
+    pub async fn recv_item(&mut self) -> Option<Result<Event<Item>, Status>> {
+        loop {
+            let step = match self.told {
+                Told::End => return None,
+                Told::Present(_) => Box::pin(self.step_present()).await,
+                Told::Changes { .. } => Box::pin(self.step_stored()).await,
+                Told::Cached { .. } => self.step_cached().await,
+            };
+            if step.is_err() {
+                self.told = Told::End;
+            }
+            if let Some(next) = step.transpose() {
+                return Some(next);
+            }
+        }
+    }
+
+    /// Whether more is at hand without a request to the store.
+    pub fn has_more(&self) -> bool {
+        match &self.told {
+            Told::Present(listing) => listing.has_more(),
+            Told::Changes { waiting, .. } => waiting.len() > 0,
+            Told::Cached { waiting, .. } => waiting.len() > 0,
+            Told::End => false,
+        }
+    }
+
+    async fn step_present(&mut self) -> Step {
+        let Told::Present(listing) = &mut self.told else { return Ok(None) };
+        if let Some(item) = listing.next_item().await? {
+            return Ok(Some(Event::Added(item)));
+        }
+        self.revision = listing.revision();
+        self.told = self.changes().await?;
+        Ok(self.options.tell_complete.then_some(Event::Complete(self.revision)))
+    }
+
+    async fn step_stored(&mut self) -> Step {
+        let cached = self.cached();
+        let Told::Changes { stream, waiting } = &mut self.told else { return Ok(None) };
+        if let Some(WatchEvent { entry, prev, .. }) = waiting.as_mut_slice().first_mut() {
+            self.registry
+                .convert_entries(&self.kind, prev.iter_mut().chain([entry]).collect())
+                .await?;
+        }
+        if let Some(event) = waiting.next() {
+            let seen = see(&self.kind, &self.options.selector, &event)?;
+            return Ok(seen.map(|event| event.map(Item::Decoded)));
+        }
+        if let Some(cached) = cached {
+            self.told = cached;
+            return Ok(None);
+        }
+        let batch = tokio::select! {
+            batch = stream.recv() => batch,
+            () = &mut self.bookmark, if self.options.bookmarks || self.cache.is_some() => {
+                self.bookmark.as_mut().reset(next_bookmark(self.last_bookmark));
+                stream.request_progress();
+                return Ok(None);
+            }
+        };
+        match batch {
+            Some(Ok(batch)) => {
+                self.revision = self.revision.max(batch.revision);
+                if batch.events.is_empty() && self.options.bookmarks {
+                    return Ok(Some(Event::Bookmark(self.revision)));
+                }
+                *waiting = batch.events.into_iter();
+            }
+            // As upstream, a watcher that is too slow is told nothing but the end: it may resume.
+            None | Some(Err(StoreError::Overrun)) => self.told = Told::End,
+            Some(Err(error)) => return Err(watch_error(&error)),
+        }
+        Ok(None)
+    }
+
+    async fn step_cached(&mut self) -> Step {
+        let (Told::Cached { changed, prefix, waiting }, Some(cache)) =
+            (&mut self.told, &self.cache)
+        else {
+            unreachable!("only a cache is read as one")
+        };
+        let seen =
+            waiting.find_map(|change| change.seen(&self.kind, prefix, &self.options.selector));
+        if seen.is_some() {
+            return Ok(seen);
+        }
+        changed.mark_unchanged();
+        let found = cache.state().changes(self.revision, CHANGES_AT_ONCE);
+        let Some((changes, reached)) = found else {
+            let Some(oldest) = cache.state().oldest() else {
+                self.told = Box::pin(self.changes()).await?;
+                return Ok(None);
+            };
+            return Err(Status::expired(format!(
+                "too old resource version: {} ({oldest})",
+                self.revision
+            )));
+        };
+        (self.revision, *waiting) = (reached, changes.into_iter());
+        if waiting.len() > 0 {
+            return Ok(None);
+        }
+        if self.options.bookmarks && self.bookmark.is_elapsed() {
+            self.bookmark.as_mut().reset(next_bookmark(self.last_bookmark));
+            return Ok(Some(Event::Bookmark(reached)));
+        }
+        tokio::select! {
+            biased;
+            () = &mut self.bookmark, if self.options.bookmarks => {}
+            _ = changed.changed() => {}
+        }
+        Ok(None)
+    }
+}
+
+/// What one step of a watch has to tell, if anything.
+type Step = Result<Option<Event<Item>>, Status>;
+
+/// What a change of a key is to a watcher with this selector. Where only the value before could tell
+/// and it is compacted, the watcher has to list again.
+fn see(kind: &Kind, selector: &Selector, event: &WatchEvent) -> Result<Option<Event>, Status> {
+    let revision = event.entry.mod_revision;
+    if key::parse(kind, &event.entry.key).is_none() {
+        return Ok(None);
+    }
+    let matching = |entry: &Entry| {
+        codec::sight(kind, &event.entry.key, &entry.value, revision)
+            .filter(|object| selector.matches(object))
+    };
+    let before = event.prev.as_ref().and_then(matching);
+    let deleted = event.kind == EventKind::Delete;
+    let after = if deleted { None } else { matching(&event.entry) };
+    let lost = event.prev.is_none() && (deleted || event.entry.version > 1);
+    Ok(match (before, after) {
+        (Some(_), Some(after)) => Some(Event::Modified(after)),
+        (Some(before), None) => Some(Event::Deleted(before)),
+        // Telling of a change is safe whether it was in sight or not.
+        (None, Some(after)) if lost => Some(Event::Modified(after)),
+        (None, Some(after)) => Some(Event::Added(after)),
+        (None, None) if lost => return Err(watch_error(&StoreError::Compacted { oldest: None })),
+        (None, None) => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use api::{LabelSelector, kinds};
+
+    fn entry(value: &Value, version: i64) -> Entry {
+        Entry {
+            key: "/registry/pods/a/p".into(),
+            value: value.to_string().into(),
+            create_revision: 1,
+            mod_revision: 9,
+            version,
+            lease: 0,
+        }
+    }
+
+    fn seen(before: Option<Value>, after: Option<Value>) -> String {
+        let labels = LabelSelector::parse("app=web").expect("valid");
+        let selector = Selector { labels, ..Selector::default() };
+        let event = WatchEvent {
+            kind: if after.is_some() { EventKind::Put } else { EventKind::Delete },
+            entry: entry(&after.unwrap_or_default(), if before.is_some() { 2 } else { 1 }),
+            prev: before.as_ref().map(|value| entry(value, 1)),
+        };
+        match see(&kinds::POD, &selector, &event).expect("valid JSON") {
+            Some(Event::Added(o)) => format!("added {:?}", o.resource_version()),
+            Some(Event::Modified(o)) => format!("modified {:?}", o.resource_version()),
+            Some(Event::Deleted(o)) => {
+                format!("deleted {:?} {:?}", o.resource_version(), o.label("app"))
+            }
+            Some(Event::Bookmark(_) | Event::Complete(_)) | None => "nothing".into(),
+        }
+    }
+
+    #[test]
+    fn a_selector_turns_changes_into_coming_and_going() {
+        let web = || Some(json!({"metadata": {"labels": {"app": "web"}}}));
+        let db = || Some(json!({"metadata": {"labels": {"app": "db"}}}));
+        assert_eq!(seen(None, web()), "added Some(9)");
+        assert_eq!(seen(web(), web()), "modified Some(9)");
+        assert_eq!(seen(db(), web()), "added Some(9)");
+        assert_eq!(seen(web(), db()), "deleted Some(9) Some(\"web\")");
+        assert_eq!(seen(web(), None), "deleted Some(9) Some(\"web\")");
+        assert_eq!(seen(db(), db()), "nothing");
+        assert_eq!(seen(db(), None), "nothing");
+        assert_eq!(seen(None, db()), "nothing");
+    }
+
+    #[test]
+    fn a_value_that_is_no_object_is_out_of_sight() {
+        let web = || Some(json!({"metadata": {"labels": {"app": "web"}}}));
+        let broken = || Some(json!("no object"));
+        assert_eq!(seen(web(), broken()), "deleted Some(9) Some(\"web\")");
+        assert_eq!(seen(broken(), web()), "added Some(9)");
+        assert_eq!(seen(broken(), None), "nothing");
+    }
+
+    /// Goal: nobody keeps an object for ever because its removal could not be told.
+    #[test]
+    fn a_deletion_whose_object_is_compacted_ends_the_watch() {
+        let gone = entry(&Value::Null, 0);
+        let event = WatchEvent { kind: EventKind::Delete, entry: gone, prev: None };
+        let told = see(&kinds::POD, &Selector::default(), &event);
+        assert_eq!(told.expect_err("it cannot be told").code, 410);
+    }
+
+    #[test]
+    fn one_name_is_one_key() {
+        let fields = api::FieldSelector::name("web");
+        let selector = Selector { fields, ..Selector::default() };
+        let (key, end) = range(&kinds::POD, Some("a"), &selector);
+        assert_eq!((key.as_str(), end.len()), ("/registry/pods/a/web", 0));
+        let (key, end) = range(&kinds::POD, None, &selector);
+        assert_eq!((key.as_str(), &end[..]), ("/registry/pods/", &b"/registry/pods0"[..]));
+    }
+}

@@ -1,0 +1,479 @@
+//! The write path of an object that exists: update, patch, apply, modify.
+//!
+//! All four go through the same steps. What differs is only where the wished-for object comes
+//! from: the client sends it, a patch is applied to the present one, or a function edits it. An
+//! update that names no revision, and every patch and function, is tried again when somebody else
+//! wrote in between; an update that names one is refused then.
+//!
+//! An object passes up to three versions: the one that the writer speaks, the [hub](Kind::hub) whose
+//! rules it must keep, and the one that is stored.
+
+use std::borrow::Cow;
+
+use super::commit::{Change, Outcome};
+use super::options::{Actor, WriteOptions};
+use super::{Registry, allocate, codec};
+use api::lifecycle::{self, Part};
+use api::managed::{MANAGED_FIELDS, Managers};
+use api::patch::Patch;
+use api::schema::FieldValidation;
+use api::validate::error::Causes;
+use api::{Key, Kind, Object, Status, patch, schema, validate};
+use etcd::Entry;
+
+/// Writers that race for one object: the loser of so many rounds is told of the conflict. Each round
+/// has one winner, so there are several for each write that can be in flight.
+pub(super) const ATTEMPTS_MAX: usize = 5 * api::limits::WRITES_MAX;
+
+/// One request to write.
+#[derive(Clone, Copy)]
+pub(super) struct Write<'a> {
+    pub registry: &'a Registry,
+    pub actor: &'a Actor,
+    /// In the version that the writer speaks.
+    pub kind: &'a Kind,
+    pub part: Part,
+    pub options: &'a WriteOptions,
+}
+
+type Edit<'a> = &'a mut (dyn FnMut(&Object) -> Result<Object, Status> + Send);
+
+/// Where the wished-for object comes from.
+enum Source<'a> {
+    Edit(Edit<'a>),
+    Modify(Edit<'a>),
+    Apply { config: &'a Object, force: bool },
+}
+
+impl Registry {
+    /// Replaces a part of an object. With a `resourceVersion` only if nobody wrote in between.
+    pub async fn update(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        key: &Key,
+        part: Part,
+        object: Object,
+        options: &WriteOptions,
+    ) -> Result<Object, Status> {
+        let spare = (part == Part::Main && kind.stored().strategy().creates_on_update())
+            .then(|| object.clone());
+        match (self.update_existing(actor, kind, key, part, object, options).await, spare) {
+            (Err(status), Some(object)) if status.is_not_found() => {
+                self.create_by_update(actor, kind, object, options).await
+            }
+            (done, _) => done,
+        }
+    }
+
+    /// The half of [`Self::update`] that makes a missing object.
+    pub async fn create_by_update(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        mut object: Object,
+        options: &WriteOptions,
+    ) -> Result<Object, Status> {
+        if !object.uid().is_empty() {
+            return Err(other_uid(kind, object.name(), object.uid(), ""));
+        }
+        object.remove("/metadata/resourceVersion");
+        Box::pin(self.create(actor, kind, object, options)).await
+    }
+
+    /// The half of [`Self::update`] that replaces an object.
+    pub async fn update_existing(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        key: &Key,
+        part: Part,
+        mut object: Object,
+        options: &WriteOptions,
+    ) -> Result<Object, Status> {
+        fill_type(part.kind(kind), &mut object)?;
+        options.warn(schema::check(part.kind(kind), &mut object, options.field_validation)?);
+        check_name(key, &object)?;
+
+        let write = Write { registry: self, actor, kind, part, options };
+        Box::pin(write.change(key, Source::Edit(&mut |_| Ok(object.clone())))).await
+    }
+
+    /// Changes a part of an object by a patch.
+    pub async fn patch(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        key: &Key,
+        part: Part,
+        change: &Patch,
+        options: &WriteOptions,
+    ) -> Result<Object, Status> {
+        let sent = part.kind(kind);
+        let mut apply = |current: &Object| {
+            let mut next = patch::apply(&sent.definition, current, change)?;
+            if next.name().is_empty() {
+                return Err(Status::nameless(&key.name));
+            }
+            check_name(key, &next)?;
+            fill_type(sent, &mut next)?;
+            options.warn(check_patched(sent, &mut next, change, options.field_validation)?);
+            Ok(next)
+        };
+        let write = Write { registry: self, actor, kind, part, options };
+        Box::pin(write.change(key, Source::Edit(&mut apply))).await
+    }
+
+    /// Server-side apply of a configuration to a part of an object that exists.
+    pub async fn apply(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        key: &Key,
+        part: Part,
+        config: &Object,
+        options: &WriteOptions,
+    ) -> Result<Object, Status> {
+        check_name(key, config)?;
+        let write = Write { registry: self, actor, kind, part, options };
+        Box::pin(write.change(key, Source::Apply { config, force: options.force })).await
+    }
+
+    /// Changes a part of an object by a function, again and again until nobody wrote in between.
+    /// The function sees the whole object; what it changes outside the part is ignored. An object
+    /// that comes out unchanged is not written.
+    pub async fn modify(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        key: &Key,
+        part: Part,
+        mut change: impl FnMut(&mut Object) -> Result<(), Status> + Send,
+    ) -> Result<Object, Status> {
+        let mut edit = |current: &Object| {
+            let mut next = current.clone();
+            change(&mut next)?;
+            Ok(next)
+        };
+        let options = &WriteOptions::default();
+        let write = Write { registry: self, actor, kind, part, options };
+        Box::pin(write.change(key, Source::Modify(&mut edit))).await
+    }
+}
+
+impl Write<'_> {
+    /// Reads, changes and writes until the write meets what was read.
+    async fn change(&self, key: &Key, mut source: Source<'_>) -> Result<Object, Status> {
+        let Self { registry, actor, part, .. } = *self;
+        let (hub, kind) = (self.kind.hub(), self.kind.stored());
+        let mut entry = registry.entry(kind, key).await?;
+        for _ in 0..ATTEMPTS_MAX {
+            let mut stored = codec::decode(&entry)?;
+            let current = if hub.strategy().custom().is_some() {
+                Cow::Owned(registry.present(hub, stored.clone()).await?)
+            } else {
+                // An older version may have stored it without a default: that is no change by the writer.
+                normalize(kind, &mut stored);
+                Cow::Borrowed(&stored)
+            };
+            let mut next = self.next(&current, &mut source).await?;
+            if matches!(source, Source::Modify(_)) && next == *current {
+                // A component that finds nothing to change asks nothing, of no webhook either.
+                return self.as_sent(&next).await;
+            }
+            Box::pin(self.mutate(key, &current, &mut next)).await?;
+            Managers::ignore_times(&current, &mut next);
+            self.validate(&current, &next)?;
+            self.validate_admission(Some(&current), &next).await?;
+            self.validate_by_hooks("UPDATE", Some(&current), &next).await?;
+            let next = registry.convert(hub, kind, next).await?;
+            match self.replace(key, &stored, next).await? {
+                Written::Done(object) => {
+                    logging::debug!(kind = kind.kind, %key, ?part, user = actor.user, "written");
+                    let object = registry.present(self.kind, object).await?;
+                    return Ok(if part == Part::Scale {
+                        lifecycle::scale(hub, &object)
+                    } else {
+                        object
+                    });
+                }
+                Written::Lost(Some(newer)) => entry = newer,
+                Written::Lost(None) => return Err(Status::not_found(kind, &key.name)),
+            }
+        }
+        Err(Status::modified(kind, &key.name))
+    }
+
+    /// What the writer makes of the current object, with the owners of its fields.
+    async fn next(&self, current: &Object, source: &mut Source<'_>) -> Result<Object, Status> {
+        let (Self { registry, kind, part, .. }, hub) = (*self, self.kind.hub());
+        let live = registry.converted(hub, kind, current).await?;
+        let (mut wanted, applied) = match source {
+            Source::Edit(edit) | Source::Modify(edit) if part == Part::Scale => {
+                (edit(&lifecycle::scale(hub, &live))?, None)
+            }
+            Source::Edit(edit) | Source::Modify(edit) => (edit(&live)?, None),
+            Source::Apply { config, force } => {
+                let mut whole = self.apply(Some(&live), config, *force).await?;
+                let managers = whole.remove(MANAGED_FIELDS);
+                let scale = (part == Part::Scale).then(|| lifecycle::scale(hub, &whole));
+                (scale.unwrap_or(whole), Some(managers))
+            }
+        };
+        check_wanted(hub, part, current, &wanted)?;
+        if kind != hub {
+            normalize(kind, &mut wanted);
+            wanted = registry.convert(kind, hub, wanted).await?;
+        }
+        if part == Part::Main && !matches!(source, Source::Modify(_)) {
+            super::admission::complete_update(hub, current, &mut wanted);
+        }
+        let mut next = self.merge(current, wanted);
+        match applied {
+            Some(Some(managers)) => next.set(MANAGED_FIELDS, managers),
+            Some(None) => drop(next.remove(MANAGED_FIELDS)),
+            None if kind == hub => self.own_updated(current, &mut next).await,
+            None => {
+                let mut written = registry.convert(hub, kind, next.clone()).await?;
+                self.own_updated(&live, &mut written).await;
+                next.copy(&written, MANAGED_FIELDS);
+            }
+        }
+        Ok(next)
+    }
+
+    /// An object of the hub as the writer sends it: in its version, or as a Scale.
+    pub(super) async fn as_sent(&self, object: &Object) -> Result<Object, Status> {
+        if self.part == Part::Scale {
+            return Ok(lifecycle::scale(self.kind.hub(), object));
+        }
+        self.registry.convert(self.kind.hub(), self.kind, object.clone()).await
+    }
+
+    /// Lets the mutating hooks change the next object. Nobody owns what they change.
+    async fn mutate(&self, key: &Key, current: &Object, next: &mut Object) -> Result<(), Status> {
+        let Some(admission) = self.admission("UPDATE", self.part.name(), key).await? else {
+            return Ok(());
+        };
+        let (old, mut new) = (self.as_sent(current).await?, self.as_sent(next).await?);
+        new.copy(&old, "/metadata/generation");
+        if let Some(mutated) = admission.mutate(Some(&old), Some(&new)).await? {
+            let mutated = self.registry.convert(self.kind, self.kind.hub(), mutated).await?;
+            let unmutated = std::mem::replace(next, self.merge(current, mutated));
+            if self.part != Part::Main {
+                next.copy(&unmutated, MANAGED_FIELDS);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn validate_by_hooks(
+        &self,
+        operation: &'static str,
+        old: Option<&Object>,
+        new: &Object,
+    ) -> Result<(), Status> {
+        if self.kind.group == api::kinds::ADMISSION_GROUP {
+            return Box::pin(self.authorize_params(old, new)).await;
+        }
+        let key = new.key();
+        let Some(admission) = self.admission(operation, self.part.name(), &key).await? else {
+            return Ok(());
+        };
+        let old = match old {
+            Some(old) => Some(self.as_sent(old).await?),
+            None => None,
+        };
+        admission.validate(old.as_ref(), Some(&self.as_sent(new).await?)).await
+    }
+
+    /// Merges the part that may be written into the current object.
+    fn merge(&self, current: &Object, mut wanted: Object) -> Object {
+        let (kind, strategy) = (self.kind.hub(), self.kind.hub().strategy());
+        if matches!(self.part, Part::Main | Part::EphemeralContainers | Part::Resize) {
+            self.options.warn(Vec::from_iter(lifecycle::drop_repeated_owners(&mut wanted)));
+            strategy.prepare_update(current, &mut wanted);
+        }
+        if self.part != Part::Scale {
+            normalize(kind, &mut wanted);
+        }
+        if matches!(self.part, Part::Status | Part::Approval) {
+            strategy.prepare_status(current, &mut wanted, super::now());
+        }
+        lifecycle::merge(kind, self.part, current, wanted)
+    }
+
+    fn validate(&self, current: &Object, next: &Object) -> Result<(), Status> {
+        let (Self { registry, part, options, .. }, kind) = (*self, self.kind.hub());
+        let mut causes = validate::update(kind, part, current, next, registry.limits());
+        causes.extend(validate::version(self.kind, Some(current), next));
+        if !causes.is_empty() {
+            return Err(match part {
+                Part::Scale if kind.strategy().custom().is_none() => {
+                    Status::invalid_as("autoscaling", "Scale", current.name(), causes)
+                }
+                _ => Status::invalid(kind, current.name(), causes),
+            });
+        }
+        match part {
+            Part::Main => {
+                if !kind.has_generation || next.generation() != current.generation() {
+                    options.warn(kind.strategy().spec_warnings(next));
+                }
+                options.warn(kind.strategy().update_warnings(current, next));
+                options.warn(inactive(kind));
+            }
+            Part::Status => options.warn(kind.strategy().status_warnings(next)),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// One attempt to store the next object in the place of the current one.
+    async fn replace(
+        &self,
+        key: &Key,
+        current: &Object,
+        mut next: Object,
+    ) -> Result<Written, Status> {
+        let (registry, kind) = (self.registry, self.kind.stored());
+        let mut claims = allocate::Plan::new(kind, Some(current), &next);
+        registry.allocate(kind, &mut claims, &mut next).await?;
+        let ends = lifecycle::ends_with_update(kind, &next);
+        let mut change = Change::new(kind, key, Some(current), (!ends).then_some(&next));
+        change.take.extend(claims.taken());
+        change.give_back.extend(claims.given_back());
+        if ends {
+            change.give_back.extend(allocate::held(kind, current));
+        }
+        if self.options.dry_run {
+            return Ok(Written::Done(next));
+        }
+        if !ends {
+            change.lease = registry.lease_for(kind).await?;
+        }
+        Ok(match registry.commit_fitting(change).await? {
+            (Outcome::Done(revision), smaller) => {
+                let mut next = smaller.unwrap_or(next);
+                next.set_resource_version(revision);
+                Written::Done(next)
+            }
+            (Outcome::Changed(newer), _) => Written::Lost(newer),
+            // Somebody took an address or a port that was free: another round finds another.
+            (Outcome::Refused, _) => Written::Lost(Some(registry.entry(kind, key).await?)),
+        })
+    }
+}
+
+enum Written {
+    Done(Object),
+    /// Somebody else wrote in between; this is what is there now.
+    Lost(Option<Entry>),
+}
+
+/// Says of a kind without a controller that its objects change nothing.
+pub(super) fn inactive(kind: &Kind) -> Vec<String> {
+    let why = kind.strategy().inactive();
+    why.map(|why| format!("{} has no effect yet: {why}", kind.kind)).into_iter().collect()
+}
+
+/// Fills in or checks what the object says of its own type.
+pub fn fill_type(kind: &Kind, object: &mut Object) -> Result<(), Status> {
+    let (version, own) = (kind.api_version(), object.api_version());
+    if !own.is_empty() && own != version {
+        return Err(Status::bad_request(format!(
+            "the API version in the data ({own}) does not match the expected API version ({version})"
+        )));
+    }
+    if !object.kind().is_empty() && object.kind() != kind.kind {
+        return Err(Status::bad_request(format!(
+            "the kind in the data ({}) does not match the expected kind ({})",
+            object.kind(),
+            kind.kind
+        )));
+    }
+    object.set("/apiVersion", version);
+    object.set("/kind", kind.kind.as_str());
+    Ok(())
+}
+
+/// Checks what a patch made of an object against its schema, and drops unknown fields.
+fn check_patched(
+    kind: &Kind,
+    object: &mut Object,
+    change: &Patch,
+    validation: FieldValidation,
+) -> Result<Vec<String>, Status> {
+    let unknown = schema::unknown_fields_of(kind, object.as_value_mut());
+    let judge = |unknown: Vec<String>| {
+        validation.judge(unknown.iter().map(|path| schema::unknown_field(path)).collect())
+    };
+    unknown.and_then(judge).map_err(|why| Status::invalid_patch(change.document(), &why))
+}
+
+/// The object must be the one the path names.
+pub(super) fn check_name(key: &Key, object: &Object) -> Result<(), Status> {
+    if !object.name().is_empty() && object.name() != key.name {
+        return Err(Status::bad_request(format!(
+            "the name of the object ({}) does not match the name on the URL ({})",
+            object.name(),
+            key.name
+        )));
+    }
+    match (object.namespace(), key.namespace.as_deref()) {
+        (Some(own), Some(namespace)) if own != namespace => Err(Status::bad_request(
+            "the namespace of the provided object does not match the namespace sent on the request",
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// The revision and identity the writer names must be those of the present object.
+fn check_wanted(kind: &Kind, part: Part, current: &Object, wanted: &Object) -> Result<(), Status> {
+    let name = current.name();
+    let uid = wanted.uid();
+    if !uid.is_empty() && uid != current.uid() {
+        return Err(other_uid(kind, name, uid, current.uid()));
+    }
+    if part == Part::Main && !current.is_deleting() {
+        let mut causes = Causes::default();
+        for field in ["/metadata/deletionTimestamp", "/metadata/deletionGracePeriodSeconds"] {
+            if wanted.get(field).is_some() {
+                causes.unchanged(current, wanted, field);
+            }
+        }
+        causes.into_result(kind, name)?;
+    }
+    match wanted.text("/metadata/resourceVersion").unwrap_or("") {
+        "" | "0" if !kind.strategy().updates_unconditionally() && part != Part::Scale => {
+            let cause = validate::invalid_value(
+                "metadata.resourceVersion",
+                &0.into(),
+                "must be specified for an update",
+            );
+            Err(Status::invalid_as(&kind.group, &kind.plural, name, vec![cause]))
+        }
+        "" | "0" => Ok(()),
+        version => {
+            let revision = super::parse_revision(version)?;
+            if current.resource_version() == Some(revision) {
+                Ok(())
+            } else {
+                Err(Status::modified(kind, name))
+            }
+        }
+    }
+}
+
+/// Gives an object the form that decoding gives it upstream: Go's zero values, then the defaults.
+pub(super) fn normalize(kind: &Kind, object: &mut Object) {
+    super::protobuf::as_go_writes(object.as_value_mut());
+    kind.strategy().default(object);
+    kind.strategy().default_times(object, super::now());
+}
+
+fn other_uid(kind: &Kind, name: &str, wanted: &str, stored: &str) -> Status {
+    let why =
+        format!("Precondition failed: UID in precondition: {wanted}, UID in object meta: {stored}");
+    Status::conflict(kind, name, &why)
+}

@@ -1,0 +1,119 @@
+//! Which nodes a pod's claims allow, and what must be bound there first. *Pure.*
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::decide::Reason;
+use super::snapshot::Snapshot;
+use api::Key;
+use client::view::{ClaimUse, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass};
+
+/// The cluster's claims, volumes and classes.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Storage {
+    pub(super) claims: BTreeMap<Key, Arc<PersistentVolumeClaim>>,
+    pub(super) volumes: BTreeMap<Key, Arc<PersistentVolume>>,
+    pub(super) classes: BTreeMap<Key, Arc<StorageClass>>,
+}
+
+/// A claim that has waited for its first pod, and the volume that it takes; none means a new one.
+pub(super) type Binding = (Arc<PersistentVolumeClaim>, Option<Key>);
+
+/// The claims of one pod.
+pub(super) struct Claims<'a> {
+    storage: &'a Storage,
+    /// The volumes of those that are bound.
+    bound: Vec<&'a PersistentVolume>,
+    /// The others, smallest first.
+    delayed: Vec<(&'a Arc<PersistentVolumeClaim>, &'a StorageClass)>,
+    /// One is `ReadWriteOncePod`, and another pod has it.
+    in_use: bool,
+}
+
+impl<'a> Claims<'a> {
+    /// The error says why no node will do.
+    pub(super) fn new(snapshot: &'a Snapshot, pod: &Pod) -> Result<Self, String> {
+        let storage = &snapshot.storage;
+        let mut this = Self { storage, bound: Vec::new(), delayed: Vec::new(), in_use: false };
+        for used in &pod.claims {
+            let (claim, name) = (usable(storage, pod, used)?, &used.name);
+            let volume = &claim.spec.volume_name;
+            let class = claim.class().and_then(|class| storage.classes.get(&Key::cluster(class)));
+            if claim.is_bound() {
+                let found = storage
+                    .volumes
+                    .get(&Key::cluster(volume))
+                    .filter(|_| claim.status.phase != "Lost");
+                this.bound.push(found.ok_or_else(|| {
+                    format!("persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}")
+                })?);
+            } else if let Some(class) =
+                class.filter(|class| class.waits_for_consumer() && volume.is_empty())
+            {
+                this.delayed.push((claim, class));
+            } else {
+                return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
+            }
+            let has_it = |other: &Pod| {
+                other.meta.namespace == pod.meta.namespace
+                    && other.claims.iter().any(|one| one.name == *name)
+            };
+            this.in_use |= claim.spec.access_modes == ["ReadWriteOncePod"]
+                && snapshot.placed().any(|(_, other)| has_it(other));
+        }
+        this.delayed.sort_by_key(|&(claim, _)| (claim.size(), &claim.meta.name));
+        this.delayed.dedup_by_key(|&mut (claim, _)| &claim.meta.name);
+        Ok(this)
+    }
+
+    /// What must be bound for the pod to run on a node, or why it cannot.
+    pub(super) fn bindings(
+        &self,
+        node: &str,
+        labels: &BTreeMap<String, String>,
+    ) -> Result<Vec<Binding>, Reason> {
+        if self.in_use {
+            return Err(Reason::ClaimInUse);
+        }
+        if !self.bound.iter().all(|volume| volume.reaches(node, labels)) {
+            return Err(Reason::VolumeAffinity);
+        }
+        let mut bindings: Vec<Binding> = Vec::new();
+        for (claim, class) in &self.delayed {
+            let volumes = &self.storage.volumes;
+            let free = volumes
+                .iter()
+                .filter(|(key, _)| bindings.iter().all(|(_, taken)| taken.as_ref() != Some(key)));
+            let free = free.map(|(_, volume)| volume).filter(|volume| volume.reaches(node, labels));
+            let volume = match claim.selected_node() {
+                Some(selected) if selected == node => None,
+                Some(_) => return Err(Reason::NoVolume),
+                None => claim.reserved(volumes.values()).or_else(|| claim.best(free)),
+            };
+            if !volume.map_or_else(|| class.provisions_for(labels), |one| one.reaches(node, labels))
+            {
+                return Err(Reason::NoVolume);
+            }
+            bindings.push((Arc::clone(claim), volume.map(|volume| volume.meta.key())));
+        }
+        Ok(bindings)
+    }
+}
+
+fn usable<'a>(
+    storage: &'a Storage,
+    pod: &Pod,
+    used: &ClaimUse,
+) -> Result<&'a Arc<PersistentVolumeClaim>, String> {
+    let name = &used.name;
+    match storage.claims.get(&Key::namespaced(&pod.meta.namespace, name)) {
+        None if used.template.is_some() => Err(format!(
+            "waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}"
+        )),
+        None => Err(format!("persistentvolumeclaim {name:?} not found")),
+        Some(claim) if claim.meta.is_deleting() => {
+            Err(format!("persistentvolumeclaim {name:?} is being deleted"))
+        }
+        Some(claim) => used.check_owner(&pod.meta, &claim.meta).map(|()| claim),
+    }
+}

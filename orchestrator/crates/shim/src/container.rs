@@ -1,0 +1,210 @@
+//! Starting one container, or one more program in it: root file system, streams, and a helper that
+//! runs libcontainer.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use libcontainer::container::builder::ContainerBuilder;
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg, OFlag};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sys::signal::Signal;
+use nix::unistd::{Pid, Uid, fchown, pipe2};
+use serde_json::Value;
+
+use super::console::ConsoleSocket;
+use super::executor::PodExecutor;
+use super::helper::{Helper, builder, chain};
+use super::protocol::{ExecRequest, StartRequest};
+use super::{devices, workdir};
+
+/// A program on its way: our ends of its streams, and who will report.
+pub(super) struct Launched {
+    pub(super) io: Io,
+    pub(super) helper: Helper,
+}
+
+/// Our ends of a program's streams.
+pub(super) enum Io {
+    /// A pipe each.
+    Pipes { stdin: OwnedFd, stdout: OwnedFd, stderr: OwnedFd },
+    /// One terminal, which will arrive here.
+    Terminal(ConsoleSocket),
+}
+
+/// Where a container's bundle lives.
+pub(super) fn bundle(pod: &Path, id: &str) -> PathBuf {
+    pod.join("containers").join(id)
+}
+
+/// Prepares and launches a container; the helper will say how it went.
+pub(super) fn launch(
+    pod: &Path,
+    request: &StartRequest,
+) -> io::Result<(Launched, Vec<Flock<File>>)> {
+    let bundle = bundle(pod, &request.id);
+    let files = request.volume_use_files.iter().chain([&request.use_file]);
+    let use_locks = files.map(|file| lock_image(file)).collect::<io::Result<_>>()?;
+    mount_root(&bundle, request)?;
+    let launched = workdir::make(&bundle.join("rootfs"), &request.spec)
+        .and_then(|()| write_spec(&bundle, request))
+        .and_then(|()| start_init(pod, &bundle, request));
+    if launched.is_err() {
+        unmount_root(pod, &request.id);
+    }
+    Ok((launched?, use_locks))
+}
+
+/// Undoes [`launch`]'s mount and removes libcontainer's own state.
+pub(super) fn unmount_root(pod: &Path, id: &str) {
+    // Detached: whoever still looks inside keeps it alive just as long as needed.
+    let _ = umount2(&bundle(pod, id).join("rootfs"), MntFlags::MNT_DETACH);
+    let _ = std::fs::remove_dir_all(pod.join("runtime").join(id));
+}
+
+fn lock_image(path: &Path) -> io::Result<Flock<File>> {
+    let file = File::open(path)
+        .map_err(|error| io::Error::other(format!("the image was removed: {error}")))?;
+    Flock::lock(file, FlockArg::LockSharedNonblock)
+        .map_err(|_| io::Error::other("the image is being removed"))
+}
+
+/// Mounts the container's root: the image's layers below, a writable directory above.
+fn mount_root(bundle: &Path, request: &StartRequest) -> io::Result<()> {
+    for part in ["rootfs", "upper", "work"] {
+        std::fs::create_dir_all(bundle.join(part))?;
+    }
+    // Relative names keep the option string within the kernel's one page.
+    let here = std::env::current_dir()?;
+    std::env::set_current_dir(&request.layers_dir)?;
+    let options = format!(
+        "lowerdir={},upperdir={},workdir={}",
+        request.layers.join(":"),
+        bundle.join("upper").display(),
+        bundle.join("work").display()
+    );
+    let root = bundle.join("rootfs");
+    let attempt = |options: &str| {
+        // A volatile mount leaves a mark here even if it fails. The kernel would answer every later
+        // attempt with EINVAL, whatever else is wrong.
+        let _ = std::fs::remove_dir_all(bundle.join("work/work"));
+        mount(Some("overlay"), &root, Some("overlay"), MsFlags::empty(), Some(options))
+    };
+    // A container's root is thrown away with it: no need to sync it to disk at unmount. Kernels
+    // before 5.10 do not know the option.
+    let mounted = match attempt(&format!("{options},volatile")) {
+        Err(Errno::EINVAL) => attempt(&options),
+        outcome => outcome,
+    };
+    std::env::set_current_dir(here)?;
+    mounted.map_err(|error| io::Error::other(format!("cannot mount the image: {error}")))
+}
+
+fn write_spec(bundle: &Path, request: &StartRequest) -> io::Result<()> {
+    let mut spec = request.spec.clone();
+    let readonly = spec.pointer("/root/readonly").and_then(Value::as_bool);
+    spec["root"] = serde_json::json!({
+        "path": bundle.join("rootfs"),
+        "readonly": readonly.unwrap_or(false),
+    });
+    if request.host_devices {
+        spec["linux"]["devices"] = devices::of(Path::new("/dev")).into();
+    }
+    std::fs::write(bundle.join("config.json"), serde_json::to_vec(&spec)?)
+}
+
+/// The program's ends of its streams, as libcontainer takes them.
+enum Theirs {
+    Pipes([OwnedFd; 3]),
+    Terminal(PathBuf),
+}
+
+fn streams(pod: &Path, name: &str, process: &Value) -> io::Result<(Io, Theirs)> {
+    if process["terminal"] == true {
+        let socket = ConsoleSocket::open(pod, name)?;
+        let path = socket.path.clone();
+        return Ok((Io::Terminal(socket), Theirs::Terminal(path)));
+    }
+    // Pipes for all three, because libcontainer reopens /dev/null read-only.
+    let (theirs_in, stdin) = pipe2(OFlag::O_CLOEXEC)?;
+    let (stdout, theirs_out) = pipe2(OFlag::O_CLOEXEC)?;
+    let (stderr, theirs_err) = pipe2(OFlag::O_CLOEXEC)?;
+    // Programs open /dev/stdout and /dev/stderr again, which the kernel allows to the owner.
+    let uid = process.pointer("/user/uid").and_then(Value::as_u64);
+    let uid = uid.and_then(|uid| u32::try_from(uid).ok()).map(Uid::from_raw);
+    let theirs = [theirs_in, theirs_out, theirs_err];
+    for pipe in &theirs {
+        fchown(pipe.as_fd(), uid, None)?;
+    }
+    Ok((Io::Pipes { stdin, stdout, stderr }, Theirs::Pipes(theirs)))
+}
+
+fn connect(builder: ContainerBuilder, theirs: Theirs) -> ContainerBuilder {
+    match theirs {
+        Theirs::Pipes([stdin, stdout, stderr]) => {
+            builder.with_stdin(stdin).with_stdout(stdout).with_stderr(stderr)
+        }
+        Theirs::Terminal(socket) => builder.with_console_socket(Some(socket)),
+    }
+}
+
+fn start_init(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<Launched> {
+    let (io, theirs) = streams(pod, &request.id, &request.spec["process"])?;
+    let helper = Helper::start(|| {
+        let runtime = pod.join("runtime");
+        std::fs::create_dir_all(&runtime).map_err(|error| error.to_string())?;
+        let executor = PodExecutor::new(request.seccomp.as_deref(), None)?;
+        let mut container = connect(builder(&request.id).with_executor(executor), theirs)
+            .validate_id()
+            .and_then(|builder| builder.with_root_path(&runtime))
+            .and_then(|builder| {
+                let init = builder.as_init(bundle).with_systemd(false);
+                init.with_detach(true).as_sibling(true).build()
+            })
+            .map_err(|error| chain(&error))?;
+        let pid = container.pid().ok_or("libcontainer names no process")?.as_raw();
+        cgroupfs::keep_from_swap(&request.cgroup);
+        if let Err(error) = container.start() {
+            let _ = nix::sys::signal::kill(Pid::from_raw(pid), Signal::SIGKILL);
+            return Err(chain(&error));
+        }
+        Ok(pid)
+    })?;
+    Ok(Launched { io, helper })
+}
+
+/// Launches one more program in a running container, as its own program was. `name` is for this
+/// exec alone.
+pub(super) fn exec(
+    pod: &Path,
+    name: &str,
+    container: &StartRequest,
+    request: &ExecRequest,
+) -> io::Result<Launched> {
+    let mut process = container.spec["process"].clone();
+    process["args"] = serde_json::json!(request.command);
+    process["terminal"] = request.tty.into();
+    if request.tty
+        && let Some(environment) = process["env"].as_array_mut()
+        && !environment.iter().any(|line| line.as_str().is_some_and(|l| l.starts_with("TERM=")))
+    {
+        environment.push("TERM=xterm".into());
+    }
+    let (io, theirs) = streams(pod, name, &process)?;
+    let helper = Helper::start(|| {
+        let file = pod.join(format!("{name}.json"));
+        std::fs::write(&file, process.to_string()).map_err(|error| error.to_string())?;
+        let executor = PodExecutor::new(container.seccomp.as_deref(), request.size)?;
+        let started = connect(builder(&container.id).with_executor(executor), theirs)
+            .with_root_path(pod.join("runtime"))
+            .and_then(|builder| {
+                let tenant = builder.as_tenant().with_process(Some(file.clone()));
+                tenant.with_detach(true).as_sibling(true).build()
+            });
+        let _ = std::fs::remove_file(&file);
+        started.map(|pid| pid.as_raw()).map_err(|error| chain(&error))
+    })?;
+    Ok(Launched { io, helper })
+}

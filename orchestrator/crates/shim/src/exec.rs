@@ -1,0 +1,190 @@
+//! Programs that clients run in a container beside its own.
+//!
+//! The client gets the far ends of the program's streams, so nothing of theirs passes the shim. A
+//! program lives as long as its client's connection: when that ends first, the program is killed
+//! with all that it started.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::container::{self, Io};
+use super::helper::{Helper, Report};
+use super::live::nonblocking;
+use super::process::Exit;
+use super::protocol::{ContainerPhase, ExecRequest, NOT_RUNNING, Response, Stream};
+use super::server::Shim;
+
+/// More sessions than this at once are refused: the kubelet's own requests need connections too.
+const SESSIONS_MAX: usize = 32;
+/// Who forks faster than this many rounds kill is left to the container's own end.
+const KILL_ROUNDS: usize = 64;
+
+/// A program that a client runs.
+pub(super) struct Exec {
+    cgroup: String,
+    /// Until its client has them.
+    io: Option<Io>,
+    /// Until it reported.
+    pub(super) helper: Option<Helper>,
+    /// The program's process, once it runs.
+    pid: i32,
+    /// Its client is gone.
+    abandoned: bool,
+}
+
+impl Shim {
+    /// Launches a program for a client; its streams follow when the helper reports.
+    pub(super) fn exec(&mut self, client: u64, request: &ExecRequest) -> io::Result<()> {
+        self.check_running(&request.id)?;
+        let Some(live) = self.live.get(&request.id) else { return Ok(()) };
+        let name = format!("exec-{client}");
+        let launched = container::exec(&self.pod, &name, &live.request, request)?;
+        let exec = Exec {
+            cgroup: live.request.cgroup.clone(),
+            io: Some(launched.io),
+            helper: Some(launched.helper),
+            pid: 0,
+            abandoned: false,
+        };
+        self.execs.insert(client, exec);
+        Ok(())
+    }
+
+    /// Sessions need a container that runs, and a place.
+    pub(super) fn check_running(&self, id: &str) -> io::Result<()> {
+        match self.state.containers.get(id) {
+            None => return Err(io::Error::other(format!("container not found ({id:?})"))),
+            Some(container) if container.phase != ContainerPhase::Running => {
+                return Err(io::Error::other(NOT_RUNNING));
+            }
+            Some(_) => {}
+        }
+        if self.execs.len() + self.taps.clients() >= SESSIONS_MAX {
+            let message = format!("{SESSIONS_MAX} sessions are open in this pod already");
+            return Err(io::Error::other(message));
+        }
+        Ok(())
+    }
+
+    pub(super) fn read_exec_report(&mut self, client: u64) {
+        let Some(exec) = self.execs.get_mut(&client) else { return };
+        let Some(report) = exec.helper.as_mut().and_then(Helper::read) else { return };
+        exec.helper = None;
+        let io = exec.io.take();
+        match report {
+            Report::Running(pid) => {
+                exec.pid = pid;
+                if exec.abandoned {
+                    kill_session(&exec.cgroup, pid);
+                }
+                match io.map(far_ends).transpose() {
+                    Ok(files) => self.hand_over(client, files.unwrap_or_default()),
+                    Err(error) => self.send(client, &Response::error(&error)),
+                }
+                if let Some(exit) = self.early.remove(&pid) {
+                    self.exec_ended(pid, exit);
+                }
+            }
+            Report::Failed(message) => {
+                self.execs.remove(&client);
+                self.send(client, &Response::Error { message });
+            }
+        }
+        self.forget_early_exits();
+    }
+
+    /// Tells whoever runs the process `pid` how it ended; says whether anybody does.
+    pub(super) fn exec_ended(&mut self, pid: i32, exit: Exit) -> bool {
+        let found = self.execs.iter().find(|(_, exec)| exec.pid == pid).map(|(client, _)| *client);
+        let Some(client) = found else { return false };
+        self.execs.remove(&client);
+        self.send(client, &Response::Exited { code: exit.code });
+        true
+    }
+
+    /// A client has left: what it ran ends.
+    pub(super) fn abandon(&mut self, client: u64) {
+        self.taps.leave(client);
+        if let Some(exec) = self.execs.get_mut(&client) {
+            exec.abandoned = true;
+            if exec.pid > 0 {
+                kill_session(&exec.cgroup, exec.pid);
+            }
+        }
+    }
+}
+
+/// What the client holds of a program's streams.
+fn far_ends(io: Io) -> io::Result<Vec<(Stream, std::os::fd::OwnedFd)>> {
+    Ok(match io {
+        Io::Pipes { stdin, stdout, stderr } => {
+            vec![(Stream::Stdin, stdin), (Stream::Stdout, stdout), (Stream::Stderr, stderr)]
+        }
+        Io::Terminal(socket) => vec![(Stream::Terminal, nonblocking(socket.take()?)?.into())],
+    })
+}
+
+/// Kills the session that `leader` opened and all that descends from it within the cgroup.
+fn kill_session(cgroup: &str, leader: i32) {
+    let mut killed = BTreeSet::new();
+    // Once more for what was forked meanwhile; a round that finds nobody new is the last.
+    for _ in 0..KILL_ROUNDS {
+        let stats = cgroupfs::processes(cgroup).into_iter().filter_map(|pid| {
+            let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+            let (parent, session) = parent_and_session(&stat)?;
+            Some((pid, parent, session))
+        });
+        let found: Vec<i32> = session(leader, stats).difference(&killed).copied().collect();
+        if found.is_empty() {
+            return;
+        }
+        for pid in found {
+            // Gone already is as good as killed.
+            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+            killed.insert(pid);
+        }
+    }
+}
+
+/// Of a `/proc/<pid>/stat`; the name before them may hold anything.
+fn parent_and_session(stat: &str) -> Option<(i32, i32)> {
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(1);
+    Some((fields.next()?.parse().ok()?, fields.nth(1)?.parse().ok()?))
+}
+
+/// The members of a session and their descendants, from triples of process, parent and session.
+fn session(leader: i32, processes: impl Iterator<Item = (i32, i32, i32)>) -> BTreeSet<i32> {
+    let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+    let mut open = Vec::new();
+    for (pid, parent, session) in processes {
+        children.entry(parent).or_default().push(pid);
+        if pid == leader || session == leader {
+            open.push(pid);
+        }
+    }
+    let mut found = BTreeSet::new();
+    while let Some(pid) = open.pop() {
+        if found.insert(pid) {
+            open.extend(children.get(&pid).into_iter().flatten());
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_session_is_its_members_and_their_descendants() {
+        assert_eq!(parent_and_session("7 (a) b) S 3 7 5 0 -1"), Some((3, 5)));
+        // 1 is the container's own; 9 left the session, and 10 is its child.
+        let processes =
+            [(1, 0, 1), (7, 0, 7), (8, 7, 7), (9, 8, 9), (10, 9, 9), (11, 1, 1), (12, 1, 7)];
+        let found = session(7, processes.into_iter());
+        assert_eq!(found, BTreeSet::from([7, 8, 9, 10, 12]));
+    }
+}

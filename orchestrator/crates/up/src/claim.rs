@@ -1,0 +1,137 @@
+//! Takes the address ranges of this cluster, beside whatever else uses this machine's network.
+//!
+//! A claimed range has a route of ours, and the routes are what the next cluster looks at. Only when
+//! nothing is in the way is anything changed.
+
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context as _;
+
+use super::footprint::{self, Footprint};
+use super::ranges::{Ranges, Wanted};
+use super::record::{NodeTrace, Record};
+use api::Cidr;
+use pod_network::{self, Routed};
+
+/// Another cluster's choice takes a few milliseconds.
+const TURNS: u32 = 200;
+const TURN: Duration = Duration::from_millis(10);
+
+/// The names of the node in `data_dir`. One that shares its names with a cluster that runs now gets its
+/// own.
+pub(super) async fn footprint(data_dir: &Path, trace: Option<&NodeTrace>) -> Footprint {
+    let recorded = Footprint::of(data_dir, trace);
+    if !recorded.is_shared() {
+        return recorded;
+    }
+    let routes = pod_network::routed().await.unwrap_or_default();
+    if recorded.is_taken(data_dir, &routes) { Footprint::of(data_dir, None) } else { recorded }
+}
+
+/// Settles the ranges and routes them. `before` is what an earlier start has recorded.
+pub(super) async fn claim(
+    wanted: Wanted,
+    before: Option<&Record>,
+    footprint: &Footprint,
+) -> anyhow::Result<Ranges> {
+    let _turn = turn().await;
+    let routes = pod_network::routed().await?;
+    let others: Vec<&Routed> = routes.iter().filter(|route| is_taken(route, footprint)).collect();
+    let ranges = match before {
+        Some(record) => wanted.or(record.ranges())?,
+        None => wanted.or_free(&others.iter().map(|route| route.range).collect::<Vec<_>>())?,
+    };
+    for (purpose, flag, range) in
+        [("pod", "--cluster-cidr", ranges.cluster), ("Service", "--service-cidr", ranges.service)]
+    {
+        if let Some(other) = others.iter().find(|route| route.range.overlaps(range)) {
+            anyhow::bail!("{}", in_the_way(purpose, flag, range, other, &routes));
+        }
+    }
+    // Ranges of an earlier start lead elsewhere again: to where they were given up for, perhaps.
+    pod_network::remove_routes(|route| is_given_up(route, ranges, footprint)).await?;
+    pod_network::claim(ranges.cluster, footprint.metric).await?;
+    let service = proxy::claim(ranges.service, footprint.metric).await;
+    service.context("cannot set the route of the Service range")?;
+    Ok(ranges)
+}
+
+/// The same error, with the other clusters that run on this machine: one of them holds the port, most
+/// likely.
+pub(super) async fn with_neighbours(error: anyhow::Error, own: &Footprint) -> anyhow::Error {
+    let routes = pod_network::routed().await.unwrap_or_default();
+    let others = routes.iter().filter(|route| !own.owns(route)).filter_map(|route| {
+        footprint::bridge_behind(route).filter(|bridge| route.link.as_ref() == Some(bridge))?;
+        route.alias.as_deref()
+    });
+    let others: Vec<&str> = others.collect();
+    if others.is_empty() {
+        return error;
+    }
+    anyhow::anyhow!("{error:#}; this machine also has the cluster in {}", others.join(", "))
+}
+
+/// The default route takes nothing, and neither does a route that refuses, unless it is how another
+/// cluster claims its range.
+fn is_taken(route: &Routed, footprint: &Footprint) -> bool {
+    let leads = route.link.is_some() || footprint::bridge_behind(route).is_some();
+    leads && route.range.prefix_length() > 0 && !footprint.owns(route)
+}
+
+/// Whether the cluster claimed the route's range earlier, and has another one now.
+fn is_given_up(route: &Routed, ranges: Ranges, footprint: &Footprint) -> bool {
+    route.metric == footprint.metric && ![ranges.cluster, ranges.service].contains(&route.range)
+}
+
+fn in_the_way(purpose: &str, flag: &str, range: Cidr, other: &Routed, all: &[Routed]) -> String {
+    let bridge = footprint::bridge_behind(other);
+    let on_it = all.iter().find(|route| bridge.is_some() && route.link == bridge);
+    let holder = match (on_it.and_then(|route| route.alias.as_ref()), &other.link) {
+        (Some(data_dir), _) => format!("of the cluster in {data_dir}"),
+        (None, Some(link)) => format!("which this machine routes by {link}"),
+        (None, None) => "of another cluster".to_owned(),
+    };
+    format!(
+        "the {purpose} range {range} overlaps {}, {holder}; choose another with {flag}",
+        other.range
+    )
+}
+
+/// Held while ranges are chosen, so that clusters which start together do not choose the same. An
+/// abstract socket belongs to the network namespace, as the routes do, and goes with its process.
+async fn turn() -> Option<UnixListener> {
+    let name = SocketAddr::from_abstract_name("orchestrator/ranges").ok()?;
+    for _ in 0..TURNS {
+        if let Ok(taken) = UnixListener::bind_addr(&name) {
+            return Some(taken);
+        }
+        tokio::time::sleep(TURN).await;
+    }
+    // Whoever holds it that long is no cluster that starts.
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_own_ranges_of_an_earlier_start_are_given_up() {
+        let footprint = Footprint::of(Path::new("/data"), None);
+        let ranges = Ranges::default();
+        let route = |range: &str, metric| Routed {
+            range: range.parse().expect("a range"),
+            link: None,
+            alias: None,
+            metric,
+        };
+        let own = footprint.metric;
+        assert!(is_given_up(&route("10.112.0.0/12", own), ranges, &footprint));
+        assert!(!is_given_up(&route("10.96.0.0/12", own), ranges, &footprint));
+        assert!(!is_given_up(&route("10.244.0.0/16", own), ranges, &footprint));
+        assert!(!is_given_up(&route("10.112.0.0/12", own ^ 1), ranges, &footprint));
+    }
+}

@@ -1,0 +1,252 @@
+//! `orchestrator up`: a whole cluster in one process.
+//!
+//! ```text
+//! flags ─ config ─▶ data directory ─▶ certificates ─▶ store ─▶ API server ─▶ scheduler, controllers
+//!                                                                    └─▶ kubelet, proxy ─▶ node Ready
+//! ```
+//!
+//! Each step is one line on the terminal. What can be wrong with the machine (not root, ports, address
+//! ranges, the data directory) is found out before the store is opened. After that the process waits for
+//! the first of: Ctrl-C, SIGTERM, a part that fails.
+//!
+//! Stopping goes backwards. Ctrl-C first stops those who would replace a stopping pod, then the pods,
+//! gracefully; their objects stay, so the next `up` starts them again. A second Ctrl-C, or SIGTERM,
+//! leaves the containers running: they belong to their shims, and the next `up` adopts them.
+
+mod access;
+pub mod alone;
+pub mod args;
+mod backend;
+mod claim;
+mod cluster;
+pub mod config;
+pub mod data_dir;
+pub mod down;
+mod exposure;
+pub mod footprint;
+mod host;
+mod progress;
+pub mod ranges;
+pub mod record;
+pub mod root;
+mod signals;
+
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::Context as _;
+use backend::Backend;
+use cluster::{Cluster, Listeners, Setup};
+use config::{Config, StoreConfig};
+use data_dir::DataDir;
+use footprint::Footprint;
+use kubeconfig::{Caller, Entry};
+use pki::{Pki, Role};
+use progress::Progress;
+use ranges::Ranges;
+use record::{KubeconfigEntry, NodeTrace, Record};
+use signals::{Signals, Wish};
+
+/// Runs a cluster until it is asked to stop.
+pub fn run(args: args::Up) -> anyhow::Result<()> {
+    let host_name = host::name().context("cannot read the host name")?;
+    let config = Config::new(args, &host_name)?;
+    logging::filter(&config.log_level)?;
+    if config.node.is_some() {
+        root::require("a node (leave it out with --no-node)")?;
+    }
+    let mut progress = Progress::new();
+    let data = DataDir::open(&config.data_dir)?;
+    logging::to_file(&data.path().join("orchestrator.log"), &config.log_level)?;
+    let runtime = runtime()?;
+    let result = runtime.block_on(serve(&config, &host_name, &data, &mut progress));
+    // Whatever still blocks a thread of the pool must not hold the process.
+    runtime.shutdown_background();
+    result
+}
+
+/// The runtime of every role with more than one task.
+pub fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
+    raise_open_files();
+    tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .context("cannot start worker threads")
+}
+
+/// Watches and connections each take a descriptor; the usual soft limit of 1024 is for `select`.
+fn raise_open_files() {
+    use nix::sys::resource::{Resource, getrlimit, setrlimit};
+    if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
+        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
+    }
+}
+
+async fn serve(
+    config: &Config,
+    host_name: &str,
+    data: &DataDir,
+    progress: &mut Progress,
+) -> anyhow::Result<()> {
+    let mut signals = Signals::listen()?;
+    progress.say(&format!(
+        "orchestrator {}, data in {}",
+        env!("CARGO_PKG_VERSION"),
+        data.path().display()
+    ));
+    let before = Record::read(data.path())
+        .with_context(|| format!("cannot read data directory {}", data.path().display()))?;
+    let node = before.as_ref().and_then(|record| record.node.as_ref());
+    let footprint = claim::footprint(data.path(), node).await;
+    let listeners = match Listeners::bind(config).await {
+        Ok(listeners) => listeners,
+        Err(error) => return Err(claim::with_neighbours(error, &footprint).await),
+    };
+    let ranges = settle(config, before.as_ref(), &footprint, progress).await?;
+    let pki = certificates(config, ranges, host_name, data, progress)?;
+
+    let backend = Backend::start(&config.store, &pki, data.path()).await?;
+    let what = match &config.store {
+        StoreConfig::Embedded(listen) => listen.url.clone(),
+        StoreConfig::Remote(_) => {
+            format!("{} (not in this process)", backend.access.endpoints.join(","))
+        }
+    };
+    progress.done("store", &what);
+    if matches!(&config.store, StoreConfig::Embedded(listen) if !listen.tls) {
+        progress
+            .warn("the store listens without TLS: every local user can read and change everything");
+    }
+
+    let kubeconfig = write_kubeconfig(config, &pki)?;
+    // A node that once ran here leaves traces that `down` must find, also after a `--no-node`.
+    let node = config.node.is_some().then(|| NodeTrace::of(ranges, &footprint));
+    let record = Record {
+        store: backend.access.clone(),
+        kubeconfig: Some(kubeconfig.clone()),
+        ranges: Some(ranges),
+        node: node.or_else(|| before.and_then(|record| record.node)),
+    };
+    record
+        .write(data.path())
+        .with_context(|| format!("cannot write to data directory {}", data.path().display()))?;
+    let setup = Setup {
+        advertise: host::advertised(config.api, ranges)
+            .context("cannot list this machine's addresses")?,
+        config,
+        ranges,
+        footprint: &footprint,
+        pki: &pki,
+        data_dir: data.path(),
+    };
+    let started = tokio::select! {
+        started = Cluster::start(&setup, backend.store.clone(), listeners, progress) => started,
+        wish = signals.next() => {
+            progress.say("Stopped before it was ready; pods stay as they are.");
+            backend.shutdown().await;
+            return if wish == Wish::StopPods { Err(anyhow::anyhow!("interrupted")) } else { Ok(()) };
+        }
+    };
+    let result = match started {
+        Ok(cluster) => {
+            say_ready(progress, &kubeconfig, config.node.is_some());
+            supervise(&cluster, &backend, &mut signals, progress).await
+        }
+        Err(error) => Err(error),
+    };
+    backend.shutdown().await;
+    result
+}
+
+/// Waits for the end, and brings it about.
+async fn supervise(
+    cluster: &Cluster,
+    backend: &Backend,
+    signals: &mut Signals,
+    progress: &mut Progress,
+) -> anyhow::Result<()> {
+    tokio::select! {
+        wish = signals.next() => {
+            cluster.stop(wish, signals, progress).await;
+            Ok(())
+        }
+        failure = cluster.failed() => {
+            cluster.abandon().await;
+            Err(failure)
+        }
+        reason = backend.failed() => {
+            cluster.abandon().await;
+            Err(anyhow::anyhow!("store: {reason}"))
+        }
+    }
+}
+
+/// Settles the cluster's address ranges, and says what on this machine stands in the way of pods.
+async fn settle(
+    config: &Config,
+    before: Option<&Record>,
+    footprint: &Footprint,
+    progress: &Progress,
+) -> anyhow::Result<Ranges> {
+    if config.node.is_none() {
+        return config.ranges.or(before.map(Record::ranges).unwrap_or_default());
+    }
+    let ranges = claim::claim(config.ranges, before, footprint).await?;
+    for finding in pod_network::preflight(&footprint.bridge) {
+        progress.warn(&finding.to_string());
+    }
+    if let Some(error) = kubelet::DeviceFilter::load().and_then(|filter| filter.error()) {
+        progress.warn(&format!("only privileged containers can start: {error}"));
+    }
+    Ok(ranges)
+}
+
+fn certificates(
+    config: &Config,
+    ranges: Ranges,
+    host_name: &str,
+    data: &DataDir,
+    progress: &mut Progress,
+) -> anyhow::Result<Pki> {
+    let names = host::names(host_name, &config.node_name, ranges, config.api.ip())
+        .context("cannot list this machine's addresses")?;
+    let now = time::OffsetDateTime::now_utc();
+    let pki = Pki::open(&data.path().join("pki"), &names, now)?;
+    let detail = match pki.renewed.len() {
+        0 => String::new(),
+        count => format!("{count} made"),
+    };
+    progress.done("certificates", &detail);
+    Ok(pki)
+}
+
+/// Writes the kubeconfig. Returns what to tell about it.
+fn write_kubeconfig(config: &Config, pki: &Pki) -> anyhow::Result<KubeconfigEntry> {
+    let admin = pki.identity(Role::Admin)?;
+    let ip = config.api.ip();
+    let host = if ip.is_unspecified() { IpAddr::from([127, 0, 0, 1]) } else { ip };
+    let entry = Entry {
+        server: format!("https://{}", SocketAddr::new(host, config.api.port())),
+        ca_pem: pki.ca_pem.clone(),
+        cert_pem: admin.cert_pem,
+        key_pem: admin.key_pem,
+    };
+    let target = kubeconfig::locate(config.kubeconfig.as_deref(), &Caller::from_env())?;
+    let context = kubeconfig::add(&target, &entry)?;
+    Ok(KubeconfigEntry { path: target.path, context })
+}
+
+fn say_ready(progress: &Progress, kubeconfig: &KubeconfigEntry, with_node: bool) {
+    let KubeconfigEntry { path, context } = kubeconfig;
+    progress
+        .say(&format!("The cluster is ready after {}. In a second terminal:", progress.total()));
+    progress.say(&format!(
+        "  kubectl get nodes     context \"{context}\" in {} is current",
+        path.display()
+    ));
+    progress.say("  orchestrator env      variables for etcdctl");
+    progress.say(if with_node {
+        "Ctrl-C stops the pods and this process; pressed twice, the pods stay."
+    } else {
+        "Ctrl-C stops this process."
+    });
+}
