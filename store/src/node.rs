@@ -299,7 +299,11 @@ impl Node {
     /// Has another member lead, then stops serving, then consensus, then storage. What was acknowledged
     /// is on the disk anyway; in a bounded time it is also brought to where the next start need not
     /// replay it.
-    pub async fn shutdown(self) {
+    pub fn shutdown(self) -> BoxFuture<'static, ()> {
+        Box::pin(self.stop_in_order())
+    }
+
+    async fn stop_in_order(self) {
         cluster::step_down(&self.member.raft).await;
         self.stop.cancel();
         self.tasks.finish().await;

@@ -120,6 +120,7 @@ pub enum Error {
 }
 
 /// Serves until `stop`, then until running requests are done, at most a few seconds.
+#[tasks::boxed]
 pub async fn run(config: Config, stop: CancellationToken) -> Result<(), Error> {
     let caches = Tasks::new();
     let _stop_caches = caches.token().drop_guard();

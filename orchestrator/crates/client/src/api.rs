@@ -92,6 +92,7 @@ impl Api {
     }
 
     /// Creates an object from its JSON.
+    #[tasks::boxed]
     pub async fn create(&self, kind: &Kind, object: Value) -> Result<Object, Error> {
         let object = Object::from_value(object)
             .ok_or_else(|| Error::Malformed("an object to create is not a JSON object".into()))?;
@@ -155,6 +156,7 @@ impl Api {
     }
 
     /// Deletes an object. One that is already gone is no error.
+    #[tasks::boxed]
     pub async fn delete(
         &self,
         kind: &Kind,
@@ -169,6 +171,7 @@ impl Api {
     }
 
     /// Deletes every selected object of a kind in a namespace.
+    #[tasks::boxed]
     pub async fn delete_all(
         &self,
         kind: &Kind,
@@ -214,6 +217,7 @@ impl Api {
     }
 
     /// Returns once the caches of this process show everything written through this `Api`.
+    #[tasks::boxed]
     pub(super) async fn settle(&self) {
         let Written { revisions, doubtful } = std::mem::take(&mut *self.written());
         let caches = &self.context.caches;

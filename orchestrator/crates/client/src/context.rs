@@ -134,6 +134,10 @@ struct Slot {
 impl Caches {
     /// The cache of a kind that has a view.
     pub fn get<T: Typed>(&self) -> Cache<T> {
+        T::cache(self)
+    }
+
+    pub(super) fn typed<T: Typed>(&self) -> Cache<T> {
         self.with_slot::<T, _>(T::kind(), |slot| {
             let cache = slot.typed.downcast_ref::<Cache<T>>();
             cache.expect("a kind's cache always has the kind's own view").clone()

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -124,6 +125,41 @@ pub async fn run<C: Controller>(
     api: &Api,
     stop: CancellationToken,
 ) {
+    run_workers(controller, work, api, stop).await;
+}
+
+/// A [`Controller`] as a trait object, so that the loop is compiled once for each type of key and not
+/// for each controller.
+trait AnyController<K>: Sync {
+    fn name(&self) -> &'static str;
+    fn keys(&self) -> Vec<K>;
+    fn reconcile<'a>(&'a self, key: &'a K, api: &'a Api) -> BoxFuture<'a, Result<Next, Error>>;
+}
+
+impl<C: Controller> AnyController<C::Key> for C {
+    fn name(&self) -> &'static str {
+        C::NAME
+    }
+
+    fn keys(&self) -> Vec<C::Key> {
+        Controller::keys(self)
+    }
+
+    fn reconcile<'a>(
+        &'a self,
+        key: &'a C::Key,
+        api: &'a Api,
+    ) -> BoxFuture<'a, Result<Next, Error>> {
+        Box::pin(Controller::reconcile(self, key, api))
+    }
+}
+
+async fn run_workers<K: Ord + Clone + Debug>(
+    controller: &dyn AnyController<K>,
+    work: &Work<K>,
+    api: &Api,
+    stop: CancellationToken,
+) {
     // An earlier term of leadership may have ended in the middle of runs.
     work.queue().recover();
     let mut resync = tokio::time::interval(RESYNC);
@@ -157,13 +193,12 @@ pub async fn run<C: Controller>(
 }
 
 /// One run and its barrier.
-async fn attempt<C: Controller>(controller: &C, key: C::Key, api: &Api) -> (C::Key, Outcome) {
+async fn attempt<K: Debug>(controller: &dyn AnyController<K>, key: K, api: &Api) -> (K, Outcome) {
     let api = api.fresh();
-    // Boxed: the future of a large controller would otherwise be copied with every move.
-    let run = Box::pin(AssertUnwindSafe(controller.reconcile(&key, &api)).catch_unwind());
-    let ended = run.await;
+    let ended = AssertUnwindSafe(controller.reconcile(&key, &api)).catch_unwind().await;
+    let controller = controller.name();
     if tokio::time::timeout(BARRIER, api.settle()).await.is_err() {
-        logging::warn!(controller = C::NAME, ?key, "the caches do not show the last writes yet");
+        logging::warn!(controller, ?key, "the caches do not show the last writes yet");
     }
     let now = Instant::now();
     let outcome = match ended {
@@ -171,14 +206,14 @@ async fn attempt<C: Controller>(controller: &C, key: C::Key, api: &Api) -> (C::K
         Ok(Ok(Next::After(wait))) => Outcome::Again((now + wait).into_std()),
         Ok(Err(error)) => {
             if error.is_routine() {
-                logging::debug!(controller = C::NAME, ?key, %error, "running again");
+                logging::debug!(controller, ?key, %error, "running again");
             } else {
-                logging::warn!(controller = C::NAME, ?key, %error, "failed, running again");
+                logging::warn!(controller, ?key, %error, "failed, running again");
             }
             Outcome::Failed(now.into_std())
         }
         Err(_) => {
-            logging::error!(controller = C::NAME, ?key, "panicked, running again");
+            logging::error!(controller, ?key, "panicked, running again");
             Outcome::Failed(now.into_std())
         }
     };

@@ -32,6 +32,7 @@ pub enum Change {
 }
 
 /// Follows the index until `stop`; failures are waited out.
+#[tasks::boxed]
 pub async fn follow(
     store: Store,
     node: String,

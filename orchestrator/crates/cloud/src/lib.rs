@@ -59,6 +59,7 @@ pub struct Instance {
 }
 
 /// Runs the three controllers until the context stops.
+#[tasks::boxed]
 pub async fn run(
     context: Context,
     provider: Arc<dyn Provider>,

@@ -138,6 +138,7 @@ async fn release(service: &Service, api: &Api) -> Result<(), Error> {
 }
 
 /// Lets go of the Services to which an earlier run gave `address`, or none yet.
+#[tasks::boxed]
 pub async fn withdraw(context: &Context, address: IpAddr) -> Result<(), Error> {
     let (services, api) = (context.caches.get::<Service>(), context.api(Services::NAME));
     services.synced().await;

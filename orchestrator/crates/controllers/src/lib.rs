@@ -106,10 +106,11 @@ impl Default for Patience {
 
 /// Runs all controllers until the context's token ends.
 pub async fn run(context: Context, config: Config) -> Result<(), Error> {
-    Box::pin(run_with(context, config, Patience::default())).await
+    run_with(context, config, Patience::default()).await
 }
 
 /// [`run`] with other deadlines than the usual.
+#[tasks::boxed]
 pub async fn run_with(context: Context, config: Config, patience: Patience) -> Result<(), Error> {
     let root_ca = config.root_ca.clone();
     let Patience { silent_node, missing_node } = patience;

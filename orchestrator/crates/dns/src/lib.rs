@@ -60,6 +60,7 @@ pub enum Error {
 }
 
 /// Answers until `stop`.
+#[tasks::boxed]
 pub async fn run(context: Context, config: Config, stop: CancellationToken) -> Result<(), Error> {
     let domain = Name::from_ascii(format!("{}.", config.domain));
     let domain = domain.map_err(|_| Error::Domain(config.domain.clone()))?;

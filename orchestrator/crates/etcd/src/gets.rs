@@ -33,6 +33,7 @@ impl Gets {
         Self { queue, _task: task }
     }
 
+    #[tasks::boxed]
     pub(super) async fn get(&self, key: Bytes) -> Found {
         let stopped = || StoreError::Unavailable("the client has stopped".into());
         let (reply, answer) = oneshot::channel();

@@ -199,6 +199,7 @@ impl Store {
     }
 
     /// Reads a range in one consistent view.
+    #[tasks::boxed]
     pub async fn range(&self, range: &Range) -> Result<RangeAnswer, StoreError> {
         let answer = retry_read(|| {
             let mut kv = kv(&self.channel);
@@ -226,6 +227,7 @@ impl Store {
     }
 
     /// Runs a transaction. Repeated on failure only when it cannot write.
+    #[tasks::boxed]
     pub async fn txn(&self, txn: Txn) -> Result<TxnAnswer, StoreError> {
         if txn.is_read_only() {
             return read_only(&self.channel, &txn).await;
@@ -236,6 +238,7 @@ impl Store {
     }
 
     /// Watches a range until the stream is dropped or fails.
+    #[tasks::boxed]
     pub async fn watch(&self, from: WatchFrom) -> Result<WatchStream, StoreError> {
         let client = WatchClient::new(self.channel.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -244,6 +247,7 @@ impl Store {
     }
 
     /// Forgets history before `revision`. Asking again for less or the same is no error.
+    #[tasks::boxed]
     pub async fn compact(&self, revision: i64) -> Result<(), StoreError> {
         let request = pb::CompactionRequest { revision, physical: false };
         let mut kv = kv(&self.channel);
@@ -254,6 +258,7 @@ impl Store {
     }
 
     /// A new lease of at least `ttl` seconds; answers its id.
+    #[tasks::boxed]
     pub async fn lease_grant(&self, ttl: i64) -> Result<i64, StoreError> {
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
         let mut lease = self.lease();
@@ -262,6 +267,7 @@ impl Store {
 
     /// Renews a lease once; answers the seconds it now has. A lease that ended is
     /// [`StoreError::LeaseNotFound`].
+    #[tasks::boxed]
     pub async fn lease_keep_alive(&self, id: i64) -> Result<i64, StoreError> {
         let answer = retry_read(|| {
             let mut lease = self.lease();
@@ -279,12 +285,14 @@ impl Store {
     }
 
     /// Ends a lease and removes its keys.
+    #[tasks::boxed]
     pub async fn lease_revoke(&self, id: i64) -> Result<(), StoreError> {
         let mut lease = self.lease();
         once(lease.lease_revoke(pb::LeaseRevokeRequest { id }), Effect::Write).await.map(drop)
     }
 
     /// The store's version and size.
+    #[tasks::boxed]
     pub async fn status(&self) -> Result<pb::StatusResponse, StoreError> {
         retry_read(|| {
             let mut maintenance = MaintenanceClient::new(self.channel.clone());

@@ -130,6 +130,7 @@ impl WatchStream {
     }
 
     /// The next batch; `None` after the end. An error is the last item. Safe to drop while it waits.
+    #[tasks::boxed]
     pub async fn recv(&mut self) -> Option<Result<WatchBatch, StoreError>> {
         if self.ended {
             return None;

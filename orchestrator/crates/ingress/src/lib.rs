@@ -59,6 +59,7 @@ pub struct Config {
 }
 
 /// Serves until the context stops. `bound` is dropped once existing Ingresses have had their ports.
+#[tasks::boxed]
 pub async fn run(context: Context, config: Config, bound: oneshot::Sender<()>) -> io::Result<()> {
     let publisher = Publisher::new(&context, config.advertise);
     let mut proxy = Proxy {
@@ -80,6 +81,7 @@ pub async fn run(context: Context, config: Config, bound: oneshot::Sender<()>) -
 }
 
 /// Removes the class and the addresses that an earlier run has published.
+#[tasks::boxed]
 pub async fn withdraw(context: &Context, advertise: IpAddr) -> Result<(), client::Error> {
     let publisher = Publisher::new(context, advertise);
     context.caches.synced().await;

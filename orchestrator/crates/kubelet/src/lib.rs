@@ -215,6 +215,7 @@ impl Shared {
 }
 
 /// Runs the kubelet until `stop`. Pods go on running afterwards, unless `at_end` says otherwise.
+#[tasks::boxed]
 pub async fn run(
     config: KubeletConfig,
     stop: CancellationToken,

@@ -28,6 +28,7 @@ pub struct Leftovers {
 
 /// Removes every pod, process, mount, namespace, cgroup, link and log; returns what could not be.
 /// Images stay: they are the caller's to remove with the data directory.
+#[tasks::boxed]
 pub async fn teardown(leftovers: &Leftovers) -> Vec<String> {
     let what = leftovers.clone();
     let uids = uids(&leftovers.data_dir);

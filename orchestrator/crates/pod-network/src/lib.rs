@@ -84,6 +84,7 @@ pub struct Network {
 
 impl Network {
     /// Makes the bridge and its routes, and reads which pod holds which address.
+    #[tasks::boxed]
     pub async fn open(config: NetworkConfig, record: &Path) -> Result<Self, NetworkError> {
         let pool =
             Pool::open(config.pod_cidr, record).map_err(kernel(record.display().to_string()))?;
@@ -107,6 +108,7 @@ impl Network {
     }
 
     /// Connects the network namespace `netns` of pod `uid` and gives it its address.
+    #[tasks::boxed]
     pub async fn attach(&self, uid: &str, netns: OwnedFd) -> Result<Ipv4Addr, NetworkError> {
         let address = self.address(uid)?;
         link::connect(&self.config, uid, &netns).await?;
@@ -115,6 +117,7 @@ impl Network {
     }
 
     /// Takes the pod's interface away; its address stays its own. Not an error if it had none.
+    #[tasks::boxed]
     pub async fn disconnect(&self, uid: &str) -> Result<(), NetworkError> {
         link::disconnect(uid).await
     }
@@ -133,16 +136,19 @@ pub fn alias(owner: &str) -> &str {
 
 /// Removes the bridge and the interfaces of its pods. Not an error if there are none. Where the bridge
 /// is shared, `uids` tell which pods are ours.
+#[tasks::boxed]
 pub async fn remove(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
     link::remove_bridge(bridge, uids).await
 }
 
 /// Every range that this machine routes.
+#[tasks::boxed]
 pub async fn routed() -> Result<Vec<Routed>, NetworkError> {
     routes::all().await
 }
 
 /// Makes the whole range the cluster's: what no pod holds is refused on this node.
+#[tasks::boxed]
 pub async fn claim(range: Cidr, metric: u32) -> Result<(), NetworkError> {
     routes::refuse(range, metric).await
 }

@@ -41,6 +41,7 @@ pub(super) async fn refuse(range: Cidr, metric: u32) -> Result<(), NetworkError>
 }
 
 /// Leads a range to a neighbour.
+#[tasks::boxed]
 pub async fn route_via(range: Cidr, gateway: Ipv4Addr, metric: u32) -> Result<(), NetworkError> {
     let route = RouteMessageBuilder::<Ipv4Addr>::new()
         .destination_prefix(range.network(), range.prefix_length())

@@ -88,6 +88,7 @@ pub enum Error {
 }
 
 /// Keeps the kernel's table as the Services ask, until `stop`.
+#[tasks::boxed]
 pub async fn run(
     context: Context,
     config: ProxyConfig,
@@ -155,6 +156,7 @@ async fn write(
 }
 
 /// Leads the Service range to the rules of this node.
+#[tasks::boxed]
 pub async fn claim(service: Cidr, metric: u32) -> io::Result<()> {
     routes::install(service, metric).await
 }

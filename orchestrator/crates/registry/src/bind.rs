@@ -14,6 +14,7 @@ const ATTEMPTS_MAX: usize = 16;
 
 impl Registry {
     /// Binds a pod to a node, once. A `uid` makes sure that it is still the same pod.
+    #[tasks::boxed]
     pub async fn bind(
         &self,
         actor: &Actor,
@@ -30,6 +31,7 @@ impl Registry {
     }
 
     /// Carries out a Binding, whose labels and annotations go to the pod.
+    #[tasks::boxed]
     pub async fn create_binding(
         &self,
         actor: &Actor,

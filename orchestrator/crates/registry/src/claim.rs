@@ -35,6 +35,7 @@ pub enum ClaimError {
 }
 
 /// Makes sure that the store is ours: marks one that is empty or can be taken over.
+#[tasks::boxed]
 pub async fn claim(store: &Store) -> Result<(), ClaimError> {
     if let Some(entry) = store.get(key::FORMAT).await? {
         return check(&entry.value);

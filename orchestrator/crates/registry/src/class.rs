@@ -9,6 +9,7 @@ use api::{Key, Kind, Object, Status};
 impl Registry {
     /// Gives an object that names no class the default one, if there is one: the newest, and by name
     /// among equally new ones.
+    #[tasks::boxed]
     pub async fn choose_class(&self, kind: &Kind, object: &mut Object) -> Result<(), Status> {
         let Some(choice) = kind.strategy().class(object) else { return Ok(()) };
         // A controller gives claims a class when it sees one, which may be before the cache does.

@@ -25,6 +25,7 @@ struct Clock {
 }
 
 /// Compacts once per interval until cancelled. An interval of zero compacts never.
+#[tasks::boxed]
 pub async fn run(store: Store, interval: Duration, cancel: CancellationToken) {
     if interval.is_zero() {
         cancel.cancelled().await;

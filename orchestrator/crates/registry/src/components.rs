@@ -20,6 +20,7 @@ impl Registry {
     }
 
     /// Whether a component runs in this process, or holds a lease in its election.
+    #[tasks::boxed]
     pub async fn is_running(&self, component: &str) -> Result<bool, StoreError> {
         let candidates = self.store().range(&Range::prefix(key::election(component))).await?;
         let local = self.shared.components.lock().unwrap_or_else(PoisonError::into_inner);

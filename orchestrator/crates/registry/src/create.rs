@@ -14,6 +14,7 @@ const NAMES_MAX: usize = 8;
 
 impl Registry {
     /// Creates an object. Its namespace must be set for kinds that have one.
+    #[tasks::boxed]
     pub async fn create(
         &self,
         actor: &Actor,
@@ -34,6 +35,7 @@ impl Registry {
 
     /// Creates an object by server-side apply. It takes another permission than
     /// [`Registry::apply`], which is why that does not create.
+    #[tasks::boxed]
     pub async fn create_applied(
         &self,
         actor: &Actor,

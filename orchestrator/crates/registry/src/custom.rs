@@ -40,6 +40,7 @@ struct Added {
 
 impl Definitions {
     /// Serves the kinds of all definitions that there are. They are told so if `tells`.
+    #[tasks::boxed]
     pub async fn read(registry: &Registry, tells: bool) -> Result<Self, Status> {
         let registry = registry.clone();
         let mut definitions = Self {
@@ -83,6 +84,7 @@ impl Definitions {
     }
 
     /// Follows the definitions until `stop`.
+    #[tasks::boxed]
     pub async fn follow(mut self, stop: CancellationToken) {
         while !stop.is_cancelled() {
             let Some(outcome) = stop.run_until_cancelled(self.round()).await else { return };

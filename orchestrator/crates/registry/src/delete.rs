@@ -15,6 +15,7 @@ const AT_ONCE: usize = 16;
 
 impl Registry {
     /// Deletes an object, or marks it as being deleted.
+    #[tasks::boxed]
     pub async fn delete(
         &self,
         actor: &Actor,

@@ -152,6 +152,7 @@ impl Registry {
     }
 
     /// The revision of the store's last write.
+    #[tasks::boxed]
     pub async fn newest_revision(&self) -> Result<i64, Status> {
         self.revision(0).await.map_err(|error| codec::store_error(&error))
     }

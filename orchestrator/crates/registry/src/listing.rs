@@ -111,6 +111,7 @@ enum Found {
 
 impl Registry {
     /// Begins to list the objects of a kind, in one namespace or in all.
+    #[tasks::boxed]
     pub async fn listing(
         &self,
         kind: &Kind,
@@ -178,6 +179,7 @@ impl Listing {
     }
 
     /// The same without decoding what the watch cache has encoded.
+    #[tasks::boxed]
     pub async fn next_item(&mut self) -> Result<Option<Item>, Status> {
         while self.end.is_none() {
             let Some(found) = self.waiting.next() else {

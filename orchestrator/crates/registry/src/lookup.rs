@@ -14,7 +14,7 @@ impl Registry {
         let end = [path.as_bytes(), b"\0"].concat();
         match self.cache(kind).and_then(|cache| cache.latest(path.as_bytes(), &end)?.pop()) {
             Some(object) => Ok(object),
-            None => Box::pin(self.get(kind, key)).await,
+            None => self.get(kind, key).await,
         }
     }
 
@@ -27,7 +27,7 @@ impl Registry {
         let prefix = key::prefix(kind, namespace).into_bytes();
         match self.cache(kind).and_then(|cache| cache.latest(&prefix, &prefix_end(&prefix))) {
             Some(objects) => Ok(objects),
-            None => Ok(Box::pin(self.list(kind, namespace, &ListOptions::default())).await?.items),
+            None => Ok(self.list(kind, namespace, &ListOptions::default()).await?.items),
         }
     }
 }

@@ -32,6 +32,7 @@ pub(super) type Clients = Mutex<BTreeMap<(String, Option<Located>), reqwest::Cli
 
 impl Registry {
     /// Where a reference to a Service leads: to its cluster address, or its external name.
+    #[tasks::boxed]
     pub async fn locate(&self, reference: &Value) -> Result<Located, Status> {
         let (namespace, name) = (text(reference, "namespace"), text(reference, "name"));
         let port =

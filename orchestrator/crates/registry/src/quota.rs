@@ -142,6 +142,7 @@ impl Registry {
     }
 
     /// What the stored objects of a kind use of all that a quota limits about that kind.
+    #[tasks::boxed]
     pub async fn count_usage(&self, quota: &Object, kind: &Kind) -> Result<Amounts, Status> {
         let names = hard(quota).into_keys().filter(|name| usage::is_about(name, kind));
         let mut used: Amounts = names.map(|name| (name, Quantity::ZERO)).collect();

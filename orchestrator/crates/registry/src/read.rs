@@ -7,6 +7,7 @@ use etcd::Entry;
 
 impl Registry {
     /// One object.
+    #[tasks::boxed]
     pub async fn get(&self, kind: &Kind, key: &Key) -> Result<Object, Status> {
         let entry = self.entry(kind, key).await?;
         self.present(kind, codec::decode(&entry)?).await
@@ -22,6 +23,7 @@ impl Registry {
 
     /// The objects of a kind, in one namespace or in all. For lists whose length a client decides,
     /// [`Registry::listing`] gives one object after another.
+    #[tasks::boxed]
     pub async fn list(
         &self,
         kind: &Kind,

@@ -32,6 +32,7 @@ struct Origin {
 
 impl Registry {
     /// Makes the derived keys agree with the objects. Answers how many did not.
+    #[tasks::boxed]
     pub async fn repair(&self) -> Result<usize, Status> {
         let failed = |error: StoreError| codec::store_error(&error);
         let now = self.store().range(&Range::key(key::FORMAT)).await.map_err(failed)?.revision;

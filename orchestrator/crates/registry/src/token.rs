@@ -121,6 +121,7 @@ fn reference(object: &Object) -> Value {
 
 impl Registry {
     /// A bound token for a service account, and when it expires.
+    #[tasks::boxed]
     pub async fn issue_token(
         &self,
         keys: &SigningKeys,
@@ -190,6 +191,7 @@ impl Registry {
     }
 
     /// Whom the token of a service account stands for, and before which of the `audiences`.
+    #[tasks::boxed]
     pub async fn verify_token(
         &self,
         keys: &SigningKeys,

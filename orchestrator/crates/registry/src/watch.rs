@@ -92,6 +92,7 @@ enum Told {
 
 impl Registry {
     /// Follows the changes of a kind, in one namespace or in all.
+    #[tasks::boxed]
     pub async fn watch(
         &self,
         kind: &Kind,
@@ -207,6 +208,7 @@ impl Watch {
     }
 
     /// The same without decoding what the watch cache has encoded.
+    #[tasks::boxed]
     pub async fn recv_item(&mut self) -> Option<Result<Event<Item>, Status>> {
         loop {
             let step = match self.told {

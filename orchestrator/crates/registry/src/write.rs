@@ -47,6 +47,7 @@ enum Source<'a> {
 
 impl Registry {
     /// Replaces a part of an object. With a `resourceVersion` only if nobody wrote in between.
+    #[tasks::boxed]
     pub async fn update(
         &self,
         actor: &Actor,
@@ -78,10 +79,11 @@ impl Registry {
             return Err(other_uid(kind, object.name(), object.uid(), ""));
         }
         object.remove("/metadata/resourceVersion");
-        Box::pin(self.create(actor, kind, object, options)).await
+        self.create(actor, kind, object, options).await
     }
 
     /// The half of [`Self::update`] that replaces an object.
+    #[tasks::boxed]
     pub async fn update_existing(
         &self,
         actor: &Actor,
@@ -96,10 +98,11 @@ impl Registry {
         check_name(key, &object)?;
 
         let write = Write { registry: self, actor, kind, part, options };
-        Box::pin(write.change(key, Source::Edit(&mut |_| Ok(object.clone())))).await
+        write.change(key, Source::Edit(&mut |_| Ok(object.clone()))).await
     }
 
     /// Changes a part of an object by a patch.
+    #[tasks::boxed]
     pub async fn patch(
         &self,
         actor: &Actor,
@@ -121,10 +124,11 @@ impl Registry {
             Ok(next)
         };
         let write = Write { registry: self, actor, kind, part, options };
-        Box::pin(write.change(key, Source::Edit(&mut apply))).await
+        write.change(key, Source::Edit(&mut apply)).await
     }
 
     /// Server-side apply of a configuration to a part of an object that exists.
+    #[tasks::boxed]
     pub async fn apply(
         &self,
         actor: &Actor,
@@ -136,7 +140,7 @@ impl Registry {
     ) -> Result<Object, Status> {
         check_name(key, config)?;
         let write = Write { registry: self, actor, kind, part, options };
-        Box::pin(write.change(key, Source::Apply { config, force: options.force })).await
+        write.change(key, Source::Apply { config, force: options.force }).await
     }
 
     /// Changes a part of an object by a function, again and again until nobody wrote in between.
@@ -157,13 +161,14 @@ impl Registry {
         };
         let options = &WriteOptions::default();
         let write = Write { registry: self, actor, kind, part, options };
-        Box::pin(write.change(key, Source::Modify(&mut edit))).await
+        write.change(key, Source::Modify(&mut edit)).await
     }
 }
 
 impl Write<'_> {
     /// Reads, changes and writes until the write meets what was read.
-    async fn change(&self, key: &Key, mut source: Source<'_>) -> Result<Object, Status> {
+    #[tasks::boxed]
+    async fn change<'s>(&self, key: &'s Key, mut source: Source<'s>) -> Result<Object, Status> {
         let Self { registry, actor, part, .. } = *self;
         let (hub, kind) = (self.kind.hub(), self.kind.stored());
         let mut entry = registry.entry(kind, key).await?;

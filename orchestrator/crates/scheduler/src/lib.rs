@@ -52,6 +52,7 @@ const IN_FLIGHT_MAX: usize = 256;
 const UNSCHEDULABLE: &str = "Unschedulable";
 
 /// Runs the scheduler until the context's token ends.
+#[tasks::boxed]
 pub async fn run(context: Context) -> Result<(), Error> {
     let scheduler = Scheduler::new(&context.separate());
     context.lead("scheduler", |term| Box::pin(scheduler.work(term))).await

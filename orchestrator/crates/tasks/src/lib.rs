@@ -9,9 +9,16 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+/// Makes an `async fn` return a boxed future. Put it on those that other crates call.
+///
+/// The body of a plain `async fn`, and of all that it awaits, is compiled anew in every crate that
+/// awaits it, with that crate's optimisation level. A boxed one is compiled once, in its own crate.
+pub use async_recursion::async_recursion as boxed;
 
 /// A part that ended the tree, and why.
 #[derive(Debug, thiserror::Error)]
@@ -76,13 +83,23 @@ impl Tasks {
         root: &Self,
         part: impl Future<Output = Result<(), E>> + Send + 'static,
     ) {
-        // Boxed, or the task would have room for it twice: as captured and as awaited.
-        let (root, part) = (root.clone(), Box::pin(part));
+        let part = Box::pin(part.map_err(|reason| reason.to_string()));
+        self.spawn_boxed(token, name, root.clone(), part);
+    }
+
+    /// Not generic, so that tokio's task is compiled once and not for every part.
+    fn spawn_boxed(
+        &self,
+        token: CancellationToken,
+        name: &'static str,
+        root: Self,
+        part: BoxFuture<'static, Result<(), String>>,
+    ) {
         self.tracker.spawn(async move {
             let failure = match AssertUnwindSafe(part).catch_unwind().await {
                 Ok(Ok(())) if token.is_cancelled() => return,
                 Ok(Ok(())) => Failure::Ended { name },
-                Ok(Err(reason)) => Failure::Failed { name, reason: reason.to_string() },
+                Ok(Err(reason)) => Failure::Failed { name, reason },
                 Err(panic) => Failure::Panicked { name, reason: panic_text(&*panic) },
             };
             root.fail(failure);

@@ -59,7 +59,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
-use super::{AnyCache, Caches};
+use super::{AnyCache, Cache, Caches};
 use api::kinds::{self, Kind};
 use api::schema;
 
@@ -119,6 +119,13 @@ pub(super) fn read<T: View>(kind: &Kind, stored: &[u8]) -> T {
 pub trait Typed: View {
     /// The kind.
     fn kind() -> &'static Kind;
+
+    /// [`Caches::get`]. The built-in views repeat it, so that their parsers and reflectors are compiled
+    /// in this crate and not in each component.
+    #[doc(hidden)]
+    fn cache(caches: &Caches) -> Cache<Self> {
+        caches.typed()
+    }
 }
 
 macro_rules! typed {
@@ -126,6 +133,11 @@ macro_rules! typed {
         $(impl Typed for $view {
             fn kind() -> &'static Kind {
                 &kinds::$kind
+            }
+
+            #[inline(never)]
+            fn cache(caches: &Caches) -> Cache<Self> {
+                caches.typed()
             }
         })*
 

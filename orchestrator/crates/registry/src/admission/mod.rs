@@ -239,6 +239,7 @@ impl Registry {
 
     /// Refuses unless the namespace takes new objects, for a request that has no transaction to
     /// compare it in.
+    #[tasks::boxed]
     pub async fn check_namespace(&self, kind: &Kind, object: &Object) -> Result<(), Status> {
         self.forget_namespace(object);
         self.active_namespace(kind, object).await.map(drop)

@@ -119,6 +119,7 @@ fn describe(operation: &str, options: &WriteOptions) -> Value {
 impl Registry {
     /// Passes what is sent to a sub-resource and not stored through the hooks: a Binding, an
     /// Eviction, the options of a connection.
+    #[tasks::boxed]
     pub async fn admit_subresource(
         &self,
         actor: &Actor,
