@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Every tracked file of the repository but for other projects' code, relative to its top.
+/// Every tracked file of the repository, relative to its top.
 fn files() -> Vec<PathBuf> {
     let output = std::process::Command::new("git")
         .args(["ls-files"])
@@ -12,8 +12,22 @@ fn files() -> Vec<PathBuf> {
         .expect("git lists the files");
     assert!(output.status.success(), "git ls-files failed");
     let text = String::from_utf8(output.stdout).expect("file names are text");
-    let own = |path: &PathBuf| !path.starts_with("store/vendor") && top().join(path).exists();
-    text.lines().map(PathBuf::from).filter(own).collect()
+    let exists = |path: &PathBuf| top().join(path).exists();
+    some("tracked file", text.lines().map(PathBuf::from).filter(exists))
+}
+
+/// Collects what a rule is to look at. A rule that looks at nothing would pass whatever the code does.
+#[track_caller]
+fn some<T>(what: &str, items: impl IntoIterator<Item = T>) -> Vec<T> {
+    let items = Vec::from_iter(items);
+    assert!(!items.is_empty(), "no {what} was found: update the rule");
+    items
+}
+
+/// The tracked files whose names end so, with their texts.
+fn ending_in(suffix: &str) -> Vec<(PathBuf, String)> {
+    let paths = files().into_iter().filter(|path| path.to_string_lossy().ends_with(suffix));
+    some(suffix, paths.map(|path| (path.clone(), read(&path))))
 }
 
 fn top() -> &'static Path {
@@ -21,15 +35,41 @@ fn top() -> &'static Path {
 }
 
 fn read(path: &Path) -> String {
-    fs::read_to_string(top().join(path)).unwrap_or_default()
+    fs::read_to_string(top().join(path))
+        .unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
 fn rust() -> Vec<(PathBuf, String)> {
-    let is_rust = |path: &PathBuf| path.extension().is_some_and(|ext| ext == "rs");
-    files().into_iter().filter(is_rust).map(|path| (path.clone(), read(&path))).collect()
+    ending_in(".rs")
+}
+
+/// The Rust files, without those of tests, whose paths start with one of `within` and with none of
+/// `except`. Each of these prefixes must match a file, so a rule fails when its files move.
+fn sources(within: &[&str], except: &[&str]) -> Vec<(PathBuf, String)> {
+    let is_test = |path: &Path| {
+        path.iter().any(|part| part == "tests" || part.to_string_lossy().ends_with("tests.rs"))
+    };
+    let below = |path: &Path, prefix: &str| path.to_string_lossy().starts_with(prefix);
+    let mut files = rust();
+    files.retain(|(path, _)| !is_test(path));
+    for prefix in within.iter().chain(except) {
+        some(prefix, files.iter().filter(|(path, _)| below(path, prefix)));
+    }
+    let any = |prefixes: &[&str], path: &Path| prefixes.iter().any(|prefix| below(path, prefix));
+    files.retain(|(path, _)| any(within, path) && !any(except, path));
+    some("file outside the exceptions", files)
+}
+
+/// Fails if the code of these [`sources`] has one of `words`.
+#[track_caller]
+fn forbid(words: &[&str], within: &[&str], except: &[&str]) {
+    let sources = sources(within, except);
+    let offences = sources.iter().flat_map(|(path, text)| uses(path, text, words));
+    none(&format!("not allowed in {within:?}, except in {except:?}"), offences.collect());
 }
 
 /// Fails with every offence at once.
+#[track_caller]
 fn none(rule: &str, offences: Vec<String>) {
     assert!(offences.is_empty(), "{rule}:\n  {}", offences.join("\n  "));
 }
@@ -101,10 +141,40 @@ fn nothing_is_left_unfinished() {
 }
 
 #[test]
+#[should_panic(expected = "no store/src/moved/ was found")]
+fn a_rule_about_files_that_are_gone_fails() {
+    forbid(&["anything"], &["store/src/", "store/src/moved/"], &[]);
+}
+
+#[test]
+#[should_panic(expected = "store/src/tasks.rs:")]
+fn a_forbidden_word_is_found() {
+    forbid(&[".spawn("], &["store/src/tasks.rs"], &[]);
+}
+
+#[test]
 fn pure_folders_touch_neither_clock_nor_chance_nor_world() {
-    const PURE: [&str; 4] =
-        ["store/src/machine/", "store/src/watch/", "store/src/lessor.rs", "orchestrator/src/api/"];
-    const WORLD: [&str; 13] = [
+    const PURE: &[&str] = &[
+        "store/src/machine/",
+        "store/src/watch/",
+        "store/src/lessor.rs",
+        "orchestrator/crates/api/src/",
+        "orchestrator/crates/client/src/queue.rs",
+        "orchestrator/crates/controllers/src/cronjob/plan.rs",
+        "orchestrator/crates/controllers/src/daemonset/plan.rs",
+        "orchestrator/crates/controllers/src/deployment/rollout.rs",
+        "orchestrator/crates/controllers/src/job/plan.rs",
+        "orchestrator/crates/controllers/src/statefulset/plan.rs",
+        "orchestrator/crates/controllers/src/volume/plan.rs",
+        "orchestrator/crates/dns/src/zone.rs",
+        "orchestrator/crates/ingress/src/annotations.rs",
+        "orchestrator/crates/ingress/src/path.rs",
+        "orchestrator/crates/kubelet/src/pod/",
+        "orchestrator/crates/proxy/src/plan.rs",
+        "orchestrator/crates/scheduler/src/decide.rs",
+        "orchestrator/crates/streams/src/channels.rs",
+    ];
+    const WORLD: &[&str] = &[
         "async fn",
         ".await",
         "tokio::",
@@ -113,107 +183,131 @@ fn pure_folders_touch_neither_clock_nor_chance_nor_world() {
         "std::fs",
         "std::thread",
         "Instant::now",
+        "Timestamp::now",
         "SystemTime",
         "rand::",
         "redb::",
         "tonic::",
         "Uuid::new",
     ];
-    let mut offences = Vec::new();
-    for (path, text) in rust() {
-        let name = path.to_string_lossy();
-        if PURE.iter().any(|pure| name.starts_with(pure)) {
-            offences.extend(uses(&path, &text, &WORLD));
-        }
-        // What every replica must compute alike may not depend on the order of a hash map. The hub
-        // looks things up in one, and hands nothing out in its order.
-        if name.starts_with("store/src/machine/") || name.starts_with("orchestrator/src/api/") {
-            offences.extend(uses(&path, &text, &["HashMap", "HashSet"]));
-        }
-    }
-    none("a pure folder has no async, clock, randomness, socket, file or hash order", offences);
+    forbid(WORLD, PURE, &[]);
+    // A result that every replica must compute alike may not depend on the order of a hash map.
+    forbid(&["HashMap", "HashSet"], &["store/src/machine/", "orchestrator/crates/api/src/"], &[]);
 }
 
 #[test]
 fn the_store_takes_time_and_chance_from_one_place() {
-    let mut offences = Vec::new();
-    for (path, text) in rust() {
-        let name = path.to_string_lossy();
-        // The time in a log line is for people.
-        let exempt = name.ends_with("tests.rs") || name.starts_with("store/src/logging/");
-        if name.starts_with("store/src/") && !exempt {
-            // tokio's clock can be stopped and moved by a test; the standard library's cannot.
-            offences.extend(uses(&path, &text, &["std::time::Instant", "SystemTime"]));
-            let code: String = code(&text).map(|(_, line)| line).collect();
-            let imports = code.split(';').filter_map(|item| item.split_once("use std::"));
-            if imports.into_iter().any(|(_, names)| names.contains("Instant")) {
-                offences.push(format!("{}: imports std::time::Instant", path.display()));
-            }
-            if name != "store/src/random.rs" {
-                offences.extend(uses(&path, &text, &["rand::"]));
-            }
-        }
-    }
-    none("time is tokio's, randomness is random.rs's", offences);
+    // A test can stop and move tokio's clock, and not the standard library's. Log lines are for people.
+    let (store, logging) = (&["store/src/"], &["store/src/logging/"]);
+    forbid(&["std::time::Instant", "SystemTime"], store, logging);
+    let imports_instant = sources(store, logging).into_iter().filter(|(_, text)| {
+        let code: String = code(text).map(|(_, line)| line).collect();
+        let mut imports = code.split(';').filter_map(|item| item.split_once("use std::"));
+        imports.any(|(_, names)| names.contains("Instant"))
+    });
+    none("use tokio's Instant", imports_instant.map(|(p, _)| p.display().to_string()).collect());
+    forbid(&["rand::"], store, &["store/src/random.rs"]);
 }
+
+/// The orchestrator's crates, from the top down. The components share one layer.
+const LAYERS: [&[&str]; 8] = [
+    &["orchestrator"],
+    &["up"],
+    &["apiserver", "scheduler", "controllers", "kubelet", "proxy", "dns", "ingress", "cloud"],
+    &["client", "shim", "pod-network", "kubeconfig", "streams"],
+    &["registry", "images", "cgroupfs"],
+    &["etcd", "pki"],
+    &["api", "tasks"],
+    &["logging"],
+];
 
 #[test]
 fn arrows_between_crates_point_one_way() {
+    let layer = |name: &str| LAYERS.iter().position(|layer| layer.contains(&name));
+    let manifests = ending_in("Cargo.toml");
+    let manifests = some("crate", manifests.iter().filter(|(p, _)| p.starts_with("orchestrator")));
+    assert_eq!(manifests.len(), LAYERS.concat().len(), "every crate has its place in LAYERS");
     let mut offences = Vec::new();
-    for (path, text) in rust() {
-        let name = path.to_string_lossy();
-        if name.starts_with("store/") {
-            offences.extend(uses(&path, &text, &["orchestrator::", "kubernetes", "Kubernetes"]));
+    for (path, text) in manifests {
+        let name = path.parent().and_then(Path::file_name).expect("a folder").to_string_lossy();
+        let own = layer(&name).unwrap_or_else(|| panic!("{name} is missing from LAYERS"));
+        let dependencies = |text: &'_ str| -> Vec<String> {
+            text.lines().filter_map(|line| line.split(['.', ' ']).next()).map(From::from).collect()
+        };
+        let tables = text.split_once("[dependencies]").expect("it has dependencies").1;
+        for dependency in dependencies(tables) {
+            if layer(&dependency).is_some_and(|other| other <= own) {
+                offences.push(format!("{name} depends on {dependency}"));
+            }
         }
-        let composes =
-            name.starts_with("orchestrator/src/up") || name.starts_with("orchestrator/tests/");
-        if name.starts_with("orchestrator/") && !composes {
-            offences.extend(uses(&path, &text, &["store::Node", "store::node", "store::config"]));
+        let product = tables.split("[dev-dependencies]").next().unwrap_or(tables);
+        if name != "up" && dependencies(product).contains(&"store".to_owned()) {
+            offences.push(format!("{name} depends on store"));
         }
     }
-    none("the store knows no orchestration; only `up` knows the store", offences);
+    none("a crate depends only on lower layers, and only `up` on the store", offences);
+    forbid(&["orchestrator::", "kubernetes", "Kubernetes"], &["store/"], &[]);
 }
 
 #[test]
 fn words_of_the_wire_stay_at_the_edge() {
-    let mut offences = Vec::new();
-    for (path, text) in rust() {
-        let name = path.to_string_lossy();
-        if name.starts_with("store/src/") && name != "store/src/rpc/status.rs" {
-            offences.extend(uses(&path, &text, &["\"etcdserver: "]));
-        }
-        // The log's filter names the crate whose chatter it turns down.
-        let knows_raft =
-            name.starts_with("store/src/raft/") || name.starts_with("store/src/logging/");
-        if name.starts_with("store/src/") && !knows_raft {
-            offences.extend(uses(&path, &text, &["openraft"]));
-        }
-        if name.starts_with("orchestrator/src/")
-            && !name.starts_with("orchestrator/src/registry/key")
-        {
-            offences.extend(uses(&path, &text, &["\"/registry/", "\"/orchestrator/index"]));
-        }
-    }
-    none(
-        "etcd's texts live in rpc/status.rs, openraft in raft/, registry paths in registry/key.rs",
-        offences,
-    );
+    forbid(&["\"etcdserver: "], &["store/src/"], &["store/src/rpc/status.rs"]);
+    // The log's filter names openraft to quieten it.
+    forbid(&["openraft"], &["store/src/"], &["store/src/raft/", "store/src/logging/"]);
+    let keys = ["orchestrator/crates/registry/src/key.rs"];
+    forbid(&["\"/registry/", "\"/orchestrator/index"], &["orchestrator/"], &keys);
 }
 
 #[test]
 fn nothing_is_unbounded_or_detached() {
-    let mut offences = Vec::new();
-    for (path, text) in rust() {
-        let name = path.to_string_lossy();
-        if !(name.starts_with("store/src/") || name.starts_with("orchestrator/src/")) {
-            continue;
-        }
-        offences.extend(uses(&path, &text, &["unbounded_channel", "mpsc::unbounded"]));
-        if !name.ends_with("/tasks.rs") {
-            offences.extend(uses(&path, &text, &["tokio::spawn("]));
-        }
-    }
-    none("channels are bounded, and tasks.rs is the only place that spawns", offences);
+    let products = &["store/src/", "orchestrator/src/", "orchestrator/crates/"];
+    forbid(&["unbounded_channel", "mpsc::unbounded"], products, &[]);
+    forbid(&["tokio::spawn(", "task::spawn(", "spawn_local("], products, &[]);
+}
+
+#[test]
+fn the_shim_has_no_thread_and_alone_makes_containers() {
+    let shim = &["orchestrator/crates/shim/src/"];
+    forbid(&["thread::spawn", "thread::scope", "thread::Builder", "runtime::Builder"], shim, &[]);
+    forbid(&["ContainerBuilder"], &["orchestrator/"], shim);
+}
+
+#[test]
+fn no_program_is_run_but_the_shim_and_modprobe() {
+    let runners =
+        ["orchestrator/crates/shim/src/", "orchestrator/crates/pod-network/src/preflight.rs"];
+    let builds = ["orchestrator/crates/images/build.rs"];
+    forbid(&["Command::new"], &["orchestrator/crates/"], &[&runners[..], &builds].concat());
+}
+
+/// `tracing`'s own macros would log as `CRATE::MODULE`, which `--log-level orchestrator=…` misses.
+#[test]
+fn log_targets_start_with_orchestrator() {
+    let macros =
+        ["error", "warn", "info", "debug", "trace"].map(|level| format!("tracing::{level}!"));
+    let words = Vec::from_iter(macros.iter().map(String::as_str).chain(["use tracing::"]));
+    let sources = sources(&["orchestrator/crates/"], &["orchestrator/crates/logging/"]);
+    let offences = sources.iter().flat_map(|(path, text)| {
+        let lines = text.lines().filter(|line| !line.contains("(target: LOG_TARGET"));
+        uses(path, &Vec::from_iter(lines).join("\n"), &words)
+    });
+    none("log with the macros of the crate `logging`", offences.collect());
+}
+
+#[test]
+fn no_other_project_is_copied_in() {
+    let is_copy = |path: &PathBuf| {
+        path.iter().any(|part| {
+            ["vendor", "third_party", "node_modules"].map(AsRef::as_ref).contains(&part)
+        })
+    };
+    let copies = files().into_iter().filter(is_copy).map(|path| path.display().to_string());
+    none("depend on the published package", copies.collect());
+    let patched = ending_in("Cargo.toml").into_iter().filter(|(_, text)| text.contains("[patch"));
+    none(
+        "a program that embeds our crates would not get the patch",
+        patched.map(|(path, _)| path.display().to_string()).collect(),
+    );
 }
 
 #[test]
@@ -227,38 +321,31 @@ fn files_fit_one_sitting() {
 
 #[test]
 fn every_member_takes_the_workspace_lints() {
-    let offences = ["proto", "store", "orchestrator", "fuzz", "tests"]
-        .iter()
-        .filter(|member| {
-            !read(&Path::new(member).join("Cargo.toml")).contains("[lints]\nworkspace = true")
-        })
-        .map(ToString::to_string)
-        .collect();
+    let manifests = ending_in("Cargo.toml").into_iter();
+    let members = some("member", manifests.filter(|(_, text)| text.contains("version.workspace")));
+    let offences = members.iter().filter(|(_, text)| !text.contains("[lints]\nworkspace = true"));
+    let offences = offences.map(|(path, _)| path.display().to_string()).collect();
     none("inherit [workspace.lints]", offences);
 }
 
 #[test]
 fn only_tests_ask_for_seeded_bugs() {
-    let manifests = files().into_iter().filter(|path| path.ends_with("Cargo.toml"));
-    let offences = manifests.filter(|path| {
-        let text = read(path);
+    let offences = ending_in("Cargo.toml").into_iter().filter(|(_, text)| {
         let mut tables = text.split("\n[").filter(|table| !table.starts_with("dev-dependencies]"));
         tables.any(|table| table.contains("seeded-bugs\""))
     });
     none(
         "no binary is built with seeded bugs",
-        offences.map(|path| path.display().to_string()).collect(),
+        offences.map(|(path, _)| path.display().to_string()).collect(),
     );
 }
 
 #[test]
 fn links_in_the_documents_lead_somewhere() {
     let mut offences = Vec::new();
-    for path in files().into_iter().filter(|path| path.extension().is_some_and(|ext| ext == "md")) {
-        for link in read(&path)
-            .split("](")
-            .skip(1)
-            .filter_map(|rest| rest.split(')').next().map(str::to_string))
+    for (path, text) in ending_in(".md") {
+        for link in
+            text.split("](").skip(1).filter_map(|rest| rest.split(')').next().map(str::to_string))
         {
             let file = link.split('#').next().expect("split yields at least one part");
             let inside = !file.is_empty() && !file.contains("://");
@@ -288,13 +375,22 @@ fn the_top_level_holds_what_it_should_and_no_more() {
 /// Goal: a table of cases that is true. Every row names tests, and every test it names is there.
 #[test]
 fn every_case_has_its_tests() {
-    assert_eq!(checked_cases("store/docs/cases.md"), 40);
-    assert!(checked_cases("orchestrator/docs/cases.md") > 0);
+    assert_eq!(checked_rows("store/docs/cases.md", "# "), 40);
+    checked_rows("orchestrator/docs/cases.md", "# ");
 }
 
-fn checked_cases(page: &str) -> usize {
-    let table = read(Path::new(page));
-    let rows: Vec<_> = table.lines().filter_map(|line| line.strip_prefix("| ")).skip(1).collect();
+#[test]
+fn every_invariant_has_its_tests() {
+    checked_rows("store/ARCHITECTURE.md", "## Invariants");
+    checked_rows("orchestrator/ARCHITECTURE.md", "## Invariants");
+}
+
+/// Checks the first table below `heading`, and returns the number of its rows.
+fn checked_rows(page: &str, heading: &str) -> usize {
+    let text = read(Path::new(page));
+    let section = text.split_once(heading).unwrap_or_else(|| panic!("{page} has no {heading}")).1;
+    let table = section.split("\n## ").next().unwrap_or(section);
+    let rows = some("row", table.lines().filter_map(|line| line.strip_prefix("| ")).skip(1));
     let mut offences = Vec::new();
     for (nth, row) in (1..).zip(&rows) {
         let (case, tests) = row.split_once(" | ").unwrap_or((row, ""));
