@@ -1,5 +1,6 @@
 """What two answers differ in, after mapping what no two servers have in common."""
 
+import difflib
 import json
 import re
 from collections.abc import Iterator
@@ -74,7 +75,25 @@ def without_structs(message: str) -> str:
 def differences(theirs: Json, ours: Json) -> list[str]:
     if theirs["code"] != ours["code"]:
         return [f"code: {summary(theirs)} != {summary(ours)}"]
+    if is_watch(theirs) and is_watch(ours) and len(theirs["body"]) != len(ours["body"]):
+        theirs, ours = align(theirs, ours)
     return list(walk(theirs, ours, ""))
+
+
+def is_watch(answer: Json) -> bool:
+    body = answer.get("body")
+    return isinstance(body, list) and all(isinstance(event, dict) and "type" in event for event in body)
+
+
+def align(theirs: Json, ours: Json) -> tuple[Json, Json]:
+    """Pairs the events of two watches by type, so that a missing or extra event is a difference of its own."""
+    left, right = [], []
+    types = ([event["type"] for event in answer["body"]] for answer in (theirs, ours))
+    for _, their_start, their_end, our_start, our_end in difflib.SequenceMatcher(None, *types, autojunk=False).get_opcodes():
+        size = max(their_end - their_start, our_end - our_start)
+        left += (theirs["body"][their_start:their_end] + [None] * size)[:size]
+        right += (ours["body"][our_start:our_end] + [None] * size)[:size]
+    return theirs | {"body": left}, ours | {"body": right}
 
 
 def summary(answer: Json) -> str:
