@@ -1,7 +1,7 @@
-//! Telling of changes that somebody asks about afterwards: alarms, and who may log in.
+//! Logs the changes that operators audit later: alarms, users and roles.
 //!
-//! The words are etcd's where it has them. Names of users and roles are told, keys never are, those of
-//! permissions included. After a crash the end of the log is applied again, and told again.
+//! The messages are etcd's where it has them. Names of users and roles are logged, keys never, not
+//! even those of permissions. After a crash the end of the log is applied, and logged, again.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -9,29 +9,29 @@ use std::sync::{Mutex, PoisonError};
 use crate::command::{Access, Alarm, AlarmKind, AuthOp, Command, Outcome, Refusal};
 use crate::engine::Reader;
 
-/// Tells of what was applied.
+/// Logs applied changes.
 pub(crate) struct Changes {
     reader: Reader,
-    /// The alarms that were told of.
-    standing: Mutex<BTreeSet<Alarm>>,
+    /// The active alarms that have been logged.
+    active: Mutex<BTreeSet<Alarm>>,
 }
 
 impl Changes {
-    /// Tells of the alarms that stand from before.
+    /// Logs the alarms that are already active.
     pub(crate) fn new(reader: Reader) -> Self {
-        let standing: BTreeSet<Alarm> = reader.view().alarms().iter().copied().collect();
-        for alarm in &standing {
+        let active: BTreeSet<Alarm> = reader.view().alarms().iter().copied().collect();
+        for alarm in &active {
             warn(alarm, "alarm still stands");
         }
-        Self { reader, standing: Mutex::new(standing) }
+        Self { reader, active: Mutex::new(active) }
     }
 
-    /// Tells of what is worth it among the commands of an entry.
+    /// Logs the notable commands of an entry.
     pub(crate) fn applied(&self, commands: &[Command], outcomes: &[Outcome]) {
         let mut alarms = false;
         for (command, outcome) in commands.iter().zip(outcomes) {
             match (command.parts().1, &outcome.result) {
-                (Command::Auth(op), Ok(_)) => tell(op),
+                (Command::Auth(op), Ok(_)) => log_auth_change(op),
                 // The refusal may be the one that raised the alarm.
                 (Command::RaiseAlarm(_) | Command::ClearAlarm(_), Ok(_))
                 | (_, Err(Refusal::NoSpace)) => alarms = true,
@@ -43,23 +43,23 @@ impl Changes {
         }
     }
 
-    /// Tells how the alarms differ from those that were told of.
+    /// Logs the alarms that were raised or cleared since the last call.
     pub(crate) fn alarms(&self) {
-        let mut standing = self.standing.lock().unwrap_or_else(PoisonError::into_inner);
-        follow(&mut standing, self.reader.view().alarms());
+        let mut active = self.active.lock().unwrap_or_else(PoisonError::into_inner);
+        follow(&mut active, self.reader.view().alarms());
     }
 }
 
-/// Tells how the alarms differ from those that stood before.
-fn follow(standing: &mut BTreeSet<Alarm>, now: &[Alarm]) {
+/// Logs the difference between `active` and `now`, and updates `active`.
+fn follow(active: &mut BTreeSet<Alarm>, now: &[Alarm]) {
     let now: BTreeSet<Alarm> = now.iter().copied().collect();
-    for alarm in now.difference(standing) {
+    for alarm in now.difference(active) {
         warn(alarm, "alarm raised");
     }
-    for alarm in standing.difference(&now) {
+    for alarm in active.difference(&now) {
         warn(alarm, "alarm disarmed");
     }
-    *standing = now;
+    *active = now;
 }
 
 fn warn(alarm: &Alarm, what: &str) {
@@ -71,7 +71,7 @@ fn warn(alarm: &Alarm, what: &str) {
     tracing::warn!(alarm = name, member, "{what}");
 }
 
-fn tell(op: &AuthOp) {
+fn log_auth_change(op: &AuthOp) {
     match op {
         AuthOp::Enable => tracing::info!("enabled authentication"),
         AuthOp::Disable => tracing::info!("disabled authentication"),
@@ -147,14 +147,14 @@ mod tests {
     fn an_alarm_is_told_once_when_it_comes_and_once_when_it_goes() {
         let full = Alarm { member: MemberId(0xab), kind: AlarmKind::NoSpace };
         let corrupt = Alarm { member: MemberId(7), kind: AlarmKind::Corrupt };
-        let mut standing = BTreeSet::new();
-        let first = said(|| follow(&mut standing, &[full]));
+        let mut active = BTreeSet::new();
+        let first = said(|| follow(&mut active, &[full]));
         assert!(first.contains("alarm raised alarm=\"NOSPACE\" member=\"ab\""), "{first}");
-        let second = said(|| follow(&mut standing, &[full, corrupt]));
+        let second = said(|| follow(&mut active, &[full, corrupt]));
         assert_eq!(second.lines().count(), 1, "{second}");
         assert!(second.contains("alarm raised alarm=\"CORRUPT\" member=\"7\""), "{second}");
-        assert_eq!(said(|| follow(&mut standing, &[full, corrupt])), "");
-        let last = said(|| follow(&mut standing, &[corrupt]));
+        assert_eq!(said(|| follow(&mut active, &[full, corrupt])), "");
+        let last = said(|| follow(&mut active, &[corrupt]));
         assert_eq!(last.lines().count(), 1, "{last}");
         assert!(last.contains("alarm disarmed alarm=\"NOSPACE\" member=\"ab\""), "{last}");
     }
@@ -163,11 +163,14 @@ mod tests {
     fn users_and_roles_are_told_by_name_and_without_secrets() {
         let range = KeyRange::Key("hidden".into());
         let permission = Permission { access: Access::ReadWrite, range };
-        let line = said(|| tell(&AuthOp::RoleGrantPermission { role: "ops".into(), permission }));
+        let line = said(|| {
+            log_auth_change(&AuthOp::RoleGrantPermission { role: "ops".into(), permission })
+        });
         assert!(line.contains("role-name=\"ops\" permission-name=\"READWRITE\""), "{line}");
         assert!(!line.contains("hidden"), "{line}");
         let hash = PasswordHash("hidden".into());
-        let line = said(|| tell(&AuthOp::UserChangePassword { name: "ada".into(), hash }));
+        let line =
+            said(|| log_auth_change(&AuthOp::UserChangePassword { name: "ada".into(), hash }));
         assert!(line.contains("changed a password of a user user-name=\"ada\""), "{line}");
         assert!(!line.contains("hidden"), "{line}");
     }

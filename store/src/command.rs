@@ -1,17 +1,16 @@
-//! The language of the log.
+//! The commands in the Raft log, and their results.
 //!
-//! Every change of the store is a [`Command`], agreed on by raft, written to the log in the
+//! Every change of the store is a [`Command`], committed by Raft, written to the log in the
 //! encoding of [`encode`], and applied by `machine` in log order. A command holds all that applying
 //! it needs: whatever depends on a clock, on randomness, on a flag of one member or on the
 //! request's sender has been decided by the proposer, so that applying the same log gives the same
 //! bytes everywhere.
 //!
-//! The words used here are those of the whole crate. `rpc/convert.rs` translates protobuf into
-//! them; nothing else knows the wire. Questions ([`RangeQuery`]) live here too, because a
-//! transaction holds questions beside changes.
+//! The whole crate uses these types. `rpc/convert.rs` translates protobuf into them. Queries
+//! ([`RangeQuery`]) are defined here too, because a transaction mixes reads and writes.
 //!
 //! A command that cannot be carried out is *refused* ([`Refusal`]): the refusal is as much a part
-//! of the deterministic result as an answer is. Texts and status codes for refusals are chosen in
+//! of the deterministic result as a response is. Texts and status codes for refusals are chosen in
 //! `rpc/status.rs` only.
 
 mod auth;
@@ -22,6 +21,8 @@ use bytes::Bytes;
 
 pub use auth::{Access, AuthOp, AuthRefusal, Login, PasswordHash, Permission, ROOT, Sender, User};
 pub use codec::{DecodeError, decode, decode_role, decode_user, encode, encode_role, encode_user};
+
+pub use crate::deprecated::command::*;
 
 /// A point in the history of the whole store. The empty store is at revision 1; each command that
 /// changes a key takes the next one.
@@ -146,7 +147,7 @@ pub enum SortTarget {
     Value,
 }
 
-/// A question about a range of keys: every option of etcd's `RangeRequest`.
+/// A query for a range of keys: every option of etcd's `RangeRequest`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeQuery {
     pub range: KeyRange,
@@ -279,15 +280,15 @@ pub enum AlarmKind {
     Corrupt,
 }
 
-/// A standing alarm.
+/// An active alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Alarm {
     pub member: MemberId,
     pub kind: AlarmKind,
 }
 
-/// What a member tells the others about itself. Its peer URLs and its vote are raft's membership,
-/// which is kept there alone.
+/// The attributes that a member publishes. Its peer URLs and its vote are only in Raft's
+/// membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
     pub id: MemberId,
@@ -323,7 +324,7 @@ pub enum Command {
     },
     /// A change of users, roles and permissions.
     Auth(AuthOp),
-    /// A command and who sent it; so every command comes while logging in is required.
+    /// A command with its sender. Every command has this form while auth is enabled.
     Sent {
         by: Sender,
         command: Box<Self>,
@@ -331,7 +332,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Who sent it, if it says so, and what is to be done.
+    /// The sender, if any, and the inner command.
     #[must_use]
     pub fn parts(&self) -> (Option<&Sender>, &Self) {
         match self {
@@ -340,17 +341,17 @@ impl Command {
         }
     }
 
-    /// The same, said to be sent by somebody.
+    /// Attaches a sender to the command.
     #[must_use]
     pub fn by(self, by: Sender) -> Self {
         Self::Sent { by, command: Box::new(self) }
     }
 }
 
-/// What a range holds.
+/// The result of a range query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RangeAnswer {
-    /// The store's revision when the question was answered, not the one asked about.
+pub struct RangeResult {
+    /// The store's revision when the query ran, not the revision it asked for.
     pub revision: Revision,
     pub kvs: Vec<KeyValue>,
     /// The limit left rows out.
@@ -360,39 +361,39 @@ pub struct RangeAnswer {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PutAnswer {
+pub struct PutResult {
     pub revision: Revision,
     pub prev: Option<KeyValue>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DeleteAnswer {
+pub struct DeleteResult {
     pub revision: Revision,
     pub deleted: i64,
     pub prevs: Vec<KeyValue>,
 }
 
-/// One answer for each step of the branch that was taken.
+/// The result of a transaction: one result for each operation of the branch that was taken.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TxnAnswer {
+pub struct TxnResult {
     pub succeeded: bool,
-    pub answers: Vec<OpAnswer>,
+    pub answers: Vec<OpResult>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum OpAnswer {
-    Range(RangeAnswer),
-    Put(PutAnswer),
-    Delete(DeleteAnswer),
-    Txn(TxnAnswer),
+pub enum OpResult {
+    Range(RangeResult),
+    Put(PutResult),
+    Delete(DeleteResult),
+    Txn(TxnResult),
 }
 
-/// The answer to a command; each variant belongs to the command of its name.
+/// The response to a command; each variant belongs to the command of its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
-    Put(PutAnswer),
-    Delete(DeleteAnswer),
-    Txn(TxnAnswer),
+    Put(PutResult),
+    Delete(DeleteResult),
+    Txn(TxnResult),
     Compact,
     LeaseGrant {
         id: LeaseId,
@@ -400,14 +401,14 @@ pub enum Response {
     },
     LeaseRevoke,
     LeaseCheckpoint,
-    /// The alarm that stands now, also if it did before; or the one that was cleared, if it stood.
+    /// The raised alarm, even if it was already active; or the cleared alarm, if it was active.
     Alarms(Vec<Alarm>),
     MemberAttributes,
     Quota,
     Auth,
 }
 
-/// Why a command or a question was not carried out. Equal on every member.
+/// Why a command or a query was refused. Equal on every member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error("the revision has been compacted; the oldest is {compacted}")]
@@ -438,7 +439,7 @@ pub enum Refusal {
     Auth(#[from] AuthRefusal),
 }
 
-/// What became of one command.
+/// The result of applying one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// The store's revision after the command.
@@ -452,7 +453,7 @@ pub enum EventKind {
     Delete,
 }
 
-/// A change of one key, as watchers are told of it.
+/// A change of one key, as watchers receive it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     pub kind: EventKind,
@@ -463,7 +464,7 @@ pub struct Event {
 }
 
 impl Event {
-    /// By how many the live keys have become more.
+    /// The change in the number of live keys.
     #[must_use]
     pub fn growth(&self) -> i64 {
         match self.kind {
@@ -476,9 +477,9 @@ impl Event {
 
 /// All changes of one revision, in the order they were made. Watchers get it whole or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Revised {
+pub struct RevisionEvents {
     pub revision: Revision,
     pub events: Vec<Event>,
-    /// The events do not say what they replaced; the history does.
+    /// The events omit their previous values, which must be read from history.
     pub bare: bool,
 }

@@ -1,7 +1,7 @@
 //! Automatic compaction: which history may go, and when.
 //!
 //! Two rules, etcd's: keep the last N revisions, looked at every five minutes; or keep what is
-//! younger than a period. For the second the leader notes the revision now and then, so it knows
+//! younger than a period. For the second the leader samples the revision periodically, so it knows
 //! which one was current a period ago; nothing of this is stored, so after a restart the first
 //! compaction waits for a full period.
 //!
@@ -19,15 +19,15 @@ const REVISION_EVERY: Duration = Duration::from_secs(5 * 60);
 /// The longest pause between two compactions of the period rule.
 const PERIODIC_EVERY_MAX: Duration = Duration::from_secs(60 * 60);
 
-/// Notes taken between two compactions of the period rule.
-const NOTES: u32 = 10;
+/// Samples taken between two compactions of the period rule.
+const SAMPLES: u32 = 10;
 
 /// Decides on compactions.
 #[derive(Debug)]
 pub struct Compactor {
     rule: AutoCompaction,
     /// When which revision was current, oldest first; as far back as the period.
-    notes: VecDeque<(Duration, Revision)>,
+    samples: VecDeque<(Duration, Revision)>,
     /// When the last compaction was done, and at which revision.
     last_run: Option<Duration>,
     last_compacted: Revision,
@@ -36,7 +36,7 @@ pub struct Compactor {
 impl Compactor {
     /// A compactor by a rule.
     pub fn new(rule: AutoCompaction) -> Self {
-        Self { rule, notes: VecDeque::new(), last_run: None, last_compacted: Revision(0) }
+        Self { rule, samples: VecDeque::new(), last_run: None, last_compacted: Revision(0) }
     }
 
     /// How often to call [`Compactor::tick`]; never for a rule that is off.
@@ -44,7 +44,7 @@ impl Compactor {
         match self.rule {
             AutoCompaction::Off => None,
             AutoCompaction::Revision(_) => Some(REVISION_EVERY),
-            AutoCompaction::Periodic(period) => Some(period.min(PERIODIC_EVERY_MAX) / NOTES),
+            AutoCompaction::Periodic(period) => Some(period.min(PERIODIC_EVERY_MAX) / SAMPLES),
         }
     }
 
@@ -59,7 +59,7 @@ impl Compactor {
         (at > Revision::FIRST && at > self.last_compacted).then_some(at)
     }
 
-    /// Takes note that history up to `at` is gone.
+    /// Records that history up to `at` was compacted.
     pub fn done(&mut self, now: Duration, at: Revision) {
         self.last_run = Some(now);
         self.last_compacted = at;
@@ -71,17 +71,17 @@ impl Compactor {
         now: Duration,
         current: Revision,
     ) -> Option<Revision> {
-        self.notes.push_back((now, current));
+        self.samples.push_back((now, current));
         let limit = now.checked_sub(period)?;
-        // The newest note that is old enough is the one that counts; those before it are done with.
-        while self.notes.get(1).is_some_and(|(at, _)| *at <= limit) {
-            self.notes.pop_front();
+        // Use the newest sample that is old enough, and drop the earlier ones.
+        while self.samples.get(1).is_some_and(|(at, _)| *at <= limit) {
+            self.samples.pop_front();
         }
         let pause = period.min(PERIODIC_EVERY_MAX);
         if self.last_run.is_some_and(|last| now < last + pause) {
             return None;
         }
-        self.notes.front().filter(|(at, _)| *at <= limit).map(|(_, revision)| *revision)
+        self.samples.front().filter(|(at, _)| *at <= limit).map(|(_, revision)| *revision)
     }
 }
 
@@ -144,7 +144,7 @@ mod tests {
             }
         }
         assert_eq!(runs, [24, 25, 26]);
-        assert!(compactor.notes.len() <= 242, "notes are bounded by the period");
+        assert!(compactor.samples.len() <= 242, "notes are bounded by the period");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Failures that are not part of the deterministic result.
 //!
-//! A [`Refusal`] is an answer, equal on all members. A [`Fault`] is a broken disk, a damaged
+//! A [`Refusal`] is a response, equal on all members. A [`Fault`] is a broken disk, a damaged
 //! database or an invariant that does not hold: the node stops, because a member that goes on after
 //! one may diverge from the others. The third kind, "not now" (no leader, overloaded, timed out),
 //! arises at the edges and has its types there.
@@ -56,7 +56,7 @@ database_errors!(
     redb::SetDurabilityError
 );
 
-/// What a question to the store can fail with.
+/// The error of a read: a refusal or a fault.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]

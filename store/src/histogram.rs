@@ -1,13 +1,13 @@
 //! How long things take, as a distribution that costs next to nothing to keep.
 //!
 //! Prometheus wants counts of observations up to fixed bounds. Here each bound is twice the one
-//! before, so the place of an observation is found by the number of its bits instead of a search,
+//! before, so the bucket of an observation is found by the number of its bits instead of a search,
 //! and noting it is two atomic additions without an order between them: no lock, no allocation, and
 //! a reader never waits. A page that is read meanwhile may miss the sum of the last observation or
 //! its count; the next one has both.
 //!
-//! Values are whole numbers of a small unit (nanoseconds, mostly); whoever prints them knows which
-//! number of these makes one of the unit shown.
+//! Values are whole numbers of a small unit (nanoseconds, mostly); the code that renders them
+//! scales them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

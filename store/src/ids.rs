@@ -1,5 +1,5 @@
-//! Member and cluster ids, derived as etcd derives them: they are on disk, in every answer, and in
-//! what operators have written down.
+//! Member and cluster ids, derived as etcd derives them: they are on disk, in every response, and
+//! in what operators have written down.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use sha1::{Digest, Sha1};
 use crate::command::MemberId;
 use crate::config::{ClusterMap, Url};
 
-/// Who we are, in every answer's header.
+/// The ids in every response header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ids {
     /// The cluster.
@@ -49,7 +49,7 @@ fn founder_id(urls: &[Url], token: &str) -> MemberId {
     member_id(&urls.iter().map(Url::as_str).collect::<Vec<_>>(), token)
 }
 
-/// The members of a new cluster by id, with their peer URLs.
+/// The initial members of a new cluster by id, with their peer URLs.
 pub(crate) fn founders(cluster: &ClusterMap, token: &str) -> BTreeMap<u64, Vec<String>> {
     let texts = |urls: &[Url]| urls.iter().map(ToString::to_string).collect();
     cluster.values().map(|urls| (founder_id(urls, token).0, texts(urls))).collect()

@@ -1,18 +1,18 @@
-//! Lease deadlines. Only the leader counts down; this is its clockwork.
+//! The lessor: lease deadlines, which only the leader (the *primary* lessor) tracks.
 //!
-//! That a lease exists, and which keys hang on it, is replicated state. *When* it ends is not: the
-//! leader keeps a deadline for each lease here, moves it when a client renews, and proposes a
-//! revocation once it has passed. A member that becomes leader has seen no renewals, so
+//! That a lease exists, and which keys are attached to it, is replicated state. *When* it ends is
+//! not: the leader keeps a deadline for each lease here, moves it when a client renews, and
+//! proposes a revocation once it has passed. A member that becomes leader has seen no renewals, so
 //! [`Lessor::promote`] gives every lease its full time anew, and an election timeout more for
 //! renewals that are still on their way. A lease therefore never ends early.
 //!
-//! A long lease can also be kept from ending late: with checkpoints on, the leader notes now and
-//! then in the log how much of it is left, and the next leader starts from that note. A renewal
-//! makes the note untrue, so it is taken back first ([`Lessor::has_note`]); a note that was under way
-//! meanwhile is put right by the next one ([`Lessor::noted`]).
+//! Lease checkpoints keep a long lease from ending late: the leader periodically logs its remaining
+//! TTL, and the next leader starts from that. A renewal invalidates the checkpoint, so it is
+//! cleared first ([`Lessor::has_checkpoint`]); a checkpoint that was in flight meanwhile is
+//! corrected by the next one ([`Lessor::checkpointed`]).
 //!
-//! Pure: time comes in as the duration since the process's own zero, and nobody is called back.
-//! An expired lease stays here until its revocation is applied, and is handed out again only after
+//! Pure: time comes in as the duration since an arbitrary epoch, and there are no callbacks. An
+//! expired lease stays here until its revocation is applied, and is handed out again only after
 //! [`RETRY`], in case the first proposal got lost.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,7 @@ use crate::command::LeaseId;
 /// How long to wait for a proposed revocation before proposing it again.
 pub const RETRY: Duration = Duration::from_secs(3);
 
-/// How often what is left of a long lease is noted; etcd's figure. A shorter lease is never noted.
+/// The interval of lease checkpoints, as in etcd. A shorter lease is never checkpointed.
 pub const CHECKPOINT_EVERY: Duration = Duration::from_secs(300);
 
 /// All deadlines of the leader; empty on other members.
@@ -33,8 +33,8 @@ pub struct Lessor {
     leases: BTreeMap<LeaseId, Lease>,
     /// The same leases by when they next need attention: at the deadline, later for a retry.
     due: BTreeSet<(Duration, LeaseId)>,
-    /// Long leases by when what is left of them is to be noted next; empty without checkpoints.
-    notes: BTreeSet<(Duration, LeaseId)>,
+    /// Long leases by the time of their next checkpoint; empty without checkpoints.
+    checkpoints_due: BTreeSet<(Duration, LeaseId)>,
     checkpoints: bool,
     leading: bool,
 }
@@ -43,15 +43,15 @@ pub struct Lessor {
 struct Lease {
     ttl: Duration,
     deadline: Duration,
-    /// Where it stands in `due`.
+    /// Its key in `due`.
     due: Duration,
-    /// Where it stands in `notes`.
-    note: Option<Duration>,
-    /// The log holds a note of what was left.
-    noted: bool,
+    /// Its key in `checkpoints_due`.
+    checkpoint_at: Option<Duration>,
+    /// The log holds a checkpoint of its remaining TTL.
+    has_checkpoint: bool,
 }
 
-/// What is left of a lease.
+/// The remaining and granted TTL of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Remaining {
     /// Until the deadline; zero once it has passed.
@@ -61,13 +61,13 @@ pub struct Remaining {
 }
 
 impl Lessor {
-    /// One that counts nothing yet, with or without checkpoints.
+    /// A lessor that is not the primary yet, with or without checkpoints.
     pub fn new(checkpoints: bool) -> Self {
         Self { checkpoints, ..Self::default() }
     }
 
-    /// Becomes the one that counts, for the leases that exist: each with the seconds it was granted
-    /// and those that were left when it was last noted, 0 if it was not.
+    /// Makes this lessor the primary. Each lease comes with its granted TTL and its checkpointed
+    /// remaining TTL in seconds, 0 without a checkpoint.
     pub fn promote(
         &mut self,
         leases: impl IntoIterator<Item = (LeaseId, i64, i64)>,
@@ -78,19 +78,19 @@ impl Lessor {
         self.leading = true;
         let from = now.saturating_add(extend);
         for (id, granted, left) in leases {
-            let noted = self.checkpoints && left > 0;
-            let left = if noted { left.min(granted) } else { granted };
+            let has_checkpoint = self.checkpoints && left > 0;
+            let left = if has_checkpoint { left.min(granted) } else { granted };
             self.start(id, ttl(granted), from.saturating_add(ttl(left)), now);
-            self.lease(id).noted = noted;
+            self.lease(id).has_checkpoint = has_checkpoint;
         }
     }
 
-    /// Another member counts now.
+    /// Stops being the primary, and drops all deadlines.
     pub fn demote(&mut self) {
         *self = Self::new(self.checkpoints);
     }
 
-    /// Whether this member counts.
+    /// Whether this lessor is the primary.
     pub fn leading(&self) -> bool {
         self.leading
     }
@@ -106,67 +106,67 @@ impl Lessor {
     pub fn revoked(&mut self, id: LeaseId) {
         if let Some(lease) = self.leases.remove(&id) {
             self.due.remove(&(lease.due, id));
-            if let Some(note) = lease.note {
-                self.notes.remove(&(note, id));
+            if let Some(checkpoint_at) = lease.checkpoint_at {
+                self.checkpoints_due.remove(&(checkpoint_at, id));
             }
         }
     }
 
-    /// A client renews: the granted seconds, or nothing for a lease that is unknown or has passed
-    /// its deadline. A passed one is about to be revoked and must not be promised more time.
+    /// Renews a lease and returns its TTL; `None` if it is unknown or expired. An expired lease is
+    /// about to be revoked and must not be promised more time.
     pub fn renew(&mut self, id: LeaseId, now: Duration) -> Option<Duration> {
         let lease = self.leases.get(&id)?;
         if lease.deadline <= now {
             return None;
         }
-        let (ttl, noted) = (lease.ttl, lease.noted);
+        let (ttl, has_checkpoint) = (lease.ttl, lease.has_checkpoint);
         let given = if Bug::ExpireLeaseEarly.is_seeded() { ttl / 2 } else { ttl };
         self.start(id, ttl, now.saturating_add(given), now);
-        self.lease(id).noted = noted;
+        self.lease(id).has_checkpoint = has_checkpoint;
         Some(ttl)
     }
 
-    /// Whether the log holds a note of what is left of the lease: it must be taken back before the
-    /// lease is renewed, or a new leader could end the lease early.
-    pub fn has_note(&self, id: LeaseId) -> bool {
-        self.leases.get(&id).is_some_and(|lease| lease.noted)
+    /// Whether the log holds a checkpoint of the lease. It must be cleared before a renewal, or a
+    /// new leader could end the lease early.
+    pub fn has_checkpoint(&self, id: LeaseId) -> bool {
+        self.leases.get(&id).is_some_and(|lease| lease.has_checkpoint)
     }
 
-    /// A note was applied; 0 takes back the one before. If it says less than what is left, the lease was
-    /// renewed while the note was on its way, and a true one is due at once.
-    pub fn noted(&mut self, id: LeaseId, seconds: i64, now: Duration) {
+    /// A checkpoint was applied; 0 clears the previous one. If it is below the remaining TTL, the
+    /// lease was renewed while it was in flight, and a new checkpoint is due at once.
+    pub fn checkpointed(&mut self, id: LeaseId, seconds: i64, now: Duration) {
         let Some(lease) = self.leases.get_mut(&id) else { return };
-        lease.noted = seconds > 0;
-        if lease.noted && lease.deadline.saturating_sub(now) > ttl(seconds) {
-            self.note_at(id, now);
+        lease.has_checkpoint = seconds > 0;
+        if lease.has_checkpoint && lease.deadline.saturating_sub(now) > ttl(seconds) {
+            self.schedule_checkpoint_at(id, now);
         }
     }
 
-    /// Up to `max` long leases whose remaining seconds are to be noted now.
-    pub fn to_note(&mut self, now: Duration, max: usize) -> Vec<(LeaseId, i64)> {
-        let mut noted = Vec::new();
-        while noted.len() < max {
-            let Some(&(at, id)) = self.notes.first() else { break };
+    /// Up to `max` leases whose checkpoint is due, with their remaining seconds.
+    pub fn due_checkpoints(&mut self, now: Duration, max: usize) -> Vec<(LeaseId, i64)> {
+        let mut has_checkpoint = Vec::new();
+        while has_checkpoint.len() < max {
+            let Some(&(at, id)) = self.checkpoints_due.first() else { break };
             if at > now {
                 break;
             }
-            self.notes.remove(&(at, id));
+            self.checkpoints_due.remove(&(at, id));
             let lease = self.lease(id);
-            lease.note = None;
+            lease.checkpoint_at = None;
             let left = lease.deadline.saturating_sub(now);
             if left < lease.ttl && !left.is_zero() {
                 // Rounded up: a lease may end late, never early.
                 let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
-                noted.push((id, i64::try_from(seconds).unwrap_or(i64::MAX)));
+                has_checkpoint.push((id, i64::try_from(seconds).unwrap_or(i64::MAX)));
             }
-            self.schedule_note(id, now);
+            self.schedule_checkpoint(id, now);
         }
-        noted
+        has_checkpoint
     }
 
-    /// When [`Lessor::to_note`] will next have something.
-    pub fn next_note(&self) -> Option<Duration> {
-        self.notes.first().map(|(at, _)| *at)
+    /// When [`Lessor::due_checkpoints`] will next return a lease.
+    pub fn next_checkpoint(&self) -> Option<Duration> {
+        self.checkpoints_due.first().map(|(at, _)| *at)
     }
 
     /// Whether the lease is known and its deadline has passed.
@@ -211,25 +211,26 @@ impl Lessor {
 
     fn start(&mut self, id: LeaseId, ttl: Duration, deadline: Duration, now: Duration) {
         self.revoked(id);
-        let lease = Lease { ttl, deadline, due: deadline, note: None, noted: false };
+        let lease =
+            Lease { ttl, deadline, due: deadline, checkpoint_at: None, has_checkpoint: false };
         self.leases.insert(id, lease);
         self.due.insert((deadline, id));
-        self.schedule_note(id, now);
+        self.schedule_checkpoint(id, now);
     }
 
-    fn schedule_note(&mut self, id: LeaseId, now: Duration) {
+    fn schedule_checkpoint(&mut self, id: LeaseId, now: Duration) {
         let checkpoints = self.checkpoints;
         let lease = self.lease(id);
         if checkpoints && lease.deadline.saturating_sub(now) > CHECKPOINT_EVERY {
-            self.note_at(id, now.saturating_add(CHECKPOINT_EVERY));
+            self.schedule_checkpoint_at(id, now.saturating_add(CHECKPOINT_EVERY));
         }
     }
 
-    fn note_at(&mut self, id: LeaseId, at: Duration) {
-        if let Some(before) = self.lease(id).note.replace(at) {
-            self.notes.remove(&(before, id));
+    fn schedule_checkpoint_at(&mut self, id: LeaseId, at: Duration) {
+        if let Some(before) = self.lease(id).checkpoint_at.replace(at) {
+            self.checkpoints_due.remove(&(before, id));
         }
-        self.notes.insert((at, id));
+        self.checkpoints_due.insert((at, id));
     }
 
     fn lease(&mut self, id: LeaseId) -> &mut Lease {
@@ -320,12 +321,12 @@ mod tests {
     fn what_is_left_of_a_long_lease_is_noted_and_taken_up_by_the_next_leader() {
         let mut lessor = Lessor::new(true);
         lessor.promote([(A, 1000, 0), (B, 300, 0)], at(0), at(0));
-        assert_eq!(lessor.next_note(), Some(at(300)), "B is too short to be noted");
-        assert_eq!(lessor.to_note(at(299), 9), []);
-        assert_eq!(lessor.to_note(at(300), 9), [(A, 700)]);
-        assert_eq!(lessor.to_note(at(600), 9), [(A, 400)]);
-        assert_eq!(lessor.to_note(at(900), 9), [(A, 100)]);
-        assert_eq!(lessor.next_note(), None, "it ends before the next note is due");
+        assert_eq!(lessor.next_checkpoint(), Some(at(300)), "B is too short to be noted");
+        assert_eq!(lessor.due_checkpoints(at(299), 9), []);
+        assert_eq!(lessor.due_checkpoints(at(300), 9), [(A, 700)]);
+        assert_eq!(lessor.due_checkpoints(at(600), 9), [(A, 400)]);
+        assert_eq!(lessor.due_checkpoints(at(900), 9), [(A, 100)]);
+        assert_eq!(lessor.next_checkpoint(), None, "it ends before the next note is due");
         let mut next = Lessor::new(true);
         next.promote([(A, 1000, 400)], at(50), at(1));
         assert_eq!(next.remaining(A, at(50)).map(|remaining| remaining.left), Some(at(401)));
@@ -336,36 +337,36 @@ mod tests {
         let mut lessor = Lessor::new(true);
         lessor.granted(A, 1000, at(0));
         lessor.promote([(A, 1000, 0)], at(0), at(0));
-        assert!(!lessor.has_note(A));
-        assert_eq!(lessor.to_note(at(300), 9), [(A, 700)]);
-        lessor.noted(A, 700, at(300));
-        assert!(lessor.has_note(A));
-        lessor.noted(A, 0, at(310));
+        assert!(!lessor.has_checkpoint(A));
+        assert_eq!(lessor.due_checkpoints(at(300), 9), [(A, 700)]);
+        lessor.checkpointed(A, 700, at(300));
+        assert!(lessor.has_checkpoint(A));
+        lessor.checkpointed(A, 0, at(310));
         assert_eq!(lessor.renew(A, at(310)), Some(at(1000)));
-        assert!(!lessor.has_note(A));
-        assert_eq!(lessor.next_note(), Some(at(610)), "counted anew");
+        assert!(!lessor.has_checkpoint(A));
+        assert_eq!(lessor.next_checkpoint(), Some(at(610)), "counted anew");
         lessor.revoked(A);
-        assert_eq!(lessor.next_note(), None);
+        assert_eq!(lessor.next_checkpoint(), None);
     }
 
     #[test]
     fn a_note_that_a_renewal_overtook_is_put_right_at_once() {
         let mut lessor = Lessor::new(true);
         lessor.promote([(A, 1000, 0)], at(0), at(0));
-        assert_eq!(lessor.to_note(at(300), 9), [(A, 700)]);
+        assert_eq!(lessor.due_checkpoints(at(300), 9), [(A, 700)]);
         assert_eq!(lessor.renew(A, at(301)), Some(at(1000)), "no note is known yet");
-        lessor.noted(A, 700, at(302));
-        assert_eq!(lessor.next_note(), Some(at(302)));
-        assert_eq!(lessor.to_note(at(302), 9), [(A, 999)]);
-        lessor.noted(A, 999, at(303));
-        assert_eq!(lessor.next_note(), Some(at(602)), "that was true");
+        lessor.checkpointed(A, 700, at(302));
+        assert_eq!(lessor.next_checkpoint(), Some(at(302)));
+        assert_eq!(lessor.due_checkpoints(at(302), 9), [(A, 999)]);
+        lessor.checkpointed(A, 999, at(303));
+        assert_eq!(lessor.next_checkpoint(), Some(at(602)), "that was true");
     }
 
     #[test]
     fn without_checkpoints_notes_are_neither_made_nor_heeded() {
         let mut lessor = Lessor::new(false);
         lessor.promote([(A, 1000, 400)], at(0), at(0));
-        assert_eq!((lessor.next_note(), lessor.has_note(A)), (None, false));
+        assert_eq!((lessor.next_checkpoint(), lessor.has_checkpoint(A)), (None, false));
         assert_eq!(lessor.remaining(A, at(0)).map(|remaining| remaining.left), Some(at(1000)));
     }
 

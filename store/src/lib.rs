@@ -35,6 +35,7 @@ pub mod limits;
 
 #[doc(hidden)]
 pub mod bugs;
+mod deprecated;
 mod histogram;
 mod text;
 mod varint;

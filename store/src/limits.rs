@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+pub use crate::deprecated::limits::*;
+
 /// How deep transactions may be nested. etcd bounds the number of steps only; this keeps recursion
 /// over them within a small stack, and no client is known to nest more than a few levels.
 pub const TXN_DEPTH_MAX: usize = 64;
@@ -28,19 +30,19 @@ pub const QUOTA_BYTES_DEFAULT: u64 = 2 * 1024 * 1024 * 1024;
 /// Log entries between two checkpoints when `--snapshot-count` is 0; etcd's default.
 pub const SNAPSHOT_COUNT_DEFAULT: u64 = 10_000;
 
-/// What one retained version counts beside its key and value; etcd's figure for the same thing.
+/// What one retained version counts beside its key and value; as in etcd.
 pub const VERSION_BYTES_OVERHEAD: u64 = 256;
 
-/// What granting a lease counts when the quota is asked; etcd's figure.
+/// What granting a lease counts when the quota is asked; as in etcd.
 pub const LEASE_BYTES_OVERHEAD: u64 = 64;
 
 /// When a memtable is frozen and spilled. Of memtables and what is kept of the one before there are
 /// four at a time, the largest part of a busy store's memory.
 pub const MEMTABLE_BYTES: usize = 8 * 1024 * 1024;
 
-/// Bytes of replaced values that the events of one revision keep in memory for watchers. Where there
-/// are more, as when a whole prefix is deleted, whoever wants them reads them from the history. More
-/// than a request holds by default, so that a single write is told to all at once.
+/// Bytes of replaced values that the events of one revision keep in memory for watchers. Where
+/// there are more, as when a whole prefix is deleted, watchers read them from the history. More
+/// than a request holds by default, so that a single write reaches all watchers at once.
 pub const REPLACED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Frozen memtables that may wait to be spilled; beyond that, apply waits.
@@ -81,13 +83,13 @@ pub const CHECKPOINT_AGE: Duration = Duration::from_secs(120);
 pub const CHECKPOINT_IDLE: Duration = Duration::from_secs(1);
 
 /// How long a member that was told to stop spills what is in memory, so that the next start has
-/// nothing to replay. It takes milliseconds unless the disk is in trouble; who stops a process waits
-/// ten seconds at least, and what is left is in the log.
+/// nothing to replay. It takes milliseconds unless the disk is in trouble; supervisors wait ten
+/// seconds at least, and what is left is in the log.
 pub const SPILL_LAST_DEADLINE: Duration = Duration::from_secs(3);
 
-/// How long a start waits for another process to let go of the data: a little longer than a store
+/// How long a start waits for another process to release the data: a little longer than a store
 /// takes to stop, for scripts that stop it and start it again without waiting for its end.
-pub const DATA_DIRECTORY_PATIENCE: Duration = Duration::from_secs(7);
+pub const DATA_DIRECTORY_LOCK_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Memory for database pages; the rest is left to the page cache of the system.
 pub const CACHE_BYTES: usize = 64 * 1024 * 1024;
@@ -113,7 +115,7 @@ pub const WATCHERS_PER_STREAM_MAX: usize = 200_000;
 /// Bytes of history that one catch-up step reads for a stream.
 pub const CATCH_UP_BYTES: usize = 2 * 1024 * 1024;
 
-/// Revisions that one catch-up step reads for a stream; etcd's figure.
+/// Revisions that one catch-up step reads for a stream; as in etcd.
 pub const CATCH_UP_REVISIONS: usize = 1_000;
 
 /// Streams whose catch-up steps read history at a time; others wait their turn, some milliseconds.
@@ -123,12 +125,12 @@ pub const CATCH_UPS_MAX: usize = 4;
 /// applied change reaches any watcher.
 pub const CATCH_UP_CHECKS_MAX: usize = 100_000;
 
-/// Events merged into one watch answer, when several revisions wait: saves messages under load and
-/// keeps an answer well below what clients receive by default (4 MiB).
-pub const WATCH_ANSWER_BYTES: usize = 512 * 1024;
+/// Events merged into one watch response, when several revisions wait: saves messages under load
+/// and keeps a response well below what clients receive by default (4 MiB).
+pub const WATCH_RESPONSE_BYTES: usize = 512 * 1024;
 
 /// Commands waiting to be packed into a log entry. At a microsecond each this is milliseconds of
-/// work; beyond it clients are told `too many requests`.
+/// work; beyond it clients get `too many requests`.
 pub const PROPOSALS_WAITING_MAX: usize = 16_384;
 
 /// Bytes of those commands: the last one may exceed it. Far more than clients have under way while
@@ -145,40 +147,40 @@ pub const PROPOSAL_BYTES_PER_ENTRY: usize = 2 * 1024 * 1024;
 /// applied; few, so that waiting commands gather into large entries.
 pub const ENTRIES_IN_FLIGHT_MAX: usize = 4;
 
-/// Expired leases revoked per second; etcd's figure. A mass expiry must not starve clients.
+/// Expired leases revoked per second; as in etcd. A mass expiry must not starve clients.
 pub const LEASE_REVOKES_PER_SECOND: usize = 1_000;
 
-/// Revocations proposed and not yet applied; etcd's figure.
+/// Revocations proposed and not yet applied; as in etcd.
 pub const LEASE_REVOKES_IN_FLIGHT_MAX: usize = 16;
 
-/// Callers that hung up while they waited for a lock or an election, and whose places are still to
-/// be removed: all calls of several busy connections that break at once, at some hundred bytes each.
-/// Beyond it a place goes with its lease.
+/// Callers that hung up while they waited for a lock or an election, and whose keys are still to be
+/// removed: all calls of several busy connections that break at once, at some hundred bytes each.
+/// Beyond it a key goes with its lease.
 pub const ABANDONED_WAITERS_MAX: usize = 65_536;
 
 /// Client connections at a time; beyond it new ones wait in the listener's backlog.
 pub const CONNECTIONS_MAX: usize = 32_768;
 
-/// Open files that connections leave for the log and the database, which cannot do without; etcd's
-/// figure. Where fewer than twice as many may be open, connections have half of them.
+/// Open files that connections leave for the log and the database, which cannot do without; as in
+/// etcd. Where fewer than twice as many may be open, connections have half of them.
 pub const FILES_RESERVED: usize = 150;
 
 /// Of those, connections of other members: two of each, and as many that are about to time out.
 pub const PEER_CONNECTIONS_RESERVED: usize = 32;
 
-/// Bytes of answers that one connection's client has not taken, sent or not: above it no large
-/// answer is made until the client has taken some, and no further call of this connection is begun
-/// at all where many answers make it up (each counted as 1 MiB at most). Sixteen of the stream
-/// windows that clients usually give; the last answer may exceed it, and so may those of writes that
-/// were under way.
+/// Bytes of responses that one connection's client has not taken, sent or not: above it no large
+/// response is made until the client has taken some, and no further call of this connection is
+/// begun at all where many responses make it up (each counted as 1 MiB at most). Sixteen of the
+/// stream windows that clients usually give; the last response may exceed it, and so may those of
+/// writes that were under way.
 pub const UNREAD_RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// What the calls that wait for that may hold: their headers, and a share for each. Calls beyond it
-/// are refused by HTTP/2's own word for "not begun, try again", which clients do by themselves.
+/// are refused with HTTP/2's REFUSED_STREAM, which clients retry by themselves.
 pub const QUEUED_REQUEST_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Requests taken from a connection since its socket took all that was sent, before nothing is read
-/// from it either: an answer may be nothing but headers, which have to be kept, too.
+/// from it either: a response may be nothing but headers, which have to be kept, too.
 pub const UNSENT_CALLS_MAX: usize = 4096;
 
 /// How long a client may take over its TLS handshake.
@@ -223,7 +225,7 @@ pub const CHECKPOINT_HURRY_MAX: u8 = 16;
 pub const CHECKPOINT_REST_MAX: Duration = Duration::from_millis(5);
 
 /// How long applying one entry is held up at most, and when the active memtable has grown to the
-/// hard bound because others wait to be spilled: writes slow down by and by instead of stopping.
+/// hard bound because others wait to be spilled: writes slow down gradually instead of stopping.
 pub const APPLY_DELAY_MAX: Duration = Duration::from_millis(40);
 
 /// How far the active memtable may outgrow its size before `apply` waits, in percent.
@@ -262,8 +264,7 @@ pub const DEFRAGMENT_ROUNDS_MAX: usize = 16;
 pub const VOLATILE_SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Logins and password changes that may wait for their turn to be hashed. At some tens of
-/// milliseconds each on a core this is seconds of work; beyond it clients are told `too many
-/// requests`.
+/// milliseconds each on a core this is seconds of work; beyond it clients get `too many requests`.
 pub const LOGINS_WAITING_MAX: usize = 256;
 
 /// Simple tokens at a time, about 100 bytes each. A client needs one; beyond it the one that would die
@@ -271,12 +272,12 @@ pub const LOGINS_WAITING_MAX: usize = 256;
 pub const TOKENS_MAX: usize = 100_000;
 
 /// What is read of a gateway request that is refused already, and for how long, so that its client
-/// can read the answer.
+/// can read the response.
 pub const REFUSED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// See [`REFUSED_BYTES_MAX`].
+/// How long such a refused request is read; see [`REFUSED_BYTES_MAX`].
 pub const REFUSED_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Different versions of the API that clients may be counted by; they are their own words.
+/// Distinct API versions that the client metrics have labels for; clients choose these strings.
 pub const CLIENT_VERSIONS_MAX: usize = 16;
 
 /// Lines about slow requests, or slow applies, in one second; zap's figure in etcd.
@@ -285,7 +286,7 @@ pub const SLOW_LINES_PER_SECOND: u64 = 100;
 /// Beyond it one line stands for so many; zap's figure in etcd.
 pub const SLOW_LINES_THEN_EACH: u64 = 100;
 
-/// Bytes of one message of a snapshot; etcd's figure.
+/// Bytes of one message of a snapshot; as in etcd.
 pub const SNAPSHOT_BLOB_BYTES: usize = 32 * 1024;
 
 /// Snapshot messages that may wait for one client: enough to keep a fast one busy.
@@ -294,8 +295,8 @@ pub const SNAPSHOT_BLOBS_WAITING_MAX: usize = 16;
 /// Digests that HashKV remembers for after a compaction to their revision, as many as etcd.
 pub const HASH_KV_CACHE_MAX: usize = 10;
 
-/// Snapshots being sent at a time, each with a thread; beyond it clients are told `too many
-/// requests`. One that is held open keeps old pages of the database from being used again.
+/// Snapshots being sent at a time, each with a thread; beyond it clients get `too many requests`.
+/// One that is held open keeps old pages of the database from being used again.
 pub const SNAPSHOTS_MAX: usize = 4;
 
 /// Rows that a chunk of a snapshot for another member has at least, in bytes, unless it is the last of

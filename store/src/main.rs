@@ -1,10 +1,10 @@
 //! The `store` command: reads flags, starts a node, stops it when told to.
 //!
 //! Exit codes are etcd's: 1 for what does not work, 2 for a command line that cannot be read. A
-//! store that was told to stop by a signal ends by that signal once everything is put away, so
-//! that whoever started it sees what ended it; as process 1, which the kernel does not let die by
-//! its own signals, it exits with 0. Started under the name `etcd` it tells its version as etcd
-//! does, for scripts that read it.
+//! store that was told to stop by a signal ends by that signal once everything is put away, so that
+//! its parent sees what ended it; as process 1, which the kernel does not let die by its own
+//! signals, it exits with 0. Started under the name `etcd` it prints its version as etcd does, for
+//! scripts that read it.
 
 mod notify;
 
@@ -32,7 +32,7 @@ fn main() -> ExitCode {
     }
     let name = std::env::args_os().next().unwrap_or_default();
     let as_etcd = Path::new(&name).file_name().is_some_and(|name| name == "etcd");
-    match asked() {
+    match parse_request() {
         Ok(Request::Help) => print(&Config::help()),
         Ok(Request::Version) => print(&version(as_etcd)),
         Ok(Request::Run(config, warnings)) => {
@@ -54,15 +54,15 @@ fn main() -> ExitCode {
         }
         Err(error) => {
             let code = if matches!(error, ConfigError::Usage(_)) { 2 } else { 1 };
-            complain(&error);
+            print_error(&error);
             ExitCode::from(code)
         }
     }
 }
 
-/// Reads the command line, and of the environment what is meant for this program: the rest is
-/// nobody's business, and need not even be text.
-fn asked() -> Result<Request, ConfigError> {
+/// Parses the command line and this program's environment variables. Other variables are ignored,
+/// and need not be UTF-8.
+fn parse_request() -> Result<Request, ConfigError> {
     let args = std::env::args_os().enumerate().skip(1);
     let args = args.map(|(nth, arg)| text(&format!("argument {nth}"), arg));
     let args = args.collect::<Result<Vec<_>, _>>()?;
@@ -86,7 +86,7 @@ fn raise_open_files() {
     }
 }
 
-/// Runs until told to stop; the signal that told it, or the exit code of a failure.
+/// Runs until a signal arrives; returns that signal, or the exit code of a failure.
 fn run(config: Config) -> Result<Signal, ExitCode> {
     let log = config.log.clone();
     let failure = |error: &dyn Error| logged_failure(&log, error);
@@ -108,16 +108,16 @@ fn run(config: Config) -> Result<Signal, ExitCode> {
         let mut signals = Signals::listen().map_err(|error| failure(&error))?;
         let node = tokio::select! {
             started = Node::start(config) => started.map_err(|error| failure(&error))?,
-            told = signals.next() => {
+            received = signals.next() => {
                 // To end in the midst of a start costs no more than a power cut.
-                tracing::info!(signal = told.as_str(), "received signal before the start was done");
-                return Ok(told);
+                tracing::info!(signal = received.as_str(), "received signal before the start was done");
+                return Ok(received);
             }
         };
         let failed = async {
             let ready = async {
                 node.ready().await;
-                notify::tell(notify::READY);
+                notify::notify_systemd(notify::READY);
                 std::future::pending().await
             };
             tokio::select! {
@@ -125,8 +125,8 @@ fn run(config: Config) -> Result<Signal, ExitCode> {
                 never = ready => never,
             }
         };
-        let told = tokio::select! {
-            told = signals.next() => told,
+        let received = tokio::select! {
+            received = signals.next() => received,
             reason = failed => {
                 tracing::error!(reason, "the store cannot go on");
                 node.shutdown().await;
@@ -134,18 +134,18 @@ fn run(config: Config) -> Result<Signal, ExitCode> {
                 return Err(ExitCode::from(u8::from(reason != Node::REMOVED)));
             }
         };
-        tracing::info!(signal = told.as_str(), "received signal; shutting down");
-        notify::tell(notify::STOPPING);
+        tracing::info!(signal = received.as_str(), "received signal; shutting down");
+        notify::notify_systemd(notify::STOPPING);
         node.shutdown().await;
         tracing::info!("stopped");
-        Ok(told)
+        Ok(received)
     });
     // A start that was given up may still be reading data.
     runtime.shutdown_background();
     ended
 }
 
-/// What tells the store to stop.
+/// The signals that stop the store.
 struct Signals {
     terminate: unix::Signal,
     interrupt: unix::Signal,
@@ -219,25 +219,25 @@ fn print(text: &str) -> ExitCode {
     }
 }
 
-/// Why there is no store (any more), once there is a log. A file that keeps it is told too, and
-/// standard error only once.
+/// Reports a fatal error after logging is set up: to a log file too, and to standard error only
+/// once.
 fn logged_failure(log: &LogConfig, error: &dyn Error) -> ExitCode {
     let is_kept = log.outputs.iter().any(|output| matches!(output, LogOutput::File(_)));
     if is_kept {
         tracing::error!(error = store::logging::in_full(error), "the store cannot start");
     }
     if !(is_kept && log.outputs.contains(&LogOutput::Stderr)) {
-        complain(error);
+        print_error(error);
     }
     ExitCode::FAILURE
 }
 
 fn failure(error: &dyn Error) -> ExitCode {
-    complain(error);
+    print_error(error);
     ExitCode::FAILURE
 }
 
-/// One line on standard error, which is all there is to tell it to.
-fn complain(error: &dyn Error) {
+/// Prints one line on standard error.
+fn print_error(error: &dyn Error) {
     let _ = writeln!(io::stderr(), "store: {}", store::logging::in_full(error));
 }

@@ -1,4 +1,4 @@
-//! A connection that counts its bytes and knows when its client was last heard of.
+//! A connection that counts its bytes and records when it last received any.
 
 use std::io;
 use std::pin::Pin;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::metrics::Metrics;
 
-/// When a client was last heard of, to the millisecond.
+/// When a client last sent something, to the millisecond.
 #[derive(Clone, Debug)]
 pub(crate) struct Heard {
     began: Instant,

@@ -1,9 +1,8 @@
 //! One member, put together: the composition root.
 //!
-//! Starting is a recipe that reads downwards (disk, log, machine, raft, leases, listeners);
-//! stopping is the same list backwards with deadlines. A program that embeds a store uses what the
-//! `store` binary uses: [`Node::start`], [`Node::connect`] for a client without a socket, and
-//! [`Node::shutdown`].
+//! Starting goes bottom-up (disk, log, machine, raft, leases, listeners); stopping is the same list
+//! backwards with deadlines. A program that embeds a store uses what the `store` binary uses:
+//! [`Node::start`], [`Node::connect`] for a client without a socket, and [`Node::shutdown`].
 
 mod bootstrap;
 mod data;
@@ -39,7 +38,7 @@ use crate::metrics::Metrics;
 use crate::offline::{TakeoverError, rejoin};
 use crate::raft::{self, Peer, RaftConfig, Unavailable};
 use crate::random::Random;
-use crate::rpc::{self, Leases, Member, Router, Watching};
+use crate::rpc::{self, Leases, Member, Router, SharedHub};
 use crate::slow::Slow;
 use crate::tasks::Tasks;
 use crate::tls::TlsError;
@@ -65,7 +64,7 @@ pub enum StartError {
         #[source]
         reason: TakeoverError,
     },
-    /// `--initial-cluster-state=existing` without data, and without anybody to ask.
+    /// `--initial-cluster-state=existing` without data and without peers.
     #[error("--initial-cluster-state=existing: --initial-cluster names no other member")]
     Joining,
     /// The member cannot found or join a cluster as it was asked to.
@@ -107,14 +106,14 @@ pub struct Node {
     addresses: Vec<SocketAddr>,
     /// Cancelled once the member has caught up and the cluster knows it.
     ready: CancellationToken,
-    /// What it keeps outlives it.
+    /// The data outlive the process.
     persistent: bool,
 }
 
-/// Who hears of every entry that was applied, before its author is answered.
+/// The components that see every applied entry, before its callers get their responses.
 #[derive(Clone)]
 struct ApplyObservers {
-    watching: Arc<Watching>,
+    watching: Arc<SharedHub>,
     leases: Arc<Leases>,
     gate: Arc<Gate>,
     metrics: Arc<Metrics>,
@@ -127,7 +126,7 @@ impl ApplyObservers {
         gate.caught_up(reader.view().auth());
         let lease_checkpoints = config.gates.enabled(crate::config::Gate::LeaseCheckpoint);
         Self {
-            watching: Arc::new(Watching::new(reader.view().revision())),
+            watching: Arc::new(SharedHub::new(reader.view().revision())),
             leases: Arc::new(Leases::new(lease_checkpoints)),
             gate: Arc::new(gate),
             metrics: Arc::new(Metrics::new(config.http.metrics_extensive)),
@@ -174,8 +173,8 @@ impl raft::Observer for Applying {
 const READY_DEADLINE: Duration = Duration::from_secs(60);
 
 impl Node {
-    /// Starts a member and returns once it serves. One of several serves before it has found the others:
-    /// until then its clients can read what it holds, and wait for the rest ([`Node::ready`]).
+    /// Starts a member and returns once it serves. In a cluster it serves before it has found its
+    /// peers: until then serializable reads work, and other requests wait ([`Node::ready`]).
     pub async fn start(config: Config) -> Result<Self, StartError> {
         Self::start_boxed(config).await
     }
@@ -189,7 +188,7 @@ impl Node {
     async fn assemble(config: Config) -> Result<Self, StartError> {
         let gate = gate(&config)?;
         Box::pin(bootstrap::refuse_partial_takeover(&config)).await?;
-        // Sockets first: a port in use must be told before any data are touched.
+        // Sockets first: a port in use must be reported before any data are touched.
         let listeners = Listeners::bind(&config).await?;
         let random = Random::from_system();
         let Bootstrapped { engine, wal, ids, peers, members, taken_over, check } =
@@ -205,7 +204,7 @@ impl Node {
         let deadline = Duration::from_secs(5) + 2 * config.raft.election_timeout;
         let raft_config = raft_config(&config, ids, members, deadline, &random);
         let raft = raft::start(raft_config, wal, machine, peers.clone()).await?;
-        // Whoever gives up on this future stops what it has begun.
+        // Dropping this future stops everything it has started.
         let unfinished = [stop.clone().drop_guard(), raft.stop_on_drop()];
 
         let (abandoned_waiters, abandoned) = mpsc::channel(ABANDONED_WAITERS_MAX);
@@ -238,8 +237,8 @@ impl Node {
             cluster: config.cluster.clone(),
         });
         match serve(&member, &config, observers, abandoned, listeners, &tasks).await {
-            Ok((workers, threads, addresses, introduced)) => {
-                let ready = start_cluster_tasks(&member, &config, introduced, check, &tasks);
+            Ok((workers, threads, addresses, published)) => {
+                let ready = start_cluster_tasks(&member, &config, published, check, &tasks);
                 for guard in unfinished {
                     guard.disarm();
                 }
@@ -296,9 +295,9 @@ impl Node {
         }
     }
 
-    /// Has another member lead, then stops serving, then consensus, then storage. What was acknowledged
-    /// is on the disk anyway; in a bounded time it is also brought to where the next start need not
-    /// replay it.
+    /// Transfers leadership, then stops serving, Raft and storage in that order. Acknowledged
+    /// writes are already durable; within a deadline they are also spilled, so that the next start
+    /// need not replay them.
     pub async fn shutdown(self) {
         cluster::step_down(&self.member.raft).await;
         self.stop.cancel();
@@ -313,7 +312,8 @@ impl Node {
     }
 }
 
-/// From a member that takes part to one that serves. The flag: it has introduced itself already.
+/// Starts serving, once Raft runs. The returned flag says whether the member has already published
+/// its attributes.
 async fn serve(
     member: &Arc<Member>,
     config: &Config,
@@ -326,13 +326,13 @@ async fn serve(
     let mut leadership = raft.subscribe();
     let extend = config.raft.election_timeout;
     let ApplyObservers { leases, metrics, slow, .. } = observers;
-    let alone = raft.is_alone();
+    let alone = raft.is_sole_voter();
     if alone {
         // Nobody else can lead, so there is nothing to serve before this one does.
         await_leadership(raft).await?;
         leadership.mark_unchanged();
         leases.promote(reader, extend);
-        cluster::introduce(member).await.map_err(StartError::Unavailable)?;
+        cluster::publish(member).await.map_err(StartError::Unavailable)?;
     } else {
         leadership.mark_changed();
     }
@@ -345,7 +345,7 @@ async fn serve(
         "abandoned waiters",
         rpc::queue::remove_abandoned(abandoned, raft.clone(), stop.clone()),
     );
-    tasks.spawn("lease clock", leases.keep_time(raft.clone(), stop.clone()));
+    tasks.spawn("lease clock", leases.run_expiry(raft.clone(), stop.clone()));
     tasks.spawn("compaction log", log_compactions(reader.clone(), stop.clone()));
     let compactor = Compactor::new(config.compaction);
     tasks.spawn("compaction", compact(compactor, Arc::clone(member), stop.clone()));
@@ -360,7 +360,7 @@ async fn serve(
 fn start_cluster_tasks(
     member: &Arc<Member>,
     config: &Config,
-    introduced: bool,
+    published: bool,
     check: PendingCheck,
     tasks: &Tasks,
 ) -> CancellationToken {
@@ -370,18 +370,18 @@ fn start_cluster_tasks(
     };
     spawn("probes", cluster::probe(own()).boxed());
     if let Some(every) = config.cluster.checks.corruption {
-        spawn("corruption check", corruption::periodically(own(), every).boxed());
+        spawn("corruption check", corruption::periodic_check(own(), every).boxed());
     }
     if config.gates.enabled(crate::config::Gate::CompactHashCheck) {
         let every = config.cluster.checks.compaction;
-        spawn("compaction hash check", corruption::after_compactions(own(), every).boxed());
+        spawn("compaction hash check", corruption::compact_hash_check(own(), every).boxed());
     }
     let ready = member.ready.clone();
     let (member, is_ready) = (own(), ready.clone());
     let data_dir = config.disk.data_dir.clone();
-    let introduction = async move {
-        if !introduced {
-            cluster::introduce_in_time(&member).await;
+    let publishing = async move {
+        if !published {
+            cluster::publish_with_retry(&member).await;
             member.raft.joined().await;
         }
         tracing::info!(
@@ -391,7 +391,7 @@ fn start_cluster_tasks(
         );
         is_ready.cancel();
         if check != PendingCheck::None {
-            corruption::until_confirmed(&member, check == PendingCheck::Repaired).await;
+            corruption::check_until_confirmed(&member, check == PendingCheck::Repaired).await;
         }
         if check == PendingCheck::Repaired
             && let Err(error) = rejoin::done(&data_dir)
@@ -399,12 +399,12 @@ fn start_cluster_tasks(
             tracing::warn!(%error, "cannot remove the marker of the repair");
         }
     };
-    spawn("introduction", introduction.boxed());
+    spawn("introduction", publishing.boxed());
     ready
 }
 
-/// Brings all that was applied to where a start needs no log for it, unless that takes too long or
-/// has become impossible.
+/// Spills everything applied, so that the next start needs no log for it, unless that times out or
+/// fails.
 async fn write_out(reader: &Reader) {
     let (mut durable, mut fault) = (reader.durable(), reader.fault());
     let wanted = reader.request_spill();
@@ -419,7 +419,7 @@ async fn write_out(reader: &Reader) {
     }
 }
 
-/// What tells clients apart. A certificate that every client had to show also says who he is.
+/// Builds the authenticator. A required client certificate also identifies its user.
 fn gate(config: &Config) -> Result<Gate, TokenError> {
     let names_count = config.listen.tls.as_ref().is_some_and(|tls| tls.client_cert_auth);
     Gate::new(&config.auth, names_count)
@@ -481,7 +481,7 @@ impl CountedCheckpoints {
     }
 }
 
-/// Says when the versions that a compaction has forgotten are gone from the disk.
+/// Logs when a compaction is physically complete.
 async fn log_compactions(reader: Reader, stop: CancellationToken) {
     let mut durable = reader.durable();
     let mut told = durable.borrow().compacted;
@@ -513,7 +513,7 @@ async fn compact(mut compactor: Compactor, member: Arc<Member>, stop: Cancellati
                 tracing::info!(revision = at.0, "compacted automatically");
                 compactor.done(now, at);
             }
-            // Somebody compacted as far or further meanwhile.
+            // A client has compacted as far or further meanwhile.
             Ok(Outcome { result: Err(Refusal::Compacted { .. }), .. }) => compactor.done(now, at),
             Ok(Outcome { result: Err(refusal), .. }) => {
                 tracing::warn!(%refusal, "not compacted automatically; tried again soon");

@@ -1,5 +1,5 @@
-//! Telling systemd how far we are: a datagram to the socket that `NOTIFY_SOCKET` names. A unit of
-//! `Type=notify` then counts as started only when clients are served.
+//! systemd's readiness protocol (`sd_notify`): a datagram to the socket that `NOTIFY_SOCKET` names.
+//! A unit of `Type=notify` then counts as started only when clients are served.
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;
@@ -10,8 +10,8 @@ pub(crate) const READY: &str = "READY=1";
 /// Told to stop.
 pub(crate) const STOPPING: &str = "STOPPING=1";
 
-/// Tells it, if anybody wants to know.
-pub(crate) fn tell(state: &str) {
+/// Sends a state to systemd, if `NOTIFY_SOCKET` is set.
+pub(crate) fn notify_systemd(state: &str) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else {
         return;
     };

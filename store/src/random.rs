@@ -2,7 +2,7 @@
 //!
 //! Whatever is random in a member is drawn here: ids of leases that ask for one, the spread of
 //! progress messages, what tells a new segment of the log from an old one. The seed comes from the
-//! system in production; whoever knows it can draw the same again.
+//! system in production; the same seed repeats the same sequence.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,10 +1,9 @@
-//! Telling of what was slow, in the lines that etcd's operators look for: `request stats` for a
-//! unary request, `apply request took too long` for an entry of the log.
+//! Logs slow operations with the messages that etcd's operators look for: `request stats` for a
+//! unary request, `apply request took too long` for a log entry.
 //!
-//! The lines say which RPC and how long, not what was asked: keys are their owners' business. A
-//! store that is slow as a whole would say it of every request, which helps nobody and makes it
-//! slower, so of one kind a number each second is told and then each hundredth; the line says how
-//! many were left out.
+//! The lines name the RPC and its duration, but no keys, which may be private. A store that is slow
+//! overall would log every request and get slower still, so lines are sampled: a fixed number per
+//! second of each kind, then every hundredth. Each line says how many were suppressed.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -16,7 +15,7 @@ use crate::config::SlowConfig;
 use crate::limits::{SLOW_LINES_PER_SECOND, SLOW_LINES_THEN_EACH};
 use crate::logging::go_duration;
 
-/// The thresholds, and how much has been told lately.
+/// The thresholds, and the sampling state.
 pub(crate) struct Slow {
     config: SlowConfig,
     requests: Sample,
@@ -33,12 +32,12 @@ impl Slow {
         if took <= self.config.request {
             return;
         }
-        let Some(untold) = self.requests.take(Instant::now()) else { return };
+        let Some(suppressed) = self.requests.take(Instant::now()) else { return };
         tracing::warn!(
             "time spent" = go_duration(took),
             "response type" = path,
             code = ?code,
-            untold,
+            suppressed,
             "request stats"
         );
     }
@@ -48,19 +47,19 @@ impl Slow {
         if took <= self.config.apply {
             return false;
         }
-        let Some(untold) = self.applies.take(Instant::now()) else { return true };
+        let Some(suppressed) = self.applies.take(Instant::now()) else { return true };
         tracing::warn!(
             took = go_duration(took),
             "expected-duration" = go_duration(self.config.apply),
             commands,
-            untold,
+            suppressed,
             "apply request took too long"
         );
         true
     }
 }
 
-/// Which of many equal lines are told.
+/// Samples lines of one kind.
 #[derive(Default)]
 struct Sample(Mutex<Window>);
 
@@ -68,11 +67,11 @@ struct Sample(Mutex<Window>);
 struct Window {
     began: Option<Instant>,
     seen: u64,
-    untold: u64,
+    suppressed: u64,
 }
 
 impl Sample {
-    /// How many were left out before this one, if this one is to be told.
+    /// If this line is to be logged, the number of lines suppressed before it.
     fn take(&self, now: Instant) -> Option<u64> {
         let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if window.began.is_none_or(|began| now.duration_since(began) >= Duration::from_secs(1)) {
@@ -83,9 +82,9 @@ impl Sample {
         let told = window.seen <= SLOW_LINES_PER_SECOND
             || (window.seen - SLOW_LINES_PER_SECOND).is_multiple_of(SLOW_LINES_THEN_EACH);
         if told {
-            return Some(std::mem::take(&mut window.untold));
+            return Some(std::mem::take(&mut window.suppressed));
         }
-        window.untold += 1;
+        window.suppressed += 1;
         None
     }
 }
@@ -103,7 +102,7 @@ mod tests {
         assert_eq!(told.len() as u64, SLOW_LINES_PER_SECOND + more);
         assert_eq!(told.last(), Some(&(SLOW_LINES_THEN_EACH - 1)));
         assert_eq!(sample.take(zero + Duration::from_millis(999)), None);
-        // A second later they are told again.
+        // A second later they are logged again.
         assert!(sample.take(zero + Duration::from_secs(1)).is_some());
         assert_eq!(sample.take(zero + Duration::from_secs(1)), Some(0));
     }

@@ -1,6 +1,6 @@
-//! The only place that spawns. Every task belongs to a [`Tasks`] set, whose owner waits until the
-//! last has ended; what tells them to end is a token they were given. A task that panics is logged
-//! here, so that nothing dies silently.
+//! Tracked tasks. Outside `raft/`, whose tasks end with the Raft thread's own runtime, every task
+//! is spawned into a [`Tasks`] set. Its owner cancels them through a token and waits until the last
+//! has ended. A task that panics is logged here, so that nothing dies silently.
 
 use std::future::Future;
 
@@ -30,14 +30,14 @@ impl Tasks {
         self.tracker.spawn(task.map(move |()| drop(guard)));
     }
 
-    /// Waits for the last task; they must have been told to end.
+    /// Waits for the last task; they must have been cancelled.
     pub(crate) async fn finish(&self) {
         self.tracker.close();
         self.tracker.wait().await;
     }
 }
 
-/// Speaks up when a task unwinds.
+/// Logs an error when a task panics.
 struct PanicGuard {
     what: &'static str,
 }

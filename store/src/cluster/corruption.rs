@@ -1,4 +1,4 @@
-//! Comparing the members' data: at a start, periodically, and after compactions.
+//! Corruption checks: compare the members' data at start, periodically, and after compactions.
 //!
 //! A member hashes its history and has the others hash theirs up to the same revision;
 //! [`super::verdict`] says who is wrong. That member does not start, or the alarm CORRUPT is raised for it,
@@ -13,26 +13,29 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::verdict::{UNKNOWN, Verdict, judge};
+use super::verdict::{UNKNOWN, Verdict, find_corrupt};
 use crate::command::{Alarm, AlarmKind, Command, MemberId, Revision, Sender};
 use crate::engine::Reader;
-use crate::raft::{Place, Unavailable};
+use crate::raft::{PeerAddress, Unavailable};
 use crate::rpc::{Fingerprint, Member, PeerClient};
 
 /// The longest pause before a check is repeated; each one reads everything.
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 
-async fn compare(me: u64, reader: &Reader, peers: &PeerClient, others: &[Place]) -> Verdict {
+async fn compare(me: u64, reader: &Reader, peers: &PeerClient, others: &[PeerAddress]) -> Verdict {
     let snapshot = reader.consistent_snapshot();
     let (applied, revision) = (snapshot.applied.unwrap_or(0), snapshot.view.revision());
     let own = tokio::task::spawn_blocking(move || Fingerprint::of(&snapshot, revision));
-    let answers =
+    let responses =
         join_all(others.iter().map(|it| peers.fingerprint(it, applied, revision.0))).await;
-    let theirs: Vec<_> =
-        others.iter().zip(answers).map(|(it, answer)| (it.id, answer.ok().flatten())).collect();
+    let theirs: Vec<_> = others
+        .iter()
+        .zip(responses)
+        .map(|(it, response)| (it.id, response.ok().flatten()))
+        .collect();
     // The runtime is shutting down.
     let Ok(own) = own.await else { return std::future::pending().await };
-    let verdict = judge(me, own, &theirs);
+    let verdict = find_corrupt(me, own, &theirs);
     if !verdict.corrupt.is_empty() {
         let members = format!("{:x?}", verdict.corrupt);
         tracing::error!(members, ?own, ?theirs, "found hash mismatch");
@@ -44,13 +47,14 @@ async fn compare(me: u64, reader: &Reader, peers: &PeerClient, others: &[Place])
     verdict
 }
 
-/// Before a member takes part. False if too few could be compared, as when all start at once, or if
-/// another member is corrupt: then [`until_confirmed`] has to follow.
-pub(crate) async fn at_start(
+/// The initial corruption check, before the member joins Raft. Returns false if too few members
+/// could be compared, as when all start at once, or if another member is corrupt:
+/// [`check_until_confirmed`] must then follow.
+pub(crate) async fn initial_check(
     me: u64,
     reader: &Reader,
     peers: &PeerClient,
-    others: &[Place],
+    others: &[PeerAddress],
 ) -> Result<bool, String> {
     tracing::info!("starting initial corruption check");
     let Verdict { corrupt, confirmed, .. } = compare(me, reader, peers, others).await;
@@ -68,7 +72,7 @@ pub(crate) async fn at_start(
 
 const PASSED: &str = "initial corruption checking passed; no corruption";
 
-/// Compares, and raises the alarms.
+/// Compares the members, and raises CORRUPT for those that differ.
 async fn check(member: &Member) -> Result<Verdict, Unavailable> {
     let verdict =
         compare(member.ids.member.0, &member.reader, &member.peers, &member.others()).await;
@@ -83,9 +87,9 @@ async fn check(member: &Member) -> Result<Verdict, Unavailable> {
     Ok(verdict)
 }
 
-/// Checks until a majority has confirmed this member's data, or an alarm stands. A member that was
-/// `repaired` then disarms the alarms of members that are gone, its former self among them.
-pub(crate) async fn until_confirmed(member: &Member, repaired: bool) {
+/// Checks until a majority has confirmed this member's data, or an alarm is active. A member that
+/// was `repaired` then disarms the alarms of members that are gone, its former self among them.
+pub(crate) async fn check_until_confirmed(member: &Member, repaired: bool) {
     let mut backoff = member.election_timeout;
     loop {
         if let Ok(verdict) = check(member).await {
@@ -115,7 +119,7 @@ async fn disarm_removed(member: &Member) -> Result<(), Unavailable> {
 }
 
 /// `--corrupt-check-time`, while this member leads.
-pub(crate) async fn periodically(member: Arc<Member>, every: Duration) {
+pub(crate) async fn periodic_check(member: Arc<Member>, every: Duration) {
     loop {
         sleep(every).await;
         if member.raft.status().is_leader
@@ -127,7 +131,7 @@ pub(crate) async fn periodically(member: Arc<Member>, every: Duration) {
 }
 
 /// `CompactHashCheck`, while this member leads: after a compaction, until all members were compared.
-pub(crate) async fn after_compactions(member: Arc<Member>, every: Duration) {
+pub(crate) async fn compact_hash_check(member: Arc<Member>, every: Duration) {
     let mut checked = Revision(0);
     loop {
         sleep(every).await;

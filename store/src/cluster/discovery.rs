@@ -11,7 +11,7 @@ use crate::config::{ClusterMap, Discovery, DiscoveryService, MemberConfig, Url, 
 use crate::ids;
 use crate::rpc::DiscoveryClient;
 
-/// Between two looks at the service while members are missing.
+/// Polling interval while members are missing.
 const POLL: Duration = Duration::from_millis(250);
 
 /// The longest pause after a failure; as in etcd, a service that is down is waited for.
@@ -40,7 +40,8 @@ pub(crate) async fn discover(
     Ok(())
 }
 
-/// This member is the record that resolves to one of its peer URLs. The others tell their names later.
+/// Bootstraps from SRV records. This member is the record that resolves to one of its peer URLs;
+/// the others publish their names later.
 ///
 /// A lookup that fails is an error, where etcd goes on with the rest: members that saw different
 /// records would found different clusters.
@@ -71,7 +72,7 @@ async fn from_dns(
             let host = srv.target.to_ascii();
             let url =
                 Url::parse(&format!("{scheme}://{}:{}", host.trim_end_matches('.'), srv.port))?;
-            // A member whose name does not resolve yet is one all the same.
+            // A record whose name does not resolve yet still counts as a member.
             let addresses = resolve(&url).await.unwrap_or_default();
             let name = match own.iter().find(|(_, own)| !own.is_disjoint(&addresses)) {
                 Some((own, _)) if own.tls() != url.tls() => {
@@ -94,12 +95,13 @@ async fn from_dns(
 }
 
 async fn resolve(url: &Url) -> Result<BTreeSet<SocketAddr>, String> {
-    let Some(place) = url.host_and_port() else { return Ok(BTreeSet::new()) };
-    let found = tokio::net::lookup_host(place).await;
+    let Some(address) = url.host_and_port() else { return Ok(BTreeSet::new()) };
+    let found = tokio::net::lookup_host(address).await;
     found.map(Iterator::collect).map_err(|error| format!("cannot resolve {url}: {error}"))
 }
 
-/// etcd's v3 discovery protocol: each registers under the token, and the first ones are the cluster.
+/// etcd's v3 discovery protocol: each member registers under the token, and the first `size` of
+/// them form the cluster.
 async fn from_service(
     member: &MemberConfig,
     service: &DiscoveryService,

@@ -1,9 +1,10 @@
-//! Who a member is, before its first start.
+//! Determines the member id and cluster id on a member's first start.
 //!
-//! The founders of a cluster derive their ids from the URLs that all of them were given, and need to ask
-//! nobody. One that joins later is in the list of members already, with an id that the cluster chose: it
-//! asks the others for it. A founder asks them, too: one that has lost its data is none any more. It has
-//! voted and acknowledged what it does not know of, so it must be removed and added anew.
+//! The initial members of a new cluster derive their ids from `--initial-cluster`. A member that
+//! joins later is already in the member list, with an id that the cluster chose, and fetches it
+//! from its peers. An initial member queries its peers too, to detect that it has run before and
+//! lost its data. It has then forgotten its votes and acknowledged writes, so it must be removed
+//! and added again.
 
 use std::time::Duration;
 
@@ -11,19 +12,19 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
-use crate::config::{ClusterMap, MemberConfig, Places, Url, no_duplicates};
+use crate::config::{ClusterMap, MemberConfig, ResolvedUrls, Url, no_duplicates};
 use crate::ids::Ids;
-use crate::rpc::{Dialer, Introduced, Introduction};
+use crate::rpc::{ClusterInfo, Dialer, MemberInfo};
 
-/// How long one that joins waits for each of the others, as in etcd.
-const JOIN_PATIENCE: Duration = Duration::from_secs(10);
+/// How long a joining member waits for each peer, as in etcd.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The same for a founder. The others may not be there yet.
-const FOUND_PATIENCE: Duration = Duration::from_secs(1);
+/// How long an initial member waits for each peer, which may not be up yet.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Refuses to go on if etcd runs at one of these peer URLs.
 pub(crate) async fn refuse_etcd(dialer: &Dialer, urls: &[Url]) -> Result<(), String> {
-    let found = join_all(urls.iter().map(|url| dialer.is_etcd(url, FOUND_PATIENCE))).await;
+    let found = join_all(urls.iter().map(|url| dialer.is_etcd(url, BOOTSTRAP_TIMEOUT))).await;
     let Some((url, _)) = urls.iter().zip(found).find(|(_, is_etcd)| *is_etcd) else {
         return Ok(());
     };
@@ -39,24 +40,24 @@ pub(crate) fn other_urls(member: &MemberConfig) -> Vec<Url> {
     others.flat_map(|(_, urls)| urls.clone()).collect()
 }
 
-/// Finds out who this member is; the reason if it cannot begin. `derived` is who a founder would be.
+/// Returns this member's ids, or why it cannot start. `derived` are its ids as an initial member.
 pub(crate) async fn identify(
     member: &MemberConfig,
     dialer: &Dialer,
     derived: Ids,
 ) -> Result<Ids, String> {
     let others = other_urls(member);
-    let asked = async {
+    let requests = async {
         match member.existing {
             true => join(member, dialer, &others).await,
-            false => found(member, dialer, &others, derived).await,
+            false => bootstrap_new(member, dialer, &others, derived).await,
         }
     };
-    let (unmixed, ids) = tokio::join!(refuse_etcd(dialer, &others), asked);
+    let (unmixed, ids) = tokio::join!(refuse_etcd(dialer, &others), requests);
     unmixed.and(ids)
 }
 
-async fn found(
+async fn bootstrap_new(
     member: &MemberConfig,
     dialer: &Dialer,
     others: &[Url],
@@ -64,29 +65,30 @@ async fn found(
 ) -> Result<Ids, String> {
     let member = member.clone();
     resolving(move || member.check_new_cluster().map_err(|error| error.to_string())).await?;
-    let answers = join_all(others.iter().map(|url| dialer.members_at(url, FOUND_PATIENCE))).await;
-    match answers.iter().flatten().any(|told| is_founded(told, derived)) {
-        true => Err(bootstrapped(derived)),
+    let responses =
+        join_all(others.iter().map(|url| dialer.members_at(url, BOOTSTRAP_TIMEOUT))).await;
+    match responses.iter().flatten().any(|info| is_bootstrapped(info, derived)) {
+        true => Err(already_bootstrapped(derived)),
         false => Ok(derived),
     }
 }
 
-/// A member that lags may not know of this one yet, so each is heard before the start is refused.
+/// A lagging peer may not know this member yet, so all peers are tried before the start is refused.
 async fn join(member: &MemberConfig, dialer: &Dialer, others: &[Url]) -> Result<Ids, String> {
     no_duplicates(&member.initial_cluster).map_err(|error| error.to_string())?;
-    let mut answers: FuturesUnordered<_> =
-        others.iter().map(|url| dialer.members_at(url, JOIN_PATIENCE)).collect();
-    let (mut silent, mut mismatch) = (None, None);
-    while let Some(answer) = answers.next().await {
-        let Ok(told) = answer.map_err(|reason| silent = Some(reason)) else { continue };
-        let (list, member) = (told.clone(), member.clone());
+    let mut responses: FuturesUnordered<_> =
+        others.iter().map(|url| dialer.members_at(url, JOIN_TIMEOUT)).collect();
+    let (mut unreachable, mut mismatch) = (None, None);
+    while let Some(response) = responses.next().await {
+        let Ok(info) = response.map_err(|reason| unreachable = Some(reason)) else { continue };
+        let (list, member) = (info.clone(), member.clone());
         match resolving(move || find(&list, &member.initial_cluster, &member.name)).await {
-            Ok(ids) if is_founded(&told, ids) => mismatch = Some(bootstrapped(ids)),
+            Ok(ids) if is_bootstrapped(&info, ids) => mismatch = Some(already_bootstrapped(ids)),
             Ok(ids) => return Ok(ids),
             Err(reason) => mismatch = Some(reason),
         }
     }
-    Err(match (mismatch, silent) {
+    Err(match (mismatch, unreachable) {
         (Some(reason), _) => reason,
         (None, Some(reason)) => format!(
             "cannot fetch cluster info from peer urls: could not retrieve cluster information from the \
@@ -101,7 +103,7 @@ async fn resolving<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
     tokio::task::spawn_blocking(work).await.expect("comparing URLs does not panic")
 }
 
-fn bootstrapped(ids: Ids) -> String {
+fn already_bootstrapped(ids: Ids) -> String {
     format!(
         "member {:x} has already been bootstrapped: its data are lost, and with them what it has \
          promised. Run `store repair --from-peers --data-dir DIR` and start it again",
@@ -109,22 +111,22 @@ fn bootstrapped(ids: Ids) -> String {
     )
 }
 
-/// Whether a member of this id has been at work.
-fn is_founded(told: &Introduction, derived: Ids) -> bool {
-    told.cluster == derived.cluster
-        && told.members.iter().any(|member| member.id == derived.member && member.has_started)
+/// Whether the member with these ids has started before.
+fn is_bootstrapped(info: &ClusterInfo, derived: Ids) -> bool {
+    info.cluster == derived.cluster
+        && info.members.iter().any(|member| member.id == derived.member && member.has_started)
 }
 
-/// Finds a member among those of a cluster, which must be the ones that it was given.
-fn find(told: &Introduction, given: &ClusterMap, name: &str) -> Result<Ids, String> {
+/// Finds this member's ids in a cluster's member list, which must match `--initial-cluster`.
+fn find(info: &ClusterInfo, given: &ClusterMap, name: &str) -> Result<Ids, String> {
     let urls =
-        told.members.iter().map(|Introduced { urls, .. }| urls.join(",")).collect::<Vec<_>>();
+        info.members.iter().map(|MemberInfo { urls, .. }| urls.join(",")).collect::<Vec<_>>();
     let wrong = |why: &str| format!("error validating peerURLs {}: {why}", urls.join(" "));
-    if told.members.len() != given.len() {
+    if info.members.len() != given.len() {
         return Err(wrong("member count is unequal"));
     }
     let mut own = None;
-    for (member, text) in told.members.iter().zip(&urls) {
+    for (member, text) in info.members.iter().zip(&urls) {
         let urls = Url::parse_list(text)?;
         let found = given.iter().find(|(_, given)| **given == urls);
         let found = found.or_else(|| given.iter().find(|(_, given)| resolve_alike(given, &urls)));
@@ -135,7 +137,7 @@ fn find(told: &Introduction, given: &ClusterMap, name: &str) -> Result<Ids, Stri
             )));
         };
         if found == name {
-            own = Some(Ids { cluster: told.cluster, member: member.id });
+            own = Some(Ids { cluster: info.cluster, member: member.id });
         }
     }
     own.ok_or_else(|| {
@@ -144,9 +146,9 @@ fn find(told: &Introduction, given: &ClusterMap, name: &str) -> Result<Ids, Stri
 }
 
 fn resolve_alike(ones: &[Url], others: &[Url]) -> bool {
-    let places = Places::of(ones.iter().chain(others));
+    let resolved = ResolvedUrls::of(ones.iter().chain(others));
     ones.len() == others.len()
-        && ones.iter().all(|one| others.iter().any(|other| places.are_same(one, other)))
+        && ones.iter().all(|one| others.iter().any(|other| resolved.are_same(one, other)))
 }
 
 #[cfg(test)]
@@ -155,15 +157,15 @@ mod tests {
     use crate::command::MemberId;
     use crate::config::urls::parse_cluster;
 
-    fn two() -> Introduction {
+    fn two() -> ClusterInfo {
         let members = [(1, "http://127.0.0.1:1", true), (2, "http://127.0.0.1:2", false)];
-        let members = members.map(|(id, url, has_started)| Introduced {
+        let members = members.map(|(id, url, has_started)| MemberInfo {
             id: MemberId(id),
             urls: vec![url.to_owned()],
             has_started,
             is_learner: false,
         });
-        Introduction { cluster: 9, members: members.into() }
+        ClusterInfo { cluster: 9, members: members.into() }
     }
 
     #[test]
@@ -185,8 +187,8 @@ mod tests {
     #[test]
     fn a_founder_without_its_data_is_none() {
         let ids = |cluster, member| Ids { cluster, member: MemberId(member) };
-        assert!(is_founded(&two(), ids(9, 1)));
-        assert!(!is_founded(&two(), ids(9, 2)), "it has not started yet");
-        assert!(!is_founded(&two(), ids(8, 1)), "another cluster");
+        assert!(is_bootstrapped(&two(), ids(9, 1)));
+        assert!(!is_bootstrapped(&two(), ids(9, 2)), "it has not started yet");
+        assert!(!is_bootstrapped(&two(), ids(8, 1)), "another cluster");
     }
 }

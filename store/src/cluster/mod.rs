@@ -1,6 +1,6 @@
-//! What a member does because there are others: it finds them ([`discovery`]) and who it is among them
-//! ([`join`], [`replace`]), tells them about itself, probes them, compares data with them
-//! ([`corruption`]), lets another one lead before it stops, and ends when it has been removed.
+//! A member's cluster duties outside Raft: discovery ([`discovery`]), bootstrap ([`join`],
+//! [`replace`]), publishing its attributes, probing peers, corruption checks ([`corruption`]),
+//! leadership transfer before shutdown, and exiting after its removal.
 
 pub(crate) mod corruption;
 pub(crate) mod discovery;
@@ -17,15 +17,15 @@ use crate::command::{self, Command};
 use crate::raft::{self, Unavailable};
 use crate::rpc::Member;
 
-/// How long a member that is told to stop looks for another leader. It takes a few round trips; without
-/// it the others would wait for an election timeout.
+/// Timeout of the leadership transfer at shutdown. The transfer takes a few round trips; without it
+/// the others would wait for an election timeout.
 const STEP_DOWN_DEADLINE: Duration = Duration::from_secs(1);
 
-/// Between two attempts to tell the others about this member.
-const INTRODUCTION_PAUSE: Duration = Duration::from_millis(500);
+/// Wait between attempts to publish this member's attributes.
+const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Tells the cluster this member's name and client URLs, and its quota, if they are news.
-pub(crate) async fn introduce(member: &Member) -> Result<(), Unavailable> {
+/// Publishes this member's name and client URLs, if they have changed, and its quota.
+pub(crate) async fn publish(member: &Member) -> Result<(), Unavailable> {
     let me = command::Member {
         id: member.ids.member,
         name: member.config.name.clone(),
@@ -41,26 +41,27 @@ pub(crate) async fn introduce(member: &Member) -> Result<(), Unavailable> {
     member.raft.propose_many(commands).await.map(drop)
 }
 
-/// The same, as soon as there is a cluster to be told.
-pub(crate) async fn introduce_in_time(member: &Member) {
-    while let Err(error) = introduce(member).await {
+/// Retries [`publish`] until it succeeds.
+pub(crate) async fn publish_with_retry(member: &Member) {
+    while let Err(error) = publish(member).await {
         tracing::warn!(%error, "the cluster does not know this member's client URLs yet");
-        tokio::time::sleep(INTRODUCTION_PAUSE).await;
+        tokio::time::sleep(PUBLISH_RETRY_INTERVAL).await;
     }
 }
 
-/// Asks all other members for their versions, once in each election timeout. A removed learner, which
-/// calls nobody otherwise, also hears of its removal this way.
+/// Probes all peers for their versions, once per election timeout. This is also how a removed
+/// learner, which makes no other calls, finds out about its removal.
 ///
 /// A leader whose peer port is blocked keeps its followers with heartbeats, and they cannot forward
-/// anything to it. It steps down when they have said so for a few rounds.
+/// anything to it. It steps down when most of them have reported that for a few rounds.
 pub(crate) async fn probe(member: Arc<Member>) {
     const BLOCKED_ROUNDS_MAX: u32 = 3;
-    let (mut told, mut blocked_rounds) = (member.cluster.versions, 0);
+    let (mut logged, mut blocked_rounds) = (member.cluster.versions, 0);
     loop {
         let others = member.others();
-        let answers = join_all(others.iter().map(|other| member.peers.probe(other))).await;
-        let blocked = answers.iter().flatten().filter(|answer| answer.cannot_call_back).count();
+        let responses = join_all(others.iter().map(|other| member.peers.probe(other))).await;
+        let blocked =
+            responses.iter().flatten().filter(|response| response.cannot_call_back).count();
         let is_blocked = 2 * blocked > others.len() && member.raft.status().is_leader;
         blocked_rounds = if is_blocked { blocked_rounds + 1 } else { 0 };
         if blocked_rounds >= BLOCKED_ROUNDS_MAX {
@@ -69,15 +70,15 @@ pub(crate) async fn probe(member: Arc<Member>) {
         }
         member.peers.forget(|id| member.raft.is_removed(id));
         let now = member.cluster_versions();
-        if std::mem::replace(&mut told, now) != now {
+        if std::mem::replace(&mut logged, now) != now {
             tracing::info!(api = now.api_text(), protocol = now.newest, "updated cluster version");
         }
         tokio::time::sleep(member.election_timeout).await;
     }
 }
 
-/// How long one that was removed goes on: the others have to hear of it.
-const FAREWELL: Duration = Duration::from_secs(1);
+/// How long a removed member keeps running, so that the others receive the commit of its removal.
+const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Returns some time after this member was removed from its cluster.
 pub(crate) async fn removed(member: &Member) {
@@ -85,16 +86,16 @@ pub(crate) async fn removed(member: &Member) {
         () = member.raft.removed() => {}
         () = member.peers.removed() => {}
     }
-    tokio::time::sleep(FAREWELL).await;
+    tokio::time::sleep(REMOVAL_GRACE_PERIOD).await;
 }
 
-/// Has another member lead, if this one does and there is another.
+/// Transfers leadership, if this member leads and there is another voter.
 pub(crate) async fn step_down(raft: &raft::Handle) {
     let status = raft.status();
-    if raft.is_alone() || status.leader != Some(status.id) {
+    if raft.is_sole_voter() || status.leader != Some(status.id) {
         return;
     }
-    match tokio::time::timeout(STEP_DOWN_DEADLINE, raft.hand_over(None)).await {
+    match tokio::time::timeout(STEP_DOWN_DEADLINE, raft.transfer_leadership(None)).await {
         Ok(Ok(())) => tracing::info!("another member leads"),
         Ok(Err(_)) | Err(_) => tracing::warn!("no other member leads yet; they will elect one"),
     }

@@ -1,8 +1,8 @@
-//! A member whose data were set aside (`store repair --from-peers`) takes its own place anew.
+//! Replaces a member whose data were set aside (`store repair --from-peers`) by a new one.
 //!
-//! It cannot go on under its id: it has forgotten its votes and what it has acknowledged. So it has the
-//! leader remove that member and add another with the same peer URLs. Each step follows from the list of
-//! members alone, so a start that is interrupted can be repeated.
+//! The member cannot keep its id: it has forgotten its votes and what it has acknowledged. So it
+//! has the leader remove that member and add another with the same peer URLs. Each step follows
+//! from the list of members alone, so a start that is interrupted can be repeated.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use crate::command::MemberId;
 use crate::config::{MemberConfig, Url};
 use crate::ids::Ids;
-use crate::raft::{MemberChange, Place};
-use crate::rpc::{Dialer, Introduction, PeerClient};
+use crate::raft::{MemberChange, PeerAddress};
+use crate::rpc::{ClusterInfo, Dialer, PeerClient};
 
 /// How long the cluster may be without a leader, or refuse.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -36,15 +36,15 @@ pub(crate) async fn replace(
     }
     let urls = member.advertise_peer_urls.iter().map(Url::to_string).collect();
     let mut add = MemberChange::Add { id, urls, learner: false };
-    let (began, mut trouble) = (Instant::now(), String::new());
+    let (began, mut last_error) = (Instant::now(), String::new());
     while began.elapsed() < DEADLINE {
         tokio::time::sleep(PAUSE).await;
-        let asked = known.iter().map(|url| Box::pin(dialer.members_at(url, CALL_TIMEOUT)));
-        let answer = select_ok(asked.collect::<Vec<_>>()).await;
-        let Ok((mut told, _)) = answer.map_err(|reason| trouble = reason) else { continue };
-        let me = Ids { cluster: told.cluster, member: MemberId(id) };
-        let old = told.members.iter().position(|it| it.urls.iter().any(|url| own.contains(url)));
-        let change = match old.map(|nth| told.members.remove(nth)) {
+        let requests = known.iter().map(|url| Box::pin(dialer.members_at(url, CALL_TIMEOUT)));
+        let response = select_ok(requests.collect::<Vec<_>>()).await;
+        let Ok((mut info, _)) = response.map_err(|reason| last_error = reason) else { continue };
+        let me = Ids { cluster: info.cluster, member: MemberId(id) };
+        let old = info.members.iter().position(|it| it.urls.iter().any(|url| own.contains(url)));
+        let change = match old.map(|nth| info.members.remove(nth)) {
             Some(found) if found.id == me.member => return Ok(me),
             Some(old) => {
                 add = MemberChange::Add { id, urls: old.urls, learner: old.is_learner };
@@ -52,22 +52,22 @@ pub(crate) async fn replace(
             }
             None => add.clone(),
         };
-        match at_leader(&PeerClient::new(me, CALL_TIMEOUT, dialer.clone()), told, &change).await {
+        match at_leader(&PeerClient::new(me, CALL_TIMEOUT, dialer.clone()), info, &change).await {
             Ok(()) => tracing::info!(?change, "replacing this member"),
-            Err(reason) => trouble = reason,
+            Err(reason) => last_error = reason,
         }
     }
-    Err(format!("cannot repair from peers: {trouble}"))
+    Err(format!("cannot repair from peers: {last_error}"))
 }
 
 async fn at_leader(
     peers: &PeerClient,
-    told: Introduction,
+    info: ClusterInfo,
     change: &MemberChange,
 ) -> Result<(), String> {
-    for member in told.members {
-        let place = Place { id: member.id.0, urls: member.urls };
-        if let Ok(Some(changed)) = peers.change_members(&place, change, CALL_TIMEOUT).await {
+    for member in info.members {
+        let address = PeerAddress { id: member.id.0, urls: member.urls };
+        if let Ok(Some(changed)) = peers.change_members(&address, change, CALL_TIMEOUT).await {
             return changed.map(drop).map_err(|refusal| refusal.to_string());
         }
     }

@@ -1,4 +1,4 @@
-//! Whose data are corrupt, by the fingerprints of all members. Pure.
+//! Decides from the members' fingerprints which of them are corrupt. Pure.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -11,22 +11,26 @@ pub(super) const UNKNOWN: u64 = 0;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Verdict {
     pub(super) corrupt: Vec<u64>,
-    /// A majority has the data of the member that asked.
+    /// A majority agrees with the checking member.
     pub(super) confirmed: bool,
     /// Members that could not be compared. They have not passed.
     pub(super) unchecked: Vec<u64>,
 }
 
-/// What members that agree have in common.
+/// The key by which agreeing members are grouped.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Group {
     Hash(u32),
-    /// The same log has led them to other revisions than the member that asked.
+    /// The member's revisions are inconsistent with those of the checking member.
     Diverged,
 }
 
 /// `others` are all other members, each with its fingerprint for the revision of `own` if it gave one.
-pub(super) fn judge(me: u64, own: Fingerprint, others: &[(u64, Option<Fingerprint>)]) -> Verdict {
+pub(super) fn find_corrupt(
+    me: u64,
+    own: Fingerprint,
+    others: &[(u64, Option<Fingerprint>)],
+) -> Verdict {
     let mut verdict = Verdict::default();
     let mut groups = BTreeMap::<Group, Vec<u64>>::new();
     for &(id, theirs) in [(me, Some(own))].iter().chain(others) {
@@ -85,9 +89,9 @@ mod tests {
             (twice, twice, vec![1], false, vec![]),
             (Some(broken), None, vec![2], false, vec![3]),
         ] {
-            let verdict = judge(1, OWN, &[(2, second), (3, third)]);
+            let verdict = find_corrupt(1, OWN, &[(2, second), (3, third)]);
             assert_eq!(verdict, Verdict { corrupt, confirmed, unchecked }, "{second:?} {third:?}");
         }
-        assert_eq!(judge(1, broken, &[]).corrupt, [1]);
+        assert_eq!(find_corrupt(1, broken, &[]).corrupt, [1]);
     }
 }

@@ -1,12 +1,12 @@
-//! Words for users, roles and permissions, and for who sends a command.
+//! The types for users, roles, permissions and the senders of commands.
 //!
 //! A user has a name, a password (as a hash, never as it was typed) and roles; a role has
 //! permissions on ranges of keys. What changes them are the commands of [`AuthOp`], agreed on by
 //! the log like any other, so that all members judge a request alike.
 //!
-//! While logging in is required, every command in the log says who sent it ([`Sender`]) and which
-//! revision of the users and roles that was judged by. The machine judges again when it applies the
-//! command: between sending and applying a right may have been taken away.
+//! While auth is enabled, every command in the log carries its [`Sender`] and the auth revision it
+//! was authorized at. The state machine authorizes it again when it is applied, since a permission
+//! may have been revoked in between.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::KeyRange;
 
-/// Who is behind a command.
+/// The sender of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sender {
     /// The store itself: expired leases, automatic compaction.
@@ -23,12 +23,12 @@ pub enum Sender {
     User(Login),
 }
 
-/// A user who has proved who he is.
+/// An authenticated user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Login {
     pub user: String,
-    /// The revision of users and roles that his proof speaks of. What has changed since then makes
-    /// it worthless.
+    /// The auth revision at which the user authenticated. A later auth change invalidates the
+    /// login.
     pub revision: u64,
 }
 
@@ -61,17 +61,17 @@ impl fmt::Debug for PasswordHash {
     }
 }
 
-/// Somebody who may log in.
+/// A user account.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
     pub name: String,
     pub hash: PasswordHash,
-    /// Can be recognised by a certificate only.
+    /// The user can authenticate only by certificate.
     pub no_password: bool,
     pub roles: BTreeSet<String>,
 }
 
-/// A change of users, roles, or of whether logging in is required.
+/// A change of users, roles, or of whether auth is enabled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthOp {
     Enable,
@@ -99,8 +99,7 @@ impl AuthOp {
     }
 }
 
-/// Why a change of users and roles, or a request for want of a right, was not carried out. Equal on
-/// every member.
+/// Why an auth change was refused, or a request denied. Equal on every member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthRefusal {
     #[error("the sender is not named, or a user was given no name")]

@@ -1,5 +1,5 @@
-//! How much room a command takes in the log, told without writing it. The log takes entries of a
-//! bounded size, so whoever packs commands into one must not take them for smaller than they are.
+//! An upper bound of a command's encoded size, computed without encoding it. Log entries have a
+//! size limit, so the batcher must never underestimate a command.
 
 use super::{AuthOp, Command, Compare, CompareTarget, KeyRange, Op, Sender, Txn};
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::flags::Given;
+use super::flags::RawOptions;
 use super::{ConfigError, Url, invalid};
 
 /// The flags that ask for discovery.
@@ -51,14 +51,14 @@ impl std::fmt::Debug for DiscoveryService {
     }
 }
 
-pub(super) fn read(given: &Given) -> Option<Discovery> {
-    checked(given).unwrap_or_else(|error| Some(Discovery::Invalid(error.to_string())))
+pub(super) fn read(options: &RawOptions) -> Option<Discovery> {
+    checked(options).unwrap_or_else(|error| Some(Discovery::Invalid(error.to_string())))
 }
 
-fn checked(given: &Given) -> Result<Option<Discovery>, ConfigError> {
-    let (domain, name) = (given.set("discovery-srv"), given.set("discovery-srv-name"));
-    let (token, endpoints) = (given.set("discovery-token"), given.set("discovery-endpoints"));
-    if [given.set("initial-cluster"), domain, endpoints].iter().flatten().count() > 1 {
+fn checked(options: &RawOptions) -> Result<Option<Discovery>, ConfigError> {
+    let (domain, name) = (options.set("discovery-srv"), options.set("discovery-srv-name"));
+    let (token, endpoints) = (options.set("discovery-token"), options.set("discovery-endpoints"));
+    if [options.set("initial-cluster"), domain, endpoints].iter().flatten().count() > 1 {
         return Err(invalid(
             "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
              \"discovery-endpoints\" or \"discovery-srv\"",
@@ -66,7 +66,7 @@ fn checked(given: &Given) -> Result<Option<Discovery>, ConfigError> {
     }
     match (token, endpoints) {
         (Some(token), Some(endpoints)) => {
-            Ok(Some(Discovery::Service(Box::new(service(given, token, endpoints)?))))
+            Ok(Some(Discovery::Service(Box::new(service(options, token, endpoints)?))))
         }
         (None, None) if name.is_some() && domain.is_none() => {
             Err(invalid("--discovery-srv-name needs --discovery-srv"))
@@ -79,16 +79,20 @@ fn checked(given: &Given) -> Result<Option<Discovery>, ConfigError> {
     }
 }
 
-fn service(given: &Given, token: &str, endpoints: &str) -> Result<DiscoveryService, ConfigError> {
-    let pair = |one: &str, other: &str| match (given.set(one), given.set(other)) {
+fn service(
+    options: &RawOptions,
+    token: &str,
+    endpoints: &str,
+) -> Result<DiscoveryService, ConfigError> {
+    let pair = |one: &str, other: &str| match (options.set(one), options.set(other)) {
         (Some(one), Some(other)) => Ok(Some((one.to_owned(), other.to_owned()))),
         (None, None) => Ok(None),
         _ => Err(invalid(format!("--{one} and --{other} must both be present or both be absent"))),
     };
     let identity = pair("discovery-cert", "discovery-key")?;
-    let ca_file = given.set("discovery-cacert").map(PathBuf::from);
-    let skip_verify = given.switch("discovery-insecure-skip-tls-verify");
-    let is_plain = given.switch("discovery-insecure-transport")
+    let ca_file = options.set("discovery-cacert").map(PathBuf::from);
+    let skip_verify = options.switch("discovery-insecure-skip-tls-verify");
+    let is_plain = options.switch("discovery-insecure-transport")
         && !(skip_verify || identity.is_some() || ca_file.is_some());
     let scheme = if is_plain { "http" } else { "https" };
     let endpoints = endpoints.split(',').map(|endpoint| match endpoint.trim() {
@@ -101,8 +105,8 @@ fn service(given: &Given, token: &str, endpoints: &str) -> Result<DiscoveryServi
         token: token.to_owned(),
         endpoints: endpoints
             .map_err(|reason| invalid(format!("--discovery-endpoints {reason}")))?,
-        dial_timeout: given.time("discovery-dial-timeout"),
-        request_timeout: given.time("discovery-request-timeout"),
+        dial_timeout: options.time("discovery-dial-timeout"),
+        request_timeout: options.time("discovery-request-timeout"),
         ca_file,
         identity: identity.map(|(cert, key)| (cert.into(), key.into())),
         skip_verify,

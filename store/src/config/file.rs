@@ -13,7 +13,7 @@ use std::io::Read as _;
 
 use serde_json::{Map, Value};
 
-use super::flags::{Given, Way};
+use super::flags::{RawOptions, Source};
 use super::table::{self, Flag, Kind};
 use super::{ConfigError, invalid};
 use crate::limits::CONFIG_FILE_BYTES_MAX;
@@ -45,7 +45,7 @@ fn too_long() -> ConfigError {
 }
 
 /// Reads the text of a file.
-pub(super) fn from_yaml(text: &str) -> Result<Given, ConfigError> {
+pub(super) fn from_yaml(text: &str) -> Result<RawOptions, ConfigError> {
     let bad = |reason: String| ConfigError::Invalid(format!("the configuration file {reason}"));
     if text.len() > CONFIG_FILE_BYTES_MAX {
         return Err(too_long());
@@ -65,11 +65,11 @@ pub(super) fn from_yaml(text: &str) -> Result<Given, ConfigError> {
         Value::Object(keys) => keys,
         _ => return Err(bad("must hold keys and values at its top".to_owned())),
     };
-    let mut given = Given::default();
+    let mut options = RawOptions::default();
     for (key, value) in keys {
-        take(&mut given, &key, value)?;
+        take(&mut options, &key, value)?;
     }
-    Ok(given)
+    Ok(options)
 }
 
 /// The maps of the file, and which flag each of their keys stands for.
@@ -115,29 +115,29 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
     ),
 ];
 
-fn take(given: &mut Given, key: &str, value: Value) -> Result<(), ConfigError> {
+fn take(options: &mut RawOptions, key: &str, value: Value) -> Result<(), ConfigError> {
     if let Some((group, keys)) = GROUPS.iter().find(|(group, _)| group.eq_ignore_ascii_case(key)) {
-        return take_group(given, group, keys, value);
+        return take_group(options, group, keys, value);
     }
     let grouped = GROUPS.iter().find(|(_, keys)| keys.iter().any(|(_, flag)| *flag == key));
     if let Some((group, _)) = grouped {
-        given.warnings.push(format!("key {key:?} belongs under {group:?} and is not read here"));
+        options.warnings.push(format!("key {key:?} belongs under {group:?} and is not read here"));
         return Ok(());
     }
     // Go matches keys without regard to case.
     let name = key.to_ascii_lowercase();
     let outside = ["config-file", "version", "discovery-fallback"];
     match table::find(&name).filter(|flag| !outside.contains(&flag.name)) {
-        Some(flag) => put(given, flag, key, value),
+        Some(flag) => put(options, flag, key, value),
         None => {
-            given.warnings.push(format!("unknown key {key:?} in the configuration file"));
+            options.warnings.push(format!("unknown key {key:?} in the configuration file"));
             Ok(())
         }
     }
 }
 
 fn take_group(
-    given: &mut Given,
+    options: &mut RawOptions,
     group: &str,
     keys: &[(&str, &str)],
     value: Value,
@@ -151,21 +151,28 @@ fn take_group(
         let path = format!("{group}.{key}");
         let flag = keys.iter().find(|(name, _)| name.eq_ignore_ascii_case(&key));
         match flag.and_then(|(_, flag)| table::find(flag)) {
-            Some(flag) => put(given, flag, &path, value)?,
-            None => given.warnings.push(format!("unknown key {path:?} in the configuration file")),
+            Some(flag) => put(options, flag, &path, value)?,
+            None => {
+                options.warnings.push(format!("unknown key {path:?} in the configuration file"))
+            }
         }
     }
     Ok(())
 }
 
-fn put(given: &mut Given, flag: &'static Flag, key: &str, value: Value) -> Result<(), ConfigError> {
+fn put(
+    options: &mut RawOptions,
+    flag: &'static Flag,
+    key: &str,
+    value: Value,
+) -> Result<(), ConfigError> {
     if value.is_null() {
         return Ok(());
     }
     let text = text(flag, &value).ok_or_else(|| {
         ConfigError::Invalid(format!("{key} in the configuration file must be {}", wanted(flag)))
     })?;
-    given.put(flag, text, Way::File(key))
+    options.put(flag, text, Source::File(key))
 }
 
 /// Kinds of text whose value the file writes as a list.

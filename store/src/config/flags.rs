@@ -1,4 +1,4 @@
-//! What was typed: options in Go's flag syntax, and the same options as `ETCD_*` variables.
+//! Parses options in Go's flag syntax, and the same options as `ETCD_*` variables.
 //!
 //! Go's `flag` package takes one or two dashes, `=` or a space before the value, and needs `=` for
 //! booleans. Scripts rely on all of it, so this is a small parser of our own over the table. Values
@@ -11,12 +11,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::table::{self, Flag, Kind, Meaning};
+use super::table::{self, Flag, Kind, Support};
 use super::{Allowed, ConfigError, FeatureGates, Url, duration};
 
-/// The way an option came, for messages.
+/// Where an option came from, for messages.
 #[derive(Clone, Copy)]
-pub(super) enum Way<'a> {
+pub(super) enum Source<'a> {
     /// On the command line.
     Flag,
     /// As this variable.
@@ -25,20 +25,20 @@ pub(super) enum Way<'a> {
     File(&'a str),
 }
 
-/// The options that were given, by flag name, whatever way they came.
+/// The unvalidated options, by flag name, from any source.
 #[derive(Default)]
-pub(super) struct Given {
+pub(super) struct RawOptions {
     values: BTreeMap<&'static str, String>,
-    /// What should be said but stops nothing.
+    /// Warnings to log.
     pub(super) warnings: Vec<String>,
     /// `-h` or `--help`.
     pub(super) help: bool,
-    /// What was asked for, so that a test finds a flag that nobody asks for.
+    /// The flags that were queried, so that a test finds a flag that is never read.
     #[cfg(test)]
-    pub(super) asked: std::cell::RefCell<std::collections::BTreeSet<String>>,
+    pub(super) queried: std::cell::RefCell<std::collections::BTreeSet<String>>,
 }
 
-impl Given {
+impl RawOptions {
     /// The value given, or the table's default.
     pub(super) fn text(&self, name: &str) -> &str {
         self.set(name).unwrap_or_else(|| line(name).default)
@@ -56,13 +56,13 @@ impl Given {
 
     fn value(&self, name: &str) -> Option<&str> {
         #[cfg(test)]
-        self.asked.borrow_mut().insert(name.to_owned());
+        self.queried.borrow_mut().insert(name.to_owned());
         self.values.get(name).map(String::as_str)
     }
 
     /// Whether nothing but this was given.
     pub(super) fn is_only(&self, name: &str) -> bool {
-        self.values.keys().all(|given| *given == name)
+        self.values.keys().all(|options| *options == name)
     }
 
     /// The value as a switch.
@@ -97,32 +97,32 @@ impl Given {
         &mut self,
         flag: &'static Flag,
         value: String,
-        way: Way<'_>,
+        source: Source<'_>,
     ) -> Result<(), ConfigError> {
         if let Err(reason) = shape(flag, &value) {
-            return Err(match way {
-                Way::Flag if flag.kind == Kind::Switch => ConfigError::Usage(format!(
+            return Err(match source {
+                Source::Flag if flag.kind == Kind::Switch => ConfigError::Usage(format!(
                     "invalid boolean value {value:?} for -{}: {reason}",
                     flag.name
                 )),
-                Way::Flag => ConfigError::Usage(format!(
+                Source::Flag => ConfigError::Usage(format!(
                     "invalid value {value:?} for flag -{}: {reason}",
                     flag.name
                 )),
-                Way::Env(key) | Way::File(key) => {
+                Source::Env(key) | Source::File(key) => {
                     ConfigError::Invalid(format!("invalid value {value:?} for {key}: {reason}"))
                 }
             });
         }
-        let said = Said(flag, way);
-        match flag.meaning {
-            Meaning::Works => {}
+        let said = OptionName(flag, source);
+        match flag.support {
+            Support::Works => {}
             _ if same(flag, &value, flag.default) => {}
-            Meaning::Idle(reason) => {
-                self.warnings.extend(table::leaving(flag.name).map(str::to_owned));
+            Support::Idle(reason) => {
+                self.warnings.extend(table::deprecation_warning(flag.name).map(str::to_owned));
                 self.warnings.push(format!("{said} changes nothing: {reason}"));
             }
-            Meaning::Dead => {
+            Support::Dead => {
                 self.warnings.push(format!("{said} changes nothing, nor does it in etcd"))
             }
         }
@@ -134,21 +134,21 @@ impl Given {
     }
 }
 
-/// An option as the user knows it.
-struct Said<'a>(&'static Flag, Way<'a>);
+/// Displays an option as the user wrote it.
+struct OptionName<'a>(&'static Flag, Source<'a>);
 
-impl fmt::Display for Said<'_> {
+impl fmt::Display for OptionName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.1 {
-            Way::Flag => write!(f, "--{}", self.0.name),
-            Way::Env(key) | Way::File(key) => f.write_str(key),
+            Source::Flag => write!(f, "--{}", self.0.name),
+            Source::Env(key) | Source::File(key) => f.write_str(key),
         }
     }
 }
 
 /// Reads the command line.
-pub(super) fn from_args(args: impl Iterator<Item = String>) -> Result<Given, ConfigError> {
-    let mut given = Given::default();
+pub(super) fn from_args(args: impl Iterator<Item = String>) -> Result<RawOptions, ConfigError> {
+    let mut options = RawOptions::default();
     let mut args = args;
     while let Some(arg) = args.next() {
         let Some(body) = arg.strip_prefix('-').filter(|body| !body.is_empty()) else {
@@ -164,7 +164,7 @@ pub(super) fn from_args(args: impl Iterator<Item = String>) -> Result<Given, Con
         };
         if body == "-" {
             // Go ends the flags here; whatever follows is a stray word.
-            return args.next().map_or(Ok(given), |stray| {
+            return args.next().map_or(Ok(options), |stray| {
                 Err(ConfigError::Invalid(format!("{stray:?} is not a valid flag")))
             });
         }
@@ -177,8 +177,8 @@ pub(super) fn from_args(args: impl Iterator<Item = String>) -> Result<Given, Con
             None => (body, None),
         };
         if name == "help" || name == "h" {
-            given.help = true;
-            return Ok(given);
+            options.help = true;
+            return Ok(options);
         }
         let flag = table::find(name).ok_or_else(|| {
             ConfigError::Usage(format!("flag provided but not defined: -{name}{}", nearest(name)))
@@ -190,17 +190,17 @@ pub(super) fn from_args(args: impl Iterator<Item = String>) -> Result<Given, Con
                 .next()
                 .ok_or_else(|| ConfigError::Usage(format!("flag needs an argument: -{name}")))?,
         };
-        given.put(flag, value, Way::Flag)?;
+        options.put(flag, value, Source::Flag)?;
     }
-    Ok(given)
+    Ok(options)
 }
 
 /// Adds what the environment says. `given` must hold the command line already.
 pub(super) fn add_env(
-    given: &mut Given,
+    options: &mut RawOptions,
     env: impl Iterator<Item = (String, String)>,
 ) -> Result<(), ConfigError> {
-    let typed: Vec<&str> = given.values.keys().copied().collect();
+    let typed: Vec<&str> = options.values.keys().copied().collect();
     for (key, value) in env {
         let Some(rest) = key.strip_prefix("ETCD_") else { continue };
         if value.is_empty() || key == "ETCD_UNSUPPORTED_ARCH" {
@@ -210,8 +210,8 @@ pub(super) fn add_env(
         let known =
             table::find(&name).filter(|flag| flag.name != "version" && env_name(flag) == key);
         let Some(flag) = known else {
-            // Never its value: it may be a secret that was meant for somebody else.
-            given.warnings.push(format!("unrecognized environment variable {key}"));
+            // Never log its value: it may be a secret meant for another program.
+            options.warnings.push(format!("unrecognized environment variable {key}"));
             continue;
         };
         if typed.contains(&flag.name) {
@@ -220,7 +220,7 @@ pub(super) fn add_env(
                  --{name} (unset the one or leave out the other)"
             )));
         }
-        given.put(flag, value, Way::Env(&key))?;
+        options.put(flag, value, Source::Env(&key))?;
     }
     Ok(())
 }
@@ -312,7 +312,7 @@ fn go_integer(text: &str) -> Option<i128> {
 fn nearest(name: &str) -> String {
     table::groups()
         .flat_map(|(_, flags)| flags)
-        .filter(|flag| flag.meaning == Meaning::Works)
+        .filter(|flag| flag.support == Support::Works)
         .map(|flag| (distance(name, flag.name), flag.name))
         .min()
         .filter(|(distance, _)| *distance <= 2)

@@ -1,4 +1,4 @@
-//! Feature gates: switches of etcd's for what it still tries out, by name and stage.
+//! etcd's feature gates, by name and stage.
 //!
 //! All names of etcd 3.7 are known, so that a start line written for etcd is read here too. Some
 //! gates choose between two ways of etcd's code that we have only one of; turning those to
@@ -23,7 +23,7 @@ pub enum Gate {
     TxnModeWriteWithSharedBuffer,
 }
 
-/// How far a gate has come in etcd.
+/// The maturity of a gate in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// Off unless asked for.
@@ -119,7 +119,7 @@ impl FeatureGates {
 
     /// Reads `name=bool,name=bool`; the error is etcd's.
     pub(super) fn parse(list: &str) -> Result<Self, String> {
-        let mut asked = BTreeMap::new();
+        let mut queried = BTreeMap::new();
         for pair in list.split(',').filter(|pair| !pair.is_empty()) {
             let Some((name, value)) = pair.split_once('=') else {
                 return Err(format!("missing bool value for {}", pair.trim()));
@@ -128,18 +128,18 @@ impl FeatureGates {
             let on = go_bool(value).ok_or_else(|| {
                 format!("invalid value of {name}={value}, err: parsing {value:?}: invalid syntax")
             })?;
-            asked.insert(name, on);
+            queried.insert(name, on);
         }
         let mut gates = Self::default();
         // A gate by its own name outdoes the two that stand for many, in whatever order they came.
         for (nth, (all, stage)) in ALL.into_iter().enumerate() {
-            let Some(on) = asked.remove(all) else { continue };
+            let Some(on) = queried.remove(all) else { continue };
             gates.all[nth] = on;
             for line in GATES.iter().filter(|line| line.stage == stage) {
                 gates.gates.insert(line.gate, on);
             }
         }
-        for (name, on) in asked {
+        for (name, on) in queried {
             let line = GATES.iter().find(|line| line.name == name);
             let line = line.ok_or_else(|| format!("unrecognized feature gate: {name}"))?;
             gates.gates.insert(line.gate, on);
@@ -147,7 +147,7 @@ impl FeatureGates {
         Ok(gates)
     }
 
-    /// What to tell about values that change nothing or fit badly; `Err` for what etcd refuses.
+    /// Warns about values that have no effect or conflict; `Err` for those that etcd refuses.
     pub(super) fn check(&self, warnings: &mut Vec<String>) -> Result<(), String> {
         let persist = self.enabled(Gate::LeaseCheckpointPersist);
         match (self.enabled(Gate::LeaseCheckpoint), persist) {

@@ -1,7 +1,7 @@
 //! What `--help` prints: the table, in etcd's layout.
 
 use super::gates::FeatureGates;
-use super::table::{self, Flag, Kind, Meaning};
+use super::table::{self, Flag, Kind, Support};
 
 const USAGE: &str = "\
 store: a key-value server that speaks etcd's v3 API
@@ -46,7 +46,7 @@ Sub-commands, for data that no server is using (`store COMMAND --help`):
 pub(super) fn text() -> String {
     let mut text = format!("{USAGE}\n{}", SUB_COMMANDS);
     for (title, flags) in table::groups() {
-        let works = |flag: &&Flag| flag.meaning == Meaning::Works && !flag.help.is_empty();
+        let works = |flag: &&Flag| flag.support == Support::Works && !flag.help.is_empty();
         if flags.iter().any(|flag| works(&flag)) {
             text.push_str(&format!("\n{title}:\n"));
         }
@@ -69,7 +69,7 @@ pub(super) fn text() -> String {
 fn idle() -> Vec<(&'static str, Vec<&'static str>)> {
     let mut reasons: Vec<(&str, Vec<&str>)> = Vec::new();
     for flag in table::groups().flat_map(|(_, flags)| flags) {
-        let Meaning::Idle(why) = flag.meaning else { continue };
+        let Support::Idle(why) = flag.support else { continue };
         match reasons.iter_mut().find(|(reason, _)| *reason == why) {
             Some((_, names)) => names.push(flag.name),
             None => reasons.push((why, vec![flag.name])),

@@ -1,16 +1,15 @@
-//! Options about what the store tells of itself: log lines and where they go, and what is slow
-//! enough for one.
+//! Logging options: level, format, outputs, and the thresholds for slow requests.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::flags::Given;
+use super::flags::RawOptions;
 use super::{ConfigError, invalid};
 
 /// Log lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogConfig {
-    /// What is worth a line.
+    /// The minimum level.
     pub level: tracing::Level,
     /// JSON lines in the shape of etcd's, or plain text.
     pub json: bool,
@@ -38,7 +37,7 @@ pub struct Rotation {
     /// Megabytes a file may have.
     #[serde(rename = "maxsize")]
     pub megabytes: u64,
-    /// Days that old files are kept; 0: for ever.
+    /// Days that old files are kept; 0: forever.
     #[serde(rename = "maxage")]
     pub days: u64,
     /// How many old files are kept; 0: all.
@@ -57,7 +56,7 @@ impl Default for Rotation {
     }
 }
 
-/// What is slow enough to be told.
+/// The thresholds for logging slow requests and applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlowConfig {
     /// A request that takes longer is logged.
@@ -66,34 +65,34 @@ pub struct SlowConfig {
     pub apply: Duration,
 }
 
-pub(super) fn slow(given: &Given) -> SlowConfig {
+pub(super) fn slow(options: &RawOptions) -> SlowConfig {
     const REQUEST_DEFAULT: Duration = Duration::from_millis(300);
-    let request = given.time("warning-unary-request-duration");
+    let request = options.time("warning-unary-request-duration");
     SlowConfig {
         request: if request.is_zero() { REQUEST_DEFAULT } else { request },
-        apply: given.time("warning-apply-duration"),
+        apply: options.time("warning-apply-duration"),
     }
 }
 
-pub(super) fn log(given: &Given) -> Result<LogConfig, ConfigError> {
-    match given.text("logger") {
+pub(super) fn log(options: &RawOptions) -> Result<LogConfig, ConfigError> {
+    match options.text("logger") {
         "zap" => {}
         "capnslog" => return Err(invalid("--logger=capnslog is removed in v3.5")),
         other => return Err(invalid(format!("unknown logger option {other:?}"))),
     }
     // In any case of letters, as etcd reads it.
-    let level = match given.text("log-level").to_ascii_lowercase().as_str() {
+    let level = match options.text("log-level").to_ascii_lowercase().as_str() {
         "debug" => tracing::Level::DEBUG,
         "info" => tracing::Level::INFO,
         "warn" => tracing::Level::WARN,
         // Nothing is logged above error: what is worse stops the process with its reason.
         "error" | "dpanic" | "panic" | "fatal" => tracing::Level::ERROR,
         _ => {
-            let level = given.text("log-level");
+            let level = options.text("log-level");
             return Err(invalid(format!("unrecognized level: {level:?}")));
         }
     };
-    let json = match given.text("log-format") {
+    let json = match options.text("log-format") {
         "json" => true,
         "console" => false,
         other => {
@@ -102,9 +101,9 @@ pub(super) fn log(given: &Given) -> Result<LogConfig, ConfigError> {
             )));
         }
     };
-    let outputs = outputs(given)?;
-    let rotation = match given.switch("enable-log-rotation") {
-        true => Some(rotation(given, &outputs)?),
+    let outputs = outputs(options)?;
+    let rotation = match options.switch("enable-log-rotation") {
+        true => Some(rotation(options, &outputs)?),
         false => None,
     };
     Ok(LogConfig { level, json, outputs, rotation })
@@ -113,8 +112,8 @@ pub(super) fn log(given: &Given) -> Result<LogConfig, ConfigError> {
 const JOURNAL: &str = "systemd/journal";
 const ROTATION: &str = "log-rotation-config-json";
 
-fn outputs(given: &Given) -> Result<Vec<LogOutput>, ConfigError> {
-    let names = given.list("log-outputs");
+fn outputs(options: &RawOptions) -> Result<Vec<LogOutput>, ConfigError> {
+    let names = options.list("log-outputs");
     if names.len() > 1 && names.iter().any(|name| name == "default") {
         return Err(invalid("multi logoutput for \"default\" is not supported yet"));
     }
@@ -126,7 +125,7 @@ fn outputs(given: &Given) -> Result<Vec<LogOutput>, ConfigError> {
         let output = match name.as_str() {
             "default" | "stderr" | JOURNAL => LogOutput::Stderr,
             "stdout" => LogOutput::Stdout,
-            // Whoever names it wants silence, whatever else is named.
+            // `/dev/null` silences all other outputs too.
             "/dev/null" => return Ok(vec![LogOutput::File(PathBuf::from("/dev/null"))]),
             file => LogOutput::File(PathBuf::from(file)),
         };
@@ -140,26 +139,26 @@ fn outputs(given: &Given) -> Result<Vec<LogOutput>, ConfigError> {
     Ok(outputs)
 }
 
-fn rotation(given: &Given, outputs: &[LogOutput]) -> Result<Rotation, ConfigError> {
+fn rotation(options: &RawOptions, outputs: &[LogOutput]) -> Result<Rotation, ConfigError> {
     let files = outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count();
     if files != 1 {
         return Err(invalid(
             "--log-outputs requires a single file path when --log-rotate-config-json is defined",
         ));
     }
-    let rotation: Rotation = serde_json::from_str(given.text(ROTATION))
+    let rotation: Rotation = serde_json::from_str(options.text(ROTATION))
         .map_err(|error| invalid(format!("improperly formatted log rotation config: {error}")))?;
     // The writer's own default stands in for zero, as in etcd.
     let megabytes = if rotation.megabytes == 0 { 100 } else { rotation.megabytes };
     Ok(Rotation { megabytes, ..rotation })
 }
 
-pub(super) fn remarks(given: &Given, say: &mut impl FnMut(String)) {
-    if given.list("log-outputs").iter().any(|name| name == JOURNAL) {
-        say(format!("{JOURNAL}: lines go to standard error, which systemd brings to the journal"));
+pub(super) fn add_warnings(options: &RawOptions, warn: &mut impl FnMut(String)) {
+    if options.list("log-outputs").iter().any(|name| name == JOURNAL) {
+        warn(format!("{JOURNAL}: lines go to standard error, which systemd brings to the journal"));
     }
-    let rotation = given.switch("enable-log-rotation").then(|| given.text(ROTATION));
+    let rotation = options.switch("enable-log-rotation").then(|| options.text(ROTATION));
     if rotation.is_some_and(|json| json.replace(' ', "").contains("\"localtime\":true")) {
-        say(format!("--{ROTATION}: localtime changes nothing, old files are named by UTC"));
+        warn(format!("--{ROTATION}: localtime changes nothing, old files are named by UTC"));
     }
 }

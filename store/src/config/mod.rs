@@ -1,7 +1,7 @@
-//! From what was typed to what it means, in two stages: `flags` reads the command line and the
-//! environment, `file` a configuration file, both by one `table`; `check` looks at everything once
-//! and sorts it by owner. No port is bound and nothing written here, so a bad option is told before
-//! anything is touched.
+//! The configuration, built in two stages: `flags` reads the command line and the environment and
+//! `file` a configuration file, both by one `table`; `check` validates everything once and groups
+//! it by subsystem. Nothing is bound or written here, so a bad option is reported before anything
+//! is touched.
 //!
 //! Each subsystem takes its own small struct and never sees the rest. A program that embeds a
 //! store starts from [`Config::new`] and sets the fields it cares about.
@@ -32,7 +32,7 @@ pub use discovery::{Discovery, DiscoveryService};
 pub use gates::{FeatureGates, Gate};
 pub use help::SUB_COMMANDS;
 pub use logging::{LogConfig, LogOutput, Rotation, SlowConfig};
-pub(crate) use places::Places;
+pub(crate) use places::ResolvedUrls;
 pub use tls::{Identity, PeerRules, PeerTlsConfig, TlsConfig, TlsVersion};
 pub use urls::{ClusterMap, Place, Url};
 pub use versions::Versions;
@@ -51,7 +51,7 @@ pub enum ConfigError {
 /// What the command line asks for.
 #[derive(Debug)]
 pub enum Request {
-    /// Run with this, after saying these warnings.
+    /// Run with this configuration, after logging these warnings.
     Run(Box<Config>, Vec<String>),
     /// Print the version.
     Version,
@@ -70,13 +70,13 @@ pub struct Config {
     pub http: HttpConfig,
     /// Where and how it stores.
     pub disk: DiskConfig,
-    /// The clock of consensus.
+    /// Raft's timing.
     pub raft: RaftConfig,
-    /// What a client may ask for at once.
+    /// Limits on requests.
     pub requests: RequestConfig,
     /// Users' passwords and tokens.
     pub auth: AuthConfig,
-    /// Compaction by itself.
+    /// Automatic compaction.
     pub compaction: AutoCompaction,
     /// How fast any compaction goes.
     pub pace: CompactionPace,
@@ -84,9 +84,9 @@ pub struct Config {
     pub cluster: ClusterConfig,
     /// Disks to use instead of the directories; no flag sets them.
     pub devices: Option<crate::engine::Devices>,
-    /// What etcd still tries out.
+    /// Feature gates.
     pub gates: FeatureGates,
-    /// What is slow enough to be told.
+    /// The thresholds for slow-request warnings.
     pub slow: SlowConfig,
     /// How it logs.
     pub log: LogConfig,
@@ -97,9 +97,9 @@ pub struct Config {
 pub struct MemberConfig {
     /// Human-readable name.
     pub name: String,
-    /// Peer URLs other members are told.
+    /// The peer URLs advertised to other members.
     pub advertise_peer_urls: Vec<Url>,
-    /// Client URLs clients are told.
+    /// The client URLs advertised to clients.
     pub advertise_client_urls: Vec<Url>,
     /// The members of a new cluster.
     pub initial_cluster: ClusterMap,
@@ -119,13 +119,13 @@ pub struct ClusterConfig {
     pub force_new_cluster: bool,
     /// Changes of the members must not endanger the majority.
     pub strict_reconfig_check: bool,
-    /// Members without a vote that there may be.
+    /// The maximum number of learners.
     pub learners_max: usize,
     /// How the members of a new cluster are found, in place of `initial_cluster`.
     pub discovery: Option<Discovery>,
     /// What this member tells its peers that it speaks. Tests of upgrades pose as another release.
     pub versions: Versions,
-    /// Certificates of the peer places, and of connections to them.
+    /// Certificates of the peer listeners, and of connections to them.
     pub tls: Option<PeerTlsConfig>,
     /// Log entries kept behind a checkpoint for members that lag, unless they are large.
     pub catch_up_entries: u64,
@@ -136,19 +136,19 @@ pub struct ClusterConfig {
 /// Listeners. Plain and TLS ones may stand side by side.
 #[derive(Clone, Debug)]
 pub struct ListenConfig {
-    /// Client places: `https` and `unixs` URLs use `tls`.
+    /// Client listeners: `https` and `unixs` URLs use `tls`.
     pub client_urls: Vec<Url>,
-    /// Not empty: HTTP is served here, and the client places speak gRPC only.
+    /// Not empty: HTTP is served here, and the client listeners speak gRPC only.
     pub client_http_urls: Vec<Url>,
-    /// Peer places.
+    /// Peer listeners.
     pub peer_urls: Vec<Url>,
     /// HTTP only: metrics and health.
     pub metrics_urls: Vec<Url>,
-    /// Certificates of all but the peer places.
+    /// Certificates of all but the peer listeners.
     pub tls: Option<TlsConfig>,
     /// HTTP/2 streams a connection may hold open.
     pub max_concurrent_streams: u32,
-    /// How idle clients are asked whether they live.
+    /// HTTP/2 keepalive pings.
     pub keepalive: KeepaliveConfig,
     /// `SO_REUSEPORT`.
     pub reuse_port: bool,
@@ -270,7 +270,7 @@ pub struct RequestConfig {
     pub max_bytes: usize,
     /// Operations in one branch of a transaction.
     pub max_txn_ops: usize,
-    /// How often idle watches that asked for it hear the revision.
+    /// The interval of progress notifications for idle watches.
     pub watch_progress_interval: Duration,
 }
 
@@ -319,8 +319,8 @@ pub struct CompactionPace {
 impl Config {
     /// A single member with etcd's defaults that listens nowhere: the start for embedding.
     pub fn new(name: &str, data_dir: PathBuf) -> Self {
-        let given = flags::Given::default();
-        let mut config = check::everything(&given).expect("the defaults are sound");
+        let options = flags::RawOptions::default();
+        let mut config = check::everything(&options).expect("the defaults are sound");
         config.member.name = name.to_owned();
         let peers = config.member.advertise_peer_urls.clone();
         config.member.initial_cluster = ClusterMap::from([(name.to_owned(), peers)]);
@@ -331,7 +331,7 @@ impl Config {
         config
     }
 
-    /// The same without a disk: everything is gone with the process.
+    /// Like [`Self::new`], without a disk: everything is gone with the process.
     pub fn in_memory(name: &str) -> Self {
         let mut config = Self::new(name, PathBuf::new());
         config.disk.storage = StorageKind::Memory;
@@ -344,29 +344,29 @@ impl Config {
         args: impl Iterator<Item = String>,
         env: impl Iterator<Item = (String, String)>,
     ) -> Result<Request, ConfigError> {
-        let mut given = flags::from_args(args)?;
-        if given.help {
+        let mut options = flags::from_args(args)?;
+        if options.help {
             return Ok(Request::Help);
         }
-        if given.switch("version") {
+        if options.switch("version") {
             return Ok(Request::Version);
         }
         let env: Vec<(String, String)> = env.collect();
         let variable = env.iter().find(|(key, _)| key == "ETCD_CONFIG_FILE");
-        let path = given.set("config-file").or_else(|| variable.map(|(_, path)| path.as_str()));
+        let path = options.set("config-file").or_else(|| variable.map(|(_, path)| path.as_str()));
         if let Some(path) = path.filter(|path| !path.is_empty()) {
             let (config, mut warnings) = Self::from_yaml(&file::read(path)?)?;
-            if !given.is_only("config-file") || env.iter().any(is_option) {
+            if !options.is_only("config-file") || env.iter().any(is_option) {
                 warnings.push(format!("{path} is used; other flags and variables are ignored"));
             }
             return Ok(Request::Run(Box::new(config), warnings));
         }
-        flags::add_env(&mut given, env.into_iter())?;
-        let (config, warnings) = check::with_warnings(given)?;
+        flags::add_env(&mut options, env.into_iter())?;
+        let (config, warnings) = check::with_warnings(options)?;
         Ok(Request::Run(Box::new(config), warnings))
     }
 
-    /// Reads the text of a configuration file: the configuration, and what should be said.
+    /// Parses the text of a configuration file into the configuration and its warnings.
     pub fn from_yaml(text: &str) -> Result<(Self, Vec<String>), ConfigError> {
         check::with_warnings(file::from_yaml(text)?)
     }

@@ -1,5 +1,5 @@
-//! Whether URLs that are written differently lead to one place: by the name of a host and by its
-//! address, or with two spellings of an address.
+//! Compares URLs by the addresses they resolve to: a host name with its address, or two spellings
+//! of an address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
@@ -12,10 +12,10 @@ use super::Url;
 const LOOKUPS: u32 = 30;
 const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
 
-/// The addresses that URLs lead to.
-pub(crate) struct Places<'a>(BTreeMap<&'a Url, BTreeSet<SocketAddr>>);
+/// The resolved addresses of URLs.
+pub(crate) struct ResolvedUrls<'a>(BTreeMap<&'a Url, BTreeSet<SocketAddr>>);
 
-impl<'a> Places<'a> {
+impl<'a> ResolvedUrls<'a> {
     /// Looks up all names, which may take long.
     pub(crate) fn of(urls: impl Iterator<Item = &'a Url>) -> Self {
         let addresses = |url: &Url| url.host_and_port().map(|(host, port)| look_up(host, port));

@@ -1,9 +1,9 @@
 //! The table of options: every flag of etcd 3.7 and the few of our own, one line each.
 //!
-//! A line tells what a value must look like ([`Kind`]), what it is when nobody gives one, and what
-//! it means here ([`Meaning`]). An option that means nothing here is not dropped silently, for
-//! somebody relies on it: giving it another value than its default says in one line why nothing
-//! changes.
+//! A line gives what a value must look like ([`Kind`]), what it is when nobody gives one, and
+//! whether it is supported ([`Support`]). An option that means nothing here is not dropped
+//! silently, for somebody relies on it: giving it another value than its default says in one line
+//! why nothing changes.
 
 /// What a value must look like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,9 +26,9 @@ pub(super) enum Kind {
     Choice(&'static [&'static str]),
 }
 
-/// What a flag does here.
+/// Whether a flag has an effect here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Meaning {
+pub(super) enum Support {
     /// What its help says.
     Works,
     /// Nothing, for this reason.
@@ -43,13 +43,13 @@ pub(super) struct Flag {
     pub(super) name: &'static str,
     pub(super) default: &'static str,
     pub(super) kind: Kind,
-    pub(super) meaning: Meaning,
+    pub(super) support: Support,
     /// Empty for an old name that `--help` does not show.
     pub(super) help: &'static str,
 }
 
-/// What etcd says of options that it is about to drop; whoever upgrades looks for its words.
-const LEAVING: [(&str, &str); 2] = [
+/// etcd's deprecation warnings, verbatim, since operators search for them before upgrades.
+const DEPRECATED: [(&str, &str); 2] = [
     ("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
     (
         "v2-deprecation",
@@ -58,9 +58,9 @@ const LEAVING: [(&str, &str); 2] = [
     ),
 ];
 
-/// Whether etcd is about to drop an option, in its words.
-pub(super) fn leaving(name: &str) -> Option<&'static str> {
-    LEAVING.iter().find(|(leaving, _)| *leaving == name).map(|(_, words)| *words)
+/// etcd's deprecation warning for an option, if it has one.
+pub(super) fn deprecation_warning(name: &str) -> Option<&'static str> {
+    DEPRECATED.iter().find(|(leaving, _)| *leaving == name).map(|(_, words)| *words)
 }
 
 /// The line of a name.
@@ -77,8 +77,8 @@ pub(super) fn groups() -> impl Iterator<Item = (&'static str, &'static [Flag])> 
         ("Cluster", CLUSTER),
         ("Security", SECURITY),
         ("Authentication", AUTH),
-        ("Upkeep", UPKEEP),
-        ("Logs, metrics, traces", TELLING),
+        ("Upkeep", MAINTENANCE),
+        ("Logs, metrics, traces", LOGGING),
         ("Kept for old scripts", OLD),
     ]
     .into_iter()
@@ -87,15 +87,15 @@ pub(super) fn groups() -> impl Iterator<Item = (&'static str, &'static [Flag])> 
 use Kind::{Choice, Count, Integer, List, Switch, Text, Time, Urls};
 
 const fn works(name: &'static str, default: &'static str, kind: Kind, help: &'static str) -> Flag {
-    Flag { name, default, kind, meaning: Meaning::Works, help }
+    Flag { name, default, kind, support: Support::Works, help }
 }
 
 const fn idle(name: &'static str, default: &'static str, kind: Kind, why: &'static str) -> Flag {
-    Flag { name, default, kind, meaning: Meaning::Idle(why), help: why }
+    Flag { name, default, kind, support: Support::Idle(why), help: why }
 }
 
 const fn dead(name: &'static str) -> Flag {
-    Flag { name, default: "", kind: Text, meaning: Meaning::Dead, help: "" }
+    Flag { name, default: "", kind: Text, support: Support::Dead, help: "" }
 }
 
 const BY_ELECTION_TIMEOUT: &str = "a silent member is given up after --election-timeout";
@@ -289,7 +289,7 @@ const AUTH: &[Flag] = &[
     works("bcrypt-cost", "10", Count, "Cost of hashing a password, 4 to 31."),
 ];
 
-const UPKEEP: &[Flag] = &[
+const MAINTENANCE: &[Flag] = &[
     works(
         "auto-compaction-mode",
         "periodic",
@@ -315,7 +315,7 @@ const UPKEEP: &[Flag] = &[
     idle("downgrade-check-time", "5s", Time, "the cluster's version follows its members at once"),
 ];
 
-const TELLING: &[Flag] = &[
+const LOGGING: &[Flag] = &[
     works("log-level", "info", Text, "debug, info, warn, error, dpanic, panic or fatal."),
     works("log-format", "json", Text, "json, or console."),
     works("log-outputs", "default", List, "stderr (the default), stdout, or files."),

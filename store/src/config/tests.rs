@@ -69,10 +69,10 @@ fn defaults_are_etcds() {
 #[test]
 fn every_default_can_be_given() {
     for flag in table::groups().flat_map(|(_, flags)| flags) {
-        let mut given = flags::Given::default();
-        let put = given.put(flag, flag.default.to_owned(), flags::Way::Flag);
+        let mut options = flags::RawOptions::default();
+        let put = options.put(flag, flag.default.to_owned(), flags::Source::Flag);
         assert!(put.is_ok(), "{}", flag.name);
-        assert!(given.warnings.is_empty(), "{} warns at its default", flag.name);
+        assert!(options.warnings.is_empty(), "{} warns at its default", flag.name);
         let twins = table::groups().flat_map(|(_, flags)| flags);
         assert_eq!(twins.filter(|other| other.name == flag.name).count(), 1, "{}", flag.name);
     }
@@ -416,7 +416,7 @@ fn a_file_stands_alone() {
     std::fs::write(file.path(), b"name: x\ndata-dir: M\xfcll\n").expect("it can be written");
     let (_, reason) = refusal(&[&flag], &[]);
     assert!(reason.contains("line 2 is not UTF-8"), "{reason}");
-    // What cannot be read as flags is told even then.
+    // Flags that cannot be parsed are reported even then.
     assert_eq!(refusal(&[&flag, "--snapshot-count=x"], &[]).0, 2);
 }
 

@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
-use super::flags::Given;
+use super::flags::RawOptions;
 use super::{ConfigError, Url, invalid};
 
 /// TLS of a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsConfig {
-    /// What the server shows.
+    /// The server's certificate.
     pub identity: Identity,
     /// Set: every client must show a certificate that this bundle vouches for.
     pub client_ca_file: Option<PathBuf>,
@@ -29,10 +29,10 @@ pub struct TlsConfig {
 /// TLS between members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerTlsConfig {
-    /// Of the peer places. Its bundle also vouches for the members that are connected to; without one
-    /// those of the system do.
+    /// Of the peer listeners. Its bundle also vouches for the members that are connected to;
+    /// without one those of the system do.
     pub listener: TlsConfig,
-    /// Certificate and key that other members are shown, if not those of the peer places.
+    /// The client certificate and key for connections to peers, if they differ from the listener's.
     pub shown: Option<(PathBuf, PathBuf)>,
     /// What else is asked of their certificates.
     pub rules: PeerRules,
@@ -110,7 +110,7 @@ pub(super) const PEER_FLAGS: &[&str] = &[
     "peer-cert-allowed-hostname",
 ];
 
-/// The flags of one kind of place.
+/// The TLS flags of one kind of listener.
 struct Flags {
     cert: &'static str,
     key: &'static str,
@@ -141,28 +141,28 @@ const PEERS: Flags = Flags {
     names: "peer-cert-allowed-hostname",
 };
 
-/// TLS of the places for clients.
-pub(super) fn tls(given: &Given, places: &[&Url]) -> Result<Option<TlsConfig>, ConfigError> {
-    read(given, places, &CLIENTS)
+/// TLS of the client listeners.
+pub(super) fn tls(options: &RawOptions, places: &[&Url]) -> Result<Option<TlsConfig>, ConfigError> {
+    read(options, places, &CLIENTS)
 }
 
-/// TLS between members, if any of these places asks for it.
+/// TLS between members, if any of these URLs needs it.
 pub(super) fn peer_tls(
-    given: &Given,
+    options: &RawOptions,
     places: &[&Url],
 ) -> Result<Option<PeerTlsConfig>, ConfigError> {
     if !places.iter().any(|url| url.tls()) {
         return Ok(None);
     }
-    let Some(listener) = read(given, places, &PEERS)? else { return Ok(None) };
-    let address_check = !given.switch("peer-skip-client-san-verification");
-    let common_names = given.list("peer-cert-allowed-cn");
+    let Some(listener) = read(options, places, &PEERS)? else { return Ok(None) };
+    let address_check = !options.switch("peer-skip-client-san-verification");
+    let common_names = options.list("peer-cert-allowed-cn");
     if !common_names.is_empty() && !listener.client_names.is_empty() {
         return Err(invalid(
             "--peer-cert-allowed-cn and --peer-cert-allowed-hostname cannot be used together",
         ));
     }
-    let shown = match (given.set("peer-client-cert-file"), given.set("peer-client-key-file")) {
+    let shown = match (options.set("peer-client-cert-file"), options.set("peer-client-key-file")) {
         (Some(cert), Some(key)) => Some((cert.into(), key.into())),
         (None, None) => None,
         _ => {
@@ -175,18 +175,22 @@ pub(super) fn peer_tls(
     Ok(Some(PeerTlsConfig { listener, shown, rules: PeerRules { common_names, address_check } }))
 }
 
-fn read(given: &Given, places: &[&Url], flags: &Flags) -> Result<Option<TlsConfig>, ConfigError> {
-    let (min_version, max_version) = versions(given)?;
-    let suites = given.list("cipher-suites");
+fn read(
+    options: &RawOptions,
+    places: &[&Url],
+    flags: &Flags,
+) -> Result<Option<TlsConfig>, ConfigError> {
+    let (min_version, max_version) = versions(options)?;
+    let suites = options.list("cipher-suites");
     let cipher_suites = suites.iter().map(|name| suite(name)).collect::<Result<Vec<_>, _>>()?;
     if min_version == TlsVersion::V13 && !cipher_suites.is_empty() {
         return Err(invalid("cipher suites cannot be configured when only TLS1.3 is enabled"));
     }
-    let demand = given.switch(flags.demand);
-    let ca = given.set(flags.ca).map(PathBuf::from);
-    let crl = given.set(flags.crl).map(PathBuf::from);
-    let names = given.list(flags.names);
-    let Some(identity) = identity(given, places, flags)? else { return Ok(None) };
+    let demand = options.switch(flags.demand);
+    let ca = options.set(flags.ca).map(PathBuf::from);
+    let crl = options.set(flags.crl).map(PathBuf::from);
+    let names = options.list(flags.names);
+    let Some(identity) = identity(options, places, flags)? else { return Ok(None) };
     if demand && ca.is_none() {
         return Err(invalid(format!("--{} needs --{}", flags.demand, flags.ca)));
     }
@@ -205,13 +209,13 @@ fn read(given: &Given, places: &[&Url], flags: &Flags) -> Result<Option<TlsConfi
     }))
 }
 
-/// What the server shows; `None` when it was given nothing.
+/// The server's certificate; `None` if none was configured.
 fn identity(
-    given: &Given,
+    options: &RawOptions,
     places: &[&Url],
     flags: &Flags,
 ) -> Result<Option<Identity>, ConfigError> {
-    match (given.set(flags.cert), given.set(flags.key)) {
+    match (options.set(flags.cert), options.set(flags.key)) {
         (Some(cert), Some(key)) => {
             return Ok(Some(Identity::Files { cert: cert.into(), key: key.into() }));
         }
@@ -223,10 +227,10 @@ fn identity(
             )));
         }
     }
-    if !given.switch(flags.auto) {
+    if !options.switch(flags.auto) {
         return Ok(None);
     }
-    let years = match given.number("self-signed-cert-validity")? {
+    let years = match options.number("self-signed-cert-validity")? {
         0 => {
             return Err(invalid(
                 "--self-signed-cert-validity is 0: a certificate must be good for at least a year",
@@ -247,8 +251,8 @@ fn identity(
     Ok(Some(Identity::SelfSigned { years, hosts }))
 }
 
-fn versions(given: &Given) -> Result<(TlsVersion, TlsVersion), ConfigError> {
-    let parse = |flag: &str, unset: TlsVersion| match given.text(flag) {
+fn versions(options: &RawOptions) -> Result<(TlsVersion, TlsVersion), ConfigError> {
+    let parse = |flag: &str, unset: TlsVersion| match options.text(flag) {
         "" => Ok(unset),
         "TLS1.2" => Ok(TlsVersion::V12),
         "TLS1.3" => Ok(TlsVersion::V13),

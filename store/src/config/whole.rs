@@ -3,10 +3,10 @@
 use super::*;
 
 /// What is asked for by a start with these flags.
-fn asked(args: &[&str]) -> BTreeSet<String> {
-    let given = flags::from_args(args.iter().map(ToString::to_string)).expect("good flags");
-    check::everything(&given).expect("they fit together");
-    given.asked.into_inner()
+fn queried(args: &[&str]) -> BTreeSet<String> {
+    let options = flags::from_args(args.iter().map(ToString::to_string)).expect("good flags");
+    check::everything(&options).expect("they fit together");
+    options.queried.into_inner()
 }
 
 /// Goal: no flag that is said to work is forgotten. Method: a start that has certificates, and one
@@ -32,14 +32,14 @@ fn every_flag_that_works_is_asked_for() {
         "--enable-log-rotation",
         "--log-outputs=/tmp/x.log",
     ];
-    let mut asked_for = asked(&[places.as_slice(), &files].concat());
-    asked_for.extend(asked(
+    let mut asked_for = queried(&[places.as_slice(), &files].concat());
+    asked_for.extend(queried(
         &[places.as_slice(), &["--name=x", "--auto-tls", "--peer-auto-tls"]].concat(),
     ));
-    asked_for.extend(asked(&["--discovery-token=t", "--discovery-endpoints=127.0.0.1:1"]));
+    asked_for.extend(queried(&["--discovery-token=t", "--discovery-endpoints=127.0.0.1:1"]));
     // These are looked at before all others.
     let first = ["config-file", "version"];
-    let works = |flag: &&table::Flag| flag.meaning == table::Meaning::Works;
+    let works = |flag: &&table::Flag| flag.support == table::Support::Works;
     let forgotten: Vec<&str> = table::groups()
         .flat_map(|(_, flags)| flags)
         .filter(works)
@@ -133,8 +133,8 @@ const KEYS: &[&str] = &[
 #[test]
 fn every_key_of_etcds_file_is_known() {
     let file: String = KEYS.iter().map(|key| format!("{key}: null\n")).collect();
-    let given = file::from_yaml(&file).expect("keys without values");
-    assert_eq!(given.warnings, [""; 0]);
-    let given = file::from_yaml("no-such-key: null\n").expect("only a warning");
-    assert_eq!(given.warnings.len(), 1);
+    let options = file::from_yaml(&file).expect("keys without values");
+    assert_eq!(options.warnings, [""; 0]);
+    let options = file::from_yaml("no-such-key: null\n").expect("only a warning");
+    assert_eq!(options.warnings.len(), 1);
 }

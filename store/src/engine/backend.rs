@@ -1,4 +1,4 @@
-//! Where the database lives: files on some disk, and how they come to it gently.
+//! The database's files on a disk, and the pacing of writes to them.
 //!
 //! The seam is the log's own, [`crate::wal::Disk`]: a real directory in production, memory for a volatile
 //! store, and in tests a disk that loses what was not synced. One implementation of redb's
@@ -88,17 +88,17 @@ impl Store {
     }
 }
 
-/// The directory of the database, and what is done to whole files in it.
+/// The database directory, and the operations on whole files in it.
 #[derive(Clone)]
-pub(super) struct Home {
+pub(super) struct DbDirectory {
     disk: Arc<dyn Disk>,
     cache_bytes: usize,
     /// The time of each sync of a database here.
     pub(super) syncs: Arc<Histogram>,
 }
 
-/// A database that is being made, to take the place of the one in use. One left behind by a crash
-/// is worth nothing.
+/// A database file under construction that will replace the one in use. A draft left by a crash is
+/// discarded.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Draft {
     /// What a defragmentation writes.
@@ -119,7 +119,7 @@ impl Draft {
 /// After the number of a run, in 16 hexadecimal digits.
 const RUN: &str = ".run";
 
-impl Home {
+impl DbDirectory {
     pub(super) const DATABASE: &str = "state.redb";
 
     pub(super) fn open(storage: Storage, cache_bytes: usize) -> Result<Self, Fault> {
@@ -269,7 +269,7 @@ impl Home {
     }
 }
 
-/// Refuses to write what can be done without where the store itself may soon need the room.
+/// Refuses an optional write if it would take disk space that the store may soon need.
 fn spare_room(disk: &dyn Disk, bytes: u64, spared: u64) -> io::Result<()> {
     let (needed, free) = (bytes.saturating_add(spared), disk.free_bytes()?);
     if free < needed {
@@ -288,14 +288,14 @@ fn run_number(name: &str) -> Option<u64> {
     (run_name(number) == name).then_some(number)
 }
 
-/// How gently a file is written.
+/// Paces the writes and syncs of a file.
 pub(super) struct Pace {
     unsynced: AtomicU64,
     hurry: AtomicU8,
-    /// Bytes to leave free on the disk, by a file that can be done without.
+    /// Bytes to leave free on the disk, if the file is optional.
     spared: AtomicU64,
-    /// A sync has failed. The system may then take for written what is not, and tell the next sync
-    /// that all is well; so none succeeds any more.
+    /// A sync has failed. The kernel may then mark unwritten pages clean and let the next sync
+    /// succeed, so all later syncs fail here.
     failed: AtomicBool,
     syncs: Arc<Histogram>,
 }
@@ -311,12 +311,13 @@ impl Pace {
         }
     }
 
-    /// Above 0 others wait for what is being written: no rests, and so many times as much for a sync.
+    /// Above 0, writers wait for this file: skip the pauses, and write `hurry` times as much per
+    /// sync.
     pub(super) fn hurry(&self, hurry: u8) {
         self.hurry.store(hurry, Ordering::Relaxed);
     }
 
-    /// How much of the disk to leave, and rather fail; 0 for what the store needs to go on.
+    /// Sets the free space below which writes fail; 0 for a file that the store cannot do without.
     pub(super) fn spare(&self, bytes: u64) {
         self.spared.store(bytes, Ordering::Relaxed);
     }

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::{run::RunLimits, shared::HELD};
 use crate::{
-    command::Revised,
+    command::RevisionEvents,
     limits::{CHECKPOINT_HURRY_MAX, ENTRY_DELAY_MAX, MEMTABLES_FROZEN_MAX},
 };
 
@@ -40,8 +40,8 @@ const HELD_UP_LATELY: Duration = Duration::from_secs(2);
 /// What remains of a checkpoint that takes longer than expected, as a part of what it has taken.
 const OVERDUE: f64 = 0.1;
 
-/// From this part of the rows on they say something about the rest.
-const TELLING_PERCENT: usize = 2;
+/// From this share of the rows on, progress is used to estimate the remaining time.
+const ESTIMATE_FROM_PERCENT: usize = 2;
 
 /// The run being filled beside the one being written.
 pub(super) struct Backpressure {
@@ -57,7 +57,7 @@ struct State {
     checkpoint: Option<Checkpoint>,
     /// What a full run took the last time.
     last: Duration,
-    /// Delays that were too short to wait for.
+    /// Accumulated delays that were too short to sleep.
     owed: Duration,
     /// When an entry last waited for [`HELD_UP`] or longer.
     held_up: Option<Instant>,
@@ -86,7 +86,7 @@ impl Backpressure {
     }
 
     /// What an entry has added to a run, in parts of a full one.
-    pub(super) fn share(&self, added: &[Arc<Revised>]) -> f64 {
+    pub(super) fn share(&self, added: &[Arc<RevisionEvents>]) -> f64 {
         let (mut versions, mut bytes) = (0, 0);
         for event in added.iter().flat_map(|revised| &revised.events) {
             versions += 1;
@@ -101,7 +101,7 @@ impl Backpressure {
         self.state().filled = percent.min(100) as f64 / 100.0;
     }
 
-    /// A run that is so full begins to be written.
+    /// A checkpoint starts, of a run that is `percent` full.
     pub(super) fn begin(&self, percent: usize, now: Instant) {
         let mut state = self.state();
         let size = percent.clamp(1, 100) as f64 / 100.0;
@@ -109,12 +109,12 @@ impl Backpressure {
         state.checkpoint = Some(Checkpoint { began: now, size, done: 0.0, expected });
     }
 
-    /// So much of it is done. The commit comes after the last row and tells nothing of itself.
+    /// The checkpoint is `percent` done. The commit follows the last row and reports no progress.
     pub(super) fn progress(&self, percent: usize, now: Instant) {
         let mut state = self.state();
         let Some(checkpoint) = &mut state.checkpoint else { return };
         checkpoint.done = percent as f64 / 100.0;
-        if percent >= TELLING_PERCENT {
+        if percent >= ESTIMATE_FROM_PERCENT {
             let whole = (now - checkpoint.began).div_f64(checkpoint.done);
             checkpoint.expected = checkpoint.expected.max(whole);
             // Where the commit takes half the time, rows say too much: writes would use up the room
@@ -124,7 +124,7 @@ impl Backpressure {
         }
     }
 
-    /// It is written.
+    /// The checkpoint has finished.
     pub(super) fn end(&self, now: Instant) {
         let mut state = self.state();
         let Some(checkpoint) = state.checkpoint.take() else { return };
@@ -204,7 +204,7 @@ mod tests {
             loop {
                 if let Some((since, whole)) = began {
                     let part = (now - since).as_secs_f64() / whole.as_secs_f64();
-                    // As the rows are told: the commit is taken for a quarter.
+                    // Progress is reported by rows: the commit counts as a quarter.
                     let rows = (part / (1.0 - self.commit)).min(1.0) * 75.0;
                     #[expect(
                         clippy::cast_possible_truncation,
@@ -266,7 +266,11 @@ mod tests {
             let value = vec![0; bytes].into();
             let kv = KeyValue { value, ..KeyValue::default() };
             let event = Event { kind: EventKind::Put, kv, prev: None };
-            Arc::new(Revised { revision: Revision(2), events: vec![event; events], bare: false })
+            Arc::new(RevisionEvents {
+                revision: Revision(2),
+                events: vec![event; events],
+                bare: false,
+            })
         };
         let singles: Vec<_> = (0..100).map(|_| revised(1, 10)).collect();
         assert_eq!(pressure.share(&singles), pressure.share(&[revised(100, 10)]));

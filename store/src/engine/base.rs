@@ -8,7 +8,7 @@ use bytes::Bytes;
 use redb::{AccessGuard, Database, ReadOnlyTable, ReadableDatabase as _, TableDefinition};
 
 use super::backend::Store;
-use super::record::{self, HistKey, Place, hist_key, read_hist_key};
+use super::record::{self, HistKey, ValueLocation, hist_key, read_hist_key};
 use crate::{
     command::{KeyRange, LeaseId, Revision},
     fault::Fault,
@@ -44,7 +44,7 @@ type CurEntry = (AccessGuard<'static, &'static [u8]>, AccessGuard<'static, &'sta
 
 /// One checkpoint, open for reading.
 pub(super) struct Base {
-    /// Nothing once the engine has been closed.
+    /// `None` once the engine has been closed.
     stored: Option<Stored>,
     /// The newest revision in it.
     pub(super) revision: Revision,
@@ -53,12 +53,12 @@ pub(super) struct Base {
 struct Stored {
     cur: ReadOnlyTable<&'static [u8], &'static [u8]>,
     hist: ReadOnlyTable<&'static HistKey, &'static [u8]>,
-    /// Open for as long as somebody reads from it.
+    /// Keeps the database open while it is read.
     store: Arc<Store>,
 }
 
 /// A version with its value, from `hist`.
-pub(super) struct Found {
+pub(super) struct StoredVersion {
     pub(super) meta: Meta,
     pub(super) value: Bytes,
 }
@@ -98,15 +98,15 @@ impl Base {
             return Ok(self.older(&meta, at)?.map(|found| (found.meta, found.value)));
         }
         let value = match place {
-            Place::Inline(value) => Bytes::copy_from_slice(value),
-            Place::History => self.value(meta.at)?,
+            ValueLocation::Inline(value) => Bytes::copy_from_slice(value),
+            ValueLocation::History => self.value(meta.at)?,
         };
         Ok(Some((meta, value)))
     }
 
     /// Follows the chain from a version that is too new. Where the chain ends or the row is gone
     /// (compaction removes a tombstone below the compacted revision), there was no such key.
-    pub(super) fn older(&self, newer: &Meta, at: Revision) -> Result<Option<Found>, Fault> {
+    pub(super) fn older(&self, newer: &Meta, at: Revision) -> Result<Option<StoredVersion>, Fault> {
         let mut links = newer.links;
         loop {
             let next = links::towards(&links, at);
@@ -116,7 +116,7 @@ impl Base {
             let Some(row) = self.stored()?.hist.get(&hist_key(next))? else { return Ok(None) };
             let row = record::read_hist(next, row.value())?;
             if next.main <= at {
-                return Ok(Some(Found { meta: row.meta, value: row.value() }));
+                return Ok(Some(StoredVersion { meta: row.meta, value: row.value() }));
             }
             links = row.meta.links;
         }
@@ -183,8 +183,8 @@ impl Base {
     }
 
     /// A version by its name, if it is retained.
-    pub(super) fn version(&self, at: Version) -> Result<Option<Found>, Fault> {
-        self.look_at(at, |row| Found { meta: row.meta, value: row.value() })
+    pub(super) fn version(&self, at: Version) -> Result<Option<StoredVersion>, Fault> {
+        self.look_at(at, |row| StoredVersion { meta: row.meta, value: row.value() })
     }
 
     /// Shows a row of the history, if it is there.
@@ -198,7 +198,7 @@ impl Base {
     }
 }
 
-/// Stands on one row of `cur` after another.
+/// A cursor over the rows of `cur`.
 pub(super) struct Walk {
     rows: Option<redb::Range<'static, &'static [u8], &'static [u8]>>,
     row: Option<CurEntry>,

@@ -1,7 +1,7 @@
 //! Writing runs into the database.
 //!
 //! One durable transaction takes the newest version of each key of a run, ascending by key; all its
-//! versions, ascending by revision; and the facts of the moment at which its last memtable was
+//! versions, ascending by revision; and the metadata of the moment at which its last memtable was
 //! frozen. A crash before the transaction is durable leaves the previous checkpoint, after it this
 //! one; there is nothing between. Sorted writes matter: a random one costs the database a page.
 //!
@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{command::Revision, fault::Fault};
 
-/// A memtable that no longer changes, and what was true when it stopped.
+/// A memtable that no longer changes, and the state at the time it was frozen.
 pub(super) struct Frozen {
     pub(super) table: Arc<Memtable>,
     pub(super) spill_state: SpillState,
@@ -49,7 +49,7 @@ pub(super) struct Writer {
     pub(super) counters: Arc<Counters>,
 }
 
-/// Rows written before it is noted how far it is.
+/// Rows written between two progress updates.
 const ROWS_AT_ONCE: usize = 512;
 
 /// Of the time a run takes, the part of its newest versions, which are scattered, and of all of them
@@ -118,9 +118,9 @@ impl Writer {
         Base::open(&self.store, spill_state.revision)
     }
 
-    /// Removes compacted versions, batch by batch, and says how far it came. However much waits, it
-    /// goes through `share` of them: as many as come in have to go, or they would pile up for as
-    /// long as writes keep the thread busy.
+    /// Removes compacted versions batch by batch, and returns the progress. Even when writes are
+    /// waiting it processes `share` versions: removal must keep up with new versions, or they would
+    /// pile up while writes keep the thread busy.
     fn remove(
         &mut self,
         transaction: &WriteTransaction,
@@ -159,7 +159,7 @@ fn write_current(transaction: &WriteTransaction, run: &Run, shared: &Shared) -> 
         cur.insert(newest.key, &row[..])?;
         rows += 1;
         if rows.is_multiple_of(ROWS_AT_ONCE) {
-            shared.goes_on()?;
+            shared.check_running()?;
             shared.set_done(rows * CURRENT_PERCENT / all);
         }
         Ok(())
@@ -174,7 +174,7 @@ fn write_history(transaction: &WriteTransaction, run: &Run, shared: &Shared) -> 
         end.insert_before(&hist_key(at), record)?;
         rows += 1;
         if rows.is_multiple_of(ROWS_AT_ONCE) {
-            shared.goes_on()?;
+            shared.check_running()?;
             shared.set_done(CURRENT_PERCENT + rows * (ROWS_PERCENT - CURRENT_PERCENT) / all);
         }
         Ok(true)

@@ -1,4 +1,4 @@
-//! Removing what compaction has forgotten.
+//! Physical compaction: removes compacted versions from the database.
 //!
 //! A compaction at C is a mark; this is the work. Versions that C forgets are those replaced at or
 //! before C, and tombstones before C. Both are found by walking the history from the previous
@@ -32,7 +32,7 @@ impl Progress {
     }
 }
 
-/// What a walk has gathered.
+/// The versions that a walk has collected for removal.
 #[derive(Default)]
 pub(super) struct Gathered {
     /// Rows of the history to remove; once all are gathered, ascending.

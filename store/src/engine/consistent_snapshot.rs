@@ -1,9 +1,8 @@
-//! All of the store at one instant, for those who copy it whole.
+//! The whole store at one instant, for backups and Raft snapshots.
 //!
-//! A [`View`] has the versions of keys and the small facts. Leases and raft's part are read beside
-//! it as they are now, which is enough for questions about them; a copy needs all of it from the
-//! same instant. So a moment is taken under the lock that applying takes, which costs the writers
-//! the time to copy the list of leases.
+//! A [`View`] has the versions of keys and the small metadata. Leases and Raft's state are normally
+//! read separately at their current value, but a copy needs all of them from the same instant. So a
+//! snapshot is taken under the apply lock, which blocks writers while the list of leases is copied.
 
 use std::sync::Arc;
 
@@ -25,11 +24,11 @@ use crate::{
 /// The store as of one log entry.
 pub struct ConsistentSnapshot {
     pub view: View,
-    /// By id: seconds granted, and remaining where the leader has noted them.
+    /// Sorted by id: the granted seconds, and the checkpointed remaining seconds.
     pub leases: Vec<(LeaseId, i64, i64)>,
     /// The last entry applied.
     pub applied: Option<u64>,
-    /// What raft keeps with it.
+    /// Raft's state at that entry.
     pub raft: Bytes,
     pub auth: Arc<Auth>,
 }
@@ -97,5 +96,5 @@ impl View {
     }
 }
 
-/// What a view of which nothing is known says: no compaction has been carried out.
+/// The default of a view: no compaction is known to be physically complete.
 pub(super) const NOT_SWEPT: Revision = Revision(i64::MIN);

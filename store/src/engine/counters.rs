@@ -1,4 +1,4 @@
-//! What the engine counts of itself, for whoever watches it.
+//! The engine's metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

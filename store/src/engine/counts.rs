@@ -1,6 +1,6 @@
-//! How many keys are alive where: counts without walking.
+//! The count index: counts the live keys of a range without scanning it.
 //!
-//! etcd's answers count all keys of a range, however few rows were asked for, and a client that
+//! etcd's responses count all keys of a range, however few rows were asked for, and a client that
 //! lists page by page asks for that with every page. So the key space is cut by *fences* into
 //! buckets of some hundred live keys, and each bucket's number is kept. A range is then the buckets
 //! that lie whole inside it, plus a walk of the pieces at its two ends.
@@ -17,9 +17,9 @@
 //! ones before (4 bytes for each bucket), so a reader's numbers never move. Fences are not part of
 //! the agreed state; members may have different ones and count alike.
 //!
-//! To split a bucket its first keys are walked. Deleted keys are in the way until compaction
-//! has removed them, perhaps hundreds of thousands, as where a queue was. So a walk may end early:
-//! what it has passed is cut off, the rest stays too full and is split by and by.
+//! To split a bucket its first keys are walked. Deleted keys are in the way until compaction has
+//! removed them, perhaps hundreds of thousands, as where a queue was. So a walk may end early: what
+//! it has passed is cut off, the rest stays too full and is split gradually.
 //!
 //! Checkpoints write what has changed into the table `count`, so that opening reads a few thousand
 //! rows instead of all keys.
@@ -31,7 +31,7 @@ use redb::{ReadableTable, WriteTransaction};
 
 use super::base::COUNT;
 use crate::{
-    command::{KeyRange, Revised},
+    command::{KeyRange, RevisionEvents},
     fault::Fault,
     limits::{BUCKET_KEYS_MAX, BUCKETS_PER_STORE},
 };
@@ -39,8 +39,8 @@ use crate::{
 /// Counts the keys of a part of a bucket.
 pub(super) type Walk<'a> = &'a dyn Fn(&KeyRange) -> Result<u64, Fault>;
 
-/// Finds the key of a bucket that so many live ones come before, or where very many are deleted an
-/// earlier one. Says how many come before it.
+/// Finds the key of a bucket that the given number of live keys precede, or an earlier key if very
+/// many are deleted. Also returns how many precede it.
 pub(super) type Median<'a> = &'a dyn Fn(&KeyRange, u32) -> Result<Option<(Bytes, u32)>, Fault>;
 
 #[derive(Clone, Debug)]
@@ -65,7 +65,7 @@ impl Default for Counts {
 }
 
 impl Counts {
-    /// The same with buckets of another size.
+    /// These counts with another bucket size.
     pub(super) fn in_buckets_of(self, keys_max: u64) -> Self {
         Self { bucket_keys: keys_max.max(1), ..self }
     }
@@ -143,7 +143,11 @@ impl Counts {
 
     /// Notes the changes of a revision. `median` finds the middle key of a bucket, given its range
     /// and half its keys, in the state after that revision.
-    pub(super) fn note(&mut self, revised: &Revised, median: Median<'_>) -> Result<(), Fault> {
+    pub(super) fn note(
+        &mut self,
+        revised: &RevisionEvents,
+        median: Median<'_>,
+    ) -> Result<(), Fault> {
         let mut overfull = Vec::new();
         for event in &revised.events {
             match event.growth() {
@@ -250,7 +254,7 @@ impl Counts {
         (self.fences, self.live) = (Arc::new(fences), Arc::new(live));
     }
 
-    /// Whether they may say something else.
+    /// Whether the counts may differ from `other`.
     pub(super) fn differ_from(&self, other: &Self) -> bool {
         !Arc::ptr_eq(&self.live, &other.live)
     }
@@ -260,7 +264,7 @@ impl Counts {
         (&self.fences, &self.live)
     }
 
-    /// The same with other buckets.
+    /// These counts with other buckets.
     pub(super) fn with_buckets(&self, fences: Vec<Bytes>, live: Vec<u32>) -> Result<Self, Fault> {
         let ascend = fences.is_sorted_by(|one, next| one < next);
         if fences.first().is_none_or(|first| !first.is_empty())
@@ -341,7 +345,7 @@ mod tests {
             keys.remove(&key)
         };
         let events = vec![Event { kind, kv, prev: None }];
-        let revised = Revised { revision: Revision(2), events, bare: false };
+        let revised = RevisionEvents { revision: Revision(2), events, bare: false };
         let keys = &*keys;
         let median = |range: &KeyRange, half: u32| {
             let mut inside = keys.iter().filter(|key| range.contains(key));
@@ -401,7 +405,7 @@ mod tests {
             };
             let kv = KeyValue { key: key(last), version: 1, ..KeyValue::default() };
             let events = vec![Event { kind: EventKind::Put, kv, prev: None }];
-            let revised = Revised { revision: Revision(2), events, bare: false };
+            let revised = RevisionEvents { revision: Revision(2), events, bare: false };
             counts.note(&revised, &median).unwrap();
         }
         assert_eq!(counts.total(), 10_000);

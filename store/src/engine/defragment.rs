@@ -1,4 +1,4 @@
-//! Giving space back to the disk, while the store serves.
+//! Online defragmentation: returns free space to the file system while the store serves.
 //!
 //! redb never shrinks its file: pages of removed rows are used again, not returned. So the database
 //! is copied, in order and without gaps, into a new file, which then takes its place.
@@ -31,7 +31,7 @@ use redb::{
 use tokio::{sync::OwnedMutexGuard, time::Instant};
 
 use super::{
-    backend::{Draft, Home, Store},
+    backend::{DbDirectory, Draft, Store},
     base::{ALARM, AUTH_ROLE, AUTH_USER, Base, COUNT, CUR, HIST, LEASE, LEASE_KEYS, MEMBER, META},
     meta,
     record::{hist_key, read_hist, read_hist_key},
@@ -44,44 +44,44 @@ use crate::{
     machine::rows::Version,
 };
 
-/// The right to defragment, which one has at a time. What the work holds up goes on when this is
-/// dropped, however it ended.
-pub(super) struct Turn {
+/// The exclusive right to defragment. Dropping it resumes the work that defragmentation paused,
+/// however it ended.
+pub(super) struct DefragmentGuard {
     shared: Arc<Shared>,
     _turn: OwnedMutexGuard<()>,
 }
 
-impl Turn {
+impl DefragmentGuard {
     pub(super) fn new(shared: Arc<Shared>, turn: OwnedMutexGuard<()>) -> Self {
         Self { shared, _turn: turn }
     }
 }
 
-impl Drop for Turn {
+impl Drop for DefragmentGuard {
     fn drop(&mut self) {
         self.shared.release();
     }
 }
 
 /// Copies the database and moves to the copy.
-pub(super) fn run(turn: &Turn, home: &Home) -> Result<(), Fault> {
+pub(super) fn run(turn: &DefragmentGuard, db_dir: &DbDirectory) -> Result<(), Fault> {
     let shared = &*turn.shared;
-    let (store, base) = copy(shared, home).map_err(|fault| {
+    let (store, base) = copy(shared, db_dir).map_err(|fault| {
         // The old file is untouched, and the store goes on with it.
-        let discarded = home.discard(Draft::Copy);
+        let discarded = db_dir.discard(Draft::Copy);
         discarded.err().unwrap_or(fault)
     })?;
     // From here on a restart might find either, unless all goes well.
-    home.adopt(Draft::Copy, &store).inspect_err(|fault| shared.fail(fault.clone()))?;
+    db_dir.adopt(Draft::Copy, &store).inspect_err(|fault| shared.fail(fault.clone()))?;
     shared.move_to(store, base);
     Ok(())
 }
 
 /// Makes a complete copy, and opens it for reading; on return the checkpoint thread is held.
-fn copy(shared: &Shared, home: &Home) -> Result<(Arc<Store>, Arc<Base>), Fault> {
+fn copy(shared: &Shared, db_dir: &DbDirectory) -> Result<(Arc<Store>, Arc<Base>), Fault> {
     let from = shared.keep()?;
     // No larger than the file, and about what the versions count.
-    let to = home.draft(Draft::Copy, from.file_bytes().min(shared.current().sizes.retained()))?;
+    let to = db_dir.draft(Draft::Copy, from.file_bytes().min(shared.current().sizes.retained()))?;
     let mut copy =
         Copy { shared, from, to, upto: Revision(0), hurry: false, rows: 0, since: Instant::now() };
     copy.everything()?;
@@ -224,7 +224,7 @@ impl Copy<'_> {
     fn step(&mut self) -> Result<(), Fault> {
         self.rows += 1;
         if self.rows.is_multiple_of(DEFRAGMENT_STEP_ROWS) {
-            self.shared.goes_on()?;
+            self.shared.check_running()?;
             if !self.hurry {
                 std::thread::sleep(self.since.elapsed());
             }

@@ -13,7 +13,7 @@ pub struct Devices {
     pub database: Arc<dyn Disk>,
     /// Of the log.
     pub segment_bytes: u64,
-    /// Has the last word on the engine's sizes and intervals.
+    /// Overrides the engine's sizes and intervals.
     pub tune: Arc<dyn Fn(&mut EngineConfig) + Send + Sync>,
 }
 

@@ -1,4 +1,4 @@
-//! Tells quickly that a memtable does not have a key.
+//! A Bloom filter that tells quickly that a memtable does not have a key.
 //!
 //! Most keys that are read or overwritten are not in the memtables, and finding that out by a
 //! search of each costs as much as the read below them. Two bits of a fixed table are set for each
@@ -21,20 +21,22 @@ impl Default for Filter {
 }
 
 impl Filter {
-    /// Notes a key. Whoever is to find it learns of its revision later, under a lock.
+    /// Adds a key. Relaxed ordering is enough: readers get its revision later, under a lock.
     pub(super) fn add(&self, key: &[u8]) {
-        for (word, bit) in places(key) {
+        for (word, bit) in bit_positions(key) {
             self.words[word].fetch_or(bit, Ordering::Relaxed);
         }
     }
 
     /// False only for keys that were never added.
     pub(super) fn may_have(&self, key: &[u8]) -> bool {
-        places(key).iter().all(|(word, bit)| self.words[*word].load(Ordering::Relaxed) & bit != 0)
+        bit_positions(key)
+            .iter()
+            .all(|(word, bit)| self.words[*word].load(Ordering::Relaxed) & bit != 0)
     }
 }
 
-fn places(key: &[u8]) -> [(usize, u64); 2] {
+fn bit_positions(key: &[u8]) -> [(usize, u64); 2] {
     // The product spreads the checksum's 32 bits over 64, of which each place takes its own part.
     let hash = u64::from(crc32c::crc32c(key)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     [hash >> (64 - BITS_LOG), hash >> (64 - 2 * BITS_LOG)].map(|part| {

@@ -1,12 +1,12 @@
 //! Finds the newest version of each key of a run, or that there is none, in one or two steps.
 //!
-//! A hash table of fixed size with open addressing. A slot holds the place of a version and, beside
-//! it, a part of the key's hash, so that almost always a look at the slot alone says that a key is
-//! not the one. The keys themselves are where the places point to; whoever asks compares them.
+//! A hash table of fixed size with open addressing. A slot holds a reference to a version and,
+//! beside it, a part of the key's hash, so that almost always a look at the slot alone says that a
+//! key is not the one. The keys themselves stay in the run, and the caller compares them.
 //!
 //! The thread that spills is the only one that writes, and goes on in a larger table before one is
-//! half full. Hashes are seeded, so that nobody can choose keys that meet in one slot. Readers may meet a place that is newer than what they know: they learn nothing from
-//! it and have to search.
+//! half full. Hashes are seeded, so that nobody can choose keys that meet in one slot. Readers may
+//! meet a reference that is newer than their run, and then fall back to a search.
 
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -22,7 +22,7 @@ pub(super) struct Heads {
     hasher: RandomState,
 }
 
-/// What is known of a key.
+/// The result of a look-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Head {
     None,
@@ -58,8 +58,9 @@ impl Heads {
         (tag, (0..self.slots.len()).map(move |step| &self.slots[(first + step) & mask]))
     }
 
-    /// Notes the newest version of a key; `is_key` tells whether an older place is of the same key.
-    pub(super) fn put(&self, key: &[u8], place: u32, is_key: impl Fn(u32) -> bool) {
+    /// Records the newest version of a key; `is_key` tells whether an older reference is to the
+    /// same key.
+    pub(super) fn put(&self, key: &[u8], version_ref: u32, is_key: impl Fn(u32) -> bool) {
         let (tag, mut slots) = self.probe(key);
         let slot = slots.find(|slot| {
             let found = slot.load(Ordering::Relaxed);
@@ -67,10 +68,11 @@ impl Heads {
             found == 0 || split(found).0 == tag && is_key(split(found).1)
         });
         let slot = slot.expect("there is room, as was asked before");
-        slot.store(tag | u64::from(place), Ordering::Release);
+        slot.store(tag | u64::from(version_ref), Ordering::Release);
     }
 
-    /// Looks for a key; `is_key` tells whether a place is its own, if it knows the place.
+    /// Looks up a key; `is_key` tells whether a reference is to that key, or `None` if the caller's
+    /// run does not have it.
     pub(super) fn get(&self, key: &[u8], is_key: impl Fn(u32) -> Option<bool>) -> Head {
         let (tag, slots) = self.probe(key);
         for slot in slots {
@@ -78,10 +80,10 @@ impl Heads {
             if found == 0 {
                 break;
             }
-            let (of, place) = split(found);
+            let (of, version_ref) = split(found);
             if of == tag {
-                match is_key(place) {
-                    Some(true) => return Head::At(place),
+                match is_key(version_ref) {
+                    Some(true) => return Head::At(version_ref),
                     Some(false) => {}
                     None => return Head::Unknown,
                 }
@@ -91,18 +93,18 @@ impl Heads {
     }
 }
 
-/// A slot's tag and place.
+/// A slot's tag and version reference.
 fn split(slot: u64) -> (u64, u32) {
-    let place = u32::try_from(slot & u64::from(u32::MAX)).expect("masked");
-    (slot & !u64::from(u32::MAX), place)
+    let version_ref = u32::try_from(slot & u64::from(u32::MAX)).expect("masked");
+    (slot & !u64::from(u32::MAX), version_ref)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Place `n` is of key `n % keys`; what is beyond `known` is not known.
-    struct Places {
+    /// Reference `n` is to key `n % keys`; references beyond `known` cannot be resolved.
+    struct Fixture {
         heads: Heads,
         keys: u32,
     }
@@ -111,42 +113,46 @@ mod tests {
         n.to_be_bytes()
     }
 
-    impl Places {
-        fn new(room: usize, keys: u32, places: u32) -> Self {
+    impl Fixture {
+        fn new(room: usize, keys: u32, version_refs: u32) -> Self {
             let heads = Heads::for_keys(room);
-            for place in 0..places {
-                heads.put(&key(place % keys), place, |other| other % keys == place % keys);
+            for version_ref in 0..version_refs {
+                heads.put(&key(version_ref % keys), version_ref, |other| {
+                    other % keys == version_ref % keys
+                });
             }
             Self { heads, keys }
         }
 
         fn get(&self, wanted: u32, known: u32) -> Head {
-            let is_key = |place: u32| (place < known).then_some(place % self.keys == wanted);
+            let is_key = |version_ref: u32| {
+                (version_ref < known).then_some(version_ref % self.keys == wanted)
+            };
             self.heads.get(&key(wanted), is_key)
         }
     }
 
     #[test]
     fn each_key_has_its_newest_place() {
-        let places = Places::new(10_000, 10_000, 25_000);
+        let version_refs = Fixture::new(10_000, 10_000, 25_000);
         for wanted in 0..10_000 {
             let newest = if wanted < 5_000 { 20_000 } else { 10_000 } + wanted;
-            assert_eq!(places.get(wanted, u32::MAX), Head::At(newest));
+            assert_eq!(version_refs.get(wanted, u32::MAX), Head::At(newest));
         }
-        assert!((10_000..20_000).all(|wanted| places.get(wanted, u32::MAX) == Head::None));
+        assert!((10_000..20_000).all(|wanted| version_refs.get(wanted, u32::MAX) == Head::None));
     }
 
     #[test]
     fn what_came_later_is_not_known() {
-        let places = Places::new(100, 100, 150);
-        assert_eq!(places.get(3, 100), Head::Unknown);
-        assert_eq!(places.get(70, 100), Head::At(70));
+        let version_refs = Fixture::new(100, 100, 150);
+        assert_eq!(version_refs.get(3, 100), Head::Unknown);
+        assert_eq!(version_refs.get(70, 100), Head::At(70));
     }
 
     #[test]
     fn keys_are_counted_once() {
-        let places = Places::new(100, 70, 150);
-        assert_eq!(places.heads.len(), 70);
-        assert!(places.heads.have_room_for(58) && !places.heads.have_room_for(59));
+        let version_refs = Fixture::new(100, 70, 150);
+        assert_eq!(version_refs.heads.len(), 70);
+        assert!(version_refs.heads.have_room_for(58) && !version_refs.heads.have_room_for(59));
     }
 }

@@ -1,7 +1,8 @@
-//! The past, for watchers that are behind: changes from a revision on.
+//! Reads past events from a revision on, for lagging watchers.
 //!
 //! Recent revisions come from the memtables' logs, shared and ready-made; older ones are put
-//! together from runs and the database. Which of the two serves a revision cannot be seen in the answer.
+//! together from runs and the database. Which of the two serves a revision cannot be seen in the
+//! response.
 
 use std::sync::Arc;
 
@@ -9,11 +10,11 @@ use bytes::Bytes;
 
 use super::{memtable::Logged, tables::Tables};
 use crate::{
-    command::{Event, EventKind, KeyValue, Revised, Revision},
+    command::{Event, EventKind, KeyValue, Revision, RevisionEvents},
     fault::Fault,
     machine::{
         rows::{Rows as _, Version},
-        size::Trace,
+        size::ChangeMeta,
     },
 };
 
@@ -28,7 +29,7 @@ pub struct Budget {
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// Consecutive revisions, oldest first.
-    pub revised: Vec<Arc<Revised>>,
+    pub revised: Vec<Arc<RevisionEvents>>,
     /// Where to go on; beyond the view's revision when there is no more.
     pub next: Revision,
 }
@@ -84,7 +85,7 @@ fn complete(
     logged: Logged,
     compacted: Revision,
     with_replaced: bool,
-) -> Result<Arc<Revised>, Fault> {
+) -> Result<Arc<RevisionEvents>, Fault> {
     let Logged { revised, traces } = logged;
     let is_forgotten = revised.revision <= compacted;
     let is_missing = revised.bare && with_replaced;
@@ -120,7 +121,7 @@ fn present(
     revisions_max: usize,
     bytes_max: usize,
 ) -> Result<Vec<Logged>, Fault> {
-    let mut found: Vec<(Revised, Vec<Trace>)> = Vec::new();
+    let mut found: Vec<(RevisionEvents, Vec<ChangeMeta>)> = Vec::new();
     let mut bytes = 0;
     tables.versions(from, tables.stored(), &mut |row| {
         let revision = row.meta.at.main;
@@ -128,7 +129,7 @@ fn present(
             if found.len() == revisions_max || bytes >= bytes_max && !found.is_empty() {
                 return Ok(false);
             }
-            found.push((Revised { revision, events: Vec::new(), bare: true }, Vec::new()));
+            found.push((RevisionEvents { revision, events: Vec::new(), bare: true }, Vec::new()));
         }
         let key = Bytes::copy_from_slice(row.key);
         bytes += row.key.len() + row.value.len();
@@ -140,17 +141,17 @@ fn present(
         };
         let (revised, traces) = found.last_mut().expect("pushed above");
         revised.events.push(event);
-        traces.push(Trace { links: row.meta.links, dead: row.dead });
+        traces.push(ChangeMeta { links: row.meta.links, dead: row.dead });
         Ok(true)
     })?;
-    let logged = |(revised, traces): (Revised, Vec<Trace>)| Logged {
+    let logged = |(revised, traces): (RevisionEvents, Vec<ChangeMeta>)| Logged {
         revised: Arc::new(revised),
         traces: traces.into(),
     };
     Ok(found.into_iter().map(logged).collect())
 }
 
-fn size(revised: &Revised) -> usize {
+fn size(revised: &RevisionEvents) -> usize {
     let kv_size = |kv: &KeyValue| kv.key.len() + kv.value.len();
     revised
         .events

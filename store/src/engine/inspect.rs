@@ -11,11 +11,11 @@
 use std::{panic::AssertUnwindSafe, sync::Arc};
 
 use super::{
-    backend::{Home, Storage},
+    backend::{DbDirectory, Storage},
     base::Base,
     counts::Counts,
     meta::{self, Identity},
-    record::{self, Place},
+    record::{self, ValueLocation},
 };
 use crate::{
     command::{KeyRange, Revision},
@@ -39,24 +39,24 @@ pub struct Inspection {
 
 /// Reads everything, or says what is wrong.
 pub fn inspect(storage: Storage) -> Result<Inspection, Fault> {
-    // redb asserts where it does not expect damage; that is an answer too.
+    // redb asserts where it does not expect damage; that is a response too.
     let inspected = std::panic::catch_unwind(AssertUnwindSafe(|| read(storage)));
     inspected.unwrap_or_else(|_| {
         Err(Fault::Damaged("the database's structure makes no sense; see the panic above".into()))
     })
 }
 
-/// The same for the bytes of a database file.
+/// Like [`inspect`], for the bytes of a database file.
 pub fn inspect_image(image: &[u8]) -> Result<Inspection, Fault> {
     let disk = VolatileDisk::default();
-    let written = disk.create(Home::DATABASE).and_then(|file| file.write_at(0, image));
+    let written = disk.create(DbDirectory::DATABASE).and_then(|file| file.write_at(0, image));
     written.map_err(|error| Fault::io("copy the image", error))?;
     inspect(Storage::Disk(Arc::new(disk)))
 }
 
 fn read(storage: Storage) -> Result<Inspection, Fault> {
     const CACHE_BYTES: usize = 16 << 20;
-    let store = Home::open(storage, CACHE_BYTES)?.existing()?;
+    let store = DbDirectory::open(storage, CACHE_BYTES)?.existing()?;
     let found = meta::open(&store.database)?;
     let state = &found.state;
     let base = Base::open(&store, state.revision)?;
@@ -67,8 +67,8 @@ fn read(storage: Storage) -> Result<Inspection, Fault> {
         let (meta, place) = record::read_cur(row)?;
         let same = base.look_at(meta.at, |kept| {
             let same_value = match place {
-                Place::Inline(value) => kept.value == value,
-                Place::History => true,
+                ValueLocation::Inline(value) => kept.value == value,
+                ValueLocation::History => true,
             };
             kept.meta == meta && kept.key == key && same_value
         })?;

@@ -1,4 +1,4 @@
-//! Putting the snapshot of another member in place of the store, while it is read.
+//! Installs a snapshot from another member in place of the store, while reads continue.
 //!
 //! ```text
 //!  threads     ──▶│ stopped            │──▶ new ones, on the new database
@@ -22,12 +22,12 @@ impl Engine {
     /// Replaces all there is by a snapshot. It survives a crash from the return on; after an error the
     /// engine has stopped, and a restart finds one of the two.
     ///
-    /// Revisions jump, and nobody is told of what lies between. So before the next entry is applied
-    /// the owner
+    /// The revision jumps, and no events are published for the gap. So before the next entry is
+    /// applied the owner
     /// - tells the watch hub ([`Hub::jump`](crate::watch::Hub::jump)): watchers read what they have
     ///   missed from the new history, or learn that it is compacted;
-    /// - lets go of what it remembers of earlier entries: tokens of users that may be gone, leases
-    ///   that it counts down, alarms it has told of, digests.
+    /// - drops state derived from earlier entries: tokens of users that may be gone, lease
+    ///   deadlines, logged alarms, cached digests.
     ///
     /// # Panics
     /// If the snapshot is older than what is applied: there would be acknowledged writes without a
@@ -35,7 +35,7 @@ impl Engine {
     pub fn install(&mut self, snapshot: Received) -> Result<(), Fault> {
         let shared = Arc::clone(&self.reader.shared);
         assert!(snapshot.applied() >= shared.core().applied, "a snapshot leads forward");
-        // A thread that is left in the middle of its work leaves nothing that is found.
+        // A thread that is interrupted leaves no visible changes.
         self.halt();
         let failed = shared.wait_for_defragmentation().failed.clone();
         if let Some(fault) = failed {
@@ -45,14 +45,14 @@ impl Engine {
     }
 
     fn replace(&mut self, snapshot: Received) -> Result<(), Fault> {
-        let home = self.reader.home.clone();
+        let db_dir = self.reader.db_dir.clone();
         let (store, found) = snapshot.adopt()?;
-        for run in home.runs()? {
-            home.remove_run(run)?;
+        for run in db_dir.runs()? {
+            db_dir.remove_run(run)?;
         }
         self.installed = found.installed;
         let keys = self.config.bucket_keys;
-        let (contents, mut backlog) = opening::open(&home, store, found, keys)?;
+        let (contents, mut backlog) = opening::open(&db_dir, store, found, keys)?;
         let before = self.reader.shared.replace(contents);
         backlog.retired.push(before);
         self.share = 0.0;

@@ -20,11 +20,11 @@ use bytes::Bytes;
 use redb::{ReadOnlyTable, ReadableDatabase as _, WriteTransaction};
 
 use super::{
-    backend::{Home, Storage, Store},
+    backend::{DbDirectory, Storage, Store},
     base::{CUR, HIST},
     counts::Counts,
     meta::{self, Identity, Progress, SpillState},
-    record::{self, HistKey, Place, hist_key},
+    record::{self, HistKey, ValueLocation, hist_key},
 };
 use crate::{
     command::{Alarm, KeyValue, LeaseId, Revision},
@@ -33,14 +33,14 @@ use crate::{
     machine::{
         Quota,
         auth::Auth,
-        lease::Touched,
+        lease::LeaseChanges,
         links,
         rows::{Links, Meta, Version},
         size::{self, Sizes},
     },
 };
 
-/// What a history comes with.
+/// The metadata that is loaded with a history.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     /// The newest revision; it may lie behind the last version's.
@@ -51,7 +51,7 @@ pub struct Facts {
     pub leases: BTreeMap<LeaseId, (i64, i64)>,
     pub alarms: BTreeSet<Alarm>,
     pub auth: Auth,
-    /// What Raft is to begin with.
+    /// Raft's initial state.
     pub raft: Bytes,
     /// The log entry that all of it counts as a snapshot of.
     pub applied: Option<u64>,
@@ -67,7 +67,7 @@ pub struct Loader {
     /// The versions after the compacted revision have begun.
     is_past_compacted: bool,
     batch: Vec<KeyValue>,
-    places: Vec<Version>,
+    versions: Vec<Version>,
     batch_bytes: usize,
 }
 
@@ -86,7 +86,7 @@ impl Loader {
         identity: Identity,
         compacted: Revision,
     ) -> Result<Self, Fault> {
-        let store = Home::open(storage, CACHE_BYTES)?.database(identity)?;
+        let store = DbDirectory::open(storage, CACHE_BYTES)?.database(identity)?;
         store.pace.hurry(crate::limits::CHECKPOINT_HURRY_MAX);
         let found = meta::open(&store.database)?;
         if found.applied.is_some() || found.state.revision != Revision::FIRST {
@@ -99,21 +99,20 @@ impl Loader {
             last: Version::NONE,
             is_past_compacted: false,
             batch: Vec::new(),
-            places: Vec::new(),
+            versions: Vec::new(),
             batch_bytes: 0,
         })
     }
 
     /// Takes the next version; a version number of 0 makes it a tombstone.
     ///
-    /// # Panics
-    /// If versions do not ascend: whoever reads them from somewhere checks that.
+    /// # Panics If versions do not ascend: the caller must check that.
     pub fn push(&mut self, at: Version, kv: KeyValue) -> Result<(), Fault> {
-        let last = self.places.last().copied().unwrap_or(self.last);
+        let last = self.versions.last().copied().unwrap_or(self.last);
         assert!(last < at, "versions are loaded in order");
         self.batch_bytes += kv.key.len() + kv.value.len();
         self.batch.push(kv);
-        self.places.push(at);
+        self.versions.push(at);
         if self.batch_bytes >= LOAD_BATCH_BYTES || self.batch.len() >= LOAD_BATCH_VERSIONS {
             self.flush()?;
         }
@@ -155,8 +154,8 @@ impl Loader {
     fn attached_and_counted(
         &self,
         leases: &BTreeMap<LeaseId, (i64, i64)>,
-    ) -> Result<(Touched, Counts), Fault> {
-        let (mut touched, mut counts) = (Touched::default(), Counts::default());
+    ) -> Result<(LeaseChanges, Counts), Fault> {
+        let (mut touched, mut counts) = (LeaseChanges::default(), Counts::default());
         touched.leases = leases.iter().map(|(id, seconds)| (*id, Some(*seconds))).collect();
         let read = self.store.database.begin_read()?;
         for row in read.open_table(CUR)?.range::<&[u8]>(..)? {
@@ -178,14 +177,14 @@ impl Loader {
             return Ok(());
         }
         let batch = std::mem::take(&mut self.batch);
-        let places = std::mem::take(&mut self.places);
+        let versions = std::mem::take(&mut self.versions);
         self.batch_bytes = 0;
         let earlier = Earlier::open(&self.store)?;
         let mut newest = earlier.newest(&batch)?;
         let mut metas: Vec<(Meta, u64)> = Vec::with_capacity(batch.len());
         // For each key, its newest version of this batch.
         let mut current: BTreeMap<&[u8], usize> = BTreeMap::new();
-        for (nth, (kv, at)) in batch.iter().zip(places).enumerate() {
+        for (nth, (kv, at)) in batch.iter().zip(versions).enumerate() {
             let prior = newest.get(&kv.key[..]).copied();
             let links = links::after(prior.as_ref().map(|prior| &prior.meta), |older| {
                 earlier.links(&metas, older)
@@ -247,8 +246,8 @@ impl Earlier {
             let Some(row) = self.cur.get(key)? else { continue };
             let (meta, place) = record::read_cur(row.value())?;
             let cost = match place {
-                Place::Inline(value) => size::cost(key, value),
-                Place::History => {
+                ValueLocation::Inline(value) => size::cost(key, value),
+                ValueLocation::History => {
                     let row = self.hist.get(&hist_key(meta.at))?;
                     let row = row.ok_or_else(|| Fault::Damaged("a version is missing".into()))?;
                     size::cost(key, record::read_hist(meta.at, row.value())?.value)

@@ -19,10 +19,10 @@ use crossbeam_skiplist::{SkipMap, map::Entry};
 
 use super::filter::Filter;
 use crate::{
-    command::{KeyRange, KeyValue, Revised, Revision},
+    command::{KeyRange, KeyValue, Revision, RevisionEvents},
     machine::{
         rows::{Meta, Version},
-        size::Trace,
+        size::ChangeMeta,
     },
 };
 
@@ -30,7 +30,7 @@ use crate::{
 const ENTRY_BYTES_OVERHEAD: usize = 512;
 
 /// Counts what an event holds of the version it replaced, which came from below.
-fn replaced_bytes(revised: &Revised) -> usize {
+fn replaced_bytes(revised: &RevisionEvents) -> usize {
     let prevs = revised.events.iter().filter_map(|event| event.prev.as_ref());
     prevs.map(|prev| prev.value.len()).sum()
 }
@@ -75,7 +75,7 @@ impl Memtable {
     }
 
     /// Notes a finished revision, whose versions have been inserted.
-    pub(super) fn push(&self, revised: Arc<Revised>, traces: Vec<Trace>) {
+    pub(super) fn push(&self, revised: Arc<RevisionEvents>, traces: Vec<ChangeMeta>) {
         self.bytes.fetch_add(replaced_bytes(&revised), Ordering::Relaxed);
         self.log.push(revised, traces);
     }
@@ -141,7 +141,7 @@ impl Memtable {
     }
 }
 
-/// Stands on the newest version, at or below a revision, of one key after another.
+/// A cursor over the newest version of each key, at or below a revision.
 pub(super) struct Cursor<'a> {
     rows: &'a SkipMap<MemKey, Stored>,
     range: KeyRange,
@@ -205,8 +205,8 @@ impl Cursor<'_> {
 /// A revision and what history keeps beside its events.
 #[derive(Clone)]
 pub(super) struct Logged {
-    pub(super) revised: Arc<Revised>,
-    pub(super) traces: Arc<[Trace]>,
+    pub(super) revised: Arc<RevisionEvents>,
+    pub(super) traces: Arc<[ChangeMeta]>,
 }
 
 impl Logged {
@@ -235,7 +235,7 @@ pub(super) struct Log {
 }
 
 impl Log {
-    fn push(&self, revised: Arc<Revised>, traces: Vec<Trace>) {
+    fn push(&self, revised: Arc<RevisionEvents>, traces: Vec<ChangeMeta>) {
         assert_eq!(revised.events.len(), traces.len(), "each change has a trace");
         let mut revisions = self.revisions.write().expect("no holder of the lock panics");
         if let Some(last) = revisions.last() {

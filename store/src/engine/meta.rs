@@ -1,7 +1,7 @@
-//! The facts that go with a checkpoint: what it contains, and the small state.
+//! The metadata of a checkpoint: its log position, and the small state.
 //!
-//! They are written in the transaction that writes the versions, so a database always says truly up
-//! to which log entry it holds everything, and holds nothing beyond.
+//! It is written in the same transaction as the versions, so a database always names exactly the
+//! log entry that it is complete up to.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -17,14 +17,14 @@ use super::{counts::Counts, record};
 use crate::{
     command::{self, Alarm, AlarmKind, Command, Member, MemberId, Revision},
     fault::Fault,
-    machine::{Quota, State, auth::Auth, lease::Touched, rows::Version, size::Sizes},
+    machine::{Quota, State, auth::Auth, lease::LeaseChanges, rows::Version, size::Sizes},
 };
 
 /// The layout this version of the program writes. An older one is brought up to it when it is
 /// opened: format 1 had no counts of keys, and up to format 2 there were no runs beside it.
 pub(super) const FORMAT: u32 = 3;
 
-/// Who the data belong to; settled when the database is made.
+/// The cluster and member that own the data; fixed when the database is created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     pub cluster: u64,
@@ -50,26 +50,26 @@ impl Default for Progress {
     }
 }
 
-/// What was true when a memtable was frozen.
+/// The state, apart from versions, at the time a memtable was frozen.
 #[derive(Clone, Debug)]
 pub(super) struct SpillState {
     /// The last log entry applied, if any.
     pub(super) applied: Option<u64>,
-    /// What raft wants kept with it.
+    /// Raft's state at that entry.
     pub(super) raft: Bytes,
     pub(super) revision: Revision,
     pub(super) compacted: Revision,
     pub(super) sizes: Sizes,
     pub(super) counts: Counts,
     pub(super) quota: Quota,
-    pub(super) touched: Touched,
+    pub(super) touched: LeaseChanges,
     pub(super) alarms: BTreeSet<Alarm>,
     pub(super) members: Vec<Member>,
     pub(super) auth: Arc<Auth>,
 }
 
 impl SpillState {
-    /// What is true of a state of which nothing is waiting to be written.
+    /// The spill state of a state without unwritten changes.
     pub(super) fn of(state: &State, counts: Counts, applied: Option<u64>, raft: Bytes) -> Self {
         Self {
             applied,
@@ -79,20 +79,20 @@ impl SpillState {
             sizes: state.sizes,
             counts,
             quota: state.quota,
-            touched: Touched::default(),
+            touched: LeaseChanges::default(),
             alarms: state.alarms.clone(),
             members: state.members.values().cloned().collect(),
             auth: state.auth.clone(),
         }
     }
 
-    /// The same with nothing waiting to be written.
+    /// A copy without the unwritten changes.
     pub(super) fn written(self) -> Self {
-        Self { touched: Touched::default(), ..self }
+        Self { touched: LeaseChanges::default(), ..self }
     }
 }
 
-/// What a database says when it is opened.
+/// The metadata read when a database is opened.
 pub(super) struct Opened {
     pub(super) identity: Identity,
     pub(super) applied: Option<u64>,

@@ -14,8 +14,8 @@
 //! - [`transfer`] brings all of it to another member, where [`Engine::install`] puts it in place of
 //!   what was there.
 //!
-//! An I/O error on either is final: it is told through [`Reader::fault`], and `apply` fails
-//! from then on.
+//! An I/O error on either thread is fatal: [`Reader::fault`] reports it, and `apply` fails from
+//! then on.
 
 mod backend;
 mod backpressure;
@@ -45,7 +45,7 @@ mod snapshot;
 mod spill;
 mod tables;
 pub mod transfer;
-pub mod upkeep;
+pub mod maintenance;
 mod view;
 mod worker;
 
@@ -54,7 +54,7 @@ use std::{sync::Arc, thread::JoinHandle, time::Duration};
 use bytes::Bytes;
 
 use self::{
-    backend::Home,
+    backend::DbDirectory,
     checkpoint::Writer,
     opening::Backlog,
     shared::{Core, Shared},
@@ -75,8 +75,10 @@ pub use self::{
     shared::Durable,
     view::{Reader, StoreSizes, View},
 };
+
+pub use crate::deprecated::engine::*;
 use crate::{
-    command::{Command, Outcome, Revised},
+    command::{Command, Outcome, RevisionEvents},
     fault::Fault,
     limits, machine,
 };
@@ -135,14 +137,14 @@ impl EngineConfig {
     }
 }
 
-/// What applying an entry of the log gave.
+/// The result of applying a log entry.
 #[derive(Clone, Debug)]
 pub struct Applied {
     pub index: u64,
     /// One for each command.
     pub outcomes: Vec<Outcome>,
     /// The revisions made, in order.
-    pub events: Vec<Arc<Revised>>,
+    pub events: Vec<Arc<RevisionEvents>>,
 }
 
 /// Applies the log. Dropping it stops its threads where they stand, which is safe: what is not on
@@ -160,13 +162,13 @@ pub struct Engine {
 impl Engine {
     /// Opens or makes a database. Replay begins after [`Self::applied`].
     pub fn open(config: EngineConfig) -> Result<Self, Fault> {
-        let home = Home::open(config.storage.clone(), config.cache_bytes)?;
-        let store = home.database(config.identity)?;
+        let db_dir = DbDirectory::open(config.storage.clone(), config.cache_bytes)?;
+        let store = db_dir.database(config.identity)?;
         let found = meta::open(&store.database)?;
         let (identity, installed) = (found.identity, found.installed);
-        let (contents, backlog) = opening::open(&home, store, found, config.bucket_keys)?;
+        let (contents, backlog) = opening::open(&db_dir, store, found, config.bucket_keys)?;
         let shared = Shared::new(contents, identity, config.memtable_bytes, config.run);
-        let reader = Reader { shared: Arc::new(shared), home };
+        let reader = Reader { shared: Arc::new(shared), db_dir };
         let mut engine = Self { reader, config, installed, share: 0.0, threads: Vec::new() };
         engine.start(backlog)?;
         Ok(engine)
@@ -174,7 +176,7 @@ impl Engine {
 
     /// Starts the threads in the background.
     fn start(&mut self, backlog: Backlog) -> Result<(), Fault> {
-        let (Reader { shared, home }, config) = (self.reader.clone(), &self.config);
+        let (Reader { shared, db_dir }, config) = (self.reader.clone(), &self.config);
         let writer = Writer {
             store: backlog.store,
             progress: backlog.progress,
@@ -189,15 +191,15 @@ impl Engine {
         };
         let cadence = Cadence { age: config.age, idle: config.idle };
         let sealed = backlog.sealed;
-        let worker = Worker::new(Arc::clone(&shared), home.clone(), writer, cadence, sealed);
+        let worker = Worker::new(Arc::clone(&shared), db_dir.clone(), writer, cadence, sealed);
         let (age, next, last) = (config.spill_age, backlog.next_run, backlog.spilled);
-        let spiller = Spiller::new(shared, home, age, next, last);
+        let spiller = Spiller::new(shared, db_dir, age, next, last);
         self.threads.push(start("checkpoint", move || worker.run())?);
         self.threads.push(start("spill", move || spiller.run())?);
         Ok(())
     }
 
-    /// Stops them where they stand.
+    /// Stops the background threads without finishing their work.
     fn halt(&mut self) {
         self.reader.shared.stop();
         for thread in self.threads.drain(..) {
@@ -208,7 +210,7 @@ impl Engine {
         }
     }
 
-    /// Who the data belong to.
+    /// The cluster and member that own the data.
     #[must_use]
     pub fn identity(&self) -> Identity {
         self.reader.shared.identity
@@ -222,8 +224,8 @@ impl Engine {
         (core.applied, core.raft.clone())
     }
 
-    /// The last entry applied, if all there is came as another member's snapshot. Then the log may end
-    /// before that entry: it is cut after the snapshot is in place.
+    /// The last applied entry, if nothing was applied since a snapshot was installed. The log may
+    /// then end before that entry: it is purged only after the installation.
     #[must_use]
     pub fn installed(&self) -> Option<u64> {
         self.installed.filter(|installed| self.applied().0 == Some(*installed))

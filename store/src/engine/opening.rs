@@ -1,20 +1,19 @@
-//! From what is on the disk to what readers and threads begin with: at a start, and when the snapshot
-//! of another member takes the place of all there was.
+//! Builds the engine's initial state from the disk: at a start, and when a snapshot is installed.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use super::{
-    backend::{Home, Store},
+    backend::{DbDirectory, Store},
     base::Base,
     memtable::{Log, Memtable},
     meta::{Opened, Progress, SpillState},
     recover::{Open, Recovered},
-    shared::{Core, Current, Durable, Facts, Retired},
+    shared::{Core, Current, Durable, Metadata, Retired},
     tables::Tables,
 };
 use crate::fault::Fault;
 
-/// What is shared by all.
+/// The initial state that readers and threads share.
 pub(super) struct Contents {
     pub(super) core: Core,
     pub(super) current: Current,
@@ -23,34 +22,34 @@ pub(super) struct Contents {
     pub(super) open: Option<Open>,
 }
 
-/// What the threads in the background go on with.
+/// The work that the background threads resume.
 pub(super) struct Backlog {
     pub(super) store: Arc<Store>,
     pub(super) progress: Progress,
-    /// What was true after the last checkpoint.
+    /// The state after the last checkpoint.
     pub(super) written: SpillState,
     /// Runs to be written, oldest first.
     pub(super) sealed: VecDeque<Open>,
-    /// What was true after the last spill.
+    /// The state after the last spill.
     pub(super) spilled: SpillState,
     /// Names the next run.
     pub(super) next_run: u64,
-    /// What was there before.
+    /// The replaced state, to be dropped in the background.
     pub(super) retired: Retired,
 }
 
 /// Takes the runs that belong to a database, and removes all others.
 pub(super) fn open(
-    home: &Home,
+    db_dir: &DbDirectory,
     store: Arc<Store>,
     mut found: Opened,
     bucket_keys: u64,
 ) -> Result<(Contents, Backlog), Fault> {
     let counts = found.counts.clone().in_buckets_of(bucket_keys);
     let written = SpillState::of(&found.state, counts, found.applied, found.raft.clone());
-    let mut recovered = Recovered::find(home, &written)?;
-    let spilled = recovered.bring_up(written.clone(), &mut found)?;
-    recovered.settle(home)?;
+    let mut recovered = Recovered::find(db_dir, &written)?;
+    let spilled = recovered.roll_forward(written.clone(), &mut found)?;
+    recovered.settle(db_dir)?;
     let durable = Durable {
         index: spilled.applied,
         raft: spilled.raft.clone(),
@@ -72,7 +71,7 @@ pub(super) fn open(
         compacted: state.compacted,
         sizes: state.sizes,
         counts: counts.clone(),
-        facts: Arc::new(Facts::of(&state)),
+        metadata: Arc::new(Metadata::of(&state)),
     };
     let (applied, raft) = (spilled.applied, spilled.raft.clone());
     let core = Core { state, counts, applied, raft, dirty: false };

@@ -46,7 +46,7 @@ pub(super) fn read_hist_key(key: &HistKey) -> Version {
 
 /// Where a row of `cur` has its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place<'a> {
+pub(super) enum ValueLocation<'a> {
     Inline(&'a [u8]),
     /// In `hist`, at the row's own version.
     History,
@@ -74,16 +74,16 @@ pub(super) fn write_cur_elsewhere(out: &mut Vec<u8>, meta: &Meta, length: usize)
     out.extend_from_slice(&length.to_le_bytes());
 }
 
-pub(super) fn read_cur(row: &[u8]) -> Result<(Meta, Place<'_>), Fault> {
+pub(super) fn read_cur(row: &[u8]) -> Result<(Meta, ValueLocation<'_>), Fault> {
     let mut input = Input(row);
     let flags = input.flags()?;
     let at = input.version()?;
     let meta = input.fields(flags, at)?;
     if flags & ELSEWHERE == 0 {
-        return Ok((meta, Place::Inline(input.0)));
+        return Ok((meta, ValueLocation::Inline(input.0)));
     }
     input.u32()?;
-    Ok((meta, Place::History))
+    Ok((meta, ValueLocation::History))
 }
 
 /// A row of `hist`, read.
@@ -264,8 +264,8 @@ mod tests {
                 let (read, place) = read_cur(&row).unwrap();
                 assert_eq!(read, meta);
                 match place {
-                    Place::Inline(inline) => assert_eq!(inline, value),
-                    Place::History => assert!(value.len() > VALUE_INLINE_BYTES_MAX),
+                    ValueLocation::Inline(inline) => assert_eq!(inline, value),
+                    ValueLocation::History => assert!(value.len() > VALUE_INLINE_BYTES_MAX),
                 }
                 write_hist(&mut row, &meta, 77, b"key", value);
                 let read = read_hist(meta.at, &row).unwrap();

@@ -1,22 +1,22 @@
-//! What a start finds beside the database: runs that it lacks.
+//! Recovery of the runs that are not in the database yet.
 //!
 //! There are two at most, or three files: one that was being written into the database, or had been
 //! but for its removal, and the one that took what came meanwhile. Each says after which log entry
-//! it begins, so what is found fits together or the store does not start.
+//! it begins, and the store refuses to start if they do not fit together.
 //!
-//! The newest may end in a spill that was interrupted. It was never said to be on the disk, so the
-//! log still has what was in it. Anywhere else such an end is damage: the log was cut.
+//! The newest may end in a spill that was interrupted. That spill was never reported durable, so
+//! the log still has its entries. Anywhere else such an end is damage: the log was cut.
 
 use std::sync::Arc;
 
 use super::{
-    backend::Home,
+    backend::DbDirectory,
     meta::{Opened, SpillState},
     run::{Loaded, Run},
 };
 use crate::fault::Fault;
 
-/// A run, and what was true when its last memtable was frozen.
+/// A run, and the state at the time its last memtable was frozen.
 pub(super) struct Open {
     pub(super) run: Arc<Run>,
     pub(super) spill_state: SpillState,
@@ -33,17 +33,17 @@ pub(super) struct Recovered {
 }
 
 impl Recovered {
-    /// Looks, and changes nothing. `base` is what was true of the database.
-    pub(super) fn find(home: &Home, base: &SpillState) -> Result<Self, Fault> {
-        let numbers = home.runs()?;
+    /// Finds the runs without changing anything. `base` is the database's state.
+    pub(super) fn find(db_dir: &DbDirectory, base: &SpillState) -> Result<Self, Fault> {
+        let numbers = db_dir.runs()?;
         let next = numbers.last().map_or(Ok(0), |last| last.checked_add(1).ok_or(()));
         let next = next.map_err(|()| Fault::Damaged("run files have no numbers left".into()))?;
         let mut found = Self { runs: Vec::new(), obsolete: Vec::new(), next };
         for (nth, number) in numbers.iter().enumerate() {
             let is_newest = nth + 1 == numbers.len();
-            found.take(home, *number, is_newest, base).map_err(|fault| match fault {
+            found.take(db_dir, *number, is_newest, base).map_err(|fault| match fault {
                 Fault::Damaged(what) => {
-                    Fault::Damaged(format!("{}: {what}", home.describe_run(*number)))
+                    Fault::Damaged(format!("{}: {what}", db_dir.describe_run(*number)))
                 }
                 other => other,
             })?;
@@ -53,13 +53,13 @@ impl Recovered {
 
     fn take(
         &mut self,
-        home: &Home,
+        db_dir: &DbDirectory,
         number: u64,
         is_newest: bool,
         base: &SpillState,
     ) -> Result<(), Fault> {
         let before = self.runs.last().map_or(base, |open| &open.spill_state);
-        match Run::load(home.open_run(number)?, number, before)? {
+        match Run::load(db_dir.open_run(number)?, number, before)? {
             None if is_newest => self.obsolete.push(number),
             Some(Loaded { run, spill_state, after, is_torn }) if is_newest || !is_torn => {
                 if after == before.applied {
@@ -78,8 +78,8 @@ impl Recovered {
         Ok(())
     }
 
-    /// Brings a state up to what the runs say, and gives what is true then.
-    pub(super) fn bring_up(
+    /// Rolls the database's state forward through the runs, and returns the result.
+    pub(super) fn roll_forward(
         &self,
         base: SpillState,
         opened: &mut Opened,
@@ -101,11 +101,11 @@ impl Recovered {
         Ok(spill_state.clone().written())
     }
 
-    /// Makes sure that what was found stays, and removes what is of no use.
-    pub(super) fn settle(&mut self, home: &Home) -> Result<(), Fault> {
+    /// Syncs the runs that were found, and removes obsolete ones.
+    pub(super) fn settle(&mut self, db_dir: &DbDirectory) -> Result<(), Fault> {
         if let Some(Open { run, .. }) = self.runs.last() {
             run.settle()?;
         }
-        self.obsolete.drain(..).try_for_each(|number| home.remove_run(number))
+        self.obsolete.drain(..).try_for_each(|number| db_dir.remove_run(number))
     }
 }

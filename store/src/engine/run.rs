@@ -10,8 +10,8 @@
 //! active ─ frozen ──spill──▶ run (index in memory, rows in a file) ──checkpoint──▶ database
 //! ```
 //!
-//! Each spill is synced, and carries what was true after it. So the log is needed for what came
-//! after the last spill only, and a start reads the runs that the database lacks instead of applying
+//! Each spill is synced, and carries the state after it. So the log is needed for what came after
+//! the last spill only, and a start reads the runs that the database lacks instead of applying
 //! their entries again: it needs to know nothing of earlier versions, and the index is sorted once.
 //! A run may be long therefore, and long runs are what makes checkpoints cheap.
 //!
@@ -23,7 +23,7 @@
 //!   a binary search among so many is a dozen waits for memory.
 //!
 //! A run never changes: a spill makes another one, which shares file and blocks with the one
-//! before, and whoever reads the old one sees what it saw.
+//! before, and readers of the old one are unaffected.
 
 mod order;
 mod block;
@@ -36,11 +36,11 @@ use std::{
 use bytes::Bytes;
 
 use self::{
-    block::{Place, SpillBlock, Writer},
+    block::{SpillBlock, VersionRef, Writer},
     order::Order,
 };
 use super::{
-    base::Found,
+    base::StoredVersion,
     heads::{Head, Heads},
     memtable::Memtable,
     meta::SpillState,
@@ -81,21 +81,21 @@ pub(super) struct Run {
 }
 
 /// Looks at a version's record, and says whether to go on.
-type Look<'a> = &'a mut dyn FnMut(Version, &[u8]) -> Result<bool, Fault>;
+type RecordVisitor<'a> = &'a mut dyn FnMut(Version, &[u8]) -> Result<bool, Fault>;
 
-/// What was found in the file of a run.
+/// A run as loaded from its file.
 pub(super) struct Loaded {
     pub(super) run: Run,
-    /// What was true after its last version, with all that has changed since its first.
+    /// The state after its last version, with all changes since its first.
     pub(super) spill_state: SpillState,
     /// The log entry that its first spill came after.
     pub(super) after: Option<u64>,
-    /// Something follows that makes no sense: what a write leaves that was interrupted.
+    /// The file ends in a torn write.
     pub(super) is_torn: bool,
 }
 
 impl Run {
-    /// Nothing yet.
+    /// An empty run.
     pub(super) fn new(file: Arc<dyn File>, number: u64) -> Self {
         Self {
             file,
@@ -109,9 +109,8 @@ impl Run {
         }
     }
 
-    /// Reads a run back: all that was written and synced, and no half of a spill. `before` is what
-    /// was true before, if the run is the next; if not, its state is not to be used. Nothing if there
-    /// was no whole spill.
+    /// Loads a run up to its last complete spill; `None` if there is none. `before` is the
+    /// preceding state; the result's state is valid only if the run directly follows it.
     pub(super) fn load(
         file: Arc<dyn File>,
         number: u64,
@@ -152,13 +151,13 @@ impl Run {
         }
         let Some(spill_state) = last else { return Ok(None) };
         run.key_bytes = run.blocks.iter().map(|block| block.key_bytes()).sum();
-        run.by_key = Order::of(run.all(), |place| run.key(place));
+        run.by_key = Order::of(run.all(), |version_ref| run.key(version_ref));
         run.make_heads(run.len());
         let is_torn = run.end < size;
         Ok(Some(Loaded { run, spill_state, after, is_torn }))
     }
 
-    /// Cuts off what follows the last spill, and makes sure that what was read stays.
+    /// Truncates the file after the last complete spill, and syncs it.
     pub(super) fn settle(&self) -> Result<(), Fault> {
         let settled = self.file.set_size(self.end).and_then(|()| self.file.sync());
         settled.map_err(|error| Fault::io("sync a run", error))
@@ -166,13 +165,13 @@ impl Run {
 
     /// How many versions are in it.
     pub(super) fn len(&self) -> usize {
-        self.by_key.places().len()
+        self.by_key.version_refs().len()
     }
 
     /// Whether it should be written out before more is added.
     pub(super) fn is_full(&self, limits: RunLimits) -> bool {
-        // Half of what there are names for: one memtable makes few.
-        self.percent(limits) >= 100 || self.blocks.len() >= Place::BLOCKS_MAX / 2
+        // Half of the addressable blocks: one memtable adds only a few.
+        self.percent(limits) >= 100 || self.blocks.len() >= VersionRef::BLOCKS_MAX / 2
     }
 
     /// How full it is.
@@ -203,22 +202,22 @@ impl Run {
         grown.file.sync().map_err(|error| Fault::io("sync a run", error))?;
         let more = grown.blocks[self.blocks.len()..].iter();
         // The newest version of each key that has one in the memtable.
-        let mut newest: Vec<Place> = Vec::new();
+        let mut newest: Vec<VersionRef> = Vec::new();
         grown.by_key = self.by_key.with(
             more.map(|block| block.len()).sum(),
             table.ends().as_ref().map(|(first, last)| (&first[..], &last[..])),
             |take| {
                 table.each(&mut |key, at| {
-                    let place = grown.find(at).expect("what is in the map is in the log");
+                    let version_ref = grown.find(at).expect("what is in the map is in the log");
                     if newest.last().is_none_or(|last| grown.key(*last) != key) {
-                        newest.push(place);
+                        newest.push(version_ref);
                     }
-                    take(key, place);
+                    take(key, version_ref);
                 });
             },
-            |place| self.key(place),
+            |version_ref| self.key(version_ref),
         );
-        grown.note_heads(&newest);
+        grown.update_heads(&newest);
         Ok(grown)
     }
 
@@ -252,13 +251,13 @@ impl Run {
     }
 
     /// Notes the newest versions of some keys.
-    fn note_heads(&mut self, newest: &[Place]) {
+    fn update_heads(&mut self, newest: &[VersionRef]) {
         if !self.heads.have_room_for(newest.len()) {
             return self.make_heads(2 * (self.heads.len() + newest.len()));
         }
-        for place in newest {
-            let key = self.key(*place);
-            self.heads.put(key, place.0, |other| self.key(Place(other)) == key);
+        for version_ref in newest {
+            let key = self.key(*version_ref);
+            self.heads.put(key, version_ref.0, |other| self.key(VersionRef(other)) == key);
         }
     }
 
@@ -266,10 +265,10 @@ impl Run {
     fn make_heads(&mut self, room: usize) {
         let heads = Heads::for_keys(room);
         let mut last = None;
-        for place in self.by_key.places() {
-            let key = self.key(*place);
+        for version_ref in self.by_key.version_refs() {
+            let key = self.key(*version_ref);
             if last != Some(key) {
-                heads.put(key, place.0, |other| self.key(Place(other)) == key);
+                heads.put(key, version_ref.0, |other| self.key(VersionRef(other)) == key);
                 last = Some(key);
             }
         }
@@ -277,32 +276,36 @@ impl Run {
     }
 
     /// All versions, oldest first.
-    fn all(&self) -> impl Iterator<Item = Place> {
+    fn all(&self) -> impl Iterator<Item = VersionRef> {
         let blocks = self.blocks.iter().enumerate();
-        blocks.flat_map(|(nth, block)| (0..block.len()).map(move |at| Place::new(nth, at)))
+        blocks.flat_map(|(nth, block)| (0..block.len()).map(move |at| VersionRef::new(nth, at)))
     }
 
-    fn key(&self, place: Place) -> &[u8] {
-        self.blocks[place.block()].key(place.nth())
+    fn key(&self, version_ref: VersionRef) -> &[u8] {
+        self.blocks[version_ref.block()].key(version_ref.nth())
     }
 
-    fn at(&self, place: Place) -> Version {
-        self.blocks[place.block()].at(place.nth())
+    fn at(&self, version_ref: VersionRef) -> Version {
+        self.blocks[version_ref.block()].at(version_ref.nth())
     }
 
     /// Where a version is.
-    fn find(&self, at: Version) -> Option<Place> {
+    fn find(&self, at: Version) -> Option<VersionRef> {
         let nth = self.blocks.partition_point(|block| block.last() < Some(at));
         let found = self.blocks.get(nth)?.find(at);
-        found.map(|found| Place::new(nth, found))
+        found.map(|found| VersionRef::new(nth, found))
     }
 
     /// Reads a record into `buffer`, which is emptied before.
-    fn read<'a>(&self, place: Place, buffer: &'a mut Vec<u8>) -> Result<HistRow<'a>, Fault> {
-        let block = &self.blocks[place.block()];
-        let (start, end) = block.row(place.nth());
+    fn read<'a>(
+        &self,
+        version_ref: VersionRef,
+        buffer: &'a mut Vec<u8>,
+    ) -> Result<HistRow<'a>, Fault> {
+        let block = &self.blocks[version_ref.block()];
+        let (start, end) = block.row(version_ref.nth());
         self.fill(start, end, buffer)?;
-        record::read_hist(block.at(place.nth()), buffer)
+        record::read_hist(block.at(version_ref.nth()), buffer)
     }
 
     fn fill(&self, start: u64, end: u64, buffer: &mut Vec<u8>) -> Result<(), Fault> {
@@ -315,47 +318,50 @@ impl Run {
         Ok(())
     }
 
-    fn found(&self, place: Place) -> Result<Found, Fault> {
+    fn found(&self, version_ref: VersionRef) -> Result<StoredVersion, Fault> {
         let mut buffer = Vec::new();
-        let row = self.read(place, &mut buffer)?;
+        let row = self.read(version_ref, &mut buffer)?;
         let (meta, length) = (row.meta, row.value.len());
         // The value is the end of the record, so it can stay where it is.
         let record = Bytes::from(buffer);
-        Ok(Found { meta, value: record.slice(record.len() - length..) })
+        Ok(StoredVersion { meta, value: record.slice(record.len() - length..) })
     }
 
     /// The first place of `by_key` that is not before a version of a key.
     fn seek(&self, key: &[u8], at: Version) -> usize {
-        self.by_key.before(key, |place| match self.key(place).cmp(key) {
-            Ordering::Equal => Reverse(self.at(place)) < Reverse(at),
+        self.by_key.before(key, |version_ref| match self.key(version_ref).cmp(key) {
+            Ordering::Equal => Reverse(self.at(version_ref)) < Reverse(at),
             order => order == Ordering::Less,
         })
     }
 
     /// The newest version of a key at or below a revision.
-    pub(super) fn get(&self, key: &[u8], at: Revision) -> Result<Option<Found>, Fault> {
-        // Nothing is known of places that came after this run.
-        let is_key = |place| {
-            let place = Place(place);
-            (place.block() < self.blocks.len()).then(|| self.key(place) == key)
+    pub(super) fn get(&self, key: &[u8], at: Revision) -> Result<Option<StoredVersion>, Fault> {
+        // References added after this run cannot be resolved.
+        let is_key = |version_ref| {
+            let version_ref = VersionRef(version_ref);
+            (version_ref.block() < self.blocks.len()).then(|| self.key(version_ref) == key)
         };
         match self.heads.get(key, is_key) {
             Head::None => return Ok(None),
-            Head::At(place) if self.at(Place(place)).main <= at => {
-                return self.found(Place(place)).map(Some);
+            Head::At(version_ref) if self.at(VersionRef(version_ref)).main <= at => {
+                return self.found(VersionRef(version_ref)).map(Some);
             }
             Head::At(_) | Head::Unknown => {}
         }
-        let newest = self.by_key.places().get(self.seek(key, Version { main: at, sub: u32::MAX }));
+        let newest =
+            self.by_key.version_refs().get(self.seek(key, Version { main: at, sub: u32::MAX }));
         match newest {
-            Some(place) if self.key(*place) == key => self.found(*place).map(Some),
+            Some(version_ref) if self.key(*version_ref) == key => {
+                self.found(*version_ref).map(Some)
+            }
             _ => Ok(None),
         }
     }
 
     /// A version by its name.
-    pub(super) fn version(&self, at: Version) -> Result<Option<Found>, Fault> {
-        self.find(at).map(|place| self.found(place)).transpose()
+    pub(super) fn version(&self, at: Version) -> Result<Option<StoredVersion>, Fault> {
+        self.find(at).map(|version_ref| self.found(version_ref)).transpose()
     }
 
     /// The bytes counted as dead after the last change of a revision.
@@ -379,12 +385,12 @@ impl Run {
         self.records(from, upto, &mut |at, record| visit(&record::read_hist(at, record)?))
     }
 
-    /// The same with the records as they are.
+    /// Like [`Self::versions`], with the undecoded records.
     pub(super) fn records(
         &self,
         from: Revision,
         upto: Revision,
-        look: Look<'_>,
+        look: RecordVisitor<'_>,
     ) -> Result<bool, Fault> {
         let mut buffer = Vec::new();
         for block in &self.blocks {
@@ -399,9 +405,9 @@ impl Run {
                 }
                 self.fill(start, end, &mut buffer)?;
                 for nth in portion {
-                    let place = |at: u64| usize::try_from(at - start).expect("as above");
+                    let version_ref = |at: u64| usize::try_from(at - start).expect("as above");
                     let (begin, end) = block.row(nth);
-                    if !look(block.at(nth), &buffer[place(begin)..place(end)])? {
+                    if !look(block.at(nth), &buffer[version_ref(begin)..version_ref(end)])? {
                         return Ok(false);
                     }
                 }
@@ -417,10 +423,10 @@ impl Run {
     ) -> Result<(), Fault> {
         let mut buffer = Vec::new();
         let mut last: Option<&[u8]> = None;
-        for place in self.by_key.places() {
-            let key = self.key(*place);
+        for version_ref in self.by_key.version_refs() {
+            let key = self.key(*version_ref);
             if last != Some(key) {
-                visit(&self.read(*place, &mut buffer)?)?;
+                visit(&self.read(*version_ref, &mut buffer)?)?;
                 last = Some(key);
             }
         }
@@ -455,7 +461,7 @@ fn check_order(
     Ok(())
 }
 
-/// Stands on the newest version, at or below a revision, of one key after another.
+/// A cursor over the newest version of each key, at or below a revision.
 pub(super) struct Cursor<'a> {
     run: &'a Run,
     range: KeyRange,
@@ -468,17 +474,17 @@ impl<'a> Cursor<'a> {
     /// Steps taken one by one before searching instead; see the memtable's.
     const STEPS_MAX: usize = 4;
 
-    fn place(&self) -> Option<Place> {
-        self.run.by_key.places().get(self.next).copied()
+    fn version_ref(&self) -> Option<VersionRef> {
+        self.run.by_key.version_refs().get(self.next).copied()
     }
 
     pub(super) fn key(&self) -> Option<&'a [u8]> {
-        self.place().map(|place| self.run.key(place))
+        self.version_ref().map(|version_ref| self.run.key(version_ref))
     }
 
-    /// Reads where it stands, into `buffer`.
+    /// Reads the current row into `buffer`.
     pub(super) fn read<'b>(&self, buffer: &'b mut Vec<u8>) -> Result<HistRow<'b>, Fault> {
-        self.run.read(self.place().expect("asked for only where there is a key"), buffer)
+        self.run.read(self.version_ref().expect("asked for only where there is a key"), buffer)
     }
 
     /// Moves to the next key.
@@ -497,11 +503,11 @@ impl<'a> Cursor<'a> {
     /// From the first version of a key moves on to one that is old enough.
     fn settle(&mut self) {
         let mut steps = 0;
-        while let Some(place) = self.place() {
-            let key = self.run.key(place);
+        while let Some(version_ref) = self.version_ref() {
+            let key = self.run.key(version_ref);
             if !self.range.contains(key) {
                 self.next = self.run.len();
-            } else if self.run.at(place).main <= self.at {
+            } else if self.run.at(version_ref).main <= self.at {
                 return;
             } else if steps < Self::STEPS_MAX {
                 steps += 1;

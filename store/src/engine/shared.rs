@@ -1,4 +1,4 @@
-//! What the applying thread, the two in the background and readers share, and how it changes hands.
+//! The state shared by the apply thread, the two background threads and readers.
 //!
 //! ```text
 //!   apply ──▶ core ──publish──▶ current ──▶ View            readers
@@ -7,9 +7,9 @@
 //!             queue ──▶ spill thread, checkpoint thread
 //! ```
 //!
-//! Three locks, each held for moments. `core` (the machine's state) is taken by whoever applies or
-//! freezes; `current` (what readers see) and `queue` (what is to be written) may be taken while
-//! holding it, never the other way round.
+//! Three locks, each held for moments. `core` (the machine's state) is taken to apply or to freeze;
+//! `current` (what readers see) and `queue` (what is to be written) may be taken while holding it,
+//! never the other way round.
 
 use std::{
     any::Any,
@@ -46,12 +46,12 @@ use crate::{
     machine::{Quota, State, auth::Auth, size::Sizes},
 };
 
-/// How far what is on disk beside the log has come.
+/// How far the engine's own files are durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Durable {
     /// The last log entry that is in a run or in the database; the log before may go.
     pub index: Option<u64>,
-    /// What raft gave with that entry.
+    /// Raft's state at that entry.
     pub raft: Bytes,
     pub revision: Revision,
     /// The last log entry that is in the database.
@@ -60,16 +60,16 @@ pub struct Durable {
     pub compacted: Revision,
 }
 
-/// Small facts that rarely change.
+/// Small metadata that rarely changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Facts {
+pub(super) struct Metadata {
     pub(super) alarms: Vec<Alarm>,
     pub(super) members: Vec<Member>,
     pub(super) quota: Quota,
     pub(super) auth: Arc<Auth>,
 }
 
-impl Facts {
+impl Metadata {
     pub(super) fn of(state: &State) -> Self {
         Self {
             alarms: state.alarms.iter().copied().collect(),
@@ -95,7 +95,7 @@ pub(super) struct Current {
     pub(super) compacted: Revision,
     pub(super) sizes: Sizes,
     pub(super) counts: Counts,
-    pub(super) facts: Arc<Facts>,
+    pub(super) metadata: Arc<Metadata>,
 }
 
 impl Current {
@@ -132,7 +132,7 @@ pub(super) struct Queue {
     pub(super) busy: bool,
     /// A defragmentation is under way: it may miss nothing, so nothing is removed.
     pub(super) keep: bool,
-    /// Its last step is: nothing is written into the database.
+    /// A defragmentation is in its last step: nothing is written into the database.
     pub(super) hold: bool,
     /// The database to write to from now on.
     pub(super) moved: Option<Arc<Store>>,
@@ -152,19 +152,19 @@ pub(super) struct Shared {
     pub(super) queue_changed: Condvar,
     pub(super) durable: watch::Sender<Durable>,
     pub(super) fault: watch::Sender<Option<Fault>>,
-    /// What `current` says too, for those who want to know nothing else.
+    /// A copy of the flag in `current`, readable without the lock.
     auth_enabled: AtomicBool,
     pub(super) counters: Arc<Counters>,
     memtable_bytes: usize,
     pub(super) run_limits: RunLimits,
     pub(super) pressure: Backpressure,
-    /// Somebody waits for what is being written.
+    /// A caller is waiting for the current write.
     urgent: AtomicBool,
-    /// Held by whoever defragments.
+    /// Held during a defragmentation.
     pub(super) defragmenting: Arc<tokio::sync::Mutex<()>>,
-    /// Held by whoever receives a snapshot.
+    /// Held while a snapshot is received.
     pub(super) receiving: Arc<tokio::sync::Mutex<()>>,
-    /// Who the data belong to.
+    /// The cluster and member that own the data.
     pub(super) identity: Identity,
     /// See [`Engine::stay_behind`](super::Engine::stay_behind).
     pub(super) log_barrier: OnceLock<LogBarrier>,
@@ -172,14 +172,14 @@ pub(super) struct Shared {
 
 type LogBarrier = Box<dyn Fn() -> Result<(), crate::wal::Fault> + Send + Sync>;
 
-/// How long to hold something up. Rises as the square: hardly felt at first, and never all at once.
+/// A delay that grows quadratically with `part / whole`, up to `longest`.
 fn square(part: usize, whole: usize, longest: Duration) -> Duration {
     let percent = u32::try_from(part.saturating_mul(100) / whole.max(1)).unwrap_or(100).min(100);
     longest * (percent * percent) / 10_000
 }
 
-/// What is no longer in use here but may be elsewhere. Taking apart a memtable or closing a
-/// database takes milliseconds, so it is done on a thread in the background, when nobody else is left.
+/// Values that are no longer used here but may still have readers. Dropping a memtable or closing a
+/// database takes milliseconds, so a background thread does it after the last reader.
 #[derive(Default)]
 pub(super) struct Retired(Vec<Arc<dyn Any + Send + Sync>>);
 
@@ -204,7 +204,7 @@ impl Shared {
         run_limits: RunLimits,
     ) -> Self {
         let Contents { core, current, durable, open } = contents;
-        let auth_enabled = AtomicBool::new(current.facts.auth.enabled());
+        let auth_enabled = AtomicBool::new(current.metadata.auth.enabled());
         Self {
             auth_enabled,
             core: Mutex::new(core),
@@ -225,19 +225,19 @@ impl Shared {
         }
     }
 
-    /// Puts something else in place of everything, while no thread works in the background. Gives
-    /// what readers saw until now.
+    /// Replaces the whole state while the background threads are stopped. Returns the tables that
+    /// readers saw until now.
     pub(super) fn replace(&self, contents: Contents) -> Arc<Tables> {
         let Contents { core, current, durable, open } = contents;
         let mut held = self.core();
         *held = core;
-        self.auth_enabled.store(current.facts.auth.enabled(), Ordering::Release);
+        self.auth_enabled.store(current.metadata.auth.enabled(), Ordering::Release);
         let before = std::mem::replace(&mut *self.current.write().expect(HELD), current);
-        // Before the lock is taken: whoever waits for news looks at them while holding it.
+        // Before taking the lock: waiters read this value while they hold it.
         self.durable.send_replace(durable);
         let mut queue = self.queue();
         *queue = Queue { open, ..Queue::default() };
-        self.note_filled(&queue);
+        self.update_fill_level(&queue);
         self.queue_changed.notify_all();
         before.tables
     }
@@ -265,13 +265,13 @@ impl Shared {
         current.compacted = core.state.compacted;
         current.sizes = core.state.sizes;
         current.counts = core.counts.clone();
-        if !current.facts.is_of(&core.state) {
-            current.facts = Arc::new(Facts::of(&core.state));
+        if !current.metadata.is_of(&core.state) {
+            current.metadata = Arc::new(Metadata::of(&core.state));
             self.auth_enabled.store(core.state.auth.enabled(), Ordering::Release);
         }
     }
 
-    /// A run that is so full begins to be written.
+    /// A checkpoint starts, of a run that is `percent` full.
     pub(super) fn checkpoint_begins(&self, percent: usize) {
         self.pressure.begin(percent, Instant::now());
         self.set_pace();
@@ -290,7 +290,7 @@ impl Shared {
     }
 
     /// Notes how full the run being filled is.
-    pub(super) fn note_filled(&self, queue: &Queue) {
+    pub(super) fn update_fill_level(&self, queue: &Queue) {
         let percent = queue.open.as_ref().map_or(0, |open| open.run.percent(self.run_limits));
         self.pressure.set_filled(percent);
     }
@@ -307,7 +307,7 @@ impl Shared {
     /// Whether the run being filled should be written before more is added.
     pub(super) fn is_full(&self, queue: &Queue) -> bool {
         queue.open.as_ref().is_some_and(|open| {
-            // What is noted of leases is in memory as keys are.
+            // Lease changes take memory like keys do.
             open.run.is_full(self.run_limits)
                 || open.spill_state.touched.len() >= self.run_limits.versions
         })
@@ -331,8 +331,8 @@ impl Shared {
         let delay = self.pressure.delay(share, DELAY_MIN, Instant::now());
         let mut queue = self.queue();
         if let Some(delay) = delay {
-            let goes_on = |queue: &mut Queue| queue.failed.is_none();
-            let waited = self.queue_changed.wait_timeout_while(queue, delay, goes_on);
+            let check_running = |queue: &mut Queue| queue.failed.is_none();
+            let waited = self.queue_changed.wait_timeout_while(queue, delay, check_running);
             queue = waited.expect(HELD).0;
         }
         let behind = |queue: &mut Queue| queue.is_behind();
@@ -409,8 +409,8 @@ impl Shared {
         self.queue_changed.notify_all();
     }
 
-    /// Whether somebody waits for the checkpoint that is being written, or the next one.
-    pub(super) fn urge(&self, urgent: bool) {
+    /// Sets whether a caller is waiting for the current or the next checkpoint.
+    pub(super) fn set_urgent(&self, urgent: bool) {
         self.urgent.store(urgent, Ordering::Relaxed);
         self.set_pace();
     }
@@ -441,7 +441,7 @@ impl Shared {
         queue.frozen.pop_front();
         queue.spilling = false;
         queue.open = Some(open);
-        self.note_filled(&queue);
+        self.update_fill_level(&queue);
         self.set_pace();
         self.queue_changed.notify_all();
         kept
@@ -469,13 +469,13 @@ impl Shared {
     }
 
     /// Asks the checkpoint thread to spill what has been applied.
-    pub(super) fn ask_spill(&self) {
+    pub(super) fn request_spill(&self) {
         self.queue().spill = true;
         self.queue_changed.notify_all();
     }
 
     /// Asks the checkpoint thread to write what has been applied into the database.
-    pub(super) fn ask_checkpoint(&self) {
+    pub(super) fn request_checkpoint(&self) {
         self.queue().force = true;
         self.queue_changed.notify_all();
     }
@@ -485,8 +485,8 @@ impl Shared {
         self.queue_changed.notify_all();
     }
 
-    /// After the checkpoint thread has ended: lets go of the database, so that it is closed when
-    /// the last view is gone, and what readers still ask is refused.
+    /// After the checkpoint thread has ended: releases the database, so that it is closed when the
+    /// last view is gone, and what readers still ask is refused.
     pub(super) fn close(&self) {
         self.wait_for_defragmentation().moved = None;
         let revision = self.current().tables.base.revision;
@@ -506,7 +506,7 @@ impl Shared {
 
     /// Waits until an entry is in the database, or never will be.
     pub(super) fn wait_until_written(&self, index: Option<u64>) -> Result<(), Fault> {
-        self.urge(true);
+        self.set_urgent(true);
         let mut queue = self.queue();
         while self.durable.borrow().written < index {
             if let Some(fault) = &queue.failed {
@@ -526,7 +526,7 @@ impl Shared {
         self.current().tables.base.store().cloned()
     }
 
-    /// Its last step: from the return on nothing is written either.
+    /// Begins the last step of a defragmentation: after the return nothing is written either.
     pub(super) fn hold(&self) -> Result<(), Fault> {
         let mut queue = self.queue();
         queue.hold = true;
@@ -550,8 +550,8 @@ impl Shared {
         }
     }
 
-    /// Whether work that takes long may go on.
-    pub(super) fn goes_on(&self) -> Result<(), Fault> {
+    /// Fails if the engine has stopped, so that long work can end early.
+    pub(super) fn check_running(&self) -> Result<(), Fault> {
         Self::alive(&self.queue())
     }
 

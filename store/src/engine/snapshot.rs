@@ -9,13 +9,13 @@ use bytes::Bytes;
 
 use super::{counts::Counts, tables::Tables};
 use crate::{
-    command::{KeyRange, Revised, Revision},
+    command::{KeyRange, Revision, RevisionEvents},
     fault::Fault,
     machine::rows::{Links, Meta, Row, Rows, RowsMut, Version},
 };
 
-/// Keys, deleted ones included, that may be walked to find the middle of a bucket, for each that has
-/// to be: whoever applies waits for it.
+/// Keys, deleted ones included, that may be walked to find the middle of a bucket, per live key
+/// that must be passed: the apply thread waits for this walk.
 const KEYS_MET_PER_PASSED: u32 = 8;
 
 #[derive(Clone, Copy)]
@@ -33,7 +33,11 @@ impl Snapshot<'_> {
 }
 
 /// Brings counts up to date with a revision that has just been made in the tables.
-pub(super) fn note(counts: &mut Counts, tables: &Tables, revised: &Revised) -> Result<(), Fault> {
+pub(super) fn note(
+    counts: &mut Counts,
+    tables: &Tables,
+    revised: &RevisionEvents,
+) -> Result<(), Fault> {
     counts.note(revised, &|range, half| {
         let (mut live, mut met, mut found) = (0, 0, None);
         tables.scan_all(range, revised.revision, &mut |row| {

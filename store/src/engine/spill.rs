@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 use super::{
-    backend::Home,
+    backend::DbDirectory,
     checkpoint::Frozen,
     meta::SpillState,
     recover::Open,
@@ -22,12 +22,12 @@ use crate::fault::Fault;
 
 pub(super) struct Spiller {
     shared: Arc<Shared>,
-    home: Home,
+    db_dir: DbDirectory,
     /// The longest that a change is in the log only.
     age: Duration,
     /// Names the next run.
     next: u64,
-    /// What was true after the last spill.
+    /// The state after the last spill.
     last: SpillState,
     /// When that was, or should have been.
     spilled: Instant,
@@ -42,16 +42,16 @@ enum Job {
 }
 
 impl Spiller {
-    /// `next` is the number of the next run, `last` what was true after the last spill.
+    /// `next` is the number of the next run, `last` the state after the last spill.
     pub(super) fn new(
         shared: Arc<Shared>,
-        home: Home,
+        db_dir: DbDirectory,
         age: Duration,
         next: u64,
         last: SpillState,
     ) -> Self {
         let (spilled, retired) = (Instant::now(), Retired::default());
-        Self { shared, home, age, next, last, spilled, retired }
+        Self { shared, db_dir, age, next, last, spilled, retired }
     }
 
     /// Works until the engine stops or the disk fails.
@@ -88,7 +88,7 @@ impl Spiller {
             self.retired.clear();
             let left = match queue.frozen.is_empty() {
                 true => self.age.saturating_sub(self.spilled.elapsed()),
-                // For room in a run, of which it is told.
+                // Waiting for room in a run, which is signalled.
                 false => self.age,
             };
             queue = shared.queue_changed.wait_timeout(queue, left).expect(HELD).0;
@@ -110,7 +110,7 @@ impl Spiller {
         let run = match &before {
             Some(before) => before.with(&frozen.table, spill_state.revision, &encoded)?,
             None => {
-                let empty = Run::new(self.home.create_run(self.next)?, self.next);
+                let empty = Run::new(self.db_dir.create_run(self.next)?, self.next);
                 self.next += 1;
                 empty.with(&frozen.table, spill_state.revision, &encoded)?
             }

@@ -1,8 +1,8 @@
 //! The state after a spill as bytes: the record at the end of each block of a run.
 //!
-//! The same facts that a checkpoint writes into the small tables of the database (see
-//! [`super::meta`]), as one protobuf message. Two of them may be large and rarely change, users with
-//! roles and the counts of keys: they are left out where they are what they were in the record
+//! The same metadata that a checkpoint writes into the small tables of the database (see
+//! [`super::meta`]), as one protobuf message. Two of them may be large and rarely change, users
+//! with roles and the counts of keys: they are left out where they are what they were in the record
 //! before. The first record of a run comes after the last of the run before, or after the database.
 
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::meta::{SpillState, alarm_kind, alarm_number};
 use crate::{
     command::{self, Alarm, Command, LeaseId, MemberId, Revision},
     fault::Fault,
-    machine::{Quota, auth::Auth, lease::Touched, size::Sizes},
+    machine::{Quota, auth::Auth, lease::LeaseChanges, size::Sizes},
 };
 
 #[derive(Message)]
@@ -161,7 +161,7 @@ pub(super) fn decode(
 ) -> Result<(Option<u64>, SpillState), Fault> {
     let message = SpillStateMessage::decode(bytes).map_err(|_| damaged())?;
     let [written, dead, tombstones, freed] = message.sizes[..] else { return Err(damaged()) };
-    let mut touched = Touched::default();
+    let mut touched = LeaseChanges::default();
     for lease in message.leases {
         let seconds = lease.granted.map(|granted| (granted, lease.remaining));
         touched.leases.insert(LeaseId(lease.id), seconds);

@@ -1,7 +1,7 @@
 //! Memtables and runs over the database, read as one.
 //!
 //! ```text
-//! active ─ frozen ─ frozen ─ run ─ run ─ base     newer ──▶ older; whoever has a key first decides
+//! active ─ frozen ─ frozen ─ run ─ run ─ base     newer ──▶ older; the first table with the key decides
 //! ```
 //!
 //! All versions in a table are newer than all in the tables after it, so the first table that has
@@ -13,15 +13,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
-    base::{Base, Found, Walk},
+    base::{Base, StoredVersion, Walk},
     memtable::{self, Log, Logged, Memtable},
-    record::{self, HistRow, Place},
+    record::{self, HistRow, ValueLocation},
     run::{self, Run},
 };
 use crate::{
     command::{Event, KeyRange, Revision},
     fault::Fault,
-    machine::rows::{Links, Meta, Piece, Row, Rows, RowsMut, Version},
+    machine::rows::{Links, Meta, Row, RowBytes, Rows, RowsMut, Version},
 };
 
 /// Revisions taken from a log under one hold of its lock.
@@ -77,16 +77,16 @@ impl Tables {
         upto: Revision,
         visit: &mut dyn FnMut(&HistRow<'_>) -> Result<bool, Fault>,
     ) -> Result<(), Fault> {
-        let mut goes_on = true;
+        let mut check_running = true;
         self.base.versions(from, upto.min(self.base.revision), &mut |row| {
-            goes_on = visit(row)?;
-            Ok(goes_on)
+            check_running = visit(row)?;
+            Ok(check_running)
         })?;
         for run in self.runs.iter().rev() {
-            if !goes_on {
+            if !check_running {
                 break;
             }
-            goes_on = run.versions(from, upto, visit)?;
+            check_running = run.versions(from, upto, visit)?;
         }
         Ok(())
     }
@@ -97,7 +97,7 @@ impl Tables {
     }
 
     /// One of them by its name, if it is retained.
-    pub(super) fn version(&self, at: Version) -> Result<Option<Found>, Fault> {
+    pub(super) fn version(&self, at: Version) -> Result<Option<StoredVersion>, Fault> {
         if at.main <= self.base.revision {
             return self.base.version(at);
         }
@@ -188,25 +188,25 @@ impl Tables {
     ) -> Result<bool, Fault> {
         let (Some(key), Some(row)) = (walk.key(), walk.row()) else { return Ok(true) };
         let (meta, place) = record::read_cur(row)?;
-        let key = Piece::Borrowed(key);
+        let key = RowBytes::Borrowed(key);
         if meta.at.main > at {
             return match self.base.older(&meta, at)? {
                 Some(found) => {
-                    let value = Some(Piece::Shared(&found.value));
+                    let value = Some(RowBytes::Shared(&found.value));
                     visit(&Row { key, meta: found.meta, value })
                 }
                 None => Ok(true),
             };
         }
         let value = match place {
-            Place::Inline(value) => Some(Piece::Borrowed(value)),
-            Place::History => None,
+            ValueLocation::Inline(value) => Some(RowBytes::Borrowed(value)),
+            ValueLocation::History => None,
         };
         visit(&Row { key, meta, value })
     }
 }
 
-/// A place in a table above the base.
+/// A cursor into a table above the base.
 enum Cursor<'a> {
     Memtable(memtable::Cursor<'a>),
     Run(run::Cursor<'a>),
@@ -235,15 +235,19 @@ impl Cursor<'_> {
         match self {
             Self::Memtable(cursor) => match (cursor.key(), cursor.stored()) {
                 (Some(key), Some(stored)) => visit(&Row {
-                    key: Piece::Shared(key),
+                    key: RowBytes::Shared(key),
                     meta: stored.meta,
-                    value: Some(Piece::Shared(&stored.value)),
+                    value: Some(RowBytes::Shared(&stored.value)),
                 }),
                 _ => Ok(true),
             },
             Self::Run(cursor) => {
                 let HistRow { meta, key, value, .. } = cursor.read(buffer)?;
-                visit(&Row { key: Piece::Borrowed(key), meta, value: Some(Piece::Borrowed(value)) })
+                visit(&Row {
+                    key: RowBytes::Borrowed(key),
+                    meta,
+                    value: Some(RowBytes::Borrowed(value)),
+                })
             }
         }
     }

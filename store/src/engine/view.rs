@@ -2,24 +2,24 @@
 //!
 //! A [`View`] is the store at one revision. It costs two reference counts, blocks nobody, and never
 //! changes. Held for long it keeps old memtables and database pages alive, so take one for each
-//! question.
+//! request.
 
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
 use super::{
-    backend::Home,
+    backend::DbDirectory,
     consistent_snapshot::NOT_SWEPT,
-    defragment::{self, Turn},
+    defragment::{self, DefragmentGuard},
     history::{self, Budget, History},
     record::HistRow,
     shared::{Current, Durable, Shared},
 };
 use crate::{
     command::{
-        Alarm, KeyRange, LeaseId, Member, RangeAnswer, RangeQuery, Refusal, Revision, Txn,
-        TxnAnswer,
+        Alarm, KeyRange, LeaseId, Member, RangeQuery, RangeResult, Refusal, Revision, Txn,
+        TxnResult,
     },
     fault::{Error, Fault},
     machine::{
@@ -32,11 +32,11 @@ use crate::{
     },
 };
 
-/// Gives views, and what else may be asked from any thread.
+/// Read access to the engine, from any thread.
 #[derive(Clone)]
 pub struct Reader {
     pub(super) shared: Arc<Shared>,
-    pub(super) home: Home,
+    pub(super) db_dir: DbDirectory,
 }
 
 /// How many bytes the store takes.
@@ -55,7 +55,7 @@ pub struct StoreSizes {
 impl Reader {
     /// The time of each sync of the database.
     pub(crate) fn syncs(&self) -> &crate::histogram::Histogram {
-        &self.home.syncs
+        &self.db_dir.syncs
     }
 
     /// What was counted since the start.
@@ -75,11 +75,10 @@ impl Reader {
         self.shared.auth_enabled()
     }
 
-    /// Asks something about users and roles and the keys of leases, as of now. Applying waits
-    /// meanwhile.
-    pub fn with_leases<T>(&self, ask: impl FnOnce(&Auth, &Leases) -> T) -> T {
+    /// Runs `read` on the current auth state and leases. Blocks applying meanwhile.
+    pub fn with_leases<T>(&self, read: impl FnOnce(&Auth, &Leases) -> T) -> T {
         let core = self.shared.core();
-        ask(&core.state.auth, &core.state.leases)
+        read(&core.state.auth, &core.state.leases)
     }
 
     /// A lease with its keys, as of now.
@@ -88,7 +87,7 @@ impl Reader {
         self.shared.core().state.leases.get(id).cloned()
     }
 
-    /// All leases by id, with the seconds granted and, where the leader has noted them, remaining.
+    /// All leases by id, with the granted seconds and the checkpointed remaining seconds.
     #[must_use]
     pub fn leases(&self) -> Vec<(LeaseId, i64, i64)> {
         let core = self.shared.core();
@@ -113,18 +112,18 @@ impl Reader {
         self.shared.fault.subscribe()
     }
 
-    /// Asks that all that has been applied be put where a start needs no log for it, and says which
-    /// entry that goes up to: wait for it in [`Self::durable`], as `index`.
+    /// Requests a spill of everything applied, so that a restart needs no log for it. Returns the
+    /// index to wait for as `index` in [`Self::durable`].
     pub fn request_spill(&self) -> Option<u64> {
         let applied = self.applied();
-        self.shared.ask_spill();
+        self.shared.request_spill();
         applied
     }
 
     /// Asks for a checkpoint: that it be written into the database. Wait for it as `written`.
     pub fn request_checkpoint(&self) -> Option<u64> {
         let applied = self.applied();
-        self.shared.ask_checkpoint();
+        self.shared.request_checkpoint();
         applied
     }
 
@@ -132,16 +131,16 @@ impl Reader {
     /// wait for their turn. Once begun it goes on to its end, whether or not anybody still waits.
     pub async fn defragment(&self) -> Result<(), Fault> {
         let turn = Arc::clone(&self.shared.defragmenting).lock_owned().await;
-        let turn = Turn::new(Arc::clone(&self.shared), turn);
-        let home = self.home.clone();
-        let done = tokio::task::spawn_blocking(move || defragment::run(&turn, &home));
+        let turn = DefragmentGuard::new(Arc::clone(&self.shared), turn);
+        let db_dir = self.db_dir.clone();
+        let done = tokio::task::spawn_blocking(move || defragment::run(&turn, &db_dir));
         done.await.map_err(|_| Fault::Stopped)?
     }
 
     /// As [`Self::defragment`], on this thread, which must not be one that runs tasks.
     pub fn defragment_now(&self) -> Result<(), Fault> {
         let turn = Arc::clone(&self.shared.defragmenting).blocking_lock_owned();
-        defragment::run(&Turn::new(Arc::clone(&self.shared), turn), &self.home)
+        defragment::run(&DefragmentGuard::new(Arc::clone(&self.shared), turn), &self.db_dir)
     }
 }
 
@@ -165,25 +164,25 @@ impl View {
         self.current.compacted
     }
 
-    pub fn range(&self, query: &RangeQuery) -> Result<RangeAnswer, Error> {
-        range::answer(&self.current.rows(), self.compacted(), self.revision(), query)
+    pub fn range(&self, query: &RangeQuery) -> Result<RangeResult, Error> {
+        range::execute(&self.current.rows(), self.compacted(), self.revision(), query)
     }
 
     /// As [`Self::range`], with the rows handed to `sink` in their final order as they are found:
-    /// for whoever encodes an answer without holding all its rows. The answer's own revision is
-    /// this view's.
+    /// for encoding a response without holding all its rows. The response's revision is this
+    /// view's.
     pub fn range_into(
         &self,
         query: &RangeQuery,
         sink: &mut impl RowSink,
     ) -> Result<Summary, Error> {
         let (compacted, current) = (self.compacted(), self.revision());
-        range::answer_into(&self.current.rows(), compacted, current, query, sink)
+        range::execute_into(&self.current.rows(), compacted, current, query, sink)
     }
 
     /// Answers a transaction that [is read-only](Txn::is_read_only).
-    pub fn txn(&self, txn: &Txn) -> Result<TxnAnswer, Error> {
-        machine::ask(&self.current.rows(), self.compacted(), self.revision(), txn)
+    pub fn txn(&self, txn: &Txn) -> Result<TxnResult, Error> {
+        machine::read_only_txn(&self.current.rows(), self.compacted(), self.revision(), txn)
     }
 
     /// All changes from a revision on, as far as the budget goes; none if it lies in the future.
@@ -191,8 +190,8 @@ impl View {
         self.read_history(from, budget, true)
     }
 
-    /// The same for those who need not know what was replaced, which may be much: revisions may be
-    /// bare.
+    /// Like [`Self::history`], but revisions may be bare: without previous values, which can be
+    /// large.
     pub fn bare_history(&self, from: Revision, budget: Budget) -> Result<History, Error> {
         self.read_history(from, budget, false)
     }
@@ -216,24 +215,24 @@ impl View {
 
     #[must_use]
     pub fn alarms(&self) -> &[Alarm] {
-        &self.current.facts.alarms
+        &self.current.metadata.alarms
     }
 
-    /// What members have said about themselves, by id.
+    /// The attributes that members have published, by id.
     #[must_use]
     pub fn members(&self) -> &[Member] {
-        &self.current.facts.members
+        &self.current.metadata.members
     }
 
     /// Users and roles.
     #[must_use]
     pub fn auth(&self) -> &Arc<Auth> {
-        &self.current.facts.auth
+        &self.current.metadata.auth
     }
 
     #[must_use]
     pub fn quota(&self) -> Quota {
-        self.current.facts.quota
+        self.current.metadata.quota
     }
 
     #[must_use]

@@ -9,7 +9,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 use super::{
-    backend::Home,
+    backend::DbDirectory,
     checkpoint::Writer,
     recover::Open,
     shared::{HELD, Queue, Shared},
@@ -35,15 +35,15 @@ pub(super) struct Cadence {
 
 pub(super) struct Worker {
     shared: Arc<Shared>,
-    home: Home,
+    db_dir: DbDirectory,
     writer: Writer,
     cadence: Cadence,
     /// Runs that a start has found, besides the one being filled; oldest first.
     sealed: VecDeque<Open>,
     /// The open run is to be written, full or not.
     seal: bool,
-    /// Somebody has asked for that.
-    asked: bool,
+    /// A caller has requested that.
+    requested: bool,
     /// When a run was written last, or should have been.
     written: Instant,
     /// The last entry when there was nothing to do last.
@@ -54,14 +54,14 @@ impl Worker {
     /// `sealed` are the runs that a start has found, besides the one being filled; oldest first.
     pub(super) fn new(
         shared: Arc<Shared>,
-        home: Home,
+        db_dir: DbDirectory,
         writer: Writer,
         cadence: Cadence,
         sealed: VecDeque<Open>,
     ) -> Self {
         let (written, seen) = (Instant::now(), None);
-        let (seal, asked) = (false, false);
-        Self { shared, home, writer, cadence, sealed, seal, asked, written, seen }
+        let (seal, requested) = (false, false);
+        Self { shared, db_dir, writer, cadence, sealed, seal, requested, written, seen }
     }
 
     /// Works until the engine stops or the disk fails.
@@ -96,7 +96,7 @@ impl Worker {
         let Open { run, spill_state } = open;
         let base = self.writer.checkpoint(&run, spill_state, compact, &self.shared)?;
         self.shared.written(&run, base);
-        self.home.remove_run(run.number)?;
+        self.db_dir.remove_run(run.number)?;
         self.writer.retired.push(run);
         self.written = Instant::now();
         Ok(())
@@ -109,8 +109,8 @@ impl Worker {
         if !queue.hold {
             shared.checkpoint_ends();
         }
-        // Also for those who wait for what has just been told to be durable: taking the lock
-        // before means that nobody can look at the old news and then sleep.
+        // Also wakes the waiters for the durable state that was just published. Taking the lock
+        // first keeps them from reading the old state and then sleeping.
         shared.queue_changed.notify_all();
         loop {
             if queue.stop || queue.failed.is_some() {
@@ -145,23 +145,23 @@ impl Worker {
         let is_due = self.shared.is_full(queue) || self.seal && is_settled;
         let run = self.sealed.pop_front().or_else(|| queue.open.take_if(|_| is_due));
         if let Some(open) = run {
-            self.shared.urge(self.asked);
+            self.shared.set_urgent(self.requested);
             // What was not spilled yet has to follow.
             self.seal &= !is_settled || !self.sealed.is_empty() || queue.open.is_some();
-            self.asked &= self.seal;
+            self.requested &= self.seal;
             queue.busy = true;
             // There is room for what is frozen now.
             self.shared.queue_changed.notify_all();
-            self.shared.note_filled(queue);
+            self.shared.update_fill_level(queue);
             self.shared.checkpoint_begins(open.run.percent(self.shared.run_limits));
             return Some(Job::Write(Box::new(open), !queue.keep));
         }
         if self.seal && !is_settled {
             return None;
         }
-        (self.seal, self.asked) = (false, false);
+        (self.seal, self.requested) = (false, false);
         if std::mem::take(&mut queue.force) {
-            (self.seal, self.asked) = (true, true);
+            (self.seal, self.requested) = (true, true);
             return Some(Job::Freeze);
         }
         // Before what may take long.

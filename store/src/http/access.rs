@@ -1,10 +1,10 @@
-//! Who may ask over plain HTTP: CORS and the host list.
+//! Access control for plain HTTP: CORS and the host whitelist.
 //!
 //! Both guard people whose browser is turned against a store that it can reach. A page of another
-//! origin may read an answer only if the answer says so, and `--cors` says whose may. DNS rebinding
-//! makes a foreign page look like our own origin, but it cannot change the name the browser asked
-//! for: `--host-whitelist` names the hosts that are ours. Over TLS the certificate already does
-//! that. etcd's default for both is everybody.
+//! origin may read a response only if the response says so, and `--cors` says whose may. DNS
+//! rebinding makes a foreign page look like our own origin, but it cannot change the name the
+//! browser asked for: `--host-whitelist` names the hosts that are ours. Over TLS the certificate
+//! already does that. etcd's default for both is everybody.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
 use tonic::body::Body;
@@ -26,7 +26,7 @@ impl Access {
     }
 
     /// The refusal, if the request is for a host that is not ours.
-    pub(super) fn misdirected<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
+    pub(super) fn check_host<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
         let host = host(request);
         if self.hosts.allows(host) {
             return None;
@@ -45,8 +45,8 @@ impl Access {
         ))
     }
 
-    /// Says in an answer whose pages may read it.
-    pub(super) fn tell_origins(&self, origin: Option<&HeaderValue>, headers: &mut HeaderMap) {
+    /// Adds the CORS headers to a response.
+    pub(super) fn add_cors_headers(&self, origin: Option<&HeaderValue>, headers: &mut HeaderMap) {
         let allowed = match origin {
             _ if self.origins == Allowed::Any => HeaderValue::from_static("*"),
             Some(origin) if self.lists(origin) => origin.clone(),
@@ -71,9 +71,12 @@ impl Access {
     }
 }
 
-/// The refusal of a gateway request whose certificate has a name while names count as logins: this
-/// one would not be used, and whoever sends it thinks that it is.
-pub(super) fn mistaken<B>(request: &Request<B>, names_count: bool) -> Option<Response<Body>> {
+/// Refuses a gateway request whose certificate has a common name while such names authenticate
+/// users: the gateway would ignore it, contrary to the client's expectation.
+pub(super) fn check_gateway_certificate<B>(
+    request: &Request<B>,
+    names_count: bool,
+) -> Option<Response<Body>> {
     let certificate = request.extensions().get::<PeerCertificate>()?;
     let is_named = certificate.common_name().is_some();
     let is_for_gateway = super::below_v3(request.uri().path()).is_some();
@@ -116,24 +119,24 @@ mod tests {
     fn only_listed_hosts_are_answered_whatever_the_port() {
         let access = Access { origins: Allowed::Any, hosts: only(&["store.local", "::1"]) };
         for good in ["store.local", "store.local:2379", "[::1]:2379", "[::1]"] {
-            assert!(access.misdirected(&asked(good)).is_none(), "{good}");
+            assert!(access.check_host(&asked(good)).is_none(), "{good}");
         }
         for bad in ["evil.example", "evil.example:2379", "store.local.evil", "127.0.0.1:2379", ""] {
-            let refused = access.misdirected(&asked(bad)).expect(bad);
+            let refused = access.check_host(&asked(bad)).expect(bad);
             assert_eq!(refused.status(), 421);
         }
         let everybody = Access { origins: Allowed::Any, hosts: Allowed::Any };
-        assert!(everybody.misdirected(&asked("evil.example")).is_none());
+        assert!(everybody.check_host(&asked("evil.example")).is_none());
         let mut two = asked("store.local");
         *two.uri_mut() = "http://evil.example/health".parse().expect("a URL");
-        assert!(access.misdirected(&two).is_some(), "the header hides no other name");
+        assert!(access.check_host(&two).is_some(), "the header hides no other name");
     }
 
     #[test]
     fn only_listed_origins_are_told_that_they_may() {
         let told = |access: &Access, origin: Option<&'static str>| {
             let mut headers = HeaderMap::new();
-            access.tell_origins(origin.map(HeaderValue::from_static).as_ref(), &mut headers);
+            access.add_cors_headers(origin.map(HeaderValue::from_static).as_ref(), &mut headers);
             headers.get(header::ACCESS_CONTROL_ALLOW_ORIGIN).cloned()
         };
         let listed = Access { origins: only(&["http://ours"]), hosts: Allowed::Any };
@@ -161,11 +164,12 @@ mod tests {
             request.extensions_mut().insert(peer);
             request
         };
-        let refused = mistaken(&certified(Some("root"), "/v3/kv/put"), true).expect("refused");
+        let refused = check_gateway_certificate(&certified(Some("root"), "/v3/kv/put"), true)
+            .expect("refused");
         assert_eq!(refused.status(), 400);
-        assert!(mistaken(&certified(Some("root"), "/v3/kv/put"), false).is_none());
-        assert!(mistaken(&certified(Some("root"), "/health"), true).is_none());
-        assert!(mistaken(&certified(None, "/v3/kv/put"), true).is_none());
-        assert!(mistaken(&asked("x"), true).is_none());
+        assert!(check_gateway_certificate(&certified(Some("root"), "/v3/kv/put"), false).is_none());
+        assert!(check_gateway_certificate(&certified(Some("root"), "/health"), true).is_none());
+        assert!(check_gateway_certificate(&certified(None, "/v3/kv/put"), true).is_none());
+        assert!(check_gateway_certificate(&asked("x"), true).is_none());
     }
 }

@@ -1,10 +1,9 @@
-//! Whether the member is well: `/health` for people and old probes, `/livez` and `/readyz` for
-//! Kubernetes.
+//! Health checks: `/health` for people and old probes, `/livez` and `/readyz` for Kubernetes.
 //!
-//! `/health` asks one question of everything: no alarm, a leader, and a read that works. The other
-//! two are lists of named checks, each of which can be left out (`?exclude=`) or asked alone (as a
-//! path below); a store that is alive but not ready is to be waited for, not restarted. None needs
-//! credentials: a probe has none, and what is told is no more than "well" or "not".
+//! `/health` checks everything at once: no alarm, a leader, and a read that works. The other two
+//! are lists of named checks, each of which can be left out (`?exclude=`) or asked alone (as a path
+//! below); a store that is alive but not ready is to be waited for, not restarted. None needs
+//! credentials: a probe has none, and the response only says healthy or not.
 
 use tonic::body::Body;
 
@@ -19,9 +18,9 @@ pub(super) async fn health(
     metrics: &Metrics,
     query: Query<'_>,
 ) -> http::Response<Body> {
-    let sickness = sickness(member, query).await;
-    metrics.health(sickness.is_none());
-    let Some(reason) = sickness else {
+    let unhealthy_reason = unhealthy_reason(member, query).await;
+    metrics.health(unhealthy_reason.is_none());
+    let Some(reason) = unhealthy_reason else {
         return respond(200, TEXT, "{\"health\":\"true\",\"reason\":\"\"}".to_owned());
     };
     tracing::warn!(reason, "/health error");
@@ -29,7 +28,7 @@ pub(super) async fn health(
     refuse(503, format!("{{\"health\":\"false\",\"reason\":{reason}}}\n"))
 }
 
-async fn sickness(member: &Member, query: Query<'_>) -> Option<String> {
+async fn unhealthy_reason(member: &Member, query: Query<'_>) -> Option<String> {
     let standing: Vec<_> = member.reader.view().alarms().iter().map(|alarm| alarm.kind).collect();
     for kind in standing {
         let name = match kind {
@@ -47,7 +46,7 @@ async fn sickness(member: &Member, query: Query<'_>) -> Option<String> {
     read(member, local).await.err().map(|error| format!("RANGE ERROR:{error}"))
 }
 
-/// A question of `/livez` or `/readyz`: the whole list, or one check of it.
+/// A request to `/livez` or `/readyz`: the whole list, or one check of it.
 #[derive(Clone, Copy)]
 pub(super) struct Checklist<'a> {
     list: List,

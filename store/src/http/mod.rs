@@ -1,5 +1,5 @@
-//! Plain HTTP beside gRPC: the door that every such request passes ([`access`]), health
-//! ([`health`]), version, metrics, who the members are, and below `/v3/` the JSON gateway of `rpc`.
+//! Plain HTTP beside gRPC: access control ([`access`]), health ([`health`]), version, metrics, the
+//! member list, and under `/v3/` the JSON gateway of `rpc`.
 //!
 //! Bodies and headers are etcd's to the letter, since probes and scripts compare them.
 
@@ -19,7 +19,7 @@ pub(crate) use access::Access;
 use crate::rpc::{Member, Router, SERVER_VERSION, Surface};
 
 /// Answers a request that is not gRPC.
-pub(crate) async fn answer<B>(
+pub(crate) async fn handle<B>(
     router: Arc<Router>,
     request: Request<B>,
     surface: Surface,
@@ -29,15 +29,16 @@ where
     B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
 {
     if surface == Surface::Peers {
-        return peers::answer(&router, &request.into_parts().0).await;
+        return peers::handle(&router, &request.into_parts().0).await;
     }
     let access = Arc::clone(router.access());
     let member = router.member();
     let refused = match secure {
-        false => access.misdirected(&request),
-        true => {
-            access::mistaken(&request, member.reader.auth_enabled() && member.gate.names_count())
-        }
+        false => access.check_host(&request),
+        true => access::check_gateway_certificate(
+            &request,
+            member.reader.auth_enabled() && member.gate.names_count(),
+        ),
     };
     if let Some(refused) = refused {
         return refused;
@@ -48,7 +49,7 @@ where
         _ => serve(router, request, surface).await,
     };
     if surface.serves_clients() {
-        access.tell_origins(origin.as_ref(), response.headers_mut());
+        access.add_cors_headers(origin.as_ref(), response.headers_mut());
     }
     response
 }
@@ -77,7 +78,7 @@ where
     if clients && let Some(rest) = below_v3(path) {
         let path = rest.to_owned();
         return match router.gateway() {
-            Some(gateway) => gateway.answer(Arc::clone(&router), &path, request).await,
+            Some(gateway) => gateway.handle(Arc::clone(&router), &path, request).await,
             None => not_found(),
         };
     }
@@ -175,7 +176,7 @@ enum Page<'a> {
 }
 
 impl<'a> Page<'a> {
-    /// `/debug/pprof` is nobody's: there is no profiler to expose, and it could not be left on by mistake.
+    /// `/debug/pprof` is not served: there is no profiler to expose or to leave on by mistake.
     fn of(path: &'a str, clients: bool) -> Option<Self> {
         match path {
             "/version" => clients.then_some(Self::Version),

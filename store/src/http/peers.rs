@@ -1,4 +1,5 @@
-//! Plain HTTP on the peer port: what etcd has there for operators, and the answer to etcd's members.
+//! Plain HTTP on the peer port: what etcd has there for operators, and the response to etcd's
+//! members.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -8,7 +9,7 @@ use tonic::body::Body;
 use super::{Query, TEXT, health, not_found, only_get, refuse, respond, version};
 use crate::rpc::{Member, PROTOCOL, Router, SERVER_VERSION};
 
-pub(super) async fn answer(router: &Router, request: &Parts) -> Response<Body> {
+pub(super) async fn handle(router: &Router, request: &Parts) -> Response<Body> {
     let member = router.member();
     let mut response = match request.uri.path() {
         "/version" | "/members" | "/health" if request.method != Method::GET => only_get(),

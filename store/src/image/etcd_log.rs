@@ -1,4 +1,4 @@
-//! etcd's own write-ahead log, read as far as one question needs: does its database hold all of it?
+//! Reads etcd's own write-ahead log, only to check that etcd's database has applied all of it.
 //!
 //! etcd applies its log to the database in memory and commits now and then, so the database of a
 //! process that was killed lacks what was acknowledged last. Only etcd itself can apply that rest.

@@ -32,8 +32,8 @@ impl Export {
         Self::measure_for(snapshot, STORAGE_VERSION)
     }
 
-    /// The same for an older etcd, which refuses a file that names a later version. From 3.5 to 3.7
-    /// nothing else in the layout has changed.
+    /// Like [`Self::measure`], for an older etcd, which refuses a file that names a later version.
+    /// From 3.5 to 3.7 nothing else in the layout has changed.
     pub fn measure_for(snapshot: ConsistentSnapshot, version: &str) -> Result<Self, Stop> {
         let contents = Store::new(snapshot, version)?;
         let layout = write::measure(&contents)?;
@@ -115,7 +115,7 @@ impl Store {
     }
 }
 
-fn members(raft: &raft::Described, attributes: &[Member]) -> impl Iterator<Item = StoredMember> {
+fn members(raft: &raft::ClusterState, attributes: &[Member]) -> impl Iterator<Item = StoredMember> {
     raft.members.iter().map(|member| {
         let known = attributes.iter().find(|known| known.id.0 == member.id);
         let unknown = || Member { id: crate::command::MemberId(member.id), ..Member::default() };
@@ -127,12 +127,12 @@ fn members(raft: &raft::Described, attributes: &[Member]) -> impl Iterator<Item 
     })
 }
 
-fn meta(snapshot: &ConsistentSnapshot, raft: &raft::Described) -> BTreeMap<Vec<u8>, Vec<u8>> {
+fn meta(snapshot: &ConsistentSnapshot, raft: &raft::ClusterState) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let ids = |voters: bool| -> Vec<u64> {
         raft.members.iter().filter(|it| it.has_vote() == voters).map(|member| member.id).collect()
     };
     let mut meta = BTreeMap::from([
-        // etcd takes no index and no term of zero for an answer.
+        // etcd takes no index and no term of zero for a response.
         (fact::CONSISTENT_INDEX, snapshot.applied.unwrap_or(0).max(1).to_be_bytes().to_vec()),
         (fact::TERM, raft.term.max(1).to_be_bytes().to_vec()),
         (fact::CONF_STATE, schema::conf_state(&ids(true), &ids(false))),

@@ -108,7 +108,7 @@ pub fn check_digest(image: &Image<impl Source>) -> Result<(), ImportError> {
 
 /// The small buckets of a file.
 #[derive(Clone, Debug, Default)]
-pub struct Small {
+pub struct SmallBuckets {
     pub(super) leases: BTreeMap<LeaseId, (i64, i64)>,
     pub(super) alarms: BTreeSet<Alarm>,
     pub(super) members: Vec<StoredMember>,
@@ -121,7 +121,7 @@ pub struct Small {
     pub term: u64,
 }
 
-impl Small {
+impl SmallBuckets {
     /// Reads everything but the versions.
     pub fn read(image: &Image<impl Source>) -> Result<Self, ImportError> {
         let mut small = Self::default();
@@ -192,7 +192,7 @@ pub fn import(
     options: Options,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Imported, ImportError> {
-    let small = Small::read(image)?;
+    let small = SmallBuckets::read(image)?;
     let bump = i64::try_from(options.bump_revision).unwrap_or(i64::MAX);
     let Compaction { at: mut compacted, is_finished: mut is_swept } = compaction(image)?;
     let mut revision = Revision(newest(image)?.max(compacted.0).max(Revision::FIRST.0));
@@ -229,7 +229,8 @@ pub fn import(
     let (leases, alarms) = (small.leases, small.alarms);
     let count = leases.len();
     let applied = options.cluster.as_ref().map(|cluster| cluster.at.index);
-    let raft = options.cluster.map_or_else(Bytes::new, |it| raft::found(it.voters, it.at));
+    let raft =
+        options.cluster.map_or_else(Bytes::new, |it| raft::bootstrap_state(it.voters, it.at));
     loader.finish(LoadedFacts { revision, is_swept, leases, alarms, auth, raft, applied })?;
     Ok(Imported { revision: revision.0, compacted: compacted.0, versions, leases: count })
 }

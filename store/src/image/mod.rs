@@ -2,8 +2,8 @@
 //!
 //! etcd keeps its data in a bbolt file: pages of 4 KiB, B+ trees (*buckets*) inside a B+ tree, two
 //! meta pages in front. Its backups are copies of that file. So that people can move in and out,
-//! and so that etcd's own tools work on our backups, this folder writes such a file from a moment
-//! of the store, and reads such a file into a fresh store.
+//! and so that etcd's own tools work on our backups, this folder writes such a file from a
+//! consistent snapshot of the store, and reads such a file into a fresh store.
 //!
 //! ```text
 //!  engine::ConsistentSnapshot ─▶ export ─▶ schema ─▶ write ─▶ tree ─▶ page ─▶ bytes (Snapshot, `store export`)
@@ -14,7 +14,7 @@
 //! - [`page`], [`tree`], [`mod@write`], [`read`] know bbolt and nothing of etcd; [`schema`] and [`wire`]
 //!   know what etcd puts into it; [`mod@export`] and [`mod@import`] know the store.
 //! - Writing streams: a first pass over the versions only counts, because the length and the root
-//!   stand in front of the file and are told to clients beforehand. Memory is a page per level.
+//!   stand in front of the file and are sent to clients beforehand. Memory is a page per level.
 //! - Reading trusts nothing: see [`read`].
 //!
 //! `docs/image.md` says what is in the file.
@@ -35,11 +35,13 @@ mod tests;
 
 pub use etcd_log::{LogError, LogSummary, read as read_etcd_log};
 pub use export::Export;
-pub use import::{ImportError, Imported, NewCluster, Options, Small, check_digest, import};
+pub use import::{ImportError, Imported, NewCluster, Options, SmallBuckets, check_digest, import};
 pub use read::{Entry, Image, ReadError, Source};
 pub use schema::{Bucket, STORAGE_VERSION};
 pub use summary::{HashKv, Status, SummaryError, hash_kv, status};
 pub use write::Sink;
+
+pub use crate::deprecated::image::*;
 
 use crate::fault::Fault;
 

@@ -1,11 +1,11 @@
 //! A bbolt file, read without trusting it.
 //!
-//! A backup may be cut short, damaged or made by an enemy. So nothing in it is believed before it
-//! is checked: a page is read only where the file has it, belongs to one place in the tree only
-//! (a bit for each page says whether it was met, which also ends every cycle), names itself by its
-//! own id, and holds its elements inside itself; keys ascend, and lie between the keys that the
-//! branches above promise. What is held at a time is one page for each level of the tree, each of
-//! a bounded size, so a hostile length costs nothing.
+//! A backup may be cut short, damaged or made by an attacker. So nothing in it is believed before
+//! it is checked: a page is read only where the file has it, belongs to one place in the tree only
+//! (a bit for each page says whether it was visited, which also ends every cycle), names itself by
+//! its own id, and holds its elements inside itself; keys ascend, and lie between the keys that the
+//! branches above promise. What is held at a time is one page for each level of the tree, each of a
+//! bounded size, so a hostile length costs nothing.
 //!
 //! The first thing that is wrong ends the reading with a typed error that names the page.
 
@@ -84,7 +84,7 @@ pub struct Image<S> {
 
 /// A digest's length; a backup's file part is a multiple of 512, so the rest tells.
 const DIGEST: u64 = 32;
-/// The smallest page that the other program looks for, and how often it doubles that.
+/// The smallest page size that bbolt tries, and how often it doubles that.
 const SMALLEST: u64 = 1024;
 const LARGER: u32 = 14;
 
@@ -125,7 +125,7 @@ impl<S: Source> Image<S> {
         self.body
     }
 
-    /// The bytes in use, as the other program's tools count them.
+    /// The bytes in use, as bbolt's tools count them.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.meta.high_water * u64::from(self.meta.page_size)
@@ -170,20 +170,20 @@ impl<S: Source> Image<S> {
         &self,
         visit: &mut dyn FnMut(&Entry<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let met = self.walk_through(None, visit)?;
-        self.check_free(met).map_err(E::from)
+        let visited = self.walk_through(None, visit)?;
+        self.check_free(visited).map_err(E::from)
     }
 
     fn walk_through<E: From<ReadError>>(
         &self,
         only: Option<&[u8]>,
         visit: &mut dyn FnMut(&Entry<'_>) -> Result<(), E>,
-    ) -> Result<Met, E> {
-        let met = Met::new(self.meta.high_water);
-        let mut walk = Walk { image: self, only, met, path: Vec::new(), visit };
-        walk.met.first(0, 2);
+    ) -> Result<VisitedPages, E> {
+        let visited = VisitedPages::new(self.meta.high_water);
+        let mut walk = Walk { image: self, only, visited, path: Vec::new(), visit };
+        walk.visited.first(0, 2);
         walk.page(self.meta.root, Bounds::default(), 0)?;
-        Ok(walk.met)
+        Ok(walk.visited)
     }
 
     fn header(&self, id: u64) -> Result<Header, ReadError> {
@@ -224,7 +224,7 @@ impl<S: Source> Image<S> {
     }
 
     /// Without a list, what nothing refers to is free.
-    fn check_free(&self, mut met: Met) -> Result<(), ReadError> {
+    fn check_free(&self, mut visited: VisitedPages) -> Result<(), ReadError> {
         let list = self.meta.freelist;
         if list == NO_FREELIST {
             return Ok(());
@@ -249,15 +249,15 @@ impl<S: Source> Image<S> {
         if count.checked_mul(8).is_none_or(|bytes| bytes > end - first) {
             return damaged("the list of free pages does not fit into its pages");
         }
-        met.claim(list, header.overflow)?;
+        visited.claim(list, header.overflow)?;
         for nth in 0..count {
             let free = number(first + nth * 8)?;
             if free < 2 || free >= self.meta.high_water {
                 return damaged("it lists a free page that does not exist");
             }
-            met.claim(free, 0)?;
+            visited.claim(free, 0)?;
         }
-        met.missing().map_or(Ok(()), |page| Err(ReadError::Lost { page }))
+        visited.missing().map_or(Ok(()), |page| Err(ReadError::Lost { page }))
     }
 }
 
@@ -287,26 +287,26 @@ fn newest_meta(source: &impl Source, body: u64) -> Option<Meta> {
     [first, second].into_iter().flatten().max_by_key(|meta| meta.transaction)
 }
 
-/// A bit for each page: met or not.
-struct Met {
+/// A bitmap of the visited pages.
+struct VisitedPages {
     bits: Vec<u64>,
     pages: u64,
 }
 
-impl Met {
+impl VisitedPages {
     fn new(pages: u64) -> Self {
         // Bounded by the file, whose length is at least this many pages.
         let words = usize::try_from(pages.div_ceil(64)).expect("a file's pages can be counted");
         Self { bits: vec![0; words], pages }
     }
 
-    fn place(page: u64) -> (usize, u64) {
+    fn bit_of(page: u64) -> (usize, u64) {
         (usize::try_from(page / 64).expect("inside the file"), 1 << (page % 64))
     }
 
     fn first(&mut self, from: u64, upto: u64) {
         for page in from..upto.min(self.pages) {
-            let (word, bit) = Self::place(page);
+            let (word, bit) = Self::bit_of(page);
             self.bits[word] |= bit;
         }
     }
@@ -314,7 +314,7 @@ impl Met {
     /// Marks a page with its overflow, all inside the file.
     fn claim(&mut self, page: u64, overflow: u32) -> Result<(), ReadError> {
         for page in page..=page + u64::from(overflow) {
-            let (word, bit) = Self::place(page);
+            let (word, bit) = Self::bit_of(page);
             if self.bits[word] & bit != 0 {
                 return Err(ReadError::Damaged { page, what: "it is used twice" });
             }
@@ -325,7 +325,7 @@ impl Met {
 
     fn missing(&self) -> Option<u64> {
         (0..self.pages).find(|page| {
-            let (word, bit) = Self::place(*page);
+            let (word, bit) = Self::bit_of(*page);
             self.bits[word] & bit == 0
         })
     }
@@ -342,7 +342,7 @@ struct Walk<'a, S, E> {
     image: &'a Image<S>,
     /// Of the top, only this bucket is entered.
     only: Option<&'a [u8]>,
-    met: Met,
+    visited: VisitedPages,
     path: Vec<Vec<u8>>,
     visit: &'a mut dyn FnMut(&Entry<'_>) -> Result<(), E>,
 }
@@ -423,7 +423,7 @@ impl<S: Source, E: From<ReadError>> Walk<'_, S, E> {
             return Err(ReadError::Damaged { page: id, what: "the tree is too deep" }.into());
         }
         let header = self.image.header(id)?;
-        self.met.claim(id, header.overflow)?;
+        self.visited.claim(id, header.overflow)?;
         let bytes = self.image.load(id, &header)?;
         let elements = Elements::new(id, &bytes)?;
         elements.check_order(bounds)?;

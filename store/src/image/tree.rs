@@ -8,9 +8,9 @@
 //! does the same. So a page is written as soon as nothing more can come into it, children before
 //! their parent, and what is held is one unfinished page of each level.
 //!
-//! The other program deletes from these trees later, and insists that every branch has at least
-//! two children (it merges a leaf that has become empty with a neighbour). A level therefore never
-//! gives away its last two children before it knows that more will come.
+//! bbolt deletes from these trees later, and insists that every branch has at least two children
+//! (it merges a leaf that has become empty with a neighbour). A level therefore never gives away
+//! its last two children before it knows that more will come.
 
 use super::{
     Stop,
@@ -24,14 +24,14 @@ const FANOUT: usize = 118;
 const KEPT: usize = 2;
 
 /// Takes whole pages, in the order of their ids.
-pub(super) trait Paper {
+pub(super) trait PageSink {
     /// The id of the page that is written next.
     fn next(&self) -> u64;
     /// Takes a page with its overflow; the length is a multiple of [`PAGE`].
     fn write(&mut self, page: &[u8]) -> Result<(), Stop>;
 }
 
-/// A page in the making.
+/// A page under construction.
 #[derive(Default)]
 struct Node {
     elements: Vec<Element>,
@@ -63,11 +63,11 @@ impl Node {
     fn flush(
         &mut self,
         kind: u16,
-        paper: &mut impl Paper,
+        sink: &mut impl PageSink,
         page: &mut Vec<u8>,
     ) -> Result<u64, Stop> {
         let is_leaf = kind == page::LEAF;
-        let id = paper.next();
+        let id = sink.next();
         let length = HEADER + self.elements.len() * ELEMENT + self.data.len();
         let pages = length.div_ceil(PAGE);
         let header = Header {
@@ -86,10 +86,10 @@ impl Node {
         }
         page.extend_from_slice(&self.data);
         page.resize(pages * PAGE, 0);
-        paper.write(page)?;
+        sink.write(page)?;
         self.elements.clear();
         self.data.clear();
-        // One large item must not hold its memory for ever.
+        // One large item must not hold its memory forever.
         self.data.shrink_to(1 << 20);
         page.shrink_to(1 << 20);
         Ok(id)
@@ -101,7 +101,7 @@ struct Child {
     page: u64,
 }
 
-/// A tree in the making. Keys come in ascending order.
+/// A tree under construction. Keys come in ascending order.
 #[derive(Default)]
 pub(super) struct Tree {
     leaf: Node,
@@ -114,26 +114,26 @@ impl Tree {
     /// Adds an item.
     pub(super) fn push(
         &mut self,
-        paper: &mut impl Paper,
+        sink: &mut impl PageSink,
         flags: u32,
         key: &[u8],
         value: &[u8],
     ) -> Result<(), Stop> {
         assert!(!key.is_empty(), "the format has no empty keys");
         if !self.leaf.elements.is_empty() && self.leaf.bytes_with(key.len() + value.len()) > PAGE {
-            self.close_leaf(paper)?;
+            self.close_leaf(sink)?;
         }
         self.leaf.push(flags, key, value, 0);
         Ok(())
     }
 
     /// Writes what is left and gives the id of the root page.
-    pub(super) fn finish(mut self, paper: &mut impl Paper) -> Result<u64, Stop> {
+    pub(super) fn finish(mut self, sink: &mut impl PageSink) -> Result<u64, Stop> {
         if self.levels.is_empty() {
             // All of it fits into one leaf, or there is nothing.
-            return self.leaf.flush(page::LEAF, paper, &mut self.scratch);
+            return self.leaf.flush(page::LEAF, sink, &mut self.scratch);
         }
-        self.close_leaf(paper)?;
+        self.close_leaf(sink)?;
         let mut level = 0;
         loop {
             let children = std::mem::take(&mut self.levels[level]);
@@ -141,19 +141,19 @@ impl Tree {
             if let ([only], true) = (&children[..], is_top) {
                 return Ok(only.page);
             }
-            self.close_branch(paper, level, children)?;
+            self.close_branch(sink, level, children)?;
             level += 1;
         }
     }
 
-    fn close_leaf(&mut self, paper: &mut impl Paper) -> Result<(), Stop> {
+    fn close_leaf(&mut self, sink: &mut impl PageSink) -> Result<(), Stop> {
         let first_key = self.leaf.first_key().to_vec();
-        let page = self.leaf.flush(page::LEAF, paper, &mut self.scratch)?;
-        self.adopt(paper, 0, Child { first_key, page })
+        let page = self.leaf.flush(page::LEAF, sink, &mut self.scratch)?;
+        self.adopt(sink, 0, Child { first_key, page })
     }
 
     /// Gives a child to a level, which closes a branch when it has enough for it and to spare.
-    fn adopt(&mut self, paper: &mut impl Paper, level: usize, child: Child) -> Result<(), Stop> {
+    fn adopt(&mut self, sink: &mut impl PageSink, level: usize, child: Child) -> Result<(), Stop> {
         if level == self.levels.len() {
             self.levels.push(Vec::new());
         }
@@ -163,12 +163,12 @@ impl Tree {
         }
         let rest = self.levels[level].split_off(FANOUT);
         let children = std::mem::replace(&mut self.levels[level], rest);
-        self.close_branch(paper, level, children)
+        self.close_branch(sink, level, children)
     }
 
     fn close_branch(
         &mut self,
-        paper: &mut impl Paper,
+        sink: &mut impl PageSink,
         level: usize,
         children: Vec<Child>,
     ) -> Result<(), Stop> {
@@ -177,8 +177,8 @@ impl Tree {
         for child in &children {
             node.push(0, &child.first_key, b"", child.page);
         }
-        let page = node.flush(page::BRANCH, paper, &mut self.scratch)?;
+        let page = node.flush(page::BRANCH, sink, &mut self.scratch)?;
         let first_key = children.into_iter().next().expect("at least two").first_key;
-        self.adopt(paper, level + 1, Child { first_key, page })
+        self.adopt(sink, level + 1, Child { first_key, page })
     }
 }

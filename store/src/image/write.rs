@@ -5,9 +5,9 @@
 //!  meta 0   meta 1   freelist   bucket after bucket, children first    the root: bucket → its root
 //! ```
 //!
-//! The meta pages name the root and the number of pages, and both follow from what comes later.
-//! So the contents are gone through twice: once to count, once to write. They must be the same both
-//! times, which a moment of the store is; that they were is checked.
+//! The meta pages name the root and the number of pages, and both follow from what comes later. So
+//! the contents are gone through twice: once to count, once to write. They must be the same both
+//! times, as a consistent snapshot is; this is checked.
 //!
 //! The freelist is written although it is empty: a program that finds none walks the whole file to
 //! make one before it serves.
@@ -15,7 +15,7 @@
 use super::{
     Stop,
     page::{BUCKET_HEADER, FREELIST, Header, IS_BUCKET, META, Meta, PAGE},
-    tree::{Paper, Tree},
+    tree::{PageSink, Tree},
 };
 
 const FREELIST_PAGE: u64 = 2;
@@ -92,7 +92,7 @@ fn whole_page(id: u64, flags: u16, body: &[u8]) -> Vec<u8> {
     page
 }
 
-fn build(contents: &impl Contents, paper: &mut impl Paper) -> Result<Layout, Stop> {
+fn build(contents: &impl Contents, paper: &mut impl PageSink) -> Result<Layout, Stop> {
     let mut top = Tree::default();
     for bucket in contents.buckets() {
         let mut tree = Tree::default();
@@ -108,7 +108,7 @@ fn build(contents: &impl Contents, paper: &mut impl Paper) -> Result<Layout, Sto
 /// Counts pages and forgets them.
 struct Counting(u64);
 
-impl Paper for Counting {
+impl PageSink for Counting {
     fn next(&self) -> u64 {
         self.0
     }
@@ -124,7 +124,7 @@ struct Writing<'a, S> {
     sink: &'a mut S,
 }
 
-impl<S: Sink> Paper for Writing<'_, S> {
+impl<S: Sink> PageSink for Writing<'_, S> {
     fn next(&self) -> u64 {
         self.next
     }

@@ -67,9 +67,9 @@ impl LogFile {
     }
 }
 
-/// Lets a file be used by those who could use another.
+/// Gives a file the owner and mode of an earlier one.
 fn share_alike(file: &File, before: &Metadata) -> io::Result<()> {
-    // Only the superuser can give a file away; who is not him has made the other one too.
+    // Only root can change the owner; any other user also owns the earlier file.
     let _ = std::os::unix::fs::fchown(file, Some(before.uid()), Some(before.gid()));
     file.set_permissions(before.permissions())
 }

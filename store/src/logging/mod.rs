@@ -1,11 +1,11 @@
-//! Log lines: what is worth one, in which format, and where they go.
+//! Logging: level, format and outputs.
 //!
-//! A line goes to every configured place at once, whole, from the thread that says it. That makes
-//! a full pipe or a slow disk felt, as in etcd; but a line that cannot be written is lost rather
-//! than anything stopped: the data matter more than the diary.
+//! A line is written whole to every output, on the thread that logs it. A full pipe or a slow disk
+//! therefore slows the store, as in etcd. A line that cannot be written is dropped: the data matter
+//! more than the log.
 //!
-//! Lines tell sizes, counts, names of users and addresses. They never tell keys, values, passwords
-//! or tokens.
+//! Lines contain sizes, counts, user names and addresses, but never keys, values, passwords or
+//! tokens.
 
 mod file;
 mod zap;
@@ -32,7 +32,7 @@ pub struct LogError {
 
 /// Sends log lines where the configuration wants them, for the rest of the process's life.
 pub fn install(config: &LogConfig) -> Result<(), LogError> {
-    // Raft tells its whole life at info; etcd's operators do not expect to read it.
+    // openraft is verbose at info; etcd's operators do not expect that.
     let level = config.level;
     let filter = tracing_subscriber::EnvFilter::builder()
         .parse_lossy(format!("{level},{},h2=error,hyper=error", crate::raft::LOG_FILTER));
@@ -40,7 +40,7 @@ pub fn install(config: &LogConfig) -> Result<(), LogError> {
     let installed = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .event_format(format)
-        .with_writer(Places::open(config)?)
+        .with_writer(Outputs::open(config)?)
         .try_init();
     if installed.is_err() {
         tracing::warn!("log lines already have a destination; the configured one is not used");
@@ -62,30 +62,30 @@ pub fn in_full(error: &dyn std::error::Error) -> String {
     line
 }
 
-/// Everywhere that lines go.
+/// All log outputs.
 #[derive(Clone)]
-struct Places(Arc<[Place]>);
+struct Outputs(Arc<[Output]>);
 
-enum Place {
+enum Output {
     Stderr,
     Stdout,
     File(Mutex<LogFile>),
 }
 
-impl Places {
+impl Outputs {
     fn open(config: &LogConfig) -> Result<Self, LogError> {
-        let places = config.outputs.iter().map(|output| match output {
-            LogOutput::Stderr => Ok(Place::Stderr),
-            LogOutput::Stdout => Ok(Place::Stdout),
+        let sinks = config.outputs.iter().map(|output| match output {
+            LogOutput::Stderr => Ok(Output::Stderr),
+            LogOutput::Stdout => Ok(Output::Stdout),
             LogOutput::File(path) => LogFile::open(path.clone(), config.rotation)
-                .map(|file| Place::File(Mutex::new(file)))
+                .map(|file| Output::File(Mutex::new(file)))
                 .map_err(|source| LogError { path: path.clone(), source }),
         });
-        Ok(Self(places.collect::<Result<_, _>>()?))
+        Ok(Self(sinks.collect::<Result<_, _>>()?))
     }
 }
 
-impl<'a> MakeWriter<'a> for Places {
+impl<'a> MakeWriter<'a> for Outputs {
     type Writer = &'a Self;
 
     fn make_writer(&'a self) -> &'a Self {
@@ -93,15 +93,15 @@ impl<'a> MakeWriter<'a> for Places {
     }
 }
 
-impl Write for &Places {
+impl Write for &Outputs {
     /// Takes one whole line, which is how tracing calls it.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        for place in &*self.0 {
-            // A place that fails must not keep the line from the others.
-            let _ = match place {
-                Place::Stderr => io::stderr().write_all(line),
-                Place::Stdout => io::stdout().write_all(line),
-                Place::File(file) => {
+        for output in &*self.0 {
+            // A failing output must not keep the line from the others.
+            let _ = match output {
+                Output::Stderr => io::stderr().write_all(line),
+                Output::Stdout => io::stdout().write_all(line),
+                Output::File(file) => {
                     file.lock().unwrap_or_else(PoisonError::into_inner).write_line(line)
                 }
             };
@@ -174,9 +174,9 @@ mod tests {
             ),
             (Zap::Console, ["\twarn\t", "\tslow \"one\"\t{\"took\": \"1s\", \"n\": 3}"]),
         ] {
-            let places = Places::open(&config).expect("the folder is there");
+            let sinks = Outputs::open(&config).expect("the folder is there");
             let subscriber =
-                tracing_subscriber::fmt().event_format(format).with_writer(places).finish();
+                tracing_subscriber::fmt().event_format(format).with_writer(sinks).finish();
             tracing::subscriber::with_default(subscriber, || {
                 tracing::warn!(took = "1s", n = 3, "slow \"one\"");
             });
@@ -186,7 +186,7 @@ mod tests {
             assert_eq!(line, std::fs::read_to_string(&two).expect("written"));
         }
         config.outputs = vec![LogOutput::File(dir.path().join("no/such/folder/x"))];
-        let Err(error) = Places::open(&config) else { panic!("there is no such folder") };
+        let Err(error) = Outputs::open(&config) else { panic!("there is no such folder") };
         assert!(error.to_string().contains("no/such/folder"), "{error}");
     }
 }

@@ -124,8 +124,7 @@ impl Visit for Fields {
     }
 }
 
-/// A message that cannot break out of its line: whoever sends odd bytes must not be able to write
-/// lines of his own.
+/// Escapes a message so that it stays on one line, which prevents log injection.
 struct OneLine<'a>(&'a str);
 
 impl fmt::Display for OneLine<'_> {

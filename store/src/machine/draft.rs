@@ -1,4 +1,4 @@
-//! A revision in the making.
+//! The write transaction that builds the next revision.
 //!
 //! The steps of a command write their versions at the next revision as they go, so that later steps
 //! read what earlier ones wrote by simply reading at that revision. Nobody else sees them: readers
@@ -12,13 +12,13 @@ use bytes::Bytes;
 use super::{
     lease::Leases,
     links, range,
-    rows::{Meta, Piece, RowsMut, Version},
+    rows::{Meta, RowBytes, RowsMut, Version},
     size,
 };
 use crate::{
     command::{
-        DeleteAnswer, DeleteRange, Event, EventKind, KeyRange, KeyValue, LeaseId, Put, PutAnswer,
-        RangeAnswer, RangeQuery, Refusal, Revision,
+        DeleteRange, DeleteResult, Event, EventKind, KeyRange, KeyValue, LeaseId, Put, PutResult,
+        RangeQuery, RangeResult, Refusal, Revision,
     },
     fault::{Error, Fault},
     limits::REPLACED_BYTES_MAX,
@@ -31,7 +31,7 @@ pub(super) struct Change {
     pub(super) replaced: Option<Replaced>,
 }
 
-/// What the store's books need to know of a live version that is no longer the newest.
+/// What size and lease accounting need to know about a replaced live version.
 pub(super) struct Replaced {
     pub(super) cost: u64,
     pub(super) lease: LeaseId,
@@ -44,10 +44,10 @@ impl Replaced {
 }
 
 /// A live version that is to be deleted.
-struct Doomed {
+struct LiveVersion {
     meta: Meta,
     key: Bytes,
-    /// Absent where nobody is told of it.
+    /// `None` if neither the response nor watchers need it.
     value: Option<Bytes>,
     replaced: Replaced,
 }
@@ -74,24 +74,24 @@ impl<R: RowsMut> Draft<'_, R> {
         if self.changes.is_empty() { self.base } else { self.next() }
     }
 
-    pub(super) fn range(&self, query: &RangeQuery) -> Result<RangeAnswer, Error> {
+    pub(super) fn range(&self, query: &RangeQuery) -> Result<RangeResult, Error> {
         let at = match query.revision {
             Revision(0) => self.current(),
             // Judged by the state before the transaction, as in etcd.
-            asked if asked > self.base => {
+            requested if requested > self.base => {
                 return Err(Refusal::FutureRevision { current: self.base }.into());
             }
-            asked if asked < self.compacted => {
+            requested if requested < self.compacted => {
                 return Err(Refusal::Compacted { compacted: self.compacted }.into());
             }
             // Of negative numbers only −1, and only before the first compaction.
-            asked if asked.0 < 0 => self.current(),
-            asked => asked,
+            requested if requested.0 < 0 => self.current(),
+            requested => requested,
         };
         let count = |range: &KeyRange| self.count(range, at);
-        let mut kept = range::Kept::default();
+        let mut kept = range::CollectedRows::default();
         let summary = range::write(self.rows, at, query, &count, &mut kept)?;
-        Ok(kept.answer(self.current(), summary))
+        Ok(kept.into_result(self.current(), summary))
     }
 
     /// Counts are kept of finished revisions; what this one has made and deleted comes on top.
@@ -105,7 +105,7 @@ impl<R: RowsMut> Draft<'_, R> {
         Ok(finished.checked_add_signed(more).expect("only live keys are deleted"))
     }
 
-    pub(super) fn put(&mut self, put: &Put) -> Result<PutAnswer, Error> {
+    pub(super) fn put(&mut self, put: &Put) -> Result<PutResult, Error> {
         self.check(put)?;
         let prior = self.rows.get(&put.key, self.next())?;
         if prior.as_ref().is_some_and(|(meta, _)| meta.at.main == self.next()) {
@@ -136,7 +136,7 @@ impl<R: RowsMut> Draft<'_, R> {
         self.replaced_bytes += live.map_or(0, |(_, value)| value.len());
         let prev = live.map(|(meta, value)| meta.with(key.clone(), value.clone()));
         let answer =
-            PutAnswer { revision: self.next(), prev: prev.clone().filter(|_| put.prev_kv) };
+            PutResult { revision: self.next(), prev: prev.clone().filter(|_| put.prev_kv) };
         let kv = meta.with(key, value);
         self.record(Change { event: Event { kind: EventKind::Put, kv, prev }, meta, replaced });
         Ok(answer)
@@ -158,15 +158,15 @@ impl<R: RowsMut> Draft<'_, R> {
         Ok(())
     }
 
-    pub(super) fn delete(&mut self, delete: &DeleteRange) -> Result<DeleteAnswer, Error> {
-        let doomed = self.live(&delete.range, delete.prev_kv)?;
+    pub(super) fn delete(&mut self, delete: &DeleteRange) -> Result<DeleteResult, Error> {
+        let victim = self.live(&delete.range, delete.prev_kv)?;
         // Deleting again what this revision has deleted is fine: it is no longer there.
-        if doomed.iter().any(|doomed| doomed.meta.at.main == self.next()) {
+        if victim.iter().any(|victim| victim.meta.at.main == self.next()) {
             return Err(Refusal::DuplicateKey.into());
         }
-        let mut answer = DeleteAnswer::default();
-        for doomed in doomed {
-            let prev = self.bury(doomed)?;
+        let mut answer = DeleteResult::default();
+        for victim in victim {
+            let prev = self.write_tombstone(victim)?;
             answer.deleted += 1;
             answer.prevs.extend(prev.filter(|_| delete.prev_kv));
         }
@@ -174,22 +174,22 @@ impl<R: RowsMut> Draft<'_, R> {
         Ok(answer)
     }
 
-    /// The live versions of a range. Their values are left out where there are too many to tell
-    /// watchers of, unless they are asked for.
-    fn live(&mut self, range: &KeyRange, with_values: bool) -> Result<Vec<Doomed>, Fault> {
+    /// The live versions of a range. Unless `with_values` is set, values are omitted when they are
+    /// too large to keep for watchers.
+    fn live(&mut self, range: &KeyRange, with_values: bool) -> Result<Vec<LiveVersion>, Fault> {
         let (rows, at) = (self.rows, self.next());
         let (mut found, mut arena) = (Vec::new(), range::Arena::default());
-        let mut add = |meta: Meta, key: Piece<'_>, value: Piece<'_>| {
+        let mut add = |meta: Meta, key: RowBytes<'_>, value: RowBytes<'_>| {
             let replaced = Replaced::new(&meta, key.as_slice(), value.as_slice());
             self.replaced_bytes += value.as_slice().len();
             let keeps_value = with_values || self.replaced_bytes <= REPLACED_BYTES_MAX;
             let value = keeps_value.then(|| arena.piece(value));
-            found.push(Doomed { meta, key: arena.piece(key), value, replaced });
+            found.push(LiveVersion { meta, key: arena.piece(key), value, replaced });
         };
         if let KeyRange::Key(key) = range {
             let newest = rows.get(key, at)?;
             if let Some((meta, value)) = newest.filter(|(meta, _)| !meta.is_tombstone()) {
-                add(meta, Piece::Shared(key), Piece::Shared(&value));
+                add(meta, RowBytes::Shared(key), RowBytes::Shared(&value));
             }
             return Ok(found);
         }
@@ -200,9 +200,9 @@ impl<R: RowsMut> Draft<'_, R> {
         Ok(found)
     }
 
-    /// Deletes one live key and gives back what it was, if its value is at hand.
-    fn bury(&mut self, doomed: Doomed) -> Result<Option<KeyValue>, Fault> {
-        let Doomed { meta: live, key, value, replaced } = doomed;
+    /// Deletes one live key, and returns its previous version if the value was loaded.
+    fn write_tombstone(&mut self, victim: LiveVersion) -> Result<Option<KeyValue>, Fault> {
+        let LiveVersion { meta: live, key, value, replaced } = victim;
         let key = Bytes::copy_from_slice(&key);
         let prev = value.map(|value| live.with(key.clone(), value));
         let meta = self.successor(&key, Some(&live))?;
@@ -226,7 +226,7 @@ impl<R: RowsMut> Draft<'_, R> {
         self.changes.push(change);
     }
 
-    /// Takes everything back.
+    /// Rolls back all changes.
     pub(super) fn undo(self) {
         for change in self.changes {
             self.rows.remove(&change.event.kv.key, change.meta.at);

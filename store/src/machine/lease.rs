@@ -1,7 +1,7 @@
 //! Leases as the log knows them: granted, checkpointed, attached to keys, revoked.
 //!
-//! No time passes here. The leader counts down in `lessor` and proposes revocations; what is agreed
-//! on is which leases exist, what they were granted, and which keys go with them.
+//! No time passes here. The leader counts down in `lessor` and proposes revocations; the replicated
+//! state is which leases exist, what they were granted, and which keys go with them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,11 +12,13 @@ use crate::{
     limits::LEASE_TTL_SECONDS_MAX,
 };
 
+pub use crate::deprecated::lease::*;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lease {
     /// Seconds granted.
     pub ttl: i64,
-    /// Seconds that were left when the leader last said so; 0 if it has not.
+    /// Remaining seconds at the last lease checkpoint; 0 without one.
     pub remaining: i64,
     /// The keys whose newest version carries the lease.
     pub keys: BTreeSet<Bytes>,
@@ -25,20 +27,20 @@ pub struct Lease {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leases {
     by_id: BTreeMap<LeaseId, Lease>,
-    touched: Touched,
+    touched: LeaseChanges,
 }
 
 /// What has changed since the last checkpoint began.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Touched {
+pub struct LeaseChanges {
     /// Leases as they are now; absent if gone.
     pub leases: BTreeMap<LeaseId, Option<(i64, i64)>>,
     /// Attached (true) and detached (false) keys.
     pub keys: BTreeMap<(LeaseId, Bytes), bool>,
 }
 
-impl Touched {
-    /// How many changes are noted.
+impl LeaseChanges {
+    /// The number of changes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.leases.len() + self.keys.len()
@@ -49,7 +51,7 @@ impl Touched {
         self.len() == 0
     }
 
-    /// Adds what was changed later.
+    /// Merges in later changes.
     pub fn extend(&mut self, later: Self) {
         self.leases.extend(later.leases);
         self.keys.extend(later.keys);
@@ -72,19 +74,18 @@ impl Leases {
         self.by_id.iter().map(|(id, lease)| (*id, lease))
     }
 
-    /// Puts back what a checkpoint kept.
+    /// Restores a lease from a checkpoint.
     pub fn restore(&mut self, id: LeaseId, ttl: i64, remaining: i64) {
         self.by_id.insert(id, Lease { ttl, remaining, keys: BTreeSet::new() });
     }
 
-    /// Puts back an attached key; false if there is no such lease.
+    /// Restores an attached key; false if there is no such lease.
     pub fn restore_key(&mut self, id: LeaseId, key: Bytes) -> bool {
         self.by_id.get_mut(&id).is_some_and(|lease| lease.keys.insert(key))
     }
 
-    /// Carries out again what was noted as changed; false if a key hangs on a lease that is not
-    /// there.
-    pub fn restore_touched(&mut self, touched: &Touched) -> bool {
+    /// Replays recorded changes; false if a key is attached to a lease that does not exist.
+    pub fn restore_touched(&mut self, touched: &LeaseChanges) -> bool {
         for (id, lease) in &touched.leases {
             match lease {
                 Some((ttl, remaining)) => {
@@ -104,14 +105,14 @@ impl Leases {
         })
     }
 
-    /// What has changed since the list was given away last.
+    /// The changes since the last [`Self::take_touched`].
     #[must_use]
-    pub fn touched(&self) -> &Touched {
+    pub fn touched(&self) -> &LeaseChanges {
         &self.touched
     }
 
-    /// Gives away the list of changes and begins a new one.
-    pub fn take_touched(&mut self) -> Touched {
+    /// Takes the recorded changes and starts a new list.
+    pub fn take_touched(&mut self) -> LeaseChanges {
         std::mem::take(&mut self.touched)
     }
 
@@ -130,8 +131,8 @@ impl Leases {
         Ok(())
     }
 
-    /// Notes what is left of a lease. One that is gone by now is no error: the leader could not
-    /// know.
+    /// Records a lease's remaining TTL. A lease that is gone by now is no error: the leader could
+    /// not know.
     pub(super) fn checkpoint(&mut self, id: LeaseId, remaining: i64) {
         if let Some(lease) = self.by_id.get_mut(&id) {
             lease.remaining = remaining;

@@ -1,7 +1,7 @@
 //! The state machine: what a committed command does.
 //!
 //! Pure and deterministic. The same commands in the same order give the same state, the same
-//! answers and the same refusals on every member and after every restart. There is no clock, no
+//! responses and the same refusals on every member and after every restart. There is no clock, no
 //! randomness, no I/O and no unordered iteration in this folder. Versions of keys live behind
 //! [`rows::RowsMut`]; everything else that commands change is small and lives in [`State`].
 //!
@@ -32,23 +32,25 @@ use std::{
 };
 
 use self::{
-    auth::{Auth, needs::Needs as _},
+    auth::{Auth, needs::Requirements as _},
     draft::Draft,
     lease::Leases,
     rows::RowsMut,
+    size::ChangeMeta,
     size::Sizes,
-    size::Trace,
 };
 use crate::{
     command::{
         Alarm, AlarmKind, Command, DeleteRange, KeyRange, LeaseId, Member, MemberId, Outcome,
-        Refusal, Response, Revised, Revision, Sender, Txn, TxnAnswer,
+        Refusal, Response, Revision, RevisionEvents, Sender, Txn, TxnResult,
     },
     fault::{Error, Fault},
     limits::{LEASE_BYTES_OVERHEAD, REPLACED_BYTES_MAX},
 };
 
-/// The bytes the store may hold, and the member whose flag says so.
+pub use crate::deprecated::machine::*;
+
+/// The space quota, and the member whose flag set it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Quota {
     /// Zero is no bound.
@@ -86,11 +88,11 @@ impl Default for State {
     }
 }
 
-/// What applying a command gave.
+/// The result of applying a command.
 pub struct Applied {
     pub outcome: Outcome,
-    /// The changes, if it made a revision, with one trace for each.
-    pub revised: Option<(Arc<Revised>, Vec<Trace>)>,
+    /// The events, if the command made a revision, with the metadata of each.
+    pub revised: Option<(Arc<RevisionEvents>, Vec<ChangeMeta>)>,
 }
 
 /// Applies one committed command.
@@ -109,17 +111,17 @@ pub fn apply(state: &mut State, rows: &impl RowsMut, command: &Command) -> Resul
     Ok(Applied { outcome: Outcome { revision: state.revision, result }, revised })
 }
 
-/// Answers a transaction that only asks, outside the log.
-pub fn ask(
+/// Evaluates a read-only transaction, outside the log.
+pub fn read_only_txn(
     rows: &impl rows::Rows,
     compacted: Revision,
     current: Revision,
     txn: &Txn,
-) -> Result<TxnAnswer, Error> {
-    txn::ask(rows, compacted, current, txn)
+) -> Result<TxnResult, Error> {
+    txn::read_only_txn(rows, compacted, current, txn)
 }
 
-type Run = (Response, Option<(Arc<Revised>, Vec<Trace>)>);
+type Run = (Response, Option<(Arc<RevisionEvents>, Vec<ChangeMeta>)>);
 
 fn run(state: &mut State, rows: &impl RowsMut, command: &Command) -> Result<Run, Error> {
     let response = match command {
@@ -187,8 +189,8 @@ fn space(command: &Command) -> u64 {
 }
 
 impl State {
-    /// Under an alarm some commands are refused whatever they hold: without space those that could
-    /// take more, with corrupt members all that change data.
+    /// While an alarm is active, some commands are refused outright: under NOSPACE those that could
+    /// take more space, under CORRUPT all that change data.
     fn allow(&self, command: &Command) -> Result<(), Refusal> {
         let changes_data = match command {
             Command::Put(_)
@@ -226,8 +228,8 @@ impl State {
         Err(Refusal::NoSpace)
     }
 
-    /// The sender must be permitted what the command needs, as things are now: he was when it was
-    /// proposed, but commands before this one may have changed that.
+    /// Authorizes a command against the current state: commands applied since it was proposed may
+    /// have changed its sender's permissions.
     fn authorise(&self, by: Option<&Sender>, command: &Command) -> Result<(), Refusal> {
         if !self.auth.enabled() {
             return Ok(());
@@ -271,7 +273,7 @@ impl State {
         &mut self,
         changes: Vec<draft::Change>,
         bare: bool,
-    ) -> Option<(Arc<Revised>, Vec<Trace>)> {
+    ) -> Option<(Arc<RevisionEvents>, Vec<ChangeMeta>)> {
         if changes.is_empty() {
             return None;
         }
@@ -285,11 +287,11 @@ impl State {
             self.sizes.change(new, replaced.as_ref().map(|old| old.cost), meta.is_tombstone());
             let lease = replaced.map_or(LeaseId::NONE, |old| old.lease);
             self.leases.move_key(&event.kv.key, lease, event.kv.lease);
-            traces.push(Trace { links: meta.links, dead: self.sizes.dead });
+            traces.push(ChangeMeta { links: meta.links, dead: self.sizes.dead });
             event.prev = event.prev.filter(|_| !bare);
             events.push(event);
         }
-        Some((Arc::new(Revised { revision: self.revision, events, bare }), traces))
+        Some((Arc::new(RevisionEvents { revision: self.revision, events, bare }), traces))
     }
 
     /// Deletes the keys of a lease in one revision, in key order, and then the lease.

@@ -1,4 +1,4 @@
-//! Answers to range questions.
+//! Evaluates range queries.
 //!
 //! The order of steps is etcd's and clients can see it: the count is of all keys of the range,
 //! whatever else is asked; filters come before the limit; with an explicit order the limit comes
@@ -10,22 +10,24 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::rows::{Meta, Piece, Row, Rows};
+use super::rows::{Meta, Row, RowBytes, Rows};
 use crate::{
     command::{
-        KeyRange, KeyValue, RangeAnswer, RangeQuery, Refusal, Revision, SortOrder, SortTarget,
+        KeyRange, KeyValue, RangeQuery, RangeResult, Refusal, Revision, SortOrder, SortTarget,
     },
     fault::{Error, Fault},
 };
 
-/// Receives the rows of an answer in their final order. The pieces are lent: whoever encodes them
-/// copies them once, to where they are needed.
+pub use crate::deprecated::range::*;
+
+/// Receives the rows of a result in their final order. The bytes are borrowed, so that an encoder
+/// copies them only once.
 pub trait RowSink {
     /// The value is empty where only keys were asked for.
-    fn row(&mut self, key: Piece<'_>, meta: &Meta, value: Piece<'_>);
+    fn row(&mut self, key: RowBytes<'_>, meta: &Meta, value: RowBytes<'_>);
 }
 
-/// What an answer says beside its rows.
+/// The fields of a range result beside its rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// The limit left rows out.
@@ -34,21 +36,21 @@ pub struct Summary {
     pub count: i64,
 }
 
-/// Answers at the state of `current`; the revision asked for must lie between `compacted` and
+/// Evaluates a query at the state of `current`; its revision must lie between `compacted` and
 /// `current`.
-pub fn answer(
+pub fn execute(
     rows: &impl Rows,
     compacted: Revision,
     current: Revision,
     query: &RangeQuery,
-) -> Result<RangeAnswer, Error> {
-    let mut kept = Kept::default();
-    let summary = answer_into(rows, compacted, current, query, &mut kept)?;
-    Ok(kept.answer(current, summary))
+) -> Result<RangeResult, Error> {
+    let mut kept = CollectedRows::default();
+    let summary = execute_into(rows, compacted, current, query, &mut kept)?;
+    Ok(kept.into_result(current, summary))
 }
 
-/// As [`answer`], with the rows handed to `sink` as they are found.
-pub fn answer_into(
+/// As [`execute`], with the rows handed to `sink` as they are found.
+pub fn execute_into(
     rows: &impl Rows,
     compacted: Revision,
     current: Revision,
@@ -57,9 +59,9 @@ pub fn answer_into(
 ) -> Result<Summary, Error> {
     let at = match query.revision {
         Revision(..=0) => current,
-        asked if asked > current => return Err(Refusal::FutureRevision { current }.into()),
-        asked if asked < compacted => return Err(Refusal::Compacted { compacted }.into()),
-        asked => asked,
+        requested if requested > current => return Err(Refusal::FutureRevision { current }.into()),
+        requested if requested < compacted => return Err(Refusal::Compacted { compacted }.into()),
+        requested => requested,
     };
     Ok(write(rows, at, query, &|range| rows.count(range, at), sink)?)
 }
@@ -67,7 +69,7 @@ pub fn answer_into(
 /// Counts the live keys of a range at the revision that is being read.
 pub(super) type Count<'a> = &'a dyn Fn(&KeyRange) -> Result<u64, Fault>;
 
-/// Answers at a revision known to be readable.
+/// Evaluates a query at a revision known to be readable.
 pub(super) fn write(
     rows: &impl Rows,
     at: Revision,
@@ -111,7 +113,7 @@ fn write_one(
         return Ok(Summary::default());
     };
     if passes(query, &meta) {
-        sink.row(Piece::Shared(key), &meta, Piece::Shared(&value));
+        sink.row(RowBytes::Shared(key), &meta, RowBytes::Shared(&value));
     }
     Ok(Summary { more: false, count: 1 })
 }
@@ -158,7 +160,7 @@ fn write_sorted(
     let early_limit = query.order == SortOrder::None && !query.has_filters();
     let rows_max = if early_limit { limit.saturating_add(1) } else { usize::MAX };
     let with_values = !query.keys_only || query.target == SortTarget::Value;
-    let mut kept = Kept::default();
+    let mut kept = CollectedRows::default();
     let summary = window(rows, at, query, rows_max, count, &mut |row| {
         emit(rows, row, with_values, &mut kept)
     })?;
@@ -167,8 +169,8 @@ fn write_sorted(
     let more = found.len() > limit;
     found.truncate(limit);
     for (meta, key, value) in &found {
-        let value = if query.keys_only { Piece::Borrowed(&[]) } else { Piece::Shared(value) };
-        sink.row(Piece::Shared(key), meta, value);
+        let value = if query.keys_only { RowBytes::Borrowed(&[]) } else { RowBytes::Shared(value) };
+        sink.row(RowBytes::Shared(key), meta, value);
     }
     Ok(Summary { more, ..summary })
 }
@@ -183,7 +185,7 @@ fn emit(
     if with_value {
         return row.with_value(rows, |value| sink.row(row.key, &row.meta, value));
     }
-    sink.row(row.key, &row.meta, Piece::Borrowed(&[]));
+    sink.row(row.key, &row.meta, RowBytes::Borrowed(&[]));
     Ok(())
 }
 
@@ -195,9 +197,9 @@ fn passes(query: &RangeQuery, meta: &Meta) -> bool {
         && within(meta.create, query.min_create, query.max_create)
 }
 
-type Found = (Meta, Bytes, Bytes);
+type SortRow = (Meta, Bytes, Bytes);
 
-fn sort(rows: &mut [Found], order: SortOrder, target: SortTarget) {
+fn sort(rows: &mut [SortRow], order: SortOrder, target: SortTarget) {
     rows.sort_unstable_by(|(a, a_key, a_value), (b, b_key, b_value)| {
         let by_target = match target {
             SortTarget::Key => a_key.cmp(b_key),
@@ -216,26 +218,26 @@ fn sort(rows: &mut [Found], order: SortOrder, target: SortTarget) {
 
 /// Rows that are to outlive the scan.
 #[derive(Default)]
-pub(super) struct Kept {
-    rows: Vec<Found>,
+pub(super) struct CollectedRows {
+    rows: Vec<SortRow>,
     arena: Arena,
 }
 
-impl Kept {
-    pub(super) fn answer(self, revision: Revision, summary: Summary) -> RangeAnswer {
+impl CollectedRows {
+    pub(super) fn into_result(self, revision: Revision, summary: Summary) -> RangeResult {
         let kvs = self.rows.into_iter().map(|(meta, key, value)| meta.with(key, value)).collect();
-        RangeAnswer { revision, kvs, more: summary.more, count: summary.count }
+        RangeResult { revision, kvs, more: summary.more, count: summary.count }
     }
 }
 
-impl RowSink for Kept {
-    fn row(&mut self, key: Piece<'_>, meta: &Meta, value: Piece<'_>) {
+impl RowSink for CollectedRows {
+    fn row(&mut self, key: RowBytes<'_>, meta: &Meta, value: RowBytes<'_>) {
         let (key, value) = (self.arena.piece(key), self.arena.piece(value));
         self.rows.push((*meta, key, value));
     }
 }
 
-/// Copies rows into shared chunks that grow with the answer.
+/// Copies rows into shared chunks that grow with the response.
 #[derive(Default)]
 pub(super) struct Arena {
     chunk: BytesMut,
@@ -261,10 +263,10 @@ impl Arena {
         Ok(row.meta.with(key, value))
     }
 
-    pub(super) fn piece(&mut self, piece: Piece<'_>) -> Bytes {
+    pub(super) fn piece(&mut self, piece: RowBytes<'_>) -> Bytes {
         let bytes = match piece {
-            Piece::Shared(bytes) => return bytes.clone(),
-            Piece::Borrowed(bytes) => bytes,
+            RowBytes::Shared(bytes) => return bytes.clone(),
+            RowBytes::Borrowed(bytes) => bytes,
         };
         if bytes.is_empty() {
             return Bytes::new();

@@ -1,4 +1,4 @@
-//! What the machine reads and writes: versions of keys.
+//! The MVCC rows that the state machine reads and writes: versions of keys.
 //!
 //! Every write of a key makes a *version*, named by the revision it was made at and its place among
 //! the changes of that revision. Versions are never changed. A deletion is a version too, a
@@ -18,7 +18,10 @@ use crate::{
     fault::Fault,
 };
 
-/// Names a version: the revision, and the place among that revision's changes.
+pub use crate::deprecated::rows::*;
+
+/// Identifies a version: the main revision, and the sub revision (its index among that revision's
+/// changes).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {
     pub main: Revision,
@@ -74,17 +77,17 @@ impl Meta {
 
 /// Bytes that are shared already, or still inside a page of the database.
 #[derive(Clone, Copy, Debug)]
-pub enum Piece<'a> {
+pub enum RowBytes<'a> {
     Shared(&'a Bytes),
     Borrowed(&'a [u8]),
 }
 
-impl Piece<'_> {
+impl RowBytes<'_> {
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         match self {
-            Piece::Shared(bytes) => bytes,
-            Piece::Borrowed(bytes) => bytes,
+            RowBytes::Shared(bytes) => bytes,
+            RowBytes::Borrowed(bytes) => bytes,
         }
     }
 }
@@ -92,10 +95,10 @@ impl Piece<'_> {
 /// A live key met by a scan.
 #[derive(Clone, Copy, Debug)]
 pub struct Row<'a> {
-    pub key: Piece<'a>,
+    pub key: RowBytes<'a>,
     pub meta: Meta,
     /// Absent when the value is kept in the history only: see [`Rows::value`].
-    pub value: Option<Piece<'a>>,
+    pub value: Option<RowBytes<'a>>,
 }
 
 impl Row<'_> {
@@ -103,11 +106,11 @@ impl Row<'_> {
     pub(super) fn with_value<T>(
         &self,
         rows: &impl Rows,
-        show: impl FnOnce(Piece<'_>) -> T,
+        show: impl FnOnce(RowBytes<'_>) -> T,
     ) -> Result<T, Fault> {
         match self.value {
             Some(value) => Ok(show(value)),
-            None => Ok(show(Piece::Shared(&rows.value(self.meta.at)?))),
+            None => Ok(show(RowBytes::Shared(&rows.value(self.meta.at)?))),
         }
     }
 }

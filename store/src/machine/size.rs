@@ -12,6 +12,8 @@
 use super::rows::Version;
 use crate::limits::VERSION_BYTES_OVERHEAD;
 
+pub use crate::deprecated::size::*;
+
 /// Running totals since the store was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sizes {
@@ -60,9 +62,9 @@ pub fn cost(key: &[u8], value: &[u8]) -> u64 {
     VERSION_BYTES_OVERHEAD + key.len() as u64 + value.len() as u64
 }
 
-/// What is kept of a change beside its event.
+/// The metadata that history keeps beside an event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Trace {
+pub struct ChangeMeta {
     pub links: super::rows::Links,
     /// [`Sizes::dead`] after the change.
     pub dead: u64,

@@ -1,14 +1,14 @@
 //! Transactions: which branch to take, and taking it.
 //!
-//! All compares, those of nested transactions in the branches taken included, are judged by the
-//! state before the transaction. Only then do steps run, in order, each seeing what the ones before
-//! it wrote. The first refusal ends the whole transaction without effect.
+//! All compares, those of nested transactions in the branches taken included, are evaluated against
+//! the state before the transaction. Only then do steps run, in order, each seeing what the ones
+//! before it wrote. The first refusal ends the whole transaction without effect.
 
 use super::{draft::Draft, rows::RowsMut, size};
 use crate::{
     command::{
-        Compare, CompareResult, CompareTarget, KeyRange, KeyValue, Op, OpAnswer, Revision, Txn,
-        TxnAnswer,
+        Compare, CompareResult, CompareTarget, KeyRange, KeyValue, Op, OpResult, Revision, Txn,
+        TxnResult,
     },
     fault::{Error, Fault},
 };
@@ -19,12 +19,12 @@ struct Path {
     nested: Vec<Self>,
 }
 
-pub(super) fn run<R: RowsMut>(draft: &mut Draft<'_, R>, txn: &Txn) -> Result<TxnAnswer, Error> {
+pub(super) fn run<R: RowsMut>(draft: &mut Draft<'_, R>, txn: &Txn) -> Result<TxnResult, Error> {
     let path = choose(draft.rows, draft.base, txn)?;
     follow(draft, txn, &path)
 }
 
-/// What the puts of the dearer branch take: what the space quota is asked about.
+/// The size of the puts in the larger branch, which is checked against the space quota.
 pub(super) fn space(txn: &Txn) -> u64 {
     let branch = |ops: &[Op]| -> u64 {
         let costs = ops.iter().map(|op| match op {
@@ -37,13 +37,13 @@ pub(super) fn space(txn: &Txn) -> u64 {
     branch(&txn.success).max(branch(&txn.failure))
 }
 
-/// Answers a transaction that only asks, at the state of `current`.
-pub(super) fn ask(
+/// Evaluates a read-only transaction at the state of `current`.
+pub(super) fn read_only_txn(
     rows: &impl super::rows::Rows,
     compacted: Revision,
     current: Revision,
     txn: &Txn,
-) -> Result<TxnAnswer, Error> {
+) -> Result<TxnResult, Error> {
     assert!(txn.is_read_only(), "a transaction that writes goes through the log");
     let path = choose(rows, current, txn)?;
     let mut answers = Vec::new();
@@ -53,10 +53,10 @@ pub(super) fn ask(
             if query.revision.0 < 0 && query.revision < compacted {
                 return Err(crate::command::Refusal::Compacted { compacted }.into());
             }
-            answers.push(OpAnswer::Range(super::range::answer(rows, compacted, current, query)?));
+            answers.push(OpResult::Range(super::range::execute(rows, compacted, current, query)?));
         }
     }
-    Ok(TxnAnswer { succeeded: path.success, answers })
+    Ok(TxnResult { succeeded: path.success, answers })
 }
 
 fn branch<'a>(txn: &'a Txn, path: &Path) -> &'a [Op] {
@@ -81,21 +81,21 @@ fn follow<R: RowsMut>(
     draft: &mut Draft<'_, R>,
     txn: &Txn,
     path: &Path,
-) -> Result<TxnAnswer, Error> {
+) -> Result<TxnResult, Error> {
     let mut nested_paths = path.nested.iter();
     let mut answers = Vec::new();
     for op in branch(txn, path) {
         answers.push(match op {
-            Op::Range(query) => OpAnswer::Range(draft.range(query)?),
-            Op::Put(put) => OpAnswer::Put(draft.put(put)?),
-            Op::Delete(delete) => OpAnswer::Delete(draft.delete(delete)?),
+            Op::Range(query) => OpResult::Range(draft.range(query)?),
+            Op::Put(put) => OpResult::Put(draft.put(put)?),
+            Op::Delete(delete) => OpResult::Delete(draft.delete(delete)?),
             Op::Txn(nested) => {
                 let path = nested_paths.next().expect("one path for each nested transaction");
-                OpAnswer::Txn(follow(draft, nested, path)?)
+                OpResult::Txn(follow(draft, nested, path)?)
             }
         });
     }
-    Ok(TxnAnswer { succeeded: path.success, answers })
+    Ok(TxnResult { succeeded: path.success, answers })
 }
 
 /// Every key of the range must meet the condition. A range without keys is judged as one absent

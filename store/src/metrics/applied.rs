@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::page::{Kind, Page, SECONDS_PER_NANO};
-use crate::command::{AuthOp, Command, Op, OpAnswer, Outcome, Put, Response, Txn, TxnAnswer};
+use crate::command::{AuthOp, Command, Op, OpResult, Outcome, Put, Response, Txn, TxnResult};
 use crate::histogram::{Histogram, nanos};
 
 /// The names of commands, as etcd has them where it has the command.
@@ -37,7 +37,7 @@ const OPS: [&str; 21] = [
     "AuthRoleRevokePermission",
 ];
 
-/// The place of a command's name.
+/// The index of a command's name in [`OPS`].
 fn op(command: &Command) -> usize {
     match command {
         Command::Put(_) => 0,
@@ -102,15 +102,15 @@ impl Steps {
     }
 
     /// Transactions nest no deeper than the machine lets them. Each step that was carried out has
-    /// its answer, in order.
-    fn count_txn(&mut self, txn: &Txn, answer: &TxnAnswer) {
+    /// its response, in order.
+    fn count_txn(&mut self, txn: &Txn, answer: &TxnResult) {
         let taken = if answer.succeeded { &txn.success } else { &txn.failure };
         for (op, answer) in taken.iter().zip(&answer.answers) {
             match (op, answer) {
                 (Op::Range(_), _) => self.ranges += 1,
                 (Op::Put(put), _) => self.count_put(put),
                 (Op::Delete(_), _) => self.deletes += 1,
-                (Op::Txn(nested), OpAnswer::Txn(answer)) => self.count_txn(nested, answer),
+                (Op::Txn(nested), OpResult::Txn(answer)) => self.count_txn(nested, answer),
                 // There is none: a transaction is answered as one.
                 (Op::Txn(_), _) => {}
             }
@@ -248,7 +248,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::command::{DeleteRange, KeyRange, PutAnswer, RangeQuery, Refusal, Revision};
+    use crate::command::{DeleteRange, KeyRange, PutResult, RangeQuery, Refusal, Revision};
 
     #[test]
     fn steps_of_taken_branches_are_counted_and_refused_commands_are_not() {
@@ -259,13 +259,13 @@ mod tests {
             ..Default::default()
         };
         let done = |result| Outcome { revision: Revision(2), result };
-        let nested = TxnAnswer {
+        let nested = TxnResult {
             succeeded: true,
-            answers: vec![OpAnswer::Put(PutAnswer::default()), OpAnswer::Range(Default::default())],
+            answers: vec![OpResult::Put(PutResult::default()), OpResult::Range(Default::default())],
         };
-        let answer = TxnAnswer {
+        let answer = TxnResult {
             succeeded: true,
-            answers: vec![OpAnswer::Txn(nested), OpAnswer::Delete(Default::default())],
+            answers: vec![OpResult::Txn(nested), OpResult::Delete(Default::default())],
         };
         let range = || KeyRange::Key(put.key.clone());
         let taken = vec![Op::Put(put.clone()), Op::Range(RangeQuery::new(range()))];
@@ -279,7 +279,7 @@ mod tests {
         counts.note(
             &[Command::Put(put.clone()), Command::Put(put.clone()), Command::Txn(txn)],
             &[
-                done(Ok(Response::Put(PutAnswer::default()))),
+                done(Ok(Response::Put(PutResult::default()))),
                 done(Err(Refusal::LeaseNotFound)),
                 done(Ok(Response::Txn(answer))),
             ],

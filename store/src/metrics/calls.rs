@@ -1,4 +1,4 @@
-//! What is counted of every RPC, whoever serves it: `grpc_server_*` and how long requests take.
+//! Metrics of every RPC, on any path: `grpc_server_*` and request durations.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -135,17 +135,16 @@ fn timed() -> [Timed; 5] {
 #[derive(Debug)]
 pub(super) struct Calls {
     calls: Box<[Call]>,
-    /// Only with `--metrics=extensive`: a distribution of every RPC is much to store for whoever
-    /// scrapes it.
+    /// Only with `--metrics=extensive`: a histogram per RPC is expensive for the scraper to store.
     handling: Option<Box<[Handling]>>,
     requests: Box<[Request]>,
     timed: [Timed; 5],
-    /// Where a method's request and its own family are.
-    places: Box<[Places]>,
+    /// For each method, its indexes into `requests` and `timed`.
+    indexes: Box<[MethodIndexes]>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Places {
+struct MethodIndexes {
     request: Option<usize>,
     timed: Option<usize>,
 }
@@ -158,13 +157,13 @@ impl Calls {
         let requests: Box<[_]> =
             named.map(|(method, name)| Request { name, method, took: took() }).collect();
         let timed = timed();
-        let mut places = vec![Places::default(); METHODS.len()];
+        let mut indexes = vec![MethodIndexes::default(); METHODS.len()];
         for (at, request) in requests.iter().enumerate() {
-            places[request.method].request = Some(at);
+            indexes[request.method].request = Some(at);
         }
         for (at, timed) in timed.iter().enumerate() {
             let method = find(timed.path).expect("these are in the table");
-            places[method].timed = Some(at);
+            indexes[method].timed = Some(at);
         }
         let handling = || METHODS.iter().map(|_| Handling::default()).collect();
         Self {
@@ -172,7 +171,7 @@ impl Calls {
             handling: extensive.then(handling),
             requests,
             timed,
-            places: places.into(),
+            indexes: indexes.into(),
         }
     }
 
@@ -182,7 +181,7 @@ impl Calls {
 
     pub(super) fn handled(&self, method: usize, code: Code, took: Duration) {
         self.calls[method].handled[code as usize].fetch_add(1, Ordering::Relaxed);
-        let Places { request, timed } = self.places[method];
+        let MethodIndexes { request, timed } = self.indexes[method];
         if let Some(at) = request {
             self.requests[at].took[usize::from(code != Code::Ok)].observe_time(took);
         }

@@ -1,7 +1,7 @@
 //! Requests by the version of the API that their client says it speaks.
 //!
 //! The version is a word of the client's, so the number of different ones is bounded: beyond it
-//! they are counted together. Looking one up takes no lock, for every request does.
+//! they are counted together. Looking one up takes no lock, forevery request does.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};

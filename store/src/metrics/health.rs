@@ -1,4 +1,4 @@
-//! How the health pages were answered.
+//! Metrics of the health endpoints.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -61,14 +61,14 @@ struct Checked {
     passed: AtomicU64,
     failed: AtomicU64,
     /// Whether it passed when it was run last.
-    well: AtomicU64,
+    healthy: AtomicU64,
 }
 
 /// Counts since the start.
 #[derive(Debug)]
 pub(super) struct HealthCounts {
-    well: AtomicU64,
-    sick: AtomicU64,
+    healthy: AtomicU64,
+    unhealthy: AtomicU64,
     checks: Box<[Checked]>,
 }
 
@@ -82,13 +82,13 @@ impl HealthCounts {
             check,
             passed: count(),
             failed: count(),
-            well: count(),
+            healthy: count(),
         });
-        Self { well: count(), sick: count(), checks: checks.collect() }
+        Self { healthy: count(), unhealthy: count(), checks: checks.collect() }
     }
 
-    pub(super) fn health(&self, well: bool) {
-        let count = if well { &self.well } else { &self.sick };
+    pub(super) fn health(&self, healthy: bool) {
+        let count = if healthy { &self.healthy } else { &self.unhealthy };
         count.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -97,21 +97,21 @@ impl HealthCounts {
         let Some(row) = found else { return };
         let count = if passed { &row.passed } else { &row.failed };
         count.fetch_add(1, Ordering::Relaxed);
-        row.well.store(passed.into(), Ordering::Relaxed);
+        row.healthy.store(passed.into(), Ordering::Relaxed);
     }
 
     pub(super) fn render(&self, page: &mut Page) {
         let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let name = "etcd_server_health_success";
-        page.counter(name, "Times /health said that all is well.", of(&self.well));
+        page.counter(name, "Times /health said that all is well.", of(&self.healthy));
         let name = "etcd_server_health_failures";
-        page.counter(name, "Times /health said that something is wrong.", of(&self.sick));
+        page.counter(name, "Times /health said that something is wrong.", of(&self.unhealthy));
         let name = "etcd_server_healthcheck";
         page.family(name, Kind::Gauge, "1 if the check passed when it was run last.");
         for row in &self.checks {
             if of(&row.passed) + of(&row.failed) > 0 {
                 let labels = [("name", row.check.name()), ("type", row.list.name())];
-                page.sample(name, &labels, of(&row.well));
+                page.sample(name, &labels, of(&row.healthy));
             }
         }
         let name = "etcd_server_healthchecks_total";

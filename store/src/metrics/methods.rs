@@ -19,7 +19,7 @@ impl Shape {
     }
 }
 
-/// The calls that load is made of. They have a fast path (`rpc/unary`).
+/// The most frequent calls, which have a fast path (`rpc/unary`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FastPath {
     Put,
@@ -146,7 +146,7 @@ pub(crate) const METHODS: &[Method] = &[
     unary("/v3lockpb.Lock/Unlock"),
 ];
 
-/// The place of a path in the table.
+/// The index of a path in the table.
 pub(crate) fn find(path: &str) -> Option<usize> {
     METHODS.binary_search_by(|method| method.path.cmp(path)).ok()
 }

@@ -102,9 +102,9 @@ impl Metrics {
         self.applied.note(commands, outcomes, took, slow);
     }
 
-    /// How a question to `/health` was answered.
-    pub(crate) fn health(&self, well: bool) {
-        self.health.health(well);
+    /// Counts a result of `/health`.
+    pub(crate) fn health(&self, healthy: bool) {
+        self.health.health(healthy);
     }
 
     /// How a check of `/livez` or `/readyz` came out.

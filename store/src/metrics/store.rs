@@ -1,4 +1,4 @@
-//! What the parts of the store know of themselves, asked when the page is.
+//! Metrics that are read from the store's components at scrape time.
 
 use super::page::{Kind, Page, SECONDS_PER_NANO};
 use super::process;
@@ -85,7 +85,7 @@ pub(super) fn disk(page: &mut Page, member: &Member) {
     page.histogram(name, "Time to save a snapshot that was received.", &none, SECONDS_PER_NANO);
 }
 
-/// Leases, and who may use the store.
+/// Lease and auth metrics.
 pub(super) fn rights(page: &mut Page, member: &Member) {
     let (renewed, expired) = member.leases.counts();
     page.counter("etcd_debugging_lease_renewed_total", "Times a lease was renewed.", renewed);
@@ -94,7 +94,7 @@ pub(super) fn rights(page: &mut Page, member: &Member) {
     page.gauge("etcd_debugging_auth_revision", "Revision of users and roles.", revision);
 }
 
-/// Who watches.
+/// Watch metrics.
 pub(super) fn watches(page: &mut Page, member: &Member) {
     let (watchers, streams) = member.watching.counts();
     page.gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", watchers);
@@ -141,7 +141,7 @@ pub(super) fn raft(page: &mut Page, member: &Member) {
     }
 }
 
-/// Who this is, and what is turned on.
+/// The member's identity and feature gates.
 pub(super) fn identity(page: &mut Page, member: &Member) {
     let name = "etcd_server_version";
     page.family(name, Kind::Gauge, "1, with the release of etcd that this store answers like.");

@@ -1,4 +1,5 @@
-//! From flags and directories to a member that knows who it is, with its data open and checked.
+//! Bootstrap: determines the member's ids from flags and directories, and opens and checks its
+//! data.
 
 use std::collections::BTreeMap;
 
@@ -10,18 +11,18 @@ use crate::fault::Fault;
 use crate::ids::{self, Ids};
 use crate::image::NewCluster;
 use crate::offline::{etcd_peers, rejoin};
-use crate::raft::{self, Peer, Place};
+use crate::raft::{self, Peer, PeerAddress};
 use crate::random::Random;
 use crate::rpc::{Dialer, PeerClient};
 use crate::wal::Wal;
 
-/// A member that is about to take part.
+/// A member that is ready to start Raft.
 pub(super) struct Bootstrapped {
     pub(super) engine: Engine,
     pub(super) wal: Wal,
     pub(super) ids: Ids,
     pub(super) peers: PeerClient,
-    /// The first configuration; empty for a member that hears it from the leader.
+    /// The initial membership; empty for a member that gets it from the leader.
     pub(super) members: BTreeMap<u64, Peer>,
     /// The last entry of etcd's log, if there is nothing here but etcd's data.
     pub(super) taken_over: Option<u64>,
@@ -92,8 +93,8 @@ pub(super) async fn bootstrap(
     if !new && repair.is_none() && config.gates.enabled(Gate::InitialCorruptCheck) {
         let others = members.iter().filter(|(id, _)| **id != ids.member.0 && !force_new);
         let others: Vec<_> =
-            others.map(|(id, peer)| Place { id: *id, urls: peer.urls.clone() }).collect();
-        match corruption::at_start(ids.member.0, &reader, &peers, &others).await {
+            others.map(|(id, peer)| PeerAddress { id: *id, urls: peer.urls.clone() }).collect();
+        match corruption::initial_check(ids.member.0, &reader, &peers, &others).await {
             Ok(true) => {}
             Ok(false) => check = PendingCheck::Initial,
             Err(reason) => {
@@ -109,7 +110,7 @@ pub(super) async fn bootstrap(
     Ok(Bootstrapped { engine, wal, ids, peers, members, taken_over, check })
 }
 
-/// Who a member without data is. `repair` are the peer URLs that its old data knew.
+/// Determines the ids of a member without data. `repair` are the peer URLs from its old data.
 async fn identify(
     member: &mut MemberConfig,
     discovery: Option<&Discovery>,
@@ -130,17 +131,17 @@ async fn identify(
     ids.map_err(refused)
 }
 
-/// Who the member is if it founds the cluster of its flags.
+/// The member's ids as an initial member of `--initial-cluster`.
 fn derive(member: &MemberConfig) -> Ids {
     let own = member.initial_cluster.get(&member.name).unwrap_or(&member.advertise_peer_urls);
     ids::derive(&member.initial_cluster, own, &member.cluster_token)
 }
 
-/// The members that the data know. Flags count only where they know none, and only for a founder.
+/// The stored membership. The flags are used only if there is none, and only for an initial member.
 fn first_members(
     member: &MemberConfig,
     ids: Ids,
-    kept: Vec<raft::DescribedMember>,
+    kept: Vec<raft::ClusterMember>,
     force_new: bool,
 ) -> BTreeMap<u64, Peer> {
     let mut members: BTreeMap<_, _> = kept.into_iter().map(|it| (it.id, it.urls)).collect();

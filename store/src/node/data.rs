@@ -1,4 +1,4 @@
-//! What a member keeps, and where: its directories, its database, its log.
+//! Opens a member's directories, database and log.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -14,7 +14,7 @@ use crate::config::{Config, StorageKind};
 use crate::engine::{Devices, Engine, EngineConfig, Identity, Storage};
 use crate::fault::Fault;
 use crate::ids::Ids;
-use crate::limits::{DATA_DIRECTORY_PATIENCE, VOLATILE_SEGMENT_BYTES};
+use crate::limits::{DATA_DIRECTORY_LOCK_TIMEOUT, VOLATILE_SEGMENT_BYTES};
 use crate::offline::take_over;
 use crate::wal::{self, RealDisk, VolatileDisk, Wal};
 
@@ -23,7 +23,7 @@ use crate::wal::{self, RealDisk, VolatileDisk, Wal};
 pub(super) struct Directories {
     db: PathBuf,
     wal: PathBuf,
-    /// Nobody has begun here yet.
+    /// This is the first start in these directories.
     pub(super) new: bool,
 }
 
@@ -89,7 +89,7 @@ pub(super) async fn open(
     loop {
         match open_now(config, directories.clone(), derived, salt).await {
             Err(StartError::Engine(Fault::Locked { path }))
-                if began.elapsed() < DATA_DIRECTORY_PATIENCE =>
+                if began.elapsed() < DATA_DIRECTORY_LOCK_TIMEOUT =>
             {
                 if !std::mem::replace(&mut is_told, true) {
                     let path = path.display().to_string();

@@ -39,7 +39,7 @@ impl Listeners {
             }
             _ => None,
         };
-        // Files that nobody is shown may be missing, as for etcd.
+        // As in etcd, certificate files may be missing if no listener uses them.
         let tls = match listen.tls.as_ref().filter(|_| secure) {
             Some(tls) => Some(Arc::new(Tls::load(tls, fixtures.as_deref())?)),
             None => None,

@@ -37,11 +37,11 @@ impl Export {
             return Err(Failure::new(format!("{} exists already", self.file.display())));
         }
         let stopped = self.dir.open(context)?;
-        Context::tell("counting what the backup will hold");
+        Context::report("counting what the backup will hold");
         let (snapshot, version) =
             (stopped.consistent_snapshot(), format!("{}.0", self.etcd_version));
         // Of several members, the one that has most has all that was acknowledged.
-        Context::tell(&format!("the last log entry in it is {}", snapshot.applied.unwrap_or(0)));
+        Context::report(&format!("the last log entry in it is {}", snapshot.applied.unwrap_or(0)));
         let export = image::Export::measure_for(snapshot, &version)?;
         let part = self.file.with_extension("part");
         let written = self.write(&export, &part);
@@ -51,7 +51,7 @@ impl Export {
         }
         written?;
         fs::rename(&part, &self.file)?;
-        Context::tell(&format!(
+        Context::report(&format!(
             "exported revision {} into {} ({})",
             export.revision(),
             self.file.display(),
@@ -65,7 +65,8 @@ impl Export {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
         let file = options.open(part)?;
-        let mut told = Told { out: BufWriter::new(file), written: 0, all: export.bytes() };
+        let mut told =
+            ProgressWriter { out: BufWriter::new(file), written: 0, all: export.bytes() };
         let digest = export.write(&mut told)?;
         let mut out = told.out;
         out.write_all(&digest)?;
@@ -74,23 +75,23 @@ impl Export {
     }
 }
 
-/// Says now and then how far it has come.
-struct Told {
+/// A writer that reports its progress periodically.
+struct ProgressWriter {
     out: BufWriter<File>,
     written: u64,
     all: u64,
 }
 
-const TOLD_EVERY: u64 = 256 << 20;
+const PROGRESS_EVERY: u64 = 256 << 20;
 
-impl image::Sink for Told {
+impl image::Sink for ProgressWriter {
     fn write(&mut self, bytes: &[u8]) -> Result<(), Stop> {
         self.out.write_all(bytes)?;
-        let before = self.written / TOLD_EVERY;
+        let before = self.written / PROGRESS_EVERY;
         self.written += bytes.len() as u64;
-        if self.written / TOLD_EVERY > before {
+        if self.written / PROGRESS_EVERY > before {
             let (written, all) = (print::bytes(self.written), print::bytes(self.all));
-            Context::tell(&format!("{written} of {all} written"));
+            Context::report(&format!("{written} of {all} written"));
         }
         Ok(())
     }

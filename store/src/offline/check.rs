@@ -11,13 +11,13 @@ use clap::Args;
 
 use super::{
     Context, DataDir, Failure, print, restore,
-    stopped::{log_config, patiently},
+    stopped::{log_config, retry_while_locked},
 };
 use crate::{
-    engine::upkeep::{self, Checked},
+    engine::maintenance::{self, Checked},
     image::Bucket,
     raft,
-    wal::{self, mend},
+    wal::{self, repair},
 };
 
 /// `store verify`
@@ -30,9 +30,9 @@ pub(super) struct Verify {
 impl Verify {
     pub(super) fn run(self, context: &Context) -> Result<(), Failure> {
         self.dir.check()?;
-        let checked = patiently(context, || {
-            upkeep::check(&self.dir.db(), &mut |versions| {
-                Context::tell(&format!("{versions} versions checked"));
+        let checked = retry_while_locked(context, || {
+            maintenance::check(&self.dir.db(), &mut |versions| {
+                Context::report(&format!("{versions} versions checked"));
             })
         })?;
         let mut problems = checked.problems.clone();
@@ -72,7 +72,7 @@ impl Verify {
             }
             return Ok(());
         };
-        let found = mend::inspect(&disk, &log_config(checked.identity))?;
+        let found = repair::inspect(&disk, &log_config(checked.identity))?;
         let last = found.state.last.map(|last| last.index);
         print::line(&format!(
             "log: {} segments, entries {} to {}",
@@ -121,8 +121,8 @@ pub(super) struct Defrag {
 impl Defrag {
     pub(super) fn run(self, context: &Context) -> Result<(), Failure> {
         self.dir.check()?;
-        let (before, after) = patiently(context, || upkeep::shrink(&self.dir.db()))?;
-        Context::tell(&format!(
+        let (before, after) = retry_while_locked(context, || maintenance::shrink(&self.dir.db()))?;
+        Context::report(&format!(
             "the database took {} and takes {}",
             print::bytes(before),
             print::bytes(after)
@@ -252,13 +252,13 @@ impl DumpDb {
 
     fn database(&self, dir: &DataDir, context: &Context) -> Result<(), Failure> {
         dir.check()?;
-        if !upkeep::TABLES.contains(&&self.table[..]) {
-            let tables = upkeep::TABLES.join(", ");
+        if !maintenance::TABLES.contains(&&self.table[..]) {
+            let tables = maintenance::TABLES.join(", ");
             return Err(Failure::new(format!("there is no table `{}`: {tables}", self.table)));
         }
         let (mut printed, mut rows) = (Ok(()), 0);
-        patiently(context, || {
-            upkeep::dump(&dir.db(), &self.table, self.values, &mut |text| {
+        retry_while_locked(context, || {
+            maintenance::dump(&dir.db(), &self.table, self.values, &mut |text| {
                 printed = print::line(text);
                 rows += 1;
                 printed.is_ok() && (self.limit == 0 || rows < self.limit)

@@ -136,9 +136,9 @@ struct Context {
 }
 
 impl Context {
-    /// Tells how a long piece of work goes.
-    fn tell(text: &str) {
-        // Standard error is all there is to tell it to.
+    /// Prints a progress message.
+    fn report(text: &str) {
+        // There is nowhere to report a failure of standard error.
         let _ = writeln!(std::io::stderr(), "{text}");
     }
 }
@@ -162,7 +162,7 @@ pub fn dispatch(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
     Some(match run(command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            Context::tell(&format!("Error: {}", failure.text));
+            Context::report(&format!("Error: {}", failure.text));
             ExitCode::from(failure.code)
         }
     })

@@ -34,7 +34,7 @@ pub(super) fn compacted(revision: i64) -> String {
     if revision < 0 { "nothing".to_owned() } else { revision.to_string() }
 }
 
-/// One thing to be told.
+/// One field of a result.
 pub(super) struct Field {
     /// Its name in JSON.
     pub(super) json: &'static str,

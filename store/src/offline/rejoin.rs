@@ -9,7 +9,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use super::{Context, DataDir, Failure, print, repair::name_aside, restore};
-use crate::{engine::upkeep, raft, wal};
+use crate::{engine::maintenance, raft, wal};
 
 fn marker(data_dir: &Path) -> PathBuf {
     data_dir.join("rejoin")
@@ -68,9 +68,9 @@ pub(super) fn prepare(dir: &DataDir, context: &Context) -> Result<(), Failure> {
 }
 
 /// The members, as far as damaged data can tell. Data that are in use are an error.
-fn members(dir: &DataDir, context: &Context) -> Result<Vec<raft::DescribedMember>, Failure> {
-    let checkpointed = super::stopped::patiently(context, || {
-        match std::panic::catch_unwind(|| upkeep::check(&dir.db(), &mut |_| {})) {
+fn members(dir: &DataDir, context: &Context) -> Result<Vec<raft::ClusterMember>, Failure> {
+    let checkpointed = super::stopped::retry_while_locked(context, || {
+        match std::panic::catch_unwind(|| maintenance::check(&dir.db(), &mut |_| {})) {
             Ok(Err(locked @ crate::fault::Fault::Locked { .. })) => Err(locked),
             // redb may panic on a damaged page.
             checked => Ok(checked.ok().and_then(Result::ok)),

@@ -1,6 +1,6 @@
 //! What to do about a damaged log: look first, cut on demand.
 //!
-//! A torn write at the end of the log is cut at every start, for nobody was told of it. Damage
+//! A torn write at the end of the log is cut at every start, for it was never acknowledged. Damage
 //! before that means that acknowledged writes cannot be read any more. This command says how many
 //! and which, and with `--cut` gives them up: it copies the log aside, cuts it where the damage
 //! begins, and leaves a log that the server starts with.
@@ -22,15 +22,15 @@ use super::{
     Context, DataDir, Failure,
     check::entry,
     print,
-    stopped::{log_config, patiently},
+    stopped::{log_config, retry_while_locked},
 };
 use crate::{
-    engine::upkeep::{self, Checked},
+    engine::maintenance::{self, Checked},
     raft,
     wal::{
         self, Disk as _, LogId, RealDisk, Record, Vote,
         log::Log,
-        mend::{self, Damage, Inspection},
+        repair::{self, Damage, Inspection},
     },
 };
 
@@ -53,13 +53,14 @@ impl Repair {
             return super::rejoin::prepare(&self.dir, context);
         }
         self.dir.check()?;
-        let checked = patiently(context, || upkeep::check(&self.dir.db(), &mut |_| {}))?;
+        let checked =
+            retry_while_locked(context, || maintenance::check(&self.dir.db(), &mut |_| {}))?;
         let Some(disk) = self.dir.disk(context)? else {
             let wal = self.dir.wal();
             return Err(Failure::new(format!("there is no log in {}", wal.display())));
         };
         let config = log_config(checked.identity);
-        let found = mend::inspect(&disk, &config)?;
+        let found = repair::inspect(&disk, &config)?;
         let Some(damage) = &found.damage else {
             return print::line("the log is not damaged; nothing to do");
         };
@@ -79,7 +80,7 @@ impl Repair {
             begin_anew(Arc::new(disk), &config, &found, &checked)?;
             print::line("the log begins anew at the database's checkpoint")?;
         } else {
-            mend::cut(&disk, damage)?;
+            repair::cut(&disk, damage)?;
             print::line("the log is cut; the server can be started")?;
         }
         Ok(())

@@ -19,7 +19,7 @@ use crate::{
     config::{Url, same_urls, urls},
     engine::{Identity, Storage},
     ids,
-    image::{self, Image, Imported, NewCluster, Small},
+    image::{self, Image, Imported, NewCluster, SmallBuckets},
     wal::{LogId, disk},
 };
 
@@ -46,7 +46,7 @@ struct Target {
     initial_advertise_peer_urls: Option<String>,
 }
 
-/// Who the new store is, and the cluster that it begins.
+/// The new store's identity, and the cluster that it starts.
 pub(super) struct Founder {
     pub(super) identity: Identity,
     pub(super) cluster: NewCluster,
@@ -66,7 +66,7 @@ impl Target {
             || self.initial_advertise_peer_urls.is_some()
     }
 
-    /// Who follows from names and URLs, as at a first start.
+    /// Derives the ids from names and URLs, as at a first start.
     fn founder(&self) -> Result<Founder, Failure> {
         let urls = self.initial_advertise_peer_urls.as_deref().unwrap_or(PEER_URL);
         let own = Url::parse_list(urls)
@@ -108,21 +108,21 @@ impl Target {
         }
         let member = data_dir.join("member");
         make_directory(&member)?;
-        let loaded = load(image, founder, bump_revision, &member, &mut tell_versions);
+        let loaded = load(image, founder, bump_revision, &member, &mut report_progress);
         let imported = loaded.inspect_err(|_| {
             // Not being able to remove what has no use changes nothing about the failure.
             let _ = fs::remove_dir(&member);
             let _ = fs::remove_dir(&data_dir);
         })?;
-        appear(&member)?;
+        publish(&member)?;
         make_directory(self.wal_dir.as_deref().unwrap_or(&member.join("wal")))?;
         sync(&data_dir)?;
-        tell(&imported, &data_dir);
+        report(&imported, &data_dir);
         Ok(())
     }
 }
 
-/// Fills a database for a member's directory. It is not there for anyone until it [`appear`]s.
+/// Fills a database under a temporary name in a member's directory; [`publish`] makes it visible.
 pub(super) fn load(
     image: &Image<File>,
     founder: Founder,
@@ -143,8 +143,8 @@ pub(super) fn load(
     })?)
 }
 
-/// Gives a database that was filled its name: it is there whole or not at all.
-pub(super) fn appear(member: &Path) -> Result<(), Failure> {
+/// Renames the filled database into place, atomically.
+pub(super) fn publish(member: &Path) -> Result<(), Failure> {
     let part = member.join(PART);
     fs::rename(&part, member.join("db")).map_err(|error| failed("rename", &part, &error))?;
     sync(member)
@@ -157,17 +157,17 @@ pub(super) fn sync(directory: &Path) -> Result<(), Failure> {
 }
 
 /// Versions between two lines of progress.
-const TOLD_EVERY: u64 = 500_000;
+const PROGRESS_EVERY: u64 = 500_000;
 
-fn tell_versions(versions: u64) {
-    if versions.is_multiple_of(TOLD_EVERY) {
-        Context::tell(&format!("{versions} versions so far"));
+fn report_progress(versions: u64) {
+    if versions.is_multiple_of(PROGRESS_EVERY) {
+        Context::report(&format!("{versions} versions so far"));
     }
 }
 
-fn tell(imported: &Imported, data_dir: &Path) {
+fn report(imported: &Imported, data_dir: &Path) {
     let Imported { revision, compacted, versions, leases } = imported;
-    Context::tell(&format!(
+    Context::report(&format!(
         "restored revision {revision} (compacted {}): {versions} versions, {leases} \
          leases, into {}",
         print::compacted(*compacted),
@@ -220,7 +220,7 @@ impl Restore {
             return Err(Failure::arguments("--mark-compacted required if --revision-bump > 0"));
         }
         if self.initial_memory_map_size.is_some() {
-            Context::tell(
+            Context::report(
                 "warning: --initial-memory-map-size has no effect: the database is not mapped \
                  into memory",
             );
@@ -270,7 +270,7 @@ impl Import {
                 if self.target.data_dir.is_none() && self.target.name == "default" {
                     self.target.name = name.to_owned();
                 }
-                Context::tell(&format!(
+                Context::report(&format!(
                     "keeping member {:x} ({name}) of cluster {:x}",
                     log.node, log.cluster
                 ));
@@ -285,7 +285,7 @@ impl Import {
 /// What a stopped member of etcd's has left.
 pub(super) struct EtcdData {
     pub(super) image: Image<File>,
-    pub(super) small: Small,
+    pub(super) small: SmallBuckets,
     pub(super) log: image::LogSummary,
 }
 
@@ -305,7 +305,7 @@ impl EtcdData {
     pub(super) fn open(db: &Path, wal: &Path, context: &Context) -> Result<Self, Failure> {
         let file = File::open(db).map_err(|error| failed("open", db, &error))?;
         // etcd holds this lock for as long as it runs.
-        super::stopped::patiently(context, || match file.try_lock() {
+        super::stopped::retry_while_locked(context, || match file.try_lock() {
             Ok(()) => Ok(()),
             Err(fs::TryLockError::WouldBlock) => {
                 Err(crate::fault::Fault::Locked { path: db.to_owned() })
@@ -315,7 +315,7 @@ impl EtcdData {
             }
         })?;
         let image = Image::open(file)?;
-        let small = Small::read(&image)?;
+        let small = SmallBuckets::read(&image)?;
         let log = image::read_etcd_log(wal, small.consistent_index)?;
         // A member of several that stops under load leaves entries that it has not acknowledged to any
         // client. If another member has, that one's database holds them.

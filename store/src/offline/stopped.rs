@@ -15,7 +15,7 @@ use super::{Context, DataDir, Failure};
 use crate::{
     command::Command,
     engine::{
-        Applied, ConsistentSnapshot, Engine, EngineConfig, Identity, Reader, Storage, upkeep,
+        Applied, ConsistentSnapshot, Engine, EngineConfig, Identity, Reader, Storage, maintenance,
     },
     fault::Fault,
     raft,
@@ -37,7 +37,7 @@ impl DataDir {
 
     /// Refuses what is no data directory of ours, and says what it is instead.
     pub(super) fn check(&self) -> Result<(), Failure> {
-        if upkeep::exists(&self.db()) {
+        if maintenance::exists(&self.db()) {
             return Ok(());
         }
         let dir = self.data_dir.display();
@@ -55,7 +55,7 @@ impl DataDir {
         if !wal.is_dir() {
             return Ok(None);
         }
-        let disk = patiently(context, || {
+        let disk = retry_while_locked(context, || {
             RealDisk::open(&wal).map_err(|error| match error.kind() {
                 std::io::ErrorKind::WouldBlock => Fault::Locked { path: wal.clone() },
                 _ => Fault::io(format!("open {}", wal.display()), error),
@@ -67,7 +67,7 @@ impl DataDir {
     /// Everything as of the last entry.
     pub(super) fn open(&self, context: &Context) -> Result<Stopped, Failure> {
         self.check()?;
-        let engine = patiently(context, || {
+        let engine = retry_while_locked(context, || {
             let storage = Storage::Directory(self.db());
             Engine::open(EngineConfig::new(storage, Identity::default()))
         })?;
@@ -77,7 +77,7 @@ impl DataDir {
             return Err(Failure::new(text));
         };
         let wal = Wal::open(Arc::new(disk), log_config(identity))?;
-        Context::tell("applying what the log holds beyond the last checkpoint");
+        Context::report("applying what the log holds beyond the last checkpoint");
         let machine = raft::Applier::new(engine, ignore as Ignore);
         let machine = raft::replay(identity.member, &wal, machine);
         wal.close();
@@ -96,7 +96,7 @@ pub(super) fn log_config(identity: Identity) -> wal::Config {
 }
 
 /// Opens what another process may hold, trying again until time is up.
-pub(super) fn patiently<T>(
+pub(super) fn retry_while_locked<T>(
     context: &Context,
     mut open: impl FnMut() -> Result<T, Fault>,
 ) -> Result<T, Failure> {
@@ -108,7 +108,7 @@ pub(super) fn patiently<T>(
                     return Err(Failure::new(format!("{fault}; stop the server first")));
                 }
                 if waited.is_zero() {
-                    Context::tell(&format!("{fault}; waiting for it"));
+                    Context::report(&format!("{fault}; waiting for it"));
                 }
                 thread::sleep(LOCK_PAUSE);
                 waited += LOCK_PAUSE;
@@ -118,7 +118,7 @@ pub(super) fn patiently<T>(
     }
 }
 
-/// Nobody has to hear of what is applied again.
+/// An observer that ignores replayed entries.
 type Ignore = fn(&[Command], &mut Applied, Duration);
 
 fn ignore(_: &[Command], _: &mut Applied, _: Duration) {}

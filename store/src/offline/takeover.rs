@@ -1,11 +1,11 @@
-//! A server that is started where etcd has been.
+//! Takes over etcd's data when the server is started on etcd's data directory.
 //!
-//! Whoever puts this binary in the place of etcd's, or makes a data directory with `etcdutl snapshot
-//! restore`, starts it on a directory that holds etcd's files and none of ours. To serve an empty
-//! store there would look like a loss of everything. So a first start takes over what is there,
-//! exactly as `store import` does: only from a member that was stopped cleanly, and with the ids
-//! that clients know. Each member of a cluster does so for itself; the one that has most then leads
-//! (`rpc/peer/takeover`).
+//! An operator who puts this binary in the place of etcd's, or makes a data directory with
+//! `etcdutl snapshot restore`, starts it on a directory that holds etcd's files and none of ours.
+//! To serve an empty store there would look like a loss of everything. So a first start takes over
+//! what is there, exactly as `store import` does: only from a member that was stopped cleanly, and
+//! with the ids that clients know. Each member of a cluster does so for itself; the one that has
+//! most then leads (`rpc/peer/takeover`).
 //!
 //! From then on our database and log decide, and nobody may take the old state for the new one. So
 //! etcd's database is put aside as `snap/db.before-store`, and in its place stands an empty
@@ -29,10 +29,10 @@ use std::{
 };
 
 use super::{Context, print::Format, restore};
-use crate::{engine::upkeep, image::Small, limits::DATA_DIRECTORY_PATIENCE, wal};
+use crate::{engine::maintenance, image::SmallBuckets, limits::DATA_DIRECTORY_LOCK_TIMEOUT, wal};
 
 /// Versions between two lines of progress.
-const TOLD_EVERY: u64 = 500_000;
+const PROGRESS_EVERY: u64 = 500_000;
 
 /// Why etcd's data are not taken over, and what to do.
 #[derive(Debug, thiserror::Error)]
@@ -75,7 +75,7 @@ pub enum TakeoverError {
         /// Ours.
         ours: PathBuf,
     },
-    /// Whether they were taken over cannot be told.
+    /// It cannot be determined whether they were taken over.
     #[error("cannot list {}", .directory.display())]
     Unreadable {
         /// The directory of the log.
@@ -90,7 +90,7 @@ pub enum TakeoverError {
 /// is reported by the take-over.
 pub(crate) fn etcd_peers(data_dir: &Path) -> Vec<String> {
     let image = restore::open(&data_dir.join("member/snap/db")).ok();
-    let small = image.and_then(|image| Small::read(&image).ok());
+    let small = image.and_then(|image| SmallBuckets::read(&image).ok());
     let members = small.map(|small| small.peer_urls()).filter(|members| members.len() > 1);
     members.unwrap_or_default().into_values().flatten().collect()
 }
@@ -100,7 +100,7 @@ pub fn take_over(data_dir: &Path, wal_dir: &Path) -> Result<(), TakeoverError> {
     let member = data_dir.join("member");
     let (live, aside) = (member.join("snap/db"), member.join("snap/db.before-store"));
     let database = member.join("db");
-    if upkeep::exists(&database) {
+    if maintenance::exists(&database) {
         return match live.is_file() {
             true => Err(TakeoverError::Both { etcds: live, ours: database }),
             false => Ok(()),
@@ -112,7 +112,7 @@ pub fn take_over(data_dir: &Path, wal_dir: &Path) -> Result<(), TakeoverError> {
     if let Some(segment) = segment_of_ours(wal_dir)? {
         return Err(TakeoverError::DatabaseLost { database, segment });
     }
-    let context = Context { format: Format::Simple, timeout: DATA_DIRECTORY_PATIENCE };
+    let context = Context { format: Format::Simple, timeout: DATA_DIRECTORY_LOCK_TIMEOUT };
     let failed = |failure: super::Failure| TakeoverError::Unusable(failure.text);
     let data = restore::EtcdData::open(etcds, wal_dir, &context).map_err(failed)?;
     let (node, founder) = (data.log.node, data.founder());
@@ -122,13 +122,13 @@ pub fn take_over(data_dir: &Path, wal_dir: &Path) -> Result<(), TakeoverError> {
     let path = etcds.display().to_string();
     tracing::info!(path, member = format!("{node:x}"), "taking over etcd's data");
     let mut progress = |versions: u64| {
-        if versions.is_multiple_of(TOLD_EVERY) {
+        if versions.is_multiple_of(PROGRESS_EVERY) {
             tracing::info!(versions, "taking over etcd's data");
         }
     };
     let imported = restore::load(&data.image, founder, 0, &member, &mut progress);
     let imported = imported.map_err(failed)?;
-    put_aside(&live, &aside).and_then(|()| restore::appear(&member)).map_err(failed)?;
+    put_aside(&live, &aside).and_then(|()| restore::publish(&member)).map_err(failed)?;
     tracing::info!(
         revision = imported.revision,
         compacted = imported.compacted,
@@ -175,8 +175,9 @@ mod tests {
 
     use super::*;
 
-    /// Goal: a database that is lost is told, and etcd's data do not take its place. What etcd has
-    /// left is looked at only when no log of ours is there; here it is nothing that could be read.
+    /// Goal: a database that is lost is reported, and etcd's data do not take its place. What etcd
+    /// has left is looked at only when no log of ours is there; here it is nothing that could be
+    /// read.
     #[test]
     fn a_lost_database_is_not_replaced_by_etcds() {
         let directory = tempfile::tempdir().expect("a directory");

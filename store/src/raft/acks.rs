@@ -1,18 +1,19 @@
-//! Which of the leader's messages each member has acknowledged: the proof that it still leads.
+//! Heartbeat acknowledgements for ReadIndex: the proof that this member is still the leader.
 //!
-//! A question that needs a confirmed leader begins a new *round*. Each append and heartbeat is stamped
-//! with the current round before it is sent, and an answer is credited with the stamp of the very message
-//! that it answers. Once a majority has acknowledged stamps of that round or a later one, no other leader
-//! had been elected when the question came (ReadIndex: section 6.4 of the Raft dissertation).
+//! A request that needs a confirmed leader starts a new *round*. Each AppendEntries and heartbeat
+//! is stamped with the current round before it is sent, and a reply is credited with the stamp of
+//! the message it replies to. Once a quorum has acknowledged that round or a later one, no other
+//! leader had been elected when the request arrived (ReadIndex: section 6.4 of the Raft
+//! dissertation).
 //!
 //! ```text
 //!  leader   append (round 4) ─ read begins round 5 ─ heartbeat (round 5)
 //!  follower          └─ answer, however late: round 4           └─ answer: round 5, confirms the read
 //! ```
 //!
-//! Stamps never leave this member, so followers of every release take part. openraft keeps such an
-//! account too, but matches answers to appends by log id: it takes a late answer to an entry for the
-//! answer to a newer, empty append that ends at the same entry.
+//! Stamps never leave this member, so followers of every release take part. openraft tracks
+//! acknowledgements too, but matches replies to appends by log id: it mistakes a late reply to an
+//! entry for the reply to a newer, empty append that ends at the same entry.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +25,7 @@ use tokio::time::Instant;
 pub(super) struct Stamp {
     term: u64,
     pub(super) round: u64,
-    /// Says how long a member has been silent. No read depends on it.
+    /// Used to tell how long a member has been inactive. No read depends on it.
     pub(super) sent: Instant,
 }
 
@@ -46,7 +47,7 @@ impl Acks {
         Stamp { term, round: self.round.load(Ordering::SeqCst), sent: Instant::now() }
     }
 
-    /// A member has answered the message with this stamp, and had no higher vote.
+    /// Records that a member replied to the message with this stamp and had no higher vote.
     pub(super) fn record(&self, member: u64, stamp: Stamp) {
         self.newest.send_modify(|newest| {
             newest.retain(|_, acked| acked.term >= stamp.term);

@@ -1,8 +1,8 @@
 //! The engine as Raft's state machine.
 //!
-//! Beside applying, it tells someone else what was applied: the watch hub, which must learn of a
-//! change before the one who made it is answered, so that a client that waits for its own write on
-//! a watch never outruns it. The same hears of a snapshot that has taken the place of everything.
+//! Each applied entry is also reported to an [`Observer`]. The watch hub must see a change before
+//! its writer gets a response, so that a client never outruns its own write on a watch. The
+//! observer is also notified when a snapshot replaces the store.
 
 use super::machine::{Checkpoint, Checkpoints, Failure, StateMachine};
 use super::snapshots::{Incoming, Outgoing};
@@ -11,23 +11,22 @@ use crate::engine::transfer::{Head, Position, Received, Receiving};
 use crate::engine::{Applied, ConsistentSnapshot, Durable, Engine, Reader};
 use crate::fault::Fault;
 use bytes::Bytes;
-use prost::Message;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Who hears of all that happens to an engine, right after it has happened.
+/// Notified right after the engine has applied an entry or installed a snapshot.
 pub trait Observer: Send + 'static {
-    /// An entry was applied, which took so long. The events may be taken; the outcomes belong to the
+    /// An entry was applied in `took`. The observer may take the events; the outcomes belong to the
     /// callers.
     fn applied(&mut self, commands: &[Command], applied: &mut Applied, took: Duration);
 
-    /// A snapshot of another member has replaced all there was.
+    /// A snapshot from another member has replaced the store.
     fn installed(&mut self);
 }
 
-/// Who is not there when snapshots are installed.
+/// A closure observes applied entries and ignores snapshots.
 impl<F: FnMut(&[Command], &mut Applied, Duration) + Send + 'static> Observer for F {
     fn applied(&mut self, commands: &[Command], applied: &mut Applied, took: Duration) {
         self(commands, applied, took);
@@ -39,7 +38,7 @@ impl<F: FnMut(&[Command], &mut Applied, Duration) + Send + 'static> Observer for
 /// An engine and its observer.
 pub struct Applier<O> {
     engine: Engine,
-    /// Only ever reached through `&mut`; the mutex makes it shareable in name.
+    /// Only accessed through `&mut`; the mutex is there to make the type `Sync`.
     observer: Mutex<O>,
 }
 
@@ -99,29 +98,29 @@ impl<O: Observer> StateMachine for Applier<O> {
 
 impl Outgoing for ConsistentSnapshot {
     fn head(&self) -> Bytes {
-        Self::head(self).encode_to_vec().into()
+        Self::head(self).to_bytes()
     }
 
     fn send(&self, from: Bytes, take: &mut dyn FnMut(Bytes) -> bool) -> Result<(), Failure> {
         let from = Position::decode(from)?;
         let sent = Self::send(self, from, &mut |chunk| match take(chunk) {
             true => Ok(()),
-            false => Err(Halt::Refused),
+            false => Err(SendError::Refused),
         });
         match sent {
-            Ok(()) | Err(Halt::Refused) => Ok(()),
-            Err(Halt::Failed(fault)) => Err(fault.into()),
+            Ok(()) | Err(SendError::Refused) => Ok(()),
+            Err(SendError::Failed(fault)) => Err(fault.into()),
         }
     }
 }
 
-/// Why no more of a snapshot is read.
-enum Halt {
+/// Why sending a snapshot stopped early.
+enum SendError {
     Refused,
     Failed(Fault),
 }
 
-impl From<Fault> for Halt {
+impl From<Fault> for SendError {
     fn from(fault: Fault) -> Self {
         Self::Failed(fault)
     }
@@ -153,7 +152,7 @@ impl Incoming for Receiving {
 #[derive(Clone)]
 pub struct EngineCheckpoints {
     reader: Reader,
-    /// The last one that `next` returned for.
+    /// Index of the last checkpoint that `next` reported.
     seen: Option<u64>,
     durable: watch::Receiver<Durable>,
     fault: watch::Receiver<Option<Fault>>,
@@ -182,7 +181,7 @@ impl Checkpoints for EngineCheckpoints {
     }
 
     fn receive(&self, head: Bytes, before: Option<Receiving>) -> Result<Receiving, Failure> {
-        Ok(self.reader.receive(Head::decode(head)?, before)?)
+        Ok(self.reader.receive(Head::from_bytes(head)?, before)?)
     }
 
     fn durable(&self) -> Option<Checkpoint> {

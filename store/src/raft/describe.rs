@@ -1,5 +1,5 @@
-//! Raft's part of a stored state, in words that the rest of the store understands: who the members
-//! are, for copies of the store, and how to make that part for a copy's first start.
+//! Raft's part of the stored state, without openraft's types: reads the membership for backups, and
+//! builds the state that a restored store starts with.
 
 use super::types::{AppliedState, Peer, StoredMembership};
 use crate::command::Command;
@@ -10,33 +10,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-/// What the engine keeps for Raft, read.
+/// The decoded Raft state that the engine stores with the data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Described {
-    /// Of the last applied entry.
+pub struct ClusterState {
+    /// Term of the last applied entry.
     pub term: u64,
-    pub members: Vec<DescribedMember>,
+    pub members: Vec<ClusterMember>,
 }
 
 /// A member of the cluster, as of the last applied entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DescribedMember {
+pub struct ClusterMember {
     pub id: u64,
     pub urls: Vec<String>,
     pub role: Role,
 }
 
-/// What a member's word counts.
+/// Whether a member votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Voter,
-    /// Nothing yet: it gets a vote once it has caught up, and is a voter to all who ask.
+    /// Added as a voter, but votes only once it has caught up. The API reports it as a voter.
     Joining,
-    /// Nothing, until somebody promotes it.
+    /// Does not vote until it is promoted.
     Learner,
 }
 
-impl DescribedMember {
+impl ClusterMember {
     pub fn has_vote(&self) -> bool {
         self.role == Role::Voter
     }
@@ -46,20 +46,20 @@ impl DescribedMember {
     }
 }
 
-/// Reads what the engine keeps for Raft. Nothing was kept before the first entry.
-pub fn describe(kept: Bytes) -> Result<Described, Fault> {
+/// Decodes the Raft state that the engine stores. It is empty before the first entry.
+pub fn describe(kept: Bytes) -> Result<ClusterState, Fault> {
     if kept.is_empty() {
-        return Ok(Described::default());
+        return Ok(ClusterState::default());
     }
     let state = AppliedState::decode(kept)
         .map_err(|error| Fault::Damaged(format!("the consensus state: {error}")))?;
-    Ok(Described { term: state.term, members: members(state.membership.membership()) })
+    Ok(ClusterState { term: state.term, members: members(state.membership.membership()) })
 }
 
-/// The same of one configuration.
-pub(super) fn members(membership: &Membership<u64, Peer>) -> Vec<DescribedMember> {
+/// The members of one configuration.
+pub(super) fn members(membership: &Membership<u64, Peer>) -> Vec<ClusterMember> {
     let voters: Vec<u64> = membership.voter_ids().collect();
-    let members = membership.nodes().map(|(id, peer)| DescribedMember {
+    let members = membership.nodes().map(|(id, peer)| ClusterMember {
         id: *id,
         urls: peer.urls.clone(),
         role: match peer.joins {
@@ -71,9 +71,9 @@ pub(super) fn members(membership: &Membership<u64, Peer>) -> Vec<DescribedMember
     members.collect()
 }
 
-/// What the engine is to keep for Raft where a copy begins a cluster: its voters with their peer URLs,
-/// as of the log position that the copy is a snapshot of.
-pub fn found(voters: BTreeMap<u64, Vec<String>>, at: crate::wal::LogId) -> Bytes {
+/// Encodes the Raft state for restored data that start a new cluster: the voters with their peer
+/// URLs, as of the log position `at` that the data count as a snapshot of.
+pub fn bootstrap_state(voters: BTreeMap<u64, Vec<String>>, at: crate::wal::LogId) -> Bytes {
     let ids: BTreeSet<u64> = voters.keys().copied().collect();
     let nodes = voters.into_iter().map(|(id, urls)| (id, Peer { urls, joins: false }));
     let membership = Membership::new(vec![ids], nodes.collect::<BTreeMap<_, _>>());

@@ -1,11 +1,11 @@
-//! What the rest of the store sees of Raft.
+//! The interface of Raft to the rest of the store.
 
-use super::answers::Caller;
-use super::describe::{DescribedMember, Role};
+use super::describe::{ClusterMember, Role};
 use super::leadership::{Counts, Leadership, Progress};
-use super::members::{ChangeRequest, MemberChange, MemberRules, MembersRefusal};
-use super::peers::{FromPeers, Place};
+use super::members::{ChangeRequest, MemberChange, MemberChangeError, MemberRules};
+use super::peers::{PeerAddress, PeerHandler};
 use super::propose::{Proposal, Unavailable};
+use super::replies::Caller;
 use super::types::Batch;
 use crate::command::{Command, Outcome};
 use crate::limits::PROPOSAL_BYTES_WAITING_MAX;
@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Entries that may be agreed on and not yet applied before new ones are refused; etcd's figure.
+/// Committed entries that may wait to be applied before proposals are refused; as in etcd.
 const BACKLOG_MAX: u64 = 5_000;
 
 /// A running member. Clones share it.
@@ -27,8 +27,8 @@ pub struct Handle {
     pub(super) waiting: Arc<AtomicUsize>,
     pub(super) reads: mpsc::Sender<Caller>,
     pub(super) changes: mpsc::Sender<ChangeRequest>,
-    /// What other members may ask, for as long as the member runs.
-    pub(super) inbound: Option<Weak<dyn FromPeers>>,
+    /// Handles requests from peers while the member runs.
+    pub(super) inbound: Option<Weak<dyn PeerHandler>>,
     pub(super) progress: Arc<Progress>,
     pub(super) request_timeout: Duration,
     pub(super) stop: CancellationToken,
@@ -36,22 +36,22 @@ pub struct Handle {
     pub(super) id: u64,
 }
 
-/// How the node came to stop.
+/// Why the member stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// It was asked to.
+    /// A shutdown was requested.
     Asked,
-    /// It cannot go on; the text says why.
+    /// A fatal error, with its message.
     Failed(String),
 }
 
-/// A member's view of itself.
+/// A member's Raft status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Status {
     pub id: u64,
     pub term: u64,
     pub leader: Option<u64>,
-    /// This member leads and has caught up with what earlier leaders acknowledged.
+    /// This member leads and has applied everything that earlier leaders committed.
     pub is_leader: bool,
     /// Index of the last entry.
     pub last: u64,
@@ -60,14 +60,14 @@ pub struct Status {
 }
 
 impl Handle {
-    /// Agrees on one command and applies it.
+    /// Proposes one command and waits until it is applied.
     pub async fn propose(&self, command: Command) -> Result<Outcome, Unavailable> {
         let mut outcomes = self.propose_many(vec![command]).await?;
         Ok(outcomes.pop().expect("one outcome for each command"))
     }
 
-    /// Agrees on commands that stay together, in order, in one entry, and applies them. Each has
-    /// its own revision and may be refused by itself.
+    /// Proposes commands that stay together, in order, in one entry, and waits until they are
+    /// applied. Each has its own revision and may be refused on its own.
     pub async fn propose_many(&self, commands: Vec<Command>) -> Result<Vec<Outcome>, Unavailable> {
         let proposed = self.try_propose(commands).await;
         if proposed.is_err() {
@@ -76,13 +76,14 @@ impl Handle {
         proposed
     }
 
-    /// Proposes what this member has decided as the leader of a term, and waits a while for it to be
-    /// applied. It is never forwarded: a later leader may know better.
+    /// Proposes a command that this member decided on as the leader of `term`, and waits up to the
+    /// request timeout for it to be applied. It is never forwarded: a later leader may decide
+    /// otherwise.
     pub(crate) async fn propose_as_leader(&self, term: u64, command: Command) {
-        if self.progress.may_read() {
+        if self.progress.is_ready_sole_voter() {
             drop(self.propose(command).await);
-        } else if let Ok(member) = self.from_peers() {
-            let batch = Batch::new(vec![command], Some(self.progress.unanswered.origin()));
+        } else if let Ok(member) = self.peer_handler() {
+            let batch = Batch::new(vec![command], Some(self.progress.pending_proposals.origin()));
             drop(timeout(self.request_timeout, member.propose(term, batch.body().clone())).await);
         }
     }
@@ -91,7 +92,7 @@ impl Handle {
         if self.progress.backlog() > BACKLOG_MAX {
             return Err(Unavailable::Overloaded);
         }
-        let (caller, outcome) = Caller::here();
+        let (caller, outcome) = Caller::channel();
         let bytes = commands.iter().map(Command::bytes_max).sum();
         let before = self.waiting.fetch_add(bytes, Ordering::Relaxed);
         let sent = match before > PROPOSAL_BYTES_WAITING_MAX {
@@ -102,11 +103,11 @@ impl Handle {
             self.waiting.fetch_sub(bytes, Ordering::Relaxed);
         }
         sent?;
-        self.decided(outcome).await
+        self.await_outcome(outcome).await
     }
 
-    /// What has become of a change.
-    async fn decided<T>(
+    /// Waits for the outcome of a proposal, up to the request timeout.
+    async fn await_outcome<T>(
         &self,
         outcome: oneshot::Receiver<Result<T, Unavailable>>,
     ) -> Result<T, Unavailable> {
@@ -114,73 +115,74 @@ impl Handle {
         let before = changes();
         match timeout(self.request_timeout, outcome).await {
             Ok(Ok(outcome)) => outcome,
-            // The sender went with the node, or is still somewhere on the way.
+            // The sender was dropped at shutdown, or the proposal is still in flight.
             Ok(Err(_)) | Err(_) if changes() == before => Err(Unavailable::Unknown),
             Ok(Err(_)) | Err(_) => Err(Unavailable::LeaderFailed),
         }
     }
 
-    /// Returns once everything that was acknowledged before the call can be read from local state.
+    /// ReadIndex: returns once local state includes every write acknowledged before the call.
     pub async fn read_index(&self) -> Result<(), Unavailable> {
-        if self.progress.may_read() {
+        if self.progress.is_ready_sole_voter() {
             return Ok(());
         }
         if self.progress.is_learner() {
             return Err(Unavailable::Learner);
         }
-        let asked = self.confirm_read_index().await;
-        if let Err(unavailable) = asked {
+        let result = self.confirm_read_index().await;
+        if let Err(unavailable) = result {
             let counts = &self.progress.counts;
             counts.reads_failed.fetch_add(1, Ordering::Relaxed);
             let late = u64::from(unavailable == Unavailable::Timeout);
             counts.reads_late.fetch_add(late, Ordering::Relaxed);
         }
-        asked
+        result
     }
 
     async fn confirm_read_index(&self) -> Result<(), Unavailable> {
-        let (caller, leave) = Caller::here();
+        let (caller, confirmed) = Caller::channel();
         send(&self.reads, caller)?;
-        match timeout(self.request_timeout, leave).await {
+        match timeout(self.request_timeout, confirmed).await {
             Ok(Ok(reply)) => reply.map(drop),
             Ok(Err(_)) => Err(Unavailable::Stopped),
             Err(_) => Err(Unavailable::Timeout),
         }
     }
 
-    /// Where the questions of other members are answered.
-    pub fn from_peers(&self) -> Result<Arc<dyn FromPeers>, Unavailable> {
+    /// The handler for Raft requests from other members.
+    pub fn peer_handler(&self) -> Result<Arc<dyn PeerHandler>, Unavailable> {
         self.inbound.as_ref().and_then(Weak::upgrade).ok_or(Unavailable::Stopped)
     }
 
-    /// Has another member lead: a certain one, or the one that has most of the log. Returns when it does.
-    pub async fn hand_over(&self, to: Option<u64>) -> Result<(), Unavailable> {
-        self.from_peers()?.hand_over(to).await
+    /// Transfers leadership to `to`, or else to the voter with the longest log. Returns once that
+    /// member leads.
+    pub async fn transfer_leadership(&self, to: Option<u64>) -> Result<(), Unavailable> {
+        self.peer_handler()?.hand_over(to).await
     }
 
     /// The members, as of the last applied entry.
-    pub fn members(&self) -> Arc<Vec<DescribedMember>> {
+    pub fn members(&self) -> Arc<Vec<ClusterMember>> {
         self.progress.members()
     }
 
-    /// This member is the only one that votes.
-    pub fn is_alone(&self) -> bool {
-        self.progress.alone()
+    /// Whether this member is the only voter.
+    pub fn is_sole_voter(&self) -> bool {
+        self.progress.is_sole_voter()
     }
 
-    /// Where a member listens for the others.
-    pub(crate) fn place(&self, id: u64) -> Place {
-        Place { id, urls: self.progress.urls_of(id) }
+    /// The id and peer URLs of a member.
+    pub(crate) fn peer_address(&self, id: u64) -> PeerAddress {
+        PeerAddress { id, urls: self.progress.urls_of(id) }
     }
 
-    /// Whether a member was here once and has been removed.
+    /// Whether a former member has been removed.
     pub(crate) fn is_removed(&self, id: u64) -> bool {
         self.progress.is_removed(id)
     }
 
     /// Returns when this member has been removed from its cluster.
     pub(crate) async fn removed(&self) {
-        self.progress.settled_when(|this| this.is_removed(self.id)).await;
+        self.progress.wait_for_membership(|this| this.is_removed(self.id)).await;
     }
 
     /// This member is a learner.
@@ -193,28 +195,28 @@ impl Handle {
         self.members().iter().any(|member| member.id == self.id && member.role == Role::Joining)
     }
 
-    /// Returns when that is over.
+    /// Waits until this member has got its vote.
     pub(crate) async fn joined(&self) {
-        self.progress.settled_when(|_| !self.is_joining()).await;
+        self.progress.wait_for_membership(|_| !self.is_joining()).await;
     }
 
-    /// Changes who the members are, if this one leads. The answer is the log entry that says so.
+    /// Changes the membership, if this member leads. Returns the index of the configuration entry.
     pub(crate) async fn change_members(
         &self,
         change: MemberChange,
         rules: MemberRules,
-    ) -> Result<Result<u64, MembersRefusal>, Unavailable> {
+    ) -> Result<Result<u64, MemberChangeError>, Unavailable> {
         let (done, outcome) = oneshot::channel();
         send(&self.changes, ChangeRequest { change, rules, done })?;
-        self.decided(outcome).await
+        self.await_outcome(outcome).await
     }
 
-    /// Returns when the members are known as of this entry.
-    pub(crate) async fn know_members(&self, entry: u64) {
-        self.progress.settled_when(|this| this.applied() >= entry).await;
+    /// Waits until the configuration entry at this index is applied.
+    pub(crate) async fn wait_for_membership_entry(&self, entry: u64) {
+        self.progress.wait_for_membership(|this| this.applied() >= entry).await;
     }
 
-    /// What happened since the start.
+    /// Counters since the start.
     pub(crate) fn counts(&self) -> &Counts {
         &self.progress.counts
     }
@@ -225,7 +227,7 @@ impl Handle {
         waiting as u64 + self.progress.last().saturating_sub(self.progress.applied())
     }
 
-    /// This member's view of itself.
+    /// This member's Raft status.
     pub fn status(&self) -> Status {
         let Leadership { term, leader, ready } = self.progress.leadership();
         Status {
@@ -277,7 +279,7 @@ impl Handle {
     }
 }
 
-/// Hands something over, unless too much waits there or nobody takes it any more.
+/// Queues a message without waiting; fails if the queue is full or closed.
 fn send<T>(to: &mpsc::Sender<T>, what: T) -> Result<(), Unavailable> {
     to.try_send(what).map_err(|error| match error {
         mpsc::error::TrySendError::Full(_) => Unavailable::Overloaded,

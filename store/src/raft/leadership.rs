@@ -1,18 +1,18 @@
-//! Who leads, and whether this member may answer reads at once.
+//! Tracks the leader, the log indexes and the membership, and whether reads may skip ReadIndex.
 //!
-//! Both follow from what passes through the adapters anyway: the vote that is saved says who leads
-//! (a committed vote names a leader, an uncommitted one a candidate), and the first applied entry
-//! of the leader's own term proves that everything acknowledged before it is applied. So nothing
-//! here waits for openraft's metrics, and a read pays a few atomic loads.
+//! All of it follows from calls that pass through the adapters anyway. The saved vote names the
+//! leader (if committed) or a candidate (if not), and the first applied entry of the leader's own
+//! term proves that everything acknowledged earlier is applied. So nothing here waits for
+//! openraft's metrics, and a read costs a few atomic loads.
 //!
-//! A restarted member knows its old vote but leads nothing: it starts without a leader. One that is
-//! cut off from the others loses its leader after a while ([`Progress::lost`]), itself included, and
-//! has it back with the first word from it.
+//! A restarted member knows its old vote but starts without a leader. A partitioned member, even
+//! the leader itself, clears its leader after an election timeout ([`Progress::clear_leader`]) and
+//! restores it on the next contact.
 
 use super::acks::{Acks, Stamp};
-use super::describe::DescribedMember;
-use super::forward::Unanswered;
-use super::snapshots::Sending;
+use super::describe::ClusterMember;
+use super::forward::PendingProposals;
+use super::snapshots::SnapshotsInFlight;
 use super::types::{AppliedState, Entry, Peer, Vote};
 use openraft::{EntryPayload, Membership};
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Who leads, as this member knows it.
+/// The current term and leader, as this member knows them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     pub term: u64,
@@ -32,8 +32,8 @@ pub struct Leadership {
     pub ready: bool,
 }
 
-/// The members, as far as this one knows.
-type Members = Arc<Vec<DescribedMember>>;
+/// The members of one configuration.
+type Members = Arc<Vec<ClusterMember>>;
 
 #[derive(Default)]
 struct Configurations {
@@ -41,9 +41,9 @@ struct Configurations {
     applied: Members,
     /// The index up to which `applied` is known to be the last one.
     applied_at: Option<u64>,
-    /// Those in the log after that, by index. The last one counts for Raft.
+    /// Configurations in the log after that, by index. Raft uses the last.
     pending: BTreeMap<u64, Members>,
-    /// Who was a member once, as of the last applied entry.
+    /// Ids of removed members, as of the last applied entry.
     removed: Arc<[u64]>,
 }
 
@@ -53,47 +53,49 @@ impl Configurations {
     }
 }
 
-/// Shared by the adapters and the handle. Indices are stored plus one, so that zero is "none".
+/// This member's Raft state, shared by the adapters and the handle. Indices are stored plus one, so
+/// that zero is "none".
 pub(crate) struct Progress {
     me: u64,
     leadership: watch::Sender<Leadership>,
     ready: AtomicBool,
     /// This member is the only voter of the newest configuration.
-    alone: AtomicBool,
+    sole_voter: AtomicBool,
     purged: AtomicU64,
     last: AtomicU64,
     committed: AtomicU64,
     applied: AtomicU64,
-    /// Of the last applied entry.
+    /// Term of the last applied entry.
     applied_term: AtomicU64,
-    /// The same, for those who wait for it to change.
+    /// The same term, for tasks that wait for it to change.
     terms: watch::Sender<u64>,
     configurations: Mutex<Configurations>,
-    /// Sent after each applied entry that changes them.
-    settled: watch::Sender<()>,
+    /// Signalled after each applied configuration change.
+    membership_applied: watch::Sender<()>,
     /// This member is a learner in the newest configuration.
     learner: AtomicBool,
-    /// This object's own zero, and the milliseconds from there to the last word from the leader.
-    zero: Instant,
-    heard: AtomicU64,
+    /// The origin of `last_contact_ms`, the time of the last contact with the leader.
+    epoch: Instant,
+    last_contact_ms: AtomicU64,
     pub(super) acks: Acks,
-    pub(super) unanswered: Unanswered,
-    pub(super) sending: Arc<Sending>,
-    /// The log up to here is not kept for a member that still lacks it, even if it is being sent.
+    pub(super) pending_proposals: PendingProposals,
+    pub(super) sending: Arc<SnapshotsInFlight>,
+    /// The log up to this index is no longer kept for a lagging member, even during a transfer to
+    /// it.
     pub(super) abandoned: watch::Sender<u64>,
     /// Cancelled when this member's log lacks entries that it has acknowledged.
     pub(super) reverted: CancellationToken,
     pub(crate) counts: Counts,
 }
 
-/// What happened since the start.
+/// Counters since the start.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     /// Leaders seen, the first one included.
     pub(crate) leader_changes: AtomicU64,
-    /// Proposals without an answer.
+    /// Proposals that ended without an outcome.
     pub(crate) proposals_failed: AtomicU64,
-    /// Questions whether reading is safe that were not answered, and of those, not in time.
+    /// ReadIndex requests that failed, and how many of those timed out.
     pub(crate) reads_failed: AtomicU64,
     pub(crate) reads_late: AtomicU64,
 }
@@ -104,7 +106,7 @@ impl Progress {
             me,
             leadership: watch::Sender::default(),
             ready: AtomicBool::new(false),
-            alone: AtomicBool::new(false),
+            sole_voter: AtomicBool::new(false),
             purged: AtomicU64::new(0),
             last: AtomicU64::new(0),
             committed: AtomicU64::new(0),
@@ -112,12 +114,12 @@ impl Progress {
             applied_term: AtomicU64::new(0),
             terms: watch::Sender::default(),
             configurations: Mutex::default(),
-            settled: watch::Sender::default(),
+            membership_applied: watch::Sender::default(),
             learner: AtomicBool::new(false),
-            zero: Instant::now(),
-            heard: AtomicU64::new(0),
+            epoch: Instant::now(),
+            last_contact_ms: AtomicU64::new(0),
             acks: Acks::default(),
-            unanswered: Unanswered::new(me, 0),
+            pending_proposals: PendingProposals::new(me, 0),
             sending: Arc::default(),
             abandoned: watch::Sender::default(),
             reverted: CancellationToken::new(),
@@ -125,9 +127,9 @@ impl Progress {
         }
     }
 
-    /// The same, with requests that are told from those of an earlier life.
-    pub(crate) fn numbered_from(self, number: u64) -> Self {
-        Self { unanswered: Unanswered::new(self.me, number), ..self }
+    /// Sets the first proposal number, so that proposals differ from those of earlier runs.
+    pub(crate) fn with_first_proposal_id(self, number: u64) -> Self {
+        Self { pending_proposals: PendingProposals::new(self.me, number), ..self }
     }
 
     pub(crate) fn me(&self) -> u64 {
@@ -142,15 +144,15 @@ impl Progress {
         *self.leadership.borrow()
     }
 
-    /// Nobody else has a vote, so nobody else is waited for.
-    pub(crate) fn alone(&self) -> bool {
-        self.alone.load(Ordering::Acquire)
+    /// Whether this member is the only voter, and so a quorum by itself.
+    pub(crate) fn is_sole_voter(&self) -> bool {
+        self.sole_voter.load(Ordering::Acquire)
     }
 
-    /// A linearizable read may be answered from local state: this member leads, has caught up, and
-    /// nobody else could have acknowledged anything.
-    pub(crate) fn may_read(&self) -> bool {
-        self.ready.load(Ordering::Acquire) && self.alone()
+    /// Whether a linearizable read may skip ReadIndex: this member leads, has caught up, and no
+    /// other member could have acknowledged a write.
+    pub(crate) fn is_ready_sole_voter(&self) -> bool {
+        self.ready.load(Ordering::Acquire) && self.is_sole_voter()
     }
 
     pub(crate) fn last(&self) -> u64 {
@@ -165,7 +167,7 @@ impl Progress {
         self.applied.load(Ordering::Acquire).saturating_sub(1)
     }
 
-    /// Entries that are agreed on and wait to be applied.
+    /// Committed entries that wait to be applied.
     pub(crate) fn backlog(&self) -> u64 {
         let applied = self.applied.load(Ordering::Acquire);
         self.committed.load(Ordering::Acquire).saturating_sub(applied)
@@ -174,28 +176,30 @@ impl Progress {
     /// A vote is about to be saved.
     pub(crate) fn voted(&self, vote: &Vote) {
         let (term, leader) = (vote.leader_id.term, vote.leader_id.voted_for);
-        self.leads(term, vote.committed.then_some(leader));
+        self.set_leader(term, vote.committed.then_some(leader));
     }
 
-    /// The leader of a term has been heard. What comes from an older one is nothing new.
-    pub(super) fn heard(&self, term: u64, leader: u64) {
+    /// Records contact with the leader of `term`. Older terms are ignored.
+    pub(super) fn record_leader_contact(&self, term: u64, leader: u64) {
         let now = self.leadership();
         if term < now.term {
             return;
         }
-        self.heard.store(self.now(), Ordering::Relaxed);
+        self.last_contact_ms.store(self.now(), Ordering::Relaxed);
         if now.leader.is_none() && now.term == term {
-            self.leads(term, Some(leader));
+            self.set_leader(term, Some(leader));
         }
     }
 
-    /// How long the leader has not been heard.
-    pub(super) fn silence(&self) -> Duration {
-        Duration::from_millis(self.now() - self.heard.load(Ordering::Relaxed).min(self.now()))
+    /// Time since the last contact with the leader.
+    pub(super) fn since_leader_contact(&self) -> Duration {
+        Duration::from_millis(
+            self.now() - self.last_contact_ms.load(Ordering::Relaxed).min(self.now()),
+        )
     }
 
-    /// How long a member has not answered this leader; nothing if it never has.
-    pub(super) fn silence_of(&self, member: u64) -> Option<Duration> {
+    /// Time since the newest message that a member acknowledged to this leader was sent, if any.
+    pub(super) fn since_last_ack(&self, member: u64) -> Option<Duration> {
         self.acks.of(member, self.leadership().term).map(|acked| acked.sent.elapsed())
     }
 
@@ -208,22 +212,23 @@ impl Progress {
     }
 
     fn now(&self) -> u64 {
-        u64::try_from(self.zero.elapsed().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.epoch.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// The leader is out of reach, or is this member, which is out of reach for the others.
-    pub(super) fn lost(&self) {
-        self.leads(self.leadership().term, None);
+    /// Clears the leader: it is unreachable, or it is this member and has lost its quorum.
+    pub(super) fn clear_leader(&self) {
+        self.set_leader(self.leadership().term, None);
     }
 
-    fn leads(&self, term: u64, leader: Option<u64>) {
+    fn set_leader(&self, term: u64, leader: Option<u64>) {
         self.leadership.send_if_modified(|now| {
-            // Another thread may have heard a leader just before a later term began.
+            // Another thread may have recorded contact with a leader just before a later term
+            // began.
             if term < now.term || now.term == term && now.leader == leader {
                 return false;
             }
             if leader.is_some() && now.leader != leader {
-                self.heard.store(self.now(), Ordering::Relaxed);
+                self.last_contact_ms.store(self.now(), Ordering::Relaxed);
                 self.counts.leader_changes.fetch_add(1, Ordering::Relaxed);
             }
             let caught_up = self.applied_term.load(Ordering::Acquire) == term;
@@ -234,7 +239,7 @@ impl Progress {
         });
     }
 
-    /// The term in which this member took part last, before it votes again.
+    /// Restores the member's last term after a restart, without a leader.
     pub(crate) fn restarted(&self, term: u64) {
         self.leadership.send_replace(Leadership { term, leader: None, ready: false });
     }
@@ -260,13 +265,14 @@ impl Progress {
         configurations.pending.retain(|at, _| Some(*at) > applied_at);
         let newest = configurations.newest();
         let voters = newest.iter().filter(|member| member.has_vote()).map(|voter| voter.id);
-        self.alone.store(voters.eq([self.me]), Ordering::Release);
+        self.sole_voter.store(voters.eq([self.me]), Ordering::Release);
         let learner = newest.iter().any(|member| member.id == self.me && member.is_learner());
         self.learner.store(learner, Ordering::Release);
     }
 
-    /// A configuration or a snapshot is being applied, with which the log is applied up to an index.
-    pub(crate) fn settle(&self, state: &AppliedState, at: u64) {
+    /// Records the membership of a configuration entry or snapshot that is being applied at index
+    /// `at`.
+    pub(crate) fn apply_membership(&self, state: &AppliedState, at: u64) {
         self.configure(|configurations| {
             configurations.applied =
                 Arc::new(super::describe::members(state.membership.membership()));
@@ -275,21 +281,21 @@ impl Progress {
         });
     }
 
-    /// It is applied.
-    pub(crate) fn settled(&self) {
-        self.settled.send_replace(());
+    /// Wakes tasks that wait for a configuration to be applied.
+    pub(crate) fn notify_membership_applied(&self) {
+        self.membership_applied.send_replace(());
     }
 
-    /// Returns once something is true that changes only with the members.
-    pub(super) async fn settled_when(&self, is_true: impl Fn(&Self) -> bool) {
-        let mut settled = self.settled.subscribe();
+    /// Waits for a condition that changes only with the membership.
+    pub(super) async fn wait_for_membership(&self, is_true: impl Fn(&Self) -> bool) {
+        let mut membership_applied = self.membership_applied.subscribe();
         while !is_true(self) {
-            // The sender is this object's own.
-            drop(settled.changed().await);
+            // Cannot fail: `self` owns the sender.
+            drop(membership_applied.changed().await);
         }
     }
 
-    /// Whether a member was here once, and is not any more.
+    /// Whether a former member has been removed.
     pub(super) fn is_removed(&self, member: u64) -> bool {
         self.configurations().removed.contains(&member)
     }
@@ -299,7 +305,7 @@ impl Progress {
         self.learner.load(Ordering::Acquire)
     }
 
-    /// There is somebody who may want entries of this log.
+    /// Whether there are other members, which may need entries of this log.
     pub(super) fn has_others(&self) -> bool {
         self.newest().iter().any(|member| member.id != self.me)
     }
@@ -308,26 +314,28 @@ impl Progress {
         self.configurations.lock().expect("nothing panics with the lock")
     }
 
-    /// The members, as applied. Founders know each other before that.
+    /// The applied membership. Before the first is applied, the initial members use the newest in
+    /// the log.
     pub(crate) fn members(&self) -> Members {
         let configurations = self.configurations();
-        let is_told = !configurations.applied.is_empty();
-        Arc::clone(if is_told { &configurations.applied } else { configurations.newest() })
+        let is_applied = !configurations.applied.is_empty();
+        Arc::clone(if is_applied { &configurations.applied } else { configurations.newest() })
     }
 
-    /// The members, as of the last entry that says so.
+    /// The membership of the newest configuration in the log.
     pub(super) fn newest(&self) -> Members {
         Arc::clone(self.configurations().newest())
     }
 
-    /// Where a member listens for the others.
+    /// The peer URLs of a member.
     pub(crate) fn urls_of(&self, member: u64) -> Vec<String> {
         let newest = self.newest();
         let found = newest.iter().find(|other| other.id == member);
         found.map_or_else(Vec::new, |found| found.urls.clone())
     }
 
-    /// Entries from `next` on were taken back: the last configuration before them counts again.
+    /// Entries from `next` on were truncated: the last configuration before them is in effect
+    /// again.
     pub(crate) fn truncated(&self, next: u64) {
         self.cut(next);
         self.configure(|configurations| configurations.pending.retain(|at, _| *at < next));
@@ -337,7 +345,7 @@ impl Progress {
         self.last.store(next, Ordering::Release);
     }
 
-    /// The log has let go of the entries up to an index.
+    /// Entries up to `index` were purged.
     pub(super) fn purge(&self, index: u64) {
         self.purged.fetch_max(index + 1, Ordering::AcqRel);
     }
@@ -369,11 +377,11 @@ impl Progress {
         });
     }
 
-    /// Returns once an entry of a later term is applied: what is not applied of this one by then never
-    /// will be.
-    pub(super) async fn outlived(&self, term: u64) {
+    /// Waits until an entry of a later term is applied. An entry of `term` that is not applied by
+    /// then never will be.
+    pub(super) async fn wait_for_later_term(&self, term: u64) {
         let mut terms = self.terms.subscribe();
-        // The sender is this object's own.
+        // Cannot fail: `self` owns the sender.
         drop(terms.wait_for(|applied| *applied > term).await);
     }
 }
@@ -399,15 +407,15 @@ mod tests {
     #[test]
     fn the_last_configuration_in_the_log_counts() {
         let progress = Progress::new(1);
-        let newest = || (progress.alone(), progress.newest().len());
-        progress.settle(&applied(&[1]), 0);
+        let newest = || (progress.is_sole_voter(), progress.newest().len());
+        progress.apply_membership(&applied(&[1]), 0);
         progress.configured(&voters(&[1, 2]), 5);
         progress.configured(&voters(&[1, 2, 3]), 7);
         progress.truncated(6);
         assert_eq!(newest(), (false, 2), "the one before, though it is not applied");
-        progress.settle(&applied(&[1]), 4);
+        progress.apply_membership(&applied(&[1]), 4);
         assert_eq!(newest(), (false, 2), "a snapshot that ends before it");
-        progress.settle(&applied(&[1]), 9);
+        progress.apply_membership(&applied(&[1]), 9);
         assert_eq!(newest(), (true, 1), "one that ends after it");
     }
 }

@@ -1,11 +1,11 @@
 //! openraft's log storage, on the write-ahead log.
 //!
-//! openraft reads every entry again when it applies it, so recent entries stay in memory, bounded in
-//! bytes; only what is durable may leave. Older entries are read from segments. The decoded commands
-//! go to whoever applies them: they are slices of the clients' request frames, which are many times
-//! larger and would otherwise live as long as the entry.
-//! The state that openraft asks for is kept here too, because the log's own view trails by what is
-//! still queued.
+//! openraft reads every entry again when it applies it, so recent entries stay in memory, bounded
+//! in bytes; only durable entries are evicted. Older entries are read from segments. The decoded
+//! commands are moved out of the cache when they are applied: they are slices of the clients'
+//! request frames, which are many times larger and would otherwise live as long as the entry. The
+//! state that openraft asks for is kept here too, because the log's own view lags by the writes
+//! that are still queued.
 
 use super::leadership::Progress;
 use super::types::{self, Entry, LogId, Peer, Types, Vote, from_wal, to_wal, wal_id};
@@ -25,12 +25,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 const CACHE_BYTES_MAX: usize = 8 << 20;
 /// Entries kept in memory, whatever their size.
 const CACHE_ENTRIES_MAX: usize = 4096;
-/// Bytes of entries that one message to a peer has, unless its first entry is larger; etcd's figure.
+/// Bytes of entries in one message to a peer, unless its first entry is larger; as in etcd.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes of entries that are kept for members which are a little behind.
+/// Bytes of entries that are retained for slightly lagging followers.
 const KEPT_BYTES_MAX: u64 = 64 << 20;
-/// The same for a member that is being sent entries, or a snapshot and then the entries after it.
+/// Bytes retained for a follower that is being sent entries, or a snapshot and the entries after
+/// it.
 const KEPT_WHILE_SENDING_BYTES_MAX: u64 = 2 << 30;
 
 /// The log, shared by openraft's core, its apply worker and its replication tasks.
@@ -44,21 +45,21 @@ pub(crate) struct LogStore {
 struct Shared {
     state: State,
     cache: Cache,
-    kept: Kept,
+    kept: RetainedBytes,
 }
 
-/// Where the log stood after each few bytes since the start, to tell how far back so many of them reach.
+/// Maps log indexes to bytes appended since the start, to bound the retained log by size.
 #[derive(Default)]
-struct Kept {
-    /// Index of an entry, and all bytes up to it.
+struct RetainedBytes {
+    /// An entry's index, and the total bytes up to it.
     marks: VecDeque<(u64, u64)>,
     bytes: u64,
 }
 
-/// Between two marks.
+/// Bytes between two marks.
 const MARK_BYTES: u64 = 1 << 20;
 
-impl Kept {
+impl RetainedBytes {
     fn push(&mut self, index: u64, bytes: usize) {
         self.bytes += bytes as u64;
         if self.marks.back().is_none_or(|(_, mark)| self.bytes - mark >= MARK_BYTES) {
@@ -78,15 +79,15 @@ impl Kept {
         }
     }
 
-    /// The last entry that can go if so many bytes are to stay, as far as that is known.
+    /// The last entry that can be purged while at least `bytes` of log remain, as far as known.
     fn reaches(&self, bytes: u64) -> u64 {
-        // What was there at the start counts for nothing, and goes with the first mark.
+        // Entries from before the start count as zero bytes, and are purged with the first mark.
         let last = self.marks.iter().rev().find(|(_, mark)| self.bytes - mark >= bytes);
         last.map_or(0, |(index, _)| *index)
     }
 }
 
-/// The newest entries, in one run up to the last.
+/// The newest entries, contiguous up to the last.
 #[derive(Default)]
 struct Cache {
     entries: VecDeque<Cached>,
@@ -108,7 +109,7 @@ impl LogStore {
         if let Some(purged) = state.purged {
             progress.purge(purged.index);
         }
-        let shared = Shared { state, cache: Cache::default(), kept: Kept::default() };
+        let shared = Shared { state, cache: Cache::default(), kept: RetainedBytes::default() };
         Self { wal, shared: Arc::new(Mutex::new(shared)), progress }
     }
 
@@ -116,8 +117,8 @@ impl LogStore {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Entries of `from..until` that the log holds, at least one, up to about `bytes_max`. Whoever
-    /// applies them takes the decoded commands along.
+    /// Entries of `from..until` that the log holds, at least one, up to about `bytes_max`. With
+    /// `applies`, the decoded commands are moved out of the cache.
     fn read(
         &self,
         from: u64,
@@ -148,9 +149,9 @@ impl LogStore {
         Ok(entries)
     }
 
-    /// Up to where the log can go once all up to `covered` is durable elsewhere. A lone member keeps
-    /// nothing; others may be a little behind, and are spared a snapshot by `entries` of the newest, in
-    /// [`KEPT_BYTES_MAX`].
+    /// The index up to which the log can be purged once everything up to `covered` is durable in
+    /// the engine. A single member retains nothing. Otherwise the newest `entries`, within
+    /// [`KEPT_BYTES_MAX`], spare slightly lagging followers a snapshot.
     pub(crate) fn purgeable(&self, covered: u64, entries: u64) -> u64 {
         if !self.progress.has_others() {
             return covered;
@@ -166,9 +167,9 @@ impl LogStore {
         covered.min(upto)
     }
 
-    /// Makes the log go on after a snapshot that has been installed. A crash right after that finds the log
-    /// as it was before, which may end earlier or go another way.
-    pub(crate) async fn follow(&mut self, snapshot: LogId) -> io::Result<()> {
+    /// Makes the log continue after an installed snapshot. A crash right after the installation
+    /// leaves the old log, which may end earlier or diverge.
+    pub(crate) async fn align_with_snapshot(&mut self, snapshot: LogId) -> io::Result<()> {
         let (index, state) = (snapshot.index, self.lock().state);
         if state.purged.is_some_and(|purged| purged.index >= index) {
             return Ok(());
@@ -182,9 +183,9 @@ impl LogStore {
         self.purge(snapshot).await
     }
 
-    /// Ends a log that was begun with a configuration of this member alone. It keeps what it cannot know to
-    /// be agreed on: some of it may have been acknowledged.
-    pub(crate) async fn go_on_alone(&mut self, id: u64, peer: Peer) -> io::Result<()> {
+    /// `--force-new-cluster`: appends a configuration with this member as the only voter. Entries
+    /// not known to be committed are kept, since some may have been acknowledged.
+    pub(crate) async fn force_new_cluster(&mut self, id: u64, peer: Peer) -> io::Result<()> {
         let Some(last) = self.lock().state.last else { return Ok(()) };
         let alone = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, peer)]));
         let payload = EntryPayload::Membership(alone.expect("a voter with its addresses"));
@@ -193,8 +194,8 @@ impl LogStore {
         self.append([Entry { log_id, payload }], IOFlushed::noop()).await
     }
 
-    /// Queues records whose fate shows in what follows them: a failed log fails every later write.
-    fn note(&self, record: Record) {
+    /// Queues a record without waiting for it: if the write fails, so does every later one.
+    fn submit_detached(&self, record: Record) {
         self.wal.submit(vec![record], None);
     }
 }
@@ -337,11 +338,11 @@ impl RaftLogStorage<Types> for LogStore {
         let sizes: Vec<_> = records.iter().map(Record::span).collect();
         let done: Done =
             Box::new(move |outcome| callback.io_completed(outcome.map_err(io::Error::other)));
-        // Where no other member could be working meanwhile, this thread has nothing to do but wait.
+        // A sole voter has nothing else to do meanwhile, so this thread writes the entries itself.
         let request = if Bug::AcknowledgeBeforeFsync.is_seeded() {
             done(Ok(()));
             self.wal.submit(records, None)
-        } else if self.progress.alone() {
+        } else if self.progress.is_sole_voter() {
             self.wal.write_here(records, done)
         } else {
             self.wal.submit(records, Some(done))
@@ -369,7 +370,7 @@ impl RaftLogStorage<Types> for LogStore {
         shared.kept.truncate(since);
         self.progress.truncated(since);
         drop(shared);
-        self.note(Record::Truncate { since, last });
+        self.submit_detached(Record::Truncate { since, last });
         Ok(())
     }
 
@@ -383,7 +384,7 @@ impl RaftLogStorage<Types> for LogStore {
         shared.state.last = shared.state.last.max(Some(id));
         self.progress.cut(shared.state.last.map_or(0, |last| last.index + 1));
         drop(shared);
-        self.note(Record::Purge(id));
+        self.submit_detached(Record::Purge(id));
         Ok(())
     }
 }
@@ -395,7 +396,7 @@ mod tests {
     /// Goal: a short log is kept whole, however much was written and purged before it.
     #[test]
     fn only_bytes_beyond_the_bound_can_go() {
-        let mut kept = Kept::default();
+        let mut kept = RetainedBytes::default();
         (1..=100).for_each(|index| kept.push(index, 1 << 20));
         assert_eq!(kept.reaches(10 << 20), 90);
         kept.purge(95);

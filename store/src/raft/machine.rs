@@ -1,13 +1,13 @@
-//! openraft's state machine, on ours.
+//! Adapts our [`StateMachine`] to openraft's.
 //!
 //! [`StateMachine`] is what Raft needs of the engine; tests put a recorder in its place. Applying
 //! happens on the Raft thread, one whole entry at a time, and the callers of that entry are
 //! answered right after it.
 //!
 //! **Snapshots.** The engine writes checkpoints by itself and reports each one that has become
-//! durable. To "build" a snapshot in openraft's sense is to name the newest of them: nothing is copied,
-//! and it tells only what the log can do without. One for another member is read from what is applied
-//! when it is wanted ([`super::snapshots`]).
+//! durable. To "build" a snapshot in openraft's sense is to name the newest of them: nothing is
+//! copied, and it only marks how far the log may be purged. A snapshot for another member is read
+//! from the applied state on demand ([`super::snapshots`]).
 //!
 //! Raft's own part of the applied state (term and membership) is stored by the engine as opaque
 //! bytes, in the transaction that stores the data. It is handed over only when it changes.
@@ -33,7 +33,7 @@ use tokio::time::Instant;
 /// How long entries are applied before the thread's other tasks have a turn.
 const APPLY_SLICE: Duration = Duration::from_millis(5);
 
-/// A point of the log with Raft's part of the state there.
+/// A log index with Raft's part of the state at that index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     pub index: u64,
@@ -44,15 +44,15 @@ pub struct Checkpoint {
 /// A failure of the state machine, which stops the node.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// What Raft asks of the state machine.
+/// The state machine, as Raft needs it.
 pub trait StateMachine: Send + Sync + 'static {
-    /// A way to ask for checkpoints from beside.
+    /// A handle for requesting checkpoints from other tasks.
     type Checkpoints: Checkpoints;
 
-    /// How far it has got, counting what is not durable yet; nothing when it is pristine.
+    /// The last applied entry, durable or not; `None` before the first.
     fn applied(&self) -> Option<Checkpoint>;
 
-    /// How long the next entry has to wait before this is asked again.
+    /// How long to delay the next entry before calling this again.
     fn backpressure(&mut self) -> Option<Duration> {
         None
     }
@@ -70,25 +70,26 @@ pub trait StateMachine: Send + Sync + 'static {
     /// No checkpoint may become durable before its entries are in this log.
     fn stay_behind(&self, log: &wal::Wal);
 
-    /// Puts a snapshot of another member, which is newer, in the place of all there is.
+    /// Replaces the whole state by a newer snapshot from another member.
     fn install(&mut self, snapshot: Whole<Self::Checkpoints>) -> Result<(), Failure>;
 
-    /// All there is came as a snapshot: the log may not have followed it yet.
+    /// Whether nothing was applied since a snapshot was installed: the log may not be aligned with
+    /// it yet.
     fn is_as_installed(&self) -> bool;
 }
 
-/// A snapshot of another member that has arrived whole.
+/// A completely received snapshot.
 pub(crate) type Whole<C> = <<C as Checkpoints>::Incoming as Incoming>::Whole;
 
-/// The durable side of a state machine, and the way in and out for snapshots.
+/// The durable side of a state machine: checkpoints, and sending and receiving snapshots.
 pub trait Checkpoints: Clone + Send + Sync + 'static {
     type Outgoing: Outgoing;
     type Incoming: Incoming;
 
-    /// All that is applied, for another member.
+    /// A snapshot of the applied state, for another member.
     fn snapshot(&self) -> Option<(Checkpoint, Self::Outgoing)>;
 
-    /// Begins to receive a snapshot, of which a part may be there already. Uses the disk.
+    /// Starts to receive a snapshot, or resumes the partial one in `before`. Blocks on the disk.
     fn receive(
         &self,
         head: Bytes,
@@ -105,20 +106,20 @@ pub trait Checkpoints: Clone + Send + Sync + 'static {
     fn force(&self) -> impl Future<Output = Result<(), Failure>> + Send;
 }
 
-/// The adapter.
+/// openraft's `RaftStateMachine`, implemented on a [`StateMachine`].
 pub(crate) struct Machine<S: StateMachine> {
     inner: S,
     applied: Option<LogId>,
     state: AppliedState,
     progress: Arc<Progress>,
-    /// Of the current [`APPLY_SLICE`].
+    /// Time used of the current [`APPLY_SLICE`].
     busy: Duration,
 }
 
 /// What openraft hands around as a snapshot. Boxed, because its size is that of every message and
 /// command in openraft's core, which moves several for each entry.
 pub(crate) enum Contents<C: Checkpoints> {
-    /// Nothing: who has built it wants to know what it reaches.
+    /// No data: openraft only needs the snapshot's log position.
     Named,
     Outgoing(Box<C::Outgoing>),
     Whole(Box<Whole<C>>),
@@ -137,7 +138,7 @@ fn read(checkpoint: Option<&Checkpoint>) -> io::Result<(Option<LogId>, AppliedSt
     Ok((Some(log_id(id)), state))
 }
 
-/// Contents, and what openraft knows them by.
+/// Pairs snapshot contents with openraft's metadata for them.
 pub(super) fn snapshot<C: Checkpoints>(
     checkpoint: &Checkpoint,
     snapshot: Contents<C>,
@@ -153,7 +154,7 @@ impl<S: StateMachine> Machine<S> {
         if let Some(applied) = &applied {
             progress.apply(applied.leader_id.term, applied.index);
             progress.commit(applied.index);
-            progress.settle(&state, applied.index);
+            progress.apply_membership(&state, applied.index);
         }
         Ok(Self { inner, applied, state, progress, busy: Duration::ZERO })
     }
@@ -163,7 +164,7 @@ impl<S: StateMachine> Machine<S> {
         self.applied.as_ref().map(|applied| applied.index)
     }
 
-    /// The last entry, if all there is came as a snapshot.
+    /// The last entry, if nothing was applied since a snapshot was installed.
     pub(super) fn installed(&self) -> Option<LogId> {
         self.applied.filter(|_| self.inner.is_as_installed())
     }
@@ -177,8 +178,8 @@ impl<S: StateMachine> Machine<S> {
         self.inner
     }
 
-    /// Whether a member needs nobody's agreement, as far as the applied entries say. Before the first
-    /// one nobody else can have been told of anything.
+    /// Whether `id` is the only voter of the applied membership. Also true before the first entry,
+    /// when nothing can have been replicated.
     pub(super) fn is_sole_voter(&self, id: u64) -> bool {
         self.state.membership.membership().voter_ids().all(|voter| voter == id)
     }
@@ -209,7 +210,7 @@ impl<S: StateMachine> Machine<S> {
             EntryPayload::Normal(batch) => batch.commands().map_err(io::Error::other)?,
             EntryPayload::Membership(membership) => {
                 self.state.change(StoredMembership::new(Some(entry.log_id), membership.clone()));
-                self.progress.settle(&self.state, index);
+                self.progress.apply_membership(&self.state, index);
                 changed = true;
                 Arc::default()
             }
@@ -220,7 +221,7 @@ impl<S: StateMachine> Machine<S> {
         self.applied = Some(entry.log_id);
         self.progress.apply(term, index);
         if matches!(entry.payload, EntryPayload::Membership(_)) {
-            self.progress.settled();
+            self.progress.notify_membership_applied();
         }
         Ok(outcomes)
     }
@@ -247,7 +248,7 @@ impl<S: StateMachine> RaftStateMachine<Types> for Machine<S> {
             let began = Instant::now();
             let mut outcomes = self.apply_one(&entry)?;
             if let EntryPayload::Normal(Batch { origin: Some(origin), .. }) = &entry.payload {
-                self.progress.unanswered.applied(*origin, std::mem::take(&mut outcomes));
+                self.progress.pending_proposals.applied(*origin, std::mem::take(&mut outcomes));
             }
             if let Some(responder) = responder {
                 responder.send(outcomes);
@@ -283,12 +284,13 @@ impl<S: StateMachine> RaftStateMachine<Types> for Machine<S> {
         self.inner.install(*whole).map_err(io::Error::other)?;
         (self.applied, self.state) = read(self.inner.applied().as_ref())?;
         assert_eq!(self.applied, Some(last), "the snapshot is what it was taken for");
-        self.progress.settle(&self.state, last.index);
-        // Those who wait for an entry that was skipped hear it before a later term says that it is lost.
-        self.progress.unanswered.skipped();
+        self.progress.apply_membership(&self.state, last.index);
+        // Fail pending proposals first: the snapshot's later term would mark them as lost and have
+        // them resent.
+        self.progress.pending_proposals.fail_all();
         self.progress.commit(last.index);
         self.progress.apply(self.state.term, last.index);
-        self.progress.settled();
+        self.progress.notify_membership_applied();
         tracing::info!(entry = last.index, "installed the snapshot of another member");
         Ok(())
     }

@@ -1,12 +1,12 @@
-//! Changing who the members are, and where they are found.
+//! Membership changes: adding, promoting, removing and updating members.
 //!
-//! Members are Raft's own: an entry of the log that counts from where it stands. Changes go one at a
-//! time, and each concerns one member: then every majority before it shares a member with every majority
-//! after it, and no state in between is needed. Only the leader can tell whether a change is safe, and
-//! makes it.
+//! The membership is a Raft log entry that takes effect when it is appended. These are
+//! single-server changes, one at a time: every quorum before a change overlaps every quorum after
+//! it, so joint consensus is not needed. Only the leader can check that a change is safe, so the
+//! leader makes it.
 //!
-//! A new member gets its vote when it has caught up, and not before: until then the others need no
-//! answer from it, so it may as well never start.
+//! A new member gets its vote only once it has caught up. Until then it is not part of the quorum,
+//! so it does no harm if it never starts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,14 +19,14 @@ use openraft::{ChangeMembers, EntryPayload, Membership, Raft};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use super::describe::{self, DescribedMember, Role};
+use super::describe::{self, ClusterMember, Role};
 use super::leadership::Progress;
 use super::machine::{Machine, StateMachine};
 use super::propose::Unavailable;
 use super::types::{LogId, Peer, Types};
 use crate::wal::writer::AbortOnPanic;
 
-/// One change.
+/// One membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
     Add {
@@ -37,16 +37,16 @@ pub enum MemberChange {
     /// A learner gets a vote.
     Promote(u64),
     Remove(u64),
-    /// A member is found elsewhere.
+    /// Updates a member's peer URLs.
     Move {
         id: u64,
         urls: Vec<String>,
     },
 }
 
-/// Why the members stay what they are.
+/// Why a membership change is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MembersRefusal {
+pub enum MemberChangeError {
     #[error("there is no such member")]
     NotFound,
     #[error("there is such a member already")]
@@ -65,47 +65,48 @@ pub enum MembersRefusal {
     Unhealthy,
 }
 
-/// What a change is judged by, beside who the members are.
+/// The settings and facts that a change is validated against, beside the membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberRules {
     pub learners_max: usize,
-    /// A change must not endanger the majority.
+    /// `--strict-reconfig-check`: a change must not endanger the quorum.
     pub strict: bool,
-    /// Members that have told their names, and so have been there.
+    /// Members that have published their names, and so have started.
     pub started: Vec<u64>,
 }
 
-/// What becomes of a change: the log entry that has it.
-pub(crate) type Changed = Result<Result<u64, MembersRefusal>, Unavailable>;
+/// The index of the configuration entry, or why there is none.
+pub(crate) type ChangeResult = Result<Result<u64, MemberChangeError>, Unavailable>;
 
-/// A change, and who waits for it to be agreed on.
+/// A change, and the channel for its result.
 pub(crate) struct ChangeRequest {
     pub(super) change: MemberChange,
     pub(super) rules: MemberRules,
-    pub(super) done: oneshot::Sender<Changed>,
+    pub(super) done: oneshot::Sender<ChangeResult>,
 }
 
-/// Between two attempts, while another change or the beginning of a term is not agreed on yet.
+/// Wait between attempts while an earlier change or the term's first entry is not committed yet.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// A learner may become a voter when it has so much of the leader's log; etcd's figure.
+/// A learner may be promoted when it has this share of the leader's log; as in etcd.
 const CAUGHT_UP_PERCENT: u64 = 90;
 
-/// A member may get its vote, or the lead, when it lacks no more entries than this: what is under way.
+/// A member may get its vote, or the leadership, when it lacks at most this many entries: about
+/// those in flight.
 pub(super) const CAUGHT_UP_BEHIND_MAX: u64 = 100;
 
 /// Carries out changes, if this member leads.
-pub(super) struct Changes<S: StateMachine> {
+pub(super) struct MembershipChanger<S: StateMachine> {
     pub(super) raft: Raft<Types, Machine<S>>,
     pub(super) progress: Arc<Progress>,
     pub(super) election_timeout: Duration,
     /// How long a change may take.
-    pub(super) patience: Duration,
+    pub(super) request_timeout: Duration,
 }
 
-impl<S: StateMachine> Changes<S> {
-    /// Until the member stops.
-    pub(super) async fn carry_out(self, mut requests: mpsc::Receiver<ChangeRequest>) {
+impl<S: StateMachine> MembershipChanger<S> {
+    /// Serves change requests and promotes joining members, until the member stops.
+    pub(super) async fn run(self, mut requests: mpsc::Receiver<ChangeRequest>) {
         let _guard = AbortOnPanic("changing members");
         let mut ticks = interval(self.election_timeout / 4);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -113,53 +114,53 @@ impl<S: StateMachine> Changes<S> {
             tokio::select! {
                 request = requests.recv() => {
                     let Some(ChangeRequest { change, rules, done }) = request else { return };
-                    // Whoever has given up while it was queued must not be surprised by it later.
+                    // Skip a request whose caller gave up while it was queued.
                     if done.is_closed() {
                         continue;
                     }
-                    let changed = timeout(self.patience, self.change(&change, &rules)).await;
-                    // A failure to send means that nobody waits any more.
+                    let changed = timeout(self.request_timeout, self.change(&change, &rules)).await;
+                    // Fails only if the caller has stopped waiting.
                     let _gone = done.send(changed.unwrap_or(Err(Unavailable::Unknown)));
                 }
-                _ = ticks.tick() => drop(timeout(self.patience, self.give_votes()).await),
+                _ = ticks.tick() => drop(timeout(self.request_timeout, self.promote_caught_up()).await),
             }
         }
     }
 
     /// The newest configuration, if this member leads.
-    async fn newest(&self) -> Result<Newest, Unavailable> {
+    async fn newest(&self) -> Result<EffectiveMembership, Unavailable> {
         if self.progress.leadership().leader != Some(self.progress.me()) {
             return Err(Unavailable::NoLeader { leader: None });
         }
         let newest =
             self.raft.with_raft_state(|state| state.membership_state.effective().clone()).await;
         let newest = newest.map_err(|_| Unavailable::Stopped)?;
-        Ok(Newest { at: *newest.log_id(), membership: newest.membership().clone() })
+        Ok(EffectiveMembership { at: *newest.log_id(), membership: newest.membership().clone() })
     }
 
-    /// Gives its vote to a member that joins and has caught up.
-    async fn give_votes(&self) {
-        let joins = |member: &&DescribedMember| member.role == Role::Joining;
+    /// Promotes a joining member that has caught up.
+    async fn promote_caught_up(&self) {
+        let joins = |member: &&ClusterMember| member.role == Role::Joining;
         if !self.progress.newest().iter().any(|member| joins(&member)) {
             return;
         }
         let Ok(newest) = self.newest().await else { return };
         let members = describe::members(&newest.membership);
         let ready = members.iter().filter(joins).find(|member| {
-            self.is_reached(member.id) && self.behind(member.id) <= CAUGHT_UP_BEHIND_MAX
+            self.is_active(member.id) && self.lag(member.id) <= CAUGHT_UP_BEHIND_MAX
         });
-        let Some(DescribedMember { id, .. }) = ready else { return };
+        let Some(ClusterMember { id, .. }) = ready else { return };
         if self.write(&newest, &MemberChange::Promote(*id)).await.is_ok() {
             tracing::info!(member = format!("{id:x}"), "a new member has caught up and has a vote");
         }
     }
 
-    async fn change(&self, change: &MemberChange, rules: &MemberRules) -> Changed {
+    async fn change(&self, change: &MemberChange, rules: &MemberRules) -> ChangeResult {
         loop {
             let newest = self.newest().await?;
             let now = describe::members(&newest.membership);
             let judged = check(&now, change, rules.learners_max);
-            if let Err(refusal) = judged.and_then(|()| self.judge(&now, change, rules)) {
+            if let Err(refusal) = judged.and_then(|()| self.check_health(&now, change, rules)) {
                 return Ok(Err(refusal));
             }
             match self.write(&newest, change).await {
@@ -171,7 +172,8 @@ impl<S: StateMachine> Changes<S> {
                 Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => {
                     return Err(Unavailable::Unknown);
                 }
-                // Nothing was written: what came before is not settled yet.
+                // Nothing was written: an earlier change or the term's first entry is not committed
+                // yet.
                 Err(RaftError::APIError(error)) => {
                     tracing::debug!(%error, "a change of the members has to wait");
                     sleep(PAUSE).await;
@@ -180,7 +182,7 @@ impl<S: StateMachine> Changes<S> {
         }
     }
 
-    async fn write(&self, newest: &Newest, change: &MemberChange) -> Written {
+    async fn write(&self, newest: &EffectiveMembership, change: &MemberChange) -> WriteResult {
         let (mut voters, mut nodes) = newest.parts();
         match change {
             MemberChange::Add { id, urls, learner } => {
@@ -204,14 +206,14 @@ impl<S: StateMachine> Changes<S> {
         self.raft.append_membership(next, EntryPayload::Blank, [unchanged]).await
     }
 
-    /// Whether a member has answered lately.
-    fn is_reached(&self, id: u64) -> bool {
+    /// Whether a member has acknowledged a message within the election timeout.
+    fn is_active(&self, id: u64) -> bool {
         id == self.progress.me()
-            || self.progress.silence_of(id).is_some_and(|time| time <= self.election_timeout)
+            || self.progress.since_last_ack(id).is_some_and(|time| time <= self.election_timeout)
     }
 
     /// How many entries of the log a member lacks.
-    fn behind(&self, id: u64) -> u64 {
+    fn lag(&self, id: u64) -> u64 {
         let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();
         let matched = metrics.replication.as_ref().and_then(|matched| *matched.get(&id)?);
@@ -219,71 +221,72 @@ impl<S: StateMachine> Changes<S> {
         next(metrics.last_log).saturating_sub(next(matched))
     }
 
-    /// What only the leader knows: who answers, and how far they are.
-    fn judge(
+    /// The checks that only the leader can make: which members are active, and how far they lag.
+    fn check_health(
         &self,
-        now: &[DescribedMember],
+        now: &[ClusterMember],
         change: &MemberChange,
         rules: &MemberRules,
-    ) -> Result<(), MembersRefusal> {
+    ) -> Result<(), MemberChangeError> {
         if let MemberChange::Promote(id) = change
-            && self.behind(*id) * 100 > self.progress.last() * (100 - CAUGHT_UP_PERCENT)
+            && self.lag(*id) * 100 > self.progress.last() * (100 - CAUGHT_UP_PERCENT)
         {
-            return Err(MembersRefusal::LearnerLags);
+            return Err(MemberChangeError::LearnerLags);
         }
         if !rules.strict {
             return Ok(());
         }
-        is_safe(now, change, &|id| rules.started.contains(&id), &|id| self.is_reached(id))
+        is_safe(now, change, &|id| rules.started.contains(&id), &|id| self.is_active(id))
     }
 }
 
-/// A configuration that a change begins with.
-struct Newest {
+/// The configuration that a change is based on.
+struct EffectiveMembership {
     at: Option<LogId>,
     membership: Membership<u64, Peer>,
 }
 
-impl Newest {
+impl EffectiveMembership {
     fn parts(&self) -> (BTreeSet<u64>, BTreeMap<u64, Peer>) {
         let nodes = self.membership.nodes().map(|(id, peer)| (*id, peer.clone()));
         (self.membership.voter_ids().collect(), nodes.collect())
     }
 }
 
-/// What openraft says of an entry with a configuration.
-type Written = Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>;
+/// openraft's result for a configuration entry.
+type WriteResult = Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>;
 
-/// Whether a change fits the members that there are.
+/// Validates a change against the current members.
 fn check(
-    now: &[DescribedMember],
+    now: &[ClusterMember],
     change: &MemberChange,
     learners_max: usize,
-) -> Result<(), MembersRefusal> {
-    let find = |id: u64| now.iter().find(|member| member.id == id).ok_or(MembersRefusal::NotFound);
+) -> Result<(), MemberChangeError> {
+    let find =
+        |id: u64| now.iter().find(|member| member.id == id).ok_or(MemberChangeError::NotFound);
     let are_taken = |id: u64, urls: &[String]| {
         now.iter().any(|other| other.id != id && other.urls.iter().any(|url| urls.contains(url)))
     };
     match change {
-        MemberChange::Add { id, .. } if find(*id).is_ok() => Err(MembersRefusal::Exists),
+        MemberChange::Add { id, .. } if find(*id).is_ok() => Err(MemberChangeError::Exists),
         MemberChange::Add { id, urls, .. } if are_taken(*id, urls) => {
-            Err(MembersRefusal::UrlsExist)
+            Err(MemberChangeError::UrlsExist)
         }
         MemberChange::Add { learner: true, .. }
             if now.iter().filter(|member| member.is_learner()).count() >= learners_max =>
         {
-            Err(MembersRefusal::TooManyLearners)
+            Err(MemberChangeError::TooManyLearners)
         }
         MemberChange::Add { .. } => Ok(()),
         MemberChange::Remove(id)
             if now.iter().all(|member| member.id == *id || !member.has_vote()) =>
         {
             find(*id)?;
-            Err(MembersRefusal::TooFewStarted)
+            Err(MemberChangeError::TooFewStarted)
         }
-        MemberChange::Promote(id) if !find(*id)?.is_learner() => Err(MembersRefusal::NotLearner),
+        MemberChange::Promote(id) if !find(*id)?.is_learner() => Err(MemberChangeError::NotLearner),
         MemberChange::Move { id, urls } if find(*id).is_ok() && are_taken(*id, urls) => {
-            Err(MembersRefusal::UrlsExist)
+            Err(MemberChangeError::UrlsExist)
         }
         MemberChange::Promote(id) | MemberChange::Remove(id) | MemberChange::Move { id, .. } => {
             find(*id).map(drop)
@@ -291,43 +294,44 @@ fn check(
     }
 }
 
-/// Whether the members that are there would still be a majority: etcd's rules, which count those that join.
+/// Whether the started and active members would still be a quorum. These are etcd's rules, which
+/// count joining members as voters.
 fn is_safe(
-    now: &[DescribedMember],
+    now: &[ClusterMember],
     change: &MemberChange,
     has_started: &dyn Fn(u64) -> bool,
-    is_reached: &dyn Fn(u64) -> bool,
-) -> Result<(), MembersRefusal> {
+    is_active: &dyn Fn(u64) -> bool,
+) -> Result<(), MemberChangeError> {
     let voters: Vec<u64> =
         now.iter().filter(|member| !member.is_learner()).map(|it| it.id).collect();
     let started = voters.iter().filter(|id| has_started(**id)).count();
-    let reached = voters.iter().filter(|id| is_reached(**id)).count();
+    let reached = voters.iter().filter(|id| is_active(**id)).count();
     let majority = |of: usize| of / 2 + 1;
     match change {
         // A lone member may always get a second one.
         MemberChange::Add { .. } if voters.len() == 1 && started == 1 => Ok(()),
         MemberChange::Add { learner, .. } => {
             if !learner && started < majority(voters.len() + 1) {
-                Err(MembersRefusal::TooFewStarted)
+                Err(MemberChangeError::TooFewStarted)
             } else if reached < majority(voters.len() + 1) {
-                Err(MembersRefusal::Unhealthy)
+                Err(MemberChangeError::Unhealthy)
             } else {
                 Ok(())
             }
         }
         MemberChange::Promote(_) if started + 1 < majority(voters.len() + 1) => {
-            Err(MembersRefusal::TooFewStarted)
+            Err(MemberChangeError::TooFewStarted)
         }
         MemberChange::Remove(id) if voters.contains(id) => {
             let left = voters.len() - 1;
-            // Those that join count in etcd, but cannot commit the change here.
+            // Joining members count in etcd, but cannot commit the change here.
             let voting = || now.iter().filter(|it| it.has_vote() && it.id != *id);
             let commits =
-                voting().filter(|it| is_reached(it.id)).count() >= majority(voting().count());
+                voting().filter(|it| is_active(it.id)).count() >= majority(voting().count());
             if started - usize::from(has_started(*id)) < majority(left) {
-                Err(MembersRefusal::TooFewStarted)
-            } else if is_reached(*id) && (reached - 1 < majority(left) || !commits) {
-                Err(MembersRefusal::Unhealthy)
+                Err(MemberChangeError::TooFewStarted)
+            } else if is_active(*id) && (reached - 1 < majority(left) || !commits) {
+                Err(MemberChangeError::Unhealthy)
             } else {
                 Ok(())
             }
@@ -340,8 +344,8 @@ fn is_safe(
 mod tests {
     use super::*;
 
-    fn member(id: u64, role: Role) -> DescribedMember {
-        DescribedMember { id, urls: urls(id), role }
+    fn member(id: u64, role: Role) -> ClusterMember {
+        ClusterMember { id, urls: urls(id), role }
     }
 
     fn urls(id: u64) -> Vec<String> {
@@ -361,20 +365,20 @@ mod tests {
         let now = [member(1, Role::Voter), member(3, Role::Learner), member(4, Role::Joining)];
         for (change, answer) in [
             (add(2, 2, false), Ok(())),
-            (add(1, 2, false), Err(MembersRefusal::Exists)),
-            (add(2, 1, false), Err(MembersRefusal::UrlsExist)),
-            (add(2, 2, true), Err(MembersRefusal::TooManyLearners)),
+            (add(1, 2, false), Err(MemberChangeError::Exists)),
+            (add(2, 1, false), Err(MemberChangeError::UrlsExist)),
+            (add(2, 2, true), Err(MemberChangeError::TooManyLearners)),
             (MemberChange::Promote(3), Ok(())),
-            (MemberChange::Promote(1), Err(MembersRefusal::NotLearner)),
-            (MemberChange::Promote(4), Err(MembersRefusal::NotLearner)),
-            (MemberChange::Promote(2), Err(MembersRefusal::NotFound)),
+            (MemberChange::Promote(1), Err(MemberChangeError::NotLearner)),
+            (MemberChange::Promote(4), Err(MemberChangeError::NotLearner)),
+            (MemberChange::Promote(2), Err(MemberChangeError::NotFound)),
             (MemberChange::Remove(3), Ok(())),
-            (MemberChange::Remove(2), Err(MembersRefusal::NotFound)),
-            (MemberChange::Remove(1), Err(MembersRefusal::TooFewStarted)),
+            (MemberChange::Remove(2), Err(MemberChangeError::NotFound)),
+            (MemberChange::Remove(1), Err(MemberChangeError::TooFewStarted)),
             (moved(1, 1), Ok(())),
             (moved(1, 7), Ok(())),
-            (moved(1, 3), Err(MembersRefusal::UrlsExist)),
-            (moved(2, 7), Err(MembersRefusal::NotFound)),
+            (moved(1, 3), Err(MemberChangeError::UrlsExist)),
+            (moved(2, 7), Err(MemberChangeError::NotFound)),
         ] {
             assert_eq!(check(&now, &change, 1), answer, "{change:?}");
         }
@@ -385,7 +389,7 @@ mod tests {
     #[test]
     fn a_change_leaves_a_majority() {
         let (voter, learner) = (add(9, 9, false), add(9, 9, true));
-        let (few, ill) = (Err(MembersRefusal::TooFewStarted), Err(MembersRefusal::Unhealthy));
+        let (few, ill) = (Err(MemberChangeError::TooFewStarted), Err(MemberChangeError::Unhealthy));
         for (count, started, reached, change, answer) in [
             (1, 1, 1, &voter, Ok(())),
             (2, 1, 1, &voter, few),
@@ -422,7 +426,7 @@ mod tests {
             ];
             is_safe(&now, &MemberChange::Remove(2), &|_| true, &|id| id != 3)
         };
-        assert_eq!(remove(Role::Joining), Err(MembersRefusal::Unhealthy));
+        assert_eq!(remove(Role::Joining), Err(MemberChangeError::Unhealthy));
         assert_eq!(remove(Role::Voter), Ok(()));
     }
 }

@@ -1,34 +1,34 @@
-//! Raft: one order for all commands, agreed on by a majority, durable before anyone is answered.
+//! Raft: one order for all commands, committed by a quorum and durable before any response.
 //!
-//! openraft does the agreeing. This folder is its whole frame, and its type parameters stop here:
+//! openraft implements the consensus. This folder holds all its adapters, and its types stop here:
 //!
 //! ```text
 //!  Handle::propose ─▶ bounded queue ─▶ batcher ─▶ openraft core ─▶ log_store ─▶ WAL thread
 //!        ▲                             └───────── the Raft thread ──────┐            │ fdatasync
-//!        └──── answers ◀── machine (apply) ◀── openraft core ◀──────────┴────────────┘
+//!        └──── replies ◀── machine (apply) ◀── openraft core ◀──────────┴────────────┘
 //! ```
 //!
-//! - [`types`]: what an entry is and how it is written; [`log_store`]: openraft's log on our
+//! - [`types`]: entries and their encoding; [`log_store`]: openraft's log storage on our
 //!   write-ahead log; [`machine`]: its state machine on ours, which is [`applier`].
-//! - [`propose`]: many commands, one entry; [`forward`]: into whose log it goes, and who is answered;
-//!   [`answers`]: one wake-up for many answers; [`reads`]: ReadIndex for linearizable reads;
+//! - [`propose`]: batches commands into entries; [`forward`]: forwards them to the leader;
+//!   [`replies`]: one wake-up for many replies; [`reads`]: ReadIndex for linearizable reads;
 //!   [`acks`]: the acknowledgements that confirm a leader.
-//! - [`peers`]: what members say to each other; [`network`]: openraft's questions to them;
-//!   [`inbound`]: theirs to it; [`snapshots`]: the whole store, for one that the log no longer serves.
-//! - [`leadership`]: who leads; [`contact`]: whether he is still there; [`members`]: changing who they
-//!   all are; [`run`]: the thread that all of it runs on.
+//! - [`peers`]: the messages between members; [`network`]: outgoing RPCs; [`inbound`]: incoming
+//!   RPCs; [`snapshots`]: InstallSnapshot, for a follower that needs purged entries.
+//! - [`leadership`]: the current leader and indexes; [`check_quorum`]: detects a lost leader or
+//!   quorum; [`members`]: membership changes; [`run`]: the thread that runs all of it.
 //! - A write crosses threads four times: caller → Raft → WAL → Raft → caller. Each crossing costs a
-//!   client 15–30 µs, so batcher, core and apply share one thread. A lone voter has nobody to talk
-//!   to while its disk works: there the Raft thread writes to the log by itself, and a write
+//!   client 15–30 µs, so batcher, core and apply share one thread. A sole voter has nothing to
+//!   replicate while its disk works, so there the Raft thread writes the log itself, and a write
 //!   crosses threads twice.
 //!
-//! A single voter elects itself at once and then confirms reads without asking anyone. No socket is
-//! here: connections are other threads' ([`Peers`]).
+//! A sole voter elects itself at once and then serves linearizable reads locally. No socket is
+//! here: connections belong to other threads ([`Peers`]).
 
 mod acks;
-mod answers;
+mod replies;
 mod applier;
-mod contact;
+mod check_quorum;
 mod describe;
 mod forward;
 mod handle;
@@ -49,24 +49,27 @@ mod types;
 #[cfg(test)]
 mod tests;
 
-/// Which of openraft's own log lines are told. Of a failing disk it tells three times in its own
-/// words; the node says it once, with what to look at.
+/// The filter for openraft's own log lines. It reports a failing disk three times; the node reports
+/// it once, with advice.
 pub const LOG_FILTER: &str =
     "openraft=error,openraft::storage=off,openraft::core::raft_core=off,openraft::core::sm=off";
 
-pub(crate) use answers::courier;
 pub use applier::{Applier, Observer};
-pub use describe::{Described, DescribedMember, Role, commands, describe, found};
+pub use describe::{ClusterMember, ClusterState, Role, bootstrap_state, commands, describe};
 pub use handle::{Handle, Status, Stop};
 pub use leadership::Leadership;
 pub use machine::{Checkpoint, Checkpoints, Failure, StateMachine};
-pub use members::{MemberChange, MemberRules, MembersRefusal};
+pub use members::{MemberChange, MemberChangeError, MemberRules};
 pub use peers::{
-    Answers, Append, Appended, Candidacy, FromPeers, Nobody, Peers, Piece, Place, SnapshotSession,
-    Transfer, Unreachable, Voted,
+    AppendEntries, AppendEntriesReplies, AppendEntriesReply, NoPeers, PeerAddress, PeerHandler,
+    Peers, RequestVote, RequestVoteReply, SnapshotChunk, SnapshotSession, TransferLeader,
+    Unreachable,
 };
 pub use propose::Unavailable;
 pub use replay::replay;
+pub(crate) use replies::courier;
 pub use run::{RaftConfig, StartError, start};
 pub use snapshots::{Incoming, Outgoing};
 pub use types::Peer;
+
+pub use crate::deprecated::raft::*;

@@ -1,18 +1,21 @@
-//! openraft's network, on [`Peers`]: from its types to plain ones and back.
+//! openraft's network, implemented on [`Peers`]: converts its types to plain ones and back.
 //!
-//! - Each peer has one stream of entries, pipelined. It is driven by whoever reads its answers, so it
-//!   ends with him: openraft lends it the reader of the log and wants that back at once.
+//! - Each peer has one pipelined stream of entries. The task that reads the replies also drives the
+//!   stream, so both end together: openraft lends it the log reader and needs that back at once.
 //! - Only the Raft thread may poll openraft's stream of requests. On another thread it could pair an old
 //!   vote with a later leader's commit index, and a follower would apply entries that were overwritten.
-//! - Each answer is credited to the message that it answers ([`super::acks`]).
+//! - Each reply is credited to the message it replies to ([`super::acks`]).
 //! - Heartbeats are calls of their own, for they must not wait behind megabytes of entries.
-//! - A peer that cannot be reached is an error, and never a granted vote: so each call is written out,
-//!   also those that openraft has a body for.
+//! - An unreachable peer is an error, never a granted vote. So every RPC is implemented here, even
+//!   those that openraft has a default for.
 
 use super::acks::Stamp;
 use super::leadership::Progress;
 use super::machine::{Checkpoints, Contents};
-use super::peers::{Answers, Append, Appended, Candidacy, Peers, Place, Transfer, Voted};
+use super::peers::{
+    AppendEntries, AppendEntriesReplies, AppendEntriesReply, PeerAddress, Peers, RequestVote,
+    RequestVoteReply, TransferLeader,
+};
 use super::snapshots;
 use super::types::{self, LogId, Peer, Types, Vote, log_id, to_wal, wal_id, wal_vote};
 use futures_util::{Stream, StreamExt};
@@ -42,14 +45,14 @@ use tokio_util::sync::PollSender;
 /// Messages that wait for the transport, each with up to a megabyte of entries or one that is larger.
 const APPENDS_WAITING_MAX: usize = 4;
 
-/// How long opening a stream may take: a connection, and one answer.
+/// Timeout for opening a stream: a connection, and one reply.
 const OPENING_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Between two attempts to reach a peer that does not answer. Each costs next to nothing, and one that
-/// comes back is wanted soon.
+/// Wait between attempts to reach a peer that is down. Attempts are cheap, and a peer that returns
+/// should be noticed soon.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Before a snapshot that has failed is sent again: reading one is work.
+/// Wait before resending a failed snapshot, which is expensive to read.
 const SNAPSHOT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Makes connections to peers, for a state machine with these snapshots.
@@ -59,14 +62,14 @@ pub(crate) struct Network<P, C> {
     pub(super) snapshots: PhantomData<fn() -> C>,
 }
 
-/// One peer, for one purpose.
+/// The connection to one peer, for heartbeats or for everything else.
 pub(crate) struct Connection<P, C> {
     peers: P,
     progress: Arc<Progress>,
     snapshots: PhantomData<fn() -> C>,
-    to: Place,
+    to: PeerAddress,
     heartbeats: bool,
-    /// The last entry that it has acknowledged.
+    /// The peer's match index: the last entry that it has acknowledged.
     matched: Option<u64>,
 }
 
@@ -78,7 +81,7 @@ impl<P: Peers, C: Checkpoints> RaftNetworkFactory<Types> for Network<P, C> {
             peers: self.peers.clone(),
             progress: Arc::clone(&self.progress),
             snapshots: PhantomData,
-            to: Place { id: target, urls: peer.urls.clone() },
+            to: PeerAddress { id: target, urls: peer.urls.clone() },
             heartbeats: false,
             matched: None,
         }
@@ -90,18 +93,21 @@ impl<P: Peers, C: Checkpoints> RaftNetworkFactory<Types> for Network<P, C> {
 }
 
 impl<P, C> Connection<P, C> {
-    /// Where the member listens now: it may have moved since the connection was asked for.
-    fn to(&self) -> Place {
+    /// The member's current address: its URLs may have changed since the connection was created.
+    fn to(&self) -> PeerAddress {
         let urls = self.progress.urls_of(self.to.id);
-        if urls.is_empty() { self.to.clone() } else { Place { id: self.to.id, urls } }
+        if urls.is_empty() { self.to.clone() } else { PeerAddress { id: self.to.id, urls } }
     }
 }
 
-/// Notes a member's answer to the message with this stamp. A conflict, too, accepts the leader's vote.
-fn credit(progress: &Progress, member: u64, stamp: Stamp, answer: Appended) {
-    match answer {
-        Appended::Matched(_) | Appended::Conflict(_) => progress.acks.record(member, stamp),
-        Appended::Higher(_) => {}
+/// Records a member's reply to the message with this stamp. A conflict also accepts the leader's
+/// vote.
+fn record_ack(progress: &Progress, member: u64, stamp: Stamp, reply: AppendEntriesReply) {
+    match reply {
+        AppendEntriesReply::Matched(_) | AppendEntriesReply::Conflict(_) => {
+            progress.acks.record(member, stamp)
+        }
+        AppendEntriesReply::Higher(_) => {}
     }
 }
 
@@ -122,12 +128,16 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
         let stamp = self.progress.acks.stamp(append.vote.term);
         let appended = self.peers.append(&self.to(), append).await;
         let appended = appended.map_err(|error| unreachable(&error))?;
-        credit(&self.progress, self.to.id, stamp, appended);
+        record_ack(&self.progress, self.to.id, stamp, appended);
         match appended {
-            Appended::Matched(upto) if upto == last => Ok(AppendEntriesResponse::Success),
-            Appended::Matched(upto) => Ok(AppendEntriesResponse::PartialSuccess(upto.map(log_id))),
-            Appended::Conflict(_) => Ok(AppendEntriesResponse::Conflict),
-            Appended::Higher(vote) => Ok(AppendEntriesResponse::HigherVote(types::vote(vote))),
+            AppendEntriesReply::Matched(upto) if upto == last => Ok(AppendEntriesResponse::Success),
+            AppendEntriesReply::Matched(upto) => {
+                Ok(AppendEntriesResponse::PartialSuccess(upto.map(log_id)))
+            }
+            AppendEntriesReply::Conflict(_) => Ok(AppendEntriesResponse::Conflict),
+            AppendEntriesReply::Higher(vote) => {
+                Ok(AppendEntriesResponse::HigherVote(types::vote(vote)))
+            }
         }
     }
 
@@ -149,11 +159,11 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
                 return Ok(Box::pin(futures_util::stream::empty()) as BoxStream<'s, _>);
             };
             let (outgoing, appends) = mpsc::channel(APPENDS_WAITING_MAX);
-            let unanswered = VecDeque::from([self.progress.acks.stamp(first.vote.leader_id.term)]);
+            let in_flight = VecDeque::from([self.progress.acks.stamp(first.vote.leader_id.term)]);
             outgoing.try_send(append(&first)).expect("the queue is new");
             let opened = timeout(OPENING_DEADLINE, self.peers.replicate(&self.to(), appends)).await;
-            let answers = match opened {
-                Ok(answers) => answers.map_err(|error| unreachable(&error))?,
+            let replies = match opened {
+                Ok(replies) => replies.map_err(|error| unreachable(&error))?,
                 Err(_) => {
                     let error = Unreachable::from_string("it does not answer in time");
                     return Err(RPCError::Unreachable(error));
@@ -164,8 +174,8 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
                 to: self.to.id,
                 input,
                 outgoing: Some(PollSender::new(outgoing)),
-                answers,
-                unanswered,
+                replies,
+                in_flight,
                 from: first.prev_log_id.map_or(0, |previous| previous.index),
                 matched: &mut self.matched,
                 abandoned: WatchStream::from_changes(self.progress.abandoned.subscribe()),
@@ -180,7 +190,7 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
         request: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let voted = self.peers.vote(&self.to(), candidacy(&request)).await;
+        let voted = self.peers.vote(&self.to(), vote_request(&request)).await;
         voted.map(vote_response).map_err(|error| unreachable(&error))
     }
 
@@ -189,7 +199,7 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
         request: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let voted = self.peers.pre_vote(&self.to(), candidacy(&request)).await;
+        let voted = self.peers.pre_vote(&self.to(), vote_request(&request)).await;
         voted.map(vote_response).map_err(|error| unreachable(&error))
     }
 
@@ -233,7 +243,7 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
         request: TransferLeaderRequest<Types>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        let transfer = Transfer {
+        let transfer = TransferLeader {
             vote: wal_vote(request.from_leader()),
             to: *request.to_node_id(),
             last: request.last_log_id().map(wal_id),
@@ -255,25 +265,26 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
 
 type Replicated = Result<StreamAppendResult<Types>, RPCError<Types>>;
 
-/// One stream of entries, as long as openraft reads its answers.
+/// One replication stream; lives as long as openraft reads its replies.
 struct Session<'a, S> {
     progress: &'a Progress,
     to: u64,
     input: S,
-    /// Gone when the input has ended, or the transport.
-    outgoing: Option<PollSender<Append>>,
-    answers: Answers,
-    /// The stamps of the messages that are under way. Each gets one answer, in this order.
-    unanswered: VecDeque<Stamp>,
+    /// `None` once the input or the transport has ended.
+    outgoing: Option<PollSender<AppendEntries>>,
+    replies: AppendEntriesReplies,
+    /// The stamps of the messages in flight. Each gets one reply, in this order.
+    in_flight: VecDeque<Stamp>,
     /// The entry after which the stream began.
     from: u64,
     matched: &'a mut Option<u64>,
-    /// openraft purges nothing that a stream has yet to deliver, so one that falls behind this ends.
+    /// openraft purges nothing that a stream has yet to deliver, so a stream that falls behind this
+    /// index is ended.
     abandoned: WatchStream<u64>,
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'_, S> {
-    /// Hands over what there is room for, and looks for an answer.
+    /// Sends as many requests as the transport accepts, then polls for a reply.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Replicated>> {
         let end =
             |why| Poll::Ready(Some(Err(RPCError::Unreachable(Unreachable::from_string(why)))));
@@ -284,8 +295,8 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'_, S> {
                 Poll::Ready(Ok(())) => match self.input.poll_next_unpin(context) {
                     Poll::Pending => break,
                     Poll::Ready(None) => false,
-                    // openraft has resumed a plan from before a purge. It would send empty appends for
-                    // ever; after an error it plans anew.
+                    // openraft has resumed a plan from before a purge. It would send empty appends
+                    // forever; after an error it plans anew.
                     Poll::Ready(Some(request))
                         if self.progress.is_purged(request.prev_log_id.next_index()) =>
                     {
@@ -293,7 +304,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'_, S> {
                     }
                     Poll::Ready(Some(request)) => {
                         let stamp = self.progress.acks.stamp(request.vote.leader_id.term);
-                        self.unanswered.push_back(stamp);
+                        self.in_flight.push_back(stamp);
                         outgoing.send_item(append(&request)).is_ok()
                     }
                 },
@@ -307,36 +318,38 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'_, S> {
                 return end("it is too far behind");
             }
         }
-        let answer = ready!(self.answers.poll_next_unpin(context));
-        if let Some(Ok(appended)) = answer
-            && let Some(stamp) = self.unanswered.pop_front()
+        let reply = ready!(self.replies.poll_next_unpin(context));
+        if let Some(Ok(appended)) = reply
+            && let Some(stamp) = self.in_flight.pop_front()
         {
-            credit(self.progress, self.to, stamp, appended);
+            record_ack(self.progress, self.to, stamp, appended);
         }
-        match answer {
-            Some(Ok(Appended::Matched(Some(upto)))) => *self.matched = Some(upto.index),
+        match reply {
+            Some(Ok(AppendEntriesReply::Matched(Some(upto)))) => *self.matched = Some(upto.index),
             // openraft would send the same again at once. The member stops at the next heartbeat.
-            Some(Ok(Appended::Conflict(at))) if Some(at.index) <= *self.matched => {
+            Some(Ok(AppendEntriesReply::Conflict(at))) if Some(at.index) <= *self.matched => {
                 return end("it has lost entries that it has acknowledged");
             }
             _ => {}
         }
-        Poll::Ready(answer.map(replicated))
+        Poll::Ready(reply.map(replicated))
     }
 }
 
-fn replicated(answer: Result<Appended, super::peers::Unreachable>) -> Replicated {
-    match answer {
-        Ok(Appended::Matched(upto)) => Ok(Ok(upto.map(log_id))),
-        Ok(Appended::Conflict(at)) => Ok(Err(StreamAppendError::Conflict(log_id(at)))),
-        Ok(Appended::Higher(vote)) => Ok(Err(StreamAppendError::HigherVote(types::vote(vote)))),
+fn replicated(reply: Result<AppendEntriesReply, super::peers::Unreachable>) -> Replicated {
+    match reply {
+        Ok(AppendEntriesReply::Matched(upto)) => Ok(Ok(upto.map(log_id))),
+        Ok(AppendEntriesReply::Conflict(at)) => Ok(Err(StreamAppendError::Conflict(log_id(at)))),
+        Ok(AppendEntriesReply::Higher(vote)) => {
+            Ok(Err(StreamAppendError::HigherVote(types::vote(vote))))
+        }
         // The stream broke: a new one may work at once.
         Err(error) => Err(RPCError::Network(NetworkError::new(&error))),
     }
 }
 
-fn append(request: &AppendEntriesRequest<Types>) -> Append {
-    Append {
+fn append(request: &AppendEntriesRequest<Types>) -> AppendEntries {
+    AppendEntries {
         vote: wal_vote(&request.vote),
         previous: request.prev_log_id.as_ref().map(wal_id),
         entries: request.entries.iter().map(to_wal).collect(),
@@ -344,15 +357,15 @@ fn append(request: &AppendEntriesRequest<Types>) -> Append {
     }
 }
 
-fn candidacy(request: &VoteRequest<Types>) -> Candidacy {
-    Candidacy {
+fn vote_request(request: &VoteRequest<Types>) -> RequestVote {
+    RequestVote {
         vote: wal_vote(&request.vote),
         last: request.last_log_id.as_ref().map(wal_id),
         transfer: request.leadership_transfer,
     }
 }
 
-fn vote_response(voted: Voted) -> VoteResponse<Types> {
+fn vote_response(voted: RequestVoteReply) -> VoteResponse<Types> {
     let last: Option<LogId> = voted.last.map(log_id);
     VoteResponse::new(types::vote(voted.vote), last, voted.granted)
 }
@@ -362,7 +375,7 @@ mod tests {
     use super::*;
     use futures_util::stream::pending;
 
-    /// Goal: a member whose disk hangs does not make the leader keep its log for ever.
+    /// Goal: a member whose disk hangs does not make the leader keep its log forever.
     #[test]
     fn a_stream_that_falls_too_far_behind_ends() {
         let (abandoned, changes) = tokio::sync::watch::channel(0);
@@ -371,8 +384,8 @@ mod tests {
             to: 2,
             input: pending(),
             outgoing: None,
-            answers: pending().boxed(),
-            unanswered: VecDeque::new(),
+            replies: pending().boxed(),
+            in_flight: VecDeque::new(),
             from: 3,
             matched: &mut Some(7),
             abandoned: WatchStream::from_changes(changes),

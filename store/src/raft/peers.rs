@@ -1,9 +1,8 @@
-//! What members say to each other, in plain words, and the two sides of it: [`Peers`] is how Raft
-//! reaches the others, [`FromPeers`] what they reach here.
+//! The Raft messages between members, independent of openraft and of the transport. [`Peers`] sends
+//! them, [`PeerHandler`] receives them.
 //!
-//! The transport stands between the two and is somebody else's: gRPC in production (`rpc/peer`), a
-//! network made of memory in a simulation. It has one duty beyond carrying: a peer that does not answer
-//! is an error, and never an answer.
+//! The transport between the two is gRPC in production (`rpc/peer`) and an in-memory network in the
+//! simulation. It must report an unreachable peer as an error, never as a reply.
 
 use super::machine::Failure;
 use super::propose::Unavailable;
@@ -13,80 +12,80 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use tokio::sync::mpsc;
 
-/// A member, and where it listens for the others.
+/// A member's id and peer URLs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct PeerAddress {
     pub id: u64,
     pub urls: Vec<String>,
 }
 
-/// Entries for a member's log; none is a heartbeat.
+/// Raft's AppendEntries request; without entries, a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Append {
-    /// Of the leader that sends them.
+pub struct AppendEntries {
+    /// The vote of the sending leader.
     pub vote: Vote,
-    /// What stands before them.
+    /// The entry that precedes `entries`.
     pub previous: Option<LogId>,
     pub entries: Vec<Entry>,
     pub committed: Option<LogId>,
 }
 
-/// What became of an [`Append`].
+/// The reply to an [`AppendEntries`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Appended {
-    /// The log is the leader's up to here, and on the disk.
+pub enum AppendEntriesReply {
+    /// The follower's log matches the leader's up to this entry, and is durable.
     Matched(Option<LogId>),
-    /// Here it is not.
+    /// The follower's log does not contain this entry.
     Conflict(LogId),
-    /// Somebody else has a higher vote.
+    /// The follower has seen a higher vote.
     Higher(Vote),
 }
 
-/// A candidate asks for a vote, or whether it would get one.
+/// Raft's RequestVote request, also used for PreVote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Candidacy {
+pub struct RequestVote {
     pub vote: Vote,
     /// The candidate's last entry.
     pub last: Option<LogId>,
-    /// The leader itself has asked for the election.
+    /// The election is part of a leadership transfer.
     pub transfer: bool,
 }
 
-/// The answer to a candidate.
+/// The reply to a [`RequestVote`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Voted {
+pub struct RequestVoteReply {
     pub vote: Vote,
     pub granted: bool,
     pub last: Option<LogId>,
 }
 
-/// A leader steps down in favour of another member.
+/// A leadership transfer: asks `to` to start an election at once (TimeoutNow).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Transfer {
+pub struct TransferLeader {
     pub vote: Vote,
     pub to: u64,
     pub last: Option<LogId>,
 }
 
-/// A member is ready for a snapshot.
+/// A member's acceptance of an offered snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotSession {
-    /// By which it knows what belongs together.
+    /// Identifies the chunks of this attempt.
     pub number: u64,
-    /// Where it wants the first chunk to begin.
+    /// The position at which the first chunk must start.
     pub next: Bytes,
 }
 
-/// A part of a snapshot.
+/// One chunk of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Piece {
-    /// Of the leader that sends it.
+pub struct SnapshotChunk {
+    /// The vote of the sending leader.
     pub vote: Vote,
     pub number: u64,
     pub chunk: Bytes,
 }
 
-/// Why a peer does not answer.
+/// Why a peer cannot be reached.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("member {member:x} cannot be reached: {reason}")]
 pub struct Unreachable {
@@ -94,159 +93,188 @@ pub struct Unreachable {
     pub reason: String,
 }
 
-/// The way to the other members.
+/// The transport to the other members.
 pub trait Peers: Clone + Send + Sync + 'static {
     /// Delivers a heartbeat, ahead of what [`Peers::replicate`] has under way.
     fn append(
         &self,
-        to: &Place,
-        append: Append,
-    ) -> impl Future<Output = Result<Appended, Unreachable>> + Send;
+        to: &PeerAddress,
+        append: AppendEntries,
+    ) -> impl Future<Output = Result<AppendEntriesReply, Unreachable>> + Send;
 
-    /// Delivers messages in order, without waiting for the answers in between. Each message gets one
-    /// answer, in the same order; their stream ends after one that is not [`Appended::Matched`], or with
-    /// an error, or some time after the sender is dropped.
+    /// Delivers messages in order, pipelined. Each message gets one reply, in the same order. The
+    /// stream of replies ends after a reply that is not [`AppendEntriesReply::Matched`], with an
+    /// error, or some time after the sender is dropped.
     fn replicate(
         &self,
-        to: &Place,
-        appends: mpsc::Receiver<Append>,
-    ) -> impl Future<Output = Result<Answers, Unreachable>> + Send;
+        to: &PeerAddress,
+        appends: mpsc::Receiver<AppendEntries>,
+    ) -> impl Future<Output = Result<AppendEntriesReplies, Unreachable>> + Send;
 
     fn vote(
         &self,
-        to: &Place,
-        candidacy: Candidacy,
-    ) -> impl Future<Output = Result<Voted, Unreachable>> + Send;
+        to: &PeerAddress,
+        request: RequestVote,
+    ) -> impl Future<Output = Result<RequestVoteReply, Unreachable>> + Send;
 
     fn pre_vote(
         &self,
-        to: &Place,
-        candidacy: Candidacy,
-    ) -> impl Future<Output = Result<Voted, Unreachable>> + Send;
+        to: &PeerAddress,
+        request: RequestVote,
+    ) -> impl Future<Output = Result<RequestVoteReply, Unreachable>> + Send;
 
-    /// The reason, if the member that is meant cannot take over.
+    /// Transfers leadership. Returns the reason if the transferee cannot take over.
     fn transfer(
         &self,
-        to: &Place,
-        transfer: Transfer,
+        to: &PeerAddress,
+        transfer: TransferLeader,
     ) -> impl Future<Output = Result<Option<String>, Unreachable>> + Send;
 
-    /// Tells what a snapshot is of. What a member refuses is an error, too.
+    /// Offers a snapshot by sending its head. A refusal is an error, too.
     fn offer_snapshot(
         &self,
-        to: &Place,
+        to: &PeerAddress,
         head: Bytes,
     ) -> impl Future<Output = Result<SnapshotSession, Unreachable>> + Send;
 
-    /// Delivers the snapshot that was offered, in order. The answer is the member's vote, once all of it is
-    /// installed.
+    /// Sends the chunks of the offered snapshot, in order. Returns the member's vote once the
+    /// snapshot is installed.
     fn send_snapshot(
         &self,
-        to: &Place,
-        pieces: mpsc::Receiver<Piece>,
+        to: &PeerAddress,
+        chunks: mpsc::Receiver<SnapshotChunk>,
     ) -> impl Future<Output = Result<Vote, Unreachable>> + Send;
 
-    /// Asks the leader of a term to take an entry, which says where it comes from. False: it did not, and
-    /// will not. True, or an error: it may.
+    /// Forwards an entry, with its origin, to the leader of `term`. `false`: it was not appended
+    /// and never will be. `true`, or an error: it may have been.
     fn propose(
         &self,
-        to: &Place,
+        to: &PeerAddress,
         term: u64,
         body: Bytes,
     ) -> impl Future<Output = Result<bool, Unreachable>> + Send;
 
-    /// Up to where the log must be applied for a linearizable read; none if the member does not lead.
+    /// Asks the leader for a read index; `None` if the member does not lead.
     fn read_index(
         &self,
-        to: &Place,
+        to: &PeerAddress,
     ) -> impl Future<Output = Result<Option<u64>, Unreachable>> + Send;
 }
 
-/// What a stream of appends is answered with.
-pub type Answers = BoxStream<'static, Result<Appended, Unreachable>>;
+/// The replies to a stream of [`AppendEntries`].
+pub type AppendEntriesReplies = BoxStream<'static, Result<AppendEntriesReply, Unreachable>>;
 
-/// The same questions, as they arrive.
-pub trait FromPeers: Send + Sync {
-    fn append(&self, append: Append) -> BoxFuture<'_, Result<Appended, Unavailable>>;
+/// The receiving side of the requests in [`Peers`].
+pub trait PeerHandler: Send + Sync {
+    fn append(
+        &self,
+        append: AppendEntries,
+    ) -> BoxFuture<'_, Result<AppendEntriesReply, Unavailable>>;
 
     fn replicate(
         &self,
-        appends: BoxStream<'static, Append>,
-    ) -> BoxStream<'static, Result<Appended, Unavailable>>;
+        appends: BoxStream<'static, AppendEntries>,
+    ) -> BoxStream<'static, Result<AppendEntriesReply, Unavailable>>;
 
-    fn vote(&self, candidacy: Candidacy) -> BoxFuture<'_, Result<Voted, Unavailable>>;
+    fn vote(&self, request: RequestVote) -> BoxFuture<'_, Result<RequestVoteReply, Unavailable>>;
 
-    fn pre_vote(&self, candidacy: Candidacy) -> BoxFuture<'_, Result<Voted, Unavailable>>;
+    fn pre_vote(
+        &self,
+        request: RequestVote,
+    ) -> BoxFuture<'_, Result<RequestVoteReply, Unavailable>>;
 
-    fn transfer(&self, transfer: Transfer) -> BoxFuture<'_, Result<Option<String>, Unavailable>>;
+    fn transfer(
+        &self,
+        transfer: TransferLeader,
+    ) -> BoxFuture<'_, Result<Option<String>, Unavailable>>;
 
     fn offer_snapshot(&self, head: Bytes) -> BoxFuture<'_, Result<SnapshotSession, Failure>>;
 
     fn take_snapshot(
         &self,
-        pieces: BoxStream<'static, Piece>,
+        chunks: BoxStream<'static, SnapshotChunk>,
     ) -> BoxFuture<'_, Result<Vote, Failure>>;
 
     fn propose(&self, term: u64, body: Bytes) -> BoxFuture<'_, Result<bool, Unavailable>>;
 
     fn read_index(&self) -> BoxFuture<'_, Result<Option<u64>, Unavailable>>;
 
-    /// Not a question of a peer's, but the beginning of one to a peer: has another member lead.
+    /// Starts a leadership transfer. This is a local request, not a peer's.
     fn hand_over(&self, to: Option<u64>) -> BoxFuture<'_, Result<(), Unavailable>>;
 }
 
-/// There are no others.
+/// The transport of a single member: every peer is unreachable.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Nobody;
+pub struct NoPeers;
 
-impl Nobody {
-    fn unreachable<T>(to: &Place) -> Result<T, Unreachable> {
+impl NoPeers {
+    fn unreachable<T>(to: &PeerAddress) -> Result<T, Unreachable> {
         Err(Unreachable { member: to.id, reason: "there is no way to it".to_owned() })
     }
 }
 
-impl Peers for Nobody {
-    async fn append(&self, to: &Place, _: Append) -> Result<Appended, Unreachable> {
+impl Peers for NoPeers {
+    async fn append(
+        &self,
+        to: &PeerAddress,
+        _: AppendEntries,
+    ) -> Result<AppendEntriesReply, Unreachable> {
         Self::unreachable(to)
     }
 
     async fn replicate(
         &self,
-        to: &Place,
-        _: mpsc::Receiver<Append>,
-    ) -> Result<Answers, Unreachable> {
+        to: &PeerAddress,
+        _: mpsc::Receiver<AppendEntries>,
+    ) -> Result<AppendEntriesReplies, Unreachable> {
         Self::unreachable(to)
     }
 
-    async fn vote(&self, to: &Place, _: Candidacy) -> Result<Voted, Unreachable> {
+    async fn vote(
+        &self,
+        to: &PeerAddress,
+        _: RequestVote,
+    ) -> Result<RequestVoteReply, Unreachable> {
         Self::unreachable(to)
     }
 
-    async fn pre_vote(&self, to: &Place, _: Candidacy) -> Result<Voted, Unreachable> {
+    async fn pre_vote(
+        &self,
+        to: &PeerAddress,
+        _: RequestVote,
+    ) -> Result<RequestVoteReply, Unreachable> {
         Self::unreachable(to)
     }
 
-    async fn transfer(&self, to: &Place, _: Transfer) -> Result<Option<String>, Unreachable> {
+    async fn transfer(
+        &self,
+        to: &PeerAddress,
+        _: TransferLeader,
+    ) -> Result<Option<String>, Unreachable> {
         Self::unreachable(to)
     }
 
-    async fn offer_snapshot(&self, to: &Place, _: Bytes) -> Result<SnapshotSession, Unreachable> {
+    async fn offer_snapshot(
+        &self,
+        to: &PeerAddress,
+        _: Bytes,
+    ) -> Result<SnapshotSession, Unreachable> {
         Self::unreachable(to)
     }
 
     async fn send_snapshot(
         &self,
-        to: &Place,
-        _: mpsc::Receiver<Piece>,
+        to: &PeerAddress,
+        _: mpsc::Receiver<SnapshotChunk>,
     ) -> Result<Vote, Unreachable> {
         Self::unreachable(to)
     }
 
-    async fn propose(&self, to: &Place, _: u64, _: Bytes) -> Result<bool, Unreachable> {
+    async fn propose(&self, to: &PeerAddress, _: u64, _: Bytes) -> Result<bool, Unreachable> {
         Self::unreachable(to)
     }
 
-    async fn read_index(&self, to: &Place) -> Result<Option<u64>, Unreachable> {
+    async fn read_index(&self, to: &PeerAddress) -> Result<Option<u64>, Unreachable> {
         Self::unreachable(to)
     }
 }

@@ -1,20 +1,20 @@
-//! From commands to entries and back to answers.
+//! The batcher: packs proposals into entries, and returns the outcomes to their callers.
 //!
 //! All commands that wait when the batcher looks become one entry, bounded in number and bytes; a
 //! few entries are in flight at a time, so that the disk works on the next one while the last is
 //! applied. Under load entries fill by themselves, and without load a command goes out alone and at
 //! once. openraft's own cost, and that of the log, is paid per entry.
 //!
-//! The batcher runs on the Raft thread: handing an entry to openraft and taking its answer back
+//! The batcher runs on the Raft thread: handing an entry to openraft and taking its response back
 //! then costs no thread switch.
 //!
-//! **What a caller may conclude.** Refusals before an entry is made are certain: the command was
-//! not and will not be carried out. After that only an answer is: who stops waiting must take the
-//! outcome for unknown.
+//! **What a caller may conclude.** An error before an entry is made is definite: the command was
+//! not and will not be applied. After that only an outcome is definite: a caller that stops waiting
+//! must treat the result as unknown.
 
-use super::answers::{Caller, Delivery};
 use super::forward::Reply;
-use super::types::{Answer, Batch, Origin};
+use super::replies::{Caller, ReplyBatch};
+use super::types::{Batch, Callback, Origin};
 use crate::command::Command;
 use crate::limits::{ENTRIES_IN_FLIGHT_MAX, PROPOSAL_BYTES_PER_ENTRY, PROPOSALS_PER_ENTRY_MAX};
 use crate::wal::writer::{AbortOnPanic, check_size};
@@ -22,10 +22,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-/// Why a command was not answered. Nothing here is deterministic: another attempt may succeed.
+/// Why a request has no outcome. Nothing here is deterministic: a retry may succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unavailable {
-    /// Too much waits already. Not carried out.
+    /// Too many requests are queued. Not applied.
     #[error("too many requests")]
     Overloaded,
     /// This member does not lead. Not carried out.
@@ -34,16 +34,16 @@ pub enum Unavailable {
     /// Larger than an entry of the log may be. Not carried out.
     #[error("a command of {bytes} bytes does not fit into the log")]
     TooLarge { bytes: usize },
-    /// A question was not answered in time.
+    /// A read or another request without effects timed out.
     #[error("timed out")]
     Timeout,
     /// The command may or may not have been carried out, or may yet be.
     #[error("the outcome is unknown")]
     Unknown,
-    /// The same, and there is another leader since.
+    /// The outcome is unknown, and the leader has changed since.
     #[error("the outcome is unknown: the leader has changed")]
     LeaderFailed,
-    /// This member has no vote, and can tell only what it holds itself.
+    /// This member is a learner, and serves only its local state.
     #[error("this member is a learner")]
     Learner,
     /// The node is stopping. Not carried out.
@@ -51,29 +51,29 @@ pub enum Unavailable {
     Stopped,
 }
 
-/// Commands that stay together, and who waits for them.
+/// Commands that stay together, and their caller.
 pub(crate) struct Proposal {
     pub(crate) commands: Vec<Command>,
-    /// At most so many bytes in the log.
+    /// An upper bound of their size in the log.
     pub(crate) bytes: usize,
     pub(crate) caller: Caller,
 }
 
-/// Where entries go.
-pub(crate) trait Entries {
-    /// What the next entry is to say of where it comes from.
+/// The destination of the batcher's entries.
+pub(crate) trait EntrySink {
+    /// The origin for the next entry.
     fn origin(&self) -> Option<Origin>;
 
-    /// Hands over one entry; the answer comes by `answer`, or never if the node stops.
-    fn write(&self, batch: Batch, answer: Answer<Reply>) -> impl Future<Output = bool>;
+    /// Submits one entry. `callback` gets the reply, or is dropped if the node stops.
+    fn write(&self, batch: Batch, callback: Callback<Reply>) -> impl Future<Output = bool>;
 }
 
-/// Turns proposals into entries until the last sender is gone. What it takes it subtracts from
-/// `waiting`, the bytes of all proposals that wait.
+/// Turns proposals into entries until the last sender is gone. Subtracts each proposal it takes
+/// from `waiting`, the bytes of all queued proposals.
 pub(crate) async fn batch(
     mut proposals: mpsc::Receiver<Proposal>,
     waiting: Arc<AtomicUsize>,
-    entries: impl Entries,
+    entries: impl EntrySink,
     segment_bytes: u64,
 ) {
     let _guard = AbortOnPanic("the batcher");
@@ -90,37 +90,37 @@ pub(crate) async fn batch(
                 None => return,
             },
         };
-        let mut gathered = Gathered { bytes_max, ..Gathered::default() };
-        gathered.take(first);
-        while gathered.has_room() {
+        let mut pending = PendingEntry { bytes_max, ..PendingEntry::default() };
+        pending.take(first);
+        while pending.has_room() {
             let Ok(next) = proposals.try_recv() else { break };
-            if !gathered.fits(&next) {
+            if !pending.fits(&next) {
                 held = Some(next);
                 break;
             }
-            gathered.take(next);
+            pending.take(next);
         }
-        waiting.fetch_sub(gathered.bytes, Ordering::Relaxed);
-        gathered.send(&entries, permit, segment_bytes).await;
+        waiting.fetch_sub(pending.bytes, Ordering::Relaxed);
+        pending.send(&entries, permit, segment_bytes).await;
     }
 }
 
 /// Commands for one entry.
 #[derive(Default)]
-struct Gathered {
+struct PendingEntry {
     commands: Vec<Command>,
-    /// Of all proposals that were taken.
+    /// Total of the proposals taken.
     bytes: usize,
     bytes_max: usize,
-    waiting: Vec<Waiting>,
+    waiting: Vec<Waiter>,
 }
 
-struct Waiting {
+struct Waiter {
     commands: usize,
     caller: Caller,
 }
 
-impl Gathered {
+impl PendingEntry {
     fn has_room(&self) -> bool {
         self.commands.len() < PROPOSALS_PER_ENTRY_MAX && self.bytes < self.bytes_max
     }
@@ -132,58 +132,63 @@ impl Gathered {
 
     fn take(&mut self, proposal: Proposal) {
         self.bytes += proposal.bytes;
-        // Who has left already never learns of it; a command that nobody waits for is not made.
-        if proposal.caller.has_left() {
+        // Drop a proposal whose caller has already given up.
+        if proposal.caller.is_cancelled() {
             return;
         }
-        self.waiting.push(Waiting { commands: proposal.commands.len(), caller: proposal.caller });
+        self.waiting.push(Waiter { commands: proposal.commands.len(), caller: proposal.caller });
         self.commands.extend(proposal.commands);
     }
 
-    async fn send(self, entries: &impl Entries, permit: OwnedSemaphorePermit, segment_bytes: u64) {
+    async fn send(
+        self,
+        entries: &impl EntrySink,
+        permit: OwnedSemaphorePermit,
+        segment_bytes: u64,
+    ) {
         let waiting = self.waiting;
         if waiting.is_empty() {
             return;
         }
         let batch = Batch::new(self.commands, entries.origin());
         let bytes = batch.body().len();
-        // Only a proposal that is alone: several have room by the most that each can take.
+        // Only a single proposal can be too large: several are batched by their upper bounds.
         if check_size(bytes, segment_bytes).is_err() {
             return refuse(waiting, Unavailable::TooLarge { bytes });
         }
-        // The permit goes with the answer, whichever way that goes.
-        let answer = Answer(Box::new(move |reply: Reply| {
+        // The permit is released whether the callback is called or dropped.
+        let callback = Callback(Box::new(move |reply: Reply| {
             drop(permit);
             distribute(waiting, reply);
         }));
-        // Should the node stop, the answer is dropped, and with it the senders: whoever waits
-        // takes that for an unknown outcome.
-        if !entries.write(batch, answer).await {
+        // If the node stops, the callback is dropped with its senders, and the callers see an
+        // unknown outcome.
+        if !entries.write(batch, callback).await {
             tracing::debug!("an entry came too late: the node stops");
         }
     }
 }
 
-fn refuse(waiting: Vec<Waiting>, why: Unavailable) {
-    let mut delivery = Delivery::default();
+fn refuse(waiting: Vec<Waiter>, why: Unavailable) {
+    let mut reply_batch = ReplyBatch::default();
     for waiting in waiting {
-        delivery.add(waiting.caller, Err(why));
+        reply_batch.add(waiting.caller, Err(why));
     }
-    delivery.send();
+    reply_batch.send();
 }
 
 /// Gives each caller the outcomes of its own commands.
-fn distribute(waiting: Vec<Waiting>, reply: Reply) {
+fn distribute(waiting: Vec<Waiter>, reply: Reply) {
     let mut outcomes = match reply {
         Ok(outcomes) => outcomes.into_iter(),
         Err(why) => return refuse(waiting, why),
     };
-    let mut delivery = Delivery::default();
+    let mut reply_batch = ReplyBatch::default();
     for waiting in waiting {
         let own: Vec<_> = outcomes.by_ref().take(waiting.commands).collect();
-        delivery.add(waiting.caller, Ok(own));
+        reply_batch.add(waiting.caller, Ok(own));
     }
-    delivery.send();
+    reply_batch.send();
 }
 
 #[cfg(test)]
@@ -201,12 +206,12 @@ mod tests {
     /// Entries go nowhere.
     struct Nowhere;
 
-    impl Entries for Nowhere {
+    impl EntrySink for Nowhere {
         fn origin(&self) -> Option<Origin> {
             None
         }
 
-        async fn write(&self, _: Batch, _: Answer<Reply>) -> bool {
+        async fn write(&self, _: Batch, _: Callback<Reply>) -> bool {
             false
         }
     }

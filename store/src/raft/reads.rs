@@ -1,15 +1,16 @@
-//! ReadIndex for linearizable reads: up to where the log must be applied so that a read sees all that
-//! was acknowledged before it began.
+//! ReadIndex for linearizable reads: the index up to which the log must be applied for a read to
+//! see every write acknowledged before it began.
 //!
-//! Only the leader knows, and only once a majority has confirmed that it still leads ([`super::acks`]).
-//! One such round serves all reads that wait when it begins; those that come meanwhile wait for the next.
-//! Reads wait out a change of leader as writes do: whoever cannot wait says so by a deadline.
+//! Only the leader knows that index, and only once a quorum has confirmed its leadership
+//! ([`super::acks`]). One round of confirmation serves all reads that are queued when it starts;
+//! later reads wait for the next. Like writes, reads wait through a leader change, unless their
+//! deadline ends them.
 
-use super::answers::{Caller, Delivery};
 use super::leadership::Progress;
 use super::machine::{Machine, StateMachine};
-use super::peers::{Peers, Place};
+use super::peers::{PeerAddress, Peers};
 use super::propose::Unavailable;
+use super::replies::{Caller, ReplyBatch};
 use super::types::Types;
 use crate::bugs::Bug;
 use crate::wal::writer::AbortOnPanic;
@@ -23,11 +24,11 @@ use tokio::time::{sleep, timeout};
 /// Reads that may wait for one confirmation.
 pub(super) const READS_WAITING_MAX: usize = 65_536;
 
-/// After a round that came to nothing, unless there is a new leader sooner.
+/// Wait after a failed round, unless the leader changes sooner.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Asks the others, as the leader: the index that a read must wait for.
-pub(super) async fn leader_index<S: StateMachine>(
+/// On the leader: gets the read index and confirms leadership with a quorum.
+pub(super) async fn leader_read_index<S: StateMachine>(
     raft: &Raft<Types, Machine<S>>,
     progress: &Progress,
     election_timeout: Duration,
@@ -49,8 +50,8 @@ pub(super) async fn leader_index<S: StateMachine>(
     timeout(election_timeout, confirmed).await.map_err(|_| Unavailable::NoLeader { leader: None })
 }
 
-/// Has openraft send heartbeats, and returns the leader's term and read index once openraft believes that
-/// a majority has answered. As a rule one has by then.
+/// Makes openraft send heartbeats, and returns the leader's term and read index once openraft
+/// believes that a quorum has replied. That is usually true by then.
 async fn unconfirmed_index<S: StateMachine>(
     raft: &Raft<Types, Machine<S>>,
 ) -> Result<(u64, u64), Unavailable> {
@@ -69,17 +70,17 @@ async fn unconfirmed_index<S: StateMachine>(
     }
 }
 
-/// Answers reads that local knowledge does not settle.
-pub(super) struct Reads<S: StateMachine, P> {
+/// Serves the linearizable reads that need a ReadIndex round.
+pub(super) struct ReadIndexer<S: StateMachine, P> {
     pub(super) raft: Raft<Types, Machine<S>>,
     pub(super) progress: Arc<Progress>,
     pub(super) peers: P,
     pub(super) election_timeout: Duration,
 }
 
-impl<S: StateMachine, P: Peers> Reads<S, P> {
-    /// Until nobody can ask any more.
-    pub(super) async fn answer(self, mut reads: mpsc::Receiver<Caller>) {
+impl<S: StateMachine, P: Peers> ReadIndexer<S, P> {
+    /// Serves reads until the last sender is gone.
+    pub(super) async fn run(self, mut reads: mpsc::Receiver<Caller>) {
         let _guard = AbortOnPanic("confirming reads");
         let mut leadership = self.progress.subscribe();
         let mut waiting = Vec::new();
@@ -93,13 +94,15 @@ impl<S: StateMachine, P: Peers> Reads<S, P> {
                     Ok(()) = leadership.changed() => continue,
                 };
                 match round {
-                    Err(Unavailable::NoLeader { .. }) if !self.progress.alone() => tokio::select! {
-                        _ = leadership.changed() => {}
-                        () = sleep(PAUSE) => {}
-                    },
+                    Err(Unavailable::NoLeader { .. }) if !self.progress.is_sole_voter() => {
+                        tokio::select! {
+                            _ = leadership.changed() => {}
+                            () = sleep(PAUSE) => {}
+                        }
+                    }
                     outcome => break outcome,
                 }
-                waiting.retain(|read: &Caller| !read.has_left());
+                waiting.retain(|read: &Caller| !read.is_cancelled());
                 while waiting.len() < READS_WAITING_MAX
                     && let Ok(read) = reads.try_recv()
                 {
@@ -109,27 +112,27 @@ impl<S: StateMachine, P: Peers> Reads<S, P> {
                     break Ok(());
                 }
             };
-            let mut delivery = Delivery::default();
+            let mut reply_batch = ReplyBatch::default();
             for read in waiting.drain(..) {
-                delivery.add(read, outcome.map(|()| Vec::new()));
+                reply_batch.add(read, outcome.map(|()| Vec::new()));
             }
-            delivery.send();
+            reply_batch.send();
         }
     }
 
-    /// Returns once all that was acknowledged before is applied here.
+    /// One ReadIndex round: gets the index from the leader and waits until it is applied here.
     async fn round(&self) -> Result<(), Unavailable> {
         let leader = self.progress.leadership().leader;
         let index = match leader {
             Some(leader) if leader != self.progress.me() => {
-                let to = Place { id: leader, urls: self.progress.urls_of(leader) };
+                let to = PeerAddress { id: leader, urls: self.progress.urls_of(leader) };
                 let index = self.peers.read_index(&to).await.ok().flatten();
                 index.ok_or(Unavailable::NoLeader { leader: None })?
             }
             _ if Bug::ReadWithoutQuorum.is_seeded() && self.raft.is_leader() => {
                 self.progress.committed()
             }
-            _ => leader_index(&self.raft, &self.progress, self.election_timeout).await?,
+            _ => leader_read_index(&self.raft, &self.progress, self.election_timeout).await?,
         };
         applied(&self.raft, index).await
     }

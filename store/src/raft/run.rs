@@ -1,24 +1,24 @@
 //! The Raft thread: one current-thread runtime for openraft's tasks, the batcher and applying.
 //!
-//! Starting is a recipe: openraft on the adapters, the first membership on a pristine member, an
-//! election at once where this member is the only voter. Then the thread watches for three things:
-//! a durable checkpoint (it lets openraft take a snapshot, and so purge), the request to stop, and
-//! openraft's own end. A storage error ends openraft and is reported as it is; a panic ends the
-//! process, because state that others rely on may be half changed.
+//! Starting builds openraft on the adapters, writes the initial membership on a new member, and
+//! campaigns at once if this member is the only voter. Then the thread waits for three things: a
+//! durable checkpoint (which lets openraft take a snapshot and purge), a shutdown request, and the
+//! end of openraft. A storage error ends openraft and is reported as it is. A panic aborts the
+//! process, because shared state may be half changed.
 
-use super::answers::Caller;
-use super::contact;
-use super::forward::Writes;
+use super::check_quorum;
+use super::forward::Forwarder;
 use super::handle::{Handle, Stop};
 use super::inbound::Inbound;
 use super::leadership::Progress;
 use super::log_store::LogStore;
 use super::machine::{Checkpoints, Machine, StateMachine};
-use super::members::{ChangeRequest, Changes};
+use super::members::{ChangeRequest, MembershipChanger};
 use super::network::Network;
-use super::peers::{FromPeers, Peers};
+use super::peers::{PeerHandler, Peers};
 use super::propose::{self, Proposal};
-use super::reads::{READS_WAITING_MAX, Reads};
+use super::reads::{READS_WAITING_MAX, ReadIndexer};
+use super::replies::Caller;
 use super::types::{Peer, Types};
 use crate::bugs::Bug;
 use crate::limits::PROPOSALS_WAITING_MAX;
@@ -40,27 +40,28 @@ use tokio_util::sync::CancellationToken;
 /// Changes of members that may wait: operators make them by hand, one at a time.
 const CHANGES_WAITING_MAX: usize = 16;
 
-/// What a member needs to take part.
+/// The configuration of a Raft member.
 #[derive(Clone, Debug)]
 pub struct RaftConfig {
     /// This member.
     pub id: u64,
-    /// The first configuration, used only by a member that has never taken part. None: the leader of a
-    /// cluster that exists has it.
+    /// The initial membership, used only on the member's first start. Empty when it joins an
+    /// existing cluster, whose leader sends the membership.
     pub members: BTreeMap<u64, Peer>,
-    /// The other members are lost: this one is to go on alone.
+    /// `--force-new-cluster`: drop all other members from the membership.
     pub bereft: bool,
     pub heartbeat: Duration,
     /// The shortest time without a leader before a member stands for election; the longest is less than
     /// half as much again.
     pub election_timeout: Duration,
-    /// How long a caller waits for an answer.
+    /// How long a caller waits for a response.
     pub request_timeout: Duration,
     /// As in the log's own configuration: bounds an entry.
     pub segment_bytes: u64,
     /// Entries that are kept behind a checkpoint for members which are a little behind.
     pub catch_up_entries: u64,
-    /// Random: tells this life's requests from those that the log holds of an earlier one.
+    /// The first proposal number. Random, to tell this run's proposals from those of earlier runs
+    /// in the log.
     pub first_request: u64,
 }
 
@@ -89,7 +90,7 @@ pub enum StartError {
 
 type Node<S> = Raft<Types, Machine<S>>;
 
-/// Starts the member on a thread of its own and returns once it takes part.
+/// Starts the member on its own thread and returns once Raft runs.
 pub async fn start<S: StateMachine>(
     config: RaftConfig,
     wal: Wal,
@@ -101,7 +102,7 @@ pub async fn start<S: StateMachine>(
     let (changes, changing) = mpsc::channel(CHANGES_WAITING_MAX);
     let (report, stopped) = watch::channel(None);
     let waiting = Arc::new(AtomicUsize::new(0));
-    let progress = Arc::new(Progress::new(config.id).numbered_from(config.first_request));
+    let progress = Arc::new(Progress::new(config.id).with_first_proposal_id(config.first_request));
     let stop = CancellationToken::new();
     let mut handle = Handle {
         inbound: None,
@@ -126,10 +127,11 @@ pub async fn start<S: StateMachine>(
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         match runtime {
             Ok(runtime) => {
-                let tell = runtime.block_on(member.run(machine, peers, started));
-                // What consensus has left behind holds log and data, and so the directories' locks.
+                let report_exit = runtime.block_on(member.run(machine, peers, started));
+                // openraft's remaining tasks hold the log and the database, and so the directory
+                // locks.
                 drop(runtime);
-                tell();
+                report_exit();
             }
             Err(error) => drop(started.send(Err(StartError::Thread(error)))),
         }
@@ -156,60 +158,69 @@ struct Member {
 }
 
 impl Member {
-    /// Takes part until told to stop. Returns what tells how it came to that, or that it could not
-    /// start: to be called when all is let go of.
+    /// Runs Raft until it stops. Returns a function that reports the stop or the failed start; call
+    /// it after all resources are released.
     async fn run<S: StateMachine>(
         self,
         machine: S,
         peers: impl Peers,
-        started: oneshot::Sender<Result<Weak<dyn FromPeers>, StartError>>,
+        started: oneshot::Sender<Result<Weak<dyn PeerHandler>, StartError>>,
     ) -> Box<dyn FnOnce()> {
         let checkpoints = machine.checkpoints();
         let log = LogStore::new(self.wal.clone(), self.progress.clone());
-        let raft = match self.take_part(log.clone(), machine, peers.clone()).await {
+        let raft = match self.start_raft(log.clone(), machine, peers.clone()).await {
             Ok(raft) => raft,
             Err(error) => {
                 self.wal.close();
                 return Box::new(move || drop(started.send(Err(error))));
             }
         };
-        let (progress, patience) = (self.progress, self.config.request_timeout);
-        let writes = Writes {
+        let (progress, request_timeout) = (self.progress, self.config.request_timeout);
+        let forwarder = Forwarder {
             raft: raft.clone(),
             progress: progress.clone(),
             peers: peers.clone(),
-            patience,
+            request_timeout,
         };
         let RaftConfig { segment_bytes, election_timeout, .. } = self.config;
         let reads =
-            Reads { raft: raft.clone(), progress: progress.clone(), peers, election_timeout };
-        let arrivals = Arc::default();
-        let inbound: Arc<dyn FromPeers> = Arc::new(Inbound {
+            ReadIndexer { raft: raft.clone(), progress: progress.clone(), peers, election_timeout };
+        let snapshot_receiver = Arc::default();
+        let inbound: Arc<dyn PeerHandler> = Arc::new(Inbound {
             raft: raft.clone(),
             progress: progress.clone(),
             checkpoints: checkpoints.clone(),
-            arrivals: Arc::clone(&arrivals),
+            snapshot_receiver: Arc::clone(&snapshot_receiver),
             election_timeout,
-            patience,
+            request_timeout,
         });
-        let changes =
-            Changes { raft: raft.clone(), progress: progress.clone(), election_timeout, patience };
+        let changes = MembershipChanger {
+            raft: raft.clone(),
+            progress: progress.clone(),
+            election_timeout,
+            request_timeout,
+        };
         let helpers = [
-            tokio::task::spawn(propose::batch(self.proposed, self.waiting, writes, segment_bytes)),
-            tokio::task::spawn(reads.answer(self.reading)),
-            tokio::task::spawn(changes.carry_out(self.changing)),
-            tokio::task::spawn(contact::watch(
+            tokio::task::spawn(propose::batch(
+                self.proposed,
+                self.waiting,
+                forwarder,
+                segment_bytes,
+            )),
+            tokio::task::spawn(reads.run(self.reading)),
+            tokio::task::spawn(changes.run(self.changing)),
+            tokio::task::spawn(check_quorum::watch(
                 raft.clone(),
                 progress.clone(),
                 self.config.heartbeat,
                 election_timeout,
             )),
-            tokio::task::spawn(arrivals.forget()),
+            tokio::task::spawn(snapshot_receiver.expire_partial()),
         ];
-        // Nobody left to tell means that the caller gave up, and then it has cancelled `stop`.
+        // The send fails only if the caller gave up, and then it has cancelled `stop`.
         drop(started.send(Ok(Arc::downgrade(&inbound))));
         let log = Log { wal: &self.wal, log, catch_up_entries: self.config.catch_up_entries };
-        let stop = watch_over(&raft, log, checkpoints, &progress, self.stop).await;
+        let stop = supervise(&raft, log, checkpoints, &progress, self.stop).await;
         drop(inbound);
         helpers.iter().for_each(tokio::task::JoinHandle::abort);
         if let Err(error) = raft.shutdown().await {
@@ -223,7 +234,7 @@ impl Member {
     }
 
     /// Builds openraft on the adapters and makes sure that there is a configuration.
-    async fn take_part<S: StateMachine>(
+    async fn start_raft<S: StateMachine>(
         &self,
         mut log: LogStore,
         machine: S,
@@ -237,11 +248,11 @@ impl Member {
         machine.stay_behind(&self.wal);
         let machine = Machine::new(machine, self.progress.clone()).map_err(StartError::State)?;
         if let Some(installed) = machine.installed() {
-            log.follow(installed).await.map_err(StartError::State)?;
+            log.align_with_snapshot(installed).await.map_err(StartError::State)?;
         }
-        check_they_meet(&self.wal, &machine)?;
+        check_log_matches_state(&self.wal, &machine)?;
         if let Some(peer) = self.config.members.get(&id).filter(|_| self.config.bereft) {
-            log.go_on_alone(id, peer.clone()).await.map_err(StartError::State)?;
+            log.force_new_cluster(id, peer.clone()).await.map_err(StartError::State)?;
         }
         let progress = Arc::clone(&self.progress);
         let network: Network<_, S::Checkpoints> =
@@ -255,7 +266,8 @@ impl Member {
             if !self.config.members.contains_key(&id) {
                 return Err(StartError::NotMember { id });
             }
-            // A lone voter elects itself with it. Of several each begins with the same entry.
+            // A sole voter elects itself with this entry. In a larger cluster each member writes
+            // the same one.
             let formed = raft.initialize(self.config.members.clone()).await;
             formed.map_err(|error| StartError::Raft(error.to_string()))?;
         }
@@ -267,7 +279,7 @@ impl Member {
                 self.progress.configured(known.membership(), at.index);
             }
         }
-        if formed_before && self.progress.alone() {
+        if formed_before && self.progress.is_sole_voter() {
             // Nobody else can lead: there is no reason to wait for a timeout.
             let elected = raft.trigger().elect(false).await;
             elected.map_err(|error| StartError::Raft(fatal_text(&error)))?;
@@ -276,9 +288,9 @@ impl Member {
     }
 }
 
-/// Refuses a log and data that do not meet: entries between them are lost, or one of the two is
-/// not the one that belongs here.
-pub(super) fn check_they_meet<S: StateMachine>(
+/// Fails if the log and the state machine do not overlap: entries between them are lost, or one of
+/// the two belongs to another member or time.
+pub(super) fn check_log_matches_state<S: StateMachine>(
     wal: &Wal,
     machine: &Machine<S>,
 ) -> Result<(), StartError> {
@@ -298,13 +310,14 @@ pub(super) fn check_they_meet<S: StateMachine>(
 
 fn openraft_config(config: &RaftConfig) -> Result<openraft::Config, StartError> {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    // A member stands for election when it has not heard the leader for the longest of these, which is
-    // its lease, and a random one on top: together from one election timeout on.
+    // A follower campaigns after the leader lease (the maximum below) plus a random timeout from
+    // this range. The sum starts at one election timeout.
     let timeout = millis(config.election_timeout);
     let (election_timeout_min, election_timeout_max) = (timeout * 3 / 10, timeout * 7 / 10);
     let config = openraft::Config {
-        // openraft drops the answer to a heartbeat that takes longer than this, and etcd's users set their
-        // interval to about one round trip. So it is as long as it may be, and `contact` sends them.
+        // openraft drops a heartbeat reply that takes longer than this interval, and etcd's users
+        // set theirs to about one round trip. So this is as long as allowed, and `check_quorum`
+        // sends the heartbeats.
         heartbeat_interval: election_timeout_min.saturating_sub(1).max(1),
         enable_heartbeat: false,
         election_timeout_min,
@@ -324,7 +337,7 @@ fn openraft_config(config: &RaftConfig) -> Result<openraft::Config, StartError> 
     config.validate().map_err(|error| StartError::Config(error.to_string()))
 }
 
-/// The log, for whoever lets go of it.
+/// The parts of the log that purging needs.
 struct Log<'a> {
     wal: &'a Wal,
     log: LogStore,
@@ -335,8 +348,8 @@ struct Log<'a> {
 const REVERTED: &str = "the log lacks entries that this member has acknowledged. Was the raft log \
     corrupted, truncated, or lost? `store repair --from-peers` replaces its data";
 
-/// Follows checkpoints until the member is to stop or cannot go on.
-async fn watch_over<S: StateMachine>(
+/// Purges the log after each checkpoint, until the member is stopped or fails.
+async fn supervise<S: StateMachine>(
     raft: &Node<S>,
     log: Log<'_>,
     mut checkpoints: S::Checkpoints,
@@ -351,7 +364,7 @@ async fn watch_over<S: StateMachine>(
             () = progress.reverted.cancelled() => return Stop::Failed(REVERTED.to_owned()),
             // Ends only with openraft's core.
             changed = metrics.changed() => if changed.is_err() {
-                return Stop::Failed(why_ended(raft));
+                return Stop::Failed(shutdown_reason(raft));
             },
             next = checkpoints.next() => {
                 if let Err(failure) = next {
@@ -374,8 +387,8 @@ async fn watch_over<S: StateMachine>(
     }
 }
 
-/// Why openraft's core is gone, from the last thing it said.
-fn why_ended<S: StateMachine>(raft: &Node<S>) -> String {
+/// Why openraft's core ended, from its last metrics.
+fn shutdown_reason<S: StateMachine>(raft: &Node<S>) -> String {
     match &raft.metrics().borrow_watched().running_state {
         Err(error) => fatal_text(error),
         Ok(()) => "consensus has ended".to_owned(),
@@ -384,7 +397,7 @@ fn why_ended<S: StateMachine>(raft: &Node<S>) -> String {
 
 fn fatal_text(error: &Fatal<Types>) -> String {
     match error {
-        // What it was doing is for those who read its code; the fault is what the disk said.
+        // Keep only the disk's error; openraft's context is of no use to operators.
         Fatal::StorageError(error) => {
             let text = error.to_string();
             text.rsplit_once("Error: ").map_or(&*text, |(_, fault)| fault).to_owned()

@@ -1,16 +1,16 @@
-//! The whole store from one member to another, for one that needs entries which are gone.
+//! InstallSnapshot: sends the whole store to a follower that needs purged entries.
 //!
 //! ```text
-//!  leader   full_snapshot ─▶ head ─▶ │ ─▶ where to go on          here: Connection, send
-//!                            chunks ─▶ │ ─▶ complete ─▶ openraft ─▶ installed     there: Arrivals
+//!  leader   full_snapshot ─▶ head ─▶ │ ─▶ where to resume         here: Connection, send
+//!                            chunks ─▶ │ ─▶ complete ─▶ openraft ─▶ installed  there: SnapshotReceiver
 //! ```
 //!
-//! What is sent is read while writes go on, in pauses that leave the disk to clients. Chunks that have
-//! arrived stay when the connection breaks, or the leader changes: the next attempt begins where they
-//! end. Meanwhile the leader keeps the entries that will be wanted next ([`Sending`]).
+//! The snapshot is read while writes continue, with pauses that leave the disk to clients. Received
+//! chunks survive a broken connection or a leader change: the next attempt resumes after them.
+//! Meanwhile the leader retains the entries that follow the snapshot ([`SnapshotsInFlight`]).
 
 use super::machine::{Checkpoint, Failure};
-use super::peers::{Peers, Piece, Place, SnapshotSession, Unreachable};
+use super::peers::{PeerAddress, Peers, SnapshotChunk, SnapshotSession, Unreachable};
 use crate::wal::Vote;
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -22,16 +22,16 @@ use tokio::time::Instant;
 
 /// A snapshot for another member.
 pub trait Outgoing: Send + 'static {
-    /// What the receiver is told first.
+    /// The snapshot's metadata, which is sent first.
     fn head(&self) -> Bytes;
 
     /// Gives all chunks from a position on to `take`, until that refuses one. Reads the disk.
     fn send(&self, from: Bytes, take: &mut dyn FnMut(Bytes) -> bool) -> Result<(), Failure>;
 }
 
-/// A snapshot of another member, as far as it has arrived.
+/// A partially received snapshot.
 pub trait Incoming: Sized + Send + 'static {
-    /// One that has arrived whole.
+    /// The completely received snapshot.
     type Whole: Send + 'static;
 
     /// Where the next chunk has to begin.
@@ -42,31 +42,32 @@ pub trait Incoming: Sized + Send + 'static {
 
     fn is_complete(&self) -> bool;
 
-    /// Makes it durable. It counts for nothing until it is installed.
+    /// Makes the snapshot durable. It has no effect until it is installed.
     fn finish(self) -> Result<(Checkpoint, Self::Whole), Failure>;
 }
 
 /// Chunks that are read ahead of the transport.
 const CHUNKS_WAITING_MAX: usize = 4;
 
-/// The longest rest between two chunks: the disk may have been waited for, not used.
-const REST_MAX: Duration = Duration::from_millis(20);
+/// The longest pause between two chunks: a slow read may have waited for the disk rather than used
+/// it.
+const THROTTLE_MAX: Duration = Duration::from_millis(20);
 
-/// Brings a snapshot to a member. The answer is the vote that it holds then.
+/// Sends a snapshot to a member, and returns the member's vote afterwards.
 pub(super) async fn send(
     peers: &impl Peers,
-    to: &Place,
+    to: &PeerAddress,
     vote: Vote,
     snapshot: impl Outgoing,
 ) -> Result<Vote, Unreachable> {
     let SnapshotSession { number, next } = peers.offer_snapshot(to, snapshot.head()).await?;
-    let (pieces, sending) = mpsc::channel(CHUNKS_WAITING_MAX);
+    let (chunks, sending) = mpsc::channel(CHUNKS_WAITING_MAX);
     tokio::task::spawn_blocking(move || {
         let mut began = Instant::now();
         let sent = snapshot.send(next, &mut |chunk| {
-            // As much rest as work: clients come first.
-            std::thread::sleep(began.elapsed().min(REST_MAX));
-            let taken = pieces.blocking_send(Piece { vote, number, chunk }).is_ok();
+            // Pause as long as the read took, to leave the disk to clients.
+            std::thread::sleep(began.elapsed().min(THROTTLE_MAX));
+            let taken = chunks.blocking_send(SnapshotChunk { vote, number, chunk }).is_ok();
             began = Instant::now();
             taken
         });
@@ -77,35 +78,34 @@ pub(super) async fn send(
     peers.send_snapshot(to, sending).await
 }
 
-/// The places in the log of the snapshots that are on their way to other members: these will want the
-/// entries after them.
+/// The log indexes of the snapshots being sent. Their receivers will need the entries after them.
 #[derive(Default)]
-pub(super) struct Sending(Mutex<Vec<u64>>);
+pub(super) struct SnapshotsInFlight(Mutex<Vec<u64>>);
 
-impl Sending {
+impl SnapshotsInFlight {
     fn lock(&self) -> MutexGuard<'_, Vec<u64>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The oldest one.
+    /// The lowest index.
     pub(super) fn oldest(&self) -> Option<u64> {
         self.lock().iter().min().copied()
     }
 
-    /// One is on its way for as long as what is returned lives.
-    pub(super) fn begin(self: &Arc<Self>, index: u64) -> Sent {
+    /// Registers a snapshot until the returned guard is dropped.
+    pub(super) fn begin(self: &Arc<Self>, index: u64) -> InFlightGuard {
         self.lock().push(index);
-        Sent { sending: Arc::clone(self), index }
+        InFlightGuard { sending: Arc::clone(self), index }
     }
 }
 
-/// See [`Sending::begin`].
-pub(super) struct Sent {
-    sending: Arc<Sending>,
+/// Unregisters a snapshot from [`SnapshotsInFlight`] when dropped.
+pub(super) struct InFlightGuard {
+    sending: Arc<SnapshotsInFlight>,
     index: u64,
 }
 
-impl Drop for Sent {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         let mut sending = self.sending.lock();
         let at = sending.iter().position(|index| *index == self.index);
@@ -113,73 +113,74 @@ impl Drop for Sent {
     }
 }
 
-/// How long a part of a snapshot is kept whose rest does not come.
-const PART_KEPT: Duration = Duration::from_secs(600);
+/// How long a partial snapshot is kept after its last chunk.
+const PARTIAL_SNAPSHOT_TTL: Duration = Duration::from_secs(600);
 
-/// Where the snapshots of other members arrive: one at a time.
-pub(super) struct Arrivals<I>(Mutex<Arrival<I>>);
+/// Receives snapshots from other members, one at a time.
+pub(super) struct SnapshotReceiver<I>(Mutex<ReceiverState<I>>);
 
-struct Arrival<I> {
-    /// Tells the pieces of the last attempt from late ones of another.
+struct ReceiverState<I> {
+    /// Distinguishes the chunks of the current attempt from late chunks of an earlier one.
     number: u64,
-    /// With the time of the last piece.
+    /// The partial snapshot, and the time of its last chunk.
     incoming: Option<(I, Instant)>,
 }
 
-impl<I> Default for Arrivals<I> {
+impl<I> Default for SnapshotReceiver<I> {
     fn default() -> Self {
-        Self(Mutex::new(Arrival { number: 0, incoming: None }))
+        Self(Mutex::new(ReceiverState { number: 0, incoming: None }))
     }
 }
 
-/// Runs what uses the disk where it holds nobody up.
-async fn aside<T: Send + 'static>(
+/// Runs disk work on a blocking thread.
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
     tokio::task::spawn_blocking(work).await?
 }
 
-impl<I: Incoming> Arrivals<I> {
-    fn lock(&self) -> MutexGuard<'_, Arrival<I>> {
+impl<I: Incoming> SnapshotReceiver<I> {
+    fn lock(&self) -> MutexGuard<'_, ReceiverState<I>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins a snapshot, or goes on with what has arrived; `begin` knows whether that is a part of it.
+    /// Starts or resumes receiving a snapshot; `begin` decides whether the partial one can be
+    /// reused.
     pub(super) async fn offered(
         self: &Arc<Self>,
         begin: impl FnOnce(Option<I>) -> Result<I, Failure> + Send + 'static,
     ) -> Result<SnapshotSession, Failure> {
         let this = Arc::clone(self);
-        let offered = aside(move || {
-            let mut arrival = this.lock();
-            arrival.number += 1;
-            let before = arrival.incoming.take();
+        let offered = run_blocking(move || {
+            let mut state = this.lock();
+            state.number += 1;
+            let before = state.incoming.take();
             let incoming = begin(before.map(|(before, _)| before))?;
             let next = incoming.next();
-            arrival.incoming = Some((incoming, Instant::now()));
-            Ok(SnapshotSession { number: arrival.number, next })
+            state.incoming = Some((incoming, Instant::now()));
+            Ok(SnapshotSession { number: state.number, next })
         });
         offered.await
     }
 
-    /// Takes the pieces of a snapshot until it is complete, and says whose leader has sent them.
+    /// Receives chunks until the snapshot is complete. Also returns the vote of the sending leader.
     pub(super) async fn take(
         self: &Arc<Self>,
-        mut pieces: BoxStream<'static, Piece>,
+        mut chunks: BoxStream<'static, SnapshotChunk>,
     ) -> Result<(Vote, Checkpoint, I::Whole), Failure> {
-        while let Some(Piece { vote, number, chunk }) = pieces.next().await {
+        while let Some(SnapshotChunk { vote, number, chunk }) = chunks.next().await {
             let this = Arc::clone(self);
-            let taken = aside(move || {
-                let mut arrival = this.lock();
-                let is_last = arrival.number == number;
-                let current = arrival.incoming.take_if(|_| is_last);
+            let taken = run_blocking(move || {
+                let mut state = this.lock();
+                let is_last = state.number == number;
+                let current = state.incoming.take_if(|_| is_last);
                 let (mut incoming, _) = current.ok_or("another attempt has taken its place")?;
                 let taken = incoming.take(chunk);
                 if taken.is_ok() && incoming.is_complete() {
-                    drop(arrival);
+                    drop(state);
                     return incoming.finish().map(Some);
                 }
-                arrival.incoming = Some((incoming, Instant::now()));
+                state.incoming = Some((incoming, Instant::now()));
                 taken.map(|()| None)
             });
             if let Some((checkpoint, whole)) = taken.await? {
@@ -189,14 +190,14 @@ impl<I: Incoming> Arrivals<I> {
         Err("its end is missing".into())
     }
 
-    /// Lets go of parts whose rest does not come, until it is dropped.
-    pub(super) async fn forget(self: Arc<Self>) {
+    /// Discards partial snapshots after [`PARTIAL_SNAPSHOT_TTL`]. Runs until dropped.
+    pub(super) async fn expire_partial(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(PART_KEPT / 10).await;
+            tokio::time::sleep(PARTIAL_SNAPSHOT_TTL / 10).await;
             let this = Arc::clone(&self);
-            let forgotten = aside(move || {
-                let mut arrival = this.lock();
-                drop(arrival.incoming.take_if(|(_, last)| last.elapsed() > PART_KEPT));
+            let forgotten = run_blocking(move || {
+                let mut state = this.lock();
+                drop(state.incoming.take_if(|(_, last)| last.elapsed() > PARTIAL_SNAPSHOT_TTL));
                 Ok(())
             });
             drop(forgotten.await);
@@ -237,34 +238,39 @@ mod tests {
 
     const VOTE: Vote = Vote { term: 1, node: 1, committed: true };
 
-    fn pieces(number: u64, numbers: std::ops::Range<u8>) -> BoxStream<'static, Piece> {
-        let piece = move |at: u8| Piece { vote: VOTE, number, chunk: vec![at].into() };
-        futures_util::stream::iter(numbers.map(piece)).boxed()
+    fn chunks(number: u64, numbers: std::ops::Range<u8>) -> BoxStream<'static, SnapshotChunk> {
+        let snapshot_chunk =
+            move |at: u8| SnapshotChunk { vote: VOTE, number, chunk: vec![at].into() };
+        futures_util::stream::iter(numbers.map(snapshot_chunk)).boxed()
     }
 
     /// Goal: what has arrived counts for the next attempt, and pieces of an older one do not.
     #[tokio::test]
     async fn a_snapshot_goes_on_where_it_was_broken_off() {
-        let arrivals = Arc::new(Arrivals::default());
+        let snapshot_receiver = Arc::new(SnapshotReceiver::default());
         let offer = || {
             let begin = |before: Option<Numbers>| Ok(before.unwrap_or(Numbers(0)));
-            arrivals.offered(begin)
+            snapshot_receiver.offered(begin)
         };
-        assert!(arrivals.take(pieces(1, 0..1)).await.is_err(), "nothing was offered");
+        assert!(snapshot_receiver.take(chunks(1, 0..1)).await.is_err(), "nothing was offered");
         let first = offer().await.expect("it begins");
         assert_eq!(first.next[..], [0]);
-        assert!(arrivals.take(pieces(first.number, 0..4)).await.is_err(), "it is not complete");
+        assert!(
+            snapshot_receiver.take(chunks(first.number, 0..4)).await.is_err(),
+            "it is not complete"
+        );
         let second = offer().await.expect("it goes on");
         assert_eq!(second.next[..], [4]);
-        assert!(arrivals.take(pieces(first.number, 4..10)).await.is_err(), "late pieces");
-        let whole = arrivals.take(pieces(second.number, 4..10)).await.expect("it is complete");
+        assert!(snapshot_receiver.take(chunks(first.number, 4..10)).await.is_err(), "late pieces");
+        let whole =
+            snapshot_receiver.take(chunks(second.number, 4..10)).await.expect("it is complete");
         assert_eq!((whole.0, whole.2), (VOTE, 10));
         assert_eq!(offer().await.expect("another one").next[..], [0]);
     }
 
     #[test]
     fn the_oldest_snapshot_on_its_way_counts() {
-        let sending = Arc::new(Sending::default());
+        let sending = Arc::new(SnapshotsInFlight::default());
         let (old, new) = (sending.begin(3), sending.begin(8));
         assert_eq!(sending.oldest(), Some(3));
         drop(old);

@@ -5,7 +5,7 @@ use super::log_store::LogStore;
 use super::machine::{Builder, Contents, Machine, snapshot};
 use super::types::{AppliedState, Entry, LogId, StoredMembership, Types, log_id};
 use super::*;
-use crate::command::{Command, DeleteRange, KeyRange, Outcome, Put, PutAnswer, Response, Revision};
+use crate::command::{Command, DeleteRange, KeyRange, Outcome, Put, PutResult, Response, Revision};
 use crate::engine::{Applied, Engine, EngineConfig, Identity, Storage};
 use crate::wal::disk::{Disk, RealDisk};
 use crate::wal::memory::{Fault as DiskFault, MemoryDisk};
@@ -25,16 +25,16 @@ use tokio::sync::watch;
 
 const ID: u64 = 7;
 
-/// A state machine that remembers what it was told, and is durable when the test says so.
+/// A state machine that records what it applies, and is durable when the test says so.
 #[derive(Clone)]
 struct Recorder {
-    told: Arc<Mutex<Told>>,
+    recorded: Arc<Mutex<Recorded>>,
     durable: watch::Sender<u64>,
     seen: watch::Receiver<u64>,
 }
 
 #[derive(Default)]
-struct Told {
+struct Recorded {
     applied: Option<Checkpoint>,
     durable: Option<Checkpoint>,
     commands: Vec<Command>,
@@ -44,26 +44,26 @@ struct Told {
 impl Recorder {
     fn new() -> Self {
         let (durable, seen) = watch::channel(0);
-        Self { told: Arc::default(), durable, seen }
+        Self { recorded: Arc::default(), durable, seen }
     }
 
     fn at(checkpoint: Checkpoint) -> Self {
         let recorder = Self::new();
-        recorder.told.lock().unwrap().applied = Some(checkpoint.clone());
-        recorder.told.lock().unwrap().durable = Some(checkpoint);
+        recorder.recorded.lock().unwrap().applied = Some(checkpoint.clone());
+        recorder.recorded.lock().unwrap().durable = Some(checkpoint);
         recorder
     }
 
     fn checkpoint(&self) -> u64 {
-        let mut told = self.told.lock().unwrap();
-        told.durable = told.applied.clone();
-        let index = told.durable.as_ref().map_or(0, |durable| durable.index);
+        let mut recorded = self.recorded.lock().unwrap();
+        recorded.durable = recorded.applied.clone();
+        let index = recorded.durable.as_ref().map_or(0, |durable| durable.index);
         self.durable.send_replace(index);
         index
     }
 
     fn commands(&self) -> Vec<Command> {
-        self.told.lock().unwrap().commands.clone()
+        self.recorded.lock().unwrap().commands.clone()
     }
 }
 
@@ -71,7 +71,7 @@ impl StateMachine for Recorder {
     type Checkpoints = Self;
 
     fn applied(&self) -> Option<Checkpoint> {
-        self.told.lock().unwrap().applied.clone()
+        self.recorded.lock().unwrap().applied.clone()
     }
 
     fn apply(
@@ -80,15 +80,15 @@ impl StateMachine for Recorder {
         raft_state: Option<Bytes>,
         commands: &[Command],
     ) -> Result<Vec<Outcome>, Failure> {
-        let mut told = self.told.lock().unwrap();
-        let before = told.applied.take().map(|applied| applied.raft_state);
+        let mut recorded = self.recorded.lock().unwrap();
+        let before = recorded.applied.take().map(|applied| applied.raft_state);
         let raft_state = raft_state.or(before).expect("the first entry brings a state");
-        told.applied = Some(Checkpoint { index, raft_state });
-        told.entries += 1;
+        recorded.applied = Some(Checkpoint { index, raft_state });
+        recorded.entries += 1;
         let outcomes = commands.iter().map(|command| {
-            told.commands.push(command.clone());
-            let revision = Revision(i64::try_from(told.commands.len()).unwrap());
-            Outcome { revision, result: Ok(Response::Put(PutAnswer { revision, prev: None })) }
+            recorded.commands.push(command.clone());
+            let revision = Revision(i64::try_from(recorded.commands.len()).unwrap());
+            Outcome { revision, result: Ok(Response::Put(PutResult { revision, prev: None })) }
         });
         Ok(outcomes.collect())
     }
@@ -154,7 +154,7 @@ impl Checkpoints for Recorder {
     }
 
     fn durable(&self) -> Option<Checkpoint> {
-        self.told.lock().unwrap().durable.clone()
+        self.recorded.lock().unwrap().durable.clone()
     }
 
     async fn next(&mut self) -> Result<(), Failure> {
@@ -267,7 +267,7 @@ fn long_put(number: usize, length: usize) -> Command {
 
 async fn serve(disk: &MemoryDisk, recorder: &Recorder) -> Handle {
     let handle =
-        start(config(), open(disk), recorder.clone(), Nobody).await.expect("the member starts");
+        start(config(), open(disk), recorder.clone(), NoPeers).await.expect("the member starts");
     handle.ready().await.expect("a single voter leads");
     handle
 }
@@ -291,7 +291,10 @@ async fn a_single_member_serves_at_once_and_comes_back() {
             assert_eq!(outcome.revision, Revision(revision));
         }
         handle.read_index().await.expect("it leads");
-        assert!(handle.progress.may_read(), "life {life}: a lone voter reads without asking");
+        assert!(
+            handle.progress.is_ready_sole_voter(),
+            "life {life}: a lone voter reads without asking"
+        );
         let status = handle.status();
         assert!(status.is_leader && status.leader == Some(ID) && status.term == life + 1);
         assert_eq!((status.applied, status.committed), (status.last, status.last));
@@ -312,7 +315,7 @@ async fn a_single_member_serves_at_once_and_comes_back() {
 async fn proposals_share_entries() {
     let (disk, recorder) = (MemoryDisk::new(1), Recorder::new());
     let handle = serve(&disk, &recorder).await;
-    let before = recorder.told.lock().unwrap().entries;
+    let before = recorder.recorded.lock().unwrap().entries;
     let mut callers = tokio::task::JoinSet::new();
     for number in 0..1_000 {
         let handle = handle.clone();
@@ -327,12 +330,13 @@ async fn proposals_share_entries() {
     revisions.sort_unstable();
     revisions.dedup();
     assert_eq!(revisions.len(), 1_000);
-    let entries = recorder.told.lock().unwrap().entries - before;
+    let entries = recorder.recorded.lock().unwrap().entries - before;
     assert!(entries < 100, "{entries} entries for 2,000 commands");
     handle.shutdown().await;
 }
 
-/// Goal: after the disk refuses a write nothing is acknowledged any more, and the reason is told.
+/// Goal: after the disk refuses a write nothing is acknowledged any more, and the reason is
+/// reported.
 #[tokio::test]
 async fn a_failing_disk_stops_the_member() {
     let (disk, recorder) = (MemoryDisk::new(1), Recorder::new());
@@ -382,9 +386,9 @@ async fn checkpoints_let_the_log_go() {
     }
     handle.shutdown().await;
     // A restart needs the checkpoint now: without it the member says so, with it it serves.
-    let error = start(config(), open(&disk), Recorder::new(), Nobody).await.err();
+    let error = start(config(), open(&disk), Recorder::new(), NoPeers).await.err();
     assert!(matches!(error, Some(StartError::DataBehind { .. })), "{error:?}");
-    let applied = recorder.told.lock().unwrap().durable.clone().expect("was made");
+    let applied = recorder.recorded.lock().unwrap().durable.clone().expect("was made");
     let restarted = Recorder::at(applied);
     let handle = serve(&disk, &restarted).await;
     handle.propose(put(1)).await.expect("a healthy member");
@@ -397,14 +401,14 @@ async fn data_ahead_of_the_log_are_refused() {
     let handle = serve(&disk, &recorder).await;
     handle.propose(put(1)).await.expect("a healthy member");
     handle.shutdown().await;
-    let error = start(config(), open(&MemoryDisk::new(2)), recorder, Nobody).await.err();
+    let error = start(config(), open(&MemoryDisk::new(2)), recorder, NoPeers).await.err();
     assert!(matches!(error, Some(StartError::LogBehind { .. })), "{error:?}");
 }
 
 #[tokio::test]
 async fn who_is_not_a_member_cannot_form_a_cluster() {
     let config = RaftConfig { members: BTreeMap::from([(9, Peer::default())]), ..config() };
-    let error = start(config, open(&MemoryDisk::new(1)), Recorder::new(), Nobody).await.err();
+    let error = start(config, open(&MemoryDisk::new(1)), Recorder::new(), NoPeers).await.err();
     assert!(matches!(error, Some(StartError::NotMember { id: ID })), "{error:?}");
 }
 
@@ -456,8 +460,8 @@ async fn the_log_follows_an_installed_snapshot() {
             .zip(&terms)
             .map(|(index, term)| Entry { log_id: id(*term, index), payload: EntryPayload::Blank });
         log.append(entries, IOFlushed::noop()).await.expect("the log takes them");
-        log.follow(snapshot).await.expect("the log follows");
-        log.follow(snapshot).await.expect("it has followed");
+        log.align_with_snapshot(snapshot).await.expect("the log follows");
+        log.align_with_snapshot(snapshot).await.expect("it has followed");
         wal.submit_wait(Vec::new()).expect("all of it is on the disk");
         let mut log = LogStore::new(open(&disk.power_cut()), Arc::new(Progress::new(ID)));
         let state = log.get_log_state().await.expect("a state");
@@ -474,7 +478,7 @@ async fn the_log_follows_an_installed_snapshot() {
 async fn a_start_that_is_given_up_ends_the_member() {
     let given_up = loop {
         let wal = open(&MemoryDisk::new(1));
-        let mut starting = Box::pin(start(config(), wal.clone(), Recorder::new(), Nobody));
+        let mut starting = Box::pin(start(config(), wal.clone(), Recorder::new(), NoPeers));
         // The thread may be that fast, if this one was interrupted.
         if starting.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
             break wal;
@@ -487,19 +491,19 @@ async fn a_start_that_is_given_up_ends_the_member() {
     }
 }
 
-/// Goal: the whole path with the real engine: what is proposed is applied, told, and read back, and
-/// the engine's own checkpoints let the log go.
+/// Goal: the whole path with the real engine: what is proposed is applied, observed, and read back,
+/// and the engine's own checkpoints let the log be purged.
 #[tokio::test]
 async fn the_engine_applies_what_is_proposed() {
     let disk = MemoryDisk::new(1);
     let identity = Identity::default();
     let engine = Engine::open(EngineConfig::new(Storage::memory(), identity)).expect("opens");
     let reader = engine.reader();
-    let (told, mut events) = tokio::sync::mpsc::channel(2_000);
+    let (recorded, mut events) = tokio::sync::mpsc::channel(2_000);
     let applier = Applier::new(engine, move |_: &[Command], applied: &mut Applied, _: Duration| {
-        applied.events.iter().for_each(|revised| told.try_send(revised.revision).unwrap());
+        applied.events.iter().for_each(|revised| recorded.try_send(revised.revision).unwrap());
     });
-    let handle = start(config(), open(&disk), applier, Nobody).await.expect("the member starts");
+    let handle = start(config(), open(&disk), applier, NoPeers).await.expect("the member starts");
     handle.ready().await.expect("a single voter leads");
     for number in 0..1_200 {
         let outcome = handle.propose(put(number)).await.expect("a healthy member");
@@ -539,7 +543,7 @@ async fn measure_one(dir: &std::path::Path, callers: usize) {
     let disk = Arc::new(RealDisk::open(dir).unwrap());
     let wal = Wal::open(disk, config_wal).unwrap();
     let config = RaftConfig { segment_bytes: wal::SEGMENT_BYTES, ..config() };
-    let handle = start(config, wal.clone(), Recorder::new(), Nobody).await.unwrap();
+    let handle = start(config, wal.clone(), Recorder::new(), NoPeers).await.unwrap();
     handle.ready().await.unwrap();
     tokio::time::sleep(Duration::from_secs(2)).await;
     let before = wal.counters();

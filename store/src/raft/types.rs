@@ -1,12 +1,12 @@
-//! What the replicated log is made of, in openraft's terms, and how it is written.
+//! The entries of the replicated log, in openraft's types, and their encoding.
 //!
 //! An entry carries one [`Batch`]: all commands that waited when it was made. A batch is encoded
 //! once, where it is proposed, and never decoded on the member that proposed it: the commands
 //! themselves travel along in memory. What comes from the disk or from a peer has only the bytes and
 //! is decoded when it is applied.
 //!
-//! In a cluster of several an entry also says whose callers wait for it ([`Origin`]): it may have been
-//! forwarded, and whoever leads when it is applied need not be who led when it was proposed.
+//! In a cluster of several members an entry also carries its [`Origin`]: it may have been
+//! forwarded, and the leader may change between proposing and applying it.
 //!
 //! Terms name leaders (`leader_id_std`): etcd's clients assume one leader per term.
 
@@ -36,7 +36,7 @@ impl RaftTypeConfig for Types {
     type Entry = impls::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = impls::TokioRuntime;
     type Responder<T>
-        = Answer<T>
+        = Callback<T>
     where
         T: Send + 'static;
     type Batch<T>
@@ -55,18 +55,19 @@ pub(crate) type StoredMembership = StoredMembershipOf<Types>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Peer {
     pub urls: Vec<String>,
-    /// It was added to have a vote, and gets it once it has caught up. Nobody looks at it afterwards.
+    /// The member was added as a voter, and gets its vote once it has caught up. Ignored after
+    /// that.
     pub joins: bool,
 }
 
-/// Whose callers wait for an entry: a member, and the number by which it knows them.
+/// The member that proposed an entry, and its proposal number there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Origin {
     pub(crate) member: u64,
     pub(crate) number: u64,
 }
 
-/// What an [`Origin`] takes, behind the commands.
+/// Encoded size of an [`Origin`], which follows the commands.
 const ORIGIN_BYTES: usize = 16;
 
 /// The commands of one entry.
@@ -75,7 +76,7 @@ pub(crate) struct Batch {
     /// As `command::encode` wrote them, and the origin if there is one.
     body: Bytes,
     pub(crate) origin: Option<Origin>,
-    /// The same, where they are at hand.
+    /// The decoded commands, if available.
     pub(crate) commands: Option<Arc<Vec<Command>>>,
 }
 
@@ -89,7 +90,7 @@ impl Batch {
         Self { body: body.into(), origin, commands: Some(Arc::new(commands)) }
     }
 
-    /// One that says where it comes from, as the log or another member has it.
+    /// Wraps an encoded body that ends with an origin, read from the log or forwarded by a peer.
     pub(crate) fn with_origin(body: Bytes) -> Result<Self, Malformed> {
         let commands = body.len().checked_sub(ORIGIN_BYTES).ok_or(Malformed)?;
         let mut origin = &body[commands..];
@@ -97,7 +98,7 @@ impl Batch {
         Ok(Self { body, origin: Some(origin), commands: None })
     }
 
-    /// As the log has it.
+    /// The encoded body.
     pub(crate) fn body(&self) -> &Bytes {
         &self.body
     }
@@ -128,9 +129,9 @@ impl fmt::Display for Batch {
 }
 
 /// A function that openraft calls with the result of a proposal.
-pub(crate) struct Answer<T>(pub(crate) Box<dyn FnOnce(T) + Send>);
+pub(crate) struct Callback<T>(pub(crate) Box<dyn FnOnce(T) + Send>);
 
-impl<T: Send + 'static> openraft::raft::responder::Responder<Types, T> for Answer<T> {
+impl<T: Send + 'static> openraft::raft::responder::Responder<Types, T> for Callback<T> {
     fn on_complete(self, result: T) {
         (self.0)(result);
     }
@@ -204,11 +205,11 @@ pub(crate) struct AppliedState {
     /// Term of the last applied entry.
     pub(crate) term: u64,
     pub(crate) membership: StoredMembership,
-    /// Who was a member once and is not any more: the last ones that went.
+    /// Ids of the most recently removed members.
     pub(crate) removed: Vec<u64>,
 }
 
-/// How many of those are remembered, so that they can be told.
+/// How many removed members are remembered, so that their calls can be refused as such.
 const REMOVED_MAX: usize = 1_000;
 
 /// Versions of the encoding: the second one has a list of removed members at its end.
@@ -236,7 +237,7 @@ impl AppliedState {
         out.into()
     }
 
-    /// An entry changes who the members are.
+    /// Applies a configuration entry.
     pub(crate) fn change(&mut self, membership: StoredMembership) {
         let gone = self.membership.membership().nodes().map(|(id, _)| *id);
         let gone = gone.filter(|id| membership.membership().get_node(id).is_none());
@@ -272,7 +273,7 @@ impl AppliedState {
     }
 }
 
-/// In the count of a node's URLs: it joins.
+/// Flag in the count of a node's URLs: the node is joining.
 const JOINS: u32 = 1 << 31;
 
 /// Counts and ids in order: voters of each configuration, then every node with its URLs.

@@ -1,11 +1,11 @@
 //! The Auth service: users, roles, permissions, and logging in.
 //!
-//! Changes go through the log like any other write; what they may do is `machine::auth`'s to say.
-//! Passwords are hashed before that, so that none is ever written anywhere, and only after the
-//! sender was found to be root, so that nobody else makes the member work for it.
+//! Changes go through the log like any other write, and `machine::auth` validates them. Passwords
+//! are hashed first, so that none is ever stored, and only after the sender is known to be root, so
+//! that other users cannot make the member spend CPU on hashing.
 //!
-//! Logging in writes nothing. The password is checked against the users as they are; the token is
-//! handed out only if they are still so afterwards.
+//! Authenticate writes nothing. The password is checked against the current users, and the token is
+//! returned only if they have not changed meanwhile.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::{Caller, Member, convert, status};
 use crate::command::{
     Access, AuthOp, AuthRefusal, Command, KeyRange, Login, PasswordHash, Permission, ROOT, Refusal,
 };
-use crate::machine::auth::needs::Need;
+use crate::machine::auth::needs::Requirement;
 
 /// How often logging in starts again because users changed meanwhile.
 const LOGIN_ATTEMPTS: usize = 5;
@@ -89,7 +89,7 @@ impl pb::auth_server::Auth for Auth {
         let name = request.into_inner().name;
         self.0.linearize().await.map_err(status::unavailable)?;
         let view = self.0.reader.view();
-        caller.may(&view, &Need::User(&name)).map_err(status::refusal)?;
+        caller.may(&view, &Requirement::User(&name)).map_err(status::refusal)?;
         let user = view.auth().user(&name).ok_or_else(|| refused(AuthRefusal::UserNotFound))?;
         let roles = user.roles.iter().cloned().collect();
         let header = Some(self.0.header(view.revision()));
@@ -103,7 +103,7 @@ impl pb::auth_server::Auth for Auth {
         let caller = self.0.caller(&request)?;
         self.0.linearize().await.map_err(status::unavailable)?;
         let view = self.0.reader.view();
-        caller.may(&view, &Need::Root).map_err(status::refusal)?;
+        caller.may(&view, &Requirement::Root).map_err(status::refusal)?;
         let users = view.auth().users().map(|user| user.name.clone()).collect();
         let header = Some(self.0.header(view.revision()));
         Ok(Response::new(pb::AuthUserListResponse { header, users }))
@@ -173,10 +173,10 @@ impl pb::auth_server::Auth for Auth {
         let name = request.into_inner().role;
         self.0.linearize().await.map_err(status::unavailable)?;
         let view = self.0.reader.view();
-        caller.may(&view, &Need::Role(&name)).map_err(status::refusal)?;
+        caller.may(&view, &Requirement::Role(&name)).map_err(status::refusal)?;
         let role = view.auth().role(&name).ok_or_else(|| refused(AuthRefusal::RoleNotFound))?;
         let perm = match name.as_str() {
-            // Whatever was granted to it, it may do everything.
+            // The root role may do everything, regardless of its grants.
             ROOT => vec![convert::permission(&everything())],
             _ => role.permissions().iter().map(convert::permission).collect(),
         };
@@ -191,7 +191,7 @@ impl pb::auth_server::Auth for Auth {
         let caller = self.0.caller(&request)?;
         self.0.linearize().await.map_err(status::unavailable)?;
         let view = self.0.reader.view();
-        caller.may(&view, &Need::Root).map_err(status::refusal)?;
+        caller.may(&view, &Requirement::Root).map_err(status::refusal)?;
         let roles = view.auth().roles().map(|(name, _)| name.to_owned()).collect();
         let header = Some(self.0.header(view.revision()));
         Ok(Response::new(pb::AuthRoleListResponse { header, roles }))
@@ -241,10 +241,10 @@ impl Auth {
         Ok(Some(self.0.header(revision)))
     }
 
-    /// The caller, who must be root if anybody is asked.
+    /// The caller, who must be root while auth is enabled.
     fn root<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
         let caller = self.0.caller(request)?;
-        self.0.allow(&caller, &Need::Root)?;
+        self.0.allow(&caller, &Requirement::Root)?;
         Ok(caller)
     }
 
@@ -267,8 +267,8 @@ impl Auth {
             let login = Login { user: name.to_owned(), revision: reader.view().auth().revision() };
             let index = self.0.raft.status().applied;
             let token = gate.token(login, index, &self.0.random).map_err(status::denied)?;
-            // Tokens are taken back when a change is applied. One that was applied while the
-            // password was being checked did not find this token yet.
+            // Tokens are invalidated when a change is applied. A change applied during the password
+            // check missed this token.
             let view = reader.view();
             let still = view.auth().user(name).is_some_and(|user| user.hash == fitted);
             if still && view.auth().enabled() {
@@ -286,7 +286,7 @@ fn refused(refusal: AuthRefusal) -> Status {
     status::refusal(Refusal::Auth(refusal))
 }
 
-/// As etcd shows what root may do.
+/// The permission that etcd reports for root.
 fn everything() -> Permission {
     Permission { access: Access::ReadWrite, range: KeyRange::all() }
 }

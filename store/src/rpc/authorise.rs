@@ -1,22 +1,22 @@
-//! The one authorisation layer: every RPC passes here before it does anything.
+//! The authorization layer: every RPC passes through it before it does anything.
 //!
 //! ```text
-//! request ──▶ door: what the method's name asks for ([`rule`])
-//!         ──▶ caller: who it is, by token or certificate ([`Member::caller`])
-//!         ──▶ needs: what this very request touches (`machine::auth::needs`) ──▶ permitted?
+//! request ──▶ the method's rule ([`rule`])
+//!         ──▶ authenticate the caller, by token or certificate ([`Member::caller`])
+//!         ──▶ the permissions this request requires (`machine::auth::needs`) ──▶ permitted?
 //! ```
 //!
-//! Each method has a declared [`Rule`]. What needs no look into the request (anybody who has logged
-//! in; root alone) is decided at the door, so that the service cannot forget it. The others are
-//! [`Rule::Content`]: the service translates the request into the store's words and asks with
-//! [`Member::allow`] or [`Caller::may`], or proposes it, which asks too. A method without a rule is
-//! let through to nobody.
+//! Each method has a declared [`Rule`]. Rules that do not depend on the request (any authenticated
+//! user; root only) are checked before dispatch, so that the service cannot forget them. The others
+//! are [`Rule::Content`]: the service converts the request and calls [`Member::allow`] or
+//! [`Caller::may`], or proposes it, which checks too. A method without a rule is denied to
+//! everyone.
 //!
-//! Writes are judged twice: here, so that what is not permitted costs no log entry, and by the
-//! machine when they are applied, for which the command carries its sender. Reads are judged
-//! against the very view that answers them.
+//! Writes are authorized twice: here, so that a denied write costs no log entry, and by the state
+//! machine when they are applied, for which the command carries its sender. Reads are authorized
+//! against the same view that serves them.
 //!
-//! While logging in is not required all this costs one look at a flag.
+//! While auth is disabled all this costs one look at a flag.
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -25,26 +25,26 @@ use tonic::{Request, Status};
 use super::{Member, ThroughGateway, status};
 use crate::command::{Login, Refusal, Sender};
 use crate::engine::View;
-use crate::machine::auth::needs::{Need, Needs};
+use crate::machine::auth::needs::{Requirement, Requirements};
 use crate::machine::lease::Leases;
 use crate::tls::PeerCertificate;
 
-/// Who may call a method, as far as its name says.
+/// The authorization rule of a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
-    /// Everybody, logged in or not.
+    /// No authentication is needed.
     Public,
-    /// Whoever has logged in.
+    /// Any authenticated user.
     Login,
-    /// Who has the role `root`.
+    /// Users with the role `root`.
     Root,
-    /// It depends on what the request holds: the service asks.
+    /// Depends on the request's content: the service checks.
     Content,
-    /// It is carried out as calls of other methods, each of which asks.
+    /// Implemented by calls of other methods, each of which checks.
     Steps,
 }
 
-/// The rule of a method; none for one that nobody has thought about.
+/// The rule of a method; `None` if it has not been declared.
 pub(crate) fn rule(path: &str) -> Option<Rule> {
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
     Some(match (service, method) {
@@ -96,16 +96,16 @@ pub(crate) fn rule(path: &str) -> Option<Rule> {
     })
 }
 
-/// What a request shows to say who sent it. Streams keep it: a token may expire while they last.
+/// The credentials of a request. Streams keep them, since a token may expire during a stream.
 #[derive(Clone, Default)]
 pub(crate) struct Credentials {
     token: Option<String>,
     certificate: Option<PeerCertificate>,
 }
 
-/// Put among a request's extensions: the other members were asked for its token.
+/// Request extension: the token has already been looked up at the other members.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct AskedAround;
+pub(super) struct TokenLookedUp;
 
 /// The header that gRPC clients send, and the one that the gateway passes on.
 const TOKEN_HEADERS: [&str; 2] = ["token", "authorization"];
@@ -122,29 +122,32 @@ impl Credentials {
     ) -> Self {
         let token = TOKEN_HEADERS.into_iter().find_map(&header);
         let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token).to_owned());
-        // A gateway, ours or another, speaks for somebody else than the certificate's owner.
+        // A gateway, ours or another, acts for a client that does not own the certificate.
         let relayed =
             extensions.get::<ThroughGateway>().is_some() || header("grpcgateway-accept").is_some();
         Self { token, certificate: extensions.get().filter(|_| !relayed).cloned() }
     }
 }
 
-/// Who sent a request: the sender that its commands will name. Nobody, if he did not say; and
-/// nobody is asked while logging in is not required.
+/// The authenticated sender of a request, which its commands will carry. `None` without
+/// credentials, and while auth is disabled.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Caller(Option<Sender>);
 
 impl Caller {
-    /// Whether the caller may ask this of a view. Leases are not part of one: what touches them is
-    /// asked with [`Member::allow`].
-    pub(crate) fn may(&self, view: &View, request: &impl Needs) -> Result<(), Refusal> {
+    /// Authorizes a request against a view. A view has no leases: use [`Member::allow`] for
+    /// requests that touch them.
+    pub(crate) fn may(&self, view: &View, request: &impl Requirements) -> Result<(), Refusal> {
         let auth = view.auth();
         if !auth.enabled() {
             return Ok(());
         }
         let by = self.0.as_ref();
         Ok(request.each(&mut |need| {
-            assert!(!matches!(need, Need::Lease(..)), "a view does not know what is attached");
+            assert!(
+                !matches!(need, Requirement::Lease(..)),
+                "a view does not know what is attached"
+            );
             auth.permits(by, need, &Leases::default())
         })?)
     }
@@ -155,26 +158,26 @@ impl Caller {
 }
 
 impl Member {
-    /// Stops who may not call a method at all.
-    pub(super) fn door<B>(&self, request: &http::Request<B>) -> Result<(), Status> {
+    /// Enforces the method's [`Rule`], before the request is decoded.
+    pub(super) fn check_method<B>(&self, request: &http::Request<B>) -> Result<(), Status> {
         if !self.reader.auth_enabled() {
             return Ok(());
         }
         let need = match rule(request.uri().path()) {
             Some(Rule::Public | Rule::Content | Rule::Steps) => return Ok(()),
-            Some(Rule::Login) => Need::Login,
-            Some(Rule::Root) => Need::Root,
+            Some(Rule::Login) => Requirement::Login,
+            Some(Rule::Root) => Requirement::Root,
             None => return Err(status::undeclared()),
         };
         let header = |name| request.headers().get(name)?.to_str().ok();
         let credentials = Credentials::new(header, request.extensions());
-        self.allow(&self.recognise(&credentials)?, &need)
+        self.allow(&self.authenticate_caller(&credentials)?, &need)
     }
 
-    /// The token of a request, if this member cannot judge it yet: another one could know whose it is,
-    /// or it is newer than what is applied here.
-    pub(super) fn strange_token<B>(&self, request: &http::Request<B>) -> Option<String> {
-        if self.raft.is_alone() || request.extensions().get::<AskedAround>().is_some() {
+    /// The request's token, if this member cannot validate it yet: another member may have issued
+    /// it, or it is newer than the applied auth revision.
+    pub(super) fn unknown_token<B>(&self, request: &http::Request<B>) -> Option<String> {
+        if self.raft.is_sole_voter() || request.extensions().get::<TokenLookedUp>().is_some() {
             return None;
         }
         let header = |name| request.headers().get(name)?.to_str().ok();
@@ -183,74 +186,75 @@ impl Member {
         (is_newer || (self.reader.auth_enabled() && self.gate.is_strange(&token))).then_some(token)
     }
 
-    /// Catches up with a token, and asks the other members whose it is.
-    pub(super) async fn ask_around(&self, token: &str) {
+    /// Catches up with the token's auth revision, and looks the token up at the other members.
+    pub(super) async fn look_up_token(&self, token: &str) {
         self.wait_applied(self.gate.entry_of(token).unwrap_or(0)).await;
         let others = self.others();
-        let mut answers: FuturesUnordered<_> =
-            others.iter().map(|other| self.peers.recognise(other, token)).collect();
+        let mut responses: FuturesUnordered<_> =
+            others.iter().map(|other| self.peers.look_up_token(other, token)).collect();
         while self.gate.is_strange(token)
-            && let Some(answer) = answers.next().await
+            && let Some(response) = responses.next().await
         {
-            if let Ok(Some(login)) = answer {
-                self.learn_token(token, login);
+            if let Ok(Some(login)) = response {
+                self.cache_peer_token(token, login);
             }
         }
     }
 
-    /// The same for a stream that is open: a snapshot makes this member forget all tokens.
-    pub(super) async fn recall(&self, credentials: &Credentials) {
+    /// Looks up the token of an open stream again: installing a snapshot drops this member's
+    /// tokens.
+    pub(super) async fn refresh_token(&self, credentials: &Credentials) {
         if let Some(token) = &credentials.token
             && self.reader.auth_enabled()
-            && !self.raft.is_alone()
+            && !self.raft.is_sole_voter()
             && self.gate.is_strange(token)
         {
-            Box::pin(self.ask_around(token)).await;
+            Box::pin(self.look_up_token(token)).await;
         }
     }
 
-    /// Takes another member's word for a token. One that knows older users and roles than this one does
-    /// not count: it might not have heard that the token is void.
-    pub(super) fn learn_token(&self, token: &str, Login { user, revision }: Login) {
+    /// Caches a token that another member vouched for. A reply from an older auth revision is
+    /// ignored: that member may not know yet that the token is invalid.
+    pub(super) fn cache_peer_token(&self, token: &str, Login { user, revision }: Login) {
         let is_current = || revision >= self.reader.view().auth().revision();
         if is_current() {
             self.gate.learn(token, user);
-            // A change that was applied in between did not find the token.
+            // A change that was applied meanwhile missed this token.
             if !is_current() {
                 self.gate.forget(token);
             }
         }
     }
 
-    /// Tells a majority of a new simple token, so that it outlives this member.
+    /// Replicates a new simple token to a majority, so that it outlives this member.
     pub(super) async fn share_token(&self, token: &str, login: Login) {
-        if self.raft.is_alone() || self.gate.entry_of(token).is_none() {
+        if self.raft.is_sole_voter() || self.gate.entry_of(token).is_none() {
             return;
         }
         let others = self.others();
-        let mut answers: FuturesUnordered<_> = others
+        let mut responses: FuturesUnordered<_> = others
             .iter()
             .map(|other| self.peers.share_token(other, token, login.clone()))
             .collect();
         let mut missing = others.len().div_ceil(2);
         while missing > 0
-            && let Some(answer) = answers.next().await
+            && let Some(response) = responses.next().await
         {
-            missing -= usize::from(answer.is_ok());
+            missing -= usize::from(response.is_ok());
         }
     }
 
-    /// Who sent a request; an error if he shows a token that is not good.
+    /// Authenticates a request; fails if its token is invalid.
     pub(crate) fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
         if !self.reader.auth_enabled() {
             return Ok(Caller::default());
         }
-        self.recognise(&Credentials::of(request))
+        self.authenticate_caller(&Credentials::of(request))
     }
 
-    /// Who shows this. A token says more than a certificate, and a bad token is not made good by
-    /// one.
-    pub(crate) fn recognise(&self, credentials: &Credentials) -> Result<Caller, Status> {
+    /// Authenticates credentials. A token takes precedence over a certificate, even an invalid
+    /// token.
+    pub(crate) fn authenticate_caller(&self, credentials: &Credentials) -> Result<Caller, Status> {
         let view = self.reader.view();
         let auth = view.auth();
         if !auth.enabled() {
@@ -267,19 +271,23 @@ impl Member {
         Ok(Caller(login.map(Sender::User)))
     }
 
-    /// Refuses what the caller is not permitted, as things are now.
-    pub(crate) fn allow(&self, caller: &Caller, request: &impl Needs) -> Result<(), Status> {
+    /// Authorizes a request against the current state.
+    pub(crate) fn allow(&self, caller: &Caller, request: &impl Requirements) -> Result<(), Status> {
         self.check(caller, request).map_err(status::refusal)
     }
 
-    pub(super) fn check(&self, caller: &Caller, request: &impl Needs) -> Result<(), Refusal> {
+    pub(super) fn check(
+        &self,
+        caller: &Caller,
+        request: &impl Requirements,
+    ) -> Result<(), Refusal> {
         if !self.reader.auth_enabled() {
             return Ok(());
         }
         let (view, by) = (self.reader.view(), caller.0.as_ref());
         Ok(request.each(&mut |need| match need {
-            // Only these need to know what is attached.
-            Need::Lease(..) => {
+            // Only these need the keys attached to leases.
+            Requirement::Lease(..) => {
                 self.reader.with_leases(|auth, leases| auth.permits(by, need, leases))
             }
             need => view.auth().permits(by, need, &Leases::default()),

@@ -1,14 +1,13 @@
-//! What a connection was answered and its client has not taken.
+//! Backpressure for responses that a connection's client has not read yet.
 //!
-//! HTTP/2 lets a client open as many calls as it likes, and lets it say of each how much of the
-//! answer it takes now. All that it does not take has to be kept for it, so who answers looks here
-//! before. While there is more than [`UNREAD_RESPONSE_BYTES_MAX`] the connection is *full*: no answer
-//! that may be large is made (`kv`, after it has waited for its turn to read). What was begun by then
-//! still ends, with its answer: bounded is what a client can cause by asking, not the last answer.
+//! HTTP/2 lets a client open many calls and stop reading any of them. The server must buffer those
+//! responses, so handlers check here first. Above [`UNREAD_RESPONSE_BYTES_MAX`] the connection is
+//! *full*: no potentially large response is built (`kv` checks after it has got its read permit).
+//! Calls already in progress still complete, so the last response may exceed the limit.
 //!
-//! One large answer on its way is everyday life, and must not hold up the puts and watches beside
-//! it. So for everything else it counts as [`SHARE_BYTES_MAX`] at most, and only many answers make
-//! the connection *crowded*: then no further call of it is begun (`listen/http2`).
+//! One large response in flight is normal, and must not block the puts and watches beside it. So
+//! for other calls a response counts as at most [`SHARE_BYTES_MAX`], and only many responses make
+//! the connection *crowded*: then no further call on it is started (`listen/http2`).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,38 +20,39 @@ use tokio::sync::Notify;
 
 use crate::limits::UNREAD_RESPONSE_BYTES_MAX;
 
-/// What one piece counts at most when it is asked whether a connection is crowded.
+/// The most that one piece counts towards a crowded connection.
 const SHARE_BYTES_MAX: usize = 1 << 20;
 
 /// What one piece counts beside its bytes: the stream it belongs to, and the trailers behind it.
 const PIECE_BYTES: usize = 1024;
 
-/// Of one connection.
+/// The unread responses of one connection.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Backlog(Arc<Kept>);
+pub(crate) struct Backlog(Arc<BacklogState>);
 
 #[derive(Debug, Default)]
-struct Kept {
+struct BacklogState {
     bytes: AtomicUsize,
     shares: AtomicUsize,
-    /// Told when there is room again: whoever drives the connection, and answers on their way.
+    /// Woken when there is room again: the connection's task, and handlers that wait.
     driver: AtomicWaker,
     freed: Notify,
 }
 
 impl Backlog {
-    /// Whether the client has to take something before it is given a large answer.
+    /// Whether the client must read before it gets another large response.
     pub(crate) fn is_full(&self) -> bool {
-        // In one order with the wake-ups, here and below: who finds it full will be woken.
+        // Sequentially consistent with the wake-ups, here and below: a task that finds it full will
+        // be woken.
         self.0.bytes.load(Ordering::SeqCst) > UNREAD_RESPONSE_BYTES_MAX
     }
 
-    /// Whether it has to before it is given anything.
+    /// Whether the client must read before it gets any response.
     pub(crate) fn is_crowded(&self) -> bool {
         self.0.shares.load(Ordering::SeqCst) > UNREAD_RESPONSE_BYTES_MAX
     }
 
-    /// Waits until there is room for a large answer.
+    /// Waits until there is room for a large response.
     pub(crate) async fn room(&self) {
         self.wait_while(Self::is_full).await;
     }
@@ -72,12 +72,12 @@ impl Backlog {
         }
     }
 
-    /// Who drives the connection and is to be woken when there is room.
+    /// Registers the connection's task, to be woken when there is room.
     pub(crate) fn wake(&self, driver: &Waker) {
         self.0.driver.register(driver);
     }
 
-    /// Counts bytes until they have been sent, or are wanted no more.
+    /// Counts bytes until they are sent or dropped.
     pub(crate) fn piece(&self, bytes: Bytes) -> Piece {
         let counted = bytes.len() + PIECE_BYTES;
         self.0.bytes.fetch_add(counted, Ordering::SeqCst);
@@ -140,7 +140,7 @@ mod tests {
 
     const HALF: usize = UNREAD_RESPONSE_BYTES_MAX / 2;
 
-    /// Goal: bytes count from when they are an answer until the last of them is gone, and a piece
+    /// Goal: bytes count from when they are a response until the last of them is gone, and a piece
     /// without bytes counts, too.
     #[tokio::test]
     async fn what_is_taken_makes_room() {

@@ -1,7 +1,7 @@
-//! The Cluster service: who the members are.
+//! The Cluster service: lists and changes the members.
 //!
-//! Any member takes changes, the leader makes them ([`crate::cluster`]), and whoever was asked answers
-//! once it knows of them itself.
+//! Any member accepts a change and forwards it to the leader ([`super::members`]). It responds once
+//! it has applied the change itself.
 //!
 //! As in etcd the headers here carry no revision.
 
@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use super::{Member, status};
 use crate::command::Revision;
 use crate::config::{Url, Versions};
-use crate::raft::{MemberChange, Place};
+use crate::raft::{MemberChange, PeerAddress};
 
 pub(super) struct Cluster(pub(super) Arc<Member>);
 
@@ -80,7 +80,7 @@ impl pb::cluster_server::Cluster for Cluster {
 }
 
 impl Cluster {
-    /// Changes the members, and says who they are then.
+    /// Applies a membership change, and returns the new member list.
     async fn change(&self, change: MemberChange) -> Result<Vec<pb::Member>, Status> {
         tracing::info!(?change, "the members are to change");
         let changed = self.0.change_members(change).await.map_err(status::unavailable)?;
@@ -93,8 +93,8 @@ impl Cluster {
 }
 
 impl Member {
-    /// All members, by id as etcd has them: where they are found is Raft's knowledge, what
-    /// they call themselves they have told through the log.
+    /// All members, sorted by id as in etcd. Peer URLs come from Raft's membership, names and
+    /// client URLs from the attributes that the members published.
     pub(crate) fn members(&self) -> Vec<pb::Member> {
         let (view, known) = (self.reader.view(), self.raft.members());
         let members = known.iter().map(|member| {
@@ -111,20 +111,20 @@ impl Member {
     }
 
     /// All members but this one.
-    pub(crate) fn others(&self) -> Vec<Place> {
+    pub(crate) fn others(&self) -> Vec<PeerAddress> {
         let members = self.raft.members();
         let others = members.iter().filter(|member| member.id != self.ids.member.0);
-        others.map(|member| self.raft.place(member.id)).collect()
+        others.map(|member| self.raft.peer_address(member.id)).collect()
     }
 
-    /// What all members speak.
+    /// The versions that all members support.
     pub(crate) fn cluster_versions(&self) -> Versions {
         let others = self.others();
         self.cluster.versions.negotiate(others.iter().map(|it| self.peers.stats(it).versions()))
     }
 }
 
-/// At least one, in order.
+/// Validates and sorts peer URLs; at least one is required.
 fn peer_urls(urls: &[String]) -> Result<Vec<String>, Status> {
     if urls.is_empty() {
         return Err(status::bad_peer_urls());

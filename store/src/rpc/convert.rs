@@ -1,8 +1,8 @@
-//! Protobuf ⇄ the words of the store, and everything about a request that can be judged without
-//! looking at data. Prost types never pass this file and its neighbours in `rpc/`.
+//! Converts between protobuf and the store's own types, with all request validation that needs no
+//! data. The API's generated types stay inside `rpc/`.
 //!
-//! Checks come in etcd's order, so that a request with two faults gets the same answer. A
-//! transaction is judged as a tree: each level may hold what its parent left of the operation
+//! Checks come in etcd's order, so that a request with two faults gets the same response. A
+//! transaction is validated as a tree: each level may hold what its parent left of the operation
 //! budget, and no key may be changed twice on any path through it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,9 +12,9 @@ use proto::etcdserverpb as pb;
 use proto::{authpb, mvccpb};
 
 use crate::command::{
-    Access, Compare, CompareResult, CompareTarget, DeleteAnswer, DeleteRange, Event, EventKind,
-    KeyRange, KeyValue, LeaseId, Op, OpAnswer, Permission, Put, PutAnswer, RangeAnswer, RangeQuery,
-    Revision, SortOrder, SortTarget, Txn, TxnAnswer,
+    Access, Compare, CompareResult, CompareTarget, DeleteRange, DeleteResult, Event, EventKind,
+    KeyRange, KeyValue, LeaseId, Op, OpResult, Permission, Put, PutResult, RangeQuery, RangeResult,
+    Revision, SortOrder, SortTarget, Txn, TxnResult,
 };
 use crate::limits::TXN_DEPTH_MAX;
 
@@ -22,7 +22,7 @@ use crate::limits::TXN_DEPTH_MAX;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Invalid {
     EmptyKey,
-    /// A step of a transaction that says nothing.
+    /// An operation of a transaction without a request.
     EmptyOp,
     SortOption,
     ValueProvided,
@@ -94,7 +94,7 @@ pub(crate) fn delete(request: pb::DeleteRangeRequest) -> Result<DeleteRange, Inv
     Ok(DeleteRange { range, prev_kv: request.prev_kv })
 }
 
-/// Judges and translates a transaction; `max_ops` bounds each branch.
+/// Validates and converts a transaction; `max_ops` bounds each branch.
 pub(crate) fn txn(request: pb::TxnRequest, max_ops: usize) -> Result<Txn, Invalid> {
     let txn = txn_within(request, max_ops, TXN_DEPTH_MAX)?;
     changes(&txn.success)?;
@@ -293,7 +293,7 @@ fn later<'a>(a: SpanEnd<'a>, b: SpanEnd<'a>) -> SpanEnd<'a> {
     if covers_more { a } else { b }
 }
 
-// ---- answers ----
+// ---- responses ----
 
 pub(crate) fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
@@ -318,64 +318,67 @@ pub(crate) fn event(event: &Event, with_previous: bool) -> mvccpb::Event {
     }
 }
 
-pub(crate) fn range_answer(answer: RangeAnswer, header: pb::ResponseHeader) -> pb::RangeResponse {
+pub(crate) fn range_response(
+    response: RangeResult,
+    header: pb::ResponseHeader,
+) -> pb::RangeResponse {
     pb::RangeResponse {
         header: Some(header),
-        kvs: answer.kvs.into_iter().map(key_value).collect(),
-        more: answer.more,
-        count: answer.count,
+        kvs: response.kvs.into_iter().map(key_value).collect(),
+        more: response.more,
+        count: response.count,
     }
 }
 
-pub(crate) fn put_answer(answer: PutAnswer, header: pb::ResponseHeader) -> pb::PutResponse {
-    pb::PutResponse { header: Some(header), prev_kv: answer.prev.map(key_value) }
+pub(crate) fn put_response(response: PutResult, header: pb::ResponseHeader) -> pb::PutResponse {
+    pb::PutResponse { header: Some(header), prev_kv: response.prev.map(key_value) }
 }
 
-pub(crate) fn delete_answer(
-    answer: DeleteAnswer,
+pub(crate) fn delete_response(
+    response: DeleteResult,
     header: pb::ResponseHeader,
 ) -> pb::DeleteRangeResponse {
     pb::DeleteRangeResponse {
         header: Some(header),
-        deleted: answer.deleted,
-        prev_kvs: answer.prevs.into_iter().map(key_value).collect(),
+        deleted: response.deleted,
+        prev_kvs: response.prevs.into_iter().map(key_value).collect(),
     }
 }
 
-pub(crate) fn txn_answer(answer: TxnAnswer, header: pb::ResponseHeader) -> pb::TxnResponse {
+pub(crate) fn txn_response(response: TxnResult, header: pb::ResponseHeader) -> pb::TxnResponse {
     pb::TxnResponse {
         header: Some(header),
-        succeeded: answer.succeeded,
-        responses: answer.answers.into_iter().map(op_answer).collect(),
+        succeeded: response.succeeded,
+        responses: response.answers.into_iter().map(op_response).collect(),
     }
 }
 
-/// Inside a transaction an answer's header holds a revision and nothing else; that of a nested
+/// Inside a transaction a response's header holds a revision and nothing else; that of a nested
 /// transaction not even that.
-fn op_answer(answer: OpAnswer) -> pb::ResponseOp {
+fn op_response(answer: OpResult) -> pb::ResponseOp {
     use pb::response_op::Response;
     let at = |revision: Revision| pb::ResponseHeader { revision: revision.0, ..Default::default() };
     let response = match answer {
-        OpAnswer::Range(answer) => {
+        OpResult::Range(answer) => {
             let header = at(answer.revision);
-            Response::ResponseRange(range_answer(answer, header))
+            Response::ResponseRange(range_response(answer, header))
         }
-        OpAnswer::Put(answer) => {
+        OpResult::Put(answer) => {
             let header = at(answer.revision);
-            Response::ResponsePut(put_answer(answer, header))
+            Response::ResponsePut(put_response(answer, header))
         }
-        OpAnswer::Delete(answer) => {
+        OpResult::Delete(answer) => {
             let header = at(answer.revision);
-            Response::ResponseDeleteRange(delete_answer(answer, header))
+            Response::ResponseDeleteRange(delete_response(answer, header))
         }
-        OpAnswer::Txn(answer) => Response::ResponseTxn(txn_answer(answer, Default::default())),
+        OpResult::Txn(answer) => Response::ResponseTxn(txn_response(answer, Default::default())),
     };
     pb::ResponseOp { response: Some(response) }
 }
 
 // ---- permissions ----
 
-/// Nothing for a kind of access that is none.
+/// `None` for an unknown permission type.
 pub(crate) fn granted(permission: authpb::Permission) -> Option<Permission> {
     use authpb::permission::Type;
     let access = match Type::try_from(permission.perm_type) {

@@ -18,7 +18,7 @@ use crate::metrics::Metrics;
 /// Finds the beginnings of messages in a stream of bytes, however it is cut.
 #[derive(Debug, Default)]
 struct Messages {
-    /// Bytes of a prefix that have passed, and the length they told so far.
+    /// Bytes of the prefix seen so far, and the length that they encode.
     prefix: usize,
     length: u32,
     /// Bytes of the message that are still to come.
@@ -54,21 +54,21 @@ impl Messages {
     }
 }
 
-/// What a client sends on a stream.
-pub(super) struct Asked<B> {
+/// A stream's request body, with its messages counted.
+pub(super) struct CountedRequest<B> {
     body: B,
     messages: Messages,
     metrics: Arc<Metrics>,
     method: usize,
 }
 
-impl<B> Asked<B> {
+impl<B> CountedRequest<B> {
     pub(super) fn new(body: B, metrics: Arc<Metrics>, method: usize) -> Self {
         Self { body, messages: Messages::default(), metrics, method }
     }
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for Asked<B> {
+impl<B: Body<Data = Bytes> + Unpin> Body for CountedRequest<B> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -95,9 +95,9 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Asked<B> {
     }
 }
 
-/// What the server sends on a stream, and how it ends: as its trailers say, or canceled by a client
-/// that does not wait for them.
-pub(super) struct Answered {
+/// A stream's response body, with its messages counted. Records the final code: that of the
+/// trailers, or Canceled if the client does not wait for them.
+pub(super) struct CountedResponse {
     body: tonic::body::Body,
     messages: Messages,
     metrics: Arc<Metrics>,
@@ -106,7 +106,7 @@ pub(super) struct Answered {
     code: Code,
 }
 
-impl Answered {
+impl CountedResponse {
     pub(super) fn new(
         body: tonic::body::Body,
         metrics: Arc<Metrics>,
@@ -117,13 +117,13 @@ impl Answered {
     }
 }
 
-impl Drop for Answered {
+impl Drop for CountedResponse {
     fn drop(&mut self) {
         self.metrics.handled(self.method, self.code, self.began.elapsed());
     }
 }
 
-impl Body for Answered {
+impl Body for CountedResponse {
     type Data = Bytes;
     type Error = Status;
 

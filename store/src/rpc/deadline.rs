@@ -1,8 +1,7 @@
-//! How long a caller waits: gRPC's `grpc-timeout`.
+//! Call deadlines: gRPC's `grpc-timeout` header.
 //!
-//! A call that is not over by then ends with DEADLINE_EXCEEDED, a stream that has begun with that in
-//! its trailers. Nobody waits for the answer any more, and that is all: a write that was proposed
-//! is carried out.
+//! A call that exceeds its deadline ends with DEADLINE_EXCEEDED, in the trailers if a stream has
+//! already started. The deadline cancels nothing else: a write that was proposed is still applied.
 //!
 //! The gateway has a header of the same name with rules of its own, and keeps them itself.
 
@@ -21,7 +20,7 @@ use tonic::body::Body;
 
 use super::status;
 
-/// Why a limit cannot be understood.
+/// Why the header cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Malformed {
     TooShort(String),
@@ -30,7 +29,7 @@ pub(super) enum Malformed {
     Number(String),
 }
 
-/// What a unit of time is called.
+/// The duration of a unit.
 pub(super) fn unit(name: &str) -> Option<Duration> {
     Some(match name {
         "H" => Duration::from_secs(3600),
@@ -43,15 +42,15 @@ pub(super) fn unit(name: &str) -> Option<Duration> {
     })
 }
 
-/// When a call that came at some time has to be over; `None` if its client waits for ever.
+/// The deadline of a call that arrived at `came`; `None` if it has none.
 pub(super) fn of(
     headers: &HeaderMap,
     came: impl Fn() -> Instant,
 ) -> Result<Option<Instant>, Malformed> {
     let mut deadline = None;
-    for asked in headers.get_all(const { HeaderName::from_static("grpc-timeout") }) {
-        let timeout = timeout(&String::from_utf8_lossy(asked.as_bytes()))?;
-        // A time that no clock reaches is none.
+    for requested in headers.get_all(const { HeaderName::from_static("grpc-timeout") }) {
+        let timeout = timeout(&String::from_utf8_lossy(requested.as_bytes()))?;
+        // A deadline that overflows the clock is no deadline.
         deadline = came().checked_add(timeout);
     }
     Ok(deadline)
@@ -78,20 +77,20 @@ fn timeout(text: &str) -> Result<Duration, Malformed> {
 /// Waits until the deadline at the most.
 pub(super) fn within<F: Future>(
     deadline: Option<Instant>,
-    answered: F,
+    responded: F,
 ) -> impl Future<Output = Result<F::Output, Status>> {
     match deadline {
-        None => Either::Left(answered.map(Ok)),
+        None => Either::Left(responded.map(Ok)),
         Some(deadline) => Either::Right(
-            timeout_at(deadline, answered)
-                .map(|answered| answered.map_err(|_| status::deadline_exceeded())),
+            timeout_at(deadline, responded)
+                .map(|responded| responded.map_err(|_| status::deadline_exceeded())),
         ),
     }
 }
 
-/// A stream's answers until something ends it, and its status then.
+/// A response stream that a future can end early with a status.
 pub(super) struct Until {
-    /// Not any more when it is over.
+    /// `None` once the stream has ended.
     body: Option<Body>,
     over: BoxFuture<'static, Status>,
 }
@@ -120,7 +119,7 @@ impl http_body::Body for Until {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
         let Some(body) = &mut this.body else { return Poll::Ready(None) };
-        // First: a stream that always has something to say must end, too.
+        // Polled first, so that a stream that is always ready ends too.
         let Poll::Ready(status) = this.over.as_mut().poll(context) else {
             return Pin::new(body).poll_frame(context);
         };
@@ -191,7 +190,7 @@ mod tests {
         assert_eq!(of(&headers, || now), Err(Malformed::Unit("never".to_owned())));
     }
 
-    /// Goal: nothing waits longer than it may, and what is there in time is told.
+    /// Goal: nothing waits beyond its deadline, and a result that is ready in time is returned.
     #[tokio::test]
     async fn a_call_ends_at_its_deadline() {
         assert_eq!(within(None, std::future::ready(1)).await.expect("no limit"), 1);

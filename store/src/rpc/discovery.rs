@@ -41,8 +41,8 @@ impl DiscoveryClient {
         if let Some((name, password)) = service.login.clone() {
             let mut auth = pb::auth_client::AuthClient::new(channel.clone());
             match auth.authenticate(pb::AuthenticateRequest { name, password }).await {
-                Ok(answer) => {
-                    let token = answer.into_inner().token.parse();
+                Ok(response) => {
+                    let token = response.into_inner().token.parse();
                     credentials.insert("token", token.map_err(|_| "the token is not text")?);
                 }
                 Err(error) if error.message() == super::status::auth_not_enabled().message() => {}

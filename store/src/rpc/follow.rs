@@ -1,4 +1,4 @@
-//! A watch from inside the process, for services that wait for something to happen.
+//! An in-process watch, for services that wait for a key to change.
 //!
 //! It is a stream of the hub with one watcher, as a client's would be, without a wire: the same
 //! bounded outbox, the same catching up from history, and so the same promise that nothing is
@@ -13,12 +13,12 @@ use tonic::Status;
 use super::{Member, status, watch};
 use crate::command::{Event, KeyRange, Refusal, Revision};
 use crate::raft::Unavailable;
-use crate::watch::{Create, Filters, Form, Message, Picks, StreamId};
+use crate::watch::{Create, EventSelection, Filters, Form, Message, StreamId};
 
 /// Messages taken from the outbox at a time.
 const TAKE: usize = 16;
 
-/// What happens to a range of keys, from a revision on.
+/// A watch on a range of keys, from a revision on.
 pub(super) struct Follower {
     member: Arc<Member>,
     stream: StreamId,
@@ -59,8 +59,8 @@ impl Follower {
             match self.taken.pop_front() {
                 Some(Message::Events { group, picks, .. }) => {
                     let events = match picks {
-                        Picks::All => group.events().to_vec(),
-                        Picks::Some(picks) => {
+                        EventSelection::All => group.events().to_vec(),
+                        EventSelection::Some(picks) => {
                             picks.iter().map(|at| group.events()[*at as usize].clone()).collect()
                         }
                     };

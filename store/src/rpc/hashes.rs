@@ -3,9 +3,10 @@
 //! A digest counts every version up to its revision, but of those up to the compacted revision only
 //! what is still needed. So a compaction *to* the very revision that was hashed changes its digest,
 //! although nobody has changed a key: a client that compares before and after would see corruption.
-//! etcd hashes everything in each compaction and remembers the last ten results, told with the
-//! compaction before. Here a compaction reads no more than it removes, so the last ten digests that
-//! were *asked for* are remembered: whoever compares has asked before.
+//! etcd hashes everything in each compaction and remembers the last ten results, reported with the
+//! previous compacted revision. Here a compaction reads no more than it removes, so the last ten
+//! digests that were *asked for* are remembered: a client that compares has requested the digest
+//! before.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -18,7 +19,7 @@ use crate::machine::digest::Digest;
 pub(crate) struct HashKvCache(Mutex<VecDeque<Digest>>);
 
 impl HashKvCache {
-    /// Remembers an answer, in place of an older one to the same question.
+    /// Caches a digest, replacing an older one for the same revision.
     pub(super) fn remember(&self, digest: Digest) {
         let mut cache = self.0.lock().expect("nothing panics with the lock");
         cache.retain(|other| other.revision != digest.revision);
@@ -28,7 +29,7 @@ impl HashKvCache {
         cache.push_back(digest);
     }
 
-    /// The answer from before the compaction to a revision.
+    /// The response from before the compaction to a revision.
     pub(super) fn before(&self, compacted: Revision) -> Option<Digest> {
         let cache = self.0.lock().expect("nothing panics with the lock");
         let found = cache.iter().find(|digest| digest.revision == compacted);

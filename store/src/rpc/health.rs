@@ -1,4 +1,4 @@
-//! gRPC's own health protocol: whoever can ask is being served.
+//! gRPC's health checking protocol. A member that can respond reports SERVING.
 //!
 //! There is one service to ask about, the one without a name, as in etcd. `List` came to the
 //! protocol later than the crate that the other two calls are taken from, so its messages are
@@ -21,7 +21,7 @@ use tower::{Service as _, service_fn};
 use super::router::BoxError;
 use super::status;
 
-/// Nothing is asked for: all are told.
+/// Has no fields: all services are listed.
 #[derive(Clone, PartialEq, prost::Message)]
 struct ListRequest {}
 
@@ -33,7 +33,7 @@ struct ListResponse {
 }
 
 /// Answers a call of the protocol.
-pub(super) async fn answer<B>(request: Request<B>, bytes_max: usize) -> Response<Body>
+pub(super) async fn handle<B>(request: Request<B>, bytes_max: usize) -> Response<Body>
 where
     B: http_body::Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError> + Send,
@@ -46,7 +46,7 @@ where
             .send_compressed(CompressionEncoding::Gzip);
         return grpc.unary(service_fn(all), request).await;
     }
-    let mut health = HealthServer::new(HealthOfAll)
+    let mut health = HealthServer::new(HealthService)
         .accept_compressed(CompressionEncoding::Gzip)
         .send_compressed(CompressionEncoding::Gzip);
     health.call(request).await.unwrap_or_else(|never| match never {})
@@ -56,7 +56,7 @@ fn everything() -> tonic::Response<ListResponse> {
     tonic::Response::new(ListResponse { statuses: BTreeMap::from([(String::new(), of(""))]) })
 }
 
-/// How a service is.
+/// The serving status of a service.
 fn of(service: &str) -> HealthCheckResponse {
     let status = match service {
         "" => ServingStatus::Serving,
@@ -66,10 +66,10 @@ fn of(service: &str) -> HealthCheckResponse {
 }
 
 #[derive(Clone, Debug)]
-struct HealthOfAll;
+struct HealthService;
 
 #[tonic::async_trait]
-impl Health for HealthOfAll {
+impl Health for HealthService {
     async fn check(
         &self,
         request: tonic::Request<HealthCheckRequest>,
@@ -82,7 +82,7 @@ impl Health for HealthOfAll {
 
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
 
-    /// Says how the service is and then, as that never changes, nothing.
+    /// Sends the serving status once, since it never changes.
     async fn watch(
         &self,
         request: tonic::Request<HealthCheckRequest>,

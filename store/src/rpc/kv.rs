@@ -1,8 +1,8 @@
 //! The KV service.
 //!
-//! Writes and compactions go through the log. Reads do not: a linearizable one first makes sure of
-//! what this member holds ([`Member::linearize`]), then reads one consistent view. A transaction
-//! that only reads is a read.
+//! Writes and compactions go through the log. Reads do not: a linearizable read first waits for
+//! ReadIndex ([`Member::linearize`]), then reads one consistent view. A transaction that only reads
+//! is a read.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::rows::RangeFrame;
 use super::unary::Framed;
 use super::{Backlog, Caller, Member, convert, read_error, status};
 use crate::command::{
-    Command, KeyRange, Op, RangeAnswer, RangeQuery, Response as Answer, Revision, SortOrder,
+    Command, KeyRange, Op, RangeQuery, RangeResult, Response as Answer, Revision, SortOrder,
     SortTarget, Txn,
 };
 use crate::engine::View;
@@ -23,14 +23,15 @@ use crate::fault::Error;
 use crate::raft::Unavailable;
 
 /// Rows a read may ask for and still be served on the runtime that serves the client.
-const QUICK_ROWS: i64 = 1000;
+const CHEAP_READ_ROWS_MAX: i64 = 1000;
 /// How far such a read may look back: it counts its range by what has changed since, at about
 /// 0.1 µs a revision.
-const QUICK_REVISIONS: i64 = 10_000;
+const CHEAP_READ_REVISIONS_MAX: i64 = 10_000;
 
 pub(super) struct Kv {
     member: Arc<Member>,
-    /// Of the connection that asks. Calls that come another way bring it among their extensions.
+    /// The backlog of the calling connection. Calls outside the fast path carry it as a request
+    /// extension.
     backlog: Option<Backlog>,
 }
 
@@ -74,8 +75,8 @@ impl pb::kv_server::Kv for Kv {
         let bytes = request.encoded_len();
         let put = convert::put(request).map_err(status::invalid)?;
         match self.member.propose(caller?, Command::Put(put), bytes).await? {
-            (revision, Answer::Put(answer)) => {
-                Ok(Response::new(convert::put_answer(answer, self.member.header(revision))))
+            (revision, Answer::Put(response)) => {
+                Ok(Response::new(convert::put_response(response, self.member.header(revision))))
             }
             (_, other) => unreachable!("a put was answered with {other:?}"),
         }
@@ -90,8 +91,8 @@ impl pb::kv_server::Kv for Kv {
         let bytes = request.encoded_len();
         let delete = convert::delete(request).map_err(status::invalid)?;
         match self.member.propose(caller?, Command::Delete(delete), bytes).await? {
-            (revision, Answer::Delete(answer)) => {
-                Ok(Response::new(convert::delete_answer(answer, self.member.header(revision))))
+            (revision, Answer::Delete(response)) => {
+                Ok(Response::new(convert::delete_response(response, self.member.header(revision))))
             }
             (_, other) => unreachable!("a delete was answered with {other:?}"),
         }
@@ -107,11 +108,11 @@ impl pb::kv_server::Kv for Kv {
         let txn =
             convert::txn(request, self.member.requests.max_txn_ops).map_err(status::invalid)?;
         if txn.is_read_only() {
-            return self.ask(backlog.as_ref(), caller?, txn).await;
+            return self.read_only(backlog.as_ref(), caller?, txn).await;
         }
         match self.member.propose(caller?, Command::Txn(txn), bytes).await? {
-            (revision, Answer::Txn(answer)) => {
-                Ok(Response::new(convert::txn_answer(answer, self.member.header(revision))))
+            (revision, Answer::Txn(response)) => {
+                Ok(Response::new(convert::txn_response(response, self.member.header(revision))))
             }
             (_, other) => unreachable!("a transaction was answered with {other:?}"),
         }
@@ -146,7 +147,7 @@ impl Kv {
         self.backlog.clone().or_else(|| request.extensions().get().cloned())
     }
 
-    /// Answers a range in the form in which it is sent.
+    /// Serves a range as an encoded response.
     pub(super) async fn range_framed(
         &self,
         request: Request<pb::RangeRequest>,
@@ -157,12 +158,12 @@ impl Kv {
         if !query.serializable {
             self.member.linearize().await.map_err(status::unavailable)?;
         }
-        // Nothing is waited for between this and the answer.
+        // Nothing is waited for between this and the response.
         if let Some(backlog) = &backlog {
             backlog.some_room().await;
         }
         let view = self.member.reader.view();
-        if is_quick(&query, view.revision()) {
+        if is_cheap(&query, view.revision()) {
             return frame(&self.member, &view, &caller, &query);
         }
         drop(view);
@@ -171,8 +172,8 @@ impl Kv {
         self.member.slow_read(backlog.as_ref(), read).await?
     }
 
-    /// A transaction without changes.
-    async fn ask(
+    /// Serves a read-only transaction.
+    async fn read_only(
         &self,
         backlog: Option<&Backlog>,
         caller: Caller,
@@ -187,15 +188,16 @@ impl Kv {
             caller.may(&view, &txn)?;
             Ok::<_, Error>((view.revision(), view.txn(&txn)?))
         };
-        let (revision, answer) = self.member.slow_read(backlog, ask).await?.map_err(read_error)?;
-        Ok(Response::new(convert::txn_answer(answer, self.member.header(revision))))
+        let (revision, response) =
+            self.member.slow_read(backlog, ask).await?.map_err(read_error)?;
+        Ok(Response::new(convert::txn_response(response, self.member.header(revision))))
     }
 
     /// Waits until compacted history is really gone from the disk.
     async fn await_removal(&self, upto: Revision) -> Result<(), Status> {
         let mut durable = self.member.reader.durable();
         let mut fault = self.member.reader.fault();
-        // One that knows of the compaction; removal goes on by itself then.
+        // Request a checkpoint that includes the compaction; removal then continues by itself.
         self.member.reader.request_checkpoint();
         while durable.borrow_and_update().compacted < upto {
             tokio::select! {
@@ -211,7 +213,7 @@ impl Kv {
     }
 }
 
-/// Reads a range into its answer, if the caller may know it.
+/// Authorizes a range and encodes its response.
 fn frame(
     member: &Member,
     view: &View,
@@ -225,14 +227,14 @@ fn frame(
     frame.finish(summary)
 }
 
-/// Answers a range if the caller may know it.
-fn range(view: &View, caller: &Caller, query: &RangeQuery) -> Result<RangeAnswer, Error> {
+/// Authorizes and reads a range.
+fn range(view: &View, caller: &Caller, query: &RangeQuery) -> Result<RangeResult, Error> {
     caller.may(view, query)?;
     view.range(query)
 }
 
-/// A transaction may be answered locally if every step may, and there is one: one of nothing but
-/// compares must not answer from the past.
+/// A transaction is serializable if it has operations and all of them are. A transaction of
+/// compares only must not be served from stale state.
 fn is_serializable(txn: &Txn) -> bool {
     let mut steps = txn.success.iter().chain(&txn.failure).peekable();
     let has_steps = steps.peek().is_some();
@@ -240,13 +242,14 @@ fn is_serializable(txn: &Txn) -> bool {
 }
 
 /// Whether a read is sure to be short.
-fn is_quick(query: &RangeQuery, current: Revision) -> bool {
+fn is_cheap(query: &RangeQuery, current: Revision) -> bool {
     match query.range {
         KeyRange::Key(_) => true,
         _ => {
-            let recent = query.revision.0 <= 0 || current.0 - query.revision.0 <= QUICK_REVISIONS;
+            let recent =
+                query.revision.0 <= 0 || current.0 - query.revision.0 <= CHEAP_READ_REVISIONS_MAX;
             recent
-                && (1..=QUICK_ROWS).contains(&query.limit)
+                && (1..=CHEAP_READ_ROWS_MAX).contains(&query.limit)
                 && plainly_ordered(query)
                 && !query.has_filters()
         }
@@ -264,13 +267,13 @@ fn sorted_by_default(query: &RangeQuery) -> bool {
 }
 
 mod stream {
-    //! `RangeStream`: the unary answer in pieces of bounded size.
+    //! `RangeStream`: the unary response in pieces of bounded size.
     //!
     //! The revision is pinned when the first piece is read. Pieces carry rows only; the last one,
     //! and it alone, carries header, count and `more`, so that merging all of them gives the unary
-    //! answer.
+    //! response.
     //!
-    //! What has to be sorted is read whole first, as for a unary answer, and only sent in pieces.
+    //! What has to be sorted is read whole first, as for a unary response, and only sent in pieces.
 
     use std::collections::VecDeque;
     use std::sync::Arc;
@@ -282,7 +285,7 @@ mod stream {
 
     use super::super::{Backlog, Caller, Member, convert, read_error};
     use super::{range, sorted_by_default};
-    use crate::command::{KeyRange, KeyValue, RangeAnswer, RangeQuery, Revision};
+    use crate::command::{KeyRange, KeyValue, RangeQuery, RangeResult, Revision};
 
     /// Rows of the first piece; later ones grow or shrink to fill about a request's size.
     const FIRST_ROWS: i64 = 10;
@@ -292,8 +295,8 @@ mod stream {
         backlog: Option<Backlog>,
         caller: Caller,
         query: RangeQuery,
-        /// Rows the client still wants, if it named a number.
-        wanted: Option<i64>,
+        /// Rows left of the request's limit, if it has one.
+        remaining: Option<i64>,
         rows: i64,
         started: Option<Start>,
         ready: VecDeque<pb::RangeResponse>,
@@ -313,13 +316,13 @@ mod stream {
         caller: Caller,
         query: RangeQuery,
     ) -> BoxStream<'static, Result<pb::RangeStreamResponse, Status>> {
-        let wanted = (query.limit > 0).then_some(query.limit);
+        let remaining = (query.limit > 0).then_some(query.limit);
         let chunks = Chunks {
             member,
             backlog,
             caller,
             query,
-            wanted,
+            remaining,
             rows: FIRST_ROWS,
             started: None,
             ready: VecDeque::new(),
@@ -352,29 +355,29 @@ mod stream {
         /// Reads one piece; the one that finds the end also makes the final message.
         async fn read(&mut self) -> Result<(), Status> {
             if sorted_by_default(&self.query) {
-                let answer = self.ask(self.query.clone()).await?;
-                self.cut(answer);
+                let response = self.read_only(self.query.clone()).await?;
+                self.cut(response);
                 return Ok(());
             }
             let mut query = self.query.clone();
-            query.limit = self.wanted.map_or(self.rows, |wanted| wanted.min(self.rows));
-            let answer = self.ask(query).await?;
+            query.limit = self.remaining.map_or(self.rows, |remaining| remaining.min(self.rows));
+            let response = self.read_only(query).await?;
             let start = self.started.get_or_insert(Start {
-                revision: answer.revision,
-                count: answer.count,
+                revision: response.revision,
+                count: response.count,
                 sent: 0,
             });
             if self.query.revision.0 <= 0 {
                 self.query.revision = start.revision;
             }
-            start.sent += i64::try_from(answer.kvs.len()).expect("rows fit in memory");
+            start.sent += i64::try_from(response.kvs.len()).expect("rows fit in memory");
             let (sent, count, revision) = (start.sent, start.count, start.revision);
-            if let Some(wanted) = &mut self.wanted {
-                *wanted -= i64::try_from(answer.kvs.len()).expect("rows fit in memory");
+            if let Some(remaining) = &mut self.remaining {
+                *remaining -= i64::try_from(response.kvs.len()).expect("rows fit in memory");
             }
-            self.done = !answer.more || self.wanted == Some(0) || self.query.count_only;
-            self.move_on(&answer.kvs);
-            let kvs = answer.kvs.into_iter().map(convert::key_value).collect();
+            self.done = !response.more || self.remaining == Some(0) || self.query.count_only;
+            self.advance(&response.kvs);
+            let kvs = response.kvs.into_iter().map(convert::key_value).collect();
             let mut piece = pb::RangeResponse { kvs, ..Default::default() };
             if self.done {
                 piece.header = Some(self.member.header(revision));
@@ -385,17 +388,17 @@ mod stream {
             Ok(())
         }
 
-        async fn ask(&self, query: RangeQuery) -> Result<RangeAnswer, Status> {
+        async fn read_only(&self, query: RangeQuery) -> Result<RangeResult, Status> {
             let (reader, caller) = (self.member.reader.clone(), self.caller.clone());
             let read = move || range(&reader.view(), &caller, &query);
             self.member.slow_read(self.backlog.as_ref(), read).await?.map_err(read_error)
         }
 
-        /// Makes pieces of a whole answer.
-        fn cut(&mut self, answer: RangeAnswer) {
+        /// Makes pieces of a whole response.
+        fn cut(&mut self, response: RangeResult) {
             let mut piece = pb::RangeResponse::default();
             let mut bytes = 0;
-            for kv in answer.kvs {
+            for kv in response.kvs {
                 bytes += size(&kv);
                 piece.kvs.push(convert::key_value(kv));
                 if bytes > self.member.requests.max_bytes {
@@ -403,14 +406,14 @@ mod stream {
                     bytes = 0;
                 }
             }
-            piece.header = Some(self.member.header(answer.revision));
-            (piece.count, piece.more) = (answer.count, answer.more);
+            piece.header = Some(self.member.header(response.revision));
+            (piece.count, piece.more) = (response.count, response.more);
             self.ready.push_back(piece);
             self.done = true;
         }
 
         /// Starts the next piece after the last row, and sizes it by this one.
-        fn move_on(&mut self, kvs: &[KeyValue]) {
+        fn advance(&mut self, kvs: &[KeyValue]) {
             let Some(last) = kvs.last() else { return };
             let after: bytes::Bytes = [&last.key[..], &[0]].concat().into();
             self.query.range = match std::mem::replace(&mut self.query.range, KeyRange::all()) {
@@ -428,7 +431,7 @@ mod stream {
         }
     }
 
-    /// What a row takes in an answer, about.
+    /// Approximate size of a row in a response.
     fn size(kv: &KeyValue) -> usize {
         kv.key.len() + kv.value.len() + 32
     }

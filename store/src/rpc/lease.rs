@@ -17,10 +17,10 @@ use crate::command::{Command, LeaseId, Outcome, Refusal, Response as Answer, Sen
 use crate::engine::Reader;
 use crate::lessor::{Lessor, Remaining};
 use crate::limits::{LEASE_REVOKES_IN_FLIGHT_MAX, LEASE_REVOKES_PER_SECOND, LEASE_TTL_SECONDS_MAX};
-use crate::machine::auth::needs::{Act, Need};
-use crate::raft::{self, Place, Unavailable};
+use crate::machine::auth::needs::{KeyAccess, Requirement};
+use crate::raft::{self, PeerAddress, Unavailable};
 
-/// Before it is asked again who counts leases, while nobody does.
+/// Wait before retrying while there is no leader to track leases.
 const LEADER_PAUSE: Duration = Duration::from_millis(20);
 
 /// Renewals of one stream that are under way together, and so share a confirmation of the leader.
@@ -30,8 +30,8 @@ const RENEWALS_IN_FLIGHT_MAX: usize = 64;
 #[derive(Debug)]
 pub(crate) struct Leases {
     lessor: Mutex<Lessor>,
-    /// The process's own zero.
-    zero: tokio::time::Instant,
+    /// The origin of the lessor's clock.
+    epoch: tokio::time::Instant,
     /// A deadline may be nearer than the revoker thinks, or a lease has gone.
     changed: Notify,
     /// For the metrics.
@@ -40,11 +40,11 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
-    /// With or without notes of what is left of long leases.
+    /// `checkpoints` turns on lease checkpointing.
     pub(crate) fn new(checkpoints: bool) -> Self {
         Self {
             lessor: Mutex::new(Lessor::new(checkpoints)),
-            zero: tokio::time::Instant::now(),
+            epoch: tokio::time::Instant::now(),
             changed: Notify::new(),
             renewed: AtomicU64::new(0),
             expired: AtomicU64::new(0),
@@ -52,16 +52,16 @@ impl Leases {
     }
 
     fn now(&self) -> Duration {
-        self.zero.elapsed()
+        self.epoch.elapsed()
     }
 
     fn lock(&self) -> MutexGuard<'_, Lessor> {
         self.lessor.lock().expect("a panic under this lock ends the process")
     }
 
-    /// This member leads from now on, with an election timeout's grace. The leases are read under
-    /// the lock: a grant or revocation that is applied meanwhile is either in what is read or waits
-    /// to be told after it.
+    /// Makes this member the primary lessor, extending all leases by an election timeout. The
+    /// leases are read under the lock, so a concurrent grant or revocation is either included or
+    /// reported afterwards.
     pub(crate) fn promote(&self, reader: &Reader, extend: Duration) {
         let mut lessor = self.lock();
         lessor.promote(reader.leases(), self.now(), extend);
@@ -69,7 +69,7 @@ impl Leases {
         self.changed.notify_waiters();
     }
 
-    /// Starts and stops the clock with each later change of leadership, until told to stop.
+    /// Promotes and demotes the lessor on each later change of leadership, until stopped.
     pub(crate) async fn follow_leadership(
         self: Arc<Self>,
         mut leadership: tokio::sync::watch::Receiver<raft::Leadership>,
@@ -91,12 +91,13 @@ impl Leases {
         }
     }
 
-    /// Whether this member counts.
+    /// Whether this member is the primary lessor.
     pub(super) fn leading(&self) -> bool {
         self.lock().leading()
     }
 
-    /// What is left of a lease, if there is one; none where another member counts.
+    /// The remaining TTL of a lease. The outer `None`: this member is not the primary; the inner:
+    /// no such lease.
     pub(super) fn remaining(&self, id: LeaseId) -> Option<Option<Remaining>> {
         let lessor = self.lock();
         lessor.leading().then(|| lessor.remaining(id, self.now()))
@@ -119,18 +120,18 @@ impl Leases {
         self.changed.notify_waiters();
     }
 
-    /// Notes of what is left of leases were applied.
-    fn noted(&self, notes: &[(LeaseId, i64)]) {
+    /// Lease checkpoints were applied.
+    fn checkpointed(&self, checkpoint_list: &[(LeaseId, i64)]) {
         let mut lessor = self.lock();
         let now = self.now();
-        notes.iter().for_each(|(id, seconds)| lessor.noted(*id, *seconds, now));
+        checkpoint_list.iter().for_each(|(id, seconds)| lessor.checkpointed(*id, *seconds, now));
         drop(lessor);
         self.changed.notify_waiters();
     }
 
-    /// Renews a lease; one that has just expired is first waited out, for its revocation is on its
-    /// way. Answers the seconds to live, zero for no such lease.
-    async fn renew(&self, id: LeaseId, patience: Duration) -> Result<i64, Unavailable> {
+    /// Renews a lease and returns its TTL in seconds, zero if there is no such lease. For a lease
+    /// that has just expired, first waits for its pending revocation.
+    async fn renew(&self, id: LeaseId, time_limit: Duration) -> Result<i64, Unavailable> {
         let settled = async {
             loop {
                 let changed = self.changed.notified();
@@ -150,21 +151,21 @@ impl Leases {
                 changed.await;
             }
         };
-        let settled = tokio::time::timeout(patience, settled).await;
+        let settled = tokio::time::timeout(time_limit, settled).await;
         settled.ok().flatten().ok_or(Unavailable::NoLeader { leader: None })
     }
 
-    /// Proposes the revocation of expired leases and the notes of what is left of long ones, a
-    /// bounded number each second, until told to stop.
-    pub(crate) async fn keep_time(self: Arc<Self>, raft: raft::Handle, stop: CancellationToken) {
+    /// Proposes revocations of expired leases and checkpoints of long ones, rate-limited, until
+    /// stopped.
+    pub(crate) async fn run_expiry(self: Arc<Self>, raft: raft::Handle, stop: CancellationToken) {
         const ROUND: Duration = Duration::from_millis(100);
         const PER_ROUND: usize = LEASE_REVOKES_PER_SECOND / 10;
         while !stop.is_cancelled() {
             let term = raft.status().term;
             let expired = self.lock().expired(self.now(), PER_ROUND);
-            // A leader that has been replaced without knowing it must not end leases that live on
-            // under the new one: it asks first. The new one may have answered, so that this member
-            // must lead in the same term still. Otherwise there is a retry, by the lessor's own rule.
+            // A deposed leader must not revoke leases that the new leader keeps alive, so it runs a
+            // ReadIndex first. The new leader may have served that, so this member must also still
+            // lead in the same term. Otherwise the lessor retries later.
             let leads = || {
                 let now = raft.status();
                 now.is_leader && now.term == term
@@ -173,7 +174,7 @@ impl Leases {
                 self.expired.fetch_add(expired.len() as u64, Ordering::Relaxed);
                 let revoke =
                     |id| raft.propose_as_leader(term, Command::LeaseRevoke(id).by(Sender::Store));
-                // A leader that has lost its majority meanwhile and has it back counts anew.
+                // A leader that lost and regained its quorum meanwhile has restarted all deadlines.
                 let expired =
                     expired.into_iter().filter(|id| self.lock().is_expired(*id, self.now()));
                 let _ = stream::iter(expired.map(revoke))
@@ -181,20 +182,23 @@ impl Leases {
                     .count()
                     .await;
             }
-            let notes = self.lock().to_note(self.now(), PER_ROUND);
-            if !notes.is_empty() {
-                raft.propose_as_leader(term, Command::LeaseCheckpoint(notes).by(Sender::Store))
-                    .await;
+            let checkpoint_list = self.lock().due_checkpoints(self.now(), PER_ROUND);
+            if !checkpoint_list.is_empty() {
+                raft.propose_as_leader(
+                    term,
+                    Command::LeaseCheckpoint(checkpoint_list).by(Sender::Store),
+                )
+                .await;
             }
             let changed = self.changed.notified();
             let due = {
                 let lessor = self.lock();
-                [lessor.next_due(), lessor.next_note()].into_iter().flatten().min()
+                [lessor.next_due(), lessor.next_checkpoint()].into_iter().flatten().min()
             };
             let pause = async {
                 tokio::time::sleep(ROUND).await;
                 match due {
-                    Some(due) => tokio::time::sleep_until(self.zero + due).await,
+                    Some(due) => tokio::time::sleep_until(self.epoch + due).await,
                     None => std::future::pending().await,
                 }
             };
@@ -256,11 +260,11 @@ impl pb::lease_server::Lease for LeaseService {
             };
             Ok(request.map(|request| (request.id, (stopping, requests))))
         });
-        let answers = requests.map(move |id| {
+        let responses = requests.map(move |id| {
             let (member, credentials) = (Arc::clone(&member), Arc::clone(&credentials));
             async move { member.keep_alive(&credentials, id?).await }
         });
-        Ok(Response::new(answers.buffered(RENEWALS_IN_FLIGHT_MAX).boxed()))
+        Ok(Response::new(responses.buffered(RENEWALS_IN_FLIGHT_MAX).boxed()))
     }
 
     async fn lease_time_to_live(
@@ -271,9 +275,9 @@ impl pb::lease_server::Lease for LeaseService {
         let request = request.into_inner();
         let id = LeaseId(request.id);
         self.0.linearize().await.map_err(status::unavailable)?;
-        self.0.allow(&caller, &Need::Login)?;
+        self.0.allow(&caller, &Requirement::Login)?;
         if request.keys {
-            self.0.allow(&caller, &Need::Lease(Act::Read, id))?;
+            self.0.allow(&caller, &Requirement::Lease(KeyAccess::Read, id))?;
         }
         let remaining = self.0.time_to_live(id).await.map_err(status::unavailable)?;
         let view = self.0.reader.view();
@@ -303,14 +307,14 @@ impl pb::lease_server::Lease for LeaseService {
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         let caller = self.0.caller(&request)?;
-        self.0.allow(&caller, &Need::Login)?;
+        self.0.allow(&caller, &Requirement::Login)?;
         let ids = match self.0.leases.leading() {
             true => self.0.leases.lock().by_deadline(),
             // Only the leader knows which ends first.
             false => self.0.reader.leases().into_iter().map(|(id, ..)| id).collect(),
         };
         for id in &ids {
-            self.0.allow(&caller, &Need::Lease(Act::Read, *id))?;
+            self.0.allow(&caller, &Requirement::Lease(KeyAccess::Read, *id))?;
         }
         let leases = ids.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
         Ok(Response::new(pb::LeaseLeasesResponse { header: Some(self.0.header_now()), leases }))
@@ -324,11 +328,11 @@ impl Member {
         credentials: &Credentials,
         id: i64,
     ) -> Result<pb::LeaseKeepAliveResponse, Status> {
-        self.recall(credentials).await;
-        // Whoever keeps a lease alive keeps its keys.
-        let caller = self.recognise(credentials)?;
-        self.allow(&caller, &Need::Login)?;
-        self.allow(&caller, &Need::Lease(Act::Write, LeaseId(id)))?;
+        self.refresh_token(credentials).await;
+        // Keeping a lease alive keeps its keys alive, so it needs permission on them.
+        let caller = self.authenticate_caller(credentials)?;
+        self.allow(&caller, &Requirement::Login)?;
+        self.allow(&caller, &Requirement::Lease(KeyAccess::Write, LeaseId(id)))?;
         // The header comes first: a client must not see a renewal at a revision at which the
         // lease was gone.
         let header = Some(self.header_now());
@@ -336,21 +340,21 @@ impl Member {
         Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
     }
 
-    /// Renews a lease here, after taking back a note of what was left of it.
-    pub(super) async fn renew_here(&self, id: LeaseId) -> Result<i64, Unavailable> {
+    /// Renews a lease on this member, after clearing its checkpoint.
+    pub(super) async fn renew_locally(&self, id: LeaseId) -> Result<i64, Unavailable> {
         self.confirm_leadership().await?;
-        let noted = self.leases.lock().has_note(id);
-        if noted {
+        let has_checkpoint = self.leases.lock().has_checkpoint(id);
+        if has_checkpoint {
             self.raft.propose(Command::LeaseCheckpoint(vec![(id, 0)]).by(Sender::Store)).await?;
         }
         self.leases.renew(id, self.deadline).await
     }
 
-    /// A leader may have been replaced without knowing it, and must not promise what the new one does not
-    /// know of. So each renewal waits for a majority, as a linearizable read does. That also applies a
-    /// grant which another member has acknowledged already.
+    /// A deposed leader must not promise a TTL that the new leader does not know of. So each
+    /// renewal waits for a quorum, as a linearizable read does. That also applies a grant that
+    /// another member has already acknowledged.
     async fn confirm_leadership(&self) -> Result<(), Unavailable> {
-        if self.raft.is_alone() {
+        if self.raft.is_sole_voter() {
             return Ok(());
         }
         let term = self.raft.status().term;
@@ -362,25 +366,25 @@ impl Member {
         round
     }
 
-    /// Renews a lease where leases are counted.
+    /// Renews a lease at the leader.
     async fn renew(&self, id: LeaseId) -> Result<i64, Unavailable> {
         let renewed = async {
             loop {
                 if self.leases.leading() {
-                    match self.renew_here(id).await {
+                    match self.renew_locally(id).await {
                         Err(Unavailable::NoLeader { .. }) => {}
                         renewed => return renewed,
                     }
                 }
                 let mut leadership = self.raft.subscribe();
-                if let Some(leader) = self.leader_elsewhere() {
-                    let asked = self.peers.renew_lease(&leader, id, self.deadline);
+                if let Some(leader) = self.remote_leader() {
+                    let requested = self.peers.renew_lease(&leader, id, self.deadline);
                     // A leader that hangs is not waited for once there is another.
-                    let answer = tokio::select! {
-                        answer = asked => answer.ok().flatten(),
+                    let response = tokio::select! {
+                        response = requested => response.ok().flatten(),
                         _ = leadership.changed() => None,
                     };
-                    if let Some(left) = answer {
+                    if let Some(left) = response {
                         return Ok(left.map_or(0, |left| seconds(left.granted)));
                     }
                 }
@@ -391,17 +395,17 @@ impl Member {
         renewed.unwrap_or(Err(Unavailable::Timeout))
     }
 
-    /// What is left of a lease, by the clock of the leader; nothing if there is no such lease.
+    /// The remaining TTL of a lease, by the leader's clock; `None` if there is no such lease.
     async fn time_to_live(&self, id: LeaseId) -> Result<Option<Remaining>, Unavailable> {
         let told = async {
             loop {
-                // The lessor stops counting a moment after this member has lost the lead.
+                // The lessor is demoted slightly after this member loses the leadership.
                 if self.raft.status().is_leader
                     && let Some(remaining) = self.leases.remaining(id)
                 {
                     return remaining;
                 }
-                if let Some(leader) = self.leader_elsewhere()
+                if let Some(leader) = self.remote_leader()
                     && let Ok(Some(left)) = self.peers.lease_time_to_live(&leader, id).await
                 {
                     return left;
@@ -413,9 +417,9 @@ impl Member {
     }
 
     /// The leader, if it is another member.
-    pub(crate) fn leader_elsewhere(&self) -> Option<Place> {
+    pub(crate) fn remote_leader(&self) -> Option<PeerAddress> {
         let leader = self.raft.status().leader.filter(|leader| *leader != self.ids.member.0)?;
-        Some(self.raft.place(leader))
+        Some(self.raft.peer_address(leader))
     }
 }
 
@@ -424,7 +428,7 @@ fn seconds(duration: Duration) -> i64 {
     i64::try_from(duration.as_secs()).unwrap_or(i64::MAX)
 }
 
-/// Tells the lessor what applied commands did to leases.
+/// Reports applied lease commands to the lessor.
 pub(crate) fn observe(leases: &Leases, commands: &[Command], outcomes: &[Outcome]) {
     for (command, outcome) in commands.iter().zip(outcomes) {
         match (command.parts().1, &outcome.result) {
@@ -432,7 +436,9 @@ pub(crate) fn observe(leases: &Leases, commands: &[Command], outcomes: &[Outcome
                 leases.granted(*id, *ttl);
             }
             (Command::LeaseRevoke(id), Ok(_)) => leases.revoked(*id),
-            (Command::LeaseCheckpoint(notes), Ok(_)) => leases.noted(notes),
+            (Command::LeaseCheckpoint(checkpoint_list), Ok(_)) => {
+                leases.checkpointed(checkpoint_list)
+            }
             _ => {}
         }
     }

@@ -1,4 +1,5 @@
-//! The Maintenance service: how the member is, whether members agree, and alarms.
+//! The Maintenance service: status, alarms, hashes, defragmentation, snapshots and leadership
+//! transfer.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use tonic::{Request, Response, Status};
 use super::{Caller, Member, read_error, snapshot, status};
 use crate::command::{Alarm, AlarmKind, Command, MemberId, Response as Answer, Revision};
 use crate::logging::go_duration;
-use crate::machine::auth::needs::Need;
+use crate::machine::auth::needs::Requirement;
 use crate::raft::Unavailable;
 
 /// The release of etcd that this store answers like. Clients and scripts ask a server for it, and
@@ -19,7 +20,7 @@ pub const SERVER_VERSION: &str = "3.7.3";
 /// The level of etcd's API and storage that this is, as etcd writes it: releases share one.
 pub const API_VERSION: &str = "3.7.0";
 
-/// The same, as a cluster's version is given.
+/// [`API_VERSION`] as a cluster version: major and minor.
 const API_LEVEL: &str = "3.7";
 
 pub(super) struct Maintenance(pub(super) Arc<Member>);
@@ -35,7 +36,7 @@ impl pb::maintenance_server::Maintenance for Maintenance {
         let request = request.into_inner();
         let action = AlarmAction::try_from(request.action);
         let asks = matches!(action, Ok(AlarmAction::Get));
-        self.0.allow(&caller, if asks { &Need::Login } else { &Need::Root })?;
+        self.0.allow(&caller, if asks { &Requirement::Login } else { &Requirement::Root })?;
         let kind = match pb::AlarmType::try_from(request.alarm) {
             Ok(pb::AlarmType::Nospace) => Some(AlarmKind::NoSpace),
             Ok(pb::AlarmType::Corrupt) => Some(AlarmKind::Corrupt),
@@ -61,7 +62,7 @@ impl pb::maintenance_server::Maintenance for Maintenance {
             (Ok(AlarmAction::Deactivate), Some(kind)) => {
                 self.change(caller, Command::ClearAlarm(Alarm { member, kind })).await?
             }
-            // Nothing is named, so nothing changes: etcd says so without an error.
+            // No alarm is named, so nothing changes; etcd returns no error either.
             (Ok(_), None) | (Err(_), _) => Vec::new(),
         };
         let alarms = alarms.into_iter().map(alarm_member).collect();
@@ -170,7 +171,7 @@ impl pb::maintenance_server::Maintenance for Maintenance {
         if !raft.members().iter().any(|member| member.id == to && member.has_vote()) {
             return Err(status::bad_transferee());
         }
-        match raft.hand_over(Some(to)).await {
+        match raft.transfer_leadership(Some(to)).await {
             Ok(()) => Ok(Response::new(pb::MoveLeaderResponse { header: None })),
             Err(Unavailable::Timeout) => Err(status::transfer_timeout()),
             Err(error) => Err(status::unavailable(error)),
@@ -178,7 +179,7 @@ impl pb::maintenance_server::Maintenance for Maintenance {
     }
 
     /// There is no older version of this store to go down to, so every target is a wrong one, in
-    /// etcd's words; nothing is ever under way, so cancelling always succeeds.
+    /// etcd's wording; nothing is ever under way, so cancelling always succeeds.
     async fn downgrade(
         &self,
         request: Request<pb::DowngradeRequest>,

@@ -1,72 +1,80 @@
-//! Changes of the members: taken by each of them, made by the leader.
+//! Membership changes: any member accepts them and forwards them to the leader.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::Member;
-use crate::raft::{MemberChange, MemberRules, MembersRefusal, Unavailable};
+use crate::raft::{MemberChange, MemberChangeError, MemberRules, Unavailable};
 
-/// Before the leader is asked again, or whoever it is by then.
+/// Wait before retrying at the current leader.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What a change comes to: the log entry that says so, or a refusal.
-type Changed = Result<u64, MembersRefusal>;
+/// The index of the configuration entry, or why the change was refused.
+type Changed = Result<u64, MemberChangeError>;
 
 impl Member {
-    /// Changes the members, and returns when this one knows it.
+    /// Changes the membership, and returns once this member has applied the change.
     pub(crate) async fn change_members(
         &self,
         change: MemberChange,
-    ) -> Result<Result<(), MembersRefusal>, Unavailable> {
-        let entry = match tokio::time::timeout(self.deadline, self.have_changed(&change)).await {
-            Ok(Ok(Ok(entry))) => entry,
-            Ok(Ok(Err(refusal))) => return Ok(Err(refusal)),
-            Ok(Err(error)) => return Err(error),
-            Err(_) => return Err(Unavailable::Unknown),
-        };
-        // One that is not a member any more need not hear of it.
+    ) -> Result<Result<(), MemberChangeError>, Unavailable> {
+        let entry =
+            match tokio::time::timeout(self.deadline, self.change_members_at_leader(&change)).await
+            {
+                Ok(Ok(Ok(entry))) => entry,
+                Ok(Ok(Err(refusal))) => return Ok(Err(refusal)),
+                Ok(Err(error)) => return Err(error),
+                Err(_) => return Err(Unavailable::Unknown),
+            };
+        // A removed member may never receive the entry.
         if change != MemberChange::Remove(self.ids.member.0) {
-            let known = tokio::time::timeout(self.deadline, self.raft.know_members(entry)).await;
+            let known =
+                tokio::time::timeout(self.deadline, self.raft.wait_for_membership_entry(entry))
+                    .await;
             known.map_err(|_| Unavailable::Unknown)?;
         }
         Ok(Ok(()))
     }
 
-    /// Asks whoever leads, and again when that was nobody.
-    async fn have_changed(&self, change: &MemberChange) -> Result<Changed, Unavailable> {
+    /// Sends the change to the leader, retrying while there is none.
+    async fn change_members_at_leader(
+        &self,
+        change: &MemberChange,
+    ) -> Result<Changed, Unavailable> {
         let mut may_be_done = false;
         loop {
-            let answer = match self.leader_elsewhere() {
+            let response = match self.remote_leader() {
                 Some(leader) => self.peers.change_members(&leader, change, self.deadline).await,
-                None => match self.change_members_here(change.clone()).await {
+                None => match self.change_members_locally(change.clone()).await {
                     Ok(changed) => Ok(Some(changed)),
                     Err(Unavailable::NoLeader { .. }) => Ok(None),
                     Err(error) => return Err(error),
                 },
             };
-            match answer {
+            match response {
                 Ok(Some(Err(refusal))) if may_be_done && is_done(change, refusal) => {
                     return Ok(Ok(0));
                 }
                 Ok(Some(changed)) => return Ok(changed),
                 Ok(None) => {}
-                // The answer is lost, and perhaps not what it was about.
+                // The reply was lost, but the change may have been made.
                 Err(_) => may_be_done = true,
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    /// The same, if this member leads. One that is to go has another lead first, so that nobody waits for
-    /// an election.
-    pub(crate) async fn change_members_here(
+    /// Makes the change, if this member leads. A leader that is to be removed transfers leadership
+    /// first, so that the cluster need not wait for an election.
+    pub(crate) async fn change_members_locally(
         &self,
         change: MemberChange,
     ) -> Result<Changed, Unavailable> {
         let me = self.ids.member.0;
-        if change == MemberChange::Remove(me) && !self.raft.is_alone() {
+        if change == MemberChange::Remove(me) && !self.raft.is_sole_voter() {
             let handed =
-                tokio::time::timeout(self.election_timeout, self.raft.hand_over(None)).await;
+                tokio::time::timeout(self.election_timeout, self.raft.transfer_leadership(None))
+                    .await;
             if let Ok(Ok(())) = handed {
                 return Err(Unavailable::NoLeader { leader: None });
             }
@@ -86,11 +94,11 @@ impl Member {
 }
 
 /// Whether a refusal says that the change had been made before.
-fn is_done(change: &MemberChange, refusal: MembersRefusal) -> bool {
+fn is_done(change: &MemberChange, refusal: MemberChangeError) -> bool {
     matches!(
         (change, refusal),
-        (MemberChange::Add { .. }, MembersRefusal::Exists)
-            | (MemberChange::Remove(_), MembersRefusal::NotFound)
-            | (MemberChange::Promote(_), MembersRefusal::NotLearner)
+        (MemberChange::Add { .. }, MemberChangeError::Exists)
+            | (MemberChange::Remove(_), MemberChangeError::NotFound)
+            | (MemberChange::Promote(_), MemberChangeError::NotLearner)
     )
 }

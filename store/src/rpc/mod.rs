@@ -1,11 +1,11 @@
 //! The gRPC services, one file each, and the router in front of them.
 //!
-//! - [`convert`]: protobuf ⇄ the store's words, with every check that needs no data.
+//! - [`convert`]: protobuf ⇄ the store's types, with all validation that needs no data.
 //! - [`status`]: the one place that knows gRPC codes and etcd's texts.
-//! - [`authorise`]: who may do what; every RPC passes there first.
+//! - [`authorise`]: authentication and authorization; every RPC passes there first.
 //! - [`Member`]: what a service needs: the reader, the way into the log, watches, leases.
-//! - [`peer`]: what members of one cluster say to each other.
-//! - [`unary`]: the fast path of unary calls; [`rows`]: what a range answers.
+//! - [`peer`]: the protocol between the members of a cluster.
+//! - [`unary`]: the fast path of unary calls; [`rows`]: encodes range responses.
 //! - [`Router`]: from an HTTP request to a service, with the rules that cut across all of them:
 //!   `hasleader`, panics that become errors, counters.
 
@@ -56,11 +56,11 @@ pub(crate) use hashes::HashKvCache;
 pub(crate) use lease::{Leases, observe};
 pub use maintenance::{API_VERSION, SERVER_VERSION};
 pub(crate) use peer::{
-    Dialer, Introduced, Introduction, PROTOCOL, PeerClient, PeerStats, SnapshotStats,
+    ClusterInfo, Dialer, MemberInfo, PROTOCOL, PeerClient, PeerStats, SnapshotStats,
 };
 pub(crate) use router::{Answering, ReceivedAt, Reply, Router, Surface};
 pub(crate) use status::REMOVED;
-pub(crate) use watching::Watching;
+pub(crate) use watching::SharedHub;
 
 use crate::auth::Gate;
 use crate::command::{Command, Outcome, Response, Revision};
@@ -73,7 +73,7 @@ use crate::raft::{self, Unavailable};
 use crate::random::Random;
 use crate::wal::timings::Timings;
 
-/// What every service works with.
+/// The state that all services share.
 pub(crate) struct Member {
     pub(crate) ids: Ids,
     pub(crate) config: MemberConfig,
@@ -84,7 +84,7 @@ pub(crate) struct Member {
     pub(crate) lease_ttl_min: i64,
     pub(crate) reader: Reader,
     pub(crate) raft: raft::Handle,
-    /// The way to the other members.
+    /// The client for the other members.
     pub(crate) peers: PeerClient,
     /// The last entry of etcd's log, if the member was started with nothing but etcd's data.
     pub(crate) taken_over: Option<u64>,
@@ -93,7 +93,7 @@ pub(crate) struct Member {
     pub(crate) wal: Arc<Timings>,
     pub(crate) hashes: HashKvCache,
     pub(crate) gates: FeatureGates,
-    pub(crate) watching: Arc<Watching>,
+    pub(crate) watching: Arc<SharedHub>,
     pub(crate) leases: Arc<Leases>,
     /// Callers that gave up waiting for a lock or an election.
     pub(crate) abandoned_waiters: mpsc::Sender<queue::AbandonedWaiter>,
@@ -108,7 +108,7 @@ pub(crate) struct Member {
     pub(crate) random: Random,
     pub(crate) gate: Arc<Gate>,
     pub(crate) election_timeout: Duration,
-    /// How long a request may wait for an answer.
+    /// How long a request may wait for a response.
     pub(crate) deadline: Duration,
 }
 
@@ -153,7 +153,8 @@ impl Member {
         Ok((revision, response))
     }
 
-    /// After this, what this member holds includes every write acknowledged before the call.
+    /// Waits for ReadIndex: afterwards local state includes every write acknowledged before the
+    /// call.
     pub(crate) async fn linearize(&self) -> Result<(), Unavailable> {
         self.raft.read_index().await
     }
@@ -166,9 +167,9 @@ impl Member {
         }
     }
 
-    /// Runs a read that may take long or touch the disk, beside the runtimes that serve clients.
-    /// At most [`SLOW_READS_MAX`] run at a time; the others wait their turn. An answer that may be
-    /// large waits for its client to take those before it, and has no turn meanwhile.
+    /// Runs a read that may be slow or touch the disk on a blocking thread. At most
+    /// [`SLOW_READS_MAX`] run at a time. With a `backlog`, first waits, without holding a permit,
+    /// until the client has read its earlier responses.
     pub(crate) async fn slow_read<T: Send + 'static>(
         &self,
         backlog: Option<&Backlog>,
@@ -186,8 +187,8 @@ impl Member {
         run_blocking(permit, read).await
     }
 
-    /// Runs one step of catching up. It takes milliseconds, and turns of its own: a watcher that lags
-    /// does not wait for those who read everything.
+    /// Runs one catch-up step of a watch. Steps take milliseconds and have their own permits, so a
+    /// lagging watcher does not queue behind large ranges.
     async fn catch_up<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
@@ -203,22 +204,22 @@ async fn run_blocking<T: Send + 'static>(
     permit: OwnedSemaphorePermit,
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
-    // The turn is over when the answer has come back and is counted.
+    // The permit is held until the result is back and has been counted.
     let done = tokio::task::spawn_blocking(move || (read(), permit)).await;
-    done.map(|(answer, _permit)| answer).map_err(|_| status::handler_panicked())
+    done.map(|(response, _permit)| response).map_err(|_| status::handler_panicked())
 }
 
-/// As many turns as slow reads may run at a time.
+/// The permits for slow reads.
 pub(crate) fn slow_reads() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(SLOW_READS_MAX))
 }
 
-/// The same for steps of catching up.
+/// The permits for catch-up steps.
 pub(crate) fn catch_ups() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(CATCH_UPS_MAX))
 }
 
-/// The words for a failed question.
+/// The status for a failed read.
 fn read_error(error: Error) -> Status {
     match error {
         Error::Refused(refusal) => status::refusal(refusal),

@@ -1,9 +1,9 @@
-//! The queue behind locks and elections: who came first is first.
+//! The FIFO queue of waiters behind locks and elections.
 //!
-//! Whoever wants a turn puts a key of its own below a common prefix, named after its lease. The
-//! place in the queue is the key's creation revision; the turn has come when no older key is left.
-//! A vanished owner's lease ends, its key goes, and the next one moves up: the same recipe that
-//! etcd's client library follows, so the two can share a queue.
+//! Each waiter puts a key, named after its lease, under a common prefix. The key's create revision
+//! is its position, and it is first once no older key is left. When an owner dies, its lease
+//! expires, its key is deleted and the next waiter moves up. etcd's client library uses the same
+//! recipe, so the two can share a queue.
 //!
 //! All steps are made through the services as the caller would make them, with the caller's
 //! credentials, so that nothing can be done here that the caller could not do by hand.
@@ -32,40 +32,40 @@ use crate::command::{
 };
 use crate::raft::{self, Unavailable};
 
-/// What a lease lives that the server grants by itself, in seconds. Nobody keeps it alive.
+/// TTL in seconds of a lease that the server grants when the caller names none. Nothing renews it.
 const LEASE_SECONDS: i64 = 60;
 
-/// On whose behalf the steps are made.
-pub(super) struct Asker {
+/// Calls the KV and Lease services in-process, with the original caller's credentials.
+pub(super) struct LocalClient {
     pub(super) member: Arc<Member>,
     metadata: MetadataMap,
     extensions: Extensions,
 }
 
-/// One that waits, or whose turn it is.
-pub(super) struct Place {
+/// A caller's entry in the queue.
+pub(super) struct Waiter {
     pub(super) key: Bytes,
     /// The creation revision of the key.
     pub(super) rev: i64,
     pub(super) header: Option<pb::ResponseHeader>,
-    /// What the caller's key held, if it stood there already.
+    /// The previous key-value, if the caller's key already existed.
     pub(super) held: Option<mvccpb::KeyValue>,
-    /// Nobody is before it.
+    /// The waiter is at the head of the queue.
     pub(super) first: bool,
 }
 
-impl Asker {
-    /// Takes a request apart into who asks and what for.
+impl LocalClient {
+    /// Splits a request into a client with its credentials, and its message.
     pub(super) fn of<T>(member: &Arc<Member>, request: Request<T>) -> (Self, T) {
         let (metadata, extensions, message) = request.into_parts();
         (Self { member: Arc::clone(member), metadata, extensions }, message)
     }
 
-    fn ask<T>(&self, message: T) -> Request<T> {
+    fn request<T>(&self, message: T) -> Request<T> {
         Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
     }
 
-    /// The lease itself, or a new one for none.
+    /// Returns `id`, or grants a new lease if it is zero.
     pub(super) async fn lease(&self, id: i64) -> Result<i64, Status> {
         use pb::lease_server::Lease;
         if id != 0 {
@@ -73,62 +73,67 @@ impl Asker {
         }
         let grant = pb::LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 };
         let service = LeaseService(Arc::clone(&self.member));
-        let granted = service.lease_grant(self.ask(grant)).await.map_err(status::handed_on)?;
+        let granted =
+            service.lease_grant(self.request(grant)).await.map_err(status::without_code)?;
         Ok(granted.into_inner().id)
     }
 
     pub(super) async fn range(&self, query: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         use pb::kv_server::Kv as _;
-        let answer = Kv::new(Arc::clone(&self.member)).range(self.ask(query)).await;
-        Ok(answer.map_err(status::handed_on)?.into_inner())
+        let response = Kv::new(Arc::clone(&self.member)).range(self.request(query)).await;
+        Ok(response.map_err(status::without_code)?.into_inner())
     }
 
     pub(super) async fn txn(&self, txn: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
         use pb::kv_server::Kv as _;
-        let answer = Kv::new(Arc::clone(&self.member)).txn(self.ask(txn)).await;
-        Ok(answer.map_err(status::handed_on)?.into_inner())
+        let response = Kv::new(Arc::clone(&self.member)).txn(self.request(txn)).await;
+        Ok(response.map_err(status::without_code)?.into_inner())
     }
 
     pub(super) async fn delete(&self, key: Bytes) -> Result<pb::DeleteRangeResponse, Status> {
         use pb::kv_server::Kv as _;
         let request = pb::DeleteRangeRequest { key, ..Default::default() };
-        let answer = Kv::new(Arc::clone(&self.member)).delete_range(self.ask(request)).await;
-        Ok(answer.map_err(status::handed_on)?.into_inner())
+        let response = Kv::new(Arc::clone(&self.member)).delete_range(self.request(request)).await;
+        Ok(response.map_err(status::without_code)?.into_inner())
     }
 
-    /// Takes a place in the queue below `prefix`, or finds the one that the lease has already.
+    /// Joins the queue under `prefix`, or finds the lease's existing entry.
     pub(super) async fn join(
         &self,
         prefix: &Bytes,
         lease: i64,
         value: Bytes,
-    ) -> Result<Place, Status> {
+    ) -> Result<Waiter, Status> {
         use pb::response_op::Response;
-        let key = place(prefix, lease);
+        let key = waiter_key(prefix, lease);
         let put = pb::PutRequest { key: key.clone(), value, lease, ..Default::default() };
         let own = pb::RangeRequest { key: key.clone(), ..Default::default() };
         let oldest = range_op(oldest(prefix));
-        let answer = self
+        let response = self
             .txn(pb::TxnRequest {
                 compare: vec![created_at(&key, 0)],
                 success: vec![put_op(put), oldest.clone()],
                 failure: vec![range_op(own), oldest],
             })
             .await?;
-        let mut rows = answer.responses.into_iter().map(|answer| match answer.response {
+        let mut rows = response.responses.into_iter().map(|response| match response.response {
             Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
             _ => None,
         });
         let held = rows.next().flatten();
         let oldest = rows.next().flatten();
-        let written = answer.header.as_ref().map_or(0, |header| header.revision);
+        let written = response.header.as_ref().map_or(0, |header| header.revision);
         let rev = held.as_ref().map_or(written, |kv| kv.create_revision);
         let first = oldest.is_none_or(|kv| kv.create_revision == rev);
-        Ok(Place { key, rev, header: answer.header, held, first })
+        Ok(Waiter { key, rev, header: response.header, held, first })
     }
 
-    /// Waits until nobody below `prefix` is older than `rev`.
-    pub(super) async fn await_turn(&self, prefix: &Bytes, rev: i64) -> Result<(), Status> {
+    /// Waits until no key under `prefix` is older than `rev`.
+    pub(super) async fn wait_for_predecessors(
+        &self,
+        prefix: &Bytes,
+        rev: i64,
+    ) -> Result<(), Status> {
         use pb::range_request::{SortOrder, SortTarget};
         loop {
             let before = self
@@ -150,8 +155,8 @@ impl Asker {
     }
 }
 
-/// The key of a lease's place: Go's `%x`, which gives a negative number a sign.
-fn place(prefix: &Bytes, lease: i64) -> Bytes {
+/// The key of a lease's waiter: Go's `%x`, which gives a negative number a sign.
+fn waiter_key(prefix: &Bytes, lease: i64) -> Bytes {
     let sign = if lease < 0 { "-" } else { "" };
     [prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
 }
@@ -168,7 +173,7 @@ pub(super) fn after(prefix: &Bytes) -> Bytes {
     end.into()
 }
 
-/// The question for the first in the queue.
+/// The range request for the head of the queue.
 pub(super) fn oldest(prefix: &Bytes) -> pb::RangeRequest {
     use pb::range_request::{SortOrder, SortTarget};
     pb::RangeRequest {
@@ -206,33 +211,33 @@ pub(super) fn delete_op(key: Bytes) -> pb::RequestOp {
     pb::RequestOp { request: Some(pb::request_op::Request::RequestDeleteRange(delete)) }
 }
 
-/// A caller that gave up waiting for a lock or an election: its place in the queue is to be removed.
+/// A caller that gave up waiting for a lock or an election, and whose key must be deleted.
 #[derive(Debug)]
 pub(crate) struct AbandonedWaiter {
     key: Bytes,
     rev: i64,
 }
 
-/// Leaves the queue when it is dropped: the caller hung up or failed while waiting, and those
-/// behind it must not wait for its lease to end.
-pub(super) struct Waiting {
+/// Removes the waiter from the queue when dropped: if the caller disconnects or fails, later
+/// waiters must not have to wait for its lease to expire.
+pub(super) struct WaitGuard {
     waiter: Option<AbandonedWaiter>,
     queue: mpsc::Sender<AbandonedWaiter>,
 }
 
-impl Waiting {
-    pub(super) fn new(member: &Member, place: &Place) -> Self {
-        let waiter = AbandonedWaiter { key: place.key.clone(), rev: place.rev };
+impl WaitGuard {
+    pub(super) fn new(member: &Member, queued: &Waiter) -> Self {
+        let waiter = AbandonedWaiter { key: queued.key.clone(), rev: queued.rev };
         Self { waiter: Some(waiter), queue: member.abandoned_waiters.clone() }
     }
 
-    /// The turn has come: the place is kept.
+    /// Disarms the guard: the waiter has reached the head of the queue.
     pub(super) fn keep(mut self) {
         self.waiter = None;
     }
 }
 
-impl Drop for Waiting {
+impl Drop for WaitGuard {
     fn drop(&mut self) {
         let Some(waiter) = self.waiter.take() else { return };
         if let Err(mpsc::error::TrySendError::Full(_)) = self.queue.try_send(waiter) {
@@ -243,13 +248,13 @@ impl Drop for Waiting {
     }
 }
 
-/// Places removed at a time; they share entries of the log.
+/// Waiters removed at a time; they share log entries.
 const REMOVED_AT_ONCE: usize = 64;
 
 /// How long to wait before a removal that could not be made is tried again.
 const REMOVAL_RETRY: Duration = Duration::from_millis(100);
 
-/// Removes the places of abandoned waiters, until told to stop.
+/// Deletes the keys of abandoned waiters, until stopped.
 pub(crate) async fn remove_abandoned(
     abandoned: mpsc::Receiver<AbandonedWaiter>,
     raft: raft::Handle,
@@ -274,7 +279,7 @@ async fn remove(removal: Command, raft: &raft::Handle) {
 }
 
 impl AbandonedWaiter {
-    /// Does no harm if it is carried out twice.
+    /// The command that deletes the waiter's key. Idempotent.
     fn removal(self) -> Command {
         let range = KeyRange::Key(self.key);
         let still_its_own = Compare {

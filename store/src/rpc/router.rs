@@ -26,9 +26,9 @@ use tonic::{Code, Status};
 use tower::Service;
 
 use super::auth::Auth;
-use super::authorise::AskedAround;
+use super::authorise::TokenLookedUp;
 use super::cluster::Cluster;
-use super::counted::{Answered, Asked};
+use super::counted::{CountedRequest, CountedResponse};
 use super::deadline::{self, Until};
 use super::election::Election;
 use super::gateway::Gateway;
@@ -58,12 +58,12 @@ pub(crate) enum Surface {
     Http,
     /// Metrics and health only.
     Metrics,
-    /// What members say to each other, and who they are.
+    /// The peer protocol, and the member list over HTTP.
     Peers,
 }
 
 impl Surface {
-    /// Whether more than metrics and health is to be had here over HTTP.
+    /// Whether the listener serves more than metrics and health over HTTP.
     pub(crate) fn serves_clients(self) -> bool {
         match self {
             Self::Client | Self::Http => true,
@@ -79,16 +79,16 @@ impl Surface {
     }
 }
 
-/// How a request is being answered. The future is on the heap at once: it is moved several times
-/// before it runs.
+/// The pending response to a request. The future is boxed at once, because it is moved several
+/// times before it runs.
 pub(crate) enum Answering {
-    /// By one message, soon: by whoever speaks to the client, beside its other work.
+    /// A single message that is expected soon; the connection's own task polls it.
     Unary(BoxFuture<'static, Reply>),
-    /// By anything, over any time.
+    /// Any HTTP response, which may stream for a long time.
     Response(BoxFuture<'static, ::http::Response<Body>>),
 }
 
-/// The answer of the fast path.
+/// The response of the fast path.
 pub(crate) enum Reply {
     /// A message with its prefix; the status behind it is success.
     Message(Bytes),
@@ -97,7 +97,7 @@ pub(crate) enum Reply {
 }
 
 impl Answering {
-    /// The same for who wants responses only.
+    /// Converts either variant into a plain HTTP response.
     pub(crate) fn whole(self) -> BoxFuture<'static, ::http::Response<Body>> {
         match self {
             Self::Unary(reply) => Box::pin(reply.map(|reply| match reply {
@@ -109,7 +109,7 @@ impl Answering {
     }
 }
 
-/// All services of a member, behind one door.
+/// Routes requests to all services of a member.
 pub(crate) struct Router {
     member: Arc<Member>,
     metrics: Arc<Metrics>,
@@ -128,27 +128,27 @@ pub(crate) struct Router {
     slow: Arc<Slow>,
 }
 
-/// Put among a request's extensions: when it came, if that was not a moment ago.
+/// Request extension: when the request arrived, if it was queued.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReceivedAt(pub(crate) Instant);
 
-/// On what terms a call is answered.
+/// The settings that a call gets from its transport.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Terms<'a> {
-    /// Of the connection it came by, unless it brings that itself.
+pub(super) struct CallOptions<'a> {
+    /// The backlog of the call's connection, unless the request carries it as an extension.
     backlog: Option<&'a Backlog>,
-    /// When its client waits no longer.
+    /// The client's deadline.
     deadline: Option<Instant>,
 }
 
-/// A call on its way.
+/// A call in progress.
 #[derive(Clone, Copy)]
 struct Call {
     method: usize,
     began: Instant,
     deadline: Option<Instant>,
-    /// Its client does not want to hear from a member without a leader.
-    wants_leader: bool,
+    /// The client sent `hasleader`: fail the call if there is no leader.
+    requires_leader: bool,
 }
 
 /// What a connection may do, and how its silence is taken.
@@ -167,7 +167,7 @@ impl Router {
         slow: Arc<Slow>,
     ) -> Self {
         let max = member.requests.max_bytes + REQUEST_BYTES_SLACK;
-        // Each server is a type of its own that has these by the same names.
+        // Each generated server is a separate type with these same methods.
         macro_rules! serving {
             ($server:expr) => {
                 $server
@@ -213,7 +213,7 @@ impl Router {
         &self.metrics
     }
 
-    /// Who may ask over plain HTTP.
+    /// The CORS and host rules for plain HTTP.
     pub(crate) fn access(&self) -> &Arc<Access> {
         &self.access
     }
@@ -228,9 +228,8 @@ impl Router {
         self.message_bytes_max
     }
 
-    /// Answers one request that came over a plain or a secure connection; never fails, and does not
-    /// panic: the connection has others. The backlog is that of a connection which may have several
-    /// at a time.
+    /// Handles one request from a plain or TLS connection. Never fails or panics, since the
+    /// connection carries other requests. `backlog` is given for multiplexed connections.
     pub(crate) fn route<B>(
         self: Arc<Self>,
         request: ::http::Request<B>,
@@ -268,13 +267,13 @@ impl Router {
         if let Err(refused) =
             peer::admit(&request, self.member.ids, self.member.cluster.versions, is_removed)
         {
-            return answer_now(refused.into_http());
+            return respond_now(refused.into_http());
         }
         let stats = self.member.peers.stats_of_sender(request.headers());
         let request = request.map(|body| stats.count(body, |stats| &stats.received_bytes));
-        let answered = self.peers.clone().call(request);
+        let responded = self.peers.clone().call(request);
         Answering::Response(Box::pin(
-            answered.map(|answered| answered.unwrap_or_else(|never| match never {})),
+            responded.map(|responded| responded.unwrap_or_else(|never| match never {})),
         ))
     }
 
@@ -293,7 +292,7 @@ impl Router {
         if let Some(backlog) = backlog {
             request.extensions_mut().insert(backlog.clone());
         }
-        Answering::Response(Box::pin(http::answer(self, request, surface, secure)))
+        Answering::Response(Box::pin(http::handle(self, request, surface, secure)))
     }
 
     /// Answers a gRPC call that came over a connection.
@@ -308,32 +307,32 @@ impl Router {
             Err(malformed) => {
                 let mut refused = status::malformed_timeout(&malformed).into_http();
                 *refused.status_mut() = ::http::StatusCode::BAD_REQUEST;
-                answer_now(refused)
+                respond_now(refused)
             }
-            // It may have been over when it was sent.
+            // The deadline may have passed already.
             Ok(Some(deadline)) if deadline <= Instant::now() => {
-                answer_now(status::deadline_exceeded().into_http())
+                respond_now(status::deadline_exceeded().into_http())
             }
-            Ok(deadline) => self.grpc(request, Terms { backlog, deadline }),
+            Ok(deadline) => self.grpc(request, CallOptions { backlog, deadline }),
         }
     }
 
-    /// Answers a gRPC call, whoever made it.
+    /// Handles a gRPC call, from a connection or from the gateway.
     pub(super) fn grpc<B>(
         self: Arc<Self>,
         mut request: ::http::Request<B>,
-        Terms { backlog, deadline }: Terms<'_>,
+        CallOptions { backlog, deadline }: CallOptions<'_>,
     ) -> Answering
     where
         B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<BoxError> + Send,
     {
-        if let Some(token) = self.member.strange_token(&request) {
+        if let Some(token) = self.member.unknown_token(&request) {
             let backlog = backlog.cloned();
             return Answering::Response(Box::pin(async move {
-                self.member.ask_around(&token).await;
-                request.extensions_mut().insert(AskedAround);
-                let terms = Terms { backlog: backlog.as_ref(), deadline };
+                self.member.look_up_token(&token).await;
+                request.extensions_mut().insert(TokenLookedUp);
+                let terms = CallOptions { backlog: backlog.as_ref(), deadline };
                 let answering = Arc::clone(&self).grpc(request, terms);
                 answering.whole().await
             }));
@@ -343,32 +342,32 @@ impl Router {
             let path = request.uri().path();
             let (service, name) = split(path).unwrap_or((path, ""));
             let known = METHODS.iter().any(|known| known.service() == service);
-            return answer_now(status::unknown_method(service, name, known).into_http());
+            return respond_now(status::unknown_method(service, name, known).into_http());
         };
         let Ok(version) = client_version(&request) else {
             self.metrics.started(method, None);
             self.metrics.handled(method, Code::InvalidArgument, Duration::ZERO);
-            return answer_now(status::invalid_client_version().into_http());
+            return respond_now(status::invalid_client_version().into_http());
         };
         self.metrics.started(method, version);
-        let wants_leader = wants_leader(&request);
-        if wants_leader && self.member.raft.status().leader.is_none() {
+        let requires_leader = requires_leader(&request);
+        if requires_leader && self.member.raft.status().leader.is_none() {
             self.metrics.handled(method, Code::Unavailable, Duration::ZERO);
             let status = status::unavailable(Unavailable::NoLeader { leader: None });
-            return answer_now(status.into_http());
+            return respond_now(status.into_http());
         }
-        let call = Call { method, began, deadline, wants_leader };
+        let call = Call { method, began, deadline, requires_leader };
         let refused =
             match self.member.raft.is_learner() && !LEARNERS.contains(&METHODS[method].path) {
                 true => Err(status::learner()),
-                false => self.member.door(&request),
+                false => self.member.check_method(&request),
             };
         if let Err(status) = refused {
             return self.finish_response(call, std::future::ready(status.into_http()));
         }
         if METHODS[method].shape == Shape::BidiStream {
             let metrics = Arc::clone(&self.metrics);
-            let request = request.map(|body| Body::new(Asked::new(body, metrics, method)));
+            let request = request.map(|body| Body::new(CountedRequest::new(body, metrics, method)));
             return self.via_tonic(call, request, backlog);
         }
         match METHODS[method].fast_path {
@@ -379,7 +378,7 @@ impl Router {
         }
     }
 
-    /// The calls that load is made of, without tonic's layers ([`unary`]).
+    /// Handles the most frequent calls without tonic's layers ([`unary`]).
     fn fast_path<B>(
         self: Arc<Self>,
         quick: FastPath,
@@ -394,25 +393,25 @@ impl Router {
         let (max, kv) = (self.message_bytes_max, Kv::new(Arc::clone(&self.member)).of(backlog));
         match quick {
             FastPath::Put => {
-                let answer = |put| async move { framed(kv.put(put).await) };
-                self.finish_unary(call, unary::serve(request, max, answer))
+                let response = |put| async move { framed(kv.put(put).await) };
+                self.finish_unary(call, unary::serve(request, max, response))
             }
             FastPath::Range => {
-                let answer = |range| async move { kv.range_framed(range).await };
-                self.finish_unary(call, unary::serve(request, max, answer))
+                let response = |range| async move { kv.range_framed(range).await };
+                self.finish_unary(call, unary::serve(request, max, response))
             }
             FastPath::Txn => {
-                let answer = |txn| async move { framed(kv.txn(txn).await) };
-                self.finish_unary(call, unary::serve(request, max, answer))
+                let response = |txn| async move { framed(kv.txn(txn).await) };
+                self.finish_unary(call, unary::serve(request, max, response))
             }
             FastPath::DeleteRange => {
-                let answer = |delete| async move { framed(kv.delete_range(delete).await) };
-                self.finish_unary(call, unary::serve(request, max, answer))
+                let response = |delete| async move { framed(kv.delete_range(delete).await) };
+                self.finish_unary(call, unary::serve(request, max, response))
             }
             FastPath::LeaseGrant => {
                 let lease = LeaseService(Arc::clone(&self.member));
-                let answer = |grant| async move { framed(lease.lease_grant(grant).await) };
-                self.finish_unary(call, unary::serve(request, max, answer))
+                let response = |grant| async move { framed(lease.lease_grant(grant).await) };
+                self.finish_unary(call, unary::serve(request, max, response))
             }
         }
     }
@@ -431,35 +430,35 @@ impl Router {
         if let Some(backlog) = backlog {
             request.extensions_mut().insert(backlog.clone());
         }
-        compress_alike(request.headers_mut());
+        mirror_compression(request.headers_mut());
         let router = Arc::clone(&self);
         self.finish_response(call, async move { router.dispatch(request).await })
     }
 
-    /// What every call ends with, at its deadline at the latest: a panic becomes an error, and how it
-    /// ended is counted.
+    /// Completes a call: enforces its deadline, turns a panic into an error, and records its
+    /// metrics.
     fn finish_response(
         self: Arc<Self>,
         call: Call,
-        answered: impl Future<Output = ::http::Response<Body>> + Send + 'static,
+        responded: impl Future<Output = ::http::Response<Body>> + Send + 'static,
     ) -> Answering {
         // A chain of functions and no async block: that would hold the call's state twice.
-        let answered = AssertUnwindSafe(deadline::within(call.deadline, answered));
-        Answering::Response(Box::pin(answered.catch_unwind().map(move |answered| {
-            let answered = answered.unwrap_or_else(|_| Err(self.panicked()));
-            self.count(call, answered.unwrap_or_else(Status::into_http))
+        let responded = AssertUnwindSafe(deadline::within(call.deadline, responded));
+        Answering::Response(Box::pin(responded.catch_unwind().map(move |responded| {
+            let responded = responded.unwrap_or_else(|_| Err(self.panicked()));
+            self.count(call, responded.unwrap_or_else(Status::into_http))
         })))
     }
 
-    /// The same for one message.
+    /// Like [`Self::finish_response`], for the fast path.
     fn finish_unary(
         self: Arc<Self>,
         call: Call,
-        answered: impl Future<Output = Result<Framed, Status>> + Send + 'static,
+        responded: impl Future<Output = Result<Framed, Status>> + Send + 'static,
     ) -> Answering {
-        let answered = AssertUnwindSafe(deadline::within(call.deadline, answered));
-        Answering::Unary(Box::pin(answered.catch_unwind().map(move |answered| {
-            match answered.unwrap_or_else(|_| Err(self.panicked())).flatten() {
+        let responded = AssertUnwindSafe(deadline::within(call.deadline, responded));
+        Answering::Unary(Box::pin(responded.catch_unwind().map(move |responded| {
+            match responded.unwrap_or_else(|_| Err(self.panicked())).flatten() {
                 Ok(message) => {
                     let took = call.began.elapsed();
                     self.slow.request(METHODS[call.method].path, Code::Ok, took);
@@ -483,7 +482,7 @@ impl Router {
     {
         let path = request.uri().path();
         let service = split(path).map_or("", |(service, _)| service);
-        let answered = match service {
+        let responded = match service {
             "etcdserverpb.KV" => self.kv.clone().call(request).await,
             "etcdserverpb.Watch" => {
                 let mut grpc = tonic::server::Grpc::new(WatchCodec)
@@ -497,22 +496,22 @@ impl Router {
             "etcdserverpb.Cluster" => self.cluster.clone().call(request).await,
             "etcdserverpb.Maintenance" => self.maintenance.clone().call(request).await,
             "etcdserverpb.Auth" => self.auth.clone().call(request).await,
-            "grpc.health.v1.Health" => Ok(health::answer(request, self.message_bytes_max).await),
+            "grpc.health.v1.Health" => Ok(health::handle(request, self.message_bytes_max).await),
             "v3lockpb.Lock" => self.lock.clone().call(request).await,
             "v3electionpb.Election" => self.election.clone().call(request).await,
             _ => Ok(status::not_built(path).into_http()),
         };
-        answered.unwrap_or_else(|never| match never {})
+        responded.unwrap_or_else(|never| match never {})
     }
 
     /// Ends when there has been no leader for a while: etcd's three election timeouts.
     fn leaderless(&self) -> impl Future<Output = Status> + Send + use<> {
         let mut leadership = self.member.raft.subscribe();
-        let patience = 3 * self.member.election_timeout;
+        let time_limit = 3 * self.member.election_timeout;
         async move {
             while leadership.wait_for(|now| now.leader.is_none()).await.is_ok() {
                 let found = leadership.wait_for(|now| now.leader.is_some());
-                if tokio::time::timeout(patience, found).await.is_err() {
+                if tokio::time::timeout(time_limit, found).await.is_err() {
                     return status::unavailable(Unavailable::NoLeader { leader: None });
                 }
             }
@@ -520,10 +519,11 @@ impl Router {
         }
     }
 
-    /// Counts how a request ended: an error is told in the headers, a success when its body ends.
+    /// Records how a request ended: an error is known from the headers, a success when the body
+    /// ends.
     fn count(
         &self,
-        Call { method, began, deadline, wants_leader }: Call,
+        Call { method, began, deadline, requires_leader }: Call,
         response: ::http::Response<Body>,
     ) -> ::http::Response<Body> {
         let code =
@@ -548,35 +548,36 @@ impl Router {
                 Some(deadline) => Body::new(Until::new(body, deadline)),
                 None => body,
             };
-            let body = match wants_leader {
+            let body = match requires_leader {
                 true => Body::new(Until::ended_by(body, self.leaderless())),
                 false => body,
             };
-            Body::new(Answered::new(body, metrics, method, began))
+            Body::new(CountedResponse::new(body, metrics, method, began))
         })
     }
 }
 
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// What answers, or else what is to be said of a panic: before there is a future, and in it.
+/// Runs a handler and turns a panic into a response, both while it builds its future and inside the
+/// future.
 fn caught(
     panicked: impl Fn() -> ::http::Response<Body> + Send + 'static,
     answer: impl FnOnce() -> Answering,
 ) -> Answering {
     match std::panic::catch_unwind(AssertUnwindSafe(answer)) {
-        Err(_) => answer_now(panicked()),
+        Err(_) => respond_now(panicked()),
         Ok(Answering::Response(response)) => Answering::Response(Box::pin(
             AssertUnwindSafe(response)
                 .catch_unwind()
                 .map(move |response| response.unwrap_or_else(|_| panicked())),
         )),
-        // Catches its own.
+        // The fast path catches its own panics.
         Ok(unary @ Answering::Unary(_)) => unary,
     }
 }
 
-/// gRPC is HTTP/2; over HTTP/1 the content type is somebody's mistake.
+/// gRPC needs HTTP/2; over HTTP/1 the content type is a client's mistake.
 fn is_grpc<B>(request: &::http::Request<B>) -> bool {
     request.version() == ::http::Version::HTTP_2
         && request
@@ -585,25 +586,25 @@ fn is_grpc<B>(request: &::http::Request<B>) -> bool {
             .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-fn answer_now(response: ::http::Response<Body>) -> Answering {
+fn respond_now(response: ::http::Response<Body>) -> Answering {
     Answering::Response(Box::pin(std::future::ready(response)))
 }
 
 fn framed<A: prost::Message>(
-    answered: Result<tonic::Response<A>, Status>,
+    responded: Result<tonic::Response<A>, Status>,
 ) -> Result<Framed, Status> {
-    Framed::of(answered?.get_ref())
+    Framed::of(responded?.get_ref())
 }
 
-/// What a learner answers. Of ranges only those that are satisfied with what it holds.
+/// The methods that a learner serves; of ranges, only serializable ones.
 const LEARNERS: [&str; 3] = [
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.Maintenance/Snapshot",
     "/etcdserverpb.Maintenance/Status",
 ];
 
-/// A client that sends `hasleader` would rather hear that there is none than wait.
-fn wants_leader<B>(request: &::http::Request<B>) -> bool {
+/// Whether the client sent `hasleader`, to fail rather than wait when there is no leader.
+fn requires_leader<B>(request: &::http::Request<B>) -> bool {
     request
         .headers()
         .get(const { HeaderName::from_static("hasleader") })
@@ -612,7 +613,7 @@ fn wants_leader<B>(request: &::http::Request<B>) -> bool {
 
 /// Has tonic compress answers as grpc-go does: as the request was. Most clients say that they could
 /// read compressed ones, and few want to.
-fn compress_alike(headers: &mut HeaderMap) {
+fn mirror_compression(headers: &mut HeaderMap) {
     const ACCEPTED: &str = "grpc-accept-encoding";
     match headers.get("grpc-encoding").cloned() {
         Some(encoding) => headers.insert(ACCEPTED, encoding),
@@ -646,7 +647,7 @@ mod tests {
             let response = answering.whole().await;
             assert_eq!(response.headers()["grpc-status"], "13");
         }
-        let answered = caught(failed, || answer_now(::http::Response::new(Body::empty())));
-        assert!(!answered.whole().await.headers().contains_key("grpc-status"));
+        let responded = caught(failed, || respond_now(::http::Response::new(Body::empty())));
+        assert!(!responded.whole().await.headers().contains_key("grpc-status"));
     }
 }

@@ -1,16 +1,16 @@
-//! Answers to ranges, written as they are read.
+//! Encodes range responses while the rows are read.
 //!
 //! A range of a thousand rows would be a thousand pairs of reference-counted slices, then as many
 //! messages, then bytes. Here each row is written once, from where the engine found it into the
-//! answer's buffer, in the encoding of `RangeResponse`:
+//! response's buffer, in the encoding of `RangeResponse`:
 //!
 //! ```text
 //! header (1)   kvs (2) … kvs (2)   more (3)   count (4)
 //! ```
 //!
-//! The header is known before the first row and the count after the last, which is the order of
-//! the fields. As everywhere in proto3, fields that are zero or empty are left out. A test holds
-//! the bytes against what prost makes of the same answer.
+//! The header is known before the first row and the count after the last, which is the order of the
+//! fields. As everywhere in proto3, fields that are zero or empty are left out. A test holds the
+//! bytes against what prost makes of the same response.
 
 use prost::Message as _;
 use proto::etcdserverpb as pb;
@@ -18,7 +18,7 @@ use tonic::Status;
 
 use super::unary::{Framed, PREFIX};
 use crate::machine::range::{RowSink, Summary};
-use crate::machine::rows::{Meta, Piece};
+use crate::machine::rows::{Meta, RowBytes};
 use crate::varint;
 
 // A field's number and its kind: 0 is a number, 2 is bytes with their length in front.
@@ -42,10 +42,10 @@ const ROW_SLACK: usize = 4;
 /// What comes behind the rows.
 const AFTER_ROWS: usize = 16;
 
-/// An answer in the making.
+/// A response under construction.
 pub(super) struct RangeFrame {
     out: Vec<u8>,
-    /// Rows that may come, if the request says.
+    /// The expected number of rows, if the request gives one.
     rows: Option<usize>,
 }
 
@@ -67,7 +67,7 @@ impl RangeFrame {
 }
 
 impl RowSink for RangeFrame {
-    fn row(&mut self, key: Piece<'_>, meta: &Meta, value: Piece<'_>) {
+    fn row(&mut self, key: RowBytes<'_>, meta: &Meta, value: RowBytes<'_>) {
         let (key, value) = (key.as_slice(), value.as_slice());
         let (create, modified) = (meta.create.0, meta.at.main.0);
         let length = bytes_length(key)
@@ -130,10 +130,10 @@ mod tests {
         mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease }
     }
 
-    fn encode(answer: &pb::RangeResponse, rows: Option<usize>) -> Framed {
-        let header = answer.header.as_ref().expect("every answer has one");
+    fn encode(response: &pb::RangeResponse, rows: Option<usize>) -> Framed {
+        let header = response.header.as_ref().expect("every answer has one");
         let mut frame = RangeFrame::new(header, rows);
-        for kv in &answer.kvs {
+        for kv in &response.kvs {
             let meta = Meta {
                 at: Version { main: Revision(kv.mod_revision), sub: 0 },
                 create: Revision(kv.create_revision),
@@ -141,13 +141,13 @@ mod tests {
                 lease: LeaseId(kv.lease),
                 links: Links::default(),
             };
-            frame.row(Piece::Shared(&kv.key), &meta, Piece::Borrowed(&kv.value));
+            frame.row(RowBytes::Shared(&kv.key), &meta, RowBytes::Borrowed(&kv.value));
         }
-        frame.finish(Summary { more: answer.more, count: answer.count }).expect("small")
+        frame.finish(Summary { more: response.more, count: response.count }).expect("small")
     }
 
-    fn prost_writes(answer: &pb::RangeResponse) -> Framed {
-        Framed::of(answer).expect("small")
+    fn prost_writes(response: &pb::RangeResponse) -> Framed {
+        Framed::of(response).expect("small")
     }
 
     /// Goal: the bytes are those of prost, at every length of every number and string.
@@ -155,20 +155,20 @@ mod tests {
     fn rows_are_written_as_prost_writes_them() {
         let header =
             pb::ResponseHeader { cluster_id: u64::MAX, member_id: 7, revision: 300, raft_term: 2 };
-        let mut answer = pb::RangeResponse { header: Some(header), ..Default::default() };
-        assert_eq!(encode(&answer, None), prost_writes(&answer), "nothing found");
+        let mut response = pb::RangeResponse { header: Some(header), ..Default::default() };
+        assert_eq!(encode(&response, None), prost_writes(&response), "nothing found");
         for shift in 0..63 {
             let number = 1 << shift;
-            answer.count = number;
-            answer.more = shift % 2 == 0;
+            response.count = number;
+            response.more = shift % 2 == 0;
             let value = vec![b'v'; usize::try_from(shift * shift).expect("small")];
-            answer.kvs.push(row(b"key", [number, number - 1, number + 1, -number], value));
-            answer.kvs.push(row(b"", [0; 4], Vec::new()));
-            assert_eq!(encode(&answer, None), prost_writes(&answer), "{shift}");
+            response.kvs.push(row(b"key", [number, number - 1, number + 1, -number], value));
+            response.kvs.push(row(b"", [0; 4], Vec::new()));
+            assert_eq!(encode(&response, None), prost_writes(&response), "{shift}");
         }
-        answer.kvs.push(row(b"large", [1, 2, 3, i64::MIN], vec![0; 100_000]));
+        response.kvs.push(row(b"large", [1, 2, 3, i64::MIN], vec![0; 100_000]));
         for rows in [None, Some(0), Some(1), Some(1_000), Some(usize::MAX)] {
-            assert_eq!(encode(&answer, rows), prost_writes(&answer), "{rows:?} expected");
+            assert_eq!(encode(&response, rows), prost_writes(&response), "{rows:?} expected");
         }
     }
 }

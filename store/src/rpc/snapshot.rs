@@ -1,9 +1,9 @@
 //! Maintenance.Snapshot: the whole store as an etcd database file, in blobs.
 //!
-//! A thread of its own reads one moment of the store and fills a short queue; the client's demand
+//! A thread of its own reads a consistent snapshot and fills a short queue; the client's demand
 //! empties it. So a client that is slow holds back its own thread and nobody else: writes go on
-//! beside the moment, which never changes. Every blob says how many bytes are still to come; after
-//! the last one a message with the SHA-256 of all of them follows.
+//! beside the snapshot, which never changes. Every blob says how many bytes are still to come;
+//! after the last one a message with the SHA-256 of all of them follows.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::raft::Unavailable;
 /// What the call answers with.
 pub(super) type Blobs = BoxStream<'static, Result<SnapshotResponse, Status>>;
 
-/// As many turns as snapshots may be taken at a time.
+/// The permits for concurrent snapshots.
 pub(crate) fn turns() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(SNAPSHOTS_MAX))
 }
@@ -40,7 +40,7 @@ pub(super) fn stream(member: &Member) -> Result<Blobs, Status> {
         let _turn = turn;
         produce(&reader, &blobs);
     });
-    // Nobody waits for it: it ends by itself when its queue has no reader any more.
+    // Detached: the thread ends when the queue's receiver is dropped.
     drop(thread);
     Ok(ReceiverStream::new(received).boxed())
 }
@@ -52,7 +52,7 @@ fn produce(reader: &Reader, blobs: &mpsc::Sender<Result<SnapshotResponse, Status
         Ok(Err(error)) => status::fault(&error),
         Err(_) => status::handler_panicked(),
     };
-    // Nobody listens any more: then nobody needs to know.
+    // Fails only if the client is gone.
     drop(blobs.blocking_send(Err(error)));
 }
 
@@ -66,22 +66,22 @@ fn send_all(
         revision = export.revision().0,
         "sending a database snapshot to a client"
     );
-    let mut cutter = Cutter { blobs, remaining: export.bytes(), blob: Vec::new() };
-    let digest = export.write(&mut cutter)?;
-    cutter.finish()?;
-    cutter.send(digest.to_vec())?;
+    let mut writer = BlobWriter { blobs, remaining: export.bytes(), blob: Vec::new() };
+    let digest = export.write(&mut writer)?;
+    writer.finish()?;
+    writer.send(digest.to_vec())?;
     tracing::info!(revision = export.revision().0, "sent the database snapshot");
     Ok(())
 }
 
 /// Cuts the file into blobs.
-struct Cutter<'a> {
+struct BlobWriter<'a> {
     blobs: &'a mpsc::Sender<Result<SnapshotResponse, Status>>,
     remaining: u64,
     blob: Vec<u8>,
 }
 
-impl Cutter<'_> {
+impl BlobWriter<'_> {
     fn send(&mut self, blob: Vec<u8>) -> Result<(), Stop> {
         let response = SnapshotResponse {
             header: None,
@@ -102,7 +102,7 @@ impl Cutter<'_> {
     }
 }
 
-impl Sink for Cutter<'_> {
+impl Sink for BlobWriter<'_> {
     fn write(&mut self, mut bytes: &[u8]) -> Result<(), Stop> {
         while !bytes.is_empty() {
             let room = SNAPSHOT_BLOB_BYTES - self.blob.len();

@@ -1,9 +1,9 @@
-//! From our three kinds of failure to gRPC: the one place that knows status codes and etcd's exact
-//! words.
+//! Maps our three kinds of failure to gRPC statuses. Only this file builds a status from a code,
+//! and only it holds etcd's exact messages.
 //!
 //! Clients map errors by their *text*, so the texts are part of the interface. A [`Refusal`] is the
 //! store's deterministic "no", an [`Invalid`] request never reaches it, and [`Unavailable`] means
-//! that no answer could be had; of a write this can also mean that its fate is unknown.
+//! that no response could be had; of a write this can also mean that its fate is unknown.
 
 use std::fmt::Display;
 
@@ -13,10 +13,10 @@ use super::convert::Invalid;
 use super::deadline::Malformed;
 use crate::auth::{Denied, PasswordError};
 use crate::command::{AuthRefusal, Refusal};
-use crate::raft::{MembersRefusal, Unavailable};
+use crate::raft::{MemberChangeError, Unavailable};
 use crate::watch::CreateRefusal;
 
-/// The words for a refusal.
+/// The status for a refusal.
 pub(crate) fn refusal(refusal: Refusal) -> Status {
     let (code, text) = match refusal {
         Refusal::Compacted { .. } => {
@@ -40,7 +40,7 @@ pub(crate) fn refusal(refusal: Refusal) -> Status {
     etcd(code, text)
 }
 
-/// The words for a refusal about users, roles and permissions.
+/// The status for a refusal about users, roles and permissions.
 fn auth_refusal(refusal: AuthRefusal) -> Status {
     let (code, text) = match refusal {
         AuthRefusal::UserNameEmpty => (Code::InvalidArgument, "user name is empty"),
@@ -66,7 +66,8 @@ fn auth_refusal(refusal: AuthRefusal) -> Status {
     etcd(code, text)
 }
 
-/// The words for not getting in. A user without a password gets a text without a documented code.
+/// The status for failed authentication. A user without a password gets a message without a
+/// documented code.
 pub(crate) fn denied(denied: Denied) -> Status {
     match denied {
         Denied::InvalidToken => etcd(Code::Unauthenticated, "invalid auth token"),
@@ -82,7 +83,7 @@ pub(crate) fn denied(denied: Denied) -> Status {
     }
 }
 
-/// The words for a password that cannot be hashed: those of Go's bcrypt.
+/// The status for a password that cannot be hashed, with the message of Go's bcrypt.
 pub(crate) fn password(error: PasswordError) -> Status {
     match error {
         PasswordError::TooLong => Status::unknown("bcrypt: password length exceeds 72 bytes"),
@@ -106,22 +107,22 @@ pub(crate) fn go_text(status: &Status) -> String {
         Code::InvalidArgument => "InvalidArgument",
         Code::PermissionDenied => "PermissionDenied",
         Code::Unauthenticated => "Unauthenticated",
-        // Nothing else is said about a watch that may not be.
+        // No other code occurs when a watch is denied.
         _ => "Unknown",
     };
     format!("rpc error: code = {code} desc = {}", status.message())
 }
 
-/// What a service that is a client of the others tells of their refusals: the words, and of the codes
-/// none. etcd's locks and elections do so, and clients go by the words.
-pub(crate) fn handed_on(status: Status) -> Status {
+/// Keeps the message of an inner call's error and drops its code. etcd's locks and elections do the
+/// same, and clients match on the message.
+pub(crate) fn without_code(status: Status) -> Status {
     match status.message().starts_with("etcdserver: ") {
         true => Status::unknown(status.message()),
         false => status,
     }
 }
 
-/// The words for a request that makes no sense.
+/// The status for an invalid request.
 pub(crate) fn invalid(invalid: Invalid) -> Status {
     let text = match invalid {
         Invalid::EmptyKey => "key is not provided",
@@ -136,7 +137,7 @@ pub(crate) fn invalid(invalid: Invalid) -> Status {
     etcd(Code::InvalidArgument, text)
 }
 
-/// The words for having no answer.
+/// The status for a request without an outcome.
 pub(crate) fn unavailable(unavailable: Unavailable) -> Status {
     match unavailable {
         Unavailable::NoLeader { .. } => etcd(Code::Unavailable, "no leader"),
@@ -151,17 +152,17 @@ pub(crate) fn unavailable(unavailable: Unavailable) -> Status {
     }
 }
 
-/// What a learner does not do.
+/// The RPC is not supported on a learner.
 pub(crate) fn learner() -> Status {
     etcd(Code::FailedPrecondition, "rpc not supported for learner")
 }
 
-/// The client waits no longer.
+/// The client's deadline has passed.
 pub(crate) fn deadline_exceeded() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }
 
-/// How long the client waits is not told in a way that is understood.
+/// The `grpc-timeout` header is malformed.
 pub(super) fn malformed_timeout(malformed: &Malformed) -> Status {
     let why = match malformed {
         Malformed::TooShort(text) => format!("transport: timeout string is too short: {text:?}"),
@@ -172,7 +173,7 @@ pub(super) fn malformed_timeout(malformed: &Malformed) -> Status {
     Status::internal(format!("malformed grpc-timeout: {why}"))
 }
 
-/// The client's word for its version is not text.
+/// The client's API version is not valid UTF-8.
 pub(crate) fn invalid_client_version() -> Status {
     etcd(Code::InvalidArgument, "invalid client api version")
 }
@@ -189,12 +190,12 @@ pub(crate) fn watch_refusal(reason: CreateRefusal) -> String {
     text.to_owned()
 }
 
-/// The message of a standing alarm in `Status.errors`.
+/// The message of an active alarm in `Status.errors`.
 pub(crate) fn no_leader_text() -> &'static str {
     "etcdserver: no leader"
 }
 
-/// Someone logs in where nobody has to.
+/// Authenticate was called while auth is disabled.
 pub(crate) fn auth_not_enabled() -> Status {
     etcd(Code::FailedPrecondition, "authentication is not enabled")
 }
@@ -209,26 +210,26 @@ pub(crate) fn not_built(what: &str) -> Status {
     Status::unimplemented(format!("{what} is not built yet"))
 }
 
-/// The words for why the members stay what they are.
-pub(crate) fn members(refusal: MembersRefusal) -> Status {
+/// The status for a refused membership change.
+pub(crate) fn members(refusal: MemberChangeError) -> Status {
     let (code, text) = match refusal {
-        MembersRefusal::NotFound => (Code::NotFound, "member not found"),
-        MembersRefusal::Exists => (Code::FailedPrecondition, "member ID already exist"),
-        MembersRefusal::UrlsExist => (Code::FailedPrecondition, "Peer URLs already exists"),
-        MembersRefusal::NotLearner => {
+        MemberChangeError::NotFound => (Code::NotFound, "member not found"),
+        MemberChangeError::Exists => (Code::FailedPrecondition, "member ID already exist"),
+        MemberChangeError::UrlsExist => (Code::FailedPrecondition, "Peer URLs already exists"),
+        MemberChangeError::NotLearner => {
             (Code::FailedPrecondition, "can only promote a learner member")
         }
-        MembersRefusal::LearnerLags => (
+        MemberChangeError::LearnerLags => (
             Code::FailedPrecondition,
             "can only promote a learner member which is in sync with leader",
         ),
-        MembersRefusal::TooManyLearners => {
+        MemberChangeError::TooManyLearners => {
             (Code::FailedPrecondition, "too many learner members in cluster")
         }
-        MembersRefusal::TooFewStarted => {
+        MemberChangeError::TooFewStarted => {
             (Code::FailedPrecondition, "re-configuration failed due to not enough started members")
         }
-        MembersRefusal::Unhealthy => (Code::Unavailable, "unhealthy cluster"),
+        MemberChangeError::Unhealthy => (Code::Unavailable, "unhealthy cluster"),
     };
     etcd(code, text)
 }
@@ -238,7 +239,7 @@ pub(crate) fn bad_peer_urls() -> Status {
     etcd(Code::InvalidArgument, "given member URLs are invalid")
 }
 
-/// Nobody who could lead.
+/// The transferee cannot become the leader.
 pub(crate) fn bad_transferee() -> Status {
     etcd(Code::FailedPrecondition, "bad leader transferee")
 }
@@ -248,28 +249,28 @@ pub(crate) fn not_leader() -> Status {
     etcd(Code::FailedPrecondition, "not leader")
 }
 
-/// The next leader did not come; etcd has no code for it.
+/// The leadership transfer timed out; etcd has no code for it.
 pub(crate) fn transfer_timeout() -> Status {
     etcd(Code::Unknown, "request timed out, leader transfer took too long")
 }
 
-/// What a member hears that was removed from its cluster, and says before it ends.
+/// The message that peers send to a removed member, and that it exits with.
 pub(crate) const REMOVED: &str = "the member has been permanently removed from the cluster";
 
-/// Why the call of another member is not answered.
+/// Why a peer's call is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PeerRefusal {
     /// It speaks another protocol.
     Version,
     /// It is of another cluster.
     Cluster,
-    /// It means another member.
+    /// It is addressed to another member.
     Member,
     /// It is no member any more.
     Removed,
 }
 
-/// The words for that.
+/// The status for a refused peer call.
 pub(crate) fn peer(refusal: PeerRefusal) -> Status {
     Status::failed_precondition(match refusal {
         PeerRefusal::Version => "incompatible version",
@@ -323,12 +324,12 @@ pub(crate) fn defragment(error: &dyn std::error::Error) -> Status {
     Status::internal(format!("defragmenting failed: {error}"))
 }
 
-/// Why a lock or an election does not go on.
+/// Why a lock or election call fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QueueRefusal {
     /// The lease ended while its owner waited for the lock.
     Expired,
-    /// Nobody leads.
+    /// The election has no leader.
     NoLeader,
     /// The caller has lost the election's key.
     NotLeader,
@@ -336,7 +337,8 @@ pub(crate) enum QueueRefusal {
     LeaderMissing,
 }
 
-/// The words for it. etcd gives them no code, and clients go by the text.
+/// The status for a failed lock or election call. etcd gives it no code, and clients match on the
+/// message.
 pub(crate) fn queue(refusal: QueueRefusal) -> Status {
     Status::unknown(match refusal {
         QueueRefusal::Expired => "mutex: session is expired",
@@ -346,7 +348,7 @@ pub(crate) fn queue(refusal: QueueRefusal) -> Status {
     })
 }
 
-/// A path that is nobody's, as grpc-go answers it.
+/// An unknown service or method, with grpc-go's message.
 pub(crate) fn unknown_method(service: &str, method: &str, known_service: bool) -> Status {
     if known_service {
         Status::unimplemented(format!("unknown method {method} for service {service}"))
@@ -377,8 +379,8 @@ pub(crate) fn message_too_large(bytes: impl Display, bytes_max: impl Display) ->
     Status::resource_exhausted(text)
 }
 
-/// An answer that is longer than gRPC can say.
-pub(crate) fn answer_too_large() -> Status {
+/// A response that is too long for gRPC's length prefix.
+pub(crate) fn response_too_large() -> Status {
     Status::resource_exhausted("grpc: trying to send message larger than max")
 }
 
@@ -411,6 +413,51 @@ pub(crate) fn handler_panicked() -> Status {
 pub(crate) fn fault(error: &dyn std::error::Error) -> Status {
     tracing::error!(%error, "a read failed");
     Status::internal("the store could not be read; see the server's log")
+}
+
+/// Why the JSON gateway fails a request itself.
+pub(super) enum GatewayError<'a> {
+    NotFound,
+    MethodNotAllowed,
+    /// The value of a `Grpc-Timeout` header that cannot be parsed.
+    InvalidTimeout(&'a str),
+    /// The first JSON object of the body did not arrive in time.
+    RequestTimeout,
+    /// The body is not a JSON object.
+    Syntax(&'a str),
+    /// The JSON does not fit the request message.
+    InvalidMessage(&'a dyn Display),
+    TooLarge,
+    /// The client disconnected.
+    Canceled,
+    /// A unary call succeeded without a message.
+    NoResponse,
+    /// The response cannot be converted to JSON.
+    Unencodable(&'a dyn Display),
+}
+
+/// The status for an error of the JSON gateway.
+pub(super) fn gateway(error: GatewayError<'_>) -> Status {
+    match error {
+        GatewayError::NotFound => Status::not_found("Not Found"),
+        GatewayError::MethodNotAllowed => Status::unimplemented("Method Not Allowed"),
+        GatewayError::InvalidTimeout(value) => {
+            Status::invalid_argument(format!("invalid grpc-timeout: {value}"))
+        }
+        GatewayError::RequestTimeout => {
+            Status::deadline_exceeded("the request did not come in time")
+        }
+        GatewayError::Syntax(what) => Status::invalid_argument(what),
+        GatewayError::InvalidMessage(error) => Status::invalid_argument(format!("proto: {error}")),
+        GatewayError::TooLarge => {
+            Status::resource_exhausted("grpc: received message larger than max")
+        }
+        GatewayError::Canceled => Status::cancelled("context canceled"),
+        GatewayError::NoResponse => Status::internal("the server sent no message"),
+        GatewayError::Unencodable(error) => {
+            Status::internal(format!("an answer could not be written as JSON: {error}"))
+        }
+    }
 }
 
 fn etcd(code: Code, text: &str) -> Status {

@@ -1,11 +1,11 @@
 //! The fast path of unary calls.
 //!
 //! tonic treats every call as two streams: bodies and codecs on the heap, a buffer into which the
-//! request is copied before it is decoded and one in which the answer grows, state machines around
-//! both. The calls that make up nearly all load (put, range, delete, transaction, lease grant) need
-//! none of it. Here the request's frame is decoded where it lies, so that keys and values are slices
-//! of what came from the socket; the answer is one piece of bytes of the right size, and after it
-//! the trailers.
+//! request is copied before it is decoded and one in which the response grows, state machines
+//! around both. The calls that make up nearly all load (put, range, delete, transaction, lease
+//! grant) need none of it. Here the request's frame is decoded where it lies, so that keys and
+//! values are slices of what came from the socket; the response is one piece of bytes of the right
+//! size, and after it the trailers.
 //!
 //! The services behind it are the same, metadata and extensions included, and so is what a client
 //! sees. A request that is not plain (it names a compression) goes tonic's way.
@@ -29,7 +29,7 @@ use super::status;
 /// In front of each message: whether it is compressed, and its length.
 pub(super) const PREFIX: usize = 5;
 
-/// Whether this way is open to a request.
+/// Whether a request can take the fast path.
 pub(super) fn is_plain<B>(request: &Request<B>) -> bool {
     !request.headers().contains_key(const { HeaderName::from_static("grpc-encoding") })
 }
@@ -50,7 +50,7 @@ impl Framed {
     pub(super) fn finish(mut frame: Vec<u8>) -> Result<Self, Status> {
         // HTTP/2 counts what may be sent at once with 31 bits.
         if i32::try_from(frame.len()).is_err() {
-            return Err(status::answer_too_large());
+            return Err(status::response_too_large());
         }
         let length = u32::try_from(frame.len() - PREFIX).expect("31 bits");
         frame[1..PREFIX].copy_from_slice(&length.to_be_bytes());
@@ -67,7 +67,7 @@ impl Framed {
     }
 }
 
-/// Reads the request and has it answered.
+/// Decodes the request and calls the handler.
 pub(super) fn serve<B, Q, F>(
     request: Request<B>,
     bytes_max: usize,
@@ -88,9 +88,9 @@ where
     }
 }
 
-/// An answer in the form that tonic gives it.
+/// A response in the form that tonic gives it.
 pub(super) fn respond(answer: Bytes) -> Response<Body> {
-    let mut response = Response::new(Body::new(Answer::Message(answer)));
+    let mut response = Response::new(Body::new(UnaryBody::Message(answer)));
     let kind = HeaderValue::from_static("application/grpc");
     response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
     response
@@ -147,14 +147,14 @@ fn length(read: &[u8], bytes_max: usize) -> Result<Option<usize>, Status> {
     }
 }
 
-/// The body of an answer: a message, the trailers, the end.
-enum Answer {
+/// The body of a response: a message, the trailers, the end.
+enum UnaryBody {
     Message(Bytes),
     Trailers,
     End,
 }
 
-impl http_body::Body for Answer {
+impl http_body::Body for UnaryBody {
     type Data = Bytes;
     type Error = Infallible;
 

@@ -1,12 +1,12 @@
-//! The Watch service: the shell around the hub ([`Watching`](super::Watching)).
+//! The Watch service: the shell around the hub ([`SharedHub`](super::SharedHub)).
 //!
 //! One call is one [`Session`], driven by its client's demand: tonic asks for the next message only
 //! when HTTP/2 flow control has room for it. Then the session takes what its outbox holds, reads
-//! history for watchers that lag, serves the client's requests, or sleeps until one of these has
-//! something. A client that does not read therefore costs a full outbox and nothing more.
+//! history for lagging (unsynced) watchers, serves the client's requests, or sleeps until one of
+//! these has something. A client that does not read therefore costs a full outbox and nothing more.
 //!
 //! Messages are encoded by a codec of our own: the events of a revision are encoded once and the
-//! bytes are copied into the answers of all watchers.
+//! bytes are copied into the responses of all watchers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,10 +25,14 @@ use super::{Credentials, Member, convert, read_error, status};
 use crate::command::{KeyRange, Refusal, Revision};
 use crate::engine::Budget;
 use crate::fault::Error;
-use crate::limits::{CATCH_UP_BYTES, CATCH_UP_REVISIONS, REQUEST_BYTES_SLACK, WATCH_ANSWER_BYTES};
-use crate::machine::auth::needs::{Act, Need};
+use crate::limits::{
+    CATCH_UP_BYTES, CATCH_UP_REVISIONS, REQUEST_BYTES_SLACK, WATCH_RESPONSE_BYTES,
+};
+use crate::machine::auth::needs::{KeyAccess, Requirement};
 use crate::raft::Unavailable;
-use crate::watch::{Create, CreateRefusal, Filters, Form, Group, Message, Picks, StreamId};
+use crate::watch::{
+    Create, CreateRefusal, EventSelection, Filters, Form, Group, Message, StreamId,
+};
 
 /// Starts a session for each Watch call.
 pub(super) struct WatchCall(pub(super) Arc<Member>);
@@ -41,7 +45,7 @@ impl tonic::server::StreamingService<pb::WatchRequest> for WatchCall {
     fn call(&mut self, request: tonic::Request<Streaming<pb::WatchRequest>>) -> Self::Future {
         let credentials = Credentials::of(&request);
         let session = Session::new(Arc::clone(&self.0), credentials, request.into_inner());
-        // On the heap: it is moved for every message.
+        // On the heap: it is moved forevery message.
         let session = Box::new(session);
         let frames = futures_util::stream::unfold(Some(session), |session| async move {
             let mut session = session?;
@@ -50,8 +54,8 @@ impl tonic::server::StreamingService<pb::WatchRequest> for WatchCall {
                 Err(status) => Some((Err(status), None)),
             }
         });
-        // After a crash a member may be behind what it has answered: other disks made the majority.
-        // A watch "from now" would be told of those writes again.
+        // After a crash a member may be behind the writes it has acknowledged, if other members
+        // formed the quorum. A watch "from now" would receive those writes again.
         let member = Arc::clone(&self.0);
         let frames = futures_util::stream::once(async move {
             member.stopping.run_until_cancelled(member.ready.cancelled()).await;
@@ -62,10 +66,10 @@ impl tonic::server::StreamingService<pb::WatchRequest> for WatchCall {
 }
 
 /// Messages taken from the outbox at a time: one lock for many.
-const TAKE: usize = 64;
+const MESSAGES_PER_TAKE: usize = 64;
 
-/// Frames sent before the client's requests get a look, when there is always something to send.
-const FRAMES_PER_LOOK: usize = 16;
+/// Frames sent between two polls of the client's requests, when the outbox is never empty.
+const FRAMES_PER_REQUEST_POLL: usize = 16;
 
 /// What one catch-up step reads.
 const CATCH_UP: Budget = Budget { revisions: CATCH_UP_REVISIONS, bytes: CATCH_UP_BYTES };
@@ -79,11 +83,11 @@ struct Session {
     /// The client may still send requests.
     open: bool,
     taken: VecDeque<Message>,
-    /// Who watches: asked for each watch anew.
+    /// The client's credentials, checked for each new watcher.
     credentials: Credentials,
     /// The rest of a revision that is sent in fragments.
     fragments: VecDeque<Frame>,
-    sent_since_look: usize,
+    sent_since_poll: usize,
     /// The outbox was found empty and nobody lagging, and nothing has happened since.
     idle: bool,
     progress: tokio::time::Interval,
@@ -115,7 +119,7 @@ impl Session {
             credentials,
             taken: VecDeque::new(),
             fragments: VecDeque::new(),
-            sent_since_look: 0,
+            sent_since_poll: 0,
             idle: false,
             progress,
         }
@@ -124,11 +128,11 @@ impl Session {
     /// The next message for the client.
     async fn next(&mut self) -> Result<Frame, Status> {
         loop {
-            if self.sent_since_look >= FRAMES_PER_LOOK {
-                self.look_at_requests().await?;
+            if self.sent_since_poll >= FRAMES_PER_REQUEST_POLL {
+                self.poll_requests().await?;
             }
             if let Some(frame) = self.frame() {
-                self.sent_since_look += 1;
+                self.sent_since_poll += 1;
                 return Ok(frame);
             }
             if !self.idle && catch_up(&self.member, self.stream).await? {
@@ -149,9 +153,9 @@ impl Session {
     }
 
     /// Serves the requests that are here already, without waiting.
-    async fn look_at_requests(&mut self) -> Result<(), Status> {
-        self.sent_since_look = 0;
-        for _ in 0..FRAMES_PER_LOOK {
+    async fn poll_requests(&mut self) -> Result<(), Status> {
+        self.sent_since_poll = 0;
+        for _ in 0..FRAMES_PER_REQUEST_POLL {
             if !self.open {
                 break;
             }
@@ -167,19 +171,19 @@ impl Session {
     ) -> Result<(), Status> {
         use pb::watch_request::RequestUnion;
         let Some(request) = request? else {
-            // The client has said all it wants to say and goes on listening.
+            // The client has closed its sending side and keeps receiving.
             self.open = false;
             return Ok(());
         };
         self.idle = false;
-        // A client may have read what the hub has not heard of: a watch from now on begins after it,
-        // and no answer names a revision before it.
-        self.member.watching.reach(self.member.reader.view().revision()).await;
+        // The client may have read a revision that the hub has not received yet. A watch "from now"
+        // must start after it, and no response may name an earlier revision.
+        self.member.watching.wait_for_revision(self.member.reader.view().revision()).await;
         let lock = || self.member.watching.lock();
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => {
                 let create = create(request);
-                self.member.recall(&self.credentials).await;
+                self.member.refresh_token(&self.credentials).await;
                 match self.allow(&create) {
                     Ok(()) => lock().hub.create(self.stream, create),
                     Err(status) => {
@@ -191,18 +195,17 @@ impl Session {
             Some(RequestUnion::CancelRequest(request)) => {
                 lock().hub.cancel(self.stream, request.watch_id);
             }
-            Some(RequestUnion::ProgressRequest(_)) => lock().hub.progress_asked(self.stream),
+            Some(RequestUnion::ProgressRequest(_)) => lock().hub.request_progress(self.stream),
             // A request of a later version: etcd ignores it, and so the stream lives on.
             None => {}
         }
         Ok(())
     }
 
-    /// Whether the client may watch these keys, as things are now; not asked again later, as in
-    /// etcd.
+    /// Authorizes a watch against the current state. As in etcd, it is not checked again later.
     fn allow(&self, create: &Create) -> Result<(), Status> {
-        let caller = self.member.recognise(&self.credentials)?;
-        self.member.allow(&caller, &Need::Keys(Act::Read, &create.range))
+        let caller = self.member.authenticate_caller(&self.credentials)?;
+        self.member.allow(&caller, &Requirement::Keys(KeyAccess::Read, &create.range))
     }
 
     /// Turns waiting messages into the next frame.
@@ -212,7 +215,7 @@ impl Session {
         }
         if self.taken.is_empty() && !self.idle {
             let hub = &mut self.member.watching.lock().hub;
-            self.idle = hub.take(self.stream, TAKE, &mut self.taken).idle;
+            self.idle = hub.take(self.stream, MESSAGES_PER_TAKE, &mut self.taken).idle;
         }
         let header = |revision| self.member.header(revision);
         let response = match self.taken.pop_front()? {
@@ -270,7 +273,7 @@ impl Session {
             return self.fragments.pop_front().expect("cut gives at least one piece");
         }
         let mut parts = vec![first];
-        while bytes < WATCH_ANSWER_BYTES {
+        while bytes < WATCH_RESPONSE_BYTES {
             let fits = |message: &mut Message| match message {
                 Message::Events { id: next, group, picks, form, .. } if *next == id => {
                     bytes += wire(group, picks, *form).map(Bytes::len).sum::<usize>();
@@ -330,9 +333,9 @@ pub(super) async fn catch_up(member: &Member, stream: StreamId) -> Result<bool, 
 /// What a frame carries of one revision.
 struct Part {
     group: Arc<Group>,
-    picks: Picks,
+    picks: EventSelection,
     form: Form,
-    /// What the header says.
+    /// The revision for the response header.
     now: Revision,
 }
 
@@ -345,7 +348,7 @@ impl Part {
     fn cut(&self, bound: usize) -> Vec<Self> {
         let mut pieces: Vec<Vec<u32>> = vec![Vec::new()];
         let mut bytes = 0;
-        let places = self.picks.places(&self.group);
+        let places = self.picks.indices(&self.group);
         for (place, event) in places.zip(wire(&self.group, &self.picks, self.form)) {
             let place = u32::try_from(place).expect("a revision has fewer events");
             let piece = pieces.last_mut().expect("never empty");
@@ -359,7 +362,7 @@ impl Part {
         }
         let piece = |places: Vec<u32>| Self {
             group: Arc::clone(&self.group),
-            picks: Picks::Some(places.into()),
+            picks: EventSelection::Some(places.into()),
             form: self.form,
             now: self.now,
         };
@@ -392,9 +395,13 @@ fn create(request: pb::WatchCreateRequest) -> Create {
 }
 
 /// The encoded events that are picked of a revision.
-fn wire<'a>(group: &'a Group, picks: &'a Picks, form: Form) -> impl Iterator<Item = &'a Bytes> {
+fn wire<'a>(
+    group: &'a Group,
+    picks: &'a EventSelection,
+    form: Form,
+) -> impl Iterator<Item = &'a Bytes> {
     let one = move |at| group.wire(at, form, |event| encode_event(event, form));
-    picks.places(group).map(one)
+    picks.indices(group).map(one)
 }
 
 /// An event as an entry of `WatchResponse.events`: tag 11, length-delimited.
@@ -405,7 +412,7 @@ fn encode_event(event: &crate::command::Event, form: Form) -> Bytes {
     Bytes::from(wire)
 }
 
-/// A watch answer: a message without events, and the events in wire form.
+/// A watch response: a message without events, and the events in wire form.
 pub(super) struct Frame {
     response: pb::WatchResponse,
     parts: Vec<Part>,
@@ -415,20 +422,20 @@ pub(super) struct Frame {
 #[derive(Default)]
 pub(super) struct WatchCodec;
 
-type Usual = proto::Codec<pb::WatchResponse, pb::WatchRequest>;
+type ProtoCodec = proto::Codec<pb::WatchResponse, pb::WatchRequest>;
 
 impl Codec for WatchCodec {
     type Encode = Frame;
     type Decode = pb::WatchRequest;
     type Encoder = Self;
-    type Decoder = <Usual as Codec>::Decoder;
+    type Decoder = <ProtoCodec as Codec>::Decoder;
 
     fn encoder(&mut self) -> Self {
         Self
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        Usual::default().decoder()
+        ProtoCodec::default().decoder()
     }
 }
 

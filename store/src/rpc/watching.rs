@@ -1,18 +1,18 @@
-//! The hub among threads: a lock around it, and who is to be woken when it has something for him.
+//! Shares the watch hub between threads: a lock around it, and a waker for each stream.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::Notify;
 
-use crate::command::{Revised, Revision};
+use crate::command::{Revision, RevisionEvents};
 use crate::watch::{Group, Hub, StreamId};
 
-/// The hub and whom to wake. Locked for moments only, never across an await.
+/// The hub and its streams' wakers. Locked only briefly, never across an await.
 #[derive(Debug)]
-pub(crate) struct Watching {
+pub(crate) struct SharedHub {
     inner: Mutex<Inner>,
-    /// The hub has heard of more.
+    /// Signalled when the hub's revision advances.
     published: Notify,
     /// Events sent, for the metrics.
     sent: AtomicU64,
@@ -25,15 +25,15 @@ pub(super) struct Inner {
     wake: Vec<Option<Arc<Notify>>>,
 }
 
-impl Watching {
+impl SharedHub {
     pub(crate) fn new(revision: Revision) -> Self {
         let inner = Inner { hub: Hub::new(revision), wake: Vec::new() };
         Self { inner: Mutex::new(inner), published: Notify::new(), sent: AtomicU64::new(0) }
     }
 
-    /// Hands applied revisions to all watchers; called in log order, before the writers hear of
-    /// their success. Streams are woken when the lock is free again, or they would wait for it.
-    pub(crate) fn publish(&self, changes: Vec<Arc<Revised>>) {
+    /// Hands applied revisions to all watchers; called in log order, before the writers get their
+    /// responses. Streams are woken when the lock is free again, or they would wait for it.
+    pub(crate) fn publish(&self, changes: Vec<Arc<RevisionEvents>>) {
         let Some(last) = changes.last().map(|revised| revised.revision) else { return };
         if !self.advance(last) {
             self.distribute(changes);
@@ -41,7 +41,7 @@ impl Watching {
         self.published.notify_waiters();
     }
 
-    /// Moves on where there is nobody to tell: what comes later and wants the past reads history.
+    /// Advances the revision without events if there are no watchers; later watchers read history.
     fn advance(&self, revision: Revision) -> bool {
         let hub = &mut self.lock().hub;
         let alone = hub.counts().0 == 0;
@@ -51,7 +51,7 @@ impl Watching {
         alone
     }
 
-    fn distribute(&self, changes: Vec<Arc<Revised>>) {
+    fn distribute(&self, changes: Vec<Arc<RevisionEvents>>) {
         let groups: Vec<_> =
             changes.into_iter().map(|revised| Arc::new(Group::new(revised))).collect();
         let mut streams = Vec::new();
@@ -63,7 +63,7 @@ impl Watching {
         wake.iter().for_each(|notify| notify.notify_one());
     }
 
-    /// Moves on over revisions that a snapshot of another member has brought all at once.
+    /// Skips the revisions that an installed snapshot has brought.
     pub(crate) fn jump(&self, revision: Revision) {
         let mut streams = Vec::new();
         let wake: Vec<Arc<Notify>> = {
@@ -75,8 +75,8 @@ impl Watching {
         self.published.notify_waiters();
     }
 
-    /// Waits until the hub has heard of a revision that readers see, which is a moment later.
-    pub(super) async fn reach(&self, revision: Revision) {
+    /// Waits until the hub has reached a revision that readers already see, which takes a moment.
+    pub(super) async fn wait_for_revision(&self, revision: Revision) {
         loop {
             let published = self.published.notified();
             if self.lock().hub.revision() >= revision {
@@ -101,7 +101,7 @@ impl Watching {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Events are on their way to a client.
+    /// Counts events that are sent to a client.
     pub(super) fn sending(&self, events: usize) {
         self.sent.fetch_add(events as u64, Ordering::Relaxed);
     }
@@ -134,15 +134,19 @@ mod tests {
 
     use super::*;
 
-    /// Goal: whoever has read a revision finds a hub that has heard of it.
+    /// Goal: a client that has read a revision finds the hub at that revision.
     #[tokio::test]
     async fn the_hub_is_waited_for() {
-        let watching = Watching::new(Revision(4));
-        watching.reach(Revision(4)).await;
-        let mut reached = Box::pin(watching.reach(Revision(5)));
+        let watching = SharedHub::new(Revision(4));
+        watching.wait_for_revision(Revision(4)).await;
+        let mut reached = Box::pin(watching.wait_for_revision(Revision(5)));
         assert!(reached.as_mut().now_or_never().is_none(), "it is not published");
         let events = Vec::new();
-        watching.publish(vec![Arc::new(Revised { revision: Revision(5), events, bare: false })]);
+        watching.publish(vec![Arc::new(RevisionEvents {
+            revision: Revision(5),
+            events,
+            bare: false,
+        })]);
         reached.await;
     }
 }

@@ -311,8 +311,8 @@ fn values_that_look_like_records_are_no_damage() {
     }
 }
 
-/// Goal: a spare that was long in the making is a file of its own, though the segment beside which
-/// it was begun has become a spare too, and though it was made twice.
+/// Goal: a spare that was long under construction is a file of its own, though the segment beside
+/// which it was begun has become a spare too, and though it was made twice.
 #[test]
 fn a_late_spare_takes_no_other_name() {
     let disk = MemoryDisk::new(1);

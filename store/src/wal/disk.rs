@@ -1,4 +1,4 @@
-//! The seam below the log and the database: a directory of flat files.
+//! The disk abstraction below the log and the database: a directory of flat files.
 //!
 //! They ask little of a disk: create, open, rename, remove, list, make the directory durable; and
 //! of a file: its length, read, write, sync. Three implementations exist: real files here;
@@ -79,7 +79,7 @@ pub fn make_directory(dir: &Path) -> io::Result<()> {
     let above = above.unwrap_or_else(|| Path::new("."));
     make_directory(above)?;
     match fs::DirBuilder::new().mode(0o700).create(dir) {
-        // Somebody else was faster.
+        // Another process created it first.
         Err(_) if dir.is_dir() => {}
         made => made?,
     }
@@ -100,7 +100,7 @@ impl RealDisk {
         Ok(Self { dir: dir.to_path_buf(), syncs: true, _lock: lock })
     }
 
-    /// The same, never waiting for the disk: `--unsafe-no-fsync`. A power cut may take anything.
+    /// Turns syncs off: `--unsafe-no-fsync`. A power cut may lose anything.
     #[must_use]
     pub fn without_sync(self) -> Self {
         Self { syncs: false, ..self }

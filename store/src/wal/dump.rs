@@ -1,4 +1,4 @@
-//! A segment in words, for `store dump-log` and for anyone who has to look into a damaged log.
+//! Prints a segment as text, for `store dump-log` and for examining a damaged log.
 //!
 //! Reads one file by itself, in whatever state it is, and never writes. Entry bodies are shown by
 //! size only: they hold users' values.

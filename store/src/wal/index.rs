@@ -14,7 +14,7 @@ use super::{LogId, State};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The log's state and the place of every entry.
+/// The log's state and the location of every entry.
 #[derive(Default)]
 pub struct Index {
     pub state: State,

@@ -4,18 +4,18 @@
 //! drive it to any point and pull the plug.
 //!
 //! **Files.** `<number>.wal` are segments, `spare-<n>` are files filled with zeros or old records,
-//! ready to become one, `preparing` is a spare in the making. A new segment is written into a spare
-//! (header and checkpoint record), synced, renamed, and the directory synced. Overwriting blocks
-//! that a file already owns needs no journal commit: an `fdatasync` takes 0.19 ms instead of 0.33
-//! for an append. Where no spare is ready the log grows a new file rather than wait, and leaves it
-//! for the first spare that appears.
+//! ready to become one, `preparing` is a spare under construction. A new segment is written into a
+//! spare (header and checkpoint record), synced, renamed, and the directory synced. Overwriting
+//! blocks that a file already owns needs no journal commit: an `fdatasync` takes 0.19 ms instead of
+//! 0.33 for an append. Where no spare is ready the log grows a new file rather than wait, and
+//! leaves it for the first spare that appears.
 //!
 //! **Writing.** One buffer, one `pwrite`, one `fdatasync` for all records of a batch. Bodies are
 //! copied into the buffer: the checksum has to read them anyway, the copy costs 0.1 ns a byte, and
 //! a batch of many small records would otherwise exceed what one vectored write can take.
 //!
 //! **Failure.** Whatever the disk refuses is final. The kernel forgets which pages a failed sync
-//! covered, so writing on would build on sand; the caller stops the node.
+//! covered, so writing on would be unsafe; the caller stops the node.
 
 use super::disk::{Disk, File};
 use super::index::{Index, Segment};
@@ -84,7 +84,7 @@ pub(super) fn fault<'a>(
     action: &'static str,
     name: &'a str,
 ) -> impl FnOnce(io::Error) -> Fault + 'a {
-    // Described only when it failed: this runs for every write.
+    // Described only when it failed: this runs forevery write.
     move |error| Fault::Io { action, file: disk.describe(name), error: Arc::new(error) }
 }
 
@@ -245,7 +245,7 @@ impl Log {
         self.timings.wrote(self.buffer.len());
         tip.position += self.buffer.len() as u64;
         self.buffer.clear();
-        // One large batch should not hold its memory for ever.
+        // One large batch should not hold its memory forever.
         self.buffer.shrink_to(1 << 20);
         Ok(())
     }
@@ -258,8 +258,8 @@ impl Log {
         Ok(())
     }
 
-    /// Lets go of leading segments that hold nothing above what was purged, nor above `durable`,
-    /// the index that the state machine's own checkpoint covers. They become spares.
+    /// Releases leading segments that hold nothing above what was purged, nor above `durable`, the
+    /// index that the state machine's own checkpoint covers. They become spares.
     pub fn recycle(&mut self, durable: u64) -> Result<(), Fault> {
         let freed = {
             let mut index = lock(&self.index);
@@ -487,7 +487,7 @@ pub(super) fn wipe(file: &dyn File, from: u64, until: u64) -> io::Result<()> {
     file.sync()
 }
 
-/// A seed that no other life of the same file has had.
+/// A seed that differs from those of earlier uses of the same file.
 fn seed(salt: u32, number: u64, link: u32) -> u32 {
     let mut hasher = crc32fast::Hasher::new_with_initial(salt);
     hasher.update(&number.to_le_bytes());

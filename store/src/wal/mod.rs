@@ -1,10 +1,10 @@
 //! The write-ahead log: the only place where a write has to reach the disk before it is answered.
 //!
-//! One ordered stream holds everything Raft must remember: votes, entries, cuts of the entries'
-//! tail, how far they were purged, and a hint of what was committed. One thread writes it, or a
-//! caller in its place while it sleeps. All that queued while the previous `fdatasync` ran goes out
-//! in one write and one `fdatasync`, and then everyone who waited is answered: batches form by
-//! themselves, and nobody lingers for one.
+//! One ordered stream holds everything Raft must remember: votes, entries, truncations, how far
+//! they were purged, and a hint of what was committed. One thread writes it, or a caller in its
+//! place while it sleeps. All that queued while the previous `fdatasync` ran goes out in one write
+//! and one `fdatasync`, and then all waiters are notified (group commit): batches form by
+//! themselves, without a delay.
 //!
 //! ```text
 //!  submit ─▶ queue ─▶ [writer thread: one pwrite, one fdatasync] ─▶ done(Ok)
@@ -14,9 +14,10 @@
 //!              vote entry…  entry…       entry… ▮
 //! ```
 //!
-//! - [`record`] what one record's bytes mean; [`segment`] one file, and the verdict on its end;
-//!   [`search`] sound records that no chain leads to; [`index`] what the records add up to; [`log`]
-//!   the files, on one thread; [`writer`] the queue and the thread; [`dump`] a segment in words.
+//! - [`record`]: the format of one record; [`segment`]: one file, and how its end is classified;
+//!   [`search`]: finds valid records outside the chain; [`index`]: the state that the records add
+//!   up to; [`log`]: the files, on one thread; [`writer`]: the queue and the thread; [`dump`]:
+//!   prints a segment.
 //! - [`disk`] is the seam to files, [`memory`] the disk that loses power in tests, [`volatile`] the
 //!   one of a store that keeps nothing.
 //!
@@ -28,7 +29,7 @@ pub mod disk;
 pub mod dump;
 pub mod index;
 pub mod log;
-pub mod mend;
+pub mod repair;
 pub mod memory;
 pub mod record;
 mod search;
@@ -47,11 +48,13 @@ pub use record::Record;
 pub use volatile::VolatileDisk;
 pub use writer::Wal;
 
+pub use crate::deprecated::wal::*;
+
 use bytes::Bytes;
 use std::io;
 use std::sync::Arc;
 
-/// The name of an entry: the term of the leader that proposed it, and its place.
+/// Identifies an entry: the term of the leader that proposed it, and its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogId {
     pub term: u64,
@@ -87,7 +90,7 @@ pub struct State {
     pub committed: Option<LogId>,
 }
 
-/// What a log needs to know.
+/// The configuration of a log.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
     /// Size of a segment.

@@ -10,8 +10,9 @@
 //! All integers are little-endian; a record is padded with zeros to a multiple of 8 bytes.
 //! Three fields do the work of recovery:
 //!
-//! - `crc` covers everything after itself, padding included, and starts from the segment's own seed, so bytes that a
-//!   recycled file still holds from its earlier life never verify, whatever they say.
+//! - `crc` covers everything after itself, padding included, and starts from the segment's own
+//!   seed, so bytes that a recycled file still holds from its earlier use never verify, whatever
+//!   they say.
 //! - `prev` is the `crc` of the record before. It makes the log one chain: a record that was lost,
 //!   doubled or moved breaks the link although it is sound in itself.
 //! - `batch` is the offset, in units of 8 bytes, at which the write that carried this record began.
@@ -253,7 +254,7 @@ mod tests {
         ]
     }
 
-    /// Goal: what is written is what is read, for every kind.
+    /// Goal: what is written is what is read, forevery kind.
     #[test]
     fn every_kind_survives_encoding() {
         for record in samples() {

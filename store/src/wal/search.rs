@@ -55,7 +55,8 @@ struct Claim {
 }
 
 impl Claims {
-    /// Takes up a header that stands here; `uncovered` are the bytes of its own checksum.
+    /// Starts to track a header at the current offset; `uncovered` are the bytes of its own
+    /// checksum.
     fn open(&mut self, header: &Header, uncovered: &[u8], seed: u32) {
         let covered = (header.span() - uncovered.len()) as u64;
         // Two checksums of the same bytes differ by what their starts differ by, carried along.

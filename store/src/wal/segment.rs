@@ -25,7 +25,7 @@ use std::sync::Arc;
 /// Bytes of the segment header; the first record starts here.
 pub const START: u64 = HEADER_BYTES as u64;
 
-/// The same, as the length of an array.
+/// [`START`] as an array length.
 pub const HEADER_BYTES: usize = 64;
 
 const MAGIC: [u8; 8] = *b"storelog";

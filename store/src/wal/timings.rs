@@ -1,4 +1,4 @@
-//! How long the disk takes over the log, for whoever watches the disk.
+//! Latency metrics of the log's disk.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

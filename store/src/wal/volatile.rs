@@ -92,7 +92,7 @@ impl Contents {
 }
 
 /// The chunk, the place in it, and how much of `left` bytes it takes.
-fn place(offset: u64, left: usize) -> io::Result<(usize, usize, usize)> {
+fn locate(offset: u64, left: usize) -> io::Result<(usize, usize, usize)> {
     let offset = usize::try_from(offset).map_err(|_| io::ErrorKind::FileTooLarge)?;
     let within = offset % CHUNK;
     Ok((offset / CHUNK, within, left.min(CHUNK - within)))
@@ -109,7 +109,7 @@ impl File for VolatileFile {
         let wanted = into.len().min(there);
         let mut done = 0;
         while done < wanted {
-            let (chunk, within, count) = place(offset + done as u64, wanted - done)?;
+            let (chunk, within, count) = locate(offset + done as u64, wanted - done)?;
             let into = &mut into[done..done + count];
             match &contents.chunks[chunk] {
                 Some(bytes) => into.copy_from_slice(&bytes[within..within + count]),
@@ -128,7 +128,7 @@ impl File for VolatileFile {
         }
         let mut done = 0;
         while done < bytes.len() {
-            let (chunk, within, count) = place(offset + done as u64, bytes.len() - done)?;
+            let (chunk, within, count) = locate(offset + done as u64, bytes.len() - done)?;
             let from = &bytes[done..done + count];
             let into = &mut contents.chunks[chunk];
             if into.is_some() || from.iter().any(|byte| *byte != 0) {

@@ -7,10 +7,10 @@
 //! **Writing without the thread.** Waking the thread and being woken by it costs a lone client two
 //! switches, more than the write itself costs the processor. A caller that has nothing better to do
 //! than wait for its records therefore writes them itself ([`Wal::write_here`]) when the thread
-//! sleeps and nothing is queued. It has taken the files before it lets go of the queue, so whatever is
-//! submitted meanwhile comes after it on the disk too.
+//! sleeps and nothing is queued. It has taken the files before it releases the queue, so whatever
+//! is submitted meanwhile comes after it on the disk too.
 //!
-//! The queue is bounded in bytes: who submits into a full one waits. In practice the proposer's own
+//! The queue is bounded in bytes: submitting to a full queue blocks. In practice the proposer's own
 //! bound on entries in flight is reached long before.
 //!
 //! Spares are filled with zeros by a second, short-lived thread, in steps with pauses, and only
@@ -29,18 +29,18 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Called once, by whoever wrote the records, when they are durable or never will be.
+/// Called once, on the thread that wrote the records, when they are durable or have failed.
 pub type Done = Box<dyn FnOnce(Result<(), Fault>) + Send>;
 
 /// Bytes of records that may wait; more make the submitter wait.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Bytes of records that one write takes, beyond its first request.
 const BATCH_BYTES_MAX: usize = 8 << 20;
-/// Between two looks of a [`Wal::barrier`]: about a sync.
+/// The polling interval of a [`Wal::barrier`]: about one sync.
 const BARRIER_PAUSE: Duration = Duration::from_micros(500);
 /// Between steps of filling a spare, so that syncs of the log come first.
 const PREPARE_PAUSE: Duration = Duration::from_millis(3);
-/// How long to leave it after a spare could not be filled.
+/// Wait before retrying after a spare could not be filled.
 const PREPARE_AGAIN: Duration = Duration::from_secs(30);
 
 /// A running log. Clones share it; the thread ends with [`Wal::close`] or with the last clone.
@@ -62,7 +62,7 @@ struct Shared {
     work: Condvar,
     /// Submitters wait on this for room.
     room: Condvar,
-    /// Who holds it may take `queue`; who holds `queue` may only try.
+    /// Lock order: `writer` before `queue`. With `queue` held, only `try_lock` this.
     writer: Mutex<Writer>,
     index: Arc<Mutex<Index>>,
     /// Requests up to this one are durable.
@@ -256,9 +256,9 @@ impl Wal {
         let mut bytes = 0;
         let from = from.max(log::lock(&self.shared.index).first());
         for index in from..until {
-            let place = log::lock(&self.shared.index).locate(index);
-            let Some(place) = place else { break };
-            match read_entry(&place, index) {
+            let location = log::lock(&self.shared.index).locate(index);
+            let Some(location) = location else { break };
+            match read_entry(&location, index) {
                 Ok(entry) => {
                     bytes += entry.body.len();
                     entries.push(entry);
@@ -302,25 +302,26 @@ impl Drop for Thread {
 }
 
 /// Reads and verifies one entry.
-fn read_entry(place: &Location, index: u64) -> Result<Entry, Fault> {
+fn read_entry(location: &Location, index: u64) -> Result<Entry, Fault> {
     let damaged = |reason: &str| Fault::Damaged {
-        file: place.name.clone(),
-        segment: place.segment,
-        offset: place.offset,
+        file: location.name.clone(),
+        segment: location.segment,
+        offset: location.offset,
         reason: reason.to_owned(),
     };
-    let io = |error| Fault::Io { action: "read", file: place.name.clone(), error: Arc::new(error) };
+    let io =
+        |error| Fault::Io { action: "read", file: location.name.clone(), error: Arc::new(error) };
     // Most entries fit into one read.
     let mut bytes = vec![0; 4096];
-    let filled = place.file.read_at(place.offset, &mut bytes).map_err(io)?;
+    let filled = location.file.read_at(location.offset, &mut bytes).map_err(io)?;
     bytes.truncate(filled);
     let header = Header::parse(&bytes).ok_or_else(|| damaged("no record where an entry was"))?;
     if header.span() > bytes.len() {
         bytes.resize(header.span(), 0);
-        let filled = place.file.read_at(place.offset, &mut bytes).map_err(io)?;
+        let filled = location.file.read_at(location.offset, &mut bytes).map_err(io)?;
         bytes.truncate(filled);
     }
-    if !header.verifies(&bytes, place.seed) {
+    if !header.verifies(&bytes, location.seed) {
         return Err(damaged("the checksum of an entry does not hold"));
     }
     match header.decode(&bytes) {
@@ -329,7 +330,7 @@ fn read_entry(place: &Location, index: u64) -> Result<Entry, Fault> {
     }
 }
 
-/// A panic in the log would leave others waiting for ever, or worse, going on without it.
+/// A panic in the log would leave others waiting forever, or worse, going on without it.
 pub(crate) struct AbortOnPanic(pub(crate) &'static str);
 
 impl Drop for AbortOnPanic {
@@ -372,9 +373,8 @@ impl Writer {
         outcome
     }
 
-    /// What can wait until after the answers: letting go of segments, asking for a spare. Who writes
-    /// without the thread has yet to apply what he wrote, but he never purges, and so never waits
-    /// for the disk here.
+    /// Deferred work after a write: recycles segments and starts a spare. A caller that writes
+    /// inline has yet to apply its entries, but never purges, so it never waits for the disk here.
     fn tidy(&mut self, requests: &[Request], shared: &Arc<Shared>) -> Result<(), Fault> {
         let mut records = requests.iter().flat_map(|request| &request.records);
         if records.any(|record| matches!(record, Record::Purge(_))) {
@@ -429,7 +429,7 @@ impl Shared {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The thread.
+    /// The writer thread's loop.
     fn write_all(self: &Arc<Self>) {
         while let Some((requests, committed)) = self.next() {
             let outcome = self.writer().write(&requests, committed, &self.counts);
@@ -472,7 +472,7 @@ impl Shared {
         Some((taken, committed))
     }
 
-    /// After a write: tells who waits for it. No lock is held, for they may do anything.
+    /// Calls the callbacks after a write. No lock is held, since they may do anything.
     fn settle(self: &Arc<Self>, mut requests: Vec<Request>, outcome: Result<(), Fault>) {
         let settled = outcome.and_then(|()| {
             self.completed.fetch_add(requests.len() as u64, Ordering::AcqRel);
@@ -488,9 +488,9 @@ impl Shared {
         }
     }
 
-    /// Tells everyone, now and later.
+    /// Fails all queued and future requests.
     fn fail(&self, requests: Vec<Request>, fault: Fault) {
-        // Whoever runs the node tells its end, and why: `Node::failed`.
+        // The node's owner reports the failure: see `Node::failed`.
         tracing::debug!(%fault, "the log failed; this node cannot go on");
         let mut queue = self.lock();
         queue.failed = Some(fault.clone());

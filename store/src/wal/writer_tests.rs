@@ -1,4 +1,4 @@
-//! Who writes, and in which order: the thread and the callers that write for themselves.
+//! The order of writes by the writer thread and by callers that write inline.
 
 use super::memory::{Fault as DiskFault, MemoryDisk};
 use super::{Config, Entry, Fault, LogId, Record, Wal};
@@ -36,7 +36,7 @@ fn write_here_by_myself(wal: &Wal, next: &mut u64) {
     }
 }
 
-/// Goal: a caller writes by itself when the thread sleeps, and what it was told is durable is.
+/// Goal: a caller writes inline when the thread sleeps, and what is reported durable is durable.
 #[test]
 fn a_lone_caller_writes_by_itself() {
     let disk = MemoryDisk::new(3);
@@ -86,7 +86,7 @@ fn both_ways_keep_one_order() {
     assert_eq!(found.read(0, 2_000, usize::MAX).expect("sound").len(), 2_000);
 }
 
-/// Goal: a disk that fails under a write here fails the log for everybody, for good.
+/// Goal: a disk that fails under a write here fails the log foreverybody, for good.
 #[test]
 fn a_failure_here_is_final_everywhere() {
     let disk = MemoryDisk::new(5);

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use crate::command::{Event, Revised, Revision};
+use crate::command::{Event, Revision, RevisionEvents};
 
 /// Whether an event is sent with the value it replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,14 +22,14 @@ pub enum Form {
 /// One revision's changes.
 #[derive(Debug)]
 pub struct Group {
-    revised: Arc<Revised>,
+    revised: Arc<RevisionEvents>,
     wire: Vec<[OnceLock<Bytes>; 2]>,
     bytes: usize,
 }
 
 impl Group {
     /// Wraps the changes of a revision.
-    pub fn new(revised: Arc<Revised>) -> Self {
+    pub fn new(revised: Arc<RevisionEvents>) -> Self {
         let wire = revised.events.iter().map(|_| Default::default()).collect();
         let bytes = revised.events.iter().map(weight).sum();
         Self { revised, wire, bytes }
@@ -45,7 +45,7 @@ impl Group {
         &self.revised.events
     }
 
-    /// Whether it has what is sent in a form.
+    /// Whether the group has the data that `form` needs.
     pub fn suits(&self, form: Form) -> bool {
         form == Form::Plain || !self.revised.bare
     }

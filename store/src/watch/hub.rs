@@ -4,11 +4,11 @@
 //!
 //! - **synced**: it has been given everything up to the hub's revision, and the next applied
 //!   revision will be put into its stream's outbox directly; or
-//! - **lagging**: from revision `next` on it must read history. It starts so when it asks for the
-//!   past, and becomes so when its stream's outbox is full, for an outbox is bounded: what does
-//!   not fit is not kept here but read again from the store later. So a slow client costs one
-//!   bounded queue, never delays another, and loses nothing. It also becomes so when it wants
-//!   previous values and a revision has replaced too many to keep them at hand.
+//! - **lagging** (etcd's *unsynced*): it must read history from revision `next` on. A watcher
+//!   starts lagging when it asks for the past, and becomes lagging when its stream's bounded outbox
+//!   is full: events that do not fit are dropped here and read from the store later. So a slow
+//!   client costs one bounded queue, never delays another, and loses nothing. A watcher that wants
+//!   previous values also lags when a revision has replaced too many to keep in memory.
 //!
 //! ```text
 //!             create(from now)                        outbox full at revision r
@@ -30,39 +30,39 @@ use bytes::Bytes;
 
 use super::Slot;
 use super::group::{Form, Group};
-use super::message::{CatchUp, Create, CreateRefusal, Message, Rest, StreamId};
+use super::message::{CatchUp, Create, CreateRefusal, Message, StreamId, TakeResult};
 use super::ranges::{End, Ranges};
 use super::stream::{Stream, Watcher};
 use crate::bugs::Bug;
 use crate::command::{KeyRange, Revision};
 use crate::limits::CATCH_UP_CHECKS_MAX;
 
-/// Room kept for [`Hub::find_wanted`]: some thousand watchers of one event.
-const WANTED_KEPT: usize = 16_384;
+/// Capacity kept for [`Hub::find_matches`]: some thousand watchers of one event.
+const MATCHES_CAPACITY_KEPT: usize = 16_384;
 
 /// All watchers of this member.
 #[derive(Debug)]
 pub struct Hub {
     /// The last applied revision.
     revision: Revision,
-    /// By [`StreamId`]; places of ended streams are used again.
+    /// Indexed by [`StreamId`]; slots of closed streams are reused.
     streams: Vec<Option<Stream>>,
     free_streams: Vec<StreamId>,
     slots: Vec<Option<Watcher>>,
     free: Vec<Slot>,
     keys: BTreeMap<Bytes, BTreeSet<Slot>>,
     ranges: Ranges,
-    /// Who wants what of the revisions at hand; kept for its memory only.
-    wanted: Vec<Wanted>,
+    /// Scratch space for the matches of the revisions being published.
+    matches: Vec<Match>,
 }
 
 /// An event in a watcher's range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Wanted {
+pub(super) struct Match {
     slot: Slot,
-    /// Which of the groups at hand.
+    /// Index into the groups being published.
     group: u32,
-    /// Which of its events.
+    /// Index of the event in its group.
     pub(super) at: u32,
 }
 
@@ -77,7 +77,7 @@ impl Hub {
             free: Vec::new(),
             keys: BTreeMap::new(),
             ranges: Ranges::default(),
-            wanted: Vec::new(),
+            matches: Vec::new(),
         }
     }
 
@@ -114,11 +114,11 @@ impl Hub {
         let Some(gone) = self.streams.get_mut(stream.0).and_then(Option::take) else { return };
         self.free_streams.push(stream);
         for slot in gone.ids.into_values() {
-            self.forget(slot);
+            self.remove_watcher(slot);
         }
     }
 
-    /// Adds a watcher, or says in the outbox why not.
+    /// Adds a watcher, or queues a refusal in the outbox.
     pub fn create(&mut self, stream: StreamId, create: Create) {
         let revision = self.revision;
         let Some(state) = self.stream_mut(stream) else { return };
@@ -164,25 +164,26 @@ impl Hub {
         state.push(Message::Created { id, revision });
     }
 
-    /// Says in the outbox why a watcher is not added.
+    /// Queues the refusal of a watcher in the outbox.
     pub fn refuse(&mut self, stream: StreamId, reason: CreateRefusal) {
         let revision = self.revision;
         let Some(state) = self.stream_mut(stream) else { return };
         state.push(Message::Refused { reason, revision });
     }
 
-    /// Ends a watcher; an unknown id is nobody's concern.
+    /// Cancels a watcher; an unknown id is ignored.
     pub fn cancel(&mut self, stream: StreamId, id: i64) {
         let revision = self.revision;
         let Some(state) = self.stream_mut(stream) else { return };
         let Some(slot) = state.ids.remove(&id) else { return };
         state.lagging.remove(&slot);
         state.push(Message::Canceled { id, revision });
-        self.forget(slot);
+        self.remove_watcher(slot);
     }
 
-    /// A client asks how far its stream is: answered only when all of it is up to date.
-    pub fn progress_asked(&mut self, stream: StreamId) {
+    /// Handles a progress request. It gets a response only if all watchers of the stream are
+    /// synced.
+    pub fn request_progress(&mut self, stream: StreamId) {
         let Some(state) = self.stream(stream) else { return };
         let current = |slot: &Slot| self.watcher(*slot).is_current(self.revision);
         if state.ids.is_empty() || !state.ids.values().all(current) {
@@ -192,7 +193,7 @@ impl Hub {
         self.stream_mut(stream).expect("looked up above").push(message);
     }
 
-    /// The progress timer of a stream: idle, synced watchers that asked for it are told.
+    /// The progress timer of a stream: notifies idle, synced watchers that set `progress_notify`.
     pub fn progress_tick(&mut self, stream: StreamId) {
         let revision = self.revision;
         let Some(state) = self.streams.get_mut(stream.0).and_then(Option::as_mut) else { return };
@@ -207,17 +208,17 @@ impl Hub {
         due.into_iter().for_each(|id| state.push(Message::Progress { id: Some(id), revision }));
     }
 
-    /// Takes the next applied revisions and gives them to all synced watchers that want part of
-    /// them: each watcher what it gets of all of them in a row, so that one message can carry it.
-    /// Adds the streams to wake to `wake`, each once.
+    /// Publishes the next applied revisions to all synced watchers that match them. Each watcher's
+    /// events are queued consecutively, so that one message can carry them. Adds the streams to
+    /// wake to `wake`, each once.
     pub fn publish(&mut self, groups: &[Arc<Group>], wake: &mut Vec<StreamId>) {
         for group in groups {
             let revision = group.revision();
             assert!(revision > self.revision, "{revision} published after {}", self.revision);
             self.revision = revision;
         }
-        self.find_wanted(groups);
-        for chunk in self.wanted.chunk_by(|one, other| one.slot == other.slot) {
+        self.find_matches(groups);
+        for chunk in self.matches.chunk_by(|one, other| one.slot == other.slot) {
             let slot = chunk[0].slot;
             let watcher = self.slots[slot.0 as usize].as_mut();
             let watcher = watcher.expect("indexes name live watchers");
@@ -238,28 +239,27 @@ impl Hub {
                     break;
                 }
             }
-            if concerned && !std::mem::replace(&mut stream.told, true) {
+            if concerned && !std::mem::replace(&mut stream.notified, true) {
                 wake.push(id);
             }
         }
-        self.wanted.clear();
-        self.wanted.shrink_to(WANTED_KEPT);
+        self.matches.clear();
+        self.matches.shrink_to(MATCHES_CAPACITY_KEPT);
     }
 
-    /// Looks up whose ranges hold which events: watchers in their order, and for each the events in
-    /// theirs.
-    fn find_wanted(&mut self, groups: &[Arc<Group>]) {
-        let Self { keys, ranges, wanted, .. } = self;
+    /// Matches events to watchers, sorted by watcher and then by event.
+    fn find_matches(&mut self, groups: &[Arc<Group>]) {
+        let Self { keys, ranges, matches, .. } = self;
         for (nth, group) in (0u32..).zip(groups) {
             for (at, event) in (0u32..).zip(group.events()) {
-                let mut want = |slot| wanted.push(Wanted { slot, group: nth, at });
+                let mut want = |slot| matches.push(Match { slot, group: nth, at });
                 if let Some(slots) = keys.get(&event.kv.key) {
                     slots.iter().copied().for_each(&mut want);
                 }
                 ranges.stab(&event.kv.key, &mut want);
             }
         }
-        wanted.sort_unstable();
+        matches.sort_unstable();
     }
 
     /// Moves on without events, while there is no watcher to miss them.
@@ -268,15 +268,14 @@ impl Hub {
         self.revision = self.revision.max(revision);
     }
 
-    /// Moves on over revisions that nobody can give here, as when another member's snapshot took the
-    /// place of the store: watchers that may want some of them read history. Adds the streams to wake
-    /// to `wake`, each once.
+    /// Skips revisions whose events are not available here, as after a snapshot is installed:
+    /// watchers that may need them become lagging. Adds the streams to wake to `wake`, each once.
     pub fn jump(&mut self, revision: Revision, wake: &mut Vec<StreamId>) {
         let first = self.revision.next();
         self.revision = self.revision.max(revision);
         for (slot, watcher) in (0u32..).map(Slot).zip(&mut self.slots) {
             let Some(watcher) = watcher.as_mut().filter(|watcher| watcher.synced) else { continue };
-            // One that waits for a later revision has missed nothing.
+            // A watcher that starts at a later revision has missed nothing.
             let next = watcher.next.max(first);
             if next > revision {
                 continue;
@@ -285,17 +284,22 @@ impl Hub {
             let stream = self.streams[watcher.stream.0].as_mut();
             let stream = stream.expect("a watcher's stream is open");
             stream.lagging.insert(slot);
-            if !std::mem::replace(&mut stream.told, true) {
+            if !std::mem::replace(&mut stream.notified, true) {
                 wake.push(watcher.stream);
             }
         }
     }
 
     /// Moves up to `max` waiting messages to the end of `into`.
-    pub fn take(&mut self, stream: StreamId, max: usize, into: &mut VecDeque<Message>) -> Rest {
-        let Some(state) = self.stream_mut(stream) else { return Rest { idle: true } };
+    pub fn take(
+        &mut self,
+        stream: StreamId,
+        max: usize,
+        into: &mut VecDeque<Message>,
+    ) -> TakeResult {
+        let Some(state) = self.stream_mut(stream) else { return TakeResult { idle: true } };
         state.take(max, into);
-        Rest { idle: state.is_empty() && state.lagging.is_empty() }
+        TakeResult { idle: state.is_empty() && state.lagging.is_empty() }
     }
 
     /// What the stream's lagging watchers need, if its outbox has room for it.
@@ -321,7 +325,7 @@ impl Hub {
             state.ids.remove(&id);
             state.lagging.remove(&slot);
             state.push(Message::Compacted { id, compacted });
-            self.forget(slot);
+            self.remove_watcher(slot);
         }
     }
 
@@ -330,8 +334,8 @@ impl Hub {
     /// since nothing is published meanwhile. Watchers that thereby reach the hub's revision are
     /// synced; those that the outbox has no room for go on from where it ended.
     ///
-    /// Readers see a revision a moment before it is published here. What history knows already is
-    /// left to [`Hub::publish`], or it would be given ahead of the revision that headers name.
+    /// Readers see a revision shortly before it is published here. Such a revision is left to
+    /// [`Hub::publish`], or its events would be ahead of the revision in the headers.
     pub fn caught_up(&mut self, stream: StreamId, groups: &[Arc<Group>], upto: Revision) {
         let now = self.revision;
         let upto = upto.min(now);
@@ -362,8 +366,8 @@ impl Hub {
         }
     }
 
-    /// Those of a stream's lagging watchers that a stretch of history is of use to: as many as may
-    /// be looked at in one go, the furthest behind first, so that each pass brings some forward.
+    /// The lagging watchers of a stream that need this stretch of history: at most as many as one
+    /// pass may check, the furthest behind first, so that each pass makes progress.
     fn furthest_behind(&self, stream: StreamId, groups: usize, upto: Revision) -> Vec<Slot> {
         let Some(state) = self.stream(stream) else { return Vec::new() };
         let at = |slot: &Slot| (self.watcher(*slot).next, *slot);
@@ -392,7 +396,7 @@ impl Hub {
     }
 
     /// Takes a watcher out of the table and the indexes.
-    fn forget(&mut self, slot: Slot) {
+    fn remove_watcher(&mut self, slot: Slot) {
         let watcher = self.slots[slot.0 as usize].take().expect("forgotten once");
         self.free.push(slot);
         match span(&watcher.range) {

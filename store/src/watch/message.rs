@@ -1,4 +1,4 @@
-//! What clients ask of the hub, and what it tells them.
+//! Requests to the watch hub, and the messages it queues for clients.
 
 use std::sync::Arc;
 
@@ -42,14 +42,14 @@ pub struct Create {
     pub form: Form,
     /// Large revisions may be sent in pieces.
     pub fragment: bool,
-    /// Tell the revision now and then while nothing happens.
+    /// Send periodic progress notifications while there are no events.
     pub progress: bool,
 }
 
 /// Why a watcher was not created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CreateRefusal {
-    /// The client may not watch this; why, in the words that it is told.
+    /// Permission denied, with the message for the client.
     Denied(String),
     /// No key can be in the range.
     EmptyRange,
@@ -61,41 +61,48 @@ pub enum CreateRefusal {
     TooMany,
 }
 
-/// What a stream is to be told, in order.
+/// A message in a stream's outbox.
 #[derive(Clone, Debug)]
 pub enum Message {
-    /// The watcher exists.
+    /// The watcher was created.
     Created { id: i64, revision: Revision },
-    /// It does not.
+    /// The watcher was not created.
     Refused { reason: CreateRefusal, revision: Revision },
-    /// It ended as asked.
+    /// The client canceled the watcher.
     Canceled { id: i64, revision: Revision },
-    /// It ended because its history is gone.
+    /// The watcher was canceled because its next revision is compacted.
     Compacted { id: i64, compacted: Revision },
     /// Everything up to the revision has been sent; `None` speaks for the whole stream.
     Progress { id: Option<i64>, revision: Revision },
     /// Changes of one revision.
     ///
     /// `now` is where the store stood: at the group when it was applied, later when it is history.
-    Events { id: i64, group: Arc<Group>, picks: Picks, form: Form, fragment: bool, now: Revision },
+    Events {
+        id: i64,
+        group: Arc<Group>,
+        picks: EventSelection,
+        form: Form,
+        fragment: bool,
+        now: Revision,
+    },
 }
 
 /// Which events of a group a watcher gets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Picks {
+pub enum EventSelection {
     /// All of them.
     All,
     /// These, ascending.
     Some(Box<[u32]>),
 }
 
-impl Picks {
-    /// The ascending places of the events that are wanted; `None` when there are none.
-    pub(super) fn of(wanted: Vec<u32>, group: &Group) -> Option<Self> {
-        match wanted.len() {
+impl EventSelection {
+    /// Selects the events at these ascending indices; `None` if there are none.
+    pub(super) fn of(matches: Vec<u32>, group: &Group) -> Option<Self> {
+        match matches.len() {
             0 => None,
             all if all == group.events().len() => Some(Self::All),
-            _ => Some(Self::Some(wanted.into_boxed_slice())),
+            _ => Some(Self::Some(matches.into_boxed_slice())),
         }
     }
 
@@ -107,8 +114,8 @@ impl Picks {
         }
     }
 
-    /// The places of the events in their group.
-    pub fn places(&self, group: &Group) -> impl Iterator<Item = usize> {
+    /// The indices of the selected events in their group.
+    pub fn indices(&self, group: &Group) -> impl Iterator<Item = usize> {
         let (all, some) = match self {
             Self::All => (0..group.events().len(), &[][..]),
             Self::Some(some) => (0..0, &some[..]),
@@ -117,10 +124,10 @@ impl Picks {
     }
 }
 
-/// What is left when a stream's messages have been taken.
+/// The state of a stream after its messages were taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rest {
-    /// Nothing waits and nobody lags: there is nothing to do until something happens.
+pub struct TakeResult {
+    /// The outbox is empty and no watcher lags.
     pub idle: bool,
 }
 

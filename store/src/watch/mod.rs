@@ -2,9 +2,9 @@
 //!
 //! - [`group`]: one revision's events, shared by all watchers, encoded at most once per form.
 //! - [`ranges`]: which range watchers want a key.
-//! - [`message`]: what clients ask, and what they are told.
+//! - [`message`]: clients' requests, and the messages they get.
 //! - [`stream`]: one client's call, its watchers and its bounded outbox.
-//! - [`hub`]: who is up to date, who lags, and who is given what.
+//! - [`hub`]: tracks synced and lagging (unsynced) watchers, and dispatches events to them.
 //!
 //! This folder is pure: no clock, no tasks, no sockets. `rpc/watch.rs` is the shell that moves
 //! requests in and messages out.
@@ -17,7 +17,11 @@ mod hub;
 
 pub use group::{Form, Group};
 pub use hub::Hub;
-pub use message::{CatchUp, Create, CreateRefusal, Filters, Message, Picks, Rest, StreamId};
+pub use message::{
+    CatchUp, Create, CreateRefusal, EventSelection, Filters, Message, StreamId, TakeResult,
+};
+
+pub use crate::deprecated::watch::*;
 
 /// A watcher's place in the hub's table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

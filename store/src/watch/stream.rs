@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use super::Slot;
 use super::group::{Form, Group};
-use super::hub::Wanted;
-use super::message::{Create, CreateRefusal, Filters, Message, Picks, StreamId};
+use super::hub::Match;
+use super::message::{Create, CreateRefusal, EventSelection, Filters, Message, StreamId};
 use crate::bugs::Bug;
 use crate::command::{Event, KeyRange, Revision};
 use crate::limits::{OUTBOX_BYTES_MAX, OUTBOX_MESSAGES_MAX, WATCHERS_PER_STREAM_MAX};
 
 /// Room that an empty outbox keeps, in messages: a burst should not cost each of ten thousand
 /// streams its largest outbox for good.
-const OUTBOX_KEPT: usize = 32;
+const OUTBOX_CAPACITY_KEPT: usize = 32;
 
 #[derive(Debug, Default)]
 pub(super) struct Stream {
@@ -26,11 +26,11 @@ pub(super) struct Stream {
     next_id: i64,
     pub(super) lagging: BTreeSet<Slot>,
     outbox: VecDeque<Message>,
-    /// Of what waits.
+    /// Size of the queued events.
     bytes: usize,
     events: usize,
     /// Something was added since the shell last looked.
-    pub(super) told: bool,
+    pub(super) notified: bool,
 }
 
 #[derive(Debug)]
@@ -53,7 +53,7 @@ pub(super) struct Watcher {
 
 impl Stream {
     pub(super) fn push(&mut self, message: Message) {
-        self.told = true;
+        self.notified = true;
         self.outbox.push_back(message);
     }
 
@@ -69,13 +69,14 @@ impl Stream {
         self.events
     }
 
-    /// Puts a revision's events into the outbox, or says that the watcher has to read them from
-    /// history, for there is no room, or they lack what it wants. `now` is where the store stands.
+    /// Queues a revision's events. Returns false if the watcher must read them from history
+    /// instead, because the outbox is full or they lack previous values. `now` is the store's
+    /// current revision.
     pub(super) fn offer(
         &mut self,
         watcher: &mut Watcher,
         group: &Arc<Group>,
-        picks: Picks,
+        picks: EventSelection,
         now: Revision,
     ) -> bool {
         if self.is_full() || !group.suits(watcher.form) {
@@ -97,7 +98,7 @@ impl Stream {
 
     /// Moves up to `max` waiting messages to the end of `into`.
     pub(super) fn take(&mut self, max: usize, into: &mut VecDeque<Message>) {
-        self.told = false;
+        self.notified = false;
         if Bug::SplitRevision.is_seeded()
             && let Some(first) = self.split_off_first_event()
         {
@@ -112,7 +113,7 @@ impl Stream {
         }
         if self.outbox.is_empty() {
             assert_eq!((self.bytes, self.events), (0, 0), "an empty outbox holds nothing");
-            self.outbox.shrink_to(OUTBOX_KEPT);
+            self.outbox.shrink_to(OUTBOX_CAPACITY_KEPT);
         }
     }
 
@@ -122,9 +123,9 @@ impl Stream {
         let Message::Events { id, ref group, ref mut picks, form, fragment, now } = *next else {
             return None;
         };
-        let mut places = picks.places(group).filter_map(|place| u32::try_from(place).ok());
-        let first = Picks::Some([places.next()?].into());
-        *picks = Picks::of(places.collect(), group)?;
+        let mut places = picks.indices(group).filter_map(|place| u32::try_from(place).ok());
+        let first = EventSelection::Some([places.next()?].into());
+        *picks = EventSelection::of(places.collect(), group)?;
         self.events -= 1;
         Some(Message::Events { id, group: Arc::clone(group), picks: first, form, fragment, now })
     }
@@ -155,25 +156,25 @@ impl Stream {
 }
 
 impl Watcher {
-    /// What it gets of a revision, if anything.
-    pub(super) fn picks(&self, group: &Group) -> Option<Picks> {
-        let wanted =
+    /// The events of a revision that match the watcher, if any.
+    pub(super) fn picks(&self, group: &Group) -> Option<EventSelection> {
+        let matches =
             |event: &Event| self.range.contains(&event.kv.key) && self.filters.pass(event.kind);
         let events = (0u32..).zip(group.events());
-        let picks = events.filter(|(_, event)| wanted(event)).map(|(at, _)| at).collect();
-        Picks::of(picks, group)
+        let picks = events.filter(|(_, event)| matches(event)).map(|(at, _)| at).collect();
+        EventSelection::of(picks, group)
     }
 
-    /// The same, where the ranges have been looked up: `found` are its events in this group.
-    pub(super) fn choose(&self, found: &[Wanted], group: &Group) -> Option<Picks> {
+    /// Like [`Self::picks`], given the range matches `found` in this group.
+    pub(super) fn choose(&self, found: &[Match], group: &Group) -> Option<EventSelection> {
         if group.revision() < self.next {
             return None;
         }
         if found.len() == group.events().len() && self.filters == Filters::default() {
-            return Some(Picks::All);
+            return Some(EventSelection::All);
         }
         let passes = |at: &u32| self.filters.pass(group.events()[*at as usize].kind);
-        Picks::of(found.iter().map(|wanted| wanted.at).filter(passes).collect(), group)
+        EventSelection::of(found.iter().map(|matches| matches.at).filter(passes).collect(), group)
     }
 
     /// Up to date, and past the revision it waits for.

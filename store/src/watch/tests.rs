@@ -18,13 +18,13 @@ use goldenscript::{Command, Context, Runner};
 use proptest::prelude::*;
 
 use super::*;
-use crate::command::{Event, EventKind, KeyRange, KeyValue, Revised, Revision};
+use crate::command::{Event, EventKind, KeyRange, KeyValue, Revision, RevisionEvents};
 
 /// A hub, and the history that a store would have.
 struct World {
     hub: Hub,
     history: Vec<Arc<Group>>,
-    /// How much of it the hub has heard of.
+    /// How much of it was published to the hub.
     published: usize,
     live: BTreeMap<Bytes, KeyValue>,
     compacted: Revision,
@@ -56,7 +56,7 @@ impl World {
         self.publish()
     }
 
-    /// Tells the hub all that it has not heard of yet.
+    /// Publishes all remaining revisions to the hub.
     fn publish(&mut self) -> Vec<StreamId> {
         let mut wake = Vec::new();
         self.hub.publish(&self.history[self.published..], &mut wake);
@@ -72,7 +72,7 @@ impl World {
         wake
     }
 
-    /// Makes a revision that readers see, and the hub has not heard of.
+    /// Makes a revision that readers see, without publishing it to the hub.
     fn apply(&mut self, changes: &[(Bytes, Option<Bytes>)]) {
         let revision = self.revision().next();
         let mut events = Vec::new();
@@ -95,7 +95,7 @@ impl World {
             }
             events.push(Event { kind, kv, prev });
         }
-        self.history.push(Arc::new(Group::new(Arc::new(Revised {
+        self.history.push(Arc::new(Group::new(Arc::new(RevisionEvents {
             revision,
             events,
             bare: false,
@@ -111,8 +111,8 @@ impl World {
             self.hub.compacted(stream, self.compacted);
             return format!("compacted {}", self.compacted);
         }
-        let wanted = self.history.iter().filter(|group| group.revision() >= from);
-        let groups: Vec<_> = wanted.take(self.limit).cloned().collect();
+        let matches = self.history.iter().filter(|group| group.revision() >= from);
+        let groups: Vec<_> = matches.take(self.limit).cloned().collect();
         let upto = groups.last().map_or_else(|| self.revision(), |group| group.revision());
         self.hub.caught_up(stream, &groups, upto);
         format!("from {from} upto {upto}")
@@ -154,8 +154,8 @@ fn show(message: &Message) -> String {
     }
 }
 
-fn picked(group: &Group, picks: &Picks) -> Vec<usize> {
-    picks.places(group).collect()
+fn picked(group: &Group, picks: &EventSelection) -> Vec<usize> {
+    picks.indices(group).collect()
 }
 
 type Args<'a> = goldenscript::ArgumentConsumer<'a>;
@@ -259,7 +259,7 @@ impl Runner for World {
             }
             "progress" => {
                 let stream = self.stream(&mut args)?;
-                self.hub.progress_asked(stream);
+                self.hub.request_progress(stream);
                 String::new()
             }
             "tick" => {
@@ -294,7 +294,7 @@ mod model {
 
     #[derive(Clone, Debug)]
     enum Step {
-        /// Changes, and whether the hub hears of them at once.
+        /// Changes, and whether they are published at once.
         Write(Vec<(u8, bool)>, bool),
         Flood(u16),
         Create {
@@ -427,8 +427,8 @@ mod model {
                     .iter()
                     .filter(|group| group.revision() >= watcher.from)
                     .map(|group| {
-                        let wanted = |at: &usize| watcher.range.contains(&group.events()[*at].kv.key);
-                        (group.revision(), (0..group.events().len()).filter(wanted).collect::<Vec<_>>())
+                        let matches = |at: &usize| watcher.range.contains(&group.events()[*at].kv.key);
+                        (group.revision(), (0..group.events().len()).filter(matches).collect::<Vec<_>>())
                     })
                     .filter(|(_, picks)| !picks.is_empty())
                     .collect();

@@ -18,7 +18,7 @@ pub(super) const ROOT: &str = "root";
 pub(super) const ALICE: &str = "alice";
 pub(super) const MALLORY: &str = "mallory";
 
-/// A node where logging in is required, and tokens of everybody.
+/// A node where auth is enabled, and tokens of everybody.
 pub(super) struct Guarded {
     pub(super) world: World,
     root: String,
@@ -420,8 +420,8 @@ async fn a_watch_says_in_gos_words_why_it_may_not_be() {
     guarded.world.stop().await;
 }
 
-/// Goal: a refusal does not overtake the answers to earlier requests. Method: more of them than are
-/// served one by one.
+/// Goal: a refusal does not overtake the responses to earlier requests. Method: more of them than
+/// are served one by one.
 #[tokio::test]
 async fn watches_are_answered_in_the_order_they_were_asked_for() {
     let guarded = Guarded::start().await;

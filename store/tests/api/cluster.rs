@@ -1,5 +1,5 @@
-//! Three members in this process, over loopback: what one of them acknowledges all of them keep,
-//! whichever is asked and whoever is gone.
+//! Three members in this process, over loopback: a write that one member acknowledges is kept by
+//! all, whichever member is queried and whichever is down.
 
 mod continuity;
 
@@ -12,7 +12,7 @@ use store::config::urls::Url;
 use super::*;
 
 /// How long anything may take that needs an election.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Members of one cluster, some of which may be gone.
 struct Cluster {
@@ -70,7 +70,7 @@ impl Cluster {
         self.nodes[nth] = Some(node);
     }
 
-    /// Waits until all members have told the cluster their names and client URLs.
+    /// Waits until all members have published their names and client URLs.
     async fn introduced(&self) {
         let asked = self.nodes.iter().position(Option::is_some).expect("one runs");
         let began = Instant::now();
@@ -80,7 +80,7 @@ impl Cluster {
             if list.into_inner().members.iter().all(|it| !it.client_ur_ls.is_empty()) {
                 return;
             }
-            assert!(began.elapsed() < PATIENCE, "not all have told their URLs");
+            assert!(began.elapsed() < TIMEOUT, "not all have told their URLs");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -128,7 +128,7 @@ impl Cluster {
     async fn caught_up(&self, nth: usize) {
         let began = Instant::now();
         while self.kv(nth).range(range("k", "")).await.is_err() {
-            assert!(began.elapsed() < PATIENCE, "it does not catch up");
+            assert!(began.elapsed() < TIMEOUT, "it does not catch up");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -155,7 +155,7 @@ impl Cluster {
     async fn leader(&self) -> usize {
         let began = Instant::now();
         loop {
-            assert!(began.elapsed() < PATIENCE, "no leader");
+            assert!(began.elapsed() < TIMEOUT, "no leader");
             let mut ids = Vec::new();
             let mut leaders = Vec::new();
             for (nth, _) in self.nodes.iter().enumerate().filter(|(_, node)| node.is_some()) {
@@ -224,7 +224,7 @@ async fn every_member_writes_and_reads() {
         if members.iter().all(|member| !member.client_ur_ls.is_empty()) {
             break members;
         }
-        assert!(began.elapsed() < PATIENCE, "not all have told their URLs: {members:?}");
+        assert!(began.elapsed() < TIMEOUT, "not all have told their URLs: {members:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
     let mut names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
@@ -233,8 +233,9 @@ async fn every_member_writes_and_reads() {
     cluster.end().await;
 }
 
-/// Goal: no acknowledged write is lost, and none fails, while members go one after the other and come
-/// back. Method: one writer for each member asks whoever runs; the leader is stopped each time.
+/// Goal: no acknowledged write is lost, and none fails, while members go one after the other and
+/// come back. Method: one writer for each member writes to a running member; the leader is stopped
+/// each time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cluster_outlives_its_leaders() {
     let mut cluster = Cluster::start(3).await;
@@ -303,8 +304,8 @@ async fn a_member_that_was_away_for_long_gets_a_snapshot() {
     cluster.end().await;
 }
 
-/// Goal: a cluster grows from one member to three and loses its first one, while it takes writes; who was
-/// removed hears of it, and who has lost its data cannot begin anew in secret.
+/// Goal: a cluster grows from one member to three and loses its first one, while it takes writes; a
+/// removed member finds out, and a member that has lost its data cannot silently start again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_come_and_go() {
     let mut cluster = Cluster::start(1).await;
@@ -327,13 +328,13 @@ async fn members_come_and_go() {
     let left = loop {
         match cluster.members(1).member_remove(remove).await {
             Ok(answer) => break answer.into_inner().members,
-            Err(refused) => assert!(began.elapsed() < PATIENCE, "{refused}"),
+            Err(refused) => assert!(began.elapsed() < TIMEOUT, "{refused}"),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
     assert_eq!(left.len(), 2);
     let removed = cluster.nodes[0].take().expect("it runs");
-    let reason = tokio::time::timeout(PATIENCE, removed.failed()).await.expect("it hears of it");
+    let reason = tokio::time::timeout(TIMEOUT, removed.failed()).await.expect("it hears of it");
     assert_eq!(reason, "the member has been permanently removed from the cluster");
     removed.shutdown().await;
     cluster.kv(2).put(put("k", "after")).await.expect("the others go on");
@@ -346,7 +347,8 @@ async fn members_come_and_go() {
     cluster.end().await;
 }
 
-/// Goal: a founder that has lost its data is told to join anew: it has voted, and acknowledged writes.
+/// Goal: an initial member that has lost its data must rejoin as a new one: it has voted, and
+/// acknowledged writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_founder_without_its_data_does_not_begin_again() {
     let mut cluster = Cluster::start(3).await;
@@ -369,7 +371,7 @@ async fn a_learner_learns_and_is_promoted() {
     let local = || pb::RangeRequest { serializable: true, ..range("k", "") };
     let began = Instant::now();
     while cluster.kv(learner).range(local()).await.expect("a local read").into_inner().count == 0 {
-        assert!(began.elapsed() < PATIENCE, "it does not learn");
+        assert!(began.elapsed() < TIMEOUT, "it does not learn");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert!(cluster.status(learner).await.is_learner);
@@ -385,7 +387,7 @@ async fn a_learner_learns_and_is_promoted() {
     let promote = pb::MemberPromoteRequest { id: cluster.id(learner).await };
     // In so short a log, one entry that is under way is more than a tenth.
     while let Err(lags) = cluster.members(0).member_promote(promote).await {
-        assert!(lags.message().contains("in sync") && began.elapsed() < PATIENCE, "{lags}");
+        assert!(lags.message().contains("in sync") && began.elapsed() < TIMEOUT, "{lags}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let refusal = refused(cluster.members(0).member_promote(promote).await);
@@ -429,7 +431,7 @@ async fn a_member_without_a_majority_serves_what_it_holds() {
     cluster.stop(2).await;
     let began = Instant::now();
     while cluster.status(0).await.errors != ["etcdserver: no leader"] {
-        assert!(began.elapsed() < PATIENCE, "it believes in a leader");
+        assert!(began.elapsed() < TIMEOUT, "it believes in a leader");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let local = pb::RangeRequest { serializable: true, ..range("k", "") };
@@ -466,7 +468,7 @@ async fn a_restarted_member_catches_up_before_it_creates_watches() {
     let mut client = pb::watch_client::WatchClient::new(cluster.channel(0));
     let mut watch = client.watch(futures_util::stream::iter([request])).await.expect("a call");
     cluster.restart(1).await;
-    let created = tokio::time::timeout(PATIENCE, watch.get_mut().message()).await;
+    let created = tokio::time::timeout(TIMEOUT, watch.get_mut().message()).await;
     let created = created.expect("in time").expect("no error").expect("an answer");
     assert_eq!(created.header.map(|header| header.revision), Some(3));
     cluster.end().await;
@@ -527,7 +529,7 @@ async fn leases_are_kept_at_any_member() {
     assert_eq!((left.granted_ttl, left.keys), (2, vec!["k".into()]));
     let began = Instant::now();
     while cluster.kv(follower).range(range("k", "")).await.expect("a read").into_inner().count > 0 {
-        assert!(began.elapsed() < PATIENCE, "the lease does not end");
+        assert!(began.elapsed() < TIMEOUT, "the lease does not end");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let left = lease.lease_time_to_live(ask).await.expect("an answer").into_inner();

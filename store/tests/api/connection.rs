@@ -22,7 +22,7 @@ use tokio_rustls::TlsConnector;
 use super::*;
 use store::config::urls::Url;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn world(change: impl FnOnce(&mut Config)) -> World {
     World::start_with(|config| {
@@ -36,7 +36,8 @@ async fn socket(world: &World) -> TcpStream {
     TcpStream::connect(world.node.addresses()[0]).await.expect("a connection")
 }
 
-/// A client that takes 64 KiB of each answer before it must be asked, and how its connection ends.
+/// A client that takes 64 KiB of each response before it must be asked, and how its connection
+/// ends.
 async fn client(world: &World) -> (SendRequest<Bytes>, JoinHandle<Result<(), h2::Error>>) {
     let mut builder = h2::client::Builder::new();
     builder.initial_connection_window_size(1 << 20);
@@ -88,7 +89,7 @@ fn kinds(mut said: &[u8]) -> Vec<u8> {
     kinds
 }
 
-/// All of an answer, taken piece by piece.
+/// All of a response, taken piece by piece.
 async fn read(response: ResponseFuture) -> (Bytes, http::HeaderMap) {
     let mut body: RecvStream = response.await.expect("an answer").into_body();
     let mut all = BytesMut::new();
@@ -120,7 +121,7 @@ async fn large_answers_pass_small_windows() {
     let asked: Vec<_> = (0..4).map(|_| tokio::spawn(read(ask(&mut requests)))).collect();
     for asked in asked {
         let (bytes, trailers) =
-            tokio::time::timeout(PATIENCE, asked).await.expect("in time").expect("read");
+            tokio::time::timeout(TIMEOUT, asked).await.expect("in time").expect("read");
         assert_eq!(trailers["grpc-status"], "0");
         let answer = pb::RangeResponse::decode(&bytes[5..]).expect("an answer");
         assert_eq!((answer.kvs.len(), answer.count), (10, 10));
@@ -165,7 +166,7 @@ async fn answers_are_compressed_as_requests_are() {
     world.stop().await;
 }
 
-/// Goal: who asks for the head of a page is told its length and sent nothing of it.
+/// Goal: a HEAD request gets the page's length and no body.
 #[tokio::test]
 async fn a_head_has_no_body() {
     let world = world(|_| {}).await;
@@ -202,7 +203,7 @@ async fn a_request_may_come_in_any_pieces() {
     world.stop().await;
 }
 
-/// Goal: a call that its client has reset is let go of, and the connection serves on.
+/// Goal: a call that its client has reset is dropped, and the connection serves on.
 #[tokio::test]
 async fn a_reset_ends_a_call_and_nothing_else() {
     let world = world(|_| {}).await;
@@ -220,7 +221,8 @@ async fn a_reset_ends_a_call_and_nothing_else() {
     world.stop().await;
 }
 
-/// Goal: who says nothing is pinged, and cut if he does not answer; who answers stays.
+/// Goal: an idle client is pinged, and disconnected if it does not reply; a client that replies
+/// stays.
 #[tokio::test]
 async fn who_answers_no_ping_is_cut() {
     let world = world(|config| {
@@ -232,7 +234,7 @@ async fn who_answers_no_ping_is_cut() {
     let since = tokio::time::Instant::now();
     let mut silent = begun(&world).await;
     let mut said = Vec::new();
-    let ended = tokio::time::timeout(PATIENCE, silent.read_to_end(&mut said)).await;
+    let ended = tokio::time::timeout(TIMEOUT, silent.read_to_end(&mut said)).await;
     // Whether it ends or breaks is the system's business.
     drop(ended.expect("it is cut"));
     assert!(since.elapsed() >= Duration::from_millis(200), "{:?}", since.elapsed());
@@ -260,7 +262,7 @@ async fn a_stop_is_announced() {
     });
     tokio::task::yield_now().await;
     let stopping = tokio::spawn(world.stop());
-    tokio::time::timeout(PATIENCE, told).await.expect("in time").expect("it is told");
+    tokio::time::timeout(TIMEOUT, told).await.expect("in time").expect("it is told");
     stopping.await.expect("it stops");
 }
 
@@ -349,7 +351,7 @@ async fn slow_readers_get_large_answers_whole_over_tls() {
         let (response, mut stream) = call(&mut requests, "Range");
         let ask = pb::RangeRequest { limit: rows as i64, ..range("k", "l") };
         stream.send_data(framed(&ask), true).expect("sent");
-        let answer = tokio::time::timeout(PATIENCE, read(response)).await;
+        let answer = tokio::time::timeout(TIMEOUT, read(response)).await;
         let (bytes, trailers) = answer.unwrap_or_else(|_| panic!("{rows} rows are not whole"));
         assert_eq!(trailers["grpc-status"], "0");
         let answer = pb::RangeResponse::decode(&bytes[5..]).expect("an answer");

@@ -19,7 +19,7 @@ use super::*;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Who {
     Everybody,
-    /// Whoever has logged in.
+    /// Any authenticated user.
     Users,
     /// Alice, who has a role for the keys in the sample, and root.
     Role,
@@ -208,7 +208,7 @@ async fn every_rpc_lets_through_whom_it_should_and_nobody_else() {
     guarded.world.stop().await;
 }
 
-/// Calls, and sees whether the answer, whatever it is, is for want of a permission.
+/// Calls, and sees whether the response, whatever it is, is for want of a permission.
 async fn let_through(guarded: &Guarded, path: &str, message: &[u8], user: Option<&str>) -> bool {
     const REFUSALS: [&str; 2] = ["etcdserver: permission denied", "etcdserver: user name is empty"];
     let mut grpc = tonic::client::Grpc::new(guarded.world.channel.clone());

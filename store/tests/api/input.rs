@@ -1,4 +1,4 @@
-//! Requests that make no sense get etcd's answer, in etcd's words, and change nothing.
+//! Invalid requests get etcd's code and message, and change nothing.
 
 use super::*;
 use pb::range_request::SortTarget;

@@ -1,4 +1,4 @@
-//! What the one member says about itself, and lets be changed.
+//! The Cluster service of a single member.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! Certificates that say who a client is: only where they were demanded for that, only on the very
-//! connection, and never against a token.
+//! Authentication by client certificate: only where it is configured, only on that connection, and
+//! never in place of a token.
 
 use std::path::Path;
 

@@ -75,8 +75,7 @@ fn variables_that_are_no_text() {
     assert_eq!(refused, (Some(1), "store: ETCD_NAME is not UTF-8\n".to_owned()));
 }
 
-/// Goal: whoever looks for the reason of a failed start finds it, in the log that is kept and once
-/// on standard error.
+/// Goal: the reason of a failed start is in the log file, and once on standard error.
 #[test]
 fn why_a_start_failed_is_in_the_log() {
     let dir = tempfile::tempdir().expect("a temporary folder can be made");

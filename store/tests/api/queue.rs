@@ -82,7 +82,7 @@ async fn who_hangs_up_leaves_the_queue_and_who_vanishes_loses_the_lock() {
     world.stop().await;
 }
 
-/// Goal: nobody waits for the lease of somebody who gave up, however many give up at once.
+/// Goal: no waiter has to wait for the lease of one that gave up, however many give up at once.
 #[tokio::test]
 async fn a_crowd_that_hangs_up_leaves_the_queue() {
     const CROWD: i64 = 1500;

@@ -1,4 +1,4 @@
-//! What a start takes, and what is left of one that does not come to its end.
+//! Starting a node, and what an interrupted start leaves behind.
 
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};

@@ -124,7 +124,7 @@ async fn refusals_leave_the_stream_alive() {
     world.stop().await;
 }
 
-/// Goal: whoever waits for the future hears nothing of the present, however far off it is.
+/// Goal: a watch from a future revision gets no earlier events, however far off it is.
 #[tokio::test]
 async fn a_watch_of_the_future_hears_no_old_events() {
     let world = World::start().await;
@@ -286,7 +286,7 @@ async fn progress_comes_by_itself_to_those_who_are_up_to_date_and_asked() {
         World::start_with(|config| config.requests.watch_progress_interval = interval).await;
     let mut stream = Watch::open(&world).await;
     let asked = pb::WatchCreateRequest { progress_notify: true, ..watch("a", "") };
-    // The third waits for a revision that is not there yet: it is told nothing before that.
+    // The third waits for a future revision: it gets no message before that.
     let early = pb::WatchCreateRequest { start_revision: 100, ..asked.clone() };
     for create in [asked, watch("a", ""), early] {
         stream.ask(pb::watch_request::RequestUnion::CreateRequest(create)).await;

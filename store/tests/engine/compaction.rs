@@ -5,7 +5,7 @@
 //! second life, in the middle of what a lease took along, at the newest revision, and for a second
 //! cut further on.
 //!
-//! Method: one history that has all of those next to each other, small enough for every cut to be
+//! Method: one history that has all of those next to each other, small enough forevery cut to be
 //! tried, with all of it in the memtable and with all of it in the database.
 
 use bytes::Bytes;

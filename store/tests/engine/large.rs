@@ -9,8 +9,8 @@ use store::{
 
 use crate::{disk::healthy, world::open};
 
-/// Goal: what a large deletion has replaced is not kept in memory, and whoever asks is told it all
-/// the same, be the deletion in memory or on the disk.
+/// Goal: the values that a large deletion replaced are not kept in memory, but can still be read,
+/// whether the deletion is in memory or on the disk.
 #[test]
 fn a_large_deletion_holds_no_values() {
     let disk = healthy();

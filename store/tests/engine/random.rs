@@ -1,7 +1,7 @@
-//! Random commands, questions and accidents against the model.
+//! Random commands, queries and failures against the model.
 //!
-//! Revisions are drawn relative to what is retained when their turn comes, so that most questions
-//! and compactions are about something.
+//! Revisions are drawn relative to what is retained when their turn comes, so that most queries and
+//! compactions are about something.
 
 use std::cell::Cell;
 
@@ -18,7 +18,7 @@ use store::{
         RangeQuery, Revision, Sender, SortOrder, SortTarget, Txn,
     },
     engine::Budget,
-    machine::auth::needs::Act,
+    machine::auth::needs::KeyAccess,
 };
 
 use crate::{model::Model, world::World};
@@ -29,7 +29,7 @@ enum Step {
     Range(RangeQuery),
     /// A transaction that only asks.
     Ask(Txn),
-    May(Option<Sender>, Act, KeyRange),
+    May(Option<Sender>, KeyAccess, KeyRange),
     History(Revision, usize, usize),
     Hash(Revision),
     Small,
@@ -142,7 +142,7 @@ fn settle(model: &Model, command: &mut Command) {
     }
 }
 
-/// What was drawn is how many changes ago he proved who he is.
+/// The random value is how many auth changes ago the user logged in.
 fn settle_sender(model: &Model, by: &mut Sender) {
     if let Sender::User(login) = by {
         login.revision = model.guard.revision.saturating_sub(login.revision);
@@ -178,7 +178,7 @@ fn step() -> impl Strategy<Value = Step> {
             }
         ),
         10 => (by(), any::<bool>(), range()).prop_map(|(by, reads, range)| {
-            Step::May(by, if reads { Act::Read } else { Act::Write }, range)
+            Step::May(by, if reads { KeyAccess::Read } else { KeyAccess::Write }, range)
         }),
         6 => (drawn(), 1..20_usize, 1..4_000_usize)
             .prop_map(|(from, revisions, bytes)| Step::History(from, revisions, bytes)),
@@ -206,8 +206,7 @@ fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// A command, mostly with somebody who sends it: once logging in is required nothing else is carried
-/// out.
+/// A command, mostly with a sender: once auth is enabled, commands without one are refused.
 fn sent() -> impl Strategy<Value = Command> {
     let command = prop_oneof![9 => command(), 1 => auth_op().prop_map(Command::Auth)];
     (command, by()).prop_map(|(command, by)| match by {

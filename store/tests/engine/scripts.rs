@@ -21,8 +21,8 @@ use goldenscript::{Argument, Context, Runner};
 use store::{
     command::{
         Alarm, AlarmKind, Command, Compare, CompareResult, CompareTarget, DeleteRange, Event,
-        EventKind, KeyRange, KeyValue, LeaseId, MemberId, Op, OpAnswer, Put, RangeAnswer,
-        RangeQuery, Response, Revision, SortOrder, SortTarget, Txn, TxnAnswer,
+        EventKind, KeyRange, KeyValue, LeaseId, MemberId, Op, OpResult, Put, RangeQuery,
+        RangeResult, Response, Revision, SortOrder, SortTarget, Txn, TxnResult,
     },
     engine::{Budget, Engine},
 };
@@ -50,7 +50,7 @@ fn scripts() {
     }
 }
 
-type Answer<T> = Result<T, Box<dyn Error>>;
+type ScriptResult<T> = Result<T, Box<dyn Error>>;
 
 struct Script {
     disk: Disk,
@@ -62,7 +62,7 @@ struct Script {
 impl Runner for Script {
     type Command = goldenscript::Command;
 
-    fn run(&mut self, command: &goldenscript::Command, _: &Context) -> Answer<String> {
+    fn run(&mut self, command: &goldenscript::Command, _: &Context) -> ScriptResult<String> {
         let words = Words::new(command.args.iter().map(|argument| match argument {
             Argument::KeyValue(name, value) => (name.clone(), Some(value.clone())),
             Argument::Positional(word) => (word.clone(), None),
@@ -77,7 +77,7 @@ impl Script {
         self.engine.as_mut().expect("between commands there is an engine")
     }
 
-    fn take(&mut self, name: &str, mut words: Words) -> Answer<String> {
+    fn take(&mut self, name: &str, mut words: Words) -> ScriptResult<String> {
         let command = match name {
             "put" => Command::Put(words.put()?),
             "del" => Command::Delete(words.delete()?),
@@ -108,7 +108,7 @@ impl Script {
         Ok(out)
     }
 
-    fn ask(&mut self, name: &str, mut words: Words) -> Answer<String> {
+    fn ask(&mut self, name: &str, mut words: Words) -> ScriptResult<String> {
         let reader = self.engine().reader();
         let view = reader.view();
         let mut out = String::new();
@@ -193,21 +193,21 @@ fn write_response(out: &mut String, response: &Response) {
     }
 }
 
-fn write_txn(out: &mut String, answer: &TxnAnswer) {
+fn write_txn(out: &mut String, answer: &TxnResult) {
     write!(out, " succeeded={}", answer.succeeded).unwrap();
     for answer in &answer.answers {
         out.push_str("; ");
         match answer {
-            OpAnswer::Range(range) => {
+            OpResult::Range(range) => {
                 let rows: Vec<_> = range.kvs.iter().map(show).collect();
                 write!(out, "at {} [{}] count={}", range.revision, rows.join(", "), range.count)
                     .unwrap();
             }
-            OpAnswer::Put(put) => write!(out, "put at {}", put.revision).unwrap(),
-            OpAnswer::Delete(delete) => {
+            OpResult::Put(put) => write!(out, "put at {}", put.revision).unwrap(),
+            OpResult::Delete(delete) => {
                 write!(out, "deleted {} at {}", delete.deleted, delete.revision).unwrap();
             }
-            OpAnswer::Txn(txn) => {
+            OpResult::Txn(txn) => {
                 out.push_str("txn");
                 write_txn(out, txn);
             }
@@ -215,7 +215,7 @@ fn write_txn(out: &mut String, answer: &TxnAnswer) {
     }
 }
 
-fn write_range(out: &mut String, answer: &RangeAnswer) {
+fn write_range(out: &mut String, answer: &RangeResult) {
     for kv in &answer.kvs {
         writeln!(out, "{}", show(kv)).unwrap();
     }
@@ -267,14 +267,14 @@ impl Words {
         }))
     }
 
-    fn finish(self) -> Answer<()> {
+    fn finish(self) -> ScriptResult<()> {
         match (self.plain.last(), self.named.keys().next()) {
             (None, None) => Ok(()),
             (Some(word), _) | (None, Some(word)) => Err(format!("what is {word}?").into()),
         }
     }
 
-    fn word(&mut self) -> Answer<String> {
+    fn word(&mut self) -> ScriptResult<String> {
         self.plain.pop().ok_or_else(|| "a word is missing".into())
     }
 
@@ -284,19 +284,19 @@ impl Words {
         self.plain.len() < before
     }
 
-    fn number<T: FromStr<Err: Error + 'static>>(&mut self) -> Answer<T> {
+    fn number<T: FromStr<Err: Error + 'static>>(&mut self) -> ScriptResult<T> {
         Ok(self.word()?.parse()?)
     }
 
-    fn named<T: FromStr<Err: Error + 'static> + Default>(&mut self, name: &str) -> Answer<T> {
+    fn named<T: FromStr<Err: Error + 'static> + Default>(&mut self, name: &str) -> ScriptResult<T> {
         Ok(self.named.remove(name).map(|value| value.parse()).transpose()?.unwrap_or_default())
     }
 
-    fn lease(&mut self) -> Answer<LeaseId> {
+    fn lease(&mut self) -> ScriptResult<LeaseId> {
         self.number().map(LeaseId)
     }
 
-    fn alarm(&mut self) -> Answer<Alarm> {
+    fn alarm(&mut self) -> ScriptResult<Alarm> {
         let kind = match self.word()?.as_str() {
             "nospace" => AlarmKind::NoSpace,
             "corrupt" => AlarmKind::Corrupt,
@@ -305,7 +305,7 @@ impl Words {
         Ok(Alarm { member: MemberId(1), kind })
     }
 
-    fn range(&mut self) -> Answer<KeyRange> {
+    fn range(&mut self) -> ScriptResult<KeyRange> {
         let end = match self.plain.len() {
             1 => None,
             _ => Some(self.plain.remove(0)),
@@ -318,7 +318,7 @@ impl Words {
         Ok(KeyRange::new(Bytes::from(self.word()?), end))
     }
 
-    fn put(&mut self) -> Answer<Put> {
+    fn put(&mut self) -> ScriptResult<Put> {
         let (prev_kv, ignore_value) = (self.flag("prev"), self.flag("ignore_value"));
         let ignore_lease = self.flag("ignore_lease");
         let lease = LeaseId(self.named("lease")?);
@@ -327,12 +327,12 @@ impl Words {
         Ok(Put { key, value, lease, prev_kv, ignore_value, ignore_lease })
     }
 
-    fn delete(&mut self) -> Answer<DeleteRange> {
+    fn delete(&mut self) -> ScriptResult<DeleteRange> {
         let prev_kv = self.flag("prev");
         Ok(DeleteRange { range: self.range()?, prev_kv })
     }
 
-    fn query(&mut self) -> Answer<RangeQuery> {
+    fn query(&mut self) -> ScriptResult<RangeQuery> {
         let (keys_only, count_only) = (self.flag("keys_only"), self.flag("count_only"));
         let mut query = RangeQuery::new(self.range()?);
         (query.keys_only, query.count_only) = (keys_only, count_only);
@@ -359,21 +359,21 @@ impl Words {
         Ok(query)
     }
 
-    fn txn(&mut self) -> Answer<Txn> {
-        let mut steps = |name: &str| -> Answer<Vec<String>> {
+    fn txn(&mut self) -> ScriptResult<Txn> {
+        let mut steps = |name: &str| -> ScriptResult<Vec<String>> {
             let steps: String = self.named(name)?;
             Ok(steps.split(';').map(|s| s.trim().to_owned()).filter(|s| !s.is_empty()).collect())
         };
         let (compares, success, failure) = (steps("if")?, steps("then")?, steps("else")?);
         Ok(Txn {
-            compares: compares.iter().map(|text| compare(text)).collect::<Answer<_>>()?,
-            success: success.iter().map(|text| step(text)).collect::<Answer<_>>()?,
-            failure: failure.iter().map(|text| step(text)).collect::<Answer<_>>()?,
+            compares: compares.iter().map(|text| compare(text)).collect::<ScriptResult<_>>()?,
+            success: success.iter().map(|text| step(text)).collect::<ScriptResult<_>>()?,
+            failure: failure.iter().map(|text| step(text)).collect::<ScriptResult<_>>()?,
         })
     }
 }
 
-fn step(step: &str) -> Answer<Op> {
+fn step(step: &str) -> ScriptResult<Op> {
     let (name, rest) = step.split_once(' ').ok_or("a step has a name and words")?;
     let mut words = Words::of(rest);
     let op = match name {
@@ -387,7 +387,7 @@ fn step(step: &str) -> Answer<Op> {
 }
 
 /// `mod KEY = 2`, or with an end: `mod KEY END = 2`.
-fn compare(text: &str) -> Answer<Compare> {
+fn compare(text: &str) -> ScriptResult<Compare> {
     let words: Vec<_> = text.split_whitespace().collect();
     let (target, key, end, sign, given) = match words[..] {
         [target, key, sign, given] => (target, key, "", sign, given),

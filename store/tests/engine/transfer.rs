@@ -1,5 +1,5 @@
-//! Snapshots from one member to another. That what arrives is what was sent, in every answer, is part
-//! of `random`; here is what happens on the way.
+//! Snapshots from one member to another. That what arrives is what was sent, in every response, is
+//! part of `random`; here is what happens on the way.
 
 use std::thread;
 

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use redb::{ReadableDatabase as _, ReadableTableMetadata as _};
 use store::{
     command::{
-        Command, KeyRange, LeaseId, Outcome, RangeQuery, Refusal, Revised, Revision, Sender, Txn,
-        decode, encode,
+        Command, KeyRange, LeaseId, Outcome, RangeQuery, Refusal, Revision, RevisionEvents, Sender,
+        Txn, decode, encode,
     },
     engine::{Budget, Engine, EngineConfig, Identity, RunLimits, Storage},
     fault::Error,
     machine::{
-        auth::needs::{Act, Need},
+        auth::needs::{KeyAccess, Requirement},
         lease::Leases,
     },
 };
@@ -50,7 +50,7 @@ pub(crate) fn config(disk: &Disk, memtable_bytes: usize) -> EngineConfig {
 struct Entry {
     commands: Vec<Command>,
     outcomes: Vec<Outcome>,
-    events: Vec<Revised>,
+    events: Vec<RevisionEvents>,
     /// The store's revision after the entry.
     revision: Revision,
 }
@@ -207,9 +207,14 @@ impl World {
     }
 
     /// Compares whether somebody may read or write a range.
-    pub(crate) fn check_permission(&mut self, by: Option<&Sender>, act: Act, range: &KeyRange) {
+    pub(crate) fn check_permission(
+        &mut self,
+        by: Option<&Sender>,
+        act: KeyAccess,
+        range: &KeyRange,
+    ) {
         let view = self.engine().reader().view();
-        let told = view.auth().permits(by, Need::Keys(act, range), &Leases::default());
+        let told = view.auth().permits(by, Requirement::Keys(act, range), &Leases::default());
         let expected = self.model.guard.permits(by, act, range);
         assert_eq!(told, expected, "{by:?} {act:?} {range:?} by {:?}", self.model.guard);
     }

@@ -1,4 +1,4 @@
-//! What one spill adds to a run: consecutive versions, and what was true after them.
+//! The block that one spill adds to a run: consecutive versions, and the state after them.
 //!
 //! ```text
 //! file    = block…
@@ -10,7 +10,7 @@
 //!
 //! Integers are little-endian. The header is written last, and one sync follows: a block whose
 //! sync was interrupted fails a checksum and was never there. More versions than have names in one
-//! block ([`Place`]) make several, of which only the last has a state record.
+//! block ([`VersionRef`]) make several, of which only the last has a state record.
 //!
 //! In memory stay the names of the versions and their keys; the rows are read where they are asked
 //! for.
@@ -24,11 +24,11 @@ const HEADER: u64 = HEADER_BYTES as u64;
 /// Of a version, before its row.
 const NAME_BYTES: usize = 16;
 
-/// Names a version: the block, and the place in it. Later versions have greater names.
+/// Refers to a version by its block and its index in the block. Later versions compare greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place(pub(super) u32);
+pub(super) struct VersionRef(pub(super) u32);
 
-impl Place {
+impl VersionRef {
     const NTH_BITS: u32 = 20;
     pub(super) const BLOCKS_MAX: usize = 1 << (u32::BITS - Self::NTH_BITS);
     /// Where a block ends and the next one begins.
@@ -52,7 +52,7 @@ fn index(number: u32) -> usize {
     usize::try_from(number).expect("32 bits fit")
 }
 
-/// A version, beside the one before it, whose ends are its beginnings.
+/// The index entry of a version. Its key and row start where those of the previous entry end.
 #[derive(Clone, Copy)]
 struct Entry {
     /// After the first revision of the block.
@@ -92,7 +92,7 @@ impl SpillBlock {
     }
 
     fn is_full(&self) -> bool {
-        self.entries.len() >= Place::ENTRIES_MAX
+        self.entries.len() >= VersionRef::ENTRIES_MAX
             || self.keys.len().max(self.row_bytes()) >= Self::BYTES_MAX
     }
 
@@ -220,7 +220,7 @@ impl<'a> Writer<'a> {
 }
 
 /// A block that was found in a file.
-pub(super) struct Found {
+pub(super) struct LoadedBlock {
     pub(super) block: SpillBlock,
     /// Empty if it goes on in the next.
     pub(super) spill_state: Vec<u8>,
@@ -264,7 +264,7 @@ fn header(file: &dyn File, start: u64, size: u64) -> Result<Option<Header>, Faul
 }
 
 /// Reads the block that begins somewhere in a file of a given size; none if there is no whole one.
-pub(super) fn read(file: &dyn File, start: u64, size: u64) -> Result<Option<Found>, Fault> {
+pub(super) fn read(file: &dyn File, start: u64, size: u64) -> Result<Option<LoadedBlock>, Fault> {
     let Some(header) = header(file, start, size)? else { return Ok(None) };
     let bytes = usize::try_from(header.rows + header.spill_state).expect("it was in memory before");
     let mut body = vec![0; bytes];
@@ -275,11 +275,11 @@ pub(super) fn read(file: &dyn File, start: u64, size: u64) -> Result<Option<Foun
     }
     let spill_state = body.split_off(usize::try_from(header.rows).expect("not more than the body"));
     let block = parse(start + HEADER, header.versions, &body)?;
-    Ok(Some(Found { block, spill_state, end: header.end(start) }))
+    Ok(Some(LoadedBlock { block, spill_state, end: header.end(start) }))
 }
 
-/// Whether something whole follows a spill that is not, and begins at `start`. A spill is begun when
-/// the one before is on the disk, so then it was not interrupted but has been damaged since.
+/// Whether a complete block follows the incomplete spill at `start`. A spill starts only once the
+/// previous one is durable, so then the incomplete spill is damaged rather than torn.
 pub(super) fn is_followed(file: &dyn File, mut start: u64, size: u64) -> Result<bool, Fault> {
     // To the end of that spill, as far as its headers tell.
     loop {
@@ -291,7 +291,7 @@ pub(super) fn is_followed(file: &dyn File, mut start: u64, size: u64) -> Result<
     }
 }
 
-/// What the checksum says was written may still not make sense: not by chance, so that is damage.
+/// Parses the versions of a block. Inconsistent contents under a valid checksum are damage.
 fn parse(start: u64, versions: u32, mut rows: &[u8]) -> Result<SpillBlock, Fault> {
     let damaged = || Fault::Damaged("a run's versions make no sense".into());
     let mut block = SpillBlock::new(start);

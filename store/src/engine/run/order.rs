@@ -10,14 +10,14 @@
 
 use std::{cmp::Reverse, ops::Range};
 
-use super::block::Place;
+use super::block::VersionRef;
 
 #[derive(Default)]
 pub(super) struct Order {
     /// What all keys begin with.
     prefix: Vec<u8>,
     ranks: Vec<u64>,
-    places: Vec<Place>,
+    version_refs: Vec<VersionRef>,
 }
 
 /// How many bytes at the beginning are the same.
@@ -41,81 +41,92 @@ fn rank(key: &[u8], after: usize) -> u64 {
 impl Order {
     /// Sorts versions, given in the order in which they were made.
     pub(super) fn of<'a>(
-        places: impl Iterator<Item = Place>,
-        key: impl Fn(Place) -> &'a [u8],
+        version_refs: impl Iterator<Item = VersionRef>,
+        key: impl Fn(VersionRef) -> &'a [u8],
     ) -> Self {
-        let mut sorted: Vec<Sorted> = places.map(Sorted::new).collect();
+        let mut sorted: Vec<Sorted> = version_refs.map(Sorted::new).collect();
         let prefix = sort(&mut sorted, &key);
-        let prefix = sorted.first().map_or(&[][..], |first| &key(first.place.0)[..prefix]);
+        let prefix = sorted.first().map_or(&[][..], |first| &key(first.version_ref.0)[..prefix]);
         Self {
             prefix: prefix.to_vec(),
             ranks: sorted.iter().map(|sorted| sorted.rank).collect(),
-            places: sorted.iter().map(|sorted| sorted.place.0).collect(),
+            version_refs: sorted.iter().map(|sorted| sorted.version_ref.0).collect(),
         }
     }
 
-    pub(super) fn places(&self) -> &[Place] {
-        &self.places
+    pub(super) fn version_refs(&self) -> &[VersionRef] {
+        &self.version_refs
     }
 
-    /// These and `more` newer ones, between two keys, which `each` tells in order.
+    /// Merges in `more` newer versions, which `each` yields in order and whose keys lie within
+    /// `ends`.
     pub(super) fn with<'a>(
         &self,
         more: usize,
         ends: Option<(&[u8], &[u8])>,
-        each: impl FnOnce(&mut dyn FnMut(&[u8], Place)),
-        key: impl Fn(Place) -> &'a [u8],
+        each: impl FnOnce(&mut dyn FnMut(&[u8], VersionRef)),
+        key: impl Fn(VersionRef) -> &'a [u8],
     ) -> Self {
         let Some((first, last)) = ends else {
-            let Self { prefix, ranks, places } = self;
-            return Self { prefix: prefix.clone(), ranks: ranks.clone(), places: places.clone() };
+            let Self { prefix, ranks, version_refs } = self;
+            return Self {
+                prefix: prefix.clone(),
+                ranks: ranks.clone(),
+                version_refs: version_refs.clone(),
+            };
         };
         let mut prefix = &first[..alike(first, last)];
         let mut retagged = Vec::new();
-        if !self.places.is_empty() {
+        if !self.version_refs.is_empty() {
             prefix = &prefix[..alike(prefix, &self.prefix)];
         }
         if prefix.len() < self.prefix.len() {
-            retagged = self.places.iter().map(|place| rank(key(*place), prefix.len())).collect();
+            retagged = self
+                .version_refs
+                .iter()
+                .map(|version_ref| rank(key(*version_ref), prefix.len()))
+                .collect();
         }
         let ranks = if retagged.is_empty() { &self.ranks } else { &retagged };
         let mut merged = Self {
             prefix: prefix.to_vec(),
             ranks: Vec::with_capacity(ranks.len() + more),
-            places: Vec::with_capacity(ranks.len() + more),
+            version_refs: Vec::with_capacity(ranks.len() + more),
         };
         let mut from = 0;
-        each(&mut |new, place| {
+        each(&mut |new, version_ref| {
             let new_rank = rank(new, prefix.len());
             let upto = from
                 + leap(ranks.len() - from, |nth| match ranks[from + nth] {
-                    old if old == new_rank => key(self.places[from + nth]) < new,
+                    old if old == new_rank => key(self.version_refs[from + nth]) < new,
                     old => old < new_rank,
                 });
             merged.ranks.extend_from_slice(&ranks[from..upto]);
-            merged.places.extend_from_slice(&self.places[from..upto]);
+            merged.version_refs.extend_from_slice(&self.version_refs[from..upto]);
             merged.ranks.push(new_rank);
-            merged.places.push(place);
+            merged.version_refs.push(version_ref);
             from = upto;
         });
         merged.ranks.extend_from_slice(&ranks[from..]);
-        merged.places.extend_from_slice(&self.places[from..]);
+        merged.version_refs.extend_from_slice(&self.version_refs[from..]);
         merged
     }
 
     /// How many are before a key; `is_before` tells it of those that may be versions of it.
-    pub(super) fn before(&self, key: &[u8], is_before: impl Fn(Place) -> bool) -> usize {
+    pub(super) fn before(&self, key: &[u8], is_before: impl Fn(VersionRef) -> bool) -> usize {
         if !key.starts_with(&self.prefix) {
-            return if key < &self.prefix[..] { 0 } else { self.places.len() };
+            return if key < &self.prefix[..] { 0 } else { self.version_refs.len() };
         }
         let wanted = rank(key, self.prefix.len());
         let first = self.ranks.partition_point(|rank| *rank < wanted);
         let equal = self.ranks[first..].partition_point(|rank| *rank == wanted);
-        first + self.places[first..first + equal].partition_point(|place| is_before(*place))
+        first
+            + self.version_refs[first..first + equal]
+                .partition_point(|version_ref| is_before(*version_ref))
     }
 }
 
-/// How many of a sorted list are before something that is probably near its beginning.
+/// Galloping search: the partition point of a sorted list, expected near its start.
 fn leap(length: usize, is_before: impl Fn(usize) -> bool) -> usize {
     let mut step = 1;
     while step <= length && is_before(step - 1) {
@@ -134,18 +145,18 @@ struct Sorted {
     /// Eight bytes of the key, and how many of them there are.
     number: u64,
     length: u8,
-    place: Reverse<Place>,
+    version_ref: Reverse<VersionRef>,
     rank: u64,
 }
 
 impl Sorted {
-    fn new(place: Place) -> Self {
-        Self { number: 0, length: 0, place: Reverse(place), rank: 0 }
+    fn new(version_ref: VersionRef) -> Self {
+        Self { number: 0, length: 0, version_ref: Reverse(version_ref), rank: 0 }
     }
 }
 
 /// Sorts, and says how many bytes all keys begin with.
-fn sort<'a>(all: &mut [Sorted], key: &impl Fn(Place) -> &'a [u8]) -> usize {
+fn sort<'a>(all: &mut [Sorted], key: &impl Fn(VersionRef) -> &'a [u8]) -> usize {
     let mut prefix = None;
     // With how much all keys of a group are known to begin with.
     let mut groups: Vec<(Range<usize>, usize)> = vec![(0..all.len(), 0)];
@@ -153,15 +164,15 @@ fn sort<'a>(all: &mut [Sorted], key: &impl Fn(Place) -> &'a [u8]) -> usize {
         let start = range.start;
         let group = &mut all[range];
         let Some(first) = group.first() else { continue };
-        let first = key(first.place.0);
+        let first = key(first.version_ref.0);
         let shared = group.iter().fold(first.len(), |shared, sorted| {
-            known + alike(&first[known..shared], &key(sorted.place.0)[known..])
+            known + alike(&first[known..shared], &key(sorted.version_ref.0)[known..])
         });
         let is_whole = prefix.is_none();
         prefix.get_or_insert(shared);
         let mut is_one_key = true;
         for sorted in &mut *group {
-            let key = key(sorted.place.0);
+            let key = key(sorted.version_ref.0);
             let length = (key.len() - shared).min(8);
             sorted.number = rank(key, shared);
             sorted.length = u8::try_from(length).expect("at most 8");
@@ -170,7 +181,7 @@ fn sort<'a>(all: &mut [Sorted], key: &impl Fn(Place) -> &'a [u8]) -> usize {
             }
             is_one_key &= length == 0;
         }
-        group.sort_unstable_by_key(|sorted| (sorted.number, sorted.length, sorted.place));
+        group.sort_unstable_by_key(|sorted| (sorted.number, sorted.length, sorted.version_ref));
         if is_one_key {
             continue;
         }
@@ -193,32 +204,33 @@ fn sort<'a>(all: &mut [Sorted], key: &impl Fn(Place) -> &'a [u8]) -> usize {
 mod tests {
     use super::*;
 
-    fn place(nth: usize) -> Place {
-        Place::new(0, nth)
+    fn version_ref(nth: usize) -> VersionRef {
+        VersionRef::new(0, nth)
     }
 
     /// Sorted at once, and a few at a time, in portions of which each is sorted.
     fn check(keys: &[Vec<u8>], portion: usize) {
-        let key = |place: Place| keys[place.nth()].as_slice();
-        let mut expected: Vec<Place> = (0..keys.len()).map(place).collect();
+        let key = |version_ref: VersionRef| keys[version_ref.nth()].as_slice();
+        let mut expected: Vec<VersionRef> = (0..keys.len()).map(version_ref).collect();
         expected.sort_by(|a, b| key(*a).cmp(key(*b)).then(b.cmp(a)));
-        let at_once = Order::of((0..keys.len()).map(place), key);
-        assert_eq!(at_once.places, expected);
+        let at_once = Order::of((0..keys.len()).map(version_ref), key);
+        assert_eq!(at_once.version_refs, expected);
         let mut grown = Order::default();
         for from in (0..keys.len()).step_by(portion) {
-            let mut some: Vec<Place> = (from..keys.len().min(from + portion)).map(place).collect();
+            let mut some: Vec<VersionRef> =
+                (from..keys.len().min(from + portion)).map(version_ref).collect();
             some.sort_by(|a, b| key(*a).cmp(key(*b)).then(b.cmp(a)));
             let ends = (key(some[0]), key(some[some.len() - 1]));
-            let each = |take: &mut dyn FnMut(&[u8], Place)| {
-                some.iter().for_each(|place| take(key(*place), *place));
+            let each = |take: &mut dyn FnMut(&[u8], VersionRef)| {
+                some.iter().for_each(|version_ref| take(key(*version_ref), *version_ref));
             };
             grown = grown.with(some.len(), Some(ends), each, key);
         }
-        assert_eq!(grown.places, expected);
+        assert_eq!(grown.version_refs, expected);
         assert_eq!((&grown.prefix, &grown.ranks), (&at_once.prefix, &at_once.ranks));
         for wanted in keys.iter().flat_map(|key| [&key[..], &key[1..], &key[..key.len() / 2]]) {
-            let before = expected.iter().filter(|place| key(**place) < wanted).count();
-            assert_eq!(grown.before(wanted, |place| key(place) < wanted), before);
+            let before = expected.iter().filter(|version_ref| key(**version_ref) < wanted).count();
+            assert_eq!(grown.before(wanted, |version_ref| key(version_ref) < wanted), before);
         }
     }
 

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::{
-    command::{Event, EventKind, KeyValue, LeaseId, Revised},
+    command::{Event, EventKind, KeyValue, LeaseId, RevisionEvents},
     engine::counts::Counts,
     machine::{
         State,
         rows::{Links, Meta},
-        size::Trace,
+        size::ChangeMeta,
     },
     wal::{Disk as _, VolatileDisk},
 };
@@ -40,7 +40,7 @@ fn spill(run: &Run, part: &Memtable, after: i64, upto: i64) -> Run {
 
 /// Makes a revision in all tables given: `changes` are keys with a value, or none for a tombstone.
 fn revise(tables: &[&Memtable], main: i64, changes: &[(String, Option<String>)]) {
-    let mut revised = Revised { revision: Revision(main), events: Vec::new(), bare: false };
+    let mut revised = RevisionEvents { revision: Revision(main), events: Vec::new(), bare: false };
     let mut traces = Vec::new();
     for (sub, (key, value)) in (0..).zip(changes) {
         let (at, prev) =
@@ -57,7 +57,7 @@ fn revise(tables: &[&Memtable], main: i64, changes: &[(String, Option<String>)])
         let kind = if meta.is_tombstone() { EventKind::Delete } else { EventKind::Put };
         let kv = KeyValue { modified: at.main, ..meta.with(key, value) };
         revised.events.push(Event { kind, kv, prev: None });
-        traces.push(Trace { links, dead: u64::from(sub) + main.unsigned_abs() });
+        traces.push(ChangeMeta { links, dead: u64::from(sub) + main.unsigned_abs() });
     }
     let revised = Arc::new(revised);
     tables.iter().for_each(|table| table.push(revised.clone(), traces.clone()));
@@ -180,7 +180,7 @@ fn a_run_tells_the_newest_of_each_key() {
     assert!(newest.iter().any(|(_, meta, _)| meta.is_tombstone()));
 }
 
-/// Whoever holds a run while it grows goes on seeing what it saw.
+/// A reader of a run is unaffected by later spills.
 #[test]
 fn a_run_does_not_change_while_its_successor_grows() {
     let (_, run) = both();
@@ -227,7 +227,7 @@ fn a_run_is_read_back_as_it_was() {
     assert_eq!(leases.keys().map(|id| id.0).collect::<Vec<_>>(), [-1, 41, 81, 121, 161]);
     assert_eq!(leases[&LeaseId(-1)], Some((60, 161)), "the last of all spills");
     let loaded = loaded.run;
-    assert_eq!(loaded.by_key.places(), run.by_key.places());
+    assert_eq!(loaded.by_key.version_refs(), run.by_key.version_refs());
     assert_eq!(history(&loaded), history(&run));
     assert_eq!((loaded.end, loaded.key_bytes), (run.end, run.key_bytes));
     for key in ["hot", "key10", "key22", "key99", ""] {

@@ -1,4 +1,4 @@
-//! The whole store from one member to another, for one that the log no longer serves.
+//! Transfers the whole store to a member that needs purged log entries.
 //!
 //! The sender walks one [`ConsistentSnapshot`](super::ConsistentSnapshot) while writes go on beside
 //! it; the receiver writes a new database beside the one in use, which then takes its place in one
@@ -18,10 +18,10 @@
 //! appending sorted rows is the cheapest way to fill one, and neither side holds more than a chunk.
 //! What follows from them (counts, keys of leases) is not sent.
 //!
-//! **Any sender will do.** What compaction has forgotten is left out, so what is sent depends on the
-//! log entry and the compacted revision alone. A transfer that was interrupted goes on where it
-//! stopped, with the same snapshot from whoever has it; with a later one what was received of the
-//! history still counts, unless there was a compaction in between ([`Reader::receive`]).
+//! **Any sender will do.** What compaction has forgotten is left out, so what is sent depends on
+//! the log entry and the compacted revision alone. A transfer that was interrupted goes on where it
+//! stopped, with the same snapshot from any member that has it; with a later one what was received
+//! of the history still counts, unless there was a compaction in between ([`Reader::receive`]).
 //!
 //! Nothing is lost unnoticed: each [`chunk`] says where it begins and where the next one does, and
 //! the receiver takes no other.
@@ -41,7 +41,7 @@ use crate::{command::Revision, machine::rows::Version};
 /// The form of heads, chunks and rows that this version writes and reads.
 const FORMAT: u32 = 1;
 
-/// What a snapshot is of, told before anything else.
+/// The metadata of a snapshot, which is sent first.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Head {
     #[prost(uint32, tag = "1")]
@@ -62,6 +62,18 @@ pub struct Head {
 }
 
 impl Head {
+    /// Encodes the head for the receiver.
+    pub(crate) fn to_bytes(&self) -> Bytes {
+        self.encode_to_vec().into()
+    }
+
+    /// Decodes the output of [`Self::to_bytes`].
+    pub(crate) fn from_bytes(
+        bytes: Bytes,
+    ) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
+        Ok(Self::decode(bytes)?)
+    }
+
     /// The last log entry in the snapshot.
     #[must_use]
     pub fn applied(&self) -> Option<u64> {

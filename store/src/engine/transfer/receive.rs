@@ -2,7 +2,7 @@
 //!
 //! All of it is one transaction, so that a file that was given up holds nothing, and what is
 //! complete has no gaps. The sender is a member like this one but may be of another version, and
-//! networks damage things: whatever does not fit is refused, and costs the transfer only.
+//! networks damage things: an invalid chunk is refused, and fails only the transfer.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -14,7 +14,7 @@ use super::{FORMAT, Head, Position, chunk::Chunk, send::nothing};
 use crate::{
     command::{LeaseId, Revision},
     engine::{
-        backend::{Draft, Home, Store},
+        backend::{DbDirectory, Draft, Store},
         base::{CUR, HIST},
         counts::Counts,
         meta::{self, Opened, Progress},
@@ -23,7 +23,7 @@ use crate::{
         view::Reader,
     },
     fault::Fault,
-    machine::{lease::Touched, rows::Version},
+    machine::{lease::LeaseChanges, rows::Version},
 };
 
 /// Why a snapshot, or a part of it, was not taken.
@@ -46,7 +46,7 @@ const KEY: ReceiveError = ReceiveError::Damaged("a key");
 
 /// The file of a snapshot, removed unless the snapshot is installed.
 struct Partial {
-    home: Home,
+    db_dir: DbDirectory,
     store: Arc<Store>,
     installed: bool,
     _turn: OwnedMutexGuard<()>,
@@ -56,21 +56,21 @@ impl Drop for Partial {
     fn drop(&mut self) {
         if !self.installed {
             // What cannot be removed now is removed by the next start.
-            drop(self.home.discard(Draft::Snapshot));
+            drop(self.db_dir.discard(Draft::Snapshot));
         }
     }
 }
 
 /// A snapshot that is being received.
 pub struct Receiving {
-    /// Gone before the file is.
+    /// Must be dropped before the file.
     transaction: WriteTransaction,
     partial: Partial,
     head: Head,
     next: Position,
     counts: Counts,
     /// Keys with a lease.
-    attached: Touched,
+    attached: LeaseChanges,
     facts: Vec<u8>,
 }
 
@@ -86,7 +86,7 @@ impl Reader {
             return Err(ReceiveError::Format { found: head.format });
         }
         match before {
-            Some(before) if before.is_part_of(&head) => before.go_on(head),
+            Some(before) if before.is_part_of(&head) => before.resume(head),
             before => {
                 drop(before);
                 self.begin(head)
@@ -97,10 +97,10 @@ impl Reader {
     fn begin(&self, head: Head) -> Result<Receiving, ReceiveError> {
         let turn = Arc::clone(&self.shared.receiving).try_lock_owned();
         let turn = turn.map_err(|_| ReceiveError::Busy)?;
-        let store = self.home.draft(Draft::Snapshot, head.retained)?;
-        let (home, installed) = (self.home.clone(), false);
-        let partial = Partial { home, store, installed, _turn: turn };
-        // This member has nothing better to do than to catch up.
+        let store = self.db_dir.draft(Draft::Snapshot, head.retained)?;
+        let (db_dir, installed) = (self.db_dir.clone(), false);
+        let partial = Partial { db_dir, store, installed, _turn: turn };
+        // Catching up is this member's only work, so write at full speed.
         partial.store.pace.hurry(1);
         meta::initialise(&partial.store.database, self.shared.identity)?;
         let mut transaction = partial.store.database.begin_write().map_err(Fault::from)?;
@@ -111,7 +111,7 @@ impl Reader {
             head,
             next: Position::START,
             counts: Counts::default(),
-            attached: Touched::default(),
+            attached: LeaseChanges::default(),
             facts: Vec::new(),
         })
     }
@@ -124,14 +124,14 @@ impl Receiving {
         head.compacted == self.head.compacted && head.entry >= self.head.entry
     }
 
-    fn go_on(mut self, head: Head) -> Result<Self, ReceiveError> {
+    fn resume(mut self, head: Head) -> Result<Self, ReceiveError> {
         match &self.next {
             Position::History(_) => {}
             // The newest versions are others by now, and there may be more of the history.
             _ if head != self.head => {
                 self.transaction.delete_table(CUR).map_err(Fault::from)?;
                 self.transaction.open_table(CUR).map_err(Fault::from)?;
-                (self.counts, self.attached) = (Counts::default(), Touched::default());
+                (self.counts, self.attached) = (Counts::default(), LeaseChanges::default());
                 let after = Version { main: self.head.revision().next(), sub: 0 };
                 self.next = Position::History(after);
             }
@@ -258,7 +258,7 @@ impl Receiving {
     }
 }
 
-/// A complete snapshot on the disk, which no start finds: see [`Engine::install`].
+/// A complete snapshot on the disk. A restart ignores it until [`Engine::install`].
 ///
 /// [`Engine::install`]: crate::engine::Engine::install
 pub struct Received {
@@ -273,7 +273,7 @@ impl Received {
         self.opened.applied
     }
 
-    /// What raft keeps with that entry.
+    /// Raft's state at that entry.
     #[must_use]
     pub fn raft(&self) -> Bytes {
         self.opened.raft.clone()
@@ -287,7 +287,7 @@ impl Received {
     /// Makes it the database that a start finds. An error leaves it open which that is.
     pub(in crate::engine) fn adopt(mut self) -> Result<(Arc<Store>, Opened), Fault> {
         self.partial.installed = true;
-        self.partial.home.adopt(Draft::Snapshot, &self.partial.store)?;
+        self.partial.db_dir.adopt(Draft::Snapshot, &self.partial.store)?;
         Ok((Arc::clone(&self.partial.store), self.opened))
     }
 }

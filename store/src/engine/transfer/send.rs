@@ -16,13 +16,13 @@ use crate::{
     limits::TRANSFER_CHUNK_BYTES,
     machine::{
         State,
-        lease::Touched,
+        lease::LeaseChanges,
         rows::{Row, Version},
     },
 };
 
 impl ConsistentSnapshot {
-    /// What the receiver is told first.
+    /// The snapshot's metadata, which is sent first.
     #[must_use]
     pub fn head(&self) -> Head {
         let sizes = self.view.sizes();
@@ -120,7 +120,7 @@ impl ConsistentSnapshot {
         Ok(Position::End)
     }
 
-    /// All that is no version, as a run has it after a spill ([`spill_state`]).
+    /// Encodes all state other than versions, as a spill does ([`spill_state`]).
     fn facts(&self) -> Vec<u8> {
         let leases = self.leases.iter().map(|(id, ttl, left)| (*id, Some((*ttl, *left))));
         let before = nothing();
@@ -131,7 +131,7 @@ impl ConsistentSnapshot {
             compacted: self.view.compacted(),
             sizes: self.view.current.sizes,
             quota: self.view.quota(),
-            touched: Touched { leases: leases.collect(), ..Touched::default() },
+            touched: LeaseChanges { leases: leases.collect(), ..LeaseChanges::default() },
             alarms: self.view.alarms().iter().copied().collect(),
             members: self.view.members().to_vec(),
             auth: self.auth.clone(),
@@ -142,7 +142,7 @@ impl ConsistentSnapshot {
     }
 }
 
-/// What the facts are told as a change of.
+/// The empty state that the metadata is encoded as a change of.
 pub(super) fn nothing() -> SpillState {
     SpillState::of(&State::default(), Counts::default(), None, Bytes::new())
 }

@@ -4,19 +4,19 @@
 //! user ──has──▶ roles ──permit──▶ reading or writing a range of keys
 //! ```
 //!
-//! The user `root` with the role `root` may do everything, and cannot lose that while logging in is
-//! required. Everybody else may do what his roles permit together: two ranges of two roles that
+//! The user `root` with the role `root` may do everything, and cannot lose that role while auth is
+//! enabled. Other users have the union of their roles' permissions: two ranges of two roles that
 //! touch are as good as one range ([`spans`]).
 //!
 //! - [`Auth`] is the state, changed by the commands of [`AuthOp`] and by nothing else. Each change
 //!   takes the next auth revision, which has nothing to do with the revision of the keys.
-//! - [`needs`] says what a request needs: the *normalised request*. It is the only place that knows
-//!   that an overwritten value asked for back is a value read, or that attaching a key to a lease
-//!   gives its owner power over it.
-//! - [`Auth::permits`] says whether somebody may.
+//! - [`needs`] lists the permissions that a request requires. Only it knows that `prev_kv` reads
+//!   the overwritten value, or that attaching a key to a lease gives the lease's owner power over
+//!   the key.
+//! - [`Auth::permits`] checks one requirement for a sender.
 //!
-//! Both the edge (before a request costs anything) and the machine (when a command is applied) ask
-//! the same two questions, so that they cannot disagree.
+//! The RPC layer (before a request costs anything) and the state machine (when a command is
+//! applied) both use these two, so they cannot disagree.
 
 pub mod needs;
 pub mod spans;
@@ -24,14 +24,14 @@ pub mod spans;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use self::needs::{Act, Need};
+use self::needs::{KeyAccess, Requirement};
 use self::spans::Spans;
 use super::lease::Leases;
 use crate::command::{
     Access, AuthOp, AuthRefusal, KeyRange, PasswordHash, Permission, ROOT, Sender, User,
 };
 
-/// All users and roles, and whether logging in is required.
+/// All users and roles, and whether auth is enabled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Auth {
     enabled: bool,
@@ -52,7 +52,7 @@ impl Default for Auth {
 pub struct Role {
     /// As they were granted, by first key.
     permissions: Vec<Permission>,
-    /// The same, merged.
+    /// The permissions, merged into spans.
     readable: Spans,
     writable: Spans,
 }
@@ -79,7 +79,7 @@ impl Role {
 }
 
 impl Auth {
-    /// Puts back what a checkpoint kept.
+    /// Restores the state from a checkpoint.
     #[must_use]
     pub fn restore(
         enabled: bool,
@@ -93,7 +93,7 @@ impl Auth {
         Self { enabled, revision, users, roles }
     }
 
-    /// Whether logging in is required.
+    /// Whether auth is enabled.
     #[must_use]
     pub fn enabled(&self) -> bool {
         self.enabled
@@ -125,12 +125,12 @@ impl Auth {
         self.roles.iter().map(|(name, role)| (name.as_str(), &**role))
     }
 
-    /// Whether somebody may have what a request needs. Nobody needs anything while logging in is
-    /// not required; a sender that is not named is a client that has not logged in.
+    /// Checks one requirement for a sender. Everything is permitted while auth is disabled. `None`
+    /// is an unauthenticated client.
     pub fn permits(
         &self,
         by: Option<&Sender>,
-        need: Need<'_>,
+        need: Requirement<'_>,
         leases: &Leases,
     ) -> Result<(), AuthRefusal> {
         if !self.enabled {
@@ -149,39 +149,43 @@ impl Auth {
             false => Err(AuthRefusal::PermissionDenied),
         };
         match need {
-            Need::Login => Ok(()),
-            Need::User(name) if name == login.user => Ok(()),
-            Need::Role(name) if has_role(name) => Ok(()),
-            // A certificate may name somebody who is no user, and a signed token outlives its own.
-            Need::Root | Need::User(_) | Need::Role(_) if user.is_none() => {
+            Requirement::Login => Ok(()),
+            Requirement::User(name) if name == login.user => Ok(()),
+            Requirement::Role(name) if has_role(name) => Ok(()),
+            // A certificate may name a user that does not exist, and a JWT outlives its user.
+            Requirement::Root | Requirement::User(_) | Requirement::Role(_) if user.is_none() => {
                 Err(AuthRefusal::UserNotFound)
             }
-            Need::Root | Need::User(_) | Need::Role(_) => decided(is_root),
-            // Rights on keys are as of the revision the user proved himself at, no other.
-            Need::Key(..) | Need::Keys(..) if login.revision < self.revision => {
+            Requirement::Root | Requirement::User(_) | Requirement::Role(_) => decided(is_root),
+            // Key permissions hold only at the auth revision at which the user authenticated.
+            Requirement::Key(..) | Requirement::Keys(..) if login.revision < self.revision => {
                 Err(AuthRefusal::OldRevision)
             }
-            Need::Key(..) | Need::Keys(..) | Need::Lease(..) if is_root => Ok(()),
-            Need::Key(act, key) => decided(self.sets(user, act).any(|set| set.contains(key))),
-            Need::Keys(act, range) => decided(spans::cover(self.sets(user, act), range)),
-            Need::Lease(act, id) => {
+            Requirement::Key(..) | Requirement::Keys(..) | Requirement::Lease(..) if is_root => {
+                Ok(())
+            }
+            Requirement::Key(act, key) => {
+                decided(self.sets(user, act).any(|set| set.contains(key)))
+            }
+            Requirement::Keys(act, range) => decided(spans::cover(self.sets(user, act), range)),
+            Requirement::Lease(act, id) => {
                 let Some(lease) = leases.get(id) else { return Ok(()) };
                 let mut keys = lease.keys.iter();
-                keys.try_for_each(|key| self.permits(by, Need::Key(act, key), leases))
+                keys.try_for_each(|key| self.permits(by, Requirement::Key(act, key), leases))
             }
         }
     }
 
-    /// What each role of a user lets him do.
+    /// The key ranges that each of a user's roles permits.
     fn sets<'a>(
         &'a self,
         user: Option<&'a User>,
-        act: Act,
+        act: KeyAccess,
     ) -> impl Iterator<Item = &'a Spans> + Clone {
         let roles = user.into_iter().flat_map(|user| &user.roles);
         roles.filter_map(|name| self.role(name)).map(move |role| match act {
-            Act::Read => &role.readable,
-            Act::Write => &role.writable,
+            KeyAccess::Read => &role.readable,
+            KeyAccess::Write => &role.writable,
         })
     }
 
@@ -279,7 +283,7 @@ impl Auth {
         Ok(())
     }
 
-    /// Whoever has the role loses it.
+    /// Deletes a role and revokes it from all users.
     fn role_delete(&mut self, name: &str) -> Result<(), AuthRefusal> {
         if self.enabled && name == ROOT {
             return Err(AuthRefusal::InvalidManagement);

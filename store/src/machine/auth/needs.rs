@@ -1,31 +1,33 @@
-//! What a request needs: the normalised request.
+//! The permissions that a request requires.
 //!
-//! However a request is put (alone, as a step of a transaction, in the branch that will not be
-//! taken, nested), it comes down to keys read, keys written, and leases touched. [`Needs::each`]
+//! In whatever form a request comes (alone, as a step of a transaction, in the branch that will not
+//! be taken, nested), it comes down to keys read, keys written, and leases touched. [`Requirements::each`]
 //! names them one by one, in etcd's order, and the first that is not permitted refuses the whole
 //! request before anything is done.
 //!
 //! Three things are easily forgotten, and each has been a hole in etcd:
 //! - a condition of a transaction reads: its outcome tells what a key holds;
 //! - `prev_kv` reads what a put or a delete replaces;
-//! - a key attached to a lease dies with it, and whoever may write all keys of a lease may revoke
-//!   it. So attaching needs the right to write all keys that are attached already.
+//! - a key attached to a lease is deleted with it, and any user who may write all keys of a lease
+//!   may revoke it. So attaching needs the right to write all keys that are attached already.
 
 use bytes::Bytes;
 
 use crate::command::{Command, DeleteRange, KeyRange, LeaseId, Op, Put, RangeQuery, Txn};
 
-/// What is to be done with keys.
+pub use crate::deprecated::needs::*;
+
+/// The kind of access to keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Act {
+pub enum KeyAccess {
     Read,
     Write,
 }
 
-/// One thing that a request needs to be allowed.
+/// One permission that a request requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need<'a> {
-    /// To have logged in, as anybody.
+pub enum Requirement<'a> {
+    /// Any authenticated user.
     Login,
     /// The role `root`.
     Root,
@@ -34,67 +36,67 @@ pub enum Need<'a> {
     /// To have this role, or root.
     Role(&'a str),
     /// Access to one key.
-    Key(Act, &'a Bytes),
+    Key(KeyAccess, &'a Bytes),
     /// Access to all keys of a range.
-    Keys(Act, &'a KeyRange),
+    Keys(KeyAccess, &'a KeyRange),
     /// Access to all keys attached to a lease; nothing if there is no such lease.
-    Lease(Act, LeaseId),
+    Lease(KeyAccess, LeaseId),
 }
 
-/// What takes the needs of a request one by one; the first refusal ends it.
-pub type Visit<'v, 'a, R> = &'v mut dyn FnMut(Need<'a>) -> Result<(), R>;
+/// A visitor of a request's requirements; the first error ends the visit.
+pub type Visit<'v, 'a, R> = &'v mut dyn FnMut(Requirement<'a>) -> Result<(), R>;
 
-/// A request whose needs are known.
-pub trait Needs {
-    /// Names the needs to `visit` until it refuses one.
+/// A request that can list its requirements.
+pub trait Requirements {
+    /// Passes each requirement to `visit`, until it returns an error.
     fn each<'a, R>(&'a self, visit: Visit<'_, 'a, R>) -> Result<(), R>;
 }
 
-impl Needs for Need<'_> {
+impl Requirements for Requirement<'_> {
     fn each<'a, R>(&'a self, visit: Visit<'_, 'a, R>) -> Result<(), R> {
         visit(*self)
     }
 }
 
-impl Needs for RangeQuery {
+impl Requirements for RangeQuery {
     fn each<'a, R>(&'a self, visit: Visit<'_, 'a, R>) -> Result<(), R> {
-        visit(Need::Keys(Act::Read, &self.range))
+        visit(Requirement::Keys(KeyAccess::Read, &self.range))
     }
 }
 
-impl Needs for Put {
+impl Requirements for Put {
     fn each<'a, R>(&'a self, visit: Visit<'_, 'a, R>) -> Result<(), R> {
-        visit(Need::Key(Act::Write, &self.key))?;
+        visit(Requirement::Key(KeyAccess::Write, &self.key))?;
         if self.lease != LeaseId::NONE {
-            visit(Need::Lease(Act::Write, self.lease))?;
+            visit(Requirement::Lease(KeyAccess::Write, self.lease))?;
         }
         if self.prev_kv {
-            visit(Need::Key(Act::Read, &self.key))?;
+            visit(Requirement::Key(KeyAccess::Read, &self.key))?;
         }
         Ok(())
     }
 }
 
-impl Needs for DeleteRange {
+impl Requirements for DeleteRange {
     fn each<'a, R>(&'a self, visit: Visit<'_, 'a, R>) -> Result<(), R> {
-        visit(Need::Keys(Act::Write, &self.range))?;
+        visit(Requirement::Keys(KeyAccess::Write, &self.range))?;
         if self.prev_kv {
-            visit(Need::Keys(Act::Read, &self.range))?;
+            visit(Requirement::Keys(KeyAccess::Read, &self.range))?;
         }
         Ok(())
     }
 }
 
-impl Needs for Txn {
+impl Requirements for Txn {
     fn each<'a, R>(&'a self, visit: Visit<'_, 'a, R>) -> Result<(), R> {
         for compare in &self.compares {
-            visit(Need::Keys(Act::Read, &compare.range))?;
+            visit(Requirement::Keys(KeyAccess::Read, &compare.range))?;
         }
         self.success.iter().chain(&self.failure).try_for_each(|op| op.each(visit))
     }
 }
 
-impl Needs for Op {
+impl Requirements for Op {
     fn each<'a, R>(&'a self, visit: Visit<'_, 'a, R>) -> Result<(), R> {
         match self {
             Self::Range(query) => query.each(visit),
@@ -105,21 +107,21 @@ impl Needs for Op {
     }
 }
 
-impl Needs for Command {
+impl Requirements for Command {
     fn each<'a, R>(&'a self, visit: Visit<'_, 'a, R>) -> Result<(), R> {
         match self {
             Self::Put(put) => put.each(visit),
             Self::Delete(delete) => delete.each(visit),
             Self::Txn(txn) => txn.each(visit),
-            Self::LeaseGrant { .. } => visit(Need::Login),
+            Self::LeaseGrant { .. } => visit(Requirement::Login),
             Self::LeaseRevoke(id) => {
-                visit(Need::Login)?;
-                visit(Need::Lease(Act::Write, *id))
+                visit(Requirement::Login)?;
+                visit(Requirement::Lease(KeyAccess::Write, *id))
             }
             Self::Compact(_) | Self::RaiseAlarm(_) | Self::ClearAlarm(_) | Self::Auth(_) => {
-                visit(Need::Root)
+                visit(Requirement::Root)
             }
-            // Only the store itself makes these; no request comes down to them.
+            // Only the store itself proposes these, never a client.
             Self::LeaseCheckpoint(_) | Self::MemberAttributes(_) | Self::Quota { .. } => Ok(()),
             Self::Sent { command, .. } => command.each(visit),
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::needs::Needs as _;
+use super::needs::Requirements as _;
 use super::*;
 use crate::command::{
     Command, Compare, CompareResult, CompareTarget, DeleteRange, LeaseId, Login, Op, Put,
@@ -46,7 +46,7 @@ fn auth(ops: impl IntoIterator<Item = AuthOp>) -> Auth {
     auth
 }
 
-/// Alice has the role `r` and nothing else; logging in is required.
+/// Alice has the role `r` and nothing else; auth is enabled.
 fn alices(grants: impl IntoIterator<Item = AuthOp>) -> Auth {
     let base = [user(ROOT), give(ROOT, ROOT), user("alice"), role("r"), give("alice", "r")];
     auth(base.into_iter().chain(grants).chain([AuthOp::Enable]))
@@ -56,7 +56,7 @@ fn by(auth: &Auth, user: &str) -> Sender {
     Sender::User(Login { user: user.into(), revision: auth.revision() })
 }
 
-fn may(auth: &Auth, user: &str, need: Need<'_>) -> Result<(), AuthRefusal> {
+fn may(auth: &Auth, user: &str, need: Requirement<'_>) -> Result<(), AuthRefusal> {
     auth.permits(Some(&by(auth, user)), need, &Leases::default())
 }
 
@@ -170,12 +170,12 @@ fn a_grant_replaces_the_first_of_its_key_or_comes_beside() {
 #[test]
 fn a_deleted_role_is_taken_from_its_users() {
     let mut auth = alices([grant("r", Access::Read, key("a"))]);
-    assert_eq!(may(&auth, "alice", Need::Keys(Act::Read, &key("a"))), Ok(()));
+    assert_eq!(may(&auth, "alice", Requirement::Keys(KeyAccess::Read, &key("a"))), Ok(()));
     auth.change(&AuthOp::RoleDelete { name: "r".into() }).unwrap();
     assert!(auth.user("alice").unwrap().roles.is_empty());
     auth.change(&role("r")).unwrap();
     let denied = Err(AuthRefusal::PermissionDenied);
-    assert_eq!(may(&auth, "alice", Need::Keys(Act::Read, &key("a"))), denied);
+    assert_eq!(may(&auth, "alice", Requirement::Keys(KeyAccess::Read, &key("a"))), denied);
 }
 
 #[test]
@@ -183,14 +183,14 @@ fn nobody_the_store_root_and_others() {
     let auth = alices([grant("r", Access::Read, key("a"))]);
     let a = key("a");
     let needs = [
-        Need::Login,
-        Need::User("alice"),
-        Need::Role("r"),
-        Need::Keys(Act::Read, &a),
-        Need::Keys(Act::Write, &a),
-        Need::User("bob"),
-        Need::Role("other"),
-        Need::Root,
+        Requirement::Login,
+        Requirement::User("alice"),
+        Requirement::Role("r"),
+        Requirement::Keys(KeyAccess::Read, &a),
+        Requirement::Keys(KeyAccess::Write, &a),
+        Requirement::User("bob"),
+        Requirement::Role("other"),
+        Requirement::Root,
     ];
     for (nth, need) in needs.into_iter().enumerate() {
         let none = auth.permits(None, need, &Leases::default());
@@ -198,10 +198,11 @@ fn nobody_the_store_root_and_others() {
         assert_eq!(auth.permits(Some(&Sender::Store), need, &Leases::default()), Ok(()));
         assert_eq!(may(&auth, ROOT, need), Ok(()), "{need:?}");
         assert_eq!(may(&auth, "alice", need).is_ok(), nth < 4, "{need:?}");
-        // Gone since he logged in, or never there: what root may is refused in other words.
+        // A user who was deleted since the login, or never existed, gets a different error for
+        // root's operations.
         let ghost = match need {
-            Need::Login => Ok(()),
-            Need::Keys(..) => Err(AuthRefusal::PermissionDenied),
+            Requirement::Login => Ok(()),
+            Requirement::Keys(..) => Err(AuthRefusal::PermissionDenied),
             _ => Err(AuthRefusal::UserNotFound),
         };
         assert_eq!(may(&auth, "ghost", need), ghost, "{need:?}");
@@ -217,10 +218,11 @@ fn an_old_revision_has_no_rights_on_keys() {
     auth.change(&role("later")).unwrap();
     let a = key("a");
     for sender in &senders {
-        let asked = auth.permits(Some(sender), Need::Keys(Act::Read, &a), &Leases::default());
-        assert_eq!(asked, Err(AuthRefusal::OldRevision));
+        let requested =
+            auth.permits(Some(sender), Requirement::Keys(KeyAccess::Read, &a), &Leases::default());
+        assert_eq!(requested, Err(AuthRefusal::OldRevision));
     }
-    assert_eq!(auth.permits(Some(&senders[1]), Need::Root, &Leases::default()), Ok(()));
+    assert_eq!(auth.permits(Some(&senders[1]), Requirement::Root, &Leases::default()), Ok(()));
 }
 
 #[test]
@@ -235,8 +237,8 @@ fn who_touches_a_lease_must_have_all_its_keys() {
     }
     let alice = by(&auth, "alice");
     for (id, allowed) in [(1, true), (2, false), (3, true)] {
-        for act in [Act::Read, Act::Write] {
-            let need = Need::Lease(act, LeaseId(id));
+        for act in [KeyAccess::Read, KeyAccess::Write] {
+            let need = Requirement::Lease(act, LeaseId(id));
             assert_eq!(auth.permits(Some(&alice), need, &leases).is_ok(), allowed, "lease {id}");
             assert_eq!(auth.permits(Some(&by(&auth, ROOT)), need, &leases), Ok(()));
         }
@@ -269,14 +271,14 @@ fn a_transaction_needs_all_that_is_in_it() {
     };
     let (d1, p2) = (key("d1"), Bytes::from_static(b"p2"));
     let expected = [
-        Need::Keys(Act::Read, &key("c1")),
-        Need::Keys(Act::Write, &d1),
-        Need::Keys(Act::Read, &d1),
-        Need::Keys(Act::Read, &key("c2")),
-        Need::Keys(Act::Read, &key("r2")),
-        Need::Key(Act::Write, &p2),
-        Need::Lease(Act::Write, LeaseId(7)),
-        Need::Key(Act::Read, &p2),
+        Requirement::Keys(KeyAccess::Read, &key("c1")),
+        Requirement::Keys(KeyAccess::Write, &d1),
+        Requirement::Keys(KeyAccess::Read, &d1),
+        Requirement::Keys(KeyAccess::Read, &key("c2")),
+        Requirement::Keys(KeyAccess::Read, &key("r2")),
+        Requirement::Key(KeyAccess::Write, &p2),
+        Requirement::Lease(KeyAccess::Write, LeaseId(7)),
+        Requirement::Key(KeyAccess::Read, &p2),
     ];
     let mut named = Vec::new();
     let command = Command::Txn(outer);
@@ -328,8 +330,8 @@ fn tiny_range() -> impl Strategy<Value = KeyRange> {
 
 /// Whether every key that a range can hold is in one of the others. Bounds are at most two letters
 /// and end-exclusive, so a gap, if there is one, shows at a key of three letters.
-fn counted(granted: &[KeyRange], asked: &KeyRange) -> bool {
-    let mut keys = tiny_keys().into_iter().filter(|key| asked.contains(key));
+fn counted(granted: &[KeyRange], requested: &KeyRange) -> bool {
+    let mut keys = tiny_keys().into_iter().filter(|key| requested.contains(key));
     keys.all(|key| granted.iter().any(|range| range.contains(&key)))
 }
 
@@ -340,19 +342,19 @@ proptest! {
     #[test]
     fn covering_is_counting(
         granted in proptest::collection::vec((tiny_range(), any::<bool>()), 0..6),
-        asked in tiny_range(),
+        requested in tiny_range(),
     ) {
         let of = |which: bool| -> Spans {
             granted.iter().filter(|(_, role)| *role == which).map(|(range, _)| range).collect()
         };
         let sets = [of(false), of(true)];
         let ranges: Vec<_> = granted.iter().map(|(range, _)| range.clone()).collect();
-        let covered = spans::cover(sets.iter(), &asked);
-        if asked.is_empty() {
+        let covered = spans::cover(sets.iter(), &requested);
+        if requested.is_empty() {
             // Never more than its start allows.
-            prop_assert!(!covered || ranges.iter().any(|range| range.contains(asked.start())));
+            prop_assert!(!covered || ranges.iter().any(|range| range.contains(requested.start())));
         } else {
-            prop_assert_eq!(covered, counted(&ranges, &asked));
+            prop_assert_eq!(covered, counted(&ranges, &requested));
         }
     }
 

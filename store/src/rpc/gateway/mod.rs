@@ -2,20 +2,20 @@
 //!
 //! A call is turned into the gRPC call it stands for, in this process: JSON is read into the wire
 //! form of the request ([`read`]), the call goes through the same router and the same services as
-//! one that came over gRPC, counters and permissions included, and the wire form of the answer is
-//! written as JSON ([`mod@write`]). Messages are known by their descriptors, so there is no code for
-//! any one RPC here; [`paths`] says which path is which. What etcd's gateway does with odd input is
-//! done here too, since scripts came to rely on it.
+//! one that came over gRPC, counters and permissions included, and the wire form of the response is
+//! written as JSON ([`mod@write`]). Messages are known by their descriptors, so there is no code
+//! for any one RPC here; [`paths`] says which path is which. What etcd's gateway does with odd
+//! input is done here too, since scripts came to rely on it.
 //!
 //! A stream's request body is a sequence of JSON objects ([`values`]), read as the service asks for
-//! them; its answer is one line of JSON per message. Headers are sent with the first message: a
+//! them; its response is one line of JSON per message. Headers are sent with the first message: a
 //! call that fails before that is answered with the status of its error.
 //!
 //! etcd's gateway reaches its services by one gRPC connection, so all its calls together are bound
 //! by what one connection may have open, and one more waits. Here there is no connection; the calls
 //! are counted, so that the same option bounds the same thing.
 
-mod asked;
+mod headers;
 mod paths;
 mod read;
 mod values;
@@ -39,14 +39,15 @@ use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::{Code, Status, Streaming};
 
-use self::asked::Taken;
-use self::values::{Broken, Values};
-use super::router::Terms;
+use self::headers::FormHandling;
+use self::values::{BodyError, Values};
+use super::router::CallOptions;
+use super::status::GatewayError;
 use super::{Router, deadline, status};
 use crate::limits::{GATEWAY_REQUEST_DEADLINE, JSON_BYTES_PER_WIRE_BYTE, REFUSED_DEADLINE};
 
-/// Put among a request's extensions: it came through the gateway, so the certificate of the
-/// connection does not speak for whoever sent it.
+/// Request extension: the call came through the gateway, so the connection's certificate does not
+/// identify its sender.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ThroughGateway;
 
@@ -58,7 +59,7 @@ struct Route {
     output: MessageDescriptor,
     /// The client may send more than one message.
     streams_in: bool,
-    /// The answer is one line per message.
+    /// The response is one line per message.
     streams_out: bool,
 }
 
@@ -94,7 +95,7 @@ impl Gateway {
     }
 
     /// Answers a request for a path below `/v3/`.
-    pub(crate) async fn answer<B>(
+    pub(crate) async fn handle<B>(
         &self,
         router: Arc<Router>,
         path: &str,
@@ -104,24 +105,26 @@ impl Gateway {
         B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
     {
         let Some(route) = self.routes.get(path) else {
-            return error(&Status::not_found("Not Found"), false);
+            return error(&status::gateway(GatewayError::NotFound), false);
         };
-        let taken = asked::taken(&request);
-        if taken == Taken::WrongMethod {
-            return error(&Status::unimplemented("Method Not Allowed"), false);
+        let form_handling = headers::form_handling(&request);
+        if form_handling == FormHandling::WrongMethod {
+            return error(&status::gateway(GatewayError::MethodNotAllowed), false);
         }
-        let deadline = match asked::deadline(request.headers(), Instant::now()) {
+        let deadline = match headers::deadline(request.headers(), Instant::now()) {
             Ok(deadline) => deadline,
             Err(status) => return error(&status, false),
         };
         let limits = Limits { deadline, open: Arc::clone(&self.open) };
-        let called = match taken {
-            Taken::Empty => {
+        let called = match form_handling {
+            FormHandling::Empty => {
                 let (parts, _) = request.into_parts();
                 let request = Request::from_parts(parts, Empty::<Bytes>::new());
                 call(router, route, request, limits).await
             }
-            Taken::AsSent | Taken::WrongMethod => call(router, route, request, limits).await,
+            FormHandling::AsSent | FormHandling::WrongMethod => {
+                call(router, route, request, limits).await
+            }
         };
         match called {
             Ok(response) => response,
@@ -133,7 +136,7 @@ impl Gateway {
 /// What bounds a call.
 struct Limits {
     deadline: Option<Instant>,
-    /// Of all calls.
+    /// Shared by all calls.
     open: Arc<Semaphore>,
 }
 
@@ -154,7 +157,7 @@ where
     let first = match first {
         Ok(first) => first,
         Err(status) => {
-            // Whether all of it comes or not makes no difference to the answer.
+            // Whether all of it comes or not makes no difference to the response.
             let _ = tokio::time::timeout(REFUSED_DEADLINE, values.discard()).await;
             return Err(status);
         }
@@ -168,22 +171,24 @@ where
     };
     let mut extensions = parts.extensions;
     extensions.insert(ThroughGateway);
-    let asked = tonic::Request::from_parts(asked::metadata(&parts.headers), extensions, messages);
+    let requested =
+        tonic::Request::from_parts(headers::metadata(&parts.headers), extensions, messages);
     let mut client =
         tonic::client::Grpc::new(InProcess(router)).max_decoding_message_size(usize::MAX);
     let Limits { deadline, open } = limits;
     let begun = async {
-        let place = open.acquire_owned().await.expect("never closed");
-        let mut answers = client.streaming(asked, route.path.clone(), Raw).await?.into_inner();
-        let first = answers.message().await?;
-        Ok((first, answers, place))
+        let permit = open.acquire_owned().await.expect("never closed");
+        let mut responses =
+            client.streaming(requested, route.path.clone(), Raw).await?.into_inner();
+        let first = responses.message().await?;
+        Ok((first, responses, permit))
     };
-    let (first, answers, place) = within(deadline, begun).await?;
+    let (first, responses, permit) = within(deadline, begun).await?;
     match (route.streams_out, first) {
         (true, Some(first)) => {
-            Ok(lines(route.output.clone(), first, until(deadline, answers, place)))
+            Ok(lines(route.output.clone(), first, until(deadline, responses, permit)))
         }
-        // It ended well and said nothing.
+        // The stream succeeded without a message.
         (true, None) => Ok(Response::new(Body::empty())),
         (false, Some(first)) => {
             let mut response =
@@ -191,7 +196,7 @@ where
             succeeded(response.headers_mut());
             Ok(response)
         }
-        (false, None) => Err(Status::internal("the server sent no message")),
+        (false, None) => Err(status::gateway(GatewayError::NoResponse)),
     }
 }
 
@@ -204,11 +209,11 @@ where
     B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
 {
     let json = tokio::time::timeout(GATEWAY_REQUEST_DEADLINE, values.next()).await;
-    let json = json.map_err(|_| Status::deadline_exceeded("the request did not come in time"))?;
+    let json = json.map_err(|_| status::gateway(GatewayError::RequestTimeout))?;
     json.map_err(broken)?.map(|json| message(input, &json)).transpose()
 }
 
-/// The messages after the first. What cannot be read ends them: by then the answer has begun, and
+/// The messages after the first. What cannot be read ends them: by then the response has begun, and
 /// a service goes on without its client's requests or ends as it sees fit.
 fn rest<B>(values: Values<B>, input: MessageDescriptor) -> impl Stream<Item = Bytes> + Send
 where
@@ -240,39 +245,39 @@ where
 
 fn message(input: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
     let read = read::wire(input, json).map(Bytes::from);
-    read.map_err(|error| Status::invalid_argument(format!("proto: {error}")))
+    read.map_err(|error| status::gateway(GatewayError::InvalidMessage(&error)))
 }
 
-fn broken(broken: Broken) -> Status {
+fn broken(broken: BodyError) -> Status {
     match broken {
-        Broken::Syntax(what) => Status::invalid_argument(what),
-        Broken::TooLarge => Status::resource_exhausted("grpc: received message larger than max"),
-        Broken::Gone => Status::cancelled("context canceled"),
+        BodyError::Syntax(what) => status::gateway(GatewayError::Syntax(what)),
+        BodyError::TooLarge => status::gateway(GatewayError::TooLarge),
+        BodyError::Gone => status::gateway(GatewayError::Canceled),
     }
 }
 
 /// Waits until the deadline at the most.
 async fn within<T>(
     deadline: Option<Instant>,
-    answer: impl Future<Output = Result<T, Status>>,
+    response: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
-    let Some(deadline) = deadline else { return answer.await };
+    let Some(deadline) = deadline else { return response.await };
     if deadline <= Instant::now() {
         return Err(status::deadline_exceeded());
     }
-    deadline::within(Some(deadline), answer).await.flatten()
+    deadline::within(Some(deadline), response).await.flatten()
 }
 
-/// The messages until the deadline, and its error then. The call's place is taken until its end.
+/// The messages until the deadline, and its error then. The call's permit is held until its end.
 fn until(
     deadline: Option<Instant>,
-    answers: Streaming<Bytes>,
-    place: OwnedSemaphorePermit,
+    responses: Streaming<Bytes>,
+    permit: OwnedSemaphorePermit,
 ) -> impl Stream<Item = Result<Bytes, Status>> + Send {
-    stream::unfold(Some((answers, place)), move |open| async move {
-        let (mut answers, place) = open?;
-        match within(deadline, answers.message()).await.transpose()? {
-            Ok(message) => Some((Ok(message), Some((answers, place)))),
+    stream::unfold(Some((responses, permit)), move |open| async move {
+        let (mut responses, permit) = open?;
+        match within(deadline, responses.message()).await.transpose()? {
+            Ok(message) => Some((Ok(message), Some((responses, permit)))),
             Err(status) => Some((Err(status), None)),
         }
     })
@@ -310,7 +315,7 @@ fn succeeded(headers: &mut HeaderMap) {
     headers.insert("grpc-metadata-content-type", kind);
 }
 
-/// An answer that is only an error.
+/// A response that is only an error.
 fn error(status: &Status, of_stream: bool) -> Response<Body> {
     let body = if of_stream { failed_line(status) } else { write::status(status) };
     let mut response = Response::new(Body::new(Full::from(body)));
@@ -358,7 +363,7 @@ impl tower::Service<Request<Body>> for InProcess {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let router = Arc::clone(&self.0);
-        Box::pin(async move { Ok(router.grpc(request, Terms::default()).whole().await) })
+        Box::pin(async move { Ok(router.grpc(request, CallOptions::default()).whole().await) })
     }
 }
 

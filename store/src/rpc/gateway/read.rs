@@ -4,9 +4,9 @@
 //! gateway uses: a field goes by its JSON name or its name in the `.proto` file; numbers may be
 //! strings; bytes are base64 in either alphabet, with or without padding; enums are names or
 //! numbers, and a name that is not known is as good as none; `null` is the same as nothing. A field
-//! given twice, or two fields of one union, are errors: of two answers to one question none can be
-//! trusted. The fields are written to the wire as they are met; what is built on the way is only
-//! the nested messages, whose length precedes them.
+//! given twice, or two fields of one union, are errors: it is unclear which value is meant. The
+//! fields are written to the wire as they are met; what is built on the way is only the nested
+//! messages, whose length precedes them.
 //!
 //! `prost-reflect` reads JSON too, but it lets the last of two equal fields win, knows no number
 //! written `1e3` in a string, and builds a tree of values that would be thrown away at once.
@@ -66,7 +66,7 @@ impl<'de> Visitor<'de> for Object<'_> {
             let given = map.next_value_seed(Value {
                 field: &field,
                 out: &mut *self.out,
-                place: Place::Field,
+                position: Position::Field,
             })?;
             if let (true, Some(union)) = (given, field.containing_oneof())
                 && !unions.insert(union.name().to_owned())
@@ -83,7 +83,7 @@ impl<'de> Visitor<'de> for Object<'_> {
 
 /// Where a value stands: only a field may be `null`, and only a field may be a list.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Position {
     Field,
     Element,
 }
@@ -92,12 +92,12 @@ enum Place {
 struct Value<'a> {
     field: &'a FieldDescriptor,
     out: &'a mut Vec<u8>,
-    place: Place,
+    position: Position,
 }
 
 impl Value<'_> {
     fn is_list(&self) -> bool {
-        self.place == Place::Field && self.field.is_list()
+        self.position == Position::Field && self.field.is_list()
     }
 
     fn varint<E>(self, value: u64) -> Result<bool, E> {
@@ -154,9 +154,9 @@ impl<'de> Visitor<'de> for Value<'_> {
     }
 
     fn visit_unit<E: Error>(self) -> Result<bool, E> {
-        match self.place {
-            Place::Field => Ok(false),
-            Place::Element => Err(self.mismatch(&"null")),
+        match self.position {
+            Position::Field => Ok(false),
+            Position::Element => Err(self.mismatch(&"null")),
         }
     }
 
@@ -213,7 +213,7 @@ impl<'de> Visitor<'de> for Value<'_> {
             .next_element_seed(Value {
                 field: self.field,
                 out: &mut *self.out,
-                place: Place::Element,
+                position: Position::Element,
             })?
             .is_some()
         {}

@@ -30,14 +30,14 @@ fn every_rpc_has_a_path() {
 fn every_path_is_compared_with_etcd() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/tests/it/gateway");
     let scripts = std::fs::read_dir(folder).expect("the scripts are in the repository");
-    let mut asked = BTreeSet::new();
+    let mut requested = BTreeSet::new();
     for script in scripts {
         let script = std::fs::read_to_string(script.expect("a file").path()).expect("a script");
         let posts = script.lines().filter_map(|line| line.strip_prefix("post "));
-        asked.extend(posts.filter_map(|post| post.split(' ').next().map(str::to_owned)));
+        requested.extend(posts.filter_map(|post| post.split(' ').next().map(str::to_owned)));
     }
     for (path, ..) in PATHS {
-        assert!(asked.contains(*path), "{path} is in no script");
+        assert!(requested.contains(*path), "{path} is in no script");
     }
 }
 
@@ -47,7 +47,7 @@ fn answers_are_written_as_etcd_writes_them() {
     use proto::etcdserverpb as pb;
     let pool = DescriptorPool::decode(proto::DESCRIPTORS).expect("built in");
     let message = pool.get_message_by_name("etcdserverpb.WatchResponse").expect("etcd's");
-    let answer = pb::WatchResponse {
+    let response = pb::WatchResponse {
         header: Some(pb::ResponseHeader { cluster_id: u64::MAX, ..Default::default() }),
         canceled: true,
         cancel_reason: "a \"reason\" <&>".to_owned(),
@@ -61,7 +61,7 @@ fn answers_are_written_as_etcd_writes_them() {
         }],
         ..Default::default()
     };
-    let json = write::json(&message, answer.encode_to_vec().into()).expect("can be written");
+    let json = write::json(&message, response.encode_to_vec().into()).expect("can be written");
     let expected = "{\"header\":{\"cluster_id\":\"18446744073709551615\"},\"canceled\":true,\
         \"cancel_reason\":\"a \\\"reason\\\" <&>\",\"events\":[{\"type\":\"DELETE\",\
         \"kv\":{\"key\":\"/+8=\"}}]}";

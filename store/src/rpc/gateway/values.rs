@@ -2,8 +2,8 @@
 //!
 //! A body is a sequence of them, with or without white space between: one for most RPCs, one per
 //! message for streams, where the next may come minutes later. The cutter only counts brackets
-//! outside strings; whether an object makes sense is told by who reads it. It looks at each byte
-//! once, holds one object at a time, and both its bytes and its depth have a bound.
+//! outside strings; the parser validates each object later. It looks at each byte once, holds one
+//! object at a time, and both its bytes and its depth have a bound.
 
 use bytes::{Buf, Bytes, BytesMut};
 use http_body::Body;
@@ -13,7 +13,7 @@ use crate::limits::{JSON_DEPTH_MAX, REFUSED_BYTES_MAX};
 
 /// Why there is no next object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Broken {
+pub(super) enum BodyError {
     /// It is not JSON, or not an object.
     Syntax(&'static str),
     /// It is larger than any request may be.
@@ -48,7 +48,7 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
     }
 
     /// The next object's text; `None` at the end of the body.
-    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Broken> {
+    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, BodyError> {
         loop {
             if let Some(end) = self.scan.end_of_object(&mut self.buffer)? {
                 self.scan = Scan::default();
@@ -57,16 +57,16 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
             if self.ended {
                 return match self.buffer.is_empty() {
                     true => Ok(None),
-                    false => Err(Broken::Syntax("unexpected EOF")),
+                    false => Err(BodyError::Syntax("unexpected EOF")),
                 };
             }
             match self.body.frame().await {
                 None => self.ended = true,
-                Some(Err(_)) => return Err(Broken::Gone),
+                Some(Err(_)) => return Err(BodyError::Gone),
                 Some(Ok(frame)) => {
                     let Ok(data) = frame.into_data() else { continue };
                     if self.buffer.len() + data.len() > self.bytes_max {
-                        return Err(Broken::TooLarge);
+                        return Err(BodyError::TooLarge);
                     }
                     self.buffer.extend_from_slice(&data);
                 }
@@ -91,12 +91,12 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
 
 impl Scan {
     /// Goes on where it stopped. Tells where the object ends, if it does.
-    fn end_of_object(&mut self, buffer: &mut BytesMut) -> Result<Option<usize>, Broken> {
+    fn end_of_object(&mut self, buffer: &mut BytesMut) -> Result<Option<usize>, BodyError> {
         if self.depth == 0 {
             let blank = buffer.iter().take_while(|byte| byte.is_ascii_whitespace()).count();
             buffer.advance(blank);
             if buffer.first().is_some_and(|byte| *byte != b'{') {
-                return Err(Broken::Syntax("syntax error: an object must begin with {"));
+                return Err(BodyError::Syntax("syntax error: an object must begin with {"));
             }
         }
         while let Some(byte) = buffer.get(self.at) {
@@ -114,7 +114,7 @@ impl Scan {
                 return Ok(Some(self.at));
             }
             if self.depth > JSON_DEPTH_MAX {
-                return Err(Broken::Syntax("exceeded max depth"));
+                return Err(BodyError::Syntax("exceeded max depth"));
             }
         }
         Ok(None)
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     /// All objects of a body that arrives in pieces of `size` bytes.
-    async fn cut(text: &str, size: usize, bytes_max: usize) -> (Vec<String>, Option<Broken>) {
+    async fn cut(text: &str, size: usize, bytes_max: usize) -> (Vec<String>, Option<BodyError>) {
         let pieces = text.as_bytes().chunks(size).map(Bytes::copy_from_slice);
         let frames =
             pieces.map(|piece| Ok::<_, std::convert::Infallible>(http_body::Frame::data(piece)));
@@ -160,20 +160,23 @@ mod tests {
     async fn what_is_no_object_is_told() {
         for text in ["null", "[]", "\"x\"", "7", "}", "]", "\u{0}"] {
             let (objects, broken) = cut(text, 1, 1000).await;
-            assert!(matches!(broken, Some(Broken::Syntax(_))), "{text}");
+            assert!(matches!(broken, Some(BodyError::Syntax(_))), "{text}");
             assert!(objects.is_empty());
         }
         assert_eq!(
             cut("{}{", 1, 1000).await,
-            (vec!["{}".to_owned()], Some(Broken::Syntax("unexpected EOF")))
+            (vec!["{}".to_owned()], Some(BodyError::Syntax("unexpected EOF")))
         );
     }
 
     #[tokio::test]
     async fn bytes_and_depth_are_bounded() {
-        assert_eq!(cut("{\"a\":\"0123456789\"}", 4, 10).await.1, Some(Broken::TooLarge));
+        assert_eq!(cut("{\"a\":\"0123456789\"}", 4, 10).await.1, Some(BodyError::TooLarge));
         let deep = "{\"a\":".to_owned() + &"[".repeat(1_000_000);
-        assert_eq!(cut(&deep, 1000, 2_000_000).await.1, Some(Broken::Syntax("exceeded max depth")));
+        assert_eq!(
+            cut(&deep, 1000, 2_000_000).await.1,
+            Some(BodyError::Syntax("exceeded max depth"))
+        );
     }
 
     #[tokio::test]

@@ -6,13 +6,15 @@ use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
 use serde::ser::SerializeMap;
 use tonic::Status;
 
+use crate::rpc::status::{self, GatewayError};
+
 const OPTIONS: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
 
 /// A message of ours as JSON.
 pub(super) fn json(message: &MessageDescriptor, wire: Bytes) -> Result<Vec<u8>, Status> {
     let failed = |error: &dyn std::fmt::Display| {
         // Only a service that sends another message than its descriptor says ends here.
-        Status::internal(format!("an answer could not be written as JSON: {error}"))
+        status::gateway(GatewayError::Unencodable(error))
     };
     let capacity = wire.len() * 2 + 64;
     let message = DynamicMessage::decode(message.clone(), wire).map_err(|error| failed(&error))?;

@@ -1,8 +1,8 @@
-//! The way to the other members.
+//! The gRPC client for the other members.
 //!
-//! Each has two connections: one for entries, which may fill it, and one for all that must not wait
-//! behind them. They are made when they are first needed and again after they broke, on the runtime that
-//! the node was started on: the Raft thread, which asks, has no sockets.
+//! Each peer gets two connections: one for entries, which may saturate it, and one for calls that
+//! must not wait behind them. They connect lazily and reconnect after a failure, on the runtime
+//! that started the node, because the Raft thread has no I/O driver.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -20,23 +20,24 @@ use tonic::{ConnectError, Status};
 
 use super::super::status;
 use super::dial::{Client, Dialer, reason, sources};
-use super::{PeerStats, words};
+use super::{PeerStats, convert};
 use crate::command::{LeaseId, Login};
 use crate::config::{Url, Versions};
 use crate::ids::Ids;
 use crate::lessor::Remaining;
 use crate::raft::{
-    Answers, Append, Appended, Candidacy, MemberChange, MembersRefusal, Peers, Piece, Place,
-    SnapshotSession, Transfer, Unreachable, Voted,
+    AppendEntries, AppendEntriesReplies, AppendEntriesReply, MemberChange, MemberChangeError,
+    PeerAddress, Peers, RequestVote, RequestVoteReply, SnapshotChunk, SnapshotSession,
+    TransferLeader, Unreachable,
 };
 use crate::rpc::Fingerprint;
 use crate::wal::Vote;
 
-/// How long a member may take to hash all its data. One that is gone is noticed sooner.
-const HASH_PATIENCE: Duration = Duration::from_secs(300);
+/// How long a member may take to hash all its data. A dead member is noticed sooner.
+const HASH_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How long a member may take to make room for a snapshot.
-const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(30);
+const SNAPSHOT_OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Connections to all other members. Clones share them.
 #[derive(Clone)]
@@ -45,45 +46,45 @@ pub(crate) struct PeerClient(Arc<Shared>);
 struct Shared {
     me: Ids,
     runtime: Handle,
-    /// When a member that does not answer is given up.
-    patience: Duration,
+    /// The timeout of a call.
+    time_limit: Duration,
     dialer: Dialer,
     heartbeat_failures: AtomicU64,
     links: Mutex<HashMap<u64, Link>>,
-    /// Another member has said that this one was.
+    /// Set when a peer reports that this member was removed.
     removed: watch::Sender<bool>,
 }
 
-/// One member.
+/// The connections to one peer.
 struct Link {
     urls: Vec<String>,
-    /// Which of them is used.
+    /// Index of the URL in use.
     nth: usize,
     entries: Client,
     calls: Client,
     stats: Arc<PeerStats>,
-    /// What was last said of why it cannot be reached.
-    trouble: Option<String>,
+    /// The last logged reason why the peer is unreachable.
+    last_error: Option<String>,
 }
 
-/// What a member says of itself, beside its versions.
-pub(crate) struct Probed {
+/// The result of a probe, beside the peer's versions.
+pub(crate) struct ProbeResult {
     /// The entry at which it has taken over from etcd, if it has nothing newer.
     pub(crate) taken_over: Option<u64>,
     /// Its last call to this member has failed.
     pub(crate) cannot_call_back: bool,
 }
 
-/// What the leader says of a lease: nothing if it does not lead.
-type LeaseLeft = Option<Option<Remaining>>;
+/// The leader's reply about a lease; the outer `None` if the peer does not lead.
+type LeaseTtlReply = Option<Option<Remaining>>;
 
 impl PeerClient {
-    /// To be made on the runtime that is to hold the connections.
+    /// Must be called on the runtime that is to own the connections.
     pub(crate) fn new(me: Ids, election_timeout: Duration, dialer: Dialer) -> Self {
         Self(Arc::new(Shared {
             me,
             runtime: Handle::current(),
-            patience: election_timeout,
+            time_limit: election_timeout,
             dialer,
             heartbeat_failures: AtomicU64::new(0),
             links: Mutex::default(),
@@ -91,7 +92,11 @@ impl PeerClient {
         }))
     }
 
-    fn with_link<T>(&self, to: &Place, act: impl FnOnce(&mut Link) -> T) -> Result<T, Unreachable> {
+    fn with_link<T>(
+        &self,
+        to: &PeerAddress,
+        act: impl FnOnce(&mut Link) -> T,
+    ) -> Result<T, Unreachable> {
         let mut links = self.0.links.lock().unwrap_or_else(PoisonError::into_inner);
         let link = match links.entry(to.id) {
             std::collections::hash_map::Entry::Occupied(link) if link.get().urls == to.urls => {
@@ -102,20 +107,26 @@ impl PeerClient {
         Ok(act(link))
     }
 
-    fn connect(&self, to: &Place, nth: usize, stats: Arc<PeerStats>) -> Result<Link, Unreachable> {
+    fn connect(
+        &self,
+        to: &PeerAddress,
+        nth: usize,
+        stats: Arc<PeerStats>,
+    ) -> Result<Link, Unreachable> {
         let unusable = |reason: String| Unreachable { member: to.id, reason };
         let url = to.urls.get(nth).ok_or_else(|| unusable("its peer URLs are not known".into()))?;
         let place = Url::parse(url).map_err(|error| unusable(format!("{url}: {error}")))?;
         // A connection is a task of the runtime that is current.
         let _runtime = self.0.runtime.enter();
-        let Shared { me, patience, dialer, .. } = &*self.0;
-        let client = || dialer.client(&place, *patience, (*me, to.id), Arc::clone(&stats));
+        let Shared { me, time_limit, dialer, .. } = &*self.0;
+        let client = || dialer.client(&place, *time_limit, (*me, to.id), Arc::clone(&stats));
         let (entries, calls) = (client(), client());
-        Ok(Link { urls: to.urls.clone(), nth, entries, calls, stats, trouble: None })
+        Ok(Link { urls: to.urls.clone(), nth, entries, calls, stats, last_error: None })
     }
 
-    /// A member did not answer at one of its URLs: says so once, and takes the next if it has several.
-    fn failed(&self, to: &Place, used: usize, reason: String) -> Unreachable {
+    /// Handles a failed call: logs the reason once, and moves on to the peer's next URL if it has
+    /// several.
+    fn failed(&self, to: &PeerAddress, used: usize, reason: String) -> Unreachable {
         if reason == status::REMOVED {
             self.0.removed.send_replace(true);
         }
@@ -125,10 +136,10 @@ impl PeerClient {
             link.stats
                 .disconnects
                 .fetch_add(link.stats.active.swap(false, Relaxed).into(), Relaxed);
-            if link.trouble.as_ref() != Some(&reason) {
+            if link.last_error.as_ref() != Some(&reason) {
                 let url = link.urls.get(used);
                 tracing::warn!(member, url, reason, "cannot reach another member");
-                link.trouble = Some(reason.clone());
+                link.last_error = Some(reason.clone());
             }
             (link.urls.len() > 1 && link.nth == used).then(|| (link.nth + 1) % link.urls.len())
         });
@@ -136,50 +147,50 @@ impl PeerClient {
             && let Ok(link) = self.connect(to, nth, self.stats(to))
         {
             let _ = self.with_link(to, |old| {
-                *old = Link { trouble: old.trouble.take(), ..link };
+                *old = Link { last_error: old.last_error.take(), ..link };
             });
         }
         Unreachable { member: to.id, reason }
     }
 
-    /// One question, and what becomes of the connection by it.
-    async fn ask<A, R>(
+    /// Makes one unary call with a timeout, and records whether the peer was reached.
+    async fn call<A, R>(
         &self,
-        to: &Place,
-        patience: Duration,
-        ask: impl AsyncFnOnce(Client) -> Result<A, Status>,
+        to: &PeerAddress,
+        time_limit: Duration,
+        call: impl AsyncFnOnce(Client) -> Result<A, Status>,
         read: impl FnOnce(A) -> Result<R, Status>,
     ) -> Result<R, Unreachable> {
         let (client, used) = self.with_link(to, |link| (link.calls.clone(), link.nth))?;
-        let answer = match tokio::time::timeout(patience, ask(client)).await {
-            Ok(answer) => answer.and_then(read).map_err(|status| reason(&status)),
+        let response = match tokio::time::timeout(time_limit, call(client)).await {
+            Ok(response) => response.and_then(read).map_err(|status| reason(&status)),
             Err(_) => Err("it does not answer in time".to_owned()),
         };
-        match answer {
-            Ok(answer) => {
+        match response {
+            Ok(response) => {
                 self.reached(to);
-                Ok(answer)
+                Ok(response)
             }
             Err(reason) => Err(self.failed(to, used, reason)),
         }
     }
 
-    fn reached(&self, to: &Place) {
-        let trouble = self.with_link(to, |link| {
+    fn reached(&self, to: &PeerAddress) {
+        let last_error = self.with_link(to, |link| {
             link.stats.active.store(true, Relaxed);
-            link.trouble.take()
+            link.last_error.take()
         });
-        if let Ok(Some(_)) = trouble {
+        if let Ok(Some(_)) = last_error {
             tracing::info!(member = format!("{:x}", to.id), "another member can be reached again");
         }
     }
 
-    /// What is known of a member.
-    pub(crate) fn stats(&self, of: &Place) -> Arc<PeerStats> {
+    /// The statistics of a peer.
+    pub(crate) fn stats(&self, of: &PeerAddress) -> Arc<PeerStats> {
         self.with_link(of, |link| Arc::clone(&link.stats)).unwrap_or_default()
     }
 
-    /// The same of whoever sends a call. Nothing is kept of strangers.
+    /// The statistics of a call's sender. None are kept for unknown senders.
     pub(in crate::rpc) fn stats_of_sender(&self, headers: &http::HeaderMap) -> Arc<PeerStats> {
         let links = self.0.links.lock().unwrap_or_else(PoisonError::into_inner);
         let link = super::sender(headers).and_then(|id| links.get(&id));
@@ -195,211 +206,235 @@ impl PeerClient {
         self.0.links.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, _| !is_gone(*id));
     }
 
-    /// Notes a member's versions and the time of a round trip.
-    pub(crate) async fn probe(&self, to: &Place) -> Result<Probed, Unreachable> {
+    /// Records a peer's versions and round-trip time.
+    pub(crate) async fn probe(&self, to: &PeerAddress) -> Result<ProbeResult, Unreachable> {
         let began = Instant::now();
-        let ask = async |mut client: Client| if_known(client.status(pb::StatusRequest {}).await);
-        let told = self.ask(to, self.0.patience, ask, Ok).await?;
+        let call =
+            async |mut client: Client| if_implemented(client.status(pb::StatusRequest {}).await);
+        let reported = self.call(to, self.0.time_limit, call, Ok).await?;
         let stats = self.stats(to);
         stats.round_trips.observe_time(began.elapsed());
-        stats.set_versions(told.map_or(Versions::FIRST, words::read_versions));
-        let pb::StatusResponse { taken_over, cannot_call_back, .. } = told.unwrap_or_default();
-        Ok(Probed { taken_over, cannot_call_back })
+        stats.set_versions(reported.map_or(Versions::FIRST, convert::read_versions));
+        let pb::StatusResponse { taken_over, cannot_call_back, .. } = reported.unwrap_or_default();
+        Ok(ProbeResult { taken_over, cannot_call_back })
     }
 
     /// A member's fingerprint for a revision; none if its release makes none.
     pub(crate) async fn fingerprint(
         &self,
-        to: &Place,
+        to: &PeerAddress,
         applied: u64,
         revision: i64,
     ) -> Result<Option<Fingerprint>, Unreachable> {
         let request = pb::HashKvRequest { applied, revision };
-        let ask = async |mut client: Client| if_known(client.hash_kv(request).await);
-        self.ask(to, HASH_PATIENCE, ask, |told| Ok(told.map(words::read_fingerprint))).await
+        let call = async |mut client: Client| if_implemented(client.hash_kv(request).await);
+        self.call(to, HASH_TIMEOUT, call, |reported| Ok(reported.map(convert::read_fingerprint)))
+            .await
     }
 
-    /// Tells a member of a new simple token.
+    /// Sends a new simple token to a peer.
     pub(crate) async fn share_token(
         &self,
-        to: &Place,
+        to: &PeerAddress,
         token: &str,
         login: Login,
     ) -> Result<(), Unreachable> {
         let Login { user, revision: auth_revision } = login;
         let request = pb::ShareTokenRequest { token: token.to_owned(), user, auth_revision };
-        let ask = async |mut client: Client| if_known(client.share_token(request).await);
-        self.ask(to, self.0.patience, ask, |_| Ok(())).await
+        let call = async |mut client: Client| if_implemented(client.share_token(request).await);
+        self.call(to, self.0.time_limit, call, |_| Ok(())).await
     }
 
-    /// Whose token it is, if the member knows.
-    pub(crate) async fn recognise(
+    /// Asks a peer which user a token belongs to.
+    pub(crate) async fn look_up_token(
         &self,
-        to: &Place,
+        to: &PeerAddress,
         token: &str,
     ) -> Result<Option<Login>, Unreachable> {
         let request = pb::RecogniseRequest { token: token.to_owned() };
-        let ask = async |mut client: Client| client.recognise(request).await;
-        let read = |answer: tonic::Response<pb::RecogniseResponse>| {
-            let pb::RecogniseResponse { user, auth_revision: revision } = answer.into_inner();
+        let call = async |mut client: Client| client.recognise(request).await;
+        let read = |response: tonic::Response<pb::RecogniseResponse>| {
+            let pb::RecogniseResponse { user, auth_revision: revision } = response.into_inner();
             Ok(user.map(|user| Login { user, revision }))
         };
-        self.ask(to, self.0.patience, ask, read).await
+        self.call(to, self.0.time_limit, call, read).await
     }
 
-    /// Has the leader change the members. Nothing: it does not lead.
+    /// Forwards a membership change to the leader. `None` if the peer does not lead.
     pub(crate) async fn change_members(
         &self,
-        to: &Place,
+        to: &PeerAddress,
         change: &MemberChange,
-        patience: Duration,
-    ) -> Result<Option<Result<u64, MembersRefusal>>, Unreachable> {
-        let request = words::change(change.clone());
-        let ask = async |mut client: Client| client.change_members(request).await;
-        self.ask(to, patience, ask, |answer| words::read_changed(answer.into_inner())).await
+        time_limit: Duration,
+    ) -> Result<Option<Result<u64, MemberChangeError>>, Unreachable> {
+        let request = convert::change(change.clone());
+        let call = async |mut client: Client| client.change_members(request).await;
+        self.call(to, time_limit, call, |response| convert::read_changed(response.into_inner()))
+            .await
     }
 
-    /// Returns when another member has said that this one was removed.
+    /// Waits until a peer reports that this member was removed.
     pub(crate) async fn removed(&self) {
         let mut removed = self.0.removed.subscribe();
-        // The sender is this object's own.
+        // Cannot fail: `self` owns the sender.
         drop(removed.wait_for(|removed| *removed).await);
     }
 
     /// Renews a lease at the leader.
     pub(crate) async fn renew_lease(
         &self,
-        to: &Place,
+        to: &PeerAddress,
         id: LeaseId,
-        patience: Duration,
-    ) -> Result<LeaseLeft, Unreachable> {
+        time_limit: Duration,
+    ) -> Result<LeaseTtlReply, Unreachable> {
         let request = pb::LeaseRequest { id: id.0 };
-        let ask = async |mut client: Client| client.renew_lease(request).await;
-        self.ask(to, patience, ask, |answer| Ok(lease_left(answer.into_inner()))).await
+        let call = async |mut client: Client| client.renew_lease(request).await;
+        self.call(to, time_limit, call, |response| Ok(lease_left(response.into_inner()))).await
     }
 
-    /// What is left of a lease, as the leader counts.
+    /// The remaining TTL of a lease, from the leader.
     pub(crate) async fn lease_time_to_live(
         &self,
-        to: &Place,
+        to: &PeerAddress,
         id: LeaseId,
-    ) -> Result<LeaseLeft, Unreachable> {
+    ) -> Result<LeaseTtlReply, Unreachable> {
         let request = pb::LeaseRequest { id: id.0 };
-        let ask = async |mut client: Client| client.lease_time_to_live(request).await;
-        self.ask(to, self.0.patience, ask, |answer| Ok(lease_left(answer.into_inner()))).await
+        let call = async |mut client: Client| client.lease_time_to_live(request).await;
+        self.call(to, self.0.time_limit, call, |response| Ok(lease_left(response.into_inner())))
+            .await
     }
 }
 
-fn lease_left(answer: pb::LeaseResponse) -> LeaseLeft {
+fn lease_left(response: pb::LeaseResponse) -> LeaseTtlReply {
     let remaining = Remaining {
-        left: Duration::from_millis(answer.left_ms),
-        granted: Duration::from_millis(answer.granted_ms),
+        left: Duration::from_millis(response.left_ms),
+        granted: Duration::from_millis(response.granted_ms),
     };
-    answer.leads.then(|| answer.found.then_some(remaining))
+    response.leads.then(|| response.found.then_some(remaining))
 }
 
-/// The answer to a call that an older release does not have.
-fn if_known<T>(answer: Result<tonic::Response<T>, Status>) -> Result<Option<T>, Status> {
-    match answer {
+/// Maps Unimplemented, from an older release without the call, to `None`.
+fn if_implemented<T>(response: Result<tonic::Response<T>, Status>) -> Result<Option<T>, Status> {
+    match response {
         Err(error) if status::is_unknown_call(&error) => Ok(None),
-        answer => answer.map(|answer| Some(answer.into_inner())),
+        response => response.map(|response| Some(response.into_inner())),
     }
 }
 
 impl Peers for PeerClient {
-    async fn append(&self, to: &Place, append: Append) -> Result<Appended, Unreachable> {
-        let request = words::append(append);
-        let ask = async |mut client: Client| client.append(request).await;
-        let answer = self
-            .ask(to, self.0.patience, ask, |answer| words::read_appended(answer.into_inner()))
+    async fn append(
+        &self,
+        to: &PeerAddress,
+        append: AppendEntries,
+    ) -> Result<AppendEntriesReply, Unreachable> {
+        let request = convert::append(append);
+        let call = async |mut client: Client| client.append(request).await;
+        let response = self
+            .call(to, self.0.time_limit, call, |response| {
+                convert::read_appended(response.into_inner())
+            })
             .await;
-        self.0.heartbeat_failures.fetch_add(answer.is_err().into(), Relaxed);
-        answer
+        self.0.heartbeat_failures.fetch_add(response.is_err().into(), Relaxed);
+        response
     }
 
     async fn replicate(
         &self,
-        to: &Place,
-        appends: mpsc::Receiver<Append>,
-    ) -> Result<Answers, Unreachable> {
+        to: &PeerAddress,
+        appends: mpsc::Receiver<AppendEntries>,
+    ) -> Result<AppendEntriesReplies, Unreachable> {
         let (mut client, used) = self.with_link(to, |link| (link.entries.clone(), link.nth))?;
-        let requests = ReceiverStream::new(appends).map(words::append);
-        let answers = client.replicate(requests).await;
-        let answers =
-            answers.map_err(|status| self.failed(to, used, reason(&status)))?.into_inner();
+        let requests = ReceiverStream::new(appends).map(convert::append);
+        let responses = client.replicate(requests).await;
+        let responses =
+            responses.map_err(|status| self.failed(to, used, reason(&status)))?.into_inner();
         let member = to.id;
-        let answers = answers.map(move |answer| {
-            let answer = answer.and_then(words::read_appended);
-            answer.map_err(|status| Unreachable { member, reason: reason(&status) })
+        let responses = responses.map(move |response| {
+            let response = response.and_then(convert::read_appended);
+            response.map_err(|status| Unreachable { member, reason: reason(&status) })
         });
-        Ok(answers.boxed())
+        Ok(responses.boxed())
     }
 
-    async fn vote(&self, to: &Place, candidacy: Candidacy) -> Result<Voted, Unreachable> {
-        let request = words::candidacy(candidacy);
-        let ask = async |mut client: Client| client.vote(request).await;
-        self.ask(to, self.0.patience, ask, |answer| words::read_voted(answer.into_inner())).await
+    async fn vote(
+        &self,
+        to: &PeerAddress,
+        candidacy: RequestVote,
+    ) -> Result<RequestVoteReply, Unreachable> {
+        let request = convert::vote_request(candidacy);
+        let call = async |mut client: Client| client.vote(request).await;
+        self.call(to, self.0.time_limit, call, |response| {
+            convert::read_voted(response.into_inner())
+        })
+        .await
     }
 
-    async fn pre_vote(&self, to: &Place, candidacy: Candidacy) -> Result<Voted, Unreachable> {
-        let request = words::candidacy(candidacy);
-        let ask = async |mut client: Client| client.pre_vote(request).await;
-        self.ask(to, self.0.patience, ask, |answer| words::read_voted(answer.into_inner())).await
+    async fn pre_vote(
+        &self,
+        to: &PeerAddress,
+        candidacy: RequestVote,
+    ) -> Result<RequestVoteReply, Unreachable> {
+        let request = convert::vote_request(candidacy);
+        let call = async |mut client: Client| client.pre_vote(request).await;
+        self.call(to, self.0.time_limit, call, |response| {
+            convert::read_voted(response.into_inner())
+        })
+        .await
     }
 
     async fn transfer(
         &self,
-        to: &Place,
-        transfer: Transfer,
+        to: &PeerAddress,
+        transfer: TransferLeader,
     ) -> Result<Option<String>, Unreachable> {
-        let request = words::transfer(transfer);
-        let ask = async |mut client: Client| client.transfer_leader(request).await;
-        let read = |answer: tonic::Response<pb::TransferLeaderResponse>| {
-            let refusal = answer.into_inner().refusal;
+        let request = convert::transfer(transfer);
+        let call = async |mut client: Client| client.transfer_leader(request).await;
+        let read = |response: tonic::Response<pb::TransferLeaderResponse>| {
+            let refusal = response.into_inner().refusal;
             Ok(Some(refusal).filter(|refusal| !refusal.is_empty()))
         };
-        self.ask(to, self.0.patience, ask, read).await
+        self.call(to, self.0.time_limit, call, read).await
     }
 
     async fn offer_snapshot(
         &self,
-        to: &Place,
+        to: &PeerAddress,
         head: Bytes,
     ) -> Result<SnapshotSession, Unreachable> {
-        let ask =
+        let call =
             async |mut client: Client| client.offer_snapshot(pb::SnapshotOffer { head }).await;
-        let read = |answer: tonic::Response<pb::SnapshotWanted>| {
-            let pb::SnapshotWanted { number, next } = answer.into_inner();
+        let read = |response: tonic::Response<pb::SnapshotWanted>| {
+            let pb::SnapshotWanted { number, next } = response.into_inner();
             Ok(SnapshotSession { number, next })
         };
-        self.ask(to, SNAPSHOT_PATIENCE, ask, read).await
+        self.call(to, SNAPSHOT_OFFER_TIMEOUT, call, read).await
     }
 
     /// On the connection for entries: none are sent to a member that waits for a snapshot.
     async fn send_snapshot(
         &self,
-        to: &Place,
-        pieces: mpsc::Receiver<Piece>,
+        to: &PeerAddress,
+        chunks: mpsc::Receiver<SnapshotChunk>,
     ) -> Result<Vote, Unreachable> {
         let (mut client, used) = self.with_link(to, |link| (link.entries.clone(), link.nth))?;
-        let sent = client.send_snapshot(ReceiverStream::new(pieces).map(words::piece));
-        let answer = self.stats(to).snapshots_sent.track(sent).await;
-        let answer = answer.and_then(|answer| words::read_installed(answer.into_inner()));
-        answer.map_err(|status| self.failed(to, used, reason(&status)))
+        let sent = client.send_snapshot(ReceiverStream::new(chunks).map(convert::snapshot_chunk));
+        let response = self.stats(to).snapshots_sent.track(sent).await;
+        let response = response.and_then(|response| convert::read_installed(response.into_inner()));
+        response.map_err(|status| self.failed(to, used, reason(&status)))
     }
 
-    /// On the connection for entries, which it may be as large as, and for as long as the caller likes.
-    async fn propose(&self, to: &Place, term: u64, body: Bytes) -> Result<bool, Unreachable> {
-        // A new member hears of the leader before it knows its URLs.
+    /// Uses the connection for entries, since a proposal may be as large, and sets no timeout.
+    async fn propose(&self, to: &PeerAddress, term: u64, body: Bytes) -> Result<bool, Unreachable> {
+        // A new member knows the leader's id before it knows its URLs.
         let Ok((mut client, used)) = self.with_link(to, |link| (link.entries.clone(), link.nth))
         else {
             return Ok(false);
         };
         match client.propose(pb::ProposeRequest { term, body }).await {
-            Ok(answer) => Ok(!answer.into_inner().refused),
+            Ok(response) => Ok(!response.into_inner().refused),
             Err(status) => {
                 let failed = self.failed(to, used, reason(&status));
-                // Without a connection it has not left this member.
+                // If connecting failed, the entry never left this member.
                 if sources(&status).any(|error| error.is::<ConnectError>()) {
                     return Ok(false);
                 }
@@ -408,8 +443,8 @@ impl Peers for PeerClient {
         }
     }
 
-    async fn read_index(&self, to: &Place) -> Result<Option<u64>, Unreachable> {
-        let ask = async |mut client: Client| client.read_index(pb::ReadIndexRequest {}).await;
-        self.ask(to, self.0.patience, ask, |answer| Ok(answer.into_inner().index)).await
+    async fn read_index(&self, to: &PeerAddress) -> Result<Option<u64>, Unreachable> {
+        let call = async |mut client: Client| client.read_index(pb::ReadIndexRequest {}).await;
+        self.call(to, self.0.time_limit, call, |response| Ok(response.into_inner().index)).await
     }
 }

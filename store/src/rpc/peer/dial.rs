@@ -24,8 +24,7 @@ use crate::ids::Ids;
 use crate::socket::{self, Stream};
 use crate::tls::{explain, to_peers};
 
-/// How much a member may send before it hears that some was taken: what is under way between two
-/// places that are far apart.
+/// The HTTP/2 flow-control window: enough for the bytes in flight between distant sites.
 const WINDOW_BYTES: u32 = 8 << 20;
 
 pub(super) type Client = Generated<Addressed>;
@@ -36,8 +35,8 @@ type Connection = Either<Stream, TlsStream<Stream>>;
 #[derive(Clone)]
 pub(crate) struct Dialer {
     tls: Option<PeerTlsConfig>,
-    /// What their certificates must name in place of their hosts. Whoever can forge an SRV record can
-    /// get a public certificate for its target, but none for the domain.
+    /// The name that peer certificates must have instead of their hosts. An attacker who forges an
+    /// SRV record can get a public certificate for its target, but not for the domain.
     domain: Option<String>,
     /// Where connections come from, if the kernel is not to choose.
     local: Option<IpAddr>,
@@ -73,19 +72,19 @@ impl Dialer {
         secure(stream, rules, self.domain.as_deref().or_else(|| url.host())).await
     }
 
-    /// Connects when it is first asked something, and again after it was cut off.
+    /// A client that connects on first use, and reconnects after a failure.
     pub(super) fn client(
         &self,
         url: &Url,
-        patience: Duration,
+        time_limit: Duration,
         (from, to): (Ids, u64),
         stats: Arc<PeerStats>,
     ) -> Client {
-        // Whether the wire is secure is the connector's affair.
+        // The connector decides whether to use TLS.
         let endpoint = Endpoint::from_static("http://peer")
-            .connect_timeout(patience)
-            .http2_keep_alive_interval(patience)
-            .keep_alive_timeout(patience)
+            .connect_timeout(time_limit)
+            .http2_keep_alive_interval(time_limit)
+            .keep_alive_timeout(time_limit)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES);
@@ -114,7 +113,7 @@ pub(in crate::rpc) async fn secure(
     secured.map(Either::Right).map_err(explain)
 }
 
-/// A channel whose calls say who sends them to whom, and are counted.
+/// A channel that adds the sender and recipient headers to each call, and counts its bytes.
 #[derive(Clone)]
 pub(super) struct Addressed {
     channel: Channel,

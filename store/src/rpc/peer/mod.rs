@@ -1,9 +1,9 @@
-//! Members among themselves, over gRPC on the peer URLs: [`client`] reaches the others, [`service`]
-//! answers them, [`words`] translates between the protocol (`proto/peer`) and `raft::peers`.
+//! The peer protocol, gRPC on the peer URLs: [`client`] calls the other members, [`service`] serves
+//! them, [`convert`] translates between `proto/peer` and `raft::peers`.
 //!
-//! Every call says in its headers which cluster it is about, who calls and who is meant, as etcd's do.
-//! Addresses are handed on and used again, so a message may reach somebody else than it was written for,
-//! and nobody may act on such a one: it could vote in the wrong cluster.
+//! As in etcd, the headers of every call name the cluster, the sender and the recipient. Addresses
+//! get reused, so a message may reach the wrong member. That member must refuse it, or it could
+//! vote in the wrong cluster.
 
 mod bootstrap;
 mod client;
@@ -11,12 +11,12 @@ mod dial;
 mod stats;
 mod takeover;
 mod service;
-mod words;
+mod convert;
 
 use http::HeaderMap;
 use tonic::Status;
 
-pub(crate) use bootstrap::{Introduced, Introduction};
+pub(crate) use bootstrap::{ClusterInfo, MemberInfo};
 pub(crate) use client::PeerClient;
 pub(crate) use dial::Dialer;
 pub(super) use dial::{reason, secure};
@@ -30,8 +30,8 @@ use crate::ids::Ids;
 /// The largest message: the largest entry of a log, behind a megabyte of others.
 const MESSAGE_BYTES_MAX: usize = 40 << 20;
 
-/// The oldest version of the protocol that the caller speaks. HTTP answers of a peer port carry it too,
-/// which tells them from etcd's.
+/// The oldest version of the protocol that the caller speaks. HTTP responses of a peer port carry
+/// it too, which tells them from etcd's.
 pub(crate) const PROTOCOL: &str = "store-peer-protocol";
 /// The newest; absent if it is the same.
 const PROTOCOL_NEWEST: &str = "store-peer-protocol-newest";
@@ -63,7 +63,7 @@ pub(super) fn sender(headers: &HeaderMap) -> Option<u64> {
     number(headers, FROM)
 }
 
-/// The question that everybody may ask.
+/// The only call that non-members may make.
 const MEMBERS: &str = "/store.peer.Peer/Members";
 
 /// Refuses a call that is not for this member, or comes from one that was removed.

@@ -1,4 +1,4 @@
-//! What other members ask, answered.
+//! The server side of the peer protocol.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use proto::peer as pb;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::super::{Fingerprint, Member, status};
-use super::words;
+use super::convert;
 use crate::command::{LeaseId, Login, Revision};
 use crate::raft::{SnapshotSession, Unavailable};
 
@@ -30,54 +30,55 @@ impl pb::peer_server::Peer for PeerService {
         &self,
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::ReplicateStream>, Status> {
-        let member = self.0.raft.from_peers().map_err(status::unavailable)?;
+        let member = self.0.raft.peer_handler().map_err(status::unavailable)?;
         // A message that is broken off ends the stream like one that cannot be read.
-        let appends = request.into_inner().map(|message| message.and_then(words::read_append));
+        let appends = request.into_inner().map(|message| message.and_then(convert::read_append));
         let appends = appends.take_while(|append| std::future::ready(append.is_ok()));
-        let answers = member.replicate(appends.filter_map(|append| async { append.ok() }).boxed());
-        let answers =
-            answers.map(|answer| answer.map(words::appended).map_err(status::unavailable));
-        Ok(Response::new(answers.take_until(self.0.stopping.clone().cancelled_owned()).boxed()))
+        let responses =
+            member.replicate(appends.filter_map(|append| async { append.ok() }).boxed());
+        let responses =
+            responses.map(|response| response.map(convert::appended).map_err(status::unavailable));
+        Ok(Response::new(responses.take_until(self.0.stopping.clone().cancelled_owned()).boxed()))
     }
 
     async fn append(
         &self,
         request: Request<pb::AppendRequest>,
     ) -> Result<Response<pb::AppendResponse>, Status> {
-        let append = words::read_append(request.into_inner())?;
-        let member = self.0.raft.from_peers().map_err(status::unavailable)?;
+        let append = convert::read_append(request.into_inner())?;
+        let member = self.0.raft.peer_handler().map_err(status::unavailable)?;
         let appended = member.append(append).await.map_err(status::unavailable)?;
-        Ok(Response::new(words::appended(appended)))
+        Ok(Response::new(convert::appended(appended)))
     }
 
     async fn vote(
         &self,
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteResponse>, Status> {
-        let candidacy = words::read_candidacy(request.into_inner())?;
+        let candidacy = convert::read_vote_request(request.into_inner())?;
         self.0.check_candidate(&candidacy).await?;
-        let member = self.0.raft.from_peers().map_err(status::unavailable)?;
+        let member = self.0.raft.peer_handler().map_err(status::unavailable)?;
         let voted = member.vote(candidacy).await.map_err(status::unavailable)?;
-        Ok(Response::new(words::voted(voted)))
+        Ok(Response::new(convert::voted(voted)))
     }
 
     async fn pre_vote(
         &self,
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteResponse>, Status> {
-        let candidacy = words::read_candidacy(request.into_inner())?;
+        let candidacy = convert::read_vote_request(request.into_inner())?;
         self.0.check_candidate(&candidacy).await?;
-        let member = self.0.raft.from_peers().map_err(status::unavailable)?;
+        let member = self.0.raft.peer_handler().map_err(status::unavailable)?;
         let voted = member.pre_vote(candidacy).await.map_err(status::unavailable)?;
-        Ok(Response::new(words::voted(voted)))
+        Ok(Response::new(convert::voted(voted)))
     }
 
     async fn transfer_leader(
         &self,
         request: Request<pb::TransferLeaderRequest>,
     ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
-        let transfer = words::read_transfer(request.into_inner())?;
-        let member = self.0.raft.from_peers().map_err(status::unavailable)?;
+        let transfer = convert::read_transfer(request.into_inner())?;
+        let member = self.0.raft.peer_handler().map_err(status::unavailable)?;
         let refused = member.transfer(transfer).await.map_err(status::unavailable)?;
         let refusal = refused.unwrap_or_default();
         Ok(Response::new(pb::TransferLeaderResponse { refusal }))
@@ -87,7 +88,7 @@ impl pb::peer_server::Peer for PeerService {
         &self,
         request: Request<pb::SnapshotOffer>,
     ) -> Result<Response<pb::SnapshotWanted>, Status> {
-        let member = self.0.raft.from_peers().map_err(status::unavailable)?;
+        let member = self.0.raft.peer_handler().map_err(status::unavailable)?;
         let session = member.offer_snapshot(request.into_inner().head).await;
         let session = session.map_err(|error| status::snapshot_refused(&*error))?;
         let SnapshotSession { number, next } = session;
@@ -98,15 +99,17 @@ impl pb::peer_server::Peer for PeerService {
         &self,
         request: Request<Streaming<pb::SnapshotPiece>>,
     ) -> Result<Response<pb::SnapshotInstalled>, Status> {
-        let member = self.0.raft.from_peers().map_err(status::unavailable)?;
+        let member = self.0.raft.peer_handler().map_err(status::unavailable)?;
         let stats = self.0.peers.stats_of_sender(request.metadata().as_ref());
-        let pieces = request.into_inner().map(|message| message.and_then(words::read_piece));
-        let pieces = pieces.take_while(|piece| std::future::ready(piece.is_ok()));
-        let installed =
-            member.take_snapshot(pieces.filter_map(|piece| async { piece.ok() }).boxed());
+        let chunks =
+            request.into_inner().map(|message| message.and_then(convert::read_snapshot_chunk));
+        let chunks = chunks.take_while(|snapshot_chunk| std::future::ready(snapshot_chunk.is_ok()));
+        let installed = member.take_snapshot(
+            chunks.filter_map(|snapshot_chunk| async { snapshot_chunk.ok() }).boxed(),
+        );
         let installed = stats.snapshots_received.track(installed).await;
         let vote = installed.map_err(|error| status::snapshot_refused(&*error))?;
-        Ok(Response::new(words::installed(vote)))
+        Ok(Response::new(convert::installed(vote)))
     }
 
     async fn propose(
@@ -114,7 +117,7 @@ impl pb::peer_server::Peer for PeerService {
         request: Request<pb::ProposeRequest>,
     ) -> Result<Response<pb::ProposeResponse>, Status> {
         let pb::ProposeRequest { term, body } = request.into_inner();
-        let member = self.0.raft.from_peers().map_err(status::unavailable)?;
+        let member = self.0.raft.peer_handler().map_err(status::unavailable)?;
         let taken = member.propose(term, body).await.map_err(status::unavailable)?;
         Ok(Response::new(pb::ProposeResponse { refused: !taken }))
     }
@@ -123,7 +126,7 @@ impl pb::peer_server::Peer for PeerService {
         &self,
         _: Request<pb::ReadIndexRequest>,
     ) -> Result<Response<pb::ReadIndexResponse>, Status> {
-        let member = self.0.raft.from_peers().map_err(status::unavailable)?;
+        let member = self.0.raft.peer_handler().map_err(status::unavailable)?;
         let index = member.read_index().await.map_err(status::unavailable)?;
         Ok(Response::new(pb::ReadIndexResponse { index }))
     }
@@ -147,13 +150,13 @@ impl pb::peer_server::Peer for PeerService {
         &self,
         request: Request<pb::ChangeMembersRequest>,
     ) -> Result<Response<pb::ChangeMembersResponse>, Status> {
-        let change = words::read_change(request.into_inner())?;
-        let changed = match self.0.change_members_here(change).await {
+        let change = convert::read_change(request.into_inner())?;
+        let changed = match self.0.change_members_locally(change).await {
             Ok(changed) => Some(changed),
             Err(Unavailable::NoLeader { .. }) => None,
             Err(error) => return Err(status::unavailable(error)),
         };
-        Ok(Response::new(words::changed(changed)))
+        Ok(Response::new(convert::changed(changed)))
     }
 
     async fn renew_lease(
@@ -164,9 +167,9 @@ impl pb::peer_server::Peer for PeerService {
         if !self.0.leases.leading() {
             return Ok(Response::new(pb::LeaseResponse::default()));
         }
-        let ttl = match self.0.renew_here(id).await {
+        let ttl = match self.0.renew_locally(id).await {
             Ok(ttl) => ttl,
-            // It led a moment ago.
+            // This member has just lost the leadership.
             Err(Unavailable::NoLeader { .. }) => {
                 return Ok(Response::new(pb::LeaseResponse::default()));
             }
@@ -174,8 +177,8 @@ impl pb::peer_server::Peer for PeerService {
         };
         let granted_ms = u64::try_from(ttl).unwrap_or(0).saturating_mul(1000);
         let found = granted_ms > 0;
-        let answer = pb::LeaseResponse { leads: true, found, left_ms: granted_ms, granted_ms };
-        Ok(Response::new(answer))
+        let response = pb::LeaseResponse { leads: true, found, left_ms: granted_ms, granted_ms };
+        Ok(Response::new(response))
     }
 
     async fn status(
@@ -183,7 +186,7 @@ impl pb::peer_server::Peer for PeerService {
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let is_lost = self.0.peers.stats_of_sender(request.metadata().as_ref()).is_lost();
-        Ok(Response::new(words::status(self.0.cluster.versions, self.0.as_taken_over(), is_lost)))
+        Ok(Response::new(convert::status(self.0.cluster.versions, self.0.as_taken_over(), is_lost)))
     }
 
     async fn hash_kv(
@@ -194,7 +197,7 @@ impl pb::peer_server::Peer for PeerService {
         self.0.wait_applied(applied).await;
         let snapshot = self.0.reader.consistent_snapshot();
         let own = self.0.slow_read(None, move || Fingerprint::of(&snapshot, Revision(revision)));
-        Ok(Response::new(words::fingerprint(own.await?)))
+        Ok(Response::new(convert::fingerprint(own.await?)))
     }
 
     async fn share_token(
@@ -202,7 +205,7 @@ impl pb::peer_server::Peer for PeerService {
         request: Request<pb::ShareTokenRequest>,
     ) -> Result<Response<pb::ShareTokenResponse>, Status> {
         let pb::ShareTokenRequest { token, user, auth_revision: revision } = request.into_inner();
-        self.0.learn_token(&token, Login { user, revision });
+        self.0.cache_peer_token(&token, Login { user, revision });
         Ok(Response::new(pb::ShareTokenResponse {}))
     }
 
@@ -223,13 +226,13 @@ impl pb::peer_server::Peer for PeerService {
         let Some(remaining) = self.0.leases.remaining(id) else {
             return Ok(Response::new(pb::LeaseResponse::default()));
         };
-        let mut answer = pb::LeaseResponse { leads: true, ..Default::default() };
+        let mut response = pb::LeaseResponse { leads: true, ..Default::default() };
         if let Some(remaining) = remaining {
             let millis = |time: std::time::Duration| u64::try_from(time.as_millis());
-            answer.found = true;
-            answer.left_ms = millis(remaining.left).unwrap_or(u64::MAX);
-            answer.granted_ms = millis(remaining.granted).unwrap_or(u64::MAX);
+            response.found = true;
+            response.left_ms = millis(remaining.left).unwrap_or(u64::MAX);
+            response.granted_ms = millis(remaining.granted).unwrap_or(u64::MAX);
         }
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 }

@@ -1,4 +1,4 @@
-//! What a member knows of each of the others: traffic, failures, round trips, versions.
+//! Statistics per peer: traffic, failures, round-trip times and versions.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,9 +12,9 @@ use crate::config::Versions;
 use crate::histogram::Histogram;
 use crate::rpc::router::BoxError;
 
-/// Of one other member, since this one started.
+/// The statistics of one peer since this member started.
 pub(crate) struct PeerStats {
-    /// It has answered the last call.
+    /// The last call to the peer succeeded.
     pub(crate) active: AtomicBool,
     pub(crate) disconnects: AtomicU64,
     pub(crate) sent_bytes: AtomicU64,
@@ -48,7 +48,7 @@ impl PeerStats {
         !self.active.load(Relaxed) && self.sent_failures.load(Relaxed) > 0
     }
 
-    /// What it spoke when it last answered.
+    /// The versions that the peer last reported.
     pub(crate) fn versions(&self) -> Option<Versions> {
         *self.versions.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -78,7 +78,7 @@ impl PeerStats {
 pub(crate) struct SnapshotStats {
     pub(crate) in_flight: AtomicU64,
     pub(crate) failures: AtomicU64,
-    /// Of those that succeeded.
+    /// Durations of the successful transfers.
     pub(crate) durations: Histogram,
 }
 

@@ -1,43 +1,48 @@
 //! The first election of a cluster that was taken over from etcd.
 //!
-//! Each member has what its etcd had applied, and nothing of its log. A write that etcd acknowledged
-//! last may be in the database of one member only, so Raft's rule, the newest of a majority, is not
-//! enough here: the first leader must be the newest of all. The others then get its snapshot.
+//! Each member has the state that its etcd had applied, but not etcd's log. A write that etcd
+//! acknowledged last may be in the database of one member only, so Raft's rule, the newest of a
+//! majority, is not enough here: the first leader must be the newest of all. The others then get
+//! its snapshot.
 
 use futures_util::future::join_all;
 use tonic::Status;
 
-use crate::raft::Candidacy;
+use crate::raft::RequestVote;
 use crate::rpc::{Member, status};
 
 impl Member {
-    /// The last entry of etcd's that this member has, while it has nothing newer.
+    /// The index of the last entry taken over from etcd, while this member has no newer entry.
     pub(super) fn as_taken_over(&self) -> Option<u64> {
         let now = self.raft.status();
         self.taken_over.filter(|entry| now.last.max(now.applied) <= *entry)
     }
 
     /// Refuses a candidate that may lack what another member has taken over.
-    pub(super) async fn check_candidate(&self, candidacy: &Candidacy) -> Result<(), Status> {
+    pub(super) async fn check_candidate(&self, request: &RequestVote) -> Result<(), Status> {
         if self.as_taken_over().is_none() {
             return Ok(());
         }
         let others = self.others();
-        let asked = others.iter().map(async |other| {
+        let requested = others.iter().map(async |other| {
             (other.id, self.peers.probe(other).await.ok().map(|it| it.taken_over))
         });
-        let last = candidacy.last.map_or(0, |last| last.index);
-        match objector(candidacy.vote.node, last, &join_all(asked).await) {
+        let last = request.last.map_or(0, |last| last.index);
+        match blocking_member(request.vote.node, last, &join_all(requested).await) {
             Some(member) => Err(status::takeover_waits(member)),
             None => Ok(()),
         }
     }
 }
 
-/// A member that may have more than the candidate. Each has not answered, or has said what
-/// [`Member::as_taken_over`] does.
-fn objector(candidate: u64, last: u64, members: &[(u64, Option<Option<u64>>)]) -> Option<u64> {
-    // It has entries of a leader, which has passed this check.
+/// A member that may be ahead of the candidate. For each member, `members` holds its
+/// [`Member::as_taken_over`], or `None` if it did not respond.
+fn blocking_member(
+    candidate: u64,
+    last: u64,
+    members: &[(u64, Option<Option<u64>>)],
+) -> Option<u64> {
+    // The candidate has entries from an earlier leader, which passed this check.
     if members.contains(&(candidate, Some(None))) {
         return None;
     }
@@ -51,7 +56,7 @@ mod tests {
 
     #[test]
     fn the_first_leader_is_the_newest_of_all() {
-        let with = |candidate, third| objector(2, 10, &[(2, Some(candidate)), (3, third)]);
+        let with = |candidate, third| blocking_member(2, 10, &[(2, Some(candidate)), (3, third)]);
         assert_eq!(with(Some(10), Some(Some(10))), None);
         assert_eq!(with(Some(10), Some(Some(11))), Some(3));
         assert_eq!(with(Some(10), None), Some(3), "it may have more");

@@ -1,4 +1,4 @@
-//! Proving who one is: passwords, and how long a token is worth something.
+//! Authentication: passwords, and the lifetime of tokens.
 
 use super::*;
 use store::config::TokenKind;
@@ -71,7 +71,7 @@ async fn an_unused_token_ends_by_itself() {
     guarded.world.stop().await;
 }
 
-/// Neither the answer nor the time tells whether a name is known.
+/// Neither the response nor the time tells whether a name is known.
 #[tokio::test]
 async fn an_unknown_name_is_like_a_wrong_password() {
     let guarded = Guarded::start_with(|config| config.auth.bcrypt_cost = 9).await;

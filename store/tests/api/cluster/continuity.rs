@@ -1,4 +1,4 @@
-//! What clients hold goes on while members are replaced, moved and upgraded.
+//! Watches, leases, locks and tokens survive while members are replaced, moved and upgraded.
 
 use futures_util::{StreamExt as _, stream};
 use store::config::Versions;
@@ -27,7 +27,7 @@ async fn a_release_is_rolled_out_member_by_member() {
         cluster.caught_up(nth).await;
         let began = Instant::now();
         while cluster.status(0).await.storage_version != version {
-            assert!(began.elapsed() < PATIENCE, "the cluster's version is not {version}");
+            assert!(began.elapsed() < TIMEOUT, "the cluster's version is not {version}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -136,7 +136,7 @@ async fn a_leader_that_cannot_be_called_steps_down() {
     cluster.members(leader).member_update(update).await.expect("it is moved");
     let (follower, began) = ((leader + 1) % 3, Instant::now());
     while cluster.status(follower).await.leader == cluster.id(leader).await {
-        assert!(began.elapsed() < PATIENCE, "it goes on leading");
+        assert!(began.elapsed() < TIMEOUT, "it goes on leading");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     cluster.kv(follower).put(put("k", "v")).await.expect("another one leads");
@@ -182,7 +182,7 @@ async fn a_member_that_has_forgotten_entries_stops() {
     cluster.configs[nth].disk.data_dir = backup;
     cluster.restart(nth).await;
     let failed = cluster.nodes[nth].as_ref().expect("it runs").failed();
-    let reason = tokio::time::timeout(PATIENCE, failed).await.expect("it stops");
+    let reason = tokio::time::timeout(TIMEOUT, failed).await.expect("it stops");
     assert!(reason.contains("repair --from-peers"), "{reason}");
     cluster.kv(leader).put(put("k", "2")).await.expect("the others go on");
     cluster.end().await;

@@ -11,7 +11,7 @@ use store::command::{
     Access, AuthOp, AuthRefusal, Command, KeyRange, LeaseId, Op, Permission, ROOT, Sender, Txn,
     User,
 };
-use store::machine::auth::{Auth, needs::Act};
+use store::machine::auth::{Auth, needs::KeyAccess};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Guard {
@@ -27,10 +27,10 @@ impl Default for Guard {
     }
 }
 
-/// The keys of a lease, as a question.
+/// A function that returns the keys of a lease.
 pub(crate) type KeysOf<'a> = &'a dyn Fn(LeaseId) -> Vec<Bytes>;
 
-type Answer = Result<(), AuthRefusal>;
+type AuthResult = Result<(), AuthRefusal>;
 
 impl Guard {
     /// Compares everything that can be seen of the real thing.
@@ -46,7 +46,7 @@ impl Guard {
     }
 
     /// Carries out a change, and counts it if it is one.
-    pub(crate) fn change(&mut self, op: &AuthOp) -> Answer {
+    pub(crate) fn change(&mut self, op: &AuthOp) -> AuthResult {
         let before = (self.users.clone(), self.roles.clone());
         let was_enabled = self.enabled;
         self.try_change(op)?;
@@ -61,7 +61,7 @@ impl Guard {
         Ok(())
     }
 
-    fn try_change(&mut self, op: &AuthOp) -> Answer {
+    fn try_change(&mut self, op: &AuthOp) -> AuthResult {
         let guarded = |what: bool| match what && self.enabled {
             true => Err(AuthRefusal::InvalidManagement),
             false => Ok(()),
@@ -129,7 +129,7 @@ impl Guard {
         Ok(())
     }
 
-    fn revoke(&mut self, role: &str, range: &KeyRange) -> Answer {
+    fn revoke(&mut self, role: &str, range: &KeyRange) -> AuthResult {
         let granted = self.roles.get_mut(role).ok_or(AuthRefusal::RoleNotFound)?;
         let before = granted.len();
         granted.retain(|permission| permission.range != *range);
@@ -138,7 +138,7 @@ impl Guard {
 
     /// Kept by first key. What has the same first key stays in order of being granted, and only the
     /// first of those is looked at for being the same range.
-    fn grant(&mut self, role: &str, permission: &Permission) -> Answer {
+    fn grant(&mut self, role: &str, permission: &Permission) -> AuthResult {
         let start = permission.range.start();
         if start.is_empty() || permission.range.is_empty() {
             return Err(AuthRefusal::InvalidManagement);
@@ -160,24 +160,24 @@ impl Guard {
         by: Option<&Sender>,
         command: &Command,
         keys: KeysOf<'_>,
-    ) -> Answer {
+    ) -> AuthResult {
         if !self.enabled {
             return Ok(());
         }
-        let asker = Asker { guard: self, by, keys };
+        let principal = Principal { guard: self, by, keys };
         match command {
-            Command::Put(put) => asker.op(&Op::Put(put.clone())),
-            Command::Delete(delete) => asker.op(&Op::Delete(delete.clone())),
-            Command::Txn(txn) => asker.txn(txn),
-            Command::LeaseGrant { .. } => asker.logged_in().map(drop),
+            Command::Put(put) => principal.op(&Op::Put(put.clone())),
+            Command::Delete(delete) => principal.op(&Op::Delete(delete.clone())),
+            Command::Txn(txn) => principal.txn(txn),
+            Command::LeaseGrant { .. } => principal.logged_in().map(drop),
             Command::LeaseRevoke(id) => {
-                asker.logged_in()?;
-                asker.lease(*id)
+                principal.logged_in()?;
+                principal.lease(*id)
             }
             Command::Compact(_)
             | Command::RaiseAlarm(_)
             | Command::ClearAlarm(_)
-            | Command::Auth(_) => match asker.logged_in()? {
+            | Command::Auth(_) => match principal.logged_in()? {
                 Some((user, _)) if !self.users.contains_key(user) => Err(AuthRefusal::UserNotFound),
                 Some((user, _)) => decided(self.is_root(user)),
                 None => Ok(()),
@@ -190,25 +190,30 @@ impl Guard {
     }
 
     /// Whether `by` may read or write a range.
-    pub(crate) fn permits(&self, by: Option<&Sender>, act: Act, range: &KeyRange) -> Answer {
+    pub(crate) fn permits(
+        &self,
+        by: Option<&Sender>,
+        act: KeyAccess,
+        range: &KeyRange,
+    ) -> AuthResult {
         if !self.enabled {
             return Ok(());
         }
-        Asker { guard: self, by, keys: &|_| Vec::new() }.keys(act, range)
+        Principal { guard: self, by, keys: &|_| Vec::new() }.keys(act, range)
     }
 
     fn is_root(&self, user: &str) -> bool {
         self.users.get(user).is_some_and(|user| user.roles.contains(ROOT))
     }
 
-    /// What each role of a user lets him do.
-    fn grants(&self, user: &str, act: Act) -> Vec<Vec<KeyRange>> {
+    /// The permissions of each of a user's roles.
+    fn grants(&self, user: &str, act: KeyAccess) -> Vec<Vec<KeyRange>> {
         let none = BTreeSet::new();
         let roles = self.users.get(user).map_or(&none, |user| &user.roles);
         let fits = |permission: &&Permission| match permission.access {
             Access::ReadWrite => true,
-            Access::Read => act == Act::Read,
-            Access::Write => act == Act::Write,
+            Access::Read => act == KeyAccess::Read,
+            Access::Write => act == KeyAccess::Write,
         };
         let ranges = |granted: &Vec<Permission>| {
             granted.iter().filter(fits).map(|permission| permission.range.clone()).collect()
@@ -218,18 +223,18 @@ impl Guard {
 }
 
 /// Who asks, and whom.
-struct Asker<'a> {
+struct Principal<'a> {
     guard: &'a Guard,
     by: Option<&'a Sender>,
     keys: KeysOf<'a>,
 }
 
-fn decided(allowed: bool) -> Answer {
+fn decided(allowed: bool) -> AuthResult {
     allowed.then_some(()).ok_or(AuthRefusal::PermissionDenied)
 }
 
-impl<'a> Asker<'a> {
-    /// The user and the revision of his proof; nothing for the store itself.
+impl<'a> Principal<'a> {
+    /// The user and the auth revision of the login; `None` for the store itself.
     fn logged_in(&self) -> Result<Option<(&'a str, u64)>, AuthRefusal> {
         match self.by {
             None => Err(AuthRefusal::UserNameEmpty),
@@ -238,7 +243,7 @@ impl<'a> Asker<'a> {
         }
     }
 
-    fn keys(&self, act: Act, range: &KeyRange) -> Answer {
+    fn keys(&self, act: KeyAccess, range: &KeyRange) -> AuthResult {
         let Some((user, revision)) = self.logged_in()? else { return Ok(()) };
         if revision < self.guard.revision {
             return Err(AuthRefusal::OldRevision);
@@ -247,35 +252,37 @@ impl<'a> Asker<'a> {
         decided(self.guard.is_root(user) || held(&grants, range))
     }
 
-    fn lease(&self, id: LeaseId) -> Answer {
+    fn lease(&self, id: LeaseId) -> AuthResult {
         let Some((user, _)) = self.logged_in()? else { return Ok(()) };
         if self.guard.is_root(user) {
             return Ok(());
         }
-        (self.keys)(id).into_iter().try_for_each(|key| self.keys(Act::Write, &KeyRange::Key(key)))
+        (self.keys)(id)
+            .into_iter()
+            .try_for_each(|key| self.keys(KeyAccess::Write, &KeyRange::Key(key)))
     }
 
-    fn op(&self, op: &Op) -> Answer {
+    fn op(&self, op: &Op) -> AuthResult {
         match op {
-            Op::Range(query) => self.keys(Act::Read, &query.range),
+            Op::Range(query) => self.keys(KeyAccess::Read, &query.range),
             Op::Put(put) => {
                 let key = KeyRange::Key(put.key.clone());
-                self.keys(Act::Write, &key)?;
+                self.keys(KeyAccess::Write, &key)?;
                 if put.lease != LeaseId::NONE {
                     self.lease(put.lease)?;
                 }
-                if put.prev_kv { self.keys(Act::Read, &key) } else { Ok(()) }
+                if put.prev_kv { self.keys(KeyAccess::Read, &key) } else { Ok(()) }
             }
             Op::Delete(delete) => {
-                self.keys(Act::Write, &delete.range)?;
-                if delete.prev_kv { self.keys(Act::Read, &delete.range) } else { Ok(()) }
+                self.keys(KeyAccess::Write, &delete.range)?;
+                if delete.prev_kv { self.keys(KeyAccess::Read, &delete.range) } else { Ok(()) }
             }
             Op::Txn(txn) => self.txn(txn),
         }
     }
 
-    fn txn(&self, txn: &Txn) -> Answer {
-        txn.compares.iter().try_for_each(|compare| self.keys(Act::Read, &compare.range))?;
+    fn txn(&self, txn: &Txn) -> AuthResult {
+        txn.compares.iter().try_for_each(|compare| self.keys(KeyAccess::Read, &compare.range))?;
         txn.success.iter().chain(&txn.failure).try_for_each(|op| self.op(op))
     }
 }

@@ -1,7 +1,7 @@
 //! What the store should do, written as plainly as possible.
 //!
-//! The whole history is kept as a list of changes, the newest state as a map; every answer is
-//! worked out from those, slowly. Nothing is shared with the machine but the words of `command`.
+//! The whole history is kept as a list of changes, the newest state as a map; every response is
+//! worked out from those, slowly. Nothing is shared with the machine but the types of `command`.
 
 mod guard;
 
@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use store::{
     command::{
-        Alarm, AlarmKind, Command, Compare, CompareResult, CompareTarget, DeleteAnswer, Event,
-        EventKind, KeyRange, KeyValue, LeaseId, MemberId, Op, OpAnswer, Outcome, Put, PutAnswer,
-        RangeAnswer, RangeQuery, Refusal, Response, Revised, Revision, SortOrder, SortTarget, Txn,
-        TxnAnswer,
+        Alarm, AlarmKind, Command, Compare, CompareResult, CompareTarget, DeleteResult, Event,
+        EventKind, KeyRange, KeyValue, LeaseId, MemberId, Op, OpResult, Outcome, Put, PutResult,
+        RangeQuery, RangeResult, Refusal, Response, Revision, RevisionEvents, SortOrder,
+        SortTarget, Txn, TxnResult,
     },
     limits::VERSION_BYTES_OVERHEAD,
     machine::digest::Hasher,
@@ -59,7 +59,7 @@ struct Trial<'a> {
 }
 
 impl Model {
-    pub(crate) fn apply(&mut self, command: &Command) -> (Outcome, Option<Revised>) {
+    pub(crate) fn apply(&mut self, command: &Command) -> (Outcome, Option<RevisionEvents>) {
         let (result, revised) = match self.try_apply(command) {
             Ok((response, revised)) => (Ok(response), revised),
             Err(refusal) => (Err(refusal), None),
@@ -67,7 +67,10 @@ impl Model {
         (Outcome { revision: self.revision, result }, revised)
     }
 
-    fn try_apply(&mut self, command: &Command) -> Result<(Response, Option<Revised>), Refusal> {
+    fn try_apply(
+        &mut self,
+        command: &Command,
+    ) -> Result<(Response, Option<RevisionEvents>), Refusal> {
         let (by, command) = command.parts();
         self.check_alarms(command)?;
         self.guard.authorise(by, command, &|lease| self.keys_of(lease))?;
@@ -194,7 +197,7 @@ impl Model {
         Ok(())
     }
 
-    fn commit(&mut self, map: Map, events: Vec<Event>) -> Option<Revised> {
+    fn commit(&mut self, map: Map, events: Vec<Event>) -> Option<RevisionEvents> {
         if events.is_empty() {
             return None;
         }
@@ -205,7 +208,7 @@ impl Model {
             let kv = (event.kind == EventKind::Put).then(|| event.kv.clone());
             self.changes.push((at, event.kv.key.clone(), kv));
         }
-        Some(Revised { revision: self.revision, events, bare: false })
+        Some(RevisionEvents { revision: self.revision, events, bare: false })
     }
 
     pub(crate) fn keys_of(&self, lease: LeaseId) -> Vec<Bytes> {
@@ -232,7 +235,7 @@ impl Model {
         map
     }
 
-    pub(crate) fn range(&self, query: &RangeQuery) -> Result<RangeAnswer, Refusal> {
+    pub(crate) fn range(&self, query: &RangeQuery) -> Result<RangeResult, Refusal> {
         let at = if query.revision.0 <= 0 { self.revision } else { query.revision };
         if at > self.revision {
             return Err(Refusal::FutureRevision { current: self.revision });
@@ -244,16 +247,16 @@ impl Model {
     }
 
     /// A transaction that only asks, outside the log.
-    pub(crate) fn ask(&self, txn: &Txn) -> Result<TxnAnswer, Refusal> {
+    pub(crate) fn ask(&self, txn: &Txn) -> Result<TxnResult, Refusal> {
         Trial { model: self, map: self.current.clone(), events: Vec::new() }.txn(txn)
     }
 
     /// All changes from a revision on.
-    pub(crate) fn history(&self, from: Revision) -> Result<Vec<Revised>, Refusal> {
+    pub(crate) fn history(&self, from: Revision) -> Result<Vec<RevisionEvents>, Refusal> {
         if from < self.compacted {
             return Err(Refusal::Compacted { compacted: self.compacted });
         }
-        let mut revised: Vec<Revised> = Vec::new();
+        let mut revised: Vec<RevisionEvents> = Vec::new();
         let mut state = Map::new();
         for (at, key, kv) in &self.changes {
             let prev = match kv {
@@ -264,7 +267,7 @@ impl Model {
                 continue;
             }
             if revised.last().is_none_or(|last| last.revision != at.main) {
-                revised.push(Revised { revision: at.main, events: Vec::new(), bare: false });
+                revised.push(RevisionEvents { revision: at.main, events: Vec::new(), bare: false });
             }
             let prev = prev.filter(|_| at.main > self.compacted);
             let deleted = KeyValue { key: key.clone(), modified: at.main, ..KeyValue::default() };
@@ -336,7 +339,7 @@ impl Trial<'_> {
         self.events.iter().any(|event| event.kv.key == key)
     }
 
-    fn put(&mut self, put: &Put) -> Result<PutAnswer, Refusal> {
+    fn put(&mut self, put: &Put) -> Result<PutResult, Refusal> {
         if put.key.is_empty() {
             return Err(Refusal::EmptyKey);
         }
@@ -376,10 +379,10 @@ impl Trial<'_> {
         }
         self.map.insert(kv.key.clone(), kv.clone());
         self.events.push(Event { kind: EventKind::Put, kv, prev: old.clone() });
-        Ok(PutAnswer { revision: self.now(), prev: old.filter(|_| put.prev_kv) })
+        Ok(PutResult { revision: self.now(), prev: old.filter(|_| put.prev_kv) })
     }
 
-    fn delete(&mut self, range: &KeyRange, prev_kv: bool) -> Result<DeleteAnswer, Refusal> {
+    fn delete(&mut self, range: &KeyRange, prev_kv: bool) -> Result<DeleteResult, Refusal> {
         let doomed: Vec<_> =
             self.map.values().filter(|kv| within(range, &kv.key)).cloned().collect();
         if doomed.iter().any(|kv| self.changed(&kv.key)) {
@@ -391,14 +394,14 @@ impl Trial<'_> {
                 KeyValue { key: prev.key.clone(), modified: self.now(), ..KeyValue::default() };
             self.events.push(Event { kind: EventKind::Delete, kv, prev: Some(prev.clone()) });
         }
-        Ok(DeleteAnswer {
+        Ok(DeleteResult {
             revision: self.seen(),
             deleted: i64::try_from(doomed.len()).unwrap(),
             prevs: if prev_kv { doomed } else { Vec::new() },
         })
     }
 
-    fn range(&self, query: &RangeQuery) -> Result<RangeAnswer, Refusal> {
+    fn range(&self, query: &RangeQuery) -> Result<RangeResult, Refusal> {
         let Model { revision, compacted, .. } = *self.model;
         if query.revision > revision {
             return Err(Refusal::FutureRevision { current: revision });
@@ -412,19 +415,19 @@ impl Trial<'_> {
         })
     }
 
-    fn txn(&mut self, txn: &Txn) -> Result<TxnAnswer, Refusal> {
+    fn txn(&mut self, txn: &Txn) -> Result<TxnResult, Refusal> {
         let before = self.model;
         let succeeded = txn.compares.iter().all(|compare| holds(&before.current, compare));
         let mut answers = Vec::new();
         for op in if succeeded { &txn.success } else { &txn.failure } {
             answers.push(match op {
-                Op::Range(query) => OpAnswer::Range(self.range(query)?),
-                Op::Put(put) => OpAnswer::Put(self.put(put)?),
-                Op::Delete(delete) => OpAnswer::Delete(self.delete(&delete.range, delete.prev_kv)?),
-                Op::Txn(txn) => OpAnswer::Txn(self.txn(txn)?),
+                Op::Range(query) => OpResult::Range(self.range(query)?),
+                Op::Put(put) => OpResult::Put(self.put(put)?),
+                Op::Delete(delete) => OpResult::Delete(self.delete(&delete.range, delete.prev_kv)?),
+                Op::Txn(txn) => OpResult::Txn(self.txn(txn)?),
             });
         }
-        Ok(TxnAnswer { succeeded, answers })
+        Ok(TxnResult { succeeded, answers })
     }
 }
 
@@ -464,11 +467,11 @@ fn meets(kv: &KeyValue, compare: &Compare) -> bool {
     }
 }
 
-fn range(map: &Map, query: &RangeQuery, revision: Revision) -> RangeAnswer {
+fn range(map: &Map, query: &RangeQuery, revision: Revision) -> RangeResult {
     let all: Vec<_> = map.values().filter(|kv| within(&query.range, &kv.key)).cloned().collect();
     let count = i64::try_from(all.len()).unwrap();
     if query.count_only {
-        return RangeAnswer { revision, kvs: Vec::new(), more: false, count };
+        return RangeResult { revision, kvs: Vec::new(), more: false, count };
     }
     let mut kvs = all;
     let limit = usize::try_from(query.limit).unwrap_or(0);
@@ -500,5 +503,5 @@ fn range(map: &Map, query: &RangeQuery, revision: Revision) -> RangeAnswer {
     if query.keys_only {
         kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
     }
-    RangeAnswer { revision, kvs, more, count }
+    RangeResult { revision, kvs, more, count }
 }

@@ -1,4 +1,4 @@
-//! What is taken and what is refused. The answers are etcd 3.7's.
+//! What is taken and what is refused. The responses are etcd 3.7's.
 
 use prost::Message;
 use prost_reflect::{DescriptorPool, MessageDescriptor};

@@ -1,4 +1,4 @@
-//! Looking at a log without changing it, and cutting a damaged one on demand.
+//! Inspects a log without changing it, and truncates a damaged log on demand.
 //!
 //! Opening cuts by itself only what a crash can leave: the torn end of the last write. Damage before
 //! that means that acknowledged writes are unreadable, so the log refuses to open, and a person has
@@ -18,7 +18,7 @@ use super::segment::{
 };
 use super::{Config, Fault, LogId, State};
 
-/// A log as it is.
+/// The result of inspecting a log.
 #[derive(Clone, Debug, Default)]
 pub struct Inspection {
     /// What the sound part adds up to.
@@ -33,7 +33,7 @@ pub struct Inspection {
     pub damage: Option<Damage>,
 }
 
-/// Where a log stops making sense.
+/// The first damage in a log.
 #[derive(Clone, Debug)]
 pub struct Damage {
     pub fault: Fault,
@@ -44,7 +44,7 @@ pub struct Damage {
     pub lost: Lost,
 }
 
-/// What lies behind the damage and is sound in itself.
+/// The valid records after the damage, which truncation loses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lost {
     pub entries: u64,
@@ -155,7 +155,7 @@ fn lost(disk: &dyn Disk, numbers: &[u64], keep: Option<u64>) -> io::Result<Lost>
     Ok(lost)
 }
 
-/// Cuts the log where the damage begins, for good. Whoever calls this has kept a copy.
+/// Truncates the log at the damage, irreversibly. The caller keeps a copy first.
 pub fn cut(disk: &dyn Disk, damage: &Damage) -> Result<(), Fault> {
     let kept = usize::from(damage.keep.is_some());
     // From the end, so that what a crash leaves is damaged in the same place.

@@ -1,4 +1,4 @@
-//! What the headers of a gateway request ask for: metadata, a time limit, another method.
+//! The headers of a gateway request: metadata, timeout and method override.
 
 use std::time::Duration;
 
@@ -7,7 +7,9 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-/// What of the headers goes with the call: the token, and whatever is marked as metadata.
+use crate::rpc::status::{self, GatewayError};
+
+/// The headers that are passed on to the call: the token, and those marked as metadata.
 pub(super) fn metadata(headers: &HeaderMap) -> MetadataMap {
     const MARK: &str = "grpc-metadata-";
     let mut metadata = HeaderMap::new();
@@ -24,25 +26,25 @@ pub(super) fn metadata(headers: &HeaderMap) -> MetadataMap {
     MetadataMap::from_headers(metadata)
 }
 
-/// When the client has waited long enough, by `Grpc-Timeout`: a number and a unit. None without the
-/// header and for zero. The header is refused in the gateway library's words.
+/// The deadline from `Grpc-Timeout`, a number and a unit. `None` without the header and for zero. A
+/// bad header is refused with grpc-gateway's message.
 pub(super) fn deadline(headers: &HeaderMap, now: Instant) -> Result<Option<Instant>, Status> {
-    let Some(asked) = headers.get("grpc-timeout").filter(|asked| !asked.is_empty()) else {
+    let Some(value) = headers.get("grpc-timeout").filter(|value| !value.is_empty()) else {
         return Ok(None);
     };
-    let timeout = asked.to_str().ok().and_then(timeout).ok_or_else(|| {
-        let asked = String::from_utf8_lossy(asked.as_bytes());
-        Status::invalid_argument(format!("invalid grpc-timeout: {asked}"))
+    let timeout = value.to_str().ok().and_then(timeout).ok_or_else(|| {
+        let value = String::from_utf8_lossy(value.as_bytes());
+        status::gateway(GatewayError::InvalidTimeout(&value))
     })?;
     Ok(match timeout {
         Timeout::None => None,
         Timeout::Over => Some(now),
-        // A time that no clock reaches is none.
+        // A deadline that overflows the clock is no deadline.
         Timeout::After(time) => now.checked_add(time),
     })
 }
 
-/// What a limit comes to.
+/// A parsed timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Timeout {
     None,
@@ -65,31 +67,31 @@ fn timeout(text: &str) -> Option<Timeout> {
     })
 }
 
-/// How a request is to be taken.
+/// How a request is treated, given that it may be an HTML form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Taken {
+pub(super) enum FormHandling {
     /// As it is.
     AsSent,
-    /// It is a form, and a form says nothing to the gateway.
+    /// It is a form, whose body the gateway treats as empty.
     Empty,
-    /// By a method that no path has.
+    /// Its effective method is one that no path accepts.
     WrongMethod,
 }
 
-/// By which method a request is meant. A form that is posted may say in `X-HTTP-Method-Override`
-/// that it is something else; its fields are then read as a form's, so that nothing is left of them.
-pub(super) fn taken<B>(request: &Request<B>) -> Taken {
+/// Determines the effective method. A posted form may override it with `X-HTTP-Method-Override`;
+/// its body is then consumed as form fields, so nothing is left of it.
+pub(super) fn form_handling<B>(request: &Request<B>) -> FormHandling {
     let headers = request.headers();
     if request.method() != Method::POST {
-        return Taken::WrongMethod;
+        return FormHandling::WrongMethod;
     }
     let is_form = headers
         .get(header::CONTENT_TYPE)
         .is_some_and(|kind| kind == "application/x-www-form-urlencoded");
     match headers.get("x-http-method-override").filter(|method| is_form && !method.is_empty()) {
-        None => Taken::AsSent,
-        Some(method) if method.as_bytes().eq_ignore_ascii_case(b"POST") => Taken::Empty,
-        Some(_) => Taken::WrongMethod,
+        None => FormHandling::AsSent,
+        Some(method) if method.as_bytes().eq_ignore_ascii_case(b"POST") => FormHandling::Empty,
+        Some(_) => FormHandling::WrongMethod,
     }
 }
 
@@ -140,15 +142,17 @@ mod tests {
 
     #[test]
     fn only_a_posted_form_can_be_something_else() {
-        let taken = |method: &str, kind: &str, other: &str| {
+        let handling = |method: &str, kind: &str, other: &str| {
             let request = Request::builder().method(method).header("content-type", kind);
-            taken(&request.header("x-http-method-override", other).body(()).expect("a request"))
+            form_handling(
+                &request.header("x-http-method-override", other).body(()).expect("a request"),
+            )
         };
         let form = "application/x-www-form-urlencoded";
-        assert_eq!(taken("POST", form, ""), Taken::AsSent);
-        assert_eq!(taken("POST", form, "post"), Taken::Empty);
-        assert_eq!(taken("POST", form, "GET"), Taken::WrongMethod);
-        assert_eq!(taken("POST", "application/json", "GET"), Taken::AsSent);
-        assert_eq!(taken("GET", "application/json", "POST"), Taken::WrongMethod);
+        assert_eq!(handling("POST", form, ""), FormHandling::AsSent);
+        assert_eq!(handling("POST", form, "post"), FormHandling::Empty);
+        assert_eq!(handling("POST", form, "GET"), FormHandling::WrongMethod);
+        assert_eq!(handling("POST", "application/json", "GET"), FormHandling::AsSent);
+        assert_eq!(handling("GET", "application/json", "POST"), FormHandling::WrongMethod);
     }
 }

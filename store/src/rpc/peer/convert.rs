@@ -1,4 +1,4 @@
-//! The protocol's messages ⇄ `raft::peers`.
+//! Converts between the peer protocol's messages and the types of `raft::peers`.
 
 use proto::peer as pb;
 use tonic::Status;
@@ -6,12 +6,13 @@ use tonic::Status;
 use super::super::{Fingerprint, status};
 use crate::config::Versions;
 use crate::raft::{
-    Append, Appended, Candidacy, MemberChange, MembersRefusal, Piece, Transfer, Voted,
+    AppendEntries, AppendEntriesReply, MemberChange, MemberChangeError, RequestVote,
+    RequestVoteReply, SnapshotChunk, TransferLeader,
 };
 use crate::wal::{Entry, LogId, Vote};
 
-/// A field that every message has.
-fn given<T>(field: Option<T>) -> Result<T, Status> {
+/// Unwraps a required field.
+fn required<T>(field: Option<T>) -> Result<T, Status> {
     field.ok_or_else(status::peer_field_missing)
 }
 
@@ -31,7 +32,7 @@ fn read_ballot(vote: pb::Ballot) -> Vote {
     Vote { term: vote.term, node: vote.member, committed: vote.committed }
 }
 
-pub(super) fn append(append: Append) -> pb::AppendRequest {
+pub(super) fn append(append: AppendEntries) -> pb::AppendRequest {
     let entry = |entry: Entry| pb::Entry {
         id: Some(log_id(entry.id)),
         tag: entry.tag.into(),
@@ -45,59 +46,62 @@ pub(super) fn append(append: Append) -> pb::AppendRequest {
     }
 }
 
-pub(super) fn read_append(request: pb::AppendRequest) -> Result<Append, Status> {
+pub(super) fn read_append(request: pb::AppendRequest) -> Result<AppendEntries, Status> {
     let entry = |entry: pb::Entry| {
         Ok(Entry {
-            id: read_log_id(given(entry.id)?),
-            // A kind that does not fit is none that is known here, which is found out next.
+            id: read_log_id(required(entry.id)?),
+            // A tag out of range becomes an unknown tag, which is refused when the entry is
+            // decoded.
             tag: u8::try_from(entry.tag).unwrap_or(u8::MAX),
             body: entry.body,
         })
     };
-    Ok(Append {
-        vote: read_ballot(given(request.vote)?),
+    Ok(AppendEntries {
+        vote: read_ballot(required(request.vote)?),
         previous: request.previous.map(read_log_id),
         entries: request.entries.into_iter().map(entry).collect::<Result<_, Status>>()?,
         committed: request.committed.map(read_log_id),
     })
 }
 
-pub(super) fn appended(appended: Appended) -> pb::AppendResponse {
+pub(super) fn appended(appended: AppendEntriesReply) -> pb::AppendResponse {
     use pb::append_response::Outcome;
     let outcome = match appended {
-        Appended::Matched(upto) => Outcome::Matched(pb::Matched { upto: upto.map(log_id) }),
-        Appended::Conflict(at) => Outcome::Conflict(log_id(at)),
-        Appended::Higher(vote) => Outcome::Higher(ballot(vote)),
+        AppendEntriesReply::Matched(upto) => {
+            Outcome::Matched(pb::Matched { upto: upto.map(log_id) })
+        }
+        AppendEntriesReply::Conflict(at) => Outcome::Conflict(log_id(at)),
+        AppendEntriesReply::Higher(vote) => Outcome::Higher(ballot(vote)),
     };
     pb::AppendResponse { outcome: Some(outcome) }
 }
 
-pub(super) fn read_appended(response: pb::AppendResponse) -> Result<Appended, Status> {
+pub(super) fn read_appended(response: pb::AppendResponse) -> Result<AppendEntriesReply, Status> {
     use pb::append_response::Outcome;
-    Ok(match given(response.outcome)? {
-        Outcome::Matched(matched) => Appended::Matched(matched.upto.map(read_log_id)),
-        Outcome::Conflict(at) => Appended::Conflict(read_log_id(at)),
-        Outcome::Higher(vote) => Appended::Higher(read_ballot(vote)),
+    Ok(match required(response.outcome)? {
+        Outcome::Matched(matched) => AppendEntriesReply::Matched(matched.upto.map(read_log_id)),
+        Outcome::Conflict(at) => AppendEntriesReply::Conflict(read_log_id(at)),
+        Outcome::Higher(vote) => AppendEntriesReply::Higher(read_ballot(vote)),
     })
 }
 
-pub(super) fn candidacy(candidacy: Candidacy) -> pb::VoteRequest {
+pub(super) fn vote_request(request: RequestVote) -> pb::VoteRequest {
     pb::VoteRequest {
-        vote: Some(ballot(candidacy.vote)),
-        last: candidacy.last.map(log_id),
-        transfer: candidacy.transfer,
+        vote: Some(ballot(request.vote)),
+        last: request.last.map(log_id),
+        transfer: request.transfer,
     }
 }
 
-pub(super) fn read_candidacy(request: pb::VoteRequest) -> Result<Candidacy, Status> {
-    Ok(Candidacy {
-        vote: read_ballot(given(request.vote)?),
+pub(super) fn read_vote_request(request: pb::VoteRequest) -> Result<RequestVote, Status> {
+    Ok(RequestVote {
+        vote: read_ballot(required(request.vote)?),
         last: request.last.map(read_log_id),
         transfer: request.transfer,
     })
 }
 
-pub(super) fn voted(voted: Voted) -> pb::VoteResponse {
+pub(super) fn voted(voted: RequestVoteReply) -> pb::VoteResponse {
     pb::VoteResponse {
         vote: Some(ballot(voted.vote)),
         granted: voted.granted,
@@ -105,15 +109,15 @@ pub(super) fn voted(voted: Voted) -> pb::VoteResponse {
     }
 }
 
-pub(super) fn read_voted(response: pb::VoteResponse) -> Result<Voted, Status> {
-    Ok(Voted {
-        vote: read_ballot(given(response.vote)?),
+pub(super) fn read_voted(response: pb::VoteResponse) -> Result<RequestVoteReply, Status> {
+    Ok(RequestVoteReply {
+        vote: read_ballot(required(response.vote)?),
         granted: response.granted,
         last: response.last.map(read_log_id),
     })
 }
 
-pub(super) fn transfer(transfer: Transfer) -> pb::TransferLeaderRequest {
+pub(super) fn transfer(transfer: TransferLeader) -> pb::TransferLeaderRequest {
     pb::TransferLeaderRequest {
         vote: Some(ballot(transfer.vote)),
         to: transfer.to,
@@ -121,22 +125,22 @@ pub(super) fn transfer(transfer: Transfer) -> pb::TransferLeaderRequest {
     }
 }
 
-pub(super) fn read_transfer(request: pb::TransferLeaderRequest) -> Result<Transfer, Status> {
-    Ok(Transfer {
-        vote: read_ballot(given(request.vote)?),
+pub(super) fn read_transfer(request: pb::TransferLeaderRequest) -> Result<TransferLeader, Status> {
+    Ok(TransferLeader {
+        vote: read_ballot(required(request.vote)?),
         to: request.to,
         last: request.last.map(read_log_id),
     })
 }
 
-pub(super) fn piece(piece: Piece) -> pb::SnapshotPiece {
-    let Piece { vote, number, chunk } = piece;
+pub(super) fn snapshot_chunk(snapshot_chunk: SnapshotChunk) -> pb::SnapshotPiece {
+    let SnapshotChunk { vote, number, chunk } = snapshot_chunk;
     pb::SnapshotPiece { vote: Some(ballot(vote)), number, chunk }
 }
 
-pub(super) fn read_piece(message: pb::SnapshotPiece) -> Result<Piece, Status> {
+pub(super) fn read_snapshot_chunk(message: pb::SnapshotPiece) -> Result<SnapshotChunk, Status> {
     let pb::SnapshotPiece { vote, number, chunk } = message;
-    Ok(Piece { vote: read_ballot(given(vote)?), number, chunk })
+    Ok(SnapshotChunk { vote: read_ballot(required(vote)?), number, chunk })
 }
 
 pub(super) fn installed(vote: Vote) -> pb::SnapshotInstalled {
@@ -144,7 +148,7 @@ pub(super) fn installed(vote: Vote) -> pb::SnapshotInstalled {
 }
 
 pub(super) fn read_installed(message: pb::SnapshotInstalled) -> Result<Vote, Status> {
-    given(message.vote).map(read_ballot)
+    required(message.vote).map(read_ballot)
 }
 
 pub(super) fn change(change: MemberChange) -> pb::ChangeMembersRequest {
@@ -163,7 +167,7 @@ pub(super) fn change(change: MemberChange) -> pb::ChangeMembersRequest {
 
 pub(super) fn read_change(request: pb::ChangeMembersRequest) -> Result<MemberChange, Status> {
     use pb::change_members_request::Change;
-    Ok(match given(request.change)? {
+    Ok(match required(request.change)? {
         Change::Add(pb::Member { id, peer_urls: urls, learner, .. }) => {
             MemberChange::Add { id, urls, learner }
         }
@@ -190,9 +194,9 @@ pub(super) fn status(
     }
 }
 
-pub(super) fn read_versions(told: pb::StatusResponse) -> Versions {
-    let api = (told.api_major, told.api_minor);
-    Versions { oldest: told.oldest_protocol, newest: told.newest_protocol, api }
+pub(super) fn read_versions(response: pb::StatusResponse) -> Versions {
+    let api = (response.api_major, response.api_minor);
+    Versions { oldest: response.oldest_protocol, newest: response.newest_protocol, api }
 }
 
 pub(super) fn fingerprint(own: Fingerprint) -> pb::HashKvResponse {
@@ -200,25 +204,27 @@ pub(super) fn fingerprint(own: Fingerprint) -> pb::HashKvResponse {
     pb::HashKvResponse { applied, revision, compacted, hash, unreadable }
 }
 
-pub(super) fn read_fingerprint(told: pb::HashKvResponse) -> Fingerprint {
-    let pb::HashKvResponse { applied, revision, compacted, hash, unreadable } = told;
+pub(super) fn read_fingerprint(response: pb::HashKvResponse) -> Fingerprint {
+    let pb::HashKvResponse { applied, revision, compacted, hash, unreadable } = response;
     Fingerprint { applied, revision, compacted, hash, unreadable }
 }
 
-/// Each refusal with its word.
-const REFUSALS: [(MembersRefusal, pb::MembersRefusal); 8] = [
-    (MembersRefusal::NotFound, pb::MembersRefusal::NotFound),
-    (MembersRefusal::Exists, pb::MembersRefusal::Exists),
-    (MembersRefusal::UrlsExist, pb::MembersRefusal::UrlsExist),
-    (MembersRefusal::NotLearner, pb::MembersRefusal::NotLearner),
-    (MembersRefusal::LearnerLags, pb::MembersRefusal::LearnerLags),
-    (MembersRefusal::TooManyLearners, pb::MembersRefusal::TooManyLearners),
-    (MembersRefusal::TooFewStarted, pb::MembersRefusal::TooFewStarted),
-    (MembersRefusal::Unhealthy, pb::MembersRefusal::Unhealthy),
+/// Each error with its value on the wire.
+const REFUSALS: [(MemberChangeError, pb::MembersRefusal); 8] = [
+    (MemberChangeError::NotFound, pb::MembersRefusal::NotFound),
+    (MemberChangeError::Exists, pb::MembersRefusal::Exists),
+    (MemberChangeError::UrlsExist, pb::MembersRefusal::UrlsExist),
+    (MemberChangeError::NotLearner, pb::MembersRefusal::NotLearner),
+    (MemberChangeError::LearnerLags, pb::MembersRefusal::LearnerLags),
+    (MemberChangeError::TooManyLearners, pb::MembersRefusal::TooManyLearners),
+    (MemberChangeError::TooFewStarted, pb::MembersRefusal::TooFewStarted),
+    (MemberChangeError::Unhealthy, pb::MembersRefusal::Unhealthy),
 ];
 
-/// Nothing where the member does not lead.
-pub(super) fn changed(changed: Option<Result<u64, MembersRefusal>>) -> pb::ChangeMembersResponse {
+/// `None` means that the member does not lead.
+pub(super) fn changed(
+    changed: Option<Result<u64, MemberChangeError>>,
+) -> pb::ChangeMembersResponse {
     use pb::change_members_response::Outcome;
     let outcome = changed.map(|changed| match changed {
         Ok(entry) => Outcome::Entry(entry),
@@ -232,14 +238,14 @@ pub(super) fn changed(changed: Option<Result<u64, MembersRefusal>>) -> pb::Chang
 
 pub(super) fn read_changed(
     response: pb::ChangeMembersResponse,
-) -> Result<Option<Result<u64, MembersRefusal>>, Status> {
+) -> Result<Option<Result<u64, MemberChangeError>>, Status> {
     use pb::change_members_response::Outcome;
     match response.outcome {
         None => Ok(None),
         Some(Outcome::Entry(entry)) => Ok(Some(Ok(entry))),
         Some(Outcome::Refusal(word)) => {
             let refusal = REFUSALS.iter().find(|(_, known)| i32::from(*known) == word);
-            given(refusal).map(|(refusal, _)| Some(Err(*refusal)))
+            required(refusal).map(|(refusal, _)| Some(Err(*refusal)))
         }
     }
 }
@@ -255,41 +261,41 @@ mod tests {
         for (previous, entries) in
             [(None, vec![]), (Some(id), vec![Entry { id, tag: 3, body: Bytes::from("body") }])]
         {
-            let message = Append { vote, previous, entries, committed: previous };
+            let message = AppendEntries { vote, previous, entries, committed: previous };
             assert_eq!(read_append(append(message.clone())).expect("own words"), message);
         }
         for message in [
-            Appended::Matched(None),
-            Appended::Matched(Some(id)),
-            Appended::Conflict(id),
-            Appended::Higher(vote),
+            AppendEntriesReply::Matched(None),
+            AppendEntriesReply::Matched(Some(id)),
+            AppendEntriesReply::Conflict(id),
+            AppendEntriesReply::Higher(vote),
         ] {
             assert_eq!(read_appended(appended(message)).expect("own words"), message);
         }
         for (last, flag) in [(None, false), (Some(id), true)] {
-            let asks = Candidacy { vote, last, transfer: flag };
-            assert_eq!(read_candidacy(candidacy(asks)).expect("own words"), asks);
-            let answer = Voted { vote, granted: flag, last };
-            assert_eq!(read_voted(voted(answer)).expect("own words"), answer);
-            let hands = Transfer { vote, to: 8, last };
+            let asks = RequestVote { vote, last, transfer: flag };
+            assert_eq!(read_vote_request(vote_request(asks)).expect("own words"), asks);
+            let response = RequestVoteReply { vote, granted: flag, last };
+            assert_eq!(read_voted(voted(response)).expect("own words"), response);
+            let hands = TransferLeader { vote, to: 8, last };
             assert_eq!(read_transfer(transfer(hands)).expect("own words"), hands);
         }
         let urls = vec!["http://m5".to_owned()];
-        for asked in [
+        for requested in [
             MemberChange::Move { id: 5, urls: urls.clone() },
             MemberChange::Add { id: 5, urls: urls.clone(), learner: false },
             MemberChange::Add { id: 5, urls, learner: true },
             MemberChange::Promote(5),
             MemberChange::Remove(5),
         ] {
-            assert_eq!(read_change(change(asked.clone())).expect("own words"), asked);
+            assert_eq!(read_change(change(requested.clone())).expect("own words"), requested);
         }
         let refusals = REFUSALS.map(|(refusal, _)| Some(Err(refusal)));
-        for told in refusals.into_iter().chain([None, Some(Ok(7))]) {
-            assert_eq!(read_changed(changed(told)).expect("own words"), told);
+        for response in refusals.into_iter().chain([None, Some(Ok(7))]) {
+            assert_eq!(read_changed(changed(response)).expect("own words"), response);
         }
-        let part = Piece { vote, number: 2, chunk: Bytes::from("chunk") };
-        assert_eq!(read_piece(piece(part.clone())).expect("own words"), part);
+        let part = SnapshotChunk { vote, number: 2, chunk: Bytes::from("chunk") };
+        assert_eq!(read_snapshot_chunk(snapshot_chunk(part.clone())).expect("own words"), part);
         assert_eq!(read_installed(installed(vote)).expect("own words"), vote);
         assert!(read_append(pb::AppendRequest::default()).is_err());
         assert!(read_appended(pb::AppendResponse::default()).is_err());

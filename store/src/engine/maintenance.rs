@@ -1,4 +1,4 @@
-//! What can be done to a database that nobody has open: shrink it, check it, print it.
+//! Offline maintenance of a database: shrink it, check it, print it.
 //!
 //! Everything takes the directory's lock, so a running server is never disturbed, and none of it
 //! makes a directory that is not there.
@@ -9,10 +9,10 @@ use bytes::Bytes;
 use redb::{Database, ReadableDatabase as _, ReadableTableMetadata as _};
 
 use super::{
-    backend::{Home, Storage, Store},
+    backend::{DbDirectory, Storage, Store},
     base::{ALARM, AUTH_ROLE, AUTH_USER, CUR, HIST, LEASE, LEASE_KEYS, MEMBER},
     meta::{self, SpillState},
-    record::{self, Place, hist_key, read_hist_key},
+    record::{self, ValueLocation, hist_key, read_hist_key},
     recover::Recovered,
 };
 use crate::{
@@ -25,24 +25,24 @@ use crate::{
 /// Whether a directory holds a database.
 #[must_use]
 pub fn exists(directory: &Path) -> bool {
-    directory.join(Home::DATABASE).is_file()
+    directory.join(DbDirectory::DATABASE).is_file()
 }
 
-fn home(directory: &Path) -> Result<Home, Fault> {
+fn db_dir(directory: &Path) -> Result<DbDirectory, Fault> {
     if !exists(directory) {
         let path = directory.display();
         return Err(Fault::Damaged(format!("{path} holds no database")));
     }
-    Home::open(Storage::Directory(directory.into()), CACHE_BYTES)
+    DbDirectory::open(Storage::Directory(directory.into()), CACHE_BYTES)
 }
 
 fn open(directory: &Path) -> Result<Arc<Store>, Fault> {
-    home(directory)?.database(meta::Identity::default())
+    db_dir(directory)?.database(meta::Identity::default())
 }
 
 /// Gives back what the database does not need, and says how long its file was and is.
 pub fn shrink(directory: &Path) -> Result<(u64, u64), Fault> {
-    let path = directory.join(Home::DATABASE);
+    let path = directory.join(DbDirectory::DATABASE);
     let length = || -> Result<u64, Fault> {
         let metadata = fs::metadata(&path);
         Ok(metadata.map_err(|error| Fault::io("measure the database", error))?.len())
@@ -57,7 +57,7 @@ pub fn shrink(directory: &Path) -> Result<(u64, u64), Fault> {
     Ok((before, length()?))
 }
 
-/// What a check of the database went through.
+/// The result of checking a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checked {
     pub identity: meta::Identity,
@@ -91,8 +91,8 @@ impl Checked {
 
 /// Reads all of a database and checks that it says the same everywhere.
 pub fn check(directory: &Path, progress: &mut dyn FnMut(u64)) -> Result<Checked, Fault> {
-    let home = home(directory)?;
-    let store = home.existing()?;
+    let db_dir = db_dir(directory)?;
+    let store = db_dir.existing()?;
     let found = meta::open(&store.database)?;
     let base = SpillState::of(&found.state, found.counts, found.applied, found.raft);
     let mut checked = Checked {
@@ -113,13 +113,13 @@ pub fn check(directory: &Path, progress: &mut dyn FnMut(u64)) -> Result<Checked,
             check_attached(&store.database, &mut checked, id, key)?;
         }
     }
-    check_runs(&home, &base, &mut checked)?;
+    check_runs(&db_dir, &base, &mut checked)?;
     Ok(checked)
 }
 
 /// The runs are whole, and begin where the database ends.
-fn check_runs(home: &Home, base: &SpillState, checked: &mut Checked) -> Result<(), Fault> {
-    match Recovered::find(home, base) {
+fn check_runs(db_dir: &DbDirectory, base: &SpillState, checked: &mut Checked) -> Result<(), Fault> {
+    match Recovered::find(db_dir, base) {
         Ok(found) => {
             checked.in_runs = found.runs.iter().map(|open| open.run.len() as u64).sum();
             if let Some(last) = found.runs.last() {
@@ -191,8 +191,8 @@ fn check_current(database: &Database, checked: &mut Checked) -> Result<(), Fault
         };
         let Ok(stored) = record::read_hist(meta.at, row.value()) else { continue };
         let same_value = match place {
-            Place::Inline(value) => value == stored.value,
-            Place::History => true,
+            ValueLocation::Inline(value) => value == stored.value,
+            ValueLocation::History => true,
         };
         if stored.meta != meta || stored.key != key.value() || !same_value {
             checked.problem(format!("{name} is another one in the history"));
@@ -240,8 +240,8 @@ pub fn dump(
                 let (key, row) = row?;
                 let (meta, place) = record::read_cur(row.value())?;
                 let value = match place {
-                    Place::Inline(value) => show(value),
-                    Place::History => "(in hist)".into(),
+                    ValueLocation::Inline(value) => show(value),
+                    ValueLocation::History => "(in hist)".into(),
                 };
                 if !line(&version_line(&meta, key.value(), &value)) {
                     break;

@@ -1,0 +1,49 @@
+//! CheckQuorum and the heartbeat ticker: detects that there is no leader with a quorum.
+//!
+//! openraft keeps reporting the last leader until a new one is elected, and a partitioned leader
+//! keeps reporting itself. Clients that require a leader (`hasleader`), health checks and writes
+//! must find out sooner.
+
+use super::leadership::Progress;
+use super::machine::{Machine, StateMachine};
+use super::types::Types;
+use openraft::Raft;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Checks contact with the leader or the quorum once per heartbeat interval, and sends the leader's
+/// heartbeats. Runs until dropped.
+pub(super) async fn watch<S: StateMachine>(
+    raft: Raft<Types, Machine<S>>,
+    progress: Arc<Progress>,
+    heartbeat: Duration,
+    election_timeout: Duration,
+) {
+    // The last log index when the leader was lost. A leader that comes back in the same term serves
+    // only once that entry is applied, as a new leader would: it may revoke a lease.
+    let mut unconfirmed_last = 0;
+    loop {
+        tokio::time::sleep(heartbeat).await;
+        let leading = raft.as_leader().ok().filter(|_| raft.is_leader());
+        let acknowledged = match progress.is_sole_voter() {
+            true => Some(Duration::ZERO),
+            false => leading
+                .as_ref()
+                .and_then(|me| Some(progress.quorum_acked(me.term())?.sent.elapsed())),
+        };
+        // A new leader may have no acknowledgement yet.
+        if acknowledged.unwrap_or_else(|| progress.since_leader_contact()) > election_timeout {
+            unconfirmed_last = progress.last();
+            progress.clear_leader();
+        } else if let Some(me) = &leading
+            && acknowledged.is_some()
+            && progress.applied() >= unconfirmed_last
+        {
+            progress.record_leader_contact(me.term(), progress.me());
+        }
+        if leading.is_some() && progress.has_others() {
+            // An error means that openraft has shut down, and this task is about to be aborted.
+            drop(raft.trigger().heartbeat().await);
+        }
+    }
+}
