@@ -154,10 +154,14 @@ fn a_forbidden_word_is_found() {
 
 #[test]
 fn pure_folders_touch_neither_clock_nor_chance_nor_world() {
-    const PURE: &[&str] = &[
+    const STORE: &[&str] = &[
         "store/src/machine/",
         "store/src/watch/",
         "store/src/lessor.rs",
+        "store/src/compactor.rs",
+        "store/src/command",
+    ];
+    const ORCHESTRATOR: &[&str] = &[
         "orchestrator/crates/api/src/",
         "orchestrator/crates/client/src/queue.rs",
         "orchestrator/crates/controllers/src/cronjob/plan.rs",
@@ -190,9 +194,9 @@ fn pure_folders_touch_neither_clock_nor_chance_nor_world() {
         "tonic::",
         "Uuid::new",
     ];
-    forbid(WORLD, PURE, &[]);
+    forbid(WORLD, &[STORE, ORCHESTRATOR].concat(), &[]);
     // A result that every replica must compute alike may not depend on the order of a hash map.
-    forbid(&["HashMap", "HashSet"], &["store/src/machine/", "orchestrator/crates/api/src/"], &[]);
+    forbid(&["HashMap", "HashSet"], &[STORE, &["orchestrator/crates/api/src/"]].concat(), &[]);
 }
 
 #[test]
@@ -249,9 +253,66 @@ fn arrows_between_crates_point_one_way() {
     forbid(&["orchestrator::", "kubernetes", "Kubernetes"], &["store/"], &[]);
 }
 
+/// The store's modules, from the top down.
+const STORE_LAYERS: [&str; 15] = [
+    "main notify node",
+    "offline",
+    "listen pings metered",
+    "cluster",
+    "rpc http metrics",
+    "auth tls socket ids compactor",
+    "logging slow changes",
+    "config",
+    "image",
+    "raft",
+    "engine",
+    "wal",
+    "machine watch lessor",
+    "command fault",
+    "limits tasks random histogram text varint bugs",
+];
+
+#[test]
+fn modules_of_the_store_use_only_lower_layers() {
+    let layer =
+        |module: &str| STORE_LAYERS.iter().position(|layer| layer.split(' ').any(|m| m == module));
+    let (mut offences, mut arrows) = (Vec::new(), Vec::new());
+    for (path, text) in sources(&["store/src/"], &["store/src/lib.rs", "store/src/deprecated.rs"]) {
+        let module = path.iter().nth(2).expect("below src").to_string_lossy().replace(".rs", "");
+        let own = layer(&module).unwrap_or_else(|| panic!("{module} is missing from STORE_LAYERS"));
+        let lines = code(&text).map(|(_, line)| line.split("//").next().unwrap_or(line));
+        for path_after in lines.collect::<String>().split("crate::").skip(1) {
+            // `crate::{a, b::c}` names several modules.
+            let group = path_after.strip_prefix('{').and_then(|rest| rest.split(';').next());
+            for used in group.map_or_else(|| vec![path_after], |group| group.split(',').collect()) {
+                let used = used.trim().split(|c: char| !c.is_alphanumeric()).next().unwrap_or("");
+                arrows.extend(layer(used));
+                if layer(used).is_some_and(|other| other < own) {
+                    offences.push(format!("{} uses {used}", path.display()));
+                }
+            }
+        }
+    }
+    some("import", arrows);
+    none("a module uses only its own layer and lower ones", offences);
+}
+
+const STATUS_CONSTRUCTORS: &str = "new with_details with_metadata ok cancelled unknown \
+    invalid_argument deadline_exceeded not_found already_exists permission_denied \
+    resource_exhausted failed_precondition aborted out_of_range unimplemented internal unavailable \
+    data_loss unauthenticated";
+
 #[test]
 fn words_of_the_wire_stay_at_the_edge() {
     forbid(&["\"etcdserver: "], &["store/src/"], &["store/src/rpc/status.rs"]);
+    let (store, rpc) = (&["store/src/"], "store/src/rpc/");
+    let constructors = STATUS_CONSTRUCTORS.split(' ').map(|name| format!("Status::{name}("));
+    let constructors = Vec::from_iter(constructors);
+    let constructors = Vec::from_iter(constructors.iter().map(String::as_str));
+    forbid(&constructors, store, &["store/src/rpc/status.rs"]);
+    forbid(&[" proto::", "(proto::", "<proto::"], store, &[rpc]);
+    forbid(&["prost"], store, &[rpc, "store/src/engine/spill_state.rs", "store/src/engine/transfer/"]);
+    forbid(&["redb"], store, &["store/src/engine/", "store/src/fault.rs"]);
     // The log's filter names openraft to quieten it.
     forbid(&["openraft"], &["store/src/"], &["store/src/raft/", "store/src/logging/"]);
     let keys = ["orchestrator/crates/registry/src/key.rs"];
@@ -262,7 +323,10 @@ fn words_of_the_wire_stay_at_the_edge() {
 fn nothing_is_unbounded_or_detached() {
     let products = &["store/src/", "orchestrator/src/", "orchestrator/crates/"];
     forbid(&["unbounded_channel", "mpsc::unbounded"], products, &[]);
-    forbid(&["tokio::spawn(", "task::spawn(", "spawn_local("], products, &[]);
+    // The Raft thread has a runtime of its own, which ends these tasks.
+    let owners = &["store/src/tasks.rs", "store/src/raft/run.rs", "store/src/raft/forward.rs"];
+    forbid(&["tokio::spawn(", "task::spawn(", "spawn_local("], products, owners);
+    forbid(&["JoinSet", "tracker.spawn("], &["store/src/"], owners);
 }
 
 #[test]
