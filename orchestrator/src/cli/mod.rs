@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use clap::Parser as _;
 
 use args::{Args, Command};
-use up::alone;
+use up::standalone;
 
 /// Runs the sub-command named by the process's arguments.
 pub fn main() -> ExitCode {
@@ -37,7 +37,7 @@ pub fn main() -> ExitCode {
     match run(args.command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            say_error(&error);
+            print_error(&error);
             ExitCode::FAILURE
         }
     }
@@ -54,14 +54,14 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Down(args) => up::down::run(&args),
         Command::Env(args) => env::run(&args),
         Command::Image(command) => image::run(&command),
-        Command::Apiserver(args) => alone::apiserver(&args),
-        Command::Scheduler(args) => alone::scheduler(&args),
-        Command::Controllers(args) => alone::controllers(&args),
-        Command::Kubelet(args) => alone::kubelet(&args),
-        Command::Proxy(args) => alone::proxy(&args),
-        Command::Dns(args) => alone::dns(&args),
-        Command::Ingress(args) => alone::ingress(&args),
-        Command::CloudController(args) => alone::cloud_controller(&args),
+        Command::Apiserver(args) => standalone::apiserver(&args),
+        Command::Scheduler(args) => standalone::scheduler(&args),
+        Command::Controllers(args) => standalone::controllers(&args),
+        Command::Kubelet(args) => standalone::kubelet(&args),
+        Command::Proxy(args) => standalone::proxy(&args),
+        Command::Dns(args) => standalone::dns(&args),
+        Command::Ingress(args) => standalone::ingress(&args),
+        Command::CloudController(args) => standalone::cloud_controller(&args),
         Command::Shim(_) => anyhow::bail!("the shim role is started by the kubelet only"),
         Command::Version => version(),
     }
@@ -74,14 +74,14 @@ fn version() -> anyhow::Result<()> {
 
 /// What the parser says, without its outline of the usage: the error, the flags it concerns, its tips.
 fn one_line(text: &str) -> String {
-    let said = text.split("\n\nUsage:").next().unwrap_or(text);
-    let said = said.split("\n\nFor more information").next().unwrap_or(said);
-    let words: Vec<&str> = said.split_whitespace().collect();
+    let message = text.split("\n\nUsage:").next().unwrap_or(text);
+    let message = message.split("\n\nFor more information").next().unwrap_or(message);
+    let words: Vec<&str> = message.split_whitespace().collect();
     format!("{} (--help tells more)", words.join(" "))
 }
 
 /// One line, causes joined by colons, whatever the depth of the chain.
-fn say_error(error: &anyhow::Error) {
+fn print_error(error: &anyhow::Error) {
     let _ = writeln!(std::io::stderr(), "error: {error:#}");
 }
 

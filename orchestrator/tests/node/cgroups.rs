@@ -5,7 +5,7 @@ use std::process::{Child, Command};
 
 use orchestrator::kubelet::pod::limits::PodLimits;
 use orchestrator::kubelet::pod::oci::Qos;
-use orchestrator::kubelet::{Leftovers, cgroup, teardown};
+use orchestrator::kubelet::{TeardownConfig, cgroup, teardown};
 use serde_json::json;
 
 use crate::in_private_network;
@@ -65,7 +65,7 @@ fn only_pods_of_the_data_directory_are_removed() {
         let root = format!("/kubepods-test-{}", std::process::id());
         let mut present = Placed::in_cgroup(&format!("{root}/burstable/podx"));
 
-        let left = teardown(&Leftovers {
+        let left = teardown(&TeardownConfig {
             data_dir: dir.path().to_owned(),
             log_dir: dir.path().join("logs"),
             cgroup_root: root.clone(),
@@ -127,7 +127,7 @@ fn classes_weigh_what_their_pods_ask_for() {
         assert!(weight(&first) > 3 * weight(&second) && weight(&second) > weight(&idle));
         assert_eq!(class("burstable"), weight(&first) + weight(&second));
         cgroup::remove(&first).expect("removed");
-        cgroup::weigh_class(&first).expect("weighed");
+        cgroup::update_qos_weight(&first).expect("weighed");
         assert_eq!(class("burstable"), weight(&second));
         cgroup::remove(&root).expect("removed");
     });

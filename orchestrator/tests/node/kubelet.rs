@@ -19,7 +19,7 @@ use orchestrator::etcd::Store;
 use orchestrator::kubelet::images::Sources;
 use orchestrator::kubelet::network::NetworkConfig;
 use orchestrator::kubelet::{
-    self, AtEnd, Dns, KubeletConfig, Leftovers, ServerTls, cgroup, teardown,
+    self, Dns, KubeletConfig, ServerTls, ShutdownHandle, TeardownConfig, cgroup, teardown,
 };
 use orchestrator::pki::{Names, Pki, Role};
 use orchestrator::registry::{self, Actor, Config, DeleteOptions, Registry, WriteOptions};
@@ -43,7 +43,7 @@ struct Node {
     tasks: Tasks,
     pki: Pki,
     cgroup_root: String,
-    kubelet: Option<(JoinHandle<()>, CancellationToken, AtEnd)>,
+    kubelet: Option<(JoinHandle<()>, CancellationToken, ShutdownHandle)>,
     port: u16,
 }
 
@@ -125,12 +125,12 @@ impl Node {
                 admitted: BTreeSet::from(["kube-apiserver-kubelet-client".to_owned()]),
             },
         };
-        let (stop, at_end) = (CancellationToken::new(), AtEnd::default());
-        let running = Box::pin(kubelet::run(config, stop.clone(), at_end.clone()));
+        let (stop, shutdown) = (CancellationToken::new(), ShutdownHandle::default());
+        let running = Box::pin(kubelet::run(config, stop.clone(), shutdown.clone()));
         let handle = tokio::spawn(async move {
             running.await.expect("the kubelet runs");
         });
-        self.kubelet = Some((handle, stop, at_end));
+        self.kubelet = Some((handle, stop, shutdown));
     }
 
     /// As `kill -9` would: no farewell of any kind.
@@ -141,9 +141,9 @@ impl Node {
     }
 
     async fn stop_kubelet(&mut self, stop_pods: bool) {
-        let (handle, stop, at_end) = self.kubelet.take().expect("it runs");
+        let (handle, stop, shutdown) = self.kubelet.take().expect("it runs");
         if stop_pods {
-            at_end.stop_pods();
+            shutdown.stop_pods();
         }
         stop.cancel();
         handle.await.expect("it ends well");
@@ -211,7 +211,7 @@ impl Node {
             stop.cancel();
             let _ = handle.await;
         }
-        let left = teardown(&Leftovers {
+        let left = teardown(&TeardownConfig {
             data_dir: self.dir.path().to_owned(),
             log_dir: self.dir.path().join("logs"),
             cgroup_root: self.cgroup_root.clone(),

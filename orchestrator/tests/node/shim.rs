@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::PodSpec;
 use orchestrator::kubelet::cgroup;
 use orchestrator::kubelet::images::{ImageStore, Reference};
 use orchestrator::kubelet::network::{Network, NetworkConfig};
-use orchestrator::kubelet::pod::oci::{self, Host, Ingredients, Qos};
+use orchestrator::kubelet::pod::oci::{self, Host, Qos, SpecInput};
 use orchestrator::kubelet::pod::user;
 use orchestrator::kubelet::shim::{ContainerPhase, Sandbox, Shim, StartRequest, State};
 use serde_json::{Value, json};
@@ -48,7 +48,7 @@ impl Pod {
         let cgroup = format!("{}/{id}", self.cgroup);
         let pid = "/proc/self/status";
         let status = std::fs::read_to_string(pid).expect("own status");
-        let (spec_json, seccomp) = oci::build(&Ingredients {
+        let (spec_json, seccomp) = oci::build(&SpecInput {
             spec: &spec,
             container: &spec.containers[0],
             image: &config,

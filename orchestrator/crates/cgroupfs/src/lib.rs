@@ -65,7 +65,7 @@ pub fn create_for_container(cgroup: &str) -> io::Result<PathBuf> {
     std::fs::create_dir_all(root.join(cgroup))?;
     // libcontainer enables the controllers only for a cgroup that it makes itself.
     for controller in std::fs::read_to_string(root.join("cgroup.controllers"))?.split_whitespace() {
-        hand_down(root, cgroup, controller);
+        enable_controller(root, cgroup, controller);
     }
     Ok(root.join(cgroup))
 }
@@ -107,14 +107,14 @@ pub fn set(cgroup: &str, by: &str, v1: &str, v2: &str, value: &str) -> io::Resul
     std::fs::create_dir_all(&directory)?;
     let file = directory.join(if is_v2() { v2 } else { v1 });
     if is_v2() && !file.exists() {
-        hand_down(&root, relative(cgroup), by);
+        enable_controller(&root, relative(cgroup), by);
     }
     let written = std::fs::write(&file, value);
     written.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", file.display())))
 }
 
 /// On v2 a controller reaches a cgroup only when every one above it hands it down.
-fn hand_down(root: &Path, cgroup: &Path, controller: &str) {
+fn enable_controller(root: &Path, cgroup: &Path, controller: &str) {
     let above: Vec<&Path> = cgroup.ancestors().skip(1).collect();
     for directory in above.into_iter().rev() {
         // Where this is refused, so is the setting that needs it, which says so.
@@ -143,15 +143,15 @@ pub fn processes(cgroup: &str) -> BTreeSet<i32> {
     found
 }
 
-/// Kills everything in the cgroup and waits for it to be gone, at most `patience`.
-pub fn kill_all(cgroup: &str, patience: Duration) -> io::Result<()> {
+/// Kills everything in the cgroup and waits for it to be gone, at most `timeout`.
+pub fn kill_all(cgroup: &str, timeout: Duration) -> io::Result<()> {
     let start = Instant::now();
     loop {
         let found = processes(cgroup);
         if found.is_empty() {
             return Ok(());
         }
-        if start.elapsed() > patience {
+        if start.elapsed() > timeout {
             return Err(io::Error::other(format!("processes {found:?} of {cgroup} do not die")));
         }
         for pid in found {

@@ -23,7 +23,7 @@ use super::tar::{Archive, Kind};
 use super::unpack::clean;
 
 /// An image found in a file; all its parts are in the store now.
-pub(super) struct Found {
+pub(super) struct ArchiveImage {
     pub(super) name: Reference,
     pub(super) parts: Parts,
 }
@@ -57,29 +57,29 @@ impl<'a> Source<'a> {
         archive: impl Read,
         directory: &Path,
     ) -> Result<Self, ImageError> {
-        let links = spread(archive, directory).map_err(|error| store.failed(origin, error))?;
+        let links = extract(archive, directory).map_err(|error| store.failed(origin, error))?;
         Ok(Self { store, origin: origin.to_owned(), directory: directory.to_owned(), links })
     }
 
     /// Takes every image into the store. `name` is for the only one.
-    pub(super) fn read(&self, name: Option<&Reference>) -> Result<Vec<Found>, ImageError> {
+    pub(super) fn read(&self, name: Option<&Reference>) -> Result<Vec<ArchiveImage>, ImageError> {
         // `docker save` writes both forms now; the OCI one carries the digests.
         let found = if self.has("index.json") {
             self.read_layout(name)?
         } else if self.has("manifest.json") {
             self.read_docker(name)?
         } else {
-            return Err(
-                self.wrong("holds neither index.json (OCI) nor manifest.json (docker save)")
-            );
+            return Err(self.invalid_archive(
+                "holds neither index.json (OCI) nor manifest.json (docker save)",
+            ));
         };
         if found.is_empty() {
-            return Err(self.wrong("holds no image for this machine's architecture"));
+            return Err(self.invalid_archive("holds no image for this machine's architecture"));
         }
         Ok(found)
     }
 
-    fn wrong(&self, reason: impl Into<String>) -> ImageError {
+    fn invalid_archive(&self, reason: impl Into<String>) -> ImageError {
         invalid(&self.origin, reason)
     }
 
@@ -94,8 +94,9 @@ impl<'a> Source<'a> {
             let Some(target) = self.links.get(&path) else { break };
             path = target.clone();
         }
-        File::open(self.directory.join(path))
-            .map_err(|error| self.wrong(format!("{} is missing: {error}", name.display())))
+        File::open(self.directory.join(path)).map_err(|error| {
+            self.invalid_archive(format!("{} is missing: {error}", name.display()))
+        })
     }
 
     fn document(&self, name: &Path) -> Result<Vec<u8>, ImageError> {
@@ -107,36 +108,38 @@ impl<'a> Source<'a> {
         let text = self.document(&blob(digest))?;
         let found = digest_of(&text);
         if found != digest {
-            return Err(self.wrong(format!("the content of {digest} has digest {found}")));
+            return Err(self.invalid_archive(format!("the content of {digest} has digest {found}")));
         }
         self.store.add_document(&text)?;
         Ok(text)
     }
 
-    fn read_layout(&self, name: Option<&Reference>) -> Result<Vec<Found>, ImageError> {
+    fn read_layout(&self, name: Option<&Reference>) -> Result<Vec<ArchiveImage>, ImageError> {
         let index = self.document(Path::new("index.json"))?;
         let Document::Index(entries) = self.parse("index.json", &index)? else {
-            return Err(self.wrong("index.json lists no images"));
+            return Err(self.invalid_archive("index.json lists no images"));
         };
         let runs = |entry: &Descriptor| {
             entry.platform.as_ref().is_none_or(|platform| rank(platform, architecture()).is_some())
         };
         let entries: Vec<&Descriptor> = entries.iter().filter(|entry| runs(entry)).collect();
         if entries.len() > 1 && name.is_some() {
-            return Err(self.wrong("holds several images; one name cannot be given to all"));
+            return Err(
+                self.invalid_archive("holds several images; one name cannot be given to all")
+            );
         }
         let mut found = Vec::new();
         for entry in entries {
             let name = name.cloned().map_or_else(|| self.annotated_name(entry), Ok)?;
             if let Some((manifest, digest)) = self.resolve(&entry.digest)? {
-                found.push(Found { name, parts: self.take(&manifest, digest)? });
+                found.push(ArchiveImage { name, parts: self.take(&manifest, digest)? });
             }
         }
         Ok(found)
     }
 
     fn parse(&self, name: &str, text: &[u8]) -> Result<Document, ImageError> {
-        Document::parse(text).map_err(|error| self.wrong(format!("{name}: {error}")))
+        Document::parse(text).map_err(|error| self.invalid_archive(format!("{name}: {error}")))
     }
 
     /// The name that containerd or the OCI layout specification has for an entry.
@@ -152,7 +155,7 @@ impl<'a> Source<'a> {
     }
 
     fn nameless(&self) -> ImageError {
-        self.wrong("does not say the image's name; give one with --name NAME:TAG")
+        self.invalid_archive("does not say the image's name; give one with --name NAME:TAG")
     }
 
     /// Follows indexes down to the manifest for this machine.
@@ -167,13 +170,13 @@ impl<'a> Source<'a> {
                 },
             }
         }
-        Err(self.wrong("indexes inside indexes go too deep"))
+        Err(self.invalid_archive("indexes inside indexes go too deep"))
     }
 
     /// Takes in everything a manifest names.
     fn take(&self, manifest: &Manifest, digest: String) -> Result<Parts, ImageError> {
         let config = self.named_document(&manifest.config.digest)?;
-        let diff_ids = diff_ids(&config).map_err(|error| self.wrong(error))?;
+        let diff_ids = diff_ids(&config).map_err(|error| self.invalid_archive(error))?;
         for (layer, diff_id) in manifest.layers.iter().zip(&diff_ids) {
             if !self.store.has_layer(diff_id) {
                 let file = self.open(&blob(&layer.digest))?;
@@ -187,12 +190,14 @@ impl<'a> Source<'a> {
     }
 
     /// `docker save` names files instead of digests; this writes the manifest such an image never had.
-    fn read_docker(&self, name: Option<&Reference>) -> Result<Vec<Found>, ImageError> {
+    fn read_docker(&self, name: Option<&Reference>) -> Result<Vec<ArchiveImage>, ImageError> {
         let text = self.document(Path::new("manifest.json"))?;
         let entries: Vec<DockerEntry> = serde_json::from_slice(&text)
-            .map_err(|error| self.wrong(format!("manifest.json: {error}")))?;
+            .map_err(|error| self.invalid_archive(format!("manifest.json: {error}")))?;
         if entries.len() > 1 && name.is_some() {
-            return Err(self.wrong("holds several images; one name cannot be given to all"));
+            return Err(
+                self.invalid_archive("holds several images; one name cannot be given to all")
+            );
         }
         let mut found = Vec::new();
         for entry in entries {
@@ -205,7 +210,7 @@ impl<'a> Source<'a> {
                 return Err(self.nameless());
             }
             for name in names {
-                found.push(Found { name, parts: self.take_docker(&entry)? });
+                found.push(ArchiveImage { name, parts: self.take_docker(&entry)? });
             }
         }
         Ok(found)
@@ -213,7 +218,7 @@ impl<'a> Source<'a> {
 
     fn take_docker(&self, entry: &DockerEntry) -> Result<Parts, ImageError> {
         let text = self.document(&entry.config)?;
-        let diff_ids = diff_ids(&text).map_err(|error| self.wrong(error))?;
+        let diff_ids = diff_ids(&text).map_err(|error| self.invalid_archive(error))?;
         let mut layers = Vec::new();
         for (path, diff_id) in entry.layers.iter().zip(&diff_ids) {
             let file = self.open(path)?;
@@ -244,7 +249,7 @@ fn blob(digest: &str) -> PathBuf {
 }
 
 /// Writes an archive's files into `target`; returns its links.
-fn spread(archive: impl Read, target: &Path) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
+fn extract(archive: impl Read, target: &Path) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
     let mut archive = Archive::new(decompressed(archive)?);
     let mut links = BTreeMap::new();
     let mut count = 0;

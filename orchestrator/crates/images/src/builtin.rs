@@ -34,7 +34,7 @@ pub(super) fn ensure(store: &ImageStore) -> Result<(), ImageError> {
     if known && TAGS.iter().all(|(tag, _)| matches!(store.find(&name(tag)), Ok(Some(_)))) {
         return Ok(());
     }
-    let _arrival = store.arrival()?;
+    let _ingest = store.ingest()?;
     let packed = layer().map_err(disk("packing the built-in image"))?;
     let layer = digest_of(&packed);
     store.add_layer(packed.as_slice(), None, &layer)?;

@@ -38,18 +38,18 @@ pub(super) const FOLDERS: [&str; 6] = [BLOBS, LAYERS, IMPLIED, PARTIAL, STAGING,
 
 /// Keeps the sweep away while content has no name yet.
 #[derive(Debug)]
-pub(super) struct Arrival {
+pub(super) struct IngestGuard {
     store: ImageStore,
     lock: Option<Flock<File>>,
 }
 
-impl Arrival {
+impl IngestGuard {
     pub(super) fn store(&self) -> &ImageStore {
         &self.store
     }
 }
 
-impl Drop for Arrival {
+impl Drop for IngestGuard {
     fn drop(&mut self) {
         self.lock = None;
         if self.store.mark(UNSWEPT).exists()
@@ -74,9 +74,9 @@ impl Drop for Scratch {
 
 impl ImageStore {
     /// Begins to bring content in.
-    pub(super) fn arrival(&self) -> Result<Arrival, ImageError> {
+    pub(super) fn ingest(&self) -> Result<IngestGuard, ImageError> {
         let lock = self.flock("arrivals", FlockArg::LockShared)?;
-        Ok(Arrival { store: self.clone(), lock })
+        Ok(IngestGuard { store: self.clone(), lock })
     }
 
     /// Adds a manifest, an index or a configuration; returns its digest.
@@ -136,13 +136,13 @@ impl ImageStore {
                 return unpacked.map(drop);
             }
             // What cannot be read is most often not what was asked for: the digest tells.
-            let came = packed.finish()?;
-            if let Some(digest) = digest.filter(|digest| *digest != came) {
-                return Err(damaged(format!("the content of {digest} has digest {came}")));
+            let actual = packed.finish()?;
+            if let Some(digest) = digest.filter(|digest| *digest != actual) {
+                return Err(damaged(format!("the content of {digest} has digest {actual}")));
             }
             let (implied, found) = unpacked?;
             if found != diff_id {
-                return Err(damaged(format!("{came} has diff id {found}, not {diff_id}")));
+                return Err(damaged(format!("{actual} has diff id {found}, not {diff_id}")));
             }
             self.write_implied(diff_id, &implied)
         })

@@ -19,7 +19,7 @@ use bytes::{Buf as _, Bytes};
 use nix::fcntl::{Flock, FlockArg};
 use tokio::sync::mpsc;
 
-use super::content::Arrival;
+use super::content::IngestGuard;
 use super::error::{ImageError, at};
 use super::manifest::Descriptor;
 use super::progress::Layer;
@@ -37,17 +37,17 @@ const TRIES: u32 = 5;
 const PAUSE_FIRST: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// How often a download that another pull has in hand is looked at.
-const TAKEN_AGAIN: Duration = Duration::from_millis(100);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Brings one layer into the store, unless it is there or another pull brings it.
 pub(super) async fn layer(
-    arrival: &Arc<Arrival>,
+    ingest: &Arc<IngestGuard>,
     repository: &Repository,
     descriptor: &Descriptor,
     diff_id: &str,
     progress: &Layer,
 ) -> Result<(), Failure> {
-    let store = arrival.store().clone();
+    let store = ingest.store().clone();
     let partial = loop {
         if store.has_layer(diff_id) {
             progress.finish();
@@ -55,15 +55,15 @@ pub(super) async fn layer(
         }
         match Partial::open(&store, &descriptor.digest)? {
             Some(partial) => break partial,
-            None => tokio::time::sleep(TAKEN_AGAIN).await,
+            None => tokio::time::sleep(LOCK_POLL_INTERVAL).await,
         }
     };
     let stored = partial.length.min(descriptor.size);
-    progress.came(stored);
+    progress.add_received(stored);
     let (sender, receiver) = mpsc::channel(PIECES);
     let incoming =
         Incoming { partial, at: 0, stored, size: descriptor.size, piece: Bytes::new(), receiver };
-    let (held, digest, id) = (Arc::clone(arrival), descriptor.digest.clone(), diff_id.to_owned());
+    let (held, digest, id) = (Arc::clone(ingest), descriptor.digest.clone(), diff_id.to_owned());
     // It ends with the sender: when all has come, or when this pull is dropped.
     let unpacking =
         tokio::task::spawn_blocking(move || incoming.unpack(held.store(), &digest, &id));
@@ -75,7 +75,7 @@ pub(super) async fn layer(
     };
     // If the disk failed, the feed stopped only because nobody took its bytes.
     match (fed, unpacked) {
-        (Err(Fed::Failed(error)), _) => Err(error.into()),
+        (Err(FeedError::Failed(error)), _) => Err(error.into()),
         (_, unpacked) => {
             unpacked?;
             progress.finish();
@@ -85,7 +85,7 @@ pub(super) async fn layer(
 }
 
 /// Why no more bytes come.
-enum Fed {
+enum FeedError {
     Failed(RegistryError),
     /// Nobody takes them any more.
     Unwanted,
@@ -98,53 +98,56 @@ async fn feed(
     mut at: u64,
     sender: &mpsc::Sender<Bytes>,
     progress: &Layer,
-) -> Result<(), Fed> {
+) -> Result<(), FeedError> {
     let mut failures = 0;
     while at < descriptor.size {
         let before = at;
-        let error = match piecewise(repository, descriptor, &mut at, sender, progress).await {
+        let error = match feed_response(repository, descriptor, &mut at, sender, progress).await {
             Ok(()) if at == descriptor.size => return Ok(()),
             Ok(()) => RegistryError::Unreachable("the connection ended early".to_owned()),
-            Err(Fed::Failed(error)) if error.is_passing() => error,
+            Err(FeedError::Failed(error)) if error.is_transient() => error,
             Err(other) => return Err(other),
         };
         failures = if at > before { 1 } else { failures + 1 };
         if failures >= TRIES {
-            return Err(Fed::Failed(error));
+            return Err(FeedError::Failed(error));
         }
         tracing::debug!(target: LOG_TARGET, layer = descriptor.digest, at, %error, "the download is resumed");
-        let asked = if let RegistryError::Busy(_, asked) = &error { *asked } else { None };
+        let retry_after =
+            if let RegistryError::Busy(_, retry_after) = &error { *retry_after } else { None };
         let pause = PAUSE_FIRST * 2_u32.pow(failures - 1);
-        tokio::time::sleep(asked.unwrap_or(pause).min(PAUSE_MAX)).await;
+        tokio::time::sleep(retry_after.unwrap_or(pause).min(PAUSE_MAX)).await;
     }
     Ok(())
 }
 
 /// Sends what one response brings.
-async fn piecewise(
+async fn feed_response(
     repository: &Repository,
     descriptor: &Descriptor,
     at: &mut u64,
     sender: &mpsc::Sender<Bytes>,
     progress: &Layer,
-) -> Result<(), Fed> {
+) -> Result<(), FeedError> {
     let response = repository.layer(&descriptor.digest, &descriptor.urls, *at).await;
-    let (mut response, mut here) = response.map_err(Fed::Failed)?;
-    while let Some(mut piece) = response.chunk().await.map_err(|error| Fed::Failed(error.into()))? {
+    let (mut response, mut here) = response.map_err(FeedError::Failed)?;
+    while let Some(mut piece) =
+        response.chunk().await.map_err(|error| FeedError::Failed(error.into()))?
+    {
         let known = usize::try_from(*at - here).unwrap_or(usize::MAX).min(piece.len());
         here += piece.len() as u64;
         piece.advance(known);
         if here > descriptor.size {
             let text = format!("layer {} is longer than its manifest says", descriptor.digest);
-            return Err(Fed::Failed(RegistryError::Unusable(text)));
+            return Err(FeedError::Failed(RegistryError::Unusable(text)));
         }
         if piece.is_empty() {
             continue;
         }
         let length = piece.len() as u64;
-        sender.send(piece).await.map_err(|_| Fed::Unwanted)?;
+        sender.send(piece).await.map_err(|_| FeedError::Unwanted)?;
         *at += length;
-        progress.came(length);
+        progress.add_received(length);
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ pub struct Layer {
     pub digest: String,
     /// Its bytes.
     pub size: u64,
-    came: AtomicU64,
+    received: AtomicU64,
     done: AtomicBool,
 }
 
@@ -27,8 +27,8 @@ impl Progress {
     }
 
     pub(super) fn add(&self, digest: &str, size: u64) -> Arc<Layer> {
-        let (came, done) = (AtomicU64::new(0), AtomicBool::new(false));
-        let layer = Arc::new(Layer { digest: digest.to_owned(), size, came, done });
+        let (received, done) = (AtomicU64::new(0), AtomicBool::new(false));
+        let layer = Arc::new(Layer { digest: digest.to_owned(), size, received, done });
         let mut layers = self.layers.lock().expect("no panic holds it");
         // Another endpoint brings what the last one did not.
         layers.retain(|known| known.digest != layer.digest);
@@ -41,7 +41,7 @@ impl Progress {
 impl Layer {
     /// Bytes that are here.
     pub fn received(&self) -> u64 {
-        self.came.load(Ordering::Relaxed)
+        self.received.load(Ordering::Relaxed)
     }
 
     /// Whether it is unpacked.
@@ -49,12 +49,12 @@ impl Layer {
         self.done.load(Ordering::Relaxed)
     }
 
-    pub(super) fn came(&self, bytes: u64) {
-        self.came.fetch_add(bytes, Ordering::Relaxed);
+    pub(super) fn add_received(&self, bytes: u64) {
+        self.received.fetch_add(bytes, Ordering::Relaxed);
     }
 
     pub(super) fn finish(&self) {
-        self.came.store(self.size, Ordering::Relaxed);
+        self.received.store(self.size, Ordering::Relaxed);
         self.done.store(true, Ordering::Relaxed);
     }
 }

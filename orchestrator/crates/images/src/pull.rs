@@ -12,7 +12,7 @@ use futures_util::future::{BoxFuture, FutureExt as _, Shared, WeakShared};
 use futures_util::stream::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::Semaphore;
 
-use super::content::Arrival;
+use super::content::IngestGuard;
 use super::download;
 use super::error::ImageError;
 use super::manifest::{Descriptor, Document, Manifest, architecture, choose, diff_ids};
@@ -66,7 +66,7 @@ pub(super) enum Failure {
     #[error("{text}")]
     Unavailable { text: String, cause: Cause },
     #[error("{0}")]
-    Unfit(String),
+    Invalid(String),
 }
 
 impl Failure {
@@ -75,7 +75,7 @@ impl Failure {
             Self::Registry(RegistryError::Denied(_)) => Cause::Denied,
             Self::Registry(RegistryError::Unreachable(_)) => Cause::Unreachable,
             Self::Unavailable { cause, .. } => *cause,
-            Self::Registry(_) | Self::Store(_) | Self::Unfit(_) => Cause::Other,
+            Self::Registry(_) | Self::Store(_) | Self::Invalid(_) => Cause::Other,
         }
     }
 }
@@ -89,8 +89,8 @@ pub struct Sources {
     pub mirrors_only: bool,
 }
 
-type Running = Shared<BoxFuture<'static, Result<Image, PullError>>>;
-type Known = WeakShared<BoxFuture<'static, Result<Image, PullError>>>;
+type SharedPull = Shared<BoxFuture<'static, Result<Image, PullError>>>;
+type WeakPull = WeakShared<BoxFuture<'static, Result<Image, PullError>>>;
 type Key = (String, Vec<Login>);
 
 /// One way to show who asks.
@@ -107,7 +107,7 @@ pub struct Puller {
     store: ImageStore,
     sources: Sources,
     downloads: Arc<Semaphore>,
-    running: Mutex<HashMap<Key, Known>>,
+    running: Mutex<HashMap<Key, WeakPull>>,
 }
 
 impl Puller {
@@ -138,7 +138,7 @@ impl Puller {
             reference: reference.clone(),
             progress,
         };
-        let pull: Running = pull.run(key.1.clone()).boxed().shared();
+        let pull: SharedPull = pull.run(key.1.clone()).boxed().shared();
         running.extend(pull.downgrade().map(|pull| (key, pull)));
         pull
     }
@@ -178,12 +178,12 @@ impl Pull {
             Ok(registries) => registries,
             Err(reason) => return Err(PullError { image, reason, cause: Cause::Other }),
         };
-        let mut ways: Vec<Option<Login>> = logins.into_iter().map(Some).collect();
-        if ways.is_empty() {
-            ways.push(None);
+        let mut attempts: Vec<Option<Login>> = logins.into_iter().map(Some).collect();
+        if attempts.is_empty() {
+            attempts.push(None);
         }
         let (mut reasons, mut cause) = (Vec::new(), Cause::Other);
-        for login in ways {
+        for login in attempts {
             match self.attempt(&registries, login).await {
                 Ok(image) => return Ok(image),
                 Err(error) => {
@@ -210,7 +210,7 @@ impl Pull {
         for endpoint in registries.endpoints(&self.reference) {
             let repository = Repository::new(endpoint, credential.clone())?;
             let url = repository.url().to_owned();
-            let outcome = match self.ask(repository, known.as_ref()).await {
+            let outcome = match self.resolve(repository, known.as_ref()).await {
                 Ok(Resolved::Unchanged(image)) => {
                     self.store.admit(&self.reference, private)?;
                     return Ok(image);
@@ -253,20 +253,20 @@ impl Pull {
     /// Brings in what is missing of an image, and names it.
     async fn fetch(&self, remote: Remote, private: Option<String>) -> Result<Image, Failure> {
         let Remote { repository, target, digest, text, manifest } = remote;
-        let arrival = Arc::new(self.store.arrival()?);
+        let ingest = Arc::new(self.store.ingest()?);
         let config = repository.config(&manifest.config.digest).await?;
         let diff_ids = diff_ids(&config.text)
-            .map_err(|error| Failure::Unfit(format!("{}: {error}", config.digest)))?;
+            .map_err(|error| Failure::Invalid(format!("{}: {error}", config.digest)))?;
         // Before gigabytes come for nothing.
         check_layers(&self.reference, manifest.layers.len(), &diff_ids)?;
-        self.layers(&arrival, &repository, &manifest.layers, &diff_ids).await?;
+        self.layers(&ingest, &repository, &manifest.layers, &diff_ids).await?;
         let layers = manifest.layers.into_iter().map(|one| (one.digest, one.size)).collect();
         let (config, config_text) = (config.digest, config.text);
         let target = Some(target);
         let parts = Parts { manifest: digest, config, diff_ids, layers, target, private };
         let (store, name) = (self.store.clone(), self.reference.clone());
         let named = tokio::task::spawn_blocking(move || {
-            let _arrival = arrival;
+            let _ingest = ingest;
             store.add_document(&text)?;
             store.add_document(&config_text)?;
             store.name_image(&name, parts)
@@ -278,7 +278,7 @@ impl Pull {
     }
 
     /// Asks one endpoint what the name means.
-    async fn ask(
+    async fn resolve(
         &self,
         repository: Repository,
         known: Option<&Image>,
@@ -296,7 +296,7 @@ impl Pull {
         let target = found.digest.clone();
         for _ in 0..DEPTH_MAX {
             let document = Document::parse(&found.text)
-                .map_err(|error| Failure::Unfit(format!("{}: {error}", found.digest)))?;
+                .map_err(|error| Failure::Invalid(format!("{}: {error}", found.digest)))?;
             match document {
                 Document::Manifest(manifest) => {
                     let (digest, text) = (found.digest, found.text);
@@ -306,7 +306,7 @@ impl Pull {
                 Document::Index(entries) => {
                     let entry = choose(&entries, architecture()).ok_or_else(|| {
                         let machine = architecture();
-                        Failure::Unfit(format!(
+                        Failure::Invalid(format!(
                             "no match for platform in manifest: linux/{machine}"
                         ))
                     })?;
@@ -314,13 +314,13 @@ impl Pull {
                 }
             }
         }
-        Err(Failure::Unfit("indexes inside indexes go too deep".to_owned()))
+        Err(Failure::Invalid("indexes inside indexes go too deep".to_owned()))
     }
 
     /// Fetches every layer that is not here.
     async fn layers(
         &self,
-        arrival: &Arc<Arrival>,
+        ingest: &Arc<IngestGuard>,
         repository: &Repository,
         layers: &[Descriptor],
         diff_ids: &[String],
@@ -335,7 +335,7 @@ impl Pull {
             let progress = self.progress.add(&layer.digest, layer.size);
             fetches.push(async move {
                 let _slot = self.downloads.acquire().await.expect("it is never closed");
-                download::layer(arrival, repository, layer, id, &progress).await
+                download::layer(ingest, repository, layer, id, &progress).await
             });
         }
         let fetches = futures_util::stream::iter(fetches).buffer_unordered(LAYERS_AT_ONCE);

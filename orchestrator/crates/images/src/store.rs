@@ -178,7 +178,7 @@ impl ImageStore {
         source: impl FnOnce(&Path) -> Result<Source<'a>, ImageError>,
     ) -> Result<Vec<Imported>, ImageError> {
         let name = name.map(Reference::parse).transpose()?;
-        let _arrival = self.arrival()?;
+        let _ingest = self.ingest()?;
         let scratch = self.scratch()?;
         let mut imported = Vec::new();
         for found in source(&scratch.0)?.read(name.as_ref())? {

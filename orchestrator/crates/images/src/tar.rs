@@ -127,17 +127,21 @@ impl<R: Read> Archive<R> {
 
     /// The next member; `None` at the end of the archive.
     pub(super) fn next(&mut self) -> io::Result<Option<Member>> {
-        let mut said = Extensions::default();
+        let mut extensions = Extensions::default();
         loop {
             self.skip()?;
             let Some(header) = self.header()? else { return Ok(None) };
             let size = field(&header.as_old().size, header.entry_size())?;
             match header.entry_type() {
-                EntryType::GNULongName => said.path = Some(self.text(size, &mut said.bytes)?),
-                EntryType::GNULongLink => said.link = Some(self.text(size, &mut said.bytes)?),
+                EntryType::GNULongName => {
+                    extensions.path = Some(self.text(size, &mut extensions.bytes)?)
+                }
+                EntryType::GNULongLink => {
+                    extensions.link = Some(self.text(size, &mut extensions.bytes)?)
+                }
                 EntryType::XHeader => {
-                    let records = self.extension(size, &mut said.bytes)?;
-                    said.read(&records)?;
+                    let records = self.extension(size, &mut extensions.bytes)?;
+                    extensions.read(&records)?;
                 }
                 // Defaults for all members: comments of `git archive`, in practice.
                 EntryType::XGlobalHeader => self.expect(size),
@@ -147,20 +151,20 @@ impl<R: Read> Archive<R> {
                 | EntryType::Char
                 | EntryType::Block
                 | EntryType::Directory
-                | EntryType::Fifo => return self.member(&header, said).map(Some),
+                | EntryType::Fifo => return self.member(&header, extensions).map(Some),
                 _ => {
-                    self.expect(said.size.unwrap_or(size));
-                    return self.member(&header, said).map(Some);
+                    self.expect(extensions.size.unwrap_or(size));
+                    return self.member(&header, extensions).map(Some);
                 }
             }
         }
     }
 
-    fn member(&mut self, header: &Header, said: Extensions) -> io::Result<Member> {
-        let path = said.sparse.path.clone().or_else(|| said.path.clone());
+    fn member(&mut self, header: &Header, extensions: Extensions) -> io::Result<Member> {
+        let path = extensions.sparse.path.clone().or_else(|| extensions.path.clone());
         let path = path.unwrap_or_else(|| header.path_bytes().into_owned());
         let link = || {
-            let link = said.link.clone().or_else(|| header.link_name_bytes().map(Into::into));
+            let link = extensions.link.clone().or_else(|| header.link_name_bytes().map(Into::into));
             link.map(to_path).ok_or_else(|| broken("a link leads nowhere"))
         };
         let device = || -> io::Result<(u32, u32)> {
@@ -169,7 +173,7 @@ impl<R: Read> Archive<R> {
         let kind = match header.entry_type() {
             // Archives older than the type of directories end their names with a slash.
             EntryType::Regular if path.ends_with(b"/") => Kind::Directory,
-            EntryType::Regular | EntryType::Continuous => Kind::File(self.content(&said)?),
+            EntryType::Regular | EntryType::Continuous => Kind::File(self.content(&extensions)?),
             EntryType::GNUSparse => Kind::File(self.old_sparse(header)?),
             EntryType::Directory => Kind::Directory,
             EntryType::Symlink => Kind::Symlink(link()?),
@@ -185,7 +189,7 @@ impl<R: Read> Archive<R> {
             }
         };
         let raw = header.as_old();
-        let id = |said: Option<u32>, read: io::Result<u64>| match said {
+        let id = |extensions: Option<u32>, read: io::Result<u64>| match extensions {
             Some(id) => Ok(id),
             None => u32::try_from(read?).map_err(|_| broken("an owner beyond 32 bits")),
         };
@@ -194,10 +198,10 @@ impl<R: Read> Archive<R> {
             path: to_path(path),
             kind,
             mode: field(&raw.mode, header.mode())? & 0o7777,
-            owner: id(said.owner, field(&raw.uid, header.uid()))?,
-            group: id(said.group, field(&raw.gid, header.gid()))?,
-            modified: said.modified.unwrap_or(Time { seconds, nanoseconds: 0 }),
-            attributes: said.attributes,
+            owner: id(extensions.owner, field(&raw.uid, header.uid()))?,
+            group: id(extensions.group, field(&raw.gid, header.gid()))?,
+            modified: extensions.modified.unwrap_or(Time { seconds, nanoseconds: 0 }),
+            attributes: extensions.attributes,
         })
     }
 
@@ -257,9 +261,9 @@ impl<R: Read> Archive<R> {
     }
 
     /// A file of PAX times, sparse or not.
-    fn content(&mut self, said: &Extensions) -> io::Result<Content> {
+    fn content(&mut self, extensions: &Extensions) -> io::Result<Content> {
         let stored = self.content;
-        let sparse = &said.sparse;
+        let sparse = &extensions.sparse;
         if sparse.inside {
             let count = self.number()?;
             let numbers = (0..count.saturating_mul(2)).take(2 * PIECES_MAX + 1);

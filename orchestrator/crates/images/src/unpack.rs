@@ -251,8 +251,8 @@ impl<'a> Layer<'a> {
 
     /// Where a directory of the layer is; it is made if it is missing.
     fn directory(&mut self, wanted: &Path) -> io::Result<PathBuf> {
-        if let Some((asked, found)) = &self.parent
-            && asked == wanted
+        if let Some((cached, found)) = &self.parent
+            && cached == wanted
         {
             return Ok(found.clone());
         }

@@ -136,13 +136,13 @@ fn write(path: &Path, text: &str, owner: Option<(u32, u32)>) -> Result<(), Error
     let held_by = fs::metadata(path).map(|held| (held.uid(), held.gid())).ok();
     if let Some(parent) = path.parent().filter(|parent| !parent.exists()) {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(at)?;
-        give(parent, owner).map_err(at)?;
+        set_owner(parent, owner).map_err(at)?;
     }
     pki::write_whole(path, text.as_bytes(), 0o600).map_err(at)?;
-    give(path, held_by.or(owner)).map_err(at)
+    set_owner(path, held_by.or(owner)).map_err(at)
 }
 
-fn give(path: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
+fn set_owner(path: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
     let Some((user, group)) = owner.filter(|_| Uid::effective().is_root()) else { return Ok(()) };
     chown(path, Some(Uid::from_raw(user)), Some(Gid::from_raw(group))).map_err(io::Error::from)
 }

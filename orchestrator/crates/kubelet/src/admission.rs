@@ -14,7 +14,7 @@ use client::view::{HostPort, Pod};
 
 /// Why a pod is refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct Rejection {
     /// `OutOfcpu`, `OutOfpods`, …
     pub(super) reason: String,
     /// The whole sentence.
@@ -33,9 +33,9 @@ impl Allocations {
         uid: &str,
         mut requests: Amounts,
         capacity: &Amounts,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         requests.insert("pods".to_owned(), Quantity::from_units(1));
-        let mut refusal = None;
+        let mut rejection = None;
         self.0.send_if_modified(|pods| {
             let mut used = Amounts::new();
             for (_, other) in pods.iter().filter(|(other, _)| *other != uid) {
@@ -46,16 +46,16 @@ impl Allocations {
             };
             let names =
                 ["pods", "cpu", "memory"].into_iter().chain(capacity.keys().map(String::as_str));
-            refusal = names
+            rejection = names
                 .filter(|name| capacity.contains_key(*name))
                 .filter(grows)
                 .find_map(|name| shortage(name, [&requests, &used, capacity]));
-            if refusal.is_none() {
+            if rejection.is_none() {
                 pods.insert(uid.to_owned(), requests);
             }
-            refusal.is_none()
+            rejection.is_none()
         });
-        refusal.map_or(Ok(()), Err)
+        rejection.map_or(Ok(()), Err)
     }
 
     pub(super) fn release(&self, uid: &str) {
@@ -72,7 +72,7 @@ impl Allocations {
 pub(super) fn check_ports(
     pod: &Object,
     others: impl Iterator<Item = Arc<Object>>,
-) -> Result<(), Refusal> {
+) -> Result<(), Rejection> {
     let ports = |pod: &Object| {
         pod.typed()
             .ok()
@@ -85,15 +85,15 @@ pub(super) fn check_ports(
         return Ok(());
     }
     let why = "node(s) didn't have free ports for the requested pod ports";
-    Err(Refusal {
+    Err(Rejection {
         reason: "NodePorts".into(),
         message: format!("Predicate NodePorts failed: {why}"),
     })
 }
 
-fn shortage(resource: &str, amounts: [&Amounts; 3]) -> Option<Refusal> {
+fn shortage(resource: &str, amounts: [&Amounts; 3]) -> Option<Rejection> {
     let [requested, used, capacity] = amounts.map(|amounts| scalar(amounts, resource));
-    (requested > capacity.saturating_sub(used)).then(|| Refusal {
+    (requested > capacity.saturating_sub(used)).then(|| Rejection {
         reason: format!("OutOf{resource}"),
         message: format!(
             "Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, \
@@ -112,16 +112,16 @@ mod tests {
         let capacity = resources::read(&json!({"cpu": 2, "memory": "1Mi", "pods": 2, "a.b/c": 1}));
         let node = Allocations::default();
         let admit = |uid, requests| node.admit(uid, resources::read(&requests), &capacity);
-        let refusal = |uid, requests| admit(uid, requests).expect_err("is too much");
+        let rejection = |uid, requests| admit(uid, requests).expect_err("is too much");
         assert_eq!(admit("a", json!({"cpu": 1})), Ok(()));
         assert_eq!(admit("a", json!({"cpu": "1500m", "memory": 1})), Ok(()), "it counts once");
         let message =
             "Node didn't have enough resource: cpu, requested: 501, used: 1500, capacity: 2000";
-        assert_eq!(refusal("b", json!({"cpu": "501m"})).message, message);
-        assert_eq!(refusal("b", json!({"memory": "1Mi"})).reason, "OutOfmemory");
-        assert_eq!(refusal("b", json!({"a.b/c": 2})).reason, "OutOfa.b/c");
+        assert_eq!(rejection("b", json!({"cpu": "501m"})).message, message);
+        assert_eq!(rejection("b", json!({"memory": "1Mi"})).reason, "OutOfmemory");
+        assert_eq!(rejection("b", json!({"a.b/c": 2})).reason, "OutOfa.b/c");
         assert_eq!(admit("b", json!({"cpu": "500m", "a.b/uncounted": 1})), Ok(()));
-        assert_eq!(refusal("c", json!({})).reason, "OutOfpods");
+        assert_eq!(rejection("c", json!({})).reason, "OutOfpods");
         node.release("a");
         assert_eq!(admit("c", json!({"cpu": 1})), Ok(()));
     }

@@ -16,6 +16,9 @@ use cgroupfs::{exists, file, set};
 use super::pod::limits::{PodLimits, SHARES_MAX, SHARES_MIN, container_weight, shares, weight};
 use super::pod::oci::{CPU_PERIOD_US, Qos};
 
+#[expect(deprecated, reason = "keeps the released paths")]
+pub use crate::deprecated::{weigh_class, weigh_node};
+
 /// Where every kubelet with the cgroupfs driver keeps its pods, and where ours did before its root was
 /// named after the data directory. What is below it belongs to others unless its uid says otherwise.
 const SHARED_ROOT: &str = "/kubepods";
@@ -45,7 +48,7 @@ pub fn create(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
     set(cgroup, "pids", "pids.max", "pids.max", &limits.pids.to_string())?;
     set_weight(cgroup, limits.cpu_shares)?;
     set_limits(cgroup, limits)?;
-    weigh_class(cgroup)
+    update_qos_weight(cgroup)
 }
 
 /// Changes the limits of a container that runs.
@@ -74,12 +77,12 @@ fn set_limits(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
 }
 
 /// Gives all pods together the weight of this many processors.
-pub fn weigh_node(cgroup_root: &str, processors: i64) -> io::Result<()> {
+pub fn set_node_weight(cgroup_root: &str, processors: i64) -> io::Result<()> {
     set_weight(cgroup_root, shares(processors.saturating_mul(1000)))
 }
 
 /// Gives the class of a pod that came or went the weight of its pods together.
-pub fn weigh_class(pod_cgroup: &str) -> io::Result<()> {
+pub fn update_qos_weight(pod_cgroup: &str) -> io::Result<()> {
     /// Two pods that come together must not both count without the other.
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);

@@ -20,7 +20,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::pod::env::Surroundings;
+use super::pod::env::PodContext;
 use super::pod::references::Reference;
 use api::kinds::{CONFIG_MAP, SECRET};
 use api::{Key, Status};
@@ -28,31 +28,31 @@ use etcd::{Entry, EventKind, Range, Store, StoreError, WatchFrom};
 use registry::{codec, key};
 
 /// Pauses after failures in a row: from the first to the last and no longer.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Names are looked through for unused ones when there are so many, and whenever they have doubled.
-const TIDY_AT: usize = 64;
+const PRUNE_AT: usize = 64;
 
 /// All objects that are followed.
 pub(super) struct Configs {
     store: Store,
-    known: Mutex<Known>,
+    entries: Mutex<Entries>,
 }
 
-struct Known {
+struct Entries {
     objects: BTreeMap<String, Weak<Object>>,
-    tidy_at: usize,
+    prune_at: usize,
 }
 
 /// One followed object. The watch ends with the last holder.
 struct Object {
-    latest: watch::Sender<Seen>,
+    latest: watch::Sender<Snapshot>,
     _watch: JoinSet<()>,
 }
 
 /// An object as of a revision.
 #[derive(Debug, Clone, Default)]
-struct Seen {
+struct Snapshot {
     /// Nothing newer is known up to here.
     as_of: i64,
     /// When it was last written; 0 where it does not exist.
@@ -60,32 +60,32 @@ struct Seen {
     content: Option<Content>,
 }
 
-impl Seen {
+impl Snapshot {
     fn is_immutable(&self) -> bool {
         self.content.as_ref().is_some_and(Content::is_immutable)
     }
 
     /// Takes over what is newer; says whether the object changed.
-    fn learn(&mut self, seen: &Self) -> bool {
-        if seen.as_of <= self.as_of {
+    fn update(&mut self, snapshot: &Self) -> bool {
+        if snapshot.as_of <= self.as_of {
             return false;
         }
-        let changed = seen.written != self.written;
+        let changed = snapshot.written != self.written;
         if changed {
-            *self = seen.clone();
+            *self = snapshot.clone();
         }
-        self.as_of = seen.as_of;
+        self.as_of = snapshot.as_of;
         changed
     }
 }
 
 impl Object {
     /// Learns what was read; false if that took the place of an immutable object, which stays.
-    fn takes(&self, seen: &Seen) -> bool {
+    fn accepts(&self, snapshot: &Snapshot) -> bool {
         let mut taken = true;
         self.latest.send_if_modified(|latest| {
-            taken = !latest.is_immutable() || latest.written == seen.written;
-            taken && latest.learn(seen)
+            taken = !latest.is_immutable() || latest.written == snapshot.written;
+            taken && latest.update(snapshot)
         });
         taken
     }
@@ -109,12 +109,12 @@ impl Content {
 
 /// Where an object stands in the store, and how it is read.
 #[derive(Debug, Clone)]
-struct Place {
+struct Location {
     path: String,
     read: fn(&Entry) -> Result<Content, String>,
 }
 
-impl Place {
+impl Location {
     fn of(namespace: &str, reference: &Reference) -> Self {
         match reference {
             Reference::ConfigMap(name) => Self {
@@ -128,18 +128,18 @@ impl Place {
         }
     }
 
-    async fn look(&self, store: &Store) -> Result<Seen, StoreError> {
-        let answer = store.range(&Range::key(self.path.clone())).await?;
-        Ok(self.seen(answer.entries.first(), answer.revision))
+    async fn fetch(&self, store: &Store) -> Result<Snapshot, StoreError> {
+        let response = store.range(&Range::key(self.path.clone())).await?;
+        Ok(self.snapshot(response.entries.first(), response.revision))
     }
 
-    fn seen(&self, entry: Option<&Entry>, as_of: i64) -> Seen {
+    fn snapshot(&self, entry: Option<&Entry>, as_of: i64) -> Snapshot {
         let content = entry.map(|entry| (self.read)(entry));
         let content = content.transpose().unwrap_or_else(|error| {
             logging::error!(path = self.path, error, "a stored object cannot be read");
             None
         });
-        Seen { as_of, written: entry.map_or(0, |entry| entry.mod_revision), content }
+        Snapshot { as_of, written: entry.map_or(0, |entry| entry.mod_revision), content }
     }
 }
 
@@ -150,8 +150,8 @@ fn typed<T: serde::de::DeserializeOwned>(entry: &Entry) -> Result<Arc<T>, String
 
 impl Configs {
     pub(super) fn new(store: Store) -> Self {
-        let known = Known { objects: BTreeMap::new(), tidy_at: TIDY_AT };
-        Self { store, known: Mutex::new(known) }
+        let entries = Entries { objects: BTreeMap::new(), prune_at: PRUNE_AT };
+        Self { store, entries: Mutex::new(entries) }
     }
 
     /// Follows what a pod of `namespace` refers to, for as long as the answer is held.
@@ -162,67 +162,69 @@ impl Configs {
     ) -> Result<References, Status> {
         let mut all = BTreeMap::new();
         for reference in references {
-            let place = Place::of(namespace, &reference);
-            let seen = place.look(&self.store).await.map_err(|error| codec::store_error(&error))?;
-            let object = self.object(place, seen);
+            let location = Location::of(namespace, &reference);
+            let snapshot =
+                location.fetch(&self.store).await.map_err(|error| codec::store_error(&error))?;
+            let object = self.object(location, snapshot);
             let latest = object.latest.subscribe();
-            all.insert(reference, Held { latest, _object: object });
+            all.insert(reference, Subscription { latest, _object: object });
         }
         Ok(References { all })
     }
 
-    /// The object at a place where `seen` has just been read.
-    fn object(&self, place: Place, seen: Seen) -> Arc<Object> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let present = known.objects.get(&place.path).and_then(Weak::upgrade);
-        if let Some(object) = present.filter(|object| object.takes(&seen)) {
+    /// The object at a place where `snapshot` has just been read.
+    fn object(&self, location: Location, snapshot: Snapshot) -> Arc<Object> {
+        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let present = entries.objects.get(&location.path).and_then(Weak::upgrade);
+        if let Some(object) = present.filter(|object| object.accepts(&snapshot)) {
             return object;
         }
-        let path = place.path.clone();
-        let latest = watch::Sender::new(seen);
+        let path = location.path.clone();
+        let latest = watch::Sender::new(snapshot);
         let mut tasks = JoinSet::new();
-        tasks.spawn(keep_up(self.store.clone(), place, latest.clone()));
+        tasks.spawn(keep_synced(self.store.clone(), location, latest.clone()));
         let object = Arc::new(Object { latest, _watch: tasks });
-        known.objects.insert(path, Arc::downgrade(&object));
-        if known.objects.len() >= known.tidy_at {
-            known.objects.retain(|_, object| object.strong_count() > 0);
-            known.tidy_at = TIDY_AT.max(known.objects.len() * 2);
+        entries.objects.insert(path, Arc::downgrade(&object));
+        if entries.objects.len() >= entries.prune_at {
+            entries.objects.retain(|_, object| object.strong_count() > 0);
+            entries.prune_at = PRUNE_AT.max(entries.objects.len() * 2);
         }
         object
     }
 }
 
 /// Keeps `latest` up to date until the object turns out to be immutable.
-async fn keep_up(store: Store, place: Place, latest: watch::Sender<Seen>) {
-    let mut pause = PAUSE_MIN;
-    while let Err(error) = follow(&store, &place, &latest, &mut pause).await {
-        logging::debug!(path = place.path, %error, "a watch is lost, reading again");
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
-        if let Ok(seen) = place.look(&store).await {
-            latest.send_if_modified(|latest| latest.learn(&seen));
+async fn keep_synced(store: Store, location: Location, latest: watch::Sender<Snapshot>) {
+    let mut backoff = BACKOFF_MIN;
+    while let Err(error) = follow(&store, &location, &latest, &mut backoff).await {
+        logging::debug!(path = location.path, %error, "a watch is lost, reading again");
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(BACKOFF_MAX);
+        if let Ok(snapshot) = location.fetch(&store).await {
+            latest.send_if_modified(|latest| latest.update(&snapshot));
         }
     }
 }
 
 async fn follow(
     store: &Store,
-    place: &Place,
-    latest: &watch::Sender<Seen>,
-    pause: &mut Duration,
+    location: &Location,
+    latest: &watch::Sender<Snapshot>,
+    backoff: &mut Duration,
 ) -> Result<(), StoreError> {
     if latest.borrow().is_immutable() {
         return Ok(());
     }
     let start_revision = latest.borrow().as_of + 1;
-    let from = WatchFrom { key: place.path.clone().into(), start_revision, ..WatchFrom::default() };
+    let from =
+        WatchFrom { key: location.path.clone().into(), start_revision, ..WatchFrom::default() };
     let mut changes = store.watch(from).await?;
     while let Some(batch) = changes.recv().await {
         for event in batch?.events {
-            *pause = PAUSE_MIN;
+            *backoff = BACKOFF_MIN;
             let entry = Some(&event.entry).filter(|_| event.kind == EventKind::Put);
-            let seen = place.seen(entry, event.entry.mod_revision);
-            latest.send_if_modified(|latest| latest.learn(&seen));
+            let snapshot = location.snapshot(entry, event.entry.mod_revision);
+            latest.send_if_modified(|latest| latest.update(&snapshot));
         }
         if latest.borrow().is_immutable() {
             return Ok(());
@@ -234,18 +236,19 @@ async fn follow(
 /// What one pod refers to.
 #[derive(Default)]
 pub(super) struct References {
-    all: BTreeMap<Reference, Held>,
+    all: BTreeMap<Reference, Subscription>,
 }
 
-struct Held {
-    latest: watch::Receiver<Seen>,
+struct Subscription {
+    latest: watch::Receiver<Snapshot>,
     _object: Arc<Object>,
 }
 
 impl References {
     /// Returns when something changed since [`Self::fill`] last looked.
     pub(super) async fn changed(&mut self) {
-        let changes = self.all.values_mut().map(|held| Box::pin(held.latest.changed()));
+        let changes =
+            self.all.values_mut().map(|subscription| Box::pin(subscription.latest.changed()));
         let changes: Vec<_> = changes.collect();
         if changes.is_empty() {
             return std::future::pending().await;
@@ -255,14 +258,14 @@ impl References {
     }
 
     /// Puts what exists into a pod's surroundings.
-    pub(super) fn fill(&mut self, around: &mut Surroundings) {
-        for (reference, held) in &mut self.all {
-            match (reference, held.latest.borrow_and_update().content.clone()) {
+    pub(super) fn fill(&mut self, context: &mut PodContext) {
+        for (reference, subscription) in &mut self.all {
+            match (reference, subscription.latest.borrow_and_update().content.clone()) {
                 (Reference::ConfigMap(name), Some(Content::ConfigMap(map))) => {
-                    around.config_maps.insert(name.clone(), map);
+                    context.config_maps.insert(name.clone(), map);
                 }
                 (Reference::Secret(name), Some(Content::Secret(secret))) => {
-                    around.secrets.insert(name.clone(), secret);
+                    context.secrets.insert(name.clone(), secret);
                 }
                 _ => {}
             }
@@ -274,35 +277,36 @@ impl References {
 mod tests {
     use super::*;
 
-    fn seen(as_of: i64, written: i64, immutable: bool) -> Seen {
+    fn snapshot(as_of: i64, written: i64, immutable: bool) -> Snapshot {
         let map = ConfigMap { immutable: Some(immutable), ..ConfigMap::default() };
         let content = (written > 0).then(|| Content::ConfigMap(Arc::new(map)));
-        Seen { as_of, written, content }
+        Snapshot { as_of, written, content }
     }
 
     #[test]
     fn only_what_is_newer_counts_and_only_changes_are_news() {
-        let mut latest = seen(5, 3, false);
+        let mut latest = snapshot(5, 3, false);
         for (next, news, as_of, written) in [
-            (seen(4, 4, false), false, 5, 3),
-            (seen(9, 3, false), false, 9, 3),
-            (seen(10, 10, false), true, 10, 10),
-            (seen(11, 0, false), true, 11, 0),
+            (snapshot(4, 4, false), false, 5, 3),
+            (snapshot(9, 3, false), false, 9, 3),
+            (snapshot(10, 10, false), true, 10, 10),
+            (snapshot(11, 0, false), true, 11, 0),
         ] {
-            assert_eq!(latest.learn(&next), news);
+            assert_eq!(latest.update(&next), news);
             assert_eq!((latest.as_of, latest.written), (as_of, written));
         }
     }
 
     #[tokio::test]
     async fn an_immutable_object_stays_for_those_who_have_it() {
-        let object = |seen| Object { latest: watch::Sender::new(seen), _watch: JoinSet::new() };
-        let fixed = object(seen(5, 3, true));
-        assert!(fixed.takes(&seen(6, 3, true)));
-        assert!(!fixed.takes(&seen(7, 7, true)), "another one took its place");
+        let object =
+            |snapshot| Object { latest: watch::Sender::new(snapshot), _watch: JoinSet::new() };
+        let fixed = object(snapshot(5, 3, true));
+        assert!(fixed.accepts(&snapshot(6, 3, true)));
+        assert!(!fixed.accepts(&snapshot(7, 7, true)), "another one took its place");
         assert_eq!(fixed.latest.borrow().written, 3);
-        let plain = object(seen(5, 3, false));
-        assert!(plain.takes(&seen(7, 7, true)));
+        let plain = object(snapshot(5, 3, false));
+        assert!(plain.accepts(&snapshot(7, 7, true)));
         assert_eq!(plain.latest.borrow().written, 7);
     }
 }

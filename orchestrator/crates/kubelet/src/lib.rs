@@ -17,6 +17,7 @@ pub mod cgroup;
 pub mod host;
 mod configs;
 mod csi;
+mod deprecated;
 mod device_filter;
 mod local_path;
 mod log_reader;
@@ -45,7 +46,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use device_filter::DeviceFilter;
 pub use server::ServerTls;
-pub use teardown::{Leftovers, teardown};
+pub use teardown::{TeardownConfig, teardown};
 pub use volumes::Dns;
 
 pub use images;
@@ -67,7 +68,10 @@ use pod::oci::Host;
 use registry::{Actor, Registry};
 use running::Running;
 use server::Server;
-use worker::{End, Told, Worker};
+use worker::{PodUpdate, Worker, WorkerExit};
+
+#[expect(deprecated, reason = "keeps the released paths")]
+pub use crate::deprecated::{AtEnd, Leftovers};
 
 /// Changes of pods that wait to be handed to workers.
 const CHANGES: usize = 256;
@@ -149,12 +153,12 @@ pub enum KubeletError {
 
 /// What becomes of the pods when the kubelet ends; can be decided until it does.
 #[derive(Debug, Clone, Default)]
-pub struct AtEnd {
+pub struct ShutdownHandle {
     stop_pods: watch::Sender<bool>,
     left: watch::Sender<Option<usize>>,
 }
 
-impl AtEnd {
+impl ShutdownHandle {
     /// Pods are left running for the next kubelet unless this is called before the end.
     pub fn stop_pods(&self) {
         self.stop_pods.send_replace(true);
@@ -214,14 +218,14 @@ impl Shared {
     }
 }
 
-/// Runs the kubelet until `stop`. Pods go on running afterwards, unless `at_end` says otherwise.
+/// Runs the kubelet until `stop`. Pods go on running afterwards, unless `shutdown` says otherwise.
 pub async fn run(
     config: KubeletConfig,
     stop: CancellationToken,
-    at_end: AtEnd,
+    shutdown: ShutdownHandle,
 ) -> Result<(), KubeletError> {
     let (shared, server, listener) = prepare(config).await?;
-    let facts = node::Facts {
+    let node_config = node::NodeConfig {
         name: shared.config.node_name.clone(),
         address: shared.config.node_ip,
         pod_cidr: shared.config.network.pod_cidr,
@@ -232,25 +236,36 @@ pub async fn run(
     let registry = shared.registry().clone();
     let store = registry.store().clone();
     // The heart beats on while pods stop, so that nobody takes the node for dead meanwhile.
-    let quiet = CancellationToken::new();
+    let background_stop = CancellationToken::new();
     let background = async {
         tokio::join!(
-            node::run(registry, shared.actor.clone(), facts, &shared.nodes, quiet.clone()),
-            server.run(listener, quiet.clone()),
+            node::run(
+                registry,
+                shared.actor.clone(),
+                node_config,
+                &shared.nodes,
+                background_stop.clone()
+            ),
+            server.run(listener, background_stop.clone()),
             Box::pin(local_path::run(
                 shared.config.context.separate(),
                 shared.config.node_name.clone(),
                 shared.config.data_dir.join("storage"),
-                quiet.clone()
+                background_stop.clone()
             )),
-            Box::pin(shared.csi.run(shared.config.context.separate(), quiet.clone())),
-            images::gc::run(shared.images.clone(), quiet.clone()),
-            node_pods::follow(store, shared.config.node_name.clone(), sender, quiet.clone()),
+            Box::pin(shared.csi.run(shared.config.context.separate(), background_stop.clone())),
+            images::gc::run(shared.images.clone(), background_stop.clone()),
+            node_pods::follow(
+                store,
+                shared.config.node_name.clone(),
+                sender,
+                background_stop.clone()
+            ),
         );
     };
     let pods = async {
-        Pods::new(Arc::clone(&shared)).run(changes, &stop, &at_end).await;
-        quiet.cancel();
+        PodWorkers::new(Arc::clone(&shared)).run(changes, &stop, &shutdown).await;
+        background_stop.cancel();
     };
     tokio::join!(background, pods);
     Ok(())
@@ -263,7 +278,7 @@ async fn prepare(
     if !cgroup::is_mounted() {
         return Err(KubeletError::NoCgroups);
     }
-    if let Err(error) = cgroup::weigh_node(&config.cgroup_root, host::processors()) {
+    if let Err(error) = cgroup::set_node_weight(&config.cgroup_root, host::processors()) {
         logging::warn!(%error, "pods and the rest of the node share the processors evenly");
     }
     let directory =
@@ -322,23 +337,23 @@ async fn prepare(
 }
 
 /// The pods of this node, one worker each.
-struct Pods {
+struct PodWorkers {
     shared: Arc<Shared>,
     /// By uid: what each worker is told.
-    told: BTreeMap<String, watch::Sender<Told>>,
-    workers: JoinSet<(String, End)>,
+    updates: BTreeMap<String, watch::Sender<PodUpdate>>,
+    workers: JoinSet<(String, WorkerExit)>,
 }
 
-impl Pods {
+impl PodWorkers {
     fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, told: BTreeMap::new(), workers: JoinSet::new() }
+        Self { shared, updates: BTreeMap::new(), workers: JoinSet::new() }
     }
 
     async fn run(
         mut self,
         mut changes: mpsc::Receiver<Change>,
         stop: &CancellationToken,
-        at_end: &AtEnd,
+        shutdown: &ShutdownHandle,
     ) {
         // Admission needs the extended resources.
         stop.run_until_cancelled(self.shared.nodes.synced()).await;
@@ -348,120 +363,122 @@ impl Pods {
             tokio::select! {
                 () = stop.cancelled() => break,
                 Some(ended) = self.workers.join_next(), if !self.workers.is_empty() => {
-                    self.ended(ended);
+                    self.worker_exited(ended);
                 }
                 change = changes.recv() => match change {
                     Some(Change::Now(object)) => match &mut first {
                         Some(first) => first.push(object),
-                        None => self.tell(object),
+                        None => self.update_pod(object),
                     },
                     Some(Change::Gone(key)) => match &mut first {
                         Some(first) => first.retain(|object| object.key() != key),
-                        None => self.gone(&key),
+                        None => self.pod_removed(&key),
                     },
                     Some(Change::Synced) => {
                         if let Some(first) = first.take() {
-                            self.begin(first);
+                            self.sync_initial_pods(first);
                         }
                     }
                     None => break,
                 },
             }
         }
-        if *at_end.stop_pods.borrow() {
-            self.stop_pods(at_end).await;
+        if *shutdown.stop_pods.borrow() {
+            self.stop_pods(shutdown).await;
         }
         // Workers end with this set, pods do not: their shims hold them.
         self.workers.shutdown().await;
     }
 
-    fn begin(&mut self, mut pods: Vec<Arc<Object>>) {
+    fn sync_initial_pods(&mut self, mut pods: Vec<Arc<Object>>) {
         pods.sort_by_key(|pod| {
             (!self.shared.pod_dir(pod.uid()).exists(), pod.creation_timestamp())
         });
-        pods.into_iter().for_each(|pod| self.tell(pod));
+        pods.into_iter().for_each(|pod| self.update_pod(pod));
         self.clear_orphans();
-        self.shared.csi.release(|uid| !self.told.contains_key(uid));
+        self.shared.csi.release(|uid| !self.updates.contains_key(uid));
     }
 
     /// Hands a pod to its worker, which is made if there is none.
-    fn tell(&mut self, object: Arc<Object>) {
+    fn update_pod(&mut self, object: Arc<Object>) {
         let uid = object.uid().to_owned();
         // Another pod of this name took the place of the one we know.
         let key = object.key();
         let replaced: Vec<String> = self
-            .told
+            .updates
             .iter()
-            .filter(|(known, told)| **known != uid && told.borrow().object.key() == key)
+            .filter(|(known, update)| **known != uid && update.borrow().object.key() == key)
             .map(|(known, _)| known.clone())
             .collect();
         for known in replaced {
             self.shared.allocations.release(&known);
-            self.told[&known].send_modify(|told| told.gone = true);
+            self.updates[&known].send_modify(|update| update.gone = true);
         }
         // Before the pods that the scheduler has bound in its place.
         if POD.strategy().ended(&object).is_some() {
             self.shared.allocations.release(&uid);
         }
-        match self.told.get(&uid) {
-            Some(told) => told.send_modify(|told| {
-                told.object = object;
-                told.gone = false;
+        match self.updates.get(&uid) {
+            Some(update) => update.send_modify(|update| {
+                update.object = object;
+                update.gone = false;
             }),
-            None => self.employ(Told { object, gone: false, stop: false, refusal: None }),
+            None => {
+                self.start_worker(PodUpdate { object, gone: false, stop: false, rejection: None })
+            }
         }
     }
 
-    fn employ(&mut self, mut told: Told) {
-        let uid = told.object.uid().to_owned();
+    fn start_worker(&mut self, mut update: PodUpdate) {
+        let uid = update.object.uid().to_owned();
         let directory = self.shared.pod_dir(&uid);
-        let new = !directory.exists() && !told.object.is_deleting();
-        let ended = POD.strategy().ended(&told.object).is_some();
+        let new = !directory.exists() && !update.object.is_deleting();
+        let ended = POD.strategy().ended(&update.object).is_some();
         // A pod that is over and left no traces needs no worker.
         if new && ended {
             return;
         }
         let allocated =
-            worker::read_record(&directory).map_or_else(|| Arc::clone(&told.object), Arc::new);
-        if new && !told.gone {
-            let others = self.told.values().map(|other| other.borrow().clone());
-            let others = others.filter(|other| !other.gone && other.refusal.is_none());
-            told.refusal =
-                admission::check_ports(&told.object, others.map(|other| other.object)).err();
+            worker::read_record(&directory).map_or_else(|| Arc::clone(&update.object), Arc::new);
+        if new && !update.gone {
+            let others = self.updates.values().map(|other| other.borrow().clone());
+            let others = others.filter(|other| !other.gone && other.rejection.is_none());
+            update.rejection =
+                admission::check_ports(&update.object, others.map(|other| other.object)).err();
         }
-        if !ended && !told.gone && told.refusal.is_none() {
+        if !ended && !update.gone && update.rejection.is_none() {
             // What an earlier kubelet has admitted stays, whatever the capacity is now.
             let capacity = if new { self.shared.capacity() } else { Amounts::new() };
             let requests = PodResources::of(&allocated).requests();
-            told.refusal = self.shared.allocations.admit(&uid, requests, &capacity).err();
+            update.rejection = self.shared.allocations.admit(&uid, requests, &capacity).err();
         }
-        let (sender, receiver) = watch::channel(told);
+        let (sender, receiver) = watch::channel(update);
         match Worker::new(Arc::clone(&self.shared), receiver, &allocated) {
             Ok(worker) => {
-                self.told.insert(uid.clone(), sender);
+                self.updates.insert(uid.clone(), sender);
                 self.workers.spawn(async move { (uid, Box::pin(worker.run()).await) });
             }
             Err(error) => logging::error!(%error, "a pod bound here is no readable pod"),
         }
     }
 
-    fn gone(&mut self, key: &Key) {
-        for told in self.told.values().filter(|told| told.borrow().object.key() == *key) {
-            self.shared.allocations.release(told.borrow().object.uid());
-            told.send_modify(|told| told.gone = true);
+    fn pod_removed(&mut self, key: &Key) {
+        for update in self.updates.values().filter(|update| update.borrow().object.key() == *key) {
+            self.shared.allocations.release(update.borrow().object.uid());
+            update.send_modify(|update| update.gone = true);
         }
     }
 
-    fn ended(&mut self, ended: Result<(String, End), tokio::task::JoinError>) {
+    fn worker_exited(&mut self, ended: Result<(String, WorkerExit), tokio::task::JoinError>) {
         match ended {
             Ok((uid, _)) => {
-                self.told.remove(&uid);
+                self.updates.remove(&uid);
                 self.shared.allocations.release(&uid);
             }
             Err(error) if error.is_panic() => {
                 // One pod is stuck until the next change of it; the others go on.
                 logging::error!(%error, "a pod's worker panicked");
-                self.told.retain(|_, told| told.receiver_count() > 0);
+                self.updates.retain(|_, update| update.receiver_count() > 0);
             }
             Err(_) => {}
         }
@@ -475,17 +492,17 @@ impl Pods {
         };
         for entry in entries.flatten() {
             let uid = entry.file_name().to_string_lossy().into_owned();
-            if self.told.contains_key(&uid) {
+            if self.updates.contains_key(&uid) {
                 continue;
             }
             match worker::read_record(&entry.path()) {
                 Some(object) => {
                     logging::info!(pod = %object.key(), "removing a pod that was deleted meanwhile");
-                    self.employ(Told {
+                    self.start_worker(PodUpdate {
                         object: Arc::new(object),
                         gone: true,
                         stop: false,
-                        refusal: None,
+                        rejection: None,
                     });
                 }
                 None => {
@@ -497,14 +514,14 @@ impl Pods {
     }
 
     /// Stops every pod gracefully and says how many are left.
-    async fn stop_pods(&mut self, at_end: &AtEnd) {
-        for told in self.told.values() {
-            told.send_modify(|told| told.stop = true);
+    async fn stop_pods(&mut self, shutdown: &ShutdownHandle) {
+        for update in self.updates.values() {
+            update.send_modify(|update| update.stop = true);
         }
-        at_end.left.send_replace(Some(self.workers.len()));
+        shutdown.left.send_replace(Some(self.workers.len()));
         while let Some(ended) = self.workers.join_next().await {
-            self.ended(ended);
-            at_end.left.send_replace(Some(self.workers.len()));
+            self.worker_exited(ended);
+            shutdown.left.send_replace(Some(self.workers.len()));
         }
     }
 }

@@ -128,7 +128,7 @@ impl LocalPath {
             );
             report(Severity::Warning, "ProvisioningFailed", message);
         };
-        match (self.volumes.get(&Key::cluster(&name)), refusal(&claim, &class)) {
+        match (self.volumes.get(&Key::cluster(&name)), unsupported(&claim, &class)) {
             (Some(volume), _)
                 if claim.is_growing()
                     && volume.is_for(&claim)
@@ -247,8 +247,8 @@ impl LocalPath {
 }
 
 /// What a directory cannot offer.
-fn refusal(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'static str> {
-    let refusals = [
+fn unsupported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'static str> {
+    let checks = [
         (!class.waits_for_consumer(), "volumeBindingMode must be WaitForFirstConsumer"),
         (!class.parameters.is_empty(), "parameters are not supported"),
         (!class.mount_options.is_empty(), "mountOptions are not supported"),
@@ -260,7 +260,7 @@ fn refusal(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'stat
         ),
         (claim.spec.volume_mode == "Block", "block volumes are not supported"),
     ];
-    refusals.into_iter().find_map(|(found, why)| found.then_some(why))
+    checks.into_iter().find_map(|(found, why)| found.then_some(why))
 }
 
 fn disk(path: &Path, error: &io::Error) -> Error {

@@ -31,7 +31,7 @@ const KUBELET_VERSION: &str = "v1.37.0";
 
 /// What a node object is made from.
 #[derive(Debug, Clone)]
-pub(super) struct Facts {
+pub(super) struct NodeConfig {
     pub(super) name: String,
     pub(super) address: IpAddr,
     pub(super) pod_cidr: Cidr,
@@ -43,19 +43,19 @@ pub(super) struct Facts {
 pub(super) async fn run(
     registry: Registry,
     actor: Actor,
-    facts: Facts,
+    node_config: NodeConfig,
     nodes: &Cache<Node>,
     stop: CancellationToken,
 ) {
     let work = async {
-        while let Err(error) = register(&registry, &actor, &facts).await {
+        while let Err(error) = register(&registry, &actor, &node_config).await {
             logging::warn!(%error, "the node cannot be registered yet");
             tokio::time::sleep(RETRY).await;
         }
-        logging::info!(node = facts.name, "the node is ready");
+        logging::info!(node = node_config.name, "the node is ready");
         let mut since_status = Duration::ZERO;
         loop {
-            let renewed = renew(&registry, &actor, &facts).await;
+            let renewed = renew(&registry, &actor, &node_config).await;
             if let Err(error) = &renewed {
                 logging::warn!(%error, "the node's lease cannot be renewed");
             }
@@ -64,7 +64,7 @@ pub(super) async fn run(
             since_status += wait;
             if since_status >= STATUS_EVERY {
                 since_status = Duration::ZERO;
-                if let Err(error) = register(&registry, &actor, &facts).await {
+                if let Err(error) = register(&registry, &actor, &node_config).await {
                     logging::warn!(%error, "the node's status cannot be written");
                 }
             }
@@ -73,7 +73,7 @@ pub(super) async fn run(
     // Whoever adds an extended resource to the capacity leaves it to us to make it allocatable.
     // And after a long pause the node controller has declared the node's state unknown.
     let corrections = async {
-        let (key, mut changes) = (Key::cluster(&facts.name), nodes.revisions());
+        let (key, mut changes) = (Key::cluster(&node_config.name), nodes.revisions());
         let stale = || {
             nodes.get(&key).is_some_and(|node| {
                 node.status.capacity != node.status.allocatable
@@ -82,7 +82,7 @@ pub(super) async fn run(
         };
         while changes.changed().await.is_ok() {
             while stale() {
-                if let Err(error) = Box::pin(register(&registry, &actor, &facts)).await {
+                if let Err(error) = Box::pin(register(&registry, &actor, &node_config)).await {
                     logging::warn!(%error, "the node's status cannot be written");
                 }
                 tokio::time::sleep(RETRY).await;
@@ -93,9 +93,13 @@ pub(super) async fn run(
 }
 
 /// Creates the Node object where it is missing, and brings its status up to date.
-async fn register(registry: &Registry, actor: &Actor, facts: &Facts) -> Result<(), Status> {
-    let key = Key::cluster(facts.name.as_str());
-    let labels = labels(&facts.name);
+async fn register(
+    registry: &Registry,
+    actor: &Actor,
+    node_config: &NodeConfig,
+) -> Result<(), Status> {
+    let key = Key::cluster(node_config.name.as_str());
+    let labels = labels(&node_config.name);
     match registry.get(&NODE, &key).await {
         Ok(_) => {
             let relabel = |node: &mut Object| {
@@ -103,8 +107,8 @@ async fn register(registry: &Registry, actor: &Actor, facts: &Facts) -> Result<(
                     node.set_label(name, value);
                 }
                 if node.text("/spec/podCIDR").is_none() {
-                    node.set("/spec/podCIDR", facts.pod_cidr.to_string());
-                    node.set("/spec/podCIDRs", vec![facts.pod_cidr.to_string()]);
+                    node.set("/spec/podCIDR", node_config.pod_cidr.to_string());
+                    node.set("/spec/podCIDRs", vec![node_config.pod_cidr.to_string()]);
                 }
                 Ok(())
             };
@@ -115,8 +119,8 @@ async fn register(registry: &Registry, actor: &Actor, facts: &Facts) -> Result<(
             for (name, value) in &labels {
                 node.set_label(name, value);
             }
-            node.set("/spec/podCIDR", facts.pod_cidr.to_string());
-            node.set("/spec/podCIDRs", vec![facts.pod_cidr.to_string()]);
+            node.set("/spec/podCIDR", node_config.pod_cidr.to_string());
+            node.set("/spec/podCIDRs", vec![node_config.pod_cidr.to_string()]);
             match registry.create(actor, &NODE, node, &WriteOptions::default()).await {
                 Err(error) if !error.is_already_exists() => return Err(error),
                 _ => {}
@@ -127,7 +131,7 @@ async fn register(registry: &Registry, actor: &Actor, facts: &Facts) -> Result<(
     let now = Timestamp::now();
     let update = |node: &mut Object| {
         let last = node.get("/status").cloned().unwrap_or(Value::Null);
-        let Value::Object(fields) = status(facts, &last, now) else { return Ok(()) };
+        let Value::Object(fields) = status(node_config, &last, now) else { return Ok(()) };
         for (name, value) in fields {
             node.set(&format!("/status/{name}"), value);
         }
@@ -165,9 +169,9 @@ pub(super) fn capacity(data_dir: &Path) -> Value {
     })
 }
 
-fn status(facts: &Facts, last: &Value, now: Timestamp) -> Value {
+fn status(node_config: &NodeConfig, last: &Value, now: Timestamp) -> Value {
     let mut resources = last["capacity"].clone();
-    json_patch::merge(&mut resources, &capacity(&facts.data_dir));
+    json_patch::merge(&mut resources, &capacity(&node_config.data_dir));
     let wanted = [
         (
             "MemoryPressure",
@@ -202,10 +206,10 @@ fn status(facts: &Facts, last: &Value, now: Timestamp) -> Value {
         "allocatable": resources,
         "conditions": conditions,
         "addresses": [
-            {"type": "InternalIP", "address": facts.address.to_string()},
-            {"type": "Hostname", "address": facts.name},
+            {"type": "InternalIP", "address": node_config.address.to_string()},
+            {"type": "Hostname", "address": node_config.name},
         ],
-        "daemonEndpoints": {"kubeletEndpoint": {"Port": facts.port}},
+        "daemonEndpoints": {"kubeletEndpoint": {"Port": node_config.port}},
         "nodeInfo": node_info(),
     })
 }
@@ -233,11 +237,11 @@ fn node_info() -> Value {
     })
 }
 
-async fn renew(registry: &Registry, actor: &Actor, facts: &Facts) -> Result<(), Status> {
-    let key = Key::namespaced(LEASE_NAMESPACE, facts.name.as_str());
+async fn renew(registry: &Registry, actor: &Actor, node_config: &NodeConfig) -> Result<(), Status> {
+    let key = Key::namespaced(LEASE_NAMESPACE, node_config.name.as_str());
     let now = time::micros(Timestamp::now());
     let refresh = |lease: &mut Object| {
-        lease.set("/spec/holderIdentity", facts.name.as_str());
+        lease.set("/spec/holderIdentity", node_config.name.as_str());
         lease.set("/spec/leaseDurationSeconds", LEASE_SECONDS);
         lease.set("/spec/renewTime", now.as_str());
         Ok(())
@@ -258,15 +262,16 @@ mod tests {
 
     #[test]
     fn a_node_says_what_it_has_and_keeps_its_times() {
-        let facts = Facts {
+        let node_config = NodeConfig {
             name: "n".into(),
             address: "192.0.2.1".parse().expect("an address"),
             pod_cidr: "10.244.0.0/24".parse().expect("a range"),
             port: 10250,
             data_dir: "/".into(),
         };
-        let first = status(&facts, &Value::Null, "2026-01-01T00:00:00Z".parse().expect("a time"));
-        let second = status(&facts, &first, "2026-01-01T00:05:00Z".parse().expect("a time"));
+        let first =
+            status(&node_config, &Value::Null, "2026-01-01T00:00:00Z".parse().expect("a time"));
+        let second = status(&node_config, &first, "2026-01-01T00:05:00Z".parse().expect("a time"));
         let ready = |status: &Value| status["conditions"][3].clone();
         assert_eq!(ready(&second)["lastTransitionTime"], "2026-01-01T00:00:00Z");
         assert_eq!(ready(&second)["lastHeartbeatTime"], "2026-01-01T00:05:00Z");

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde_json::Value;
 
-use super::pod::plan::{ended, newest};
+use super::pod::plan::{exit_status, latest_attempt};
 use api::{Key, Object};
 use shim::{ContainerPhase, State};
 
@@ -86,8 +86,8 @@ impl Running {
         .find(|one| one.get("name").and_then(Value::as_str) == Some(container))
         .and_then(|one| one.pointer("/state/waiting/reason"))
         .and_then(Value::as_str);
-        let latest = newest(&entry.state, container).map(|(_, one)| one);
-        let awaits_restart = latest.and_then(|one| ended(&one.phase)).and(waiting).is_some();
+        let latest = latest_attempt(&entry.state, container).map(|(_, one)| one);
+        let awaits_restart = latest.and_then(|one| exit_status(&one.phase)).and(waiting).is_some();
         let waiting = match waiting.unwrap_or("ContainerCreating") {
             "ErrImagePull" => "image can't be pulled",
             "ImagePullBackOff" => "trying and failing to pull image",
@@ -105,7 +105,7 @@ impl Running {
     pub(super) fn container(&self, key: &Key, container: &str) -> Option<(String, String)> {
         let pods = self.lock();
         let entry = pods.get(key)?;
-        let (id, one) = newest(&entry.state, container)?;
+        let (id, one) = latest_attempt(&entry.state, container)?;
         let runs = one.phase == ContainerPhase::Running;
         runs.then(|| (entry.object.uid().to_owned(), id.to_owned()))
     }
@@ -121,10 +121,12 @@ impl Running {
     /// Whether that very attempt still runs.
     pub(super) fn is_running(&self, key: &Key, container: &str, attempt: u32) -> bool {
         let pods = self.lock();
-        pods.get(key).and_then(|entry| newest(&entry.state, container)).is_some_and(|(_, one)| {
-            one.attempt == attempt
-                && matches!(one.phase, ContainerPhase::Running | ContainerPhase::Starting)
-        })
+        pods.get(key).and_then(|entry| latest_attempt(&entry.state, container)).is_some_and(
+            |(_, one)| {
+                one.attempt == attempt
+                    && matches!(one.phase, ContainerPhase::Running | ContainerPhase::Starting)
+            },
+        )
     }
 
     /// Every pod with its containers.

@@ -36,17 +36,17 @@ use super::log_reader::LogReader;
 use super::logs::Query;
 use super::port_forward::{self, Pod};
 use super::stats::{self, Stats};
-use super::streaming::{self, Wish};
+use super::streaming::{self, StreamOptions};
 use api::limits::KUBELET_CONNECTIONS_MAX;
 use api::{Key, x509};
 use shim::Shim;
 use streams::upgrade::{Afterwards, Upgrade};
 
 /// A client that does not finish the handshake within this long is dropped.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long anybody but the apiserver may hold a connection.
-const SCRAPE: Duration = Duration::from_secs(15);
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(15);
 const UPGRADE_REQUIRED: &str = "Upgrade request required";
 
 type Body = BoxBody<Bytes, io::Error>;
@@ -133,7 +133,7 @@ impl Server {
     async fn serve(self: Arc<Self>, stream: TcpStream) {
         // Streams are interactive. A socket that has failed shows in the handshake.
         let _ = stream.set_nodelay(true);
-        let handshake = tokio::time::timeout(HANDSHAKE, self.acceptor.accept(stream)).await;
+        let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(stream)).await;
         let stream = match handshake {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => {
@@ -155,9 +155,9 @@ impl Server {
             request.extensions_mut().insert(later.clone());
             async move {
                 Ok::<_, std::convert::Infallible>(if admitted {
-                    server.answer(request).await
+                    server.handle(request).await
                 } else {
-                    Box::pin(server.answer_scraper(request)).await
+                    Box::pin(server.handle_scraper(request)).await
                 })
             }
         });
@@ -167,22 +167,23 @@ impl Server {
             .with_upgrades();
         // A client that goes away mid-answer is its own business.
         let _ =
-            tokio::time::timeout(if admitted { Duration::MAX } else { SCRAPE }, connection).await;
+            tokio::time::timeout(if admitted { Duration::MAX } else { SCRAPE_TIMEOUT }, connection)
+                .await;
         afterwards.run().await;
     }
 
-    async fn answer_scraper(&self, request: Request<Incoming>) -> Response<Body> {
+    async fn handle_scraper(&self, request: Request<Incoming>) -> Response<Body> {
         let Some(subresource @ ("metrics" | "stats")) = request.uri().path().split('/').nth(1)
         else {
             return text(StatusCode::FORBIDDEN, "Forbidden: only the apiserver is admitted");
         };
         match stats::authorize(&self.shared, request.headers(), subresource).await {
-            Ok(()) => self.answer(request).await,
+            Ok(()) => self.handle(request).await,
             Err((status, why)) => text(status, why),
         }
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+    async fn handle(&self, request: Request<Incoming>) -> Response<Body> {
         let (mut head, _) = request.into_parts();
         let path = head.uri.path().to_owned();
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
@@ -230,15 +231,15 @@ impl Server {
         let Some((uid, id)) = self.shared.running.container(key, container) else {
             return Err(format!("container {container:?} in pod {:?} is not running", key.name));
         };
-        let wish = Wish::parse(head.uri.query().unwrap_or(""))?;
-        if exec == wish.command.is_empty() {
+        let options = StreamOptions::parse(head.uri.query().unwrap_or(""))?;
+        if exec == options.command.is_empty() {
             return Err(
                 if exec { "you must specify a command" } else { "unknown parameter" }.into()
             );
         }
         let upgrade = Upgrade::take(head).ok_or(UPGRADE_REQUIRED)?;
         let shim = Shim::at(self.shared.pod_dir(&uid));
-        streaming::accept(shim, id, wish, &head.headers, upgrade)
+        streaming::accept(shim, id, options, &head.headers, upgrade)
     }
 
     /// Agrees to forward ports of a pod.

@@ -23,16 +23,16 @@ use streams::upgrade::{self, MessageSink, MessageStream, Messages, Upgrade};
 /// What is moved at once.
 const CHUNK: usize = 32 << 10;
 /// A client with a terminal tells its size at once; others are not waited for any longer.
-const FIRST_SIZE: Duration = Duration::from_millis(250);
+const FIRST_SIZE_TIMEOUT: Duration = Duration::from_millis(250);
 /// A sign of life for the client, which cannot be answered while its input is not taken.
-const ALIVE: Duration = Duration::from_secs(20);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// How long a program may go on with the input of a client that has left: before the fifth version
 /// of the protocol, leaving is the only way to end the input.
 const GRACE: Duration = Duration::from_secs(15);
 
 /// What somebody asked for, in the parameters of upstream's kubelets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Wish {
+pub(super) struct StreamOptions {
     /// Empty for an `attach`.
     pub(super) command: Vec<String>,
     stdin: bool,
@@ -41,36 +41,36 @@ pub(super) struct Wish {
     tty: bool,
 }
 
-impl Wish {
+impl StreamOptions {
     /// Reads the query part of a request's address.
     pub(super) fn parse(query: &str) -> Result<Self, String> {
-        let mut wish = Self::default();
+        let mut options = Self::default();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let value = decode(value).ok_or_else(|| format!("{name}: badly escaped"))?;
             let on = value == "1" || value == "true";
             match name {
-                "command" => wish.command.push(value),
-                "input" => wish.stdin = on,
-                "output" => wish.stdout = on,
-                "error" => wish.stderr = on,
-                "tty" => wish.tty = on,
+                "command" => options.command.push(value),
+                "input" => options.stdin = on,
+                "output" => options.stdout = on,
+                "error" => options.stderr = on,
+                "tty" => options.tty = on,
                 other => return Err(format!("unknown parameter {other}")),
             }
         }
-        if !(wish.stdin || wish.stdout || wish.stderr) {
+        if !(options.stdin || options.stdout || options.stderr) {
             return Err("you must specify at least 1 of stdin, stdout, stderr".to_owned());
         }
         // A terminal has one output.
-        wish.stderr &= !wish.tty;
-        Ok(wish)
+        options.stderr &= !options.tty;
+        Ok(options)
     }
 }
 
 /// One client's session.
-struct Conversation {
+struct StreamSession {
     protocol: Protocol,
-    wish: Wish,
+    options: StreamOptions,
     sink: MessageSink,
     stream: MessageStream,
     /// Read while waiting for something else.
@@ -81,61 +81,69 @@ struct Conversation {
 pub(super) fn accept(
     shim: Shim,
     container: String,
-    wish: Wish,
+    options: StreamOptions,
     headers: &HeaderMap,
     upgrade: Upgrade,
 ) -> Result<Response<()>, String> {
     if upgrade.is_websocket() {
         let protocol =
             Protocol::negotiate(upgrade::offered(headers)).ok_or(upgrade::NO_PROTOCOL)?;
-        let session = move |socket| serve(shim, container, wish, protocol, Messages::from(socket));
+        let session =
+            move |socket| serve(shim, container, options, protocol, Messages::from(socket));
         return Ok(upgrade.accept(headers, protocol.name, session)?);
     }
     upgrade.accept_spdy(headers, &SPDY_PROTOCOLS, |name, connection| async move {
         let protocol = Protocol::of_spdy(name);
-        let asked = [wish.stdin, wish.stdout, wish.stderr, wish.tty && protocol.resizes()];
+        let requested =
+            [options.stdin, options.stdout, options.stderr, options.tty && protocol.resizes()];
         // The error stream is always there.
-        let streams = 1 + asked.into_iter().filter(|asked| *asked).count();
+        let streams = 1 + requested.into_iter().filter(|requested| *requested).count();
         if let Some(messages) = remote_command::accept(connection, streams).await {
-            serve(shim, container, wish, protocol, messages).await;
+            serve(shim, container, options, protocol, messages).await;
         }
     })
 }
 
 /// Serves a client until its program or the client is gone.
-async fn serve(shim: Shim, container: String, wish: Wish, protocol: Protocol, messages: Messages) {
+async fn serve(
+    shim: Shim,
+    container: String,
+    options: StreamOptions,
+    protocol: Protocol,
+    messages: Messages,
+) {
     let Messages { sink, stream } = messages;
-    let mut talk = Conversation { protocol, wish, sink, stream, early: None };
-    let first = [Output::Stdout, Output::Stderr].into_iter().find(|one| talk.wish.hears(*one));
-    if !talk.say(protocol.begin(first)).await {
+    let mut client = StreamSession { protocol, options, sink, stream, early: None };
+    let first = [Output::Stdout, Output::Stderr].into_iter().find(|one| client.options.wants(*one));
+    if !client.send(protocol.begin(first)).await {
         return;
     }
-    let session = if talk.wish.command.is_empty() {
-        let Wish { stdin, stdout, stderr, .. } = talk.wish;
+    let session = if client.options.command.is_empty() {
+        let StreamOptions { stdin, stdout, stderr, .. } = client.options;
         shim.attach(&container, stdin, stdout, stderr).await
     } else {
-        let size = if talk.wish.tty { talk.first_size().await } else { None };
-        let Wish { command, tty, .. } = talk.wish.clone();
+        let size = if client.options.tty { client.first_size().await } else { None };
+        let StreamOptions { command, tty, .. } = client.options.clone();
         shim.open_exec(ExecRequest { id: container, command, tty, size }).await
     };
     let end = match session {
-        Ok(session) => talk.transfer(session).await,
+        Ok(session) => client.transfer(session).await,
         Err(error) => Some(End::Failed(error.to_string())),
     };
     if let Some(end) = end {
-        talk.finish(&end).await;
+        client.finish(&end).await;
     }
 }
 
-impl Conversation {
+impl StreamSession {
     /// Sends a message; false if nobody is there any more.
-    async fn say(&mut self, message: Message) -> bool {
+    async fn send(&mut self, message: Message) -> bool {
         self.sink.send(message).await.is_ok()
     }
 
     /// The terminal's size, if the client tells it before anything else.
     async fn first_size(&mut self) -> Option<WindowSize> {
-        let message = timeout(FIRST_SIZE, self.stream.next()).await.ok()??.ok()?;
+        let message = timeout(FIRST_SIZE_TIMEOUT, self.stream.next()).await.ok()??.ok()?;
         match self.protocol.input(message) {
             Input::Resize(size) => Some(window(size)),
             other => {
@@ -148,8 +156,8 @@ impl Conversation {
     /// Moves bytes both ways. `None` when the client has left.
     async fn transfer(&mut self, session: Session) -> Option<End> {
         let Session { stdin, stdout, stderr, terminal, mut exit } = session;
-        let (protocol, wish) = (self.protocol, &self.wish);
-        let attached = wish.command.is_empty();
+        let (protocol, options) = (self.protocol, &self.options);
+        let attached = options.command.is_empty();
         let code = async {
             if attached {
                 // A container's own end is told by its streams.
@@ -157,19 +165,19 @@ impl Conversation {
             }
             exit.code().await.map_or_else(|error| End::Failed(error.to_string()), End::Exited)
         };
-        let stdin = stdin.filter(|_| wish.stdin);
+        let stdin = stdin.filter(|_| options.stdin);
         // What is read from a container's terminal here is missing in its log.
-        let stdout = stdout.filter(|_| wish.stdout || !attached);
+        let stdout = stdout.filter(|_| options.stdout || !attached);
         let early = self.early.take();
         let stream = &mut self.stream;
         let left = async {
-            inward(protocol, stream, stdin, terminal, early).await;
-            if wish.stdin && !wish.tty && !attached {
+            copy_input(protocol, stream, stdin, terminal, early).await;
+            if options.stdin && !options.tty && !attached {
                 tokio::time::sleep(GRACE).await;
             }
         };
         tokio::select! {
-            end = outward(protocol, wish, &mut self.sink, [stdout, stderr], code) => end,
+            end = copy_output(protocol, options, &mut self.sink, [stdout, stderr], code) => end,
             () = left => None,
         }
     }
@@ -179,7 +187,7 @@ impl Conversation {
         let last = self.protocol.end(end);
         let close = CloseFrame { code: CloseCode::Normal, reason: "".into() };
         for message in last.into_iter().chain([Message::Close(Some(close))]) {
-            if !self.say(message).await {
+            if !self.send(message).await {
                 return;
             }
         }
@@ -194,17 +202,17 @@ fn window(size: Size) -> WindowSize {
 }
 
 /// From the program to the client, until the program ends. `None` when the client has left.
-async fn outward(
+async fn copy_output(
     protocol: Protocol,
-    wish: &Wish,
+    options: &StreamOptions,
     sink: &mut MessageSink,
     [mut stdout, mut stderr]: [Option<Pipe>; 2],
     code: impl Future<Output = End>,
 ) -> Option<End> {
     let mut chunks = (vec![0; CHUNK], vec![0; CHUNK]);
-    let mut alive = interval_at(Instant::now() + ALIVE, ALIVE);
+    let mut alive = interval_at(Instant::now() + KEEPALIVE_INTERVAL, KEEPALIVE_INTERVAL);
     tokio::pin!(code);
-    let follows = wish.command.is_empty() && (wish.stdout || wish.stderr);
+    let follows = options.command.is_empty() && (options.stdout || options.stderr);
     // Output for a client that is gone is dropped, so that the program can finish its input.
     let mut gone = false;
     let end = loop {
@@ -224,7 +232,7 @@ async fn outward(
                 continue;
             }
         };
-        if !bytes.is_empty() && wish.hears(channel) && !gone {
+        if !bytes.is_empty() && options.wants(channel) && !gone {
             gone = sink.send(protocol.output(channel, bytes)).await.is_err();
             alive.reset();
         }
@@ -234,7 +242,7 @@ async fn outward(
     }
     // It wrote all this before it ended. What it left running may hold the pipes for ever.
     for (channel, pipe) in [(Output::Stdout, stdout), (Output::Stderr, stderr)] {
-        let Some(mut pipe) = pipe.filter(|_| wish.hears(channel)) else { continue };
+        let Some(mut pipe) = pipe.filter(|_| options.wants(channel)) else { continue };
         while let Some(length) = pipe.leftover(&mut chunks.0) {
             sink.send(protocol.output(channel, &chunks.0[..length])).await.ok()?;
         }
@@ -242,8 +250,8 @@ async fn outward(
     Some(end)
 }
 
-impl Wish {
-    fn hears(&self, channel: Output) -> bool {
+impl StreamOptions {
+    fn wants(&self, channel: Output) -> bool {
         match channel {
             Output::Stdout => self.stdout,
             Output::Stderr => self.stderr,
@@ -252,7 +260,7 @@ impl Wish {
 }
 
 /// From the client to the program, until the client leaves.
-async fn inward(
+async fn copy_input(
     protocol: Protocol,
     stream: &mut MessageStream,
     mut stdin: Option<Pipe>,
@@ -290,13 +298,14 @@ mod tests {
 
     #[test]
     fn a_wish_is_read_from_the_query() {
-        let wish = Wish::parse("command=sh&command=-c&command=a%26b+c&output=1&error=1");
-        let wish = wish.expect("a wish");
-        assert_eq!(wish.command, ["sh", "-c", "a&b c"]);
-        assert!(wish.stdout && wish.stderr && !wish.stdin && !wish.tty);
-        let terminal = Wish::parse("input=1&output=1&error=1&tty=1").expect("a wish");
+        let options =
+            StreamOptions::parse("command=sh&command=-c&command=a%26b+c&output=1&error=1");
+        let options = options.expect("a wish");
+        assert_eq!(options.command, ["sh", "-c", "a&b c"]);
+        assert!(options.stdout && options.stderr && !options.stdin && !options.tty);
+        let terminal = StreamOptions::parse("input=1&output=1&error=1&tty=1").expect("a wish");
         assert!(!terminal.stderr, "a terminal has one output");
-        assert!(Wish::parse("command=x").is_err_and(|why| why.contains("at least 1 of")));
-        assert!(Wish::parse("colour=1&output=1").is_err());
+        assert!(StreamOptions::parse("command=x").is_err_and(|why| why.contains("at least 1 of")));
+        assert!(StreamOptions::parse("colour=1&output=1").is_err());
     }
 }

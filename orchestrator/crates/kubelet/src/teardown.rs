@@ -11,11 +11,11 @@ use super::worker::kill_shim;
 use super::{cgroup, network};
 use shim::{STATE_FILE, State};
 
-const DEATH: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What to remove.
 #[derive(Debug, Clone)]
-pub struct Leftovers {
+pub struct TeardownConfig {
     /// The kubelet's data directory.
     pub data_dir: PathBuf,
     /// `/var/log/pods`.
@@ -28,12 +28,12 @@ pub struct Leftovers {
 
 /// Removes every pod, process, mount, namespace, cgroup, link and log; returns what could not be.
 /// Images stay: they are the caller's to remove with the data directory.
-pub async fn teardown(leftovers: &Leftovers) -> Vec<String> {
-    let what = leftovers.clone();
-    let uids = uids(&leftovers.data_dir);
-    let blocking = tokio::task::spawn_blocking(move || remove_pods(&what)).await;
+pub async fn teardown(config: &TeardownConfig) -> Vec<String> {
+    let owned = config.clone();
+    let uids = uids(&config.data_dir);
+    let blocking = tokio::task::spawn_blocking(move || remove_pods(&owned)).await;
     let mut failures = blocking.unwrap_or_else(|error| vec![format!("removing the pods: {error}")]);
-    if let Err(error) = network::remove(&leftovers.bridge, &uids).await {
+    if let Err(error) = network::remove(&config.bridge, &uids).await {
         failures.push(error.to_string());
     }
     failures
@@ -46,10 +46,10 @@ fn uids(data_dir: &Path) -> Vec<String> {
     names.map(|name| name.to_string_lossy().into_owned()).collect()
 }
 
-fn remove_pods(what: &Leftovers) -> Vec<String> {
+fn remove_pods(config: &TeardownConfig) -> Vec<String> {
     let mut failures = Vec::new();
-    let pods = what.data_dir.join("pods");
-    let uids = uids(&what.data_dir);
+    let pods = config.data_dir.join("pods");
+    let uids = uids(&config.data_dir);
     // Shims first: nobody may restart or start anything behind our back. Their mounts and network
     // namespaces go with them.
     for directory in uids.iter().map(|uid| pods.join(uid)) {
@@ -59,26 +59,26 @@ fn remove_pods(what: &Leftovers) -> Vec<String> {
             kill_shim(state.pid, &directory);
         }
     }
-    remove_cgroup(&what.cgroup_root, &mut failures);
+    remove_cgroup(&config.cgroup_root, &mut failures);
     for uid in &uids {
         for shared in cgroup::below_shared_root(uid) {
             remove_cgroup(&shared, &mut failures);
         }
         remove(&pods.join(uid), &mut failures);
-        remove_logs(&what.log_dir, uid, &mut failures);
+        remove_logs(&config.log_dir, uid, &mut failures);
     }
     remove(&pods, &mut failures);
     failures.extend(
-        super::csi::Root::of(&what.data_dir).unmount().err().map(|error| error.to_string()),
+        super::csi::Root::of(&config.data_dir).unmount().err().map(|error| error.to_string()),
     );
-    remove(&what.data_dir.join("kubelet"), &mut failures);
+    remove(&config.data_dir.join("kubelet"), &mut failures);
     // Only if nobody else's logs are there.
-    let _ = std::fs::remove_dir(&what.log_dir);
+    let _ = std::fs::remove_dir(&config.log_dir);
     failures
 }
 
 fn remove_cgroup(cgroup: &str, failures: &mut Vec<String>) {
-    for done in [cgroup::kill_all(cgroup, DEATH), cgroup::remove(cgroup)] {
+    for done in [cgroup::kill_all(cgroup, KILL_TIMEOUT), cgroup::remove(cgroup)] {
         failures.extend(done.err().map(|error| error.to_string()));
     }
 }
@@ -121,7 +121,7 @@ mod tests {
         std::fs::remove_dir(&odd).expect("is empty");
         std::fs::write(&odd, "").expect("written");
 
-        let failures = remove_pods(&Leftovers {
+        let failures = remove_pods(&TeardownConfig {
             data_dir: data_dir.clone(),
             log_dir: log_dir.clone(),
             cgroup_root: format!("/kubepods-none-{}", std::process::id()),

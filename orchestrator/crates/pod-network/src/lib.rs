@@ -15,6 +15,7 @@
 //! Everything speaks rtnetlink; no program is run.
 
 mod chains;
+mod deprecated;
 mod ipam;
 mod link;
 mod preflight;
@@ -29,9 +30,12 @@ use std::path::Path;
 
 pub use ipam::Pool;
 pub use preflight::{Finding, preflight};
-pub use routes::{Routed, route_via};
+pub use routes::{Route, route_via};
 
 use api::Cidr;
+
+#[expect(deprecated, reason = "keeps the released paths")]
+pub use crate::deprecated::{Routed, routed};
 
 /// The bridge of every cluster that an earlier version set up: it may carry pods of several.
 pub const SHARED_BRIDGE: &str = "orch0";
@@ -138,7 +142,7 @@ pub async fn remove(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
 }
 
 /// Every range that this machine routes.
-pub async fn routed() -> Result<Vec<Routed>, NetworkError> {
+pub async fn list_routes() -> Result<Vec<Route>, NetworkError> {
     routes::all().await
 }
 
@@ -148,7 +152,7 @@ pub async fn claim(range: Cidr, metric: u32) -> Result<(), NetworkError> {
 }
 
 /// Removes the routes that `own` picks.
-pub async fn remove_routes(own: impl Fn(&Routed) -> bool) -> Result<(), NetworkError> {
+pub async fn remove_routes(own: impl Fn(&Route) -> bool) -> Result<(), NetworkError> {
     routes::remove(own).await
 }
 

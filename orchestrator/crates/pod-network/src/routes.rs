@@ -15,7 +15,7 @@ use api::Cidr;
 
 /// A range that the node's main table routes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Routed {
+pub struct Route {
     pub range: Cidr,
     /// The link that leads there; none for a route that refuses.
     pub link: Option<String>,
@@ -55,7 +55,7 @@ pub async fn route_via(range: Cidr, gateway: Ipv4Addr, metric: u32) -> Result<()
 }
 
 /// Every range that is routed.
-pub(super) async fn all() -> Result<Vec<Routed>, NetworkError> {
+pub(super) async fn all() -> Result<Vec<Route>, NetworkError> {
     with_netlink(async |handle| {
         Ok(list(&handle).await?.into_iter().map(|(_, read)| read).collect())
     })
@@ -63,7 +63,7 @@ pub(super) async fn all() -> Result<Vec<Routed>, NetworkError> {
 }
 
 /// Removes the routes that `own` picks.
-pub(super) async fn remove(own: impl Fn(&Routed) -> bool) -> Result<(), NetworkError> {
+pub(super) async fn remove(own: impl Fn(&Route) -> bool) -> Result<(), NetworkError> {
     with_netlink(async |handle| {
         for (route, read) in list(&handle).await?.into_iter().filter(|(_, read)| own(read)) {
             match handle.route().del(route).execute().await {
@@ -78,7 +78,7 @@ pub(super) async fn remove(own: impl Fn(&Routed) -> bool) -> Result<(), NetworkE
     .await
 }
 
-async fn list(handle: &Handle) -> Result<Vec<(RouteMessage, Routed)>, NetworkError> {
+async fn list(handle: &Handle) -> Result<Vec<(RouteMessage, Route)>, NetworkError> {
     let links: Vec<_> =
         handle.link().get().execute().try_collect().await.map_err(failed("links"))?;
     let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
@@ -89,7 +89,7 @@ async fn list(handle: &Handle) -> Result<Vec<(RouteMessage, Routed)>, NetworkErr
 }
 
 /// `None` for other tables than the main one.
-fn read(route: &RouteMessage, links: &[LinkMessage]) -> Option<Routed> {
+fn read(route: &RouteMessage, links: &[LinkMessage]) -> Option<Route> {
     let (mut table, mut metric) = (u32::from(route.header.table), 0);
     let (mut network, mut index) = (Ipv4Addr::UNSPECIFIED, None);
     for attribute in &route.attributes {
@@ -109,7 +109,7 @@ fn read(route: &RouteMessage, links: &[LinkMessage]) -> Option<Routed> {
             _ => None,
         })
     });
-    Some(Routed {
+    Some(Route {
         range: format!("{network}/{}", route.header.destination_prefix_length).parse().ok()?,
         link: (!refuses).then(|| link.and_then(name_of).unwrap_or("several links").to_owned()),
         alias,

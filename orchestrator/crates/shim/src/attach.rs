@@ -17,7 +17,7 @@ use super::protocol::{Response, Stream};
 use super::server::Shim;
 
 /// A client that takes nothing for this long is cut off.
-const PATIENCE: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A container's output: its id, and which of the two.
 type Source<'a> = (&'a str, usize);
@@ -87,16 +87,16 @@ impl Taps {
     }
 
     /// A client has left.
-    pub(super) fn leave(&mut self, client: u64) {
+    pub(super) fn remove_client(&mut self, client: u64) {
         self.0.retain(|tap| tap.client != client);
     }
 
     /// Hands over what can be, and lets go of those who have everything or will not take it.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn flush_and_prune(&mut self) {
         self.0.iter_mut().for_each(Tap::flush);
         self.0.retain(|tap| {
             let over = tap.ending && tap.pending.is_empty();
-            let stuck = !tap.pending.is_empty() && tap.since.elapsed() >= PATIENCE;
+            let stuck = !tap.pending.is_empty() && tap.since.elapsed() >= STALL_TIMEOUT;
             !(tap.broken || over || stuck)
         });
     }
@@ -107,9 +107,9 @@ impl Taps {
     }
 
     /// How long until somebody has to be cut off.
-    pub(super) fn patience(&self) -> Option<Duration> {
+    pub(super) fn timeout(&self) -> Option<Duration> {
         let behind = self.0.iter().filter(|tap| !tap.pending.is_empty());
-        behind.map(|tap| PATIENCE.saturating_sub(tap.since.elapsed())).min()
+        behind.map(|tap| STALL_TIMEOUT.saturating_sub(tap.since.elapsed())).min()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -163,12 +163,12 @@ impl Shim {
                 broken: false,
             });
         }
-        self.hand_over(client, files);
+        self.send_streams(client, files);
         Ok(())
     }
 
     /// Answers with open files.
-    pub(super) fn hand_over(&mut self, client: u64, files: Vec<(Stream, OwnedFd)>) {
+    pub(super) fn send_streams(&mut self, client: u64, files: Vec<(Stream, OwnedFd)>) {
         let (streams, files): (Vec<Stream>, Vec<OwnedFd>) = files.into_iter().unzip();
         let borrowed: Vec<BorrowedFd<'_>> = files.iter().map(AsFd::as_fd).collect();
         if let Some(client) = self.clients.iter_mut().find(|known| known.id == client) {
@@ -202,13 +202,13 @@ mod tests {
         assert!(!taps.have_room(("c", 0)), "more than a pipe holds");
         assert!(taps.have_room(("c", 1)) && taps.have_room(("d", 0)), "others go on");
         taps.end(("c", 0));
-        taps.settle();
+        taps.flush_and_prune();
         assert!(!taps.is_empty(), "the rest is still owed");
         let mut reader = File::from(theirs);
         let mut taken = 0;
         while !taps.is_empty() {
             taken += reader.read(&mut [0; 4096]).expect("reads");
-            taps.settle();
+            taps.flush_and_prune();
         }
         taken += reader.read_to_end(&mut Vec::new()).expect("reads");
         assert_eq!(taken, much.len());

@@ -17,7 +17,7 @@ use super::protocol::{Request, Response, Sandbox, StartRequest, State};
 use super::{SANDBOX_FILE, SOCKET_FILE, STATE_FILE};
 
 /// A shim that does not answer within this long is taken for dead.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a shim did not do as asked.
 #[derive(Debug, thiserror::Error)]
@@ -76,7 +76,7 @@ impl Shim {
             let log = tokio::fs::read_to_string(self.pod.join("shim.log")).await?;
             Err(io::Error::other(log.lines().last().unwrap_or("it ended at once").to_owned()))
         };
-        match timeout(PATIENCE, start).await {
+        match timeout(REQUEST_TIMEOUT, start).await {
             Ok(outcome) => outcome.map_err(ShimError::Gone),
             Err(_) => Err(ShimError::Gone(io::ErrorKind::TimedOut.into())),
         }
@@ -130,7 +130,7 @@ impl Shim {
     }
 
     async fn request(&self, request: &Request) -> Result<Response, ShimError> {
-        let talk = async {
+        let exchange = async {
             let stream = self.send(request).await?;
             let mut line = String::new();
             BufReader::new(stream).read_line(&mut line).await?;
@@ -139,7 +139,7 @@ impl Shim {
             }
             Ok(serde_json::from_str(&line)?)
         };
-        match timeout(PATIENCE, talk).await {
+        match timeout(REQUEST_TIMEOUT, exchange).await {
             Ok(Ok(Response::Error { message })) => Err(ShimError::Refused(message)),
             Ok(outcome) => outcome.map_err(ShimError::Gone),
             Err(_) => Err(ShimError::Gone(io::ErrorKind::TimedOut.into())),

@@ -51,7 +51,7 @@ pub(super) fn resize(terminal: &impl AsFd, size: WindowSize) -> io::Result<()> {
         libc::winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: the kernel reads the structure during the call.
     #[expect(unsafe_code, reason = "no safe wrapper sets a terminal's size")]
-    let answer =
+    let result =
         unsafe { libc::ioctl(terminal.as_fd().as_raw_fd(), libc::TIOCSWINSZ, &raw const size) };
-    if answer == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }

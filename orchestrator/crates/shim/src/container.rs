@@ -116,16 +116,16 @@ fn write_spec(bundle: &Path, request: &StartRequest) -> io::Result<()> {
 }
 
 /// The program's ends of its streams, as libcontainer takes them.
-enum Theirs {
+enum ChildIo {
     Pipes([OwnedFd; 3]),
     Terminal(PathBuf),
 }
 
-fn streams(pod: &Path, name: &str, process: &Value) -> io::Result<(Io, Theirs)> {
+fn streams(pod: &Path, name: &str, process: &Value) -> io::Result<(Io, ChildIo)> {
     if process["terminal"] == true {
         let socket = ConsoleSocket::open(pod, name)?;
         let path = socket.path.clone();
-        return Ok((Io::Terminal(socket), Theirs::Terminal(path)));
+        return Ok((Io::Terminal(socket), ChildIo::Terminal(path)));
     }
     // Pipes for all three, because libcontainer reopens /dev/null read-only.
     let (theirs_in, stdin) = pipe2(OFlag::O_CLOEXEC)?;
@@ -138,15 +138,15 @@ fn streams(pod: &Path, name: &str, process: &Value) -> io::Result<(Io, Theirs)> 
     for pipe in &theirs {
         fchown(pipe.as_fd(), uid, None)?;
     }
-    Ok((Io::Pipes { stdin, stdout, stderr }, Theirs::Pipes(theirs)))
+    Ok((Io::Pipes { stdin, stdout, stderr }, ChildIo::Pipes(theirs)))
 }
 
-fn connect(builder: ContainerBuilder, theirs: Theirs) -> ContainerBuilder {
+fn connect(builder: ContainerBuilder, theirs: ChildIo) -> ContainerBuilder {
     match theirs {
-        Theirs::Pipes([stdin, stdout, stderr]) => {
+        ChildIo::Pipes([stdin, stdout, stderr]) => {
             builder.with_stdin(stdin).with_stdout(stdout).with_stderr(stderr)
         }
-        Theirs::Terminal(socket) => builder.with_console_socket(Some(socket)),
+        ChildIo::Terminal(socket) => builder.with_console_socket(Some(socket)),
     }
 }
 

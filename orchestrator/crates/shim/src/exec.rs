@@ -80,8 +80,8 @@ impl Shim {
                 if exec.abandoned {
                     kill_session(&exec.cgroup, pid);
                 }
-                match io.map(far_ends).transpose() {
-                    Ok(files) => self.hand_over(client, files.unwrap_or_default()),
+                match io.map(client_ends).transpose() {
+                    Ok(files) => self.send_streams(client, files.unwrap_or_default()),
                     Err(error) => self.send(client, &Response::error(&error)),
                 }
                 if let Some(exit) = self.early.remove(&pid) {
@@ -107,7 +107,7 @@ impl Shim {
 
     /// A client has left: what it ran ends.
     pub(super) fn abandon(&mut self, client: u64) {
-        self.taps.leave(client);
+        self.taps.remove_client(client);
         if let Some(exec) = self.execs.get_mut(&client) {
             exec.abandoned = true;
             if exec.pid > 0 {
@@ -118,7 +118,7 @@ impl Shim {
 }
 
 /// What the client holds of a program's streams.
-fn far_ends(io: Io) -> io::Result<Vec<(Stream, std::os::fd::OwnedFd)>> {
+fn client_ends(io: Io) -> io::Result<Vec<(Stream, std::os::fd::OwnedFd)>> {
     Ok(match io {
         Io::Pipes { stdin, stdout, stderr } => {
             vec![(Stream::Stdin, stdin), (Stream::Stdout, stdout), (Stream::Stderr, stderr)]

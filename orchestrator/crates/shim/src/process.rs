@@ -25,8 +25,8 @@ impl Exit {
 /// Sends a signal to a child.
 pub(super) fn signal(pid: i32, signal: i32) -> io::Result<()> {
     #[expect(unsafe_code, reason = "no safe wrapper sends real-time signals")]
-    let answer = unsafe { libc::kill(pid, signal) };
-    if answer == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    let result = unsafe { libc::kill(pid, signal) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Collects the next child that ended, if any has.

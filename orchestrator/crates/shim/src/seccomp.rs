@@ -25,10 +25,10 @@ pub(super) fn load(filter: &BpfProgram) -> std::io::Result<()> {
     let program = Program { length, filter: filter.as_ptr() };
     // SAFETY: the kernel copies the program during the call; both pointers live until it returns.
     #[expect(unsafe_code, reason = "no safe wrapper loads a filter without no_new_privs")]
-    let answer = unsafe {
+    let result = unsafe {
         libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &raw const program)
     };
-    if answer == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+    if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
 }
 
 fn errno(number: i32) -> SeccompAction {
@@ -39,7 +39,7 @@ fn errno(number: i32) -> SeccompAction {
 pub(super) fn filters() -> Result<Vec<BpfProgram>, seccompiler::BackendError> {
     let arch = TargetArch::try_from(std::env::consts::ARCH)?;
     let mut allowed: BTreeMap<i64, Vec<SeccompRule>> =
-        PLAIN.iter().chain(YOUNG).chain(OF_THIS_ARCH).map(|call| (*call, Vec::new())).collect();
+        COMMON.iter().chain(RECENT).chain(OF_THIS_ARCH).map(|call| (*call, Vec::new())).collect();
     let rule = |argument, operation, value| {
         SeccompCondition::new(argument, SeccompCmpArgLen::Dword, operation, value)
             .and_then(|condition| SeccompRule::new(vec![condition]))
@@ -71,7 +71,7 @@ macro_rules! calls {
 }
 
 /// Allowed whatever the arguments, on every architecture.
-const PLAIN: &[i64] = calls!(
+const COMMON: &[i64] = calls!(
     SYS_accept SYS_accept4 SYS_adjtimex SYS_bind SYS_brk SYS_capget SYS_capset
     SYS_chdir SYS_chroot SYS_clock_adjtime SYS_clock_getres SYS_clock_gettime SYS_clock_nanosleep SYS_clone3
     SYS_close SYS_close_range SYS_connect SYS_copy_file_range SYS_dup SYS_dup3 SYS_epoll_create1
@@ -118,7 +118,7 @@ const PLAIN: &[i64] = calls!(
 
 /// Calls younger than the C library's table, with one number everywhere: `cachestat`,
 /// `map_shadow_stack`, `futex_wake`, `futex_wait`, `futex_requeue`.
-const YOUNG: &[i64] = &[451, 453, 454, 455, 456];
+const RECENT: &[i64] = &[451, 453, 454, 455, 456];
 
 /// The calls x86 keeps for old programs.
 #[cfg(target_arch = "x86_64")]

@@ -68,12 +68,12 @@ fn run(pod: PathBuf) -> io::Result<()> {
     let null = File::options().read(true).write(true).open("/dev/null")?;
     nix::unistd::dup2_stdout(&null)?;
     while !shim.done {
-        shim.turn(Some(&listener), &signals)?;
+        shim.poll_once(Some(&listener), &signals)?;
     }
     std::fs::remove_file(SOCKET_FILE)?;
     // The last output of a container may still be on its way to those who follow it.
     while !shim.taps.is_empty() {
-        shim.turn(None, &signals)?;
+        shim.poll_once(None, &signals)?;
     }
     Ok(())
 }
@@ -134,7 +134,7 @@ impl Shim {
     }
 
     /// Waits for something and handles all that is ready.
-    fn turn(&mut self, listener: Option<&UnixListener>, signals: &SignalFd) -> io::Result<()> {
+    fn poll_once(&mut self, listener: Option<&UnixListener>, signals: &SignalFd) -> io::Result<()> {
         for source in self.wait(listener, signals)? {
             match source {
                 Source::Listener => listener.into_iter().for_each(|listener| self.accept(listener)),
@@ -153,7 +153,7 @@ impl Shim {
                 Source::Tap => {}
             }
         }
-        self.taps.settle();
+        self.taps.flush_and_prune();
         if std::mem::take(&mut self.changed) {
             self.state.version += 1;
             self.publish();
@@ -193,10 +193,10 @@ impl Shim {
         let flags = |at| if at < inputs { PollFlags::POLLIN } else { PollFlags::POLLOUT };
         let mut polled: Vec<PollFd<'_>> =
             waited.iter().enumerate().map(|(at, (fd, _))| PollFd::new(*fd, flags(at))).collect();
-        let patience = self.taps.patience().map_or(PollTimeout::NONE, |left| {
+        let timeout = self.taps.timeout().map_or(PollTimeout::NONE, |left| {
             PollTimeout::try_from(left + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX)
         });
-        match poll(&mut polled, patience) {
+        match poll(&mut polled, timeout) {
             Err(nix::Error::EINTR) => return Ok(Vec::new()),
             outcome => outcome?,
         };
@@ -229,12 +229,12 @@ impl Shim {
         let Some(client) = self.clients.iter_mut().find(|client| client.id == id) else { return };
         let Some(line) = client.read_line() else { return };
         match serde_json::from_slice::<Request>(&line) {
-            Ok(request) => self.answer(id, request),
+            Ok(request) => self.handle(id, request),
             Err(error) => self.send(id, &Response::error(&error)),
         }
     }
 
-    fn answer(&mut self, client: u64, request: Request) {
+    fn handle(&mut self, client: u64, request: Request) {
         let response = match request {
             Request::Start(request) => match self.start(*request, client) {
                 // Answered when the helper reports.

@@ -57,13 +57,13 @@ fn ended(error: io::Error) -> ShimError {
 
 impl Shim {
     /// Runs a program in a running container as the container's own program runs: user, environment,
-    /// directory, capabilities, filter and cgroup. When it takes longer than `patience` it is killed
+    /// directory, capabilities, filter and cgroup. When it takes longer than `limit` it is killed
     /// with all that it started.
     pub async fn exec(
         &self,
         container: &str,
         command: &[String],
-        patience: Duration,
+        limit: Duration,
     ) -> Result<Output, ShimError> {
         let request = ExecRequest {
             id: container.to_owned(),
@@ -72,7 +72,7 @@ impl Shim {
             size: None,
         };
         let run = async { self.open_exec(request).await?.capture().await };
-        timeout(patience, run).await.unwrap_or(Err(ShimError::TimedOut(patience)))
+        timeout(limit, run).await.unwrap_or(Err(ShimError::TimedOut(limit)))
     }
 
     /// Starts a program in a running container and hands over its streams.
@@ -94,7 +94,7 @@ impl Shim {
     async fn open(&self, request: &Request) -> Result<Session, ShimError> {
         let stream = self.send(request).await.map_err(ended)?;
         let mut exit = Exit { stream, text: Vec::new(), files: Vec::new() };
-        match exit.answer().await.map_err(ended)? {
+        match exit.read_response().await.map_err(ended)? {
             Response::Streams { streams } => {
                 let files = std::mem::take(&mut exit.files);
                 Session::connect(streams, files, exit).map_err(ShimError::Gone)
@@ -179,14 +179,14 @@ pub struct Exit {
 impl Exit {
     /// Waits for the program's exit code. Nothing is lost when this is given up and called again.
     pub async fn code(&mut self) -> Result<i32, ShimError> {
-        match self.answer().await.map_err(ShimError::Gone)? {
+        match self.read_response().await.map_err(ShimError::Gone)? {
             Response::Exited { code } => Ok(code),
             Response::Error { message } => Err(ShimError::Refused(message)),
             other => Err(ShimError::Refused(format!("unexpected answer {other:?}"))),
         }
     }
 
-    async fn answer(&mut self) -> io::Result<Response> {
+    async fn read_response(&mut self) -> io::Result<Response> {
         loop {
             if let Some(end) = self.text.iter().position(|byte| *byte == b'\n') {
                 let rest = self.text.split_off(end + 1);
@@ -275,9 +275,9 @@ mod tests {
             let (stream, _) = listener.accept().await.expect("accepts");
             let mut stream = BufReader::new(stream);
             stream.read_line(&mut String::new()).await.expect("is asked");
-            let answer =
+            let read_response =
                 "{\"answer\":\"error\",\"message\":\"unknown variant `exec`, expected `start`\"}\n";
-            stream.write_all(answer.as_bytes()).await.expect("answers");
+            stream.write_all(read_response.as_bytes()).await.expect("answers");
         };
         let shim = Shim::at(dir.path());
         let command = ["x".to_owned()];

@@ -11,14 +11,14 @@ use serde_json::Value;
 /// Makes the working directory of `spec` below `root`, or in the volume it lies in.
 pub(super) fn make(root: &Path, spec: &Value) -> io::Result<()> {
     let directory = spec.pointer("/process/cwd").and_then(Value::as_str).unwrap_or("/");
-    let Some((base, rest)) = place(root, spec, Path::new(directory)) else { return Ok(()) };
+    let Some((base, rest)) = locate(root, spec, Path::new(directory)) else { return Ok(()) };
     make_below(&base, &rest)
         .map_err(|error| io::Error::other(format!("working directory {directory}: {error}")))
 }
 
 /// The directory of the node that holds `directory`, and the way from there. `None` if that is no
 /// place to make anything.
-fn place(root: &Path, spec: &Value, directory: &Path) -> Option<(PathBuf, PathBuf)> {
+fn locate(root: &Path, spec: &Value, directory: &Path) -> Option<(PathBuf, PathBuf)> {
     let mounts = spec["mounts"].as_array().into_iter().flatten().filter_map(|mount| {
         let rest = directory.strip_prefix(mount["destination"].as_str()?).ok()?;
         Some((mount, rest))
@@ -38,13 +38,13 @@ fn place(root: &Path, spec: &Value, directory: &Path) -> Option<(PathBuf, PathBu
     Some((PathBuf::from(mount["source"].as_str()?), rest.to_owned()))
 }
 
-/// Makes what is missing of `way`. Links lead where they would lead in the container, never out.
-fn make_below(base: &Path, way: &Path) -> nix::Result<()> {
+/// Makes what is missing of `relative`. Links lead where they would lead in the container, never out.
+fn make_below(base: &Path, relative: &Path) -> nix::Result<()> {
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     let how = OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_IN_ROOT);
     let base = open(base, flags, Mode::empty())?;
     let mut done = PathBuf::from(".");
-    for part in way.components() {
+    for part in relative.components() {
         match part {
             Component::Normal(name) => {
                 let next = done.join(name);

@@ -38,7 +38,7 @@ impl Backend {
         match config {
             StoreConfig::Embedded(listen) => embed(listen, pki, data_dir).await,
             StoreConfig::Remote(remote) => {
-                let (store, access) = reach(remote).await?;
+                let (store, access) = connect(remote).await?;
                 Ok(Self { store, access, embedded: None })
             }
         }
@@ -86,7 +86,7 @@ async fn embed(listen: &StoreListen, pki: &Pki, data_dir: &Path) -> anyhow::Resu
 
 /// Connects to a running store and waits for its first answer, so that a wrong address or certificate
 /// is told at once.
-pub(super) async fn reach(remote: &args::Store) -> anyhow::Result<(Store, StoreAccess)> {
+pub(super) async fn connect(remote: &args::Store) -> anyhow::Result<(Store, StoreAccess)> {
     let endpoints = remote.store_endpoints.clone();
     let named = endpoints.join(",");
     let read = |flag: &str, path: &Option<std::path::PathBuf>| match path {
@@ -107,7 +107,7 @@ pub(super) async fn reach(remote: &args::Store) -> anyhow::Result<(Store, StoreA
     let store = Store::connect(&endpoints, tls.as_ref())
         .with_context(|| format!("cannot use --store-endpoints {named}"))?;
     match tokio::time::timeout(REACH_TIMEOUT, store.status()).await {
-        Ok(answer) => answer.with_context(|| format!("cannot reach the store at {named}"))?,
+        Ok(status) => status.with_context(|| format!("cannot reach the store at {named}"))?,
         Err(_) => anyhow::bail!("the store at {named} does not answer"),
     };
     let absolute = |path: &Option<std::path::PathBuf>| {

@@ -11,14 +11,14 @@ use std::time::Duration;
 use anyhow::Context as _;
 
 use super::footprint::{self, Footprint};
-use super::ranges::{Ranges, Wanted};
+use super::ranges::{Ranges, RequestedRanges};
 use super::record::{NodeTrace, Record};
 use api::Cidr;
-use pod_network::{self, Routed};
+use pod_network::{self, Route};
 
 /// Another cluster's choice takes a few milliseconds.
-const TURNS: u32 = 200;
-const TURN: Duration = Duration::from_millis(10);
+const LOCK_ATTEMPTS: u32 = 200;
+const LOCK_RETRY: Duration = Duration::from_millis(10);
 
 /// The names of the node in `data_dir`. One that shares its names with a cluster that runs now gets its
 /// own.
@@ -27,32 +27,32 @@ pub(super) async fn footprint(data_dir: &Path, trace: Option<&NodeTrace>) -> Foo
     if !recorded.is_shared() {
         return recorded;
     }
-    let routes = pod_network::routed().await.unwrap_or_default();
+    let routes = pod_network::list_routes().await.unwrap_or_default();
     if recorded.is_taken(data_dir, &routes) { Footprint::of(data_dir, None) } else { recorded }
 }
 
 /// Settles the ranges and routes them. `before` is what an earlier start has recorded.
 pub(super) async fn claim(
-    wanted: Wanted,
+    requested: RequestedRanges,
     before: Option<&Record>,
     footprint: &Footprint,
 ) -> anyhow::Result<Ranges> {
-    let _turn = turn().await;
-    let routes = pod_network::routed().await?;
-    let others: Vec<&Routed> = routes.iter().filter(|route| is_taken(route, footprint)).collect();
+    let _lock = lock_ranges().await;
+    let routes = pod_network::list_routes().await?;
+    let others: Vec<&Route> = routes.iter().filter(|route| is_taken(route, footprint)).collect();
     let ranges = match before {
-        Some(record) => wanted.or(record.ranges())?,
-        None => wanted.or_free(&others.iter().map(|route| route.range).collect::<Vec<_>>())?,
+        Some(record) => requested.or(record.ranges())?,
+        None => requested.or_free(&others.iter().map(|route| route.range).collect::<Vec<_>>())?,
     };
     for (purpose, flag, range) in
         [("pod", "--cluster-cidr", ranges.cluster), ("Service", "--service-cidr", ranges.service)]
     {
         if let Some(other) = others.iter().find(|route| route.range.overlaps(range)) {
-            anyhow::bail!("{}", in_the_way(purpose, flag, range, other, &routes));
+            anyhow::bail!("{}", overlap_message(purpose, flag, range, other, &routes));
         }
     }
     // Ranges of an earlier start lead elsewhere again: to where they were given up for, perhaps.
-    pod_network::remove_routes(|route| is_given_up(route, ranges, footprint)).await?;
+    pod_network::remove_routes(|route| is_stale(route, ranges, footprint)).await?;
     pod_network::claim(ranges.cluster, footprint.metric).await?;
     let service = proxy::claim(ranges.service, footprint.metric).await;
     service.context("cannot set the route of the Service range")?;
@@ -62,7 +62,7 @@ pub(super) async fn claim(
 /// The same error, with the other clusters that run on this machine: one of them holds the port, most
 /// likely.
 pub(super) async fn with_neighbours(error: anyhow::Error, own: &Footprint) -> anyhow::Error {
-    let routes = pod_network::routed().await.unwrap_or_default();
+    let routes = pod_network::list_routes().await.unwrap_or_default();
     let others = routes.iter().filter(|route| !own.owns(route)).filter_map(|route| {
         footprint::bridge_behind(route).filter(|bridge| route.link.as_ref() == Some(bridge))?;
         route.alias.as_deref()
@@ -76,17 +76,17 @@ pub(super) async fn with_neighbours(error: anyhow::Error, own: &Footprint) -> an
 
 /// The default route takes nothing, and neither does a route that refuses, unless it is how another
 /// cluster claims its range.
-fn is_taken(route: &Routed, footprint: &Footprint) -> bool {
+fn is_taken(route: &Route, footprint: &Footprint) -> bool {
     let leads = route.link.is_some() || footprint::bridge_behind(route).is_some();
     leads && route.range.prefix_length() > 0 && !footprint.owns(route)
 }
 
 /// Whether the cluster claimed the route's range earlier, and has another one now.
-fn is_given_up(route: &Routed, ranges: Ranges, footprint: &Footprint) -> bool {
+fn is_stale(route: &Route, ranges: Ranges, footprint: &Footprint) -> bool {
     route.metric == footprint.metric && ![ranges.cluster, ranges.service].contains(&route.range)
 }
 
-fn in_the_way(purpose: &str, flag: &str, range: Cidr, other: &Routed, all: &[Routed]) -> String {
+fn overlap_message(purpose: &str, flag: &str, range: Cidr, other: &Route, all: &[Route]) -> String {
     let bridge = footprint::bridge_behind(other);
     let on_it = all.iter().find(|route| bridge.is_some() && route.link == bridge);
     let holder = match (on_it.and_then(|route| route.alias.as_ref()), &other.link) {
@@ -102,13 +102,13 @@ fn in_the_way(purpose: &str, flag: &str, range: Cidr, other: &Routed, all: &[Rou
 
 /// Held while ranges are chosen, so that clusters which start together do not choose the same. An
 /// abstract socket belongs to the network namespace, as the routes do, and goes with its process.
-async fn turn() -> Option<UnixListener> {
+async fn lock_ranges() -> Option<UnixListener> {
     let name = SocketAddr::from_abstract_name("orchestrator/ranges").ok()?;
-    for _ in 0..TURNS {
+    for _ in 0..LOCK_ATTEMPTS {
         if let Ok(taken) = UnixListener::bind_addr(&name) {
             return Some(taken);
         }
-        tokio::time::sleep(TURN).await;
+        tokio::time::sleep(LOCK_RETRY).await;
     }
     // Whoever holds it that long is no cluster that starts.
     None
@@ -122,16 +122,16 @@ mod tests {
     fn only_own_ranges_of_an_earlier_start_are_given_up() {
         let footprint = Footprint::of(Path::new("/data"), None);
         let ranges = Ranges::default();
-        let route = |range: &str, metric| Routed {
+        let route = |range: &str, metric| Route {
             range: range.parse().expect("a range"),
             link: None,
             alias: None,
             metric,
         };
         let own = footprint.metric;
-        assert!(is_given_up(&route("10.112.0.0/12", own), ranges, &footprint));
-        assert!(!is_given_up(&route("10.96.0.0/12", own), ranges, &footprint));
-        assert!(!is_given_up(&route("10.244.0.0/16", own), ranges, &footprint));
-        assert!(!is_given_up(&route("10.112.0.0/12", own ^ 1), ranges, &footprint));
+        assert!(is_stale(&route("10.112.0.0/12", own), ranges, &footprint));
+        assert!(!is_stale(&route("10.96.0.0/12", own), ranges, &footprint));
+        assert!(!is_stale(&route("10.244.0.0/16", own), ranges, &footprint));
+        assert!(!is_stale(&route("10.112.0.0/12", own ^ 1), ranges, &footprint));
     }
 }

@@ -21,14 +21,14 @@ use super::config::{Config, StoreConfig};
 use super::footprint::Footprint;
 use super::progress::Progress;
 use super::ranges::Ranges;
-use super::signals::{Signals, Wish};
+use super::signals::{ShutdownMode, Signals};
 use api::{Key, user};
 use apiserver::{Pem, StaticToken};
 use client::view::{Lease, Namespace, Node, View};
 use client::{Cache, Context};
 use etcd::Store;
 use images::Sources;
-use kubelet::{AtEnd, Dns, KubeletConfig, Leftovers, ServerTls};
+use kubelet::{Dns, KubeletConfig, ServerTls, ShutdownHandle, TeardownConfig};
 use pki::{Identity, Pki, Role};
 use pod_network::NetworkConfig;
 use proxy::ProxyConfig;
@@ -97,7 +97,7 @@ pub(super) struct Cluster {
     control: Tasks,
     edge: Tasks,
     node: Tasks,
-    at_end: AtEnd,
+    shutdown: ShutdownHandle,
     /// Set when this machine is a node.
     has_node: bool,
 }
@@ -117,7 +117,7 @@ impl Cluster {
             control: root.stage(),
             edge: root.stage(),
             node: root.stage(),
-            at_end: AtEnd::default(),
+            shutdown: ShutdownHandle::default(),
             has_node: listeners.kubelet.is_some(),
             root,
         };
@@ -167,7 +167,7 @@ impl Cluster {
         // The node's heartbeat is an object in this namespace, which the API server makes.
         let namespaces: Cache<Namespace> = context.caches.get();
         let lease_namespace = Key::cluster(LEASE_NAMESPACE);
-        holds(&namespaces, || namespaces.get(&lease_namespace).is_some()).await;
+        wait_until(&namespaces, || namespaces.get(&lease_namespace).is_some()).await;
         progress.done("control plane", &format!("https://{}", setup.config.api));
 
         if let Some(listener) = listeners.kubelet {
@@ -199,7 +199,7 @@ impl Cluster {
             images: images.unwrap_or_default(),
         };
         let config = config.config(context.clone(), listener, setup.advertise)?;
-        let kubelet = kubelet::run(config, self.node.token(), self.at_end.clone());
+        let kubelet = kubelet::run(config, self.node.token(), self.shutdown.clone());
         self.node.spawn("kubelet", &self.root, kubelet);
 
         let config = proxy_config(name, setup.ranges, setup.footprint);
@@ -212,10 +212,10 @@ impl Cluster {
         let leases: Cache<Lease> = context.caches.get();
         let key = Key::namespaced(LEASE_NAMESPACE, name);
         let beats = || leases.get(&key).and_then(|lease| lease.spec.renew_time);
-        holds(&leases, || beats().is_some_and(|at| at >= started)).await;
+        wait_until(&leases, || beats().is_some_and(|at| at >= started)).await;
         let nodes: Cache<Node> = context.caches.get();
         let key = Key::cluster(name);
-        holds(&nodes, || nodes.get(&key).is_some_and(|node| is_ready(&node))).await;
+        wait_until(&nodes, || nodes.get(&key).is_some_and(|node| is_ready(&node))).await;
         Ok(())
     }
 
@@ -236,32 +236,37 @@ impl Cluster {
     }
 
     /// Stops everything in order, with the pods if that is the wish.
-    pub(super) async fn stop(&self, wish: Wish, signals: &mut Signals, progress: &mut Progress) {
-        if wish == Wish::LeavePods || !self.has_node {
-            progress.say(if self.has_node { "Stopping; pods stay." } else { "Stopping." });
+    pub(super) async fn stop(
+        &self,
+        mode: ShutdownMode,
+        signals: &mut Signals,
+        progress: &mut Progress,
+    ) {
+        if mode == ShutdownMode::LeavePods || !self.has_node {
+            progress.print(if self.has_node { "Stopping; pods stay." } else { "Stopping." });
             return self.abandon().await;
         }
         progress.begin("Stopping the pods; Ctrl-C once more to leave them.");
         self.control.stop();
         let _ = self.control.wait(STAGE_TIMEOUT).await;
-        self.at_end.stop_pods();
+        self.shutdown.stop_pods();
         self.node.stop();
         tokio::select! {
             _ = self.node.wait(PODS_TIMEOUT) => progress.done("pods", "stopped"),
-            () = show_left(&self.at_end, progress) => {}
-            _ = signals.next() => progress.say("Pods that still run stay."),
+            () = show_left(&self.shutdown, progress) => {}
+            _ = signals.next() => progress.print("Pods that still run stay."),
         }
         self.abandon().await;
     }
 }
 
 /// Tells how many pods still stop, as often as that changes; never returns.
-async fn show_left(at_end: &AtEnd, progress: &Progress) {
-    let mut left = at_end.left();
+async fn show_left(shutdown: &ShutdownHandle, progress: &Progress) {
+    let mut left = shutdown.left();
     loop {
         let count = *left.borrow_and_update();
         if let Some(count) = count.filter(|count| *count > 0) {
-            progress.say(&format!("  {count} left"));
+            progress.print(&format!("  {count} left"));
         }
         if left.changed().await.is_err() {
             std::future::pending::<()>().await;
@@ -270,10 +275,10 @@ async fn show_left(at_end: &AtEnd, progress: &Progress) {
 }
 
 /// Returns once the condition holds on the cache; it is looked at after every change.
-async fn holds<T: View>(cache: &Cache<T>, condition: impl Fn() -> bool) {
+async fn wait_until<T: View>(cache: &Cache<T>, condition: impl Fn() -> bool) {
     let changed = Arc::new(Notify::new());
-    let told = Arc::clone(&changed);
-    cache.subscribe(move |_| told.notify_one());
+    let notify = Arc::clone(&changed);
+    cache.subscribe(move |_| notify.notify_one());
     while !condition() {
         changed.notified().await;
     }
@@ -416,8 +421,8 @@ pub(super) fn dns_config(ranges: Ranges) -> anyhow::Result<dns::Config> {
 }
 
 /// What a node leaves on this machine, for `down`.
-pub(super) fn leftovers(data_dir: PathBuf, footprint: &Footprint) -> Leftovers {
-    Leftovers {
+pub(super) fn teardown_config(data_dir: PathBuf, footprint: &Footprint) -> TeardownConfig {
+    TeardownConfig {
         data_dir,
         log_dir: LOG_DIR.into(),
         cgroup_root: footprint.cgroup_root.clone(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 
-use super::ranges::Wanted;
+use super::ranges::RequestedRanges;
 use crate::args;
 use images::Sources;
 use images::registry::Registries;
@@ -26,7 +26,7 @@ pub struct Config {
     pub node_name: String,
     pub api: SocketAddr,
     pub exposure: args::Exposure,
-    pub ranges: Wanted,
+    pub ranges: RequestedRanges,
     /// Time between two compactions; zero for never.
     pub compact_every: Duration,
     pub access: args::Access,
@@ -61,7 +61,7 @@ pub struct NodeConfig {
 impl Config {
     /// Turns what was typed into what it means.
     pub fn new(args: args::Up, host_name: &str) -> anyhow::Result<Self> {
-        let ranges = Wanted::parse(&args.cidrs)?;
+        let ranges = RequestedRanges::parse(&args.cidrs)?;
         let store = if args.store.store_endpoints.is_empty() {
             let stray = [&args.store.store_cacert, &args.store.store_cert, &args.store.store_key];
             ensure!(

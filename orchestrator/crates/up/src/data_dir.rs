@@ -73,15 +73,15 @@ impl DataDir {
     }
 
     /// Takes an existing directory from the process that uses it, by asking that process to end.
-    /// `None` when there is no such directory. `asked` hears whom it waits for.
-    pub fn take_over(path: &Path, mut asked: impl FnMut(&str)) -> Result<Option<Self>, Error> {
+    /// `None` when there is no such directory. `on_wait` hears whom it waits for.
+    pub fn take_over(path: &Path, mut on_wait: impl FnMut(&str)) -> Result<Option<Self>, Error> {
         if !path.exists() {
             return Ok(None);
         }
         if read_format(path)?.is_none() {
             return Err(Error::Foreign { path: path.to_owned() });
         }
-        let mut told = None;
+        let mut signalled = None;
         let started = Instant::now();
         loop {
             let holder = match try_lock(path)? {
@@ -90,12 +90,12 @@ impl DataDir {
             };
             // The number is only ever that of the process which holds the lock right now: whoever
             // takes the lock writes it first thing. Asking twice would be the second Ctrl-C.
-            if told.as_ref() != Some(&holder) {
-                asked(&holder);
+            if signalled.as_ref() != Some(&holder) {
+                on_wait(&holder);
                 if let Ok(pid) = holder.parse() {
-                    ask_to_end(Pid::from_raw(pid), path)?;
+                    terminate(Pid::from_raw(pid), path)?;
                 }
-                told = Some(holder.clone());
+                signalled = Some(holder.clone());
             }
             if started.elapsed() > RELEASE_TIMEOUT {
                 return Err(Error::Stuck { path: path.to_owned(), holder });
@@ -127,7 +127,7 @@ impl DataDir {
     }
 }
 
-fn ask_to_end(pid: Pid, path: &Path) -> Result<(), Error> {
+fn terminate(pid: Pid, path: &Path) -> Result<(), Error> {
     match kill(pid, Signal::SIGTERM) {
         Ok(()) | Err(Errno::ESRCH) => Ok(()),
         Err(errno) => Err(Error::File { path: path.to_owned(), source: errno.into() }),
@@ -237,10 +237,10 @@ mod tests {
             std::thread::sleep(RELEASE_POLL);
         }
         fs::write(path.join("lock"), holder.id().to_string()).expect("written");
-        let mut asked = Vec::new();
-        let taken = DataDir::take_over(&path, |pid| asked.push(pid.to_owned()));
+        let mut on_wait = Vec::new();
+        let taken = DataDir::take_over(&path, |pid| on_wait.push(pid.to_owned()));
         taken.expect("it let go").expect("it is there").purge().expect("removed");
-        assert_eq!(asked, [holder.id().to_string()]);
+        assert_eq!(on_wait, [holder.id().to_string()]);
         assert!(!holder.wait().expect("our child").success(), "it was ended by a signal");
         assert!(!path.exists());
         assert!(DataDir::take_over(&path, |_| {}).expect("nothing there").is_none());

@@ -46,7 +46,7 @@ pub fn run(args: &args::Down) -> anyhow::Result<()> {
             progress.done("data", &format!("removed {}", path.display()));
         }
     }
-    progress.say("Down.");
+    progress.print("Down.");
     Ok(())
 }
 
@@ -56,10 +56,11 @@ async fn take_down(
     footprint: &Footprint,
     progress: &mut Progress,
 ) -> anyhow::Result<()> {
-    let mut failures = kubelet::teardown(&cluster::leftovers(data_dir.to_owned(), footprint)).await;
+    let mut failures =
+        kubelet::teardown(&cluster::teardown_config(data_dir.to_owned(), footprint)).await;
     progress.done("pods", "removed, with their mounts, cgroups, logs and network");
     // A shared bridge that is still there serves other pods, and so do the table and routes beside it.
-    let routes = kubelet::network::routed().await.unwrap_or_default();
+    let routes = kubelet::network::list_routes().await.unwrap_or_default();
     if !footprint.is_shared() || routes.iter().all(|route| !footprint.is_on_bridge(route)) {
         match proxy::teardown(&footprint.table) {
             Ok(()) => progress.done("services", "removed from the packet filter"),

@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::ranges::Ranges;
 use super::record::NodeTrace;
-use pod_network::{Routed, SHARED_BRIDGE, alias};
+use pod_network::{Route, SHARED_BRIDGE, alias};
 use proxy::SHARED_TABLE;
 
 /// Every metric of ours is above those of real routes to the same range, which therefore win.
@@ -50,7 +50,7 @@ impl Footprint {
     }
 
     /// Whether this node made the route.
-    pub fn owns(&self, route: &Routed) -> bool {
+    pub fn owns(&self, route: &Route) -> bool {
         let before = self.shared.is_some_and(|ranges| {
             let ours = [ranges.cluster, ranges.service].contains(&route.range);
             ours && matches!(route.link.as_deref(), None | Some("lo"))
@@ -59,15 +59,15 @@ impl Footprint {
     }
 
     /// Whether the route leads to the bridge.
-    pub fn is_on_bridge(&self, route: &Routed) -> bool {
+    pub fn is_on_bridge(&self, route: &Route) -> bool {
         route.link.as_ref() == Some(&self.bridge)
     }
 
     /// Whether the names that this node shares are in use by the cluster of another data directory,
     /// which says so on its bridge.
-    pub fn is_taken(&self, data_dir: &Path, routes: &[Routed]) -> bool {
+    pub fn is_taken(&self, data_dir: &Path, routes: &[Route]) -> bool {
         let own = data_dir.display().to_string();
-        let other = |says: &String| says != alias(&own);
+        let other = |bridge_alias: &String| bridge_alias != alias(&own);
         let mut on_bridge = routes.iter().filter(|route| self.is_on_bridge(route));
         self.is_shared() && on_bridge.any(|route| route.alias.as_ref().is_some_and(other))
     }
@@ -79,7 +79,7 @@ impl Footprint {
 }
 
 /// The bridge of the cluster that made a route, if one of ours did.
-pub fn bridge_behind(route: &Routed) -> Option<String> {
+pub fn bridge_behind(route: &Route) -> Option<String> {
     let by_name = route.link.clone().filter(|link| link.starts_with(BRIDGE_PREFIX));
     by_name.or_else(|| (route.metric >= METRIC_BASE).then(|| bridge(route.metric)))
 }
@@ -105,13 +105,13 @@ mod tests {
         let trace =
             NodeTrace { cluster_cidr: ranges.cluster, service_cidr: ranges.service, name: None };
         let (here, there) = (Path::new("/data/here"), Path::new("/data/there"));
-        let route = Routed {
+        let route = Route {
             range: ranges.pods(),
             link: Some(SHARED_BRIDGE.to_owned()),
             alias: Some(there.display().to_string()),
             metric: 0,
         };
-        let unnamed = Routed { alias: None, ..route.clone() };
+        let unnamed = Route { alias: None, ..route.clone() };
         let shared = Footprint::of(here, Some(&trace));
         assert!(shared.is_shared() && shared.owns(&route));
         assert!(shared.is_taken(here, std::slice::from_ref(&route)));

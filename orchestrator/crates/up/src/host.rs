@@ -58,7 +58,7 @@ pub(super) fn advertised(api: SocketAddr, ranges: Ranges) -> std::io::Result<Soc
 /// The address this machine is known by: the one its default route leaves from, else its first. A
 /// machine that has none is reached from its pods by its address on the bridge.
 pub(super) fn primary(addresses: &[IpAddr], bridge: Ipv4Addr) -> Ipv4Addr {
-    let listed = |wanted: &Ipv4Addr| addresses.contains(&IpAddr::V4(*wanted));
+    let listed = |requested: &Ipv4Addr| addresses.contains(&IpAddr::V4(*requested));
     let first = addresses.iter().find_map(|address| match address {
         IpAddr::V4(address) => Some(*address),
         IpAddr::V6(_) => None,

@@ -14,13 +14,13 @@
 //! leaves the containers running: they belong to their shims, and the next `up` adopts them.
 
 mod access;
-pub mod alone;
 pub mod args;
 mod backend;
 mod claim;
 mod cluster;
 pub mod config;
 pub mod data_dir;
+mod deprecated;
 pub mod down;
 mod exposure;
 pub mod footprint;
@@ -30,6 +30,7 @@ pub mod ranges;
 pub mod record;
 pub mod root;
 mod signals;
+pub mod standalone;
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -44,7 +45,10 @@ use pki::{Pki, Role};
 use progress::Progress;
 use ranges::Ranges;
 use record::{KubeconfigEntry, NodeTrace, Record};
-use signals::{Signals, Wish};
+use signals::{ShutdownMode, Signals};
+
+#[expect(deprecated, reason = "keeps the released paths")]
+pub use crate::deprecated::alone;
 
 /// Runs a cluster until it is asked to stop.
 pub fn run(args: args::Up) -> anyhow::Result<()> {
@@ -88,7 +92,7 @@ async fn serve(
     progress: &mut Progress,
 ) -> anyhow::Result<()> {
     let mut signals = Signals::listen()?;
-    progress.say(&format!(
+    progress.print(&format!(
         "orchestrator {}, data in {}",
         env!("CARGO_PKG_VERSION"),
         data.path().display()
@@ -101,7 +105,7 @@ async fn serve(
         Ok(listeners) => listeners,
         Err(error) => return Err(claim::with_neighbours(error, &footprint).await),
     };
-    let ranges = settle(config, before.as_ref(), &footprint, progress).await?;
+    let ranges = choose_ranges(config, before.as_ref(), &footprint, progress).await?;
     let pki = certificates(config, ranges, host_name, data, progress)?;
 
     let backend = Backend::start(&config.store, &pki, data.path()).await?;
@@ -140,15 +144,15 @@ async fn serve(
     };
     let started = tokio::select! {
         started = Cluster::start(&setup, backend.store.clone(), listeners, progress) => started,
-        wish = signals.next() => {
-            progress.say("Stopped before it was ready; pods stay as they are.");
+        mode = signals.next() => {
+            progress.print("Stopped before it was ready; pods stay as they are.");
             backend.shutdown().await;
-            return if wish == Wish::StopPods { Err(anyhow::anyhow!("interrupted")) } else { Ok(()) };
+            return if mode == ShutdownMode::StopPods { Err(anyhow::anyhow!("interrupted")) } else { Ok(()) };
         }
     };
     let result = match started {
         Ok(cluster) => {
-            say_ready(progress, &kubeconfig, config.node.is_some());
+            print_ready(progress, &kubeconfig, config.node.is_some());
             supervise(&cluster, &backend, &mut signals, progress).await
         }
         Err(error) => Err(error),
@@ -165,8 +169,8 @@ async fn supervise(
     progress: &mut Progress,
 ) -> anyhow::Result<()> {
     tokio::select! {
-        wish = signals.next() => {
-            cluster.stop(wish, signals, progress).await;
+        mode = signals.next() => {
+            cluster.stop(mode, signals, progress).await;
             Ok(())
         }
         failure = cluster.failed() => {
@@ -181,7 +185,7 @@ async fn supervise(
 }
 
 /// Settles the cluster's address ranges, and says what on this machine stands in the way of pods.
-async fn settle(
+async fn choose_ranges(
     config: &Config,
     before: Option<&Record>,
     footprint: &Footprint,
@@ -235,16 +239,16 @@ fn write_kubeconfig(config: &Config, pki: &Pki) -> anyhow::Result<KubeconfigEntr
     Ok(KubeconfigEntry { path: target.path, context })
 }
 
-fn say_ready(progress: &Progress, kubeconfig: &KubeconfigEntry, with_node: bool) {
+fn print_ready(progress: &Progress, kubeconfig: &KubeconfigEntry, with_node: bool) {
     let KubeconfigEntry { path, context } = kubeconfig;
     progress
-        .say(&format!("The cluster is ready after {}. In a second terminal:", progress.total()));
-    progress.say(&format!(
+        .print(&format!("The cluster is ready after {}. In a second terminal:", progress.total()));
+    progress.print(&format!(
         "  kubectl get nodes     context \"{context}\" in {} is current",
         path.display()
     ));
-    progress.say("  orchestrator env      variables for etcdctl");
-    progress.say(if with_node {
+    progress.print("  orchestrator env      variables for etcdctl");
+    progress.print(if with_node {
         "Ctrl-C stops the pods and this process; pressed twice, the pods stay."
     } else {
         "Ctrl-C stops this process."

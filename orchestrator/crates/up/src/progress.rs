@@ -22,22 +22,22 @@ impl Progress {
     pub(super) fn done(&mut self, step: &str, detail: &str) {
         let took = self.step.elapsed();
         self.step = Instant::now();
-        self.say(format!("  {step:<14}{:>7}  {detail}", short(took)).trim_end());
+        self.print(format!("  {step:<14}{:>7}  {detail}", short(took)).trim_end());
     }
 
     /// A line after which the clock of the next step begins anew: something was waited for.
     pub(super) fn begin(&mut self, text: &str) {
-        self.say(text);
+        self.print(text);
         self.step = Instant::now();
     }
 
     /// Something worth knowing that stops nothing.
     pub(super) fn warn(&self, text: &str) {
-        self.say(&format!("  warning: {text}"));
+        self.print(&format!("  warning: {text}"));
     }
 
     /// A line as it is.
-    pub(super) fn say(&self, text: &str) {
+    pub(super) fn print(&self, text: &str) {
         let mut out = std::io::stdout().lock();
         let _ = writeln!(out, "{text}");
         let _ = out.flush();

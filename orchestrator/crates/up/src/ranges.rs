@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::args;
 use api::Cidr;
 
+#[expect(deprecated, reason = "keeps the released paths")]
+pub use crate::deprecated::Wanted;
+
 /// Smallest part of the Service range that has room for the API's address and a few more.
 const SERVICE_PREFIX_MAX: u8 = 28;
 /// A node takes a /24 of the pod range.
@@ -47,25 +50,25 @@ impl Ranges {
 
 /// The ranges that the flags name.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Wanted {
+pub struct RequestedRanges {
     cluster: Option<Cidr>,
     service: Option<Cidr>,
 }
 
-impl Wanted {
+impl RequestedRanges {
     /// Reads both flags.
     pub fn parse(args: &args::Cidrs) -> anyhow::Result<Self> {
         let read = |flag: &str, text: &Option<String>, prefix_max| {
             text.as_deref().map(|text| range(flag, text, prefix_max)).transpose()
         };
-        let wanted = Self {
+        let requested = Self {
             cluster: read("--cluster-cidr", &args.cluster_cidr, CLUSTER_PREFIX_MAX)?,
             service: read("--service-cidr", &args.service_cidr, SERVICE_PREFIX_MAX)?,
         };
-        if let (Some(cluster), Some(service)) = (wanted.cluster, wanted.service) {
+        if let (Some(cluster), Some(service)) = (requested.cluster, requested.service) {
             check(Ranges { cluster, service })?;
         }
-        Ok(wanted)
+        Ok(requested)
     }
 
     /// What no flag names stays as it was.
@@ -133,9 +136,9 @@ fn known(text: &str) -> Cidr {
 mod tests {
     use super::*;
 
-    fn wanted(cluster: Option<&str>, service: Option<&str>) -> Wanted {
+    fn requested(cluster: Option<&str>, service: Option<&str>) -> RequestedRanges {
         let [cluster_cidr, service_cidr] = [cluster, service].map(|text| text.map(str::to_owned));
-        Wanted::parse(&args::Cidrs { cluster_cidr, service_cidr }).expect("ranges")
+        RequestedRanges::parse(&args::Cidrs { cluster_cidr, service_cidr }).expect("ranges")
     }
 
     /// Goal: flags win, and everything else keeps out of the way of what is there.
@@ -151,7 +154,7 @@ mod tests {
             ((None, None), &["10.0.0.0/8", "172.16.0.0/12"], "10.244.0.0/16", "10.96.0.0/12"),
         ] {
             let taken: Vec<Cidr> = taken.iter().map(|text| known(text)).collect();
-            let ranges = wanted(flags.0, flags.1).or_free(&taken).expect("ranges");
+            let ranges = requested(flags.0, flags.1).or_free(&taken).expect("ranges");
             let expected = Ranges { cluster: known(cluster), service: known(service) };
             assert_eq!(ranges, expected, "{flags:?} beside {taken:?}");
         }
@@ -160,10 +163,10 @@ mod tests {
     #[test]
     fn a_later_start_keeps_what_it_had() {
         let before = Ranges { cluster: known("10.9.0.0/16"), service: known("10.8.0.0/16") };
-        assert_eq!(wanted(None, None).or(before).expect("ranges"), before);
-        let moved = wanted(None, Some("10.7.0.0/16")).or(before).expect("ranges");
+        assert_eq!(requested(None, None).or(before).expect("ranges"), before);
+        let moved = requested(None, Some("10.7.0.0/16")).or(before).expect("ranges");
         assert_eq!(moved, Ranges { service: known("10.7.0.0/16"), ..before });
-        let error = wanted(None, Some("10.9.0.0/16")).or(before).expect_err("one range twice");
+        let error = requested(None, Some("10.9.0.0/16")).or(before).expect_err("one range twice");
         assert!(error.to_string().contains("overlap"), "{error}");
     }
 }

@@ -5,7 +5,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// How the process shall end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wish {
+pub(super) enum ShutdownMode {
     /// Ctrl-C: pods too.
     StopPods,
     /// SIGTERM: pods stay for the next `up`.
@@ -30,10 +30,10 @@ impl Signals {
     }
 
     /// The next one.
-    pub(super) async fn next(&mut self) -> Wish {
+    pub(super) async fn next(&mut self) -> ShutdownMode {
         tokio::select! {
-            _ = self.interrupt.recv() => Wish::StopPods,
-            _ = self.terminate.recv() => Wish::LeavePods,
+            _ = self.interrupt.recv() => ShutdownMode::StopPods,
+            _ = self.terminate.recv() => ShutdownMode::LeavePods,
         }
     }
 }

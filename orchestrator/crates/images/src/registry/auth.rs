@@ -49,7 +49,7 @@ pub(super) fn challenge(headers: &HeaderMap) -> Option<Challenge> {
 }
 
 /// The value of an `Authorization` header that answers the challenge.
-pub(super) async fn answer(
+pub(super) async fn authorize(
     http: &reqwest::Client,
     challenge: &Challenge,
     repository: &str,

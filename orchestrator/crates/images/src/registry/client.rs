@@ -13,7 +13,7 @@ use std::time::Duration;
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderValue, RANGE, RETRY_AFTER};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 
-use super::auth::{answer, challenge};
+use super::auth::{authorize, challenge};
 use super::config::{Endpoint, Tls, is_loopback};
 use super::credentials::Credential;
 use crate::content::DOCUMENT_BYTES_MAX;
@@ -61,7 +61,7 @@ impl From<reqwest::Error> for RegistryError {
 
 impl RegistryError {
     /// Whether the same request may succeed a little later.
-    pub(in super::super) fn is_passing(&self) -> bool {
+    pub(in super::super) fn is_transient(&self) -> bool {
         matches!(self, Self::Busy(..) | Self::Unreachable(_))
     }
 }
@@ -76,7 +76,7 @@ pub(in super::super) struct Repository {
 }
 
 /// A manifest or an index.
-pub(in super::super) struct Found {
+pub(in super::super) struct Fetched {
     pub(in super::super) digest: String,
     pub(in super::super) text: Vec<u8>,
 }
@@ -111,7 +111,7 @@ impl Repository {
     }
 
     /// Fetches a manifest or an index by tag or digest.
-    pub(in super::super) async fn manifest(&self, version: &str) -> Result<Found, RegistryError> {
+    pub(in super::super) async fn manifest(&self, version: &str) -> Result<Fetched, RegistryError> {
         let url = self.address("manifests", version);
         let accept = |request: RequestBuilder| request.header(ACCEPT, ACCEPTED);
         let response = self.send(Method::GET, &url, accept).await?;
@@ -119,7 +119,7 @@ impl Repository {
     }
 
     /// Fetches a configuration.
-    pub(in super::super) async fn config(&self, digest: &str) -> Result<Found, RegistryError> {
+    pub(in super::super) async fn config(&self, digest: &str) -> Result<Fetched, RegistryError> {
         let response = self.send(Method::GET, &self.address("blobs", digest), |one| one).await?;
         self.document(response, Some(digest)).await
     }
@@ -128,7 +128,7 @@ impl Repository {
         &self,
         response: Response,
         digest: Option<&str>,
-    ) -> Result<Found, RegistryError> {
+    ) -> Result<Fetched, RegistryError> {
         let limit = usize::try_from(DOCUMENT_BYTES_MAX).unwrap_or(usize::MAX);
         let text = read_body(response, limit).await?;
         let found = digest_of(&text);
@@ -137,7 +137,7 @@ impl Repository {
                 "{} sent content with digest {found} for {digest}",
                 self.endpoint.url
             ))),
-            _ => Ok(Found { digest: found, text }),
+            _ => Ok(Fetched { digest: found, text }),
         }
     }
 
@@ -161,7 +161,7 @@ impl Repository {
             }
             let other = range(self.http.get(url)).send().await;
             response = match other {
-                Ok(other) => self.judge(other).await,
+                Ok(other) => self.check_status(other).await,
                 Err(error) => Err(error.into()),
             };
         }
@@ -195,19 +195,20 @@ impl Repository {
         let response = attempt(known).await?;
         // Whoever the registry redirects to may not ask for what is meant for the registry.
         if response.status() != StatusCode::UNAUTHORIZED || !is_origin(response.url(), url) {
-            return self.judge(response).await;
+            return self.check_status(response).await;
         }
         let Some(challenge) = challenge(response.headers()) else {
-            return self.judge(response).await;
+            return self.check_status(response).await;
         };
         let repository = &self.endpoint.repository;
-        let header = answer(&self.http, &challenge, repository, self.credential.as_ref()).await?;
+        let header =
+            authorize(&self.http, &challenge, repository, self.credential.as_ref()).await?;
         *self.authorization.lock().expect("no panic holds it") = Some(header.clone());
-        self.judge(attempt(Some(header)).await?).await
+        self.check_status(attempt(Some(header)).await?).await
     }
 
     /// Tells a useful response from the kinds of refusal.
-    async fn judge(&self, response: Response) -> Result<Response, RegistryError> {
+    async fn check_status(&self, response: Response) -> Result<Response, RegistryError> {
         let status = response.status();
         if status.is_success() {
             return Ok(response);
@@ -216,22 +217,22 @@ impl Repository {
         let wait = response.headers().get(RETRY_AFTER).and_then(|text| text.to_str().ok());
         let wait = wait.and_then(|text| text.parse().ok()).map(Duration::from_secs);
         let body = read_body(response, 64 << 10).await.unwrap_or_default();
-        let said = format!("{}{url}: {}", host(&self.endpoint.url), reason(status, &body));
+        let message = format!("{}{url}: {}", host(&self.endpoint.url), reason(status, &body));
         Err(match status {
-            StatusCode::NOT_FOUND => RegistryError::NotFound(said),
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => RegistryError::Denied(said),
+            StatusCode::NOT_FOUND => RegistryError::NotFound(message),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => RegistryError::Denied(message),
             StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT => {
-                RegistryError::Busy(said, wait)
+                RegistryError::Busy(message, wait)
             }
-            status if status.is_server_error() => RegistryError::Busy(said, wait),
-            _ => RegistryError::Unusable(said),
+            status if status.is_server_error() => RegistryError::Busy(message, wait),
+            _ => RegistryError::Unusable(message),
         })
     }
 }
 
-/// Whether an answer from `answered` is one of the server that `asked` names.
-fn is_origin(answered: &Url, asked: &str) -> bool {
-    Url::parse(asked).is_ok_and(|asked| asked.origin() == answered.origin())
+/// Whether an answer from `responder` is one of the server that `requested` names.
+fn is_origin(responder: &Url, requested: &str) -> bool {
+    Url::parse(requested).is_ok_and(|requested| requested.origin() == responder.origin())
 }
 
 fn host(url: &str) -> &str {
@@ -305,7 +306,7 @@ pub(super) fn reason(status: StatusCode, body: &[u8]) -> String {
         let mut texts = keys.iter().filter_map(|key| object[*key].as_str());
         texts.find(|text| !text.is_empty()).unwrap_or_default().to_owned()
     };
-    let said = match value["errors"].as_array() {
+    let message = match value["errors"].as_array() {
         Some(errors) => {
             let messages = errors.iter().map(|error| text(error, ["message", "code"]));
             messages.collect::<Vec<_>>().join("; ")
@@ -313,8 +314,8 @@ pub(super) fn reason(status: StatusCode, body: &[u8]) -> String {
         // Token servers have error formats of their own.
         None => text(&value, ["details", "error"]),
     };
-    let said: String = said.chars().take(REASON_CHARS_MAX).collect();
-    if said.is_empty() { status.to_string() } else { format!("{status}: {said}") }
+    let message: String = message.chars().take(REASON_CHARS_MAX).collect();
+    if message.is_empty() { status.to_string() } else { format!("{status}: {message}") }
 }
 
 #[cfg(test)]
@@ -323,15 +324,19 @@ mod tests {
 
     #[test]
     fn only_the_registry_itself_may_ask_for_credentials() {
-        let asked = "https://reg.example/v2/a/blobs/x";
-        for (answered, is) in [
+        let requested = "https://reg.example/v2/a/blobs/x";
+        for (responder, is) in [
             ("https://reg.example/v2/b/blobs/x", true),
             ("https://reg.example:443/elsewhere", true),
             ("https://reg.example:8443/v2/a/blobs/x", false),
             ("http://reg.example/v2/a/blobs/x", false),
             ("https://storage.example/x", false),
         ] {
-            assert_eq!(is_origin(&Url::parse(answered).expect("a URL"), asked), is, "{answered}");
+            assert_eq!(
+                is_origin(&Url::parse(responder).expect("a URL"), requested),
+                is,
+                "{responder}"
+            );
         }
     }
 

@@ -293,14 +293,14 @@ fn what_arrives_is_not_swept_before_it_has_a_name() {
     let (_dir, store) = store();
     let first = docker_save(&[&layer("one", "1")]);
     store.import_stream(first.as_slice(), "a test", None).expect("is good");
-    let arrival = store.arrival().expect("may come");
+    let ingest = store.ingest().expect("may come");
     let packed = layer("two", "2");
     let id = digest_of(&packed);
     store.add_layer(packed.as_slice(), None, &id).expect("is good");
     store.remove("app:1").expect("nobody uses it");
     store.remove("app:2").expect("nobody uses it");
     assert!(store.has_layer(&id));
-    drop(arrival);
+    drop(ingest);
     assert!(!store.has_layer(&id), "nobody named it");
     assert!(!store.has_layer(&digest_of(&layer("one", "1"))));
 }
@@ -312,12 +312,12 @@ fn a_container_that_begins_while_its_image_goes_keeps_its_files() {
     store.import_stream(saved.as_slice(), "a test", None).expect("is good");
     let name = Reference::parse("app:1").expect("a name");
     let image = store.find(&name).expect("readable").expect("is there");
-    let arrival = store.arrival().expect("may come");
+    let ingest = store.ingest().expect("may come");
     store.remove("app:1").expect("nobody uses it");
     store.remove("app:2").expect("nobody uses it");
     let user = File::open(store.use_file(&image)).expect("is not swept yet");
     let held = Flock::lock(user, FlockArg::LockShared).expect("nobody else holds it");
-    drop(arrival);
+    drop(ingest);
     assert!(store.has_layer(&image.layers[0]), "a container reads it");
     drop(held);
     store.sweep().expect("nobody arrives");

@@ -155,11 +155,11 @@ impl Csi {
         usage.outcome.clone()
     }
 
-    /// Has the volumes unmounted of the pods whose uids are `over`. Tells whether they are.
-    pub(super) fn release(&self, over: impl Fn(&str) -> bool) -> bool {
+    /// Has the volumes unmounted of the pods whose uids are `is_finished`. Tells whether they are.
+    pub(super) fn release(&self, is_finished: impl Fn(&str) -> bool) -> bool {
         let mut done = true;
         for (volume, users) in &mut self.state().volumes {
-            for (_, usage) in users.iter_mut().filter(|((uid, _), _)| over(uid)) {
+            for (_, usage) in users.iter_mut().filter(|((uid, _), _)| is_finished(uid)) {
                 done = false;
                 if !std::mem::replace(&mut usage.released, true) {
                     self.work.add(Item::Volume(volume.clone()));
@@ -213,7 +213,7 @@ impl Csi {
             return Ok(Next::Await);
         }
         let Some(mount) = &usage.mount else { return Ok(Next::Await) };
-        let settle = |outcome| {
+        let set_outcome = |outcome| {
             let mut state = self.state();
             if let Some(usage) =
                 state.volumes.get_mut(operation.volume).and_then(|users| users.get_mut(user))
@@ -227,12 +227,12 @@ impl Csi {
             Some(Ok(_)) => Box::pin(operation.publish(user, mount)).await?,
             _ => Box::pin(operation.publish(user, mount))
                 .await
-                .inspect_err(|why| settle(Err(format!("{why:#}"))))?,
+                .inspect_err(|why| set_outcome(Err(format!("{why:#}"))))?,
         };
         let again = published.again;
         // Before the pod starts, which may need the room.
         let expanded = Box::pin(operation.expand(user, mount)).await;
-        settle(Ok(published));
+        set_outcome(Ok(published));
         self.changes.send_replace(());
         expanded?;
         Ok(again.map_or(Next::Await, |at| Next::After(at - Instant::now())))

@@ -38,7 +38,7 @@ pub(super) struct Operation<'a> {
 impl Operation<'_> {
     pub(super) async fn publish(&self, user: &User, mount: &Mount) -> anyhow::Result<Published> {
         let (driver, source) = (self.csi.driver(&self.volume.driver)?, &mount.spec["csi"]);
-        let wishes = self.driver_spec(mount).await?;
+        let driver_spec = self.driver_spec(mount).await?;
         let mut request = rpc::NodePublishVolumeRequest {
             volume_id: self.volume.volume_handle.clone(),
             target_path: for_driver(&target(user)),
@@ -49,32 +49,39 @@ impl Operation<'_> {
             ..Default::default()
         };
         if mount.persistent.is_some() {
-            Box::pin(self.stage(&driver, mount, wishes["attachRequired"] != false, &mut request))
-                .await?;
+            Box::pin(self.stage(
+                &driver,
+                mount,
+                driver_spec["attachRequired"] != false,
+                &mut request,
+            ))
+            .await?;
         }
-        if wishes["podInfoOnMount"] == true {
+        if driver_spec["podInfoOnMount"] == true {
             request.volume_context.extend(pod_info(mount));
         }
-        if let wanted @ [_, ..] = list(&wishes["tokenRequests"]) {
+        if let wanted @ [_, ..] = list(&driver_spec["tokenRequests"]) {
             let tokens = self.tokens(&mount.pod, wanted).await?;
-            let place = if wishes["serviceAccountTokenInSecrets"] == true {
+            let target_map = if driver_spec["serviceAccountTokenInSecrets"] == true {
                 &mut request.secrets
             } else {
                 &mut request.volume_context
             };
-            place.insert("csi.storage.k8s.io/serviceAccount.tokens".into(), tokens.to_string());
+            target_map
+                .insert("csi.storage.k8s.io/serviceAccount.tokens".into(), tokens.to_string());
         }
         self.mount_at(&target(user), driver.call("NodePublishVolume", request)).await?;
         let modes = texts(list(&mount.spec["accessModes"]));
         let exclusive =
             modes.is_empty() || modes.iter().any(|mode| mode.starts_with("ReadWriteOnce"));
-        let chown = match text(&wishes, "fsGroupPolicy") {
+        let chown = match text(&driver_spec, "fsGroupPolicy") {
             _ if mount.read_only || driver.can(rpc::VOLUME_MOUNT_GROUP) => false,
             "None" => false,
             "File" => true,
             _ => exclusive && !text(source, "fsType").is_empty(),
         };
-        let again = (wishes["requiresRepublish"] == true).then(|| Instant::now() + REPUBLISH_EVERY);
+        let again =
+            (driver_spec["requiresRepublish"] == true).then(|| Instant::now() + REPUBLISH_EVERY);
         Ok(Published { path: self.csi.root.0.join(target(user)), chown, again })
     }
 

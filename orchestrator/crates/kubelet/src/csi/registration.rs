@@ -73,7 +73,7 @@ impl Csi {
         let driver = Box::pin(self.install(socket, info, api)).await;
         let error = driver.as_ref().err().map(|why| format!("{why:#}")).unwrap_or_default();
         let status = RegistrationStatus { plugin_registered: driver.is_ok(), error };
-        let told =
+        let notified =
             rpc::call(socket, "/pluginregistration.Registration/NotifyRegistrationStatus", status)
                 .await;
         let (driver, mut state) = (driver?, self.state());
@@ -82,12 +82,12 @@ impl Csi {
             self.work.add(Item::Volume(volume.clone()));
         }
         state.drivers.insert(socket.to_owned(), driver);
-        told
+        notified
     }
 
     async fn deregister(&self, socket: &Path, api: &Api) -> anyhow::Result<()> {
         let Some(driver) = self.state().drivers.get(socket).cloned() else { return Ok(()) };
-        Box::pin(self.announce(&driver.name, None, &Strings::new(), api)).await?;
+        Box::pin(self.publish_node_info(&driver.name, None, &Strings::new(), api)).await?;
         self.state().drivers.remove(socket);
         Ok(())
     }
@@ -112,12 +112,12 @@ impl Csi {
         if node.max_volumes_per_node > 0 {
             entry["allocatable"] = json!({"count": node.max_volumes_per_node.min(i32::MAX.into())});
         }
-        self.announce(&driver.name, Some(&entry), &topology, api).await?;
+        self.publish_node_info(&driver.name, Some(&entry), &topology, api).await?;
         Ok(driver)
     }
 
     /// Writes a driver into the Node and the CSINode, or takes it out.
-    async fn announce(
+    async fn publish_node_info(
         &self,
         name: &str,
         entry: Option<&Value>,

@@ -12,7 +12,7 @@ use prost::Message;
 use tonic::transport::Endpoint;
 use tonic_prost::ProstCodec;
 
-const CALL_WITHIN: Duration = Duration::from_secs(120);
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 // Capabilities of a node service.
 pub(super) const STAGE_UNSTAGE_VOLUME: i32 = 1;
@@ -45,22 +45,22 @@ pub(super) async fn call<A: Message + Default + 'static>(
             .unary(tonic::Request::new(request), method.parse()?, ProstCodec::default())
             .await
         {
-            Ok(answer) => Ok(answer.into_inner()),
-            Err(status) => Err(anyhow!(Refusal(status))),
+            Ok(response) => Ok(response.into_inner()),
+            Err(status) => Err(anyhow!(RpcError(status))),
         }
     });
-    tokio::time::timeout(CALL_WITHIN, call).await.context("context deadline exceeded")?
+    tokio::time::timeout(CALL_TIMEOUT, call).await.context("context deadline exceeded")?
 }
 
 /// An error that the plugin has answered.
 #[derive(Debug, thiserror::Error)]
 #[error("rpc error: code = {:?} desc = {}", .0.code(), .0.message())]
-pub(super) struct Refusal(tonic::Status);
+pub(super) struct RpcError(tonic::Status);
 
 /// Whether a failed call is known to be over and to have left nothing behind.
 pub(super) fn is_final(error: &anyhow::Error) -> bool {
     use tonic::Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable};
-    error.downcast_ref().is_some_and(|Refusal(status)| {
+    error.downcast_ref().is_some_and(|RpcError(status)| {
         // One with a source was made here, of a broken connection.
         std::error::Error::source(status).is_none()
             && ![Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable]

@@ -109,8 +109,8 @@ pub(super) fn attached(cgroup: BorrowedFd<'_>) -> Result<Vec<u32>, BpfError> {
         reserved: 0,
     };
     // SAFETY: the kernel writes at most `prog_cnt` ids, which `ids` has room for.
-    let (_, answer) = unsafe { bpf(PROG_QUERY, query) }?;
-    ids.truncate(answer.prog_cnt as usize);
+    let (_, result) = unsafe { bpf(PROG_QUERY, query) }?;
+    ids.truncate(result.prog_cnt as usize);
     Ok(ids)
 }
 

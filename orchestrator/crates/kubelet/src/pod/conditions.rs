@@ -3,16 +3,19 @@
 use k8s_openapi::api::core::v1::PodSpec;
 use serde_json::{Value, json};
 
-use super::wish::{Wanted, Wish};
+use super::desired::{DesiredContainer, DesiredPod};
+
+#[expect(deprecated, reason = "keeps the released paths")]
+pub use crate::deprecated::OURS;
 
 /// Conditions that are the node's to say.
-pub const OURS: [&str; 5] =
+pub const KUBELET_CONDITIONS: [&str; 5] =
     ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"];
 
 /// What conditions are made from.
-pub(super) struct Facts<'a> {
+pub(super) struct ConditionInput<'a> {
     pub(super) spec: &'a PodSpec,
-    pub(super) wish: &'a Wish,
+    pub(super) desired_pod: &'a DesiredPod,
     /// The statuses of init and main containers, as they will be told.
     pub(super) init: &'a [Value],
     pub(super) main: &'a [Value],
@@ -21,53 +24,55 @@ pub(super) struct Facts<'a> {
     pub(super) failing: bool,
     pub(super) sandbox: bool,
     /// Any main container has ever started.
-    pub(super) begun: bool,
+    pub(super) main_started: bool,
     pub(super) generation: i64,
     pub(super) now: &'a str,
 }
 
 /// True, or the reason and the message why not.
-type Verdict = Result<&'static str, (&'static str, String)>;
+type ConditionResult = Result<&'static str, (&'static str, String)>;
 
 /// All conditions of the pod; `last` is the status before this one.
-pub(super) fn conditions(facts: &Facts<'_>, last: &Value) -> Vec<Value> {
+pub(super) fn conditions(input: &ConditionInput<'_>, last: &Value) -> Vec<Value> {
     let old = last.get("conditions").and_then(Value::as_array).cloned().unwrap_or_default();
     // Conditions of others (readiness gates, schedulers) are not ours to drop.
-    let foreign = |one: &&Value| !OURS.contains(&one["type"].as_str().unwrap_or(""));
+    let foreign = |one: &&Value| !KUBELET_CONDITIONS.contains(&one["type"].as_str().unwrap_or(""));
     let others: Vec<Value> = old.iter().filter(foreign).cloned().collect();
-    let containers_ready = containers_ready(facts);
-    let ready = containers_ready.clone().and_then(|_| gates_open(facts.spec, &others));
-    let sandbox = if facts.sandbox {
+    let containers_ready = containers_ready(input);
+    let ready = containers_ready.clone().and_then(|_| readiness_gates(input.spec, &others));
+    let sandbox = if input.sandbox {
         Ok("")
     } else {
         Err(("PodSandboxNotReady", "The pod has no running sandbox".to_owned()))
     };
-    let verdicts = [sandbox, initialized(facts), ready, containers_ready, Ok("")];
-    let ours =
-        OURS.iter().zip(verdicts).map(|(kind, verdict)| condition(facts, &old, kind, verdict));
+    let results = [sandbox, initialized(input), ready, containers_ready, Ok("")];
+    let ours = KUBELET_CONDITIONS
+        .iter()
+        .zip(results)
+        .map(|(kind, result)| condition(input, &old, kind, result));
     ours.chain(others).collect()
 }
 
 fn names_where<'a>(
     statuses: &'a [Value],
-    wanted: &'a [Wanted],
-    holds: impl Fn(&Value, &Wanted) -> bool + 'a,
+    desired: &'a [DesiredContainer],
+    holds: impl Fn(&Value, &DesiredContainer) -> bool + 'a,
 ) -> impl Iterator<Item = &'a str> {
-    let pairs = statuses.iter().zip(wanted);
+    let pairs = statuses.iter().zip(desired);
     pairs.filter(move |(status, one)| holds(status, one)).map(|(_, one)| one.name.as_str())
 }
 
-fn containers_ready(facts: &Facts<'_>) -> Verdict {
-    match facts.phase {
+fn containers_ready(input: &ConditionInput<'_>) -> ConditionResult {
+    match input.phase {
         "Succeeded" => return Err(("PodCompleted", String::new())),
         "Failed" => return Err(("PodFailed", String::new())),
-        _ if facts.failing => return Err(("PodFailed", String::new())),
+        _ if input.failing => return Err(("PodFailed", String::new())),
         _ => {}
     }
-    let unready = names_where(facts.init, &facts.wish.init, |status, one| {
+    let unready = names_where(input.init, &input.desired_pod.init, |status, one| {
         one.sidecar && status["ready"] != true
     })
-    .chain(names_where(facts.main, &facts.wish.main, |status, _| status["ready"] != true));
+    .chain(names_where(input.main, &input.desired_pod.main, |status, _| status["ready"] != true));
     let unready: Vec<&str> = unready.collect();
     if unready.is_empty() {
         return Ok("");
@@ -77,8 +82,8 @@ fn containers_ready(facts: &Facts<'_>) -> Verdict {
 }
 
 /// Conditions of others on which the pod's readiness depends, too.
-fn gates_open(spec: &PodSpec, others: &[Value]) -> Verdict {
-    let complaints: Vec<String> = spec
+fn readiness_gates(spec: &PodSpec, others: &[Value]) -> ConditionResult {
+    let messages: Vec<String> = spec
         .readiness_gates
         .iter()
         .flatten()
@@ -96,20 +101,20 @@ fn gates_open(spec: &PodSpec, others: &[Value]) -> Verdict {
             }
         })
         .collect();
-    if complaints.is_empty() {
+    if messages.is_empty() {
         return Ok("");
     }
-    Err(("ReadinessGatesNotReady", complaints.join(", ")))
+    Err(("ReadinessGatesNotReady", messages.join(", ")))
 }
 
-fn initialized(facts: &Facts<'_>) -> Verdict {
-    if facts.phase == "Succeeded" {
+fn initialized(input: &ConditionInput<'_>) -> ConditionResult {
+    if input.phase == "Succeeded" {
         return Ok("PodCompleted");
     }
-    if facts.begun {
+    if input.main_started {
         return Ok("");
     }
-    let incomplete: Vec<&str> = names_where(facts.init, &facts.wish.init, |status, one| {
+    let incomplete: Vec<&str> = names_where(input.init, &input.desired_pod.init, |status, one| {
         status[if one.sidecar { "started" } else { "ready" }] != true
     })
     .collect();
@@ -120,8 +125,13 @@ fn initialized(facts: &Facts<'_>) -> Verdict {
     Err(("ContainersNotInitialized", message))
 }
 
-fn condition(facts: &Facts<'_>, old: &[Value], kind: &str, verdict: Verdict) -> Value {
-    let (status, reason, message) = match verdict {
+fn condition(
+    input: &ConditionInput<'_>,
+    old: &[Value],
+    kind: &str,
+    result: ConditionResult,
+) -> Value {
+    let (status, reason, message) = match result {
         Ok(reason) => ("True", reason, String::new()),
         Err((reason, message)) => ("False", reason, message),
     };
@@ -130,10 +140,10 @@ fn condition(facts: &Facts<'_>, old: &[Value], kind: &str, verdict: Verdict) -> 
         .find(|one| one["type"] == kind && one["status"] == status)
         .and_then(|one| one.get("lastTransitionTime"))
         .cloned()
-        .unwrap_or_else(|| facts.now.into());
+        .unwrap_or_else(|| input.now.into());
     let mut value = json!({
         "type": kind, "status": status, "lastProbeTime": null, "lastTransitionTime": since,
-        "observedGeneration": facts.generation,
+        "observedGeneration": input.generation,
     });
     if !reason.is_empty() {
         value["reason"] = reason.into();

@@ -9,9 +9,12 @@ use k8s_openapi::api::core::v1::{
 
 pub use super::fields::{field_value, resource_value, resource_value_of};
 
+#[expect(deprecated, reason = "keeps the released paths")]
+pub use crate::deprecated::Surroundings;
+
 /// What the outside world adds to a pod's spec.
 #[derive(Debug, Clone, Default)]
-pub struct Surroundings {
+pub struct PodContext {
     /// The pod's address.
     pub pod_ip: String,
     /// The node's address.
@@ -38,7 +41,7 @@ pub struct Surroundings {
     pub node_storage: i64,
 }
 
-impl Surroundings {
+impl PodContext {
     /// The ConfigMap of this name.
     pub fn config_map(&self, name: &str) -> Result<&ConfigMap, ConfigError> {
         let found = self.config_maps.get(name).map(Arc::as_ref);
@@ -61,17 +64,17 @@ pub struct ConfigError(pub String);
 pub fn environment(
     pod: &Pod,
     container: &Container,
-    around: &Surroundings,
+    context: &PodContext,
 ) -> Result<Vec<(String, String)>, ConfigError> {
     let mut all = Variables::default();
-    for (name, value) in &around.services {
+    for (name, value) in &context.services {
         all.set(name, value.clone());
     }
     for source in container.env_from.iter().flatten() {
-        all.take_all(source, around)?;
+        all.add_env_from(source, context)?;
     }
     for variable in container.env.iter().flatten() {
-        if let Some(value) = value_of(pod, container, variable, around, &all)? {
+        if let Some(value) = value_of(pod, container, variable, context, &all)? {
             all.set(&variable.name, value);
         }
     }
@@ -113,33 +116,33 @@ pub fn find(variables: &[(String, String)], name: &str) -> Option<String> {
 #[derive(Default)]
 struct Variables {
     in_order: Vec<(String, String)>,
-    places: BTreeMap<String, usize>,
+    indexes: BTreeMap<String, usize>,
 }
 
 impl Variables {
     fn get(&self, name: &str) -> Option<&str> {
-        self.places.get(name).map(|place| self.in_order[*place].1.as_str())
+        self.indexes.get(name).map(|index| self.in_order[*index].1.as_str())
     }
 
     fn set(&mut self, name: &str, value: String) {
-        match self.places.get(name) {
-            Some(place) => self.in_order[*place].1 = value,
+        match self.indexes.get(name) {
+            Some(index) => self.in_order[*index].1 = value,
             None => {
-                self.places.insert(name.to_owned(), self.in_order.len());
+                self.indexes.insert(name.to_owned(), self.in_order.len());
                 self.in_order.push((name.to_owned(), value));
             }
         }
     }
 
     /// Takes over every key of a ConfigMap or Secret.
-    fn take_all(
+    fn add_env_from(
         &mut self,
         source: &EnvFromSource,
-        around: &Surroundings,
+        context: &PodContext,
     ) -> Result<(), ConfigError> {
         let prefix = source.prefix.as_deref().unwrap_or("");
         if let Some(reference) = &source.config_map_ref {
-            let found = around.config_map(&reference.name);
+            let found = context.config_map(&reference.name);
             for (key, text) in unless_optional(found, reference.optional)?
                 .into_iter()
                 .flat_map(|map| map.data.iter().flatten())
@@ -148,7 +151,7 @@ impl Variables {
             }
         }
         if let Some(reference) = &source.secret_ref {
-            let found = around.secret(&reference.name);
+            let found = context.secret(&reference.name);
             for (key, data) in unless_optional(found, reference.optional)?
                 .into_iter()
                 .flat_map(|secret| secret.data.iter().flatten())
@@ -187,13 +190,13 @@ fn value_of(
     pod: &Pod,
     container: &Container,
     variable: &EnvVar,
-    around: &Surroundings,
+    context: &PodContext,
     so_far: &Variables,
 ) -> Result<Option<String>, ConfigError> {
     let value = variable.value.as_deref().unwrap_or("");
     match &variable.value_from {
         Some(source) if value.is_empty() => {
-            from_source(pod, container, &variable.name, source, around)
+            from_source(pod, container, &variable.name, source, context)
         }
         _ => Ok(Some(expand(value, |name| so_far.get(name).map(str::to_owned)))),
     }
@@ -204,24 +207,24 @@ fn from_source(
     container: &Container,
     variable: &str,
     source: &EnvVarSource,
-    around: &Surroundings,
+    context: &PodContext,
 ) -> Result<Option<String>, ConfigError> {
     if let Some(field) = &source.field_ref {
-        return field_value(pod, field, around).map(Some);
+        return field_value(pod, field, context).map(Some);
     }
     if let Some(resource) = &source.resource_field_ref {
-        return resource_value(pod, container, resource, around).map(Some);
+        return resource_value(pod, container, resource, context).map(Some);
     }
     let namespace = pod.metadata.namespace.as_deref().unwrap_or("default");
     if let Some(wanted) = &source.config_map_key_ref {
-        let found = around.config_map(&wanted.name).and_then(|map| {
+        let found = context.config_map(&wanted.name).and_then(|map| {
             let value = map.data.as_ref().and_then(|data| data.get(&wanted.key));
             value.cloned().ok_or_else(|| no_key(&wanted.key, "ConfigMap", namespace, &wanted.name))
         });
         return unless_optional(found, wanted.optional);
     }
     if let Some(wanted) = &source.secret_key_ref {
-        let found = around.secret(&wanted.name).and_then(|secret| {
+        let found = context.secret(&wanted.name).and_then(|secret| {
             let value = secret.data.as_ref().and_then(|data| data.get(&wanted.key));
             value.ok_or_else(|| no_key(&wanted.key, "Secret", namespace, &wanted.name))
         });
@@ -251,7 +254,7 @@ mod tests {
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "data": {"k": "cw=="}});
         let binary = json!({"apiVersion": "v1", "kind": "Secret", "data": {"k": "/w=="}});
         let read = |secret| Arc::new(serde_json::from_value(secret).expect("a Secret"));
-        let around = Surroundings {
+        let context = PodContext {
             pod_ip: "10.0.0.2".into(),
             host_ip: "192.0.2.1".into(),
             node_name: "node".into(),
@@ -263,10 +266,10 @@ mod tests {
             secrets: [("s".to_owned(), read(secret)), ("binary".to_owned(), read(binary))].into(),
             services: vec![("DB_SERVICE_HOST".into(), "10.96.0.7".into())],
             node_cpu_milli: 2000,
-            ..Surroundings::default()
+            ..PodContext::default()
         };
         let container: Container = serde_json::from_value(container).expect("a container");
-        let found = environment(&pod, &container, &around).map_err(|error| error.0)?;
+        let found = environment(&pod, &container, &context).map_err(|error| error.0)?;
         Ok(found.iter().map(|(name, value)| format!("{name}={value}")).collect())
     }
 

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, ObjectFieldSelector, Pod, ResourceFieldSelector};
 
-use super::env::{ConfigError, Surroundings};
+use super::env::{ConfigError, PodContext};
 use api::quantity::Quantity;
 
 /// A field of the pod, for variables and downward API volumes.
 pub fn field_value(
     pod: &Pod,
     field: &ObjectFieldSelector,
-    around: &Surroundings,
+    context: &PodContext,
 ) -> Result<String, ConfigError> {
     let path = field.field_path.as_str();
     let meta = &pod.metadata;
@@ -34,10 +34,10 @@ pub fn field_value(
         "metadata.uid" => owned(meta.uid.as_ref()),
         "metadata.labels" => listing(meta.labels.as_ref()),
         "metadata.annotations" => listing(meta.annotations.as_ref()),
-        "spec.nodeName" | "spec.host" => around.node_name.clone(),
+        "spec.nodeName" | "spec.host" => context.node_name.clone(),
         "spec.serviceAccountName" => owned(spec.and_then(|s| s.service_account_name.as_ref())),
-        "status.hostIP" | "status.hostIPs" => around.host_ip.clone(),
-        "status.podIP" | "status.podIPs" => around.pod_ip.clone(),
+        "status.hostIP" | "status.hostIPs" => context.host_ip.clone(),
+        "status.podIP" | "status.podIPs" => context.pod_ip.clone(),
         _ => return Err(ConfigError(format!("unsupported fieldPath: {path}"))),
     })
 }
@@ -83,7 +83,7 @@ fn quoted(text: &str) -> String {
 pub fn resource_value_of(
     pod: &Pod,
     resource: &ResourceFieldSelector,
-    around: &Surroundings,
+    context: &PodContext,
 ) -> Result<String, ConfigError> {
     let name = resource.container_name.as_deref().unwrap_or("");
     let containers = pod
@@ -92,7 +92,7 @@ pub fn resource_value_of(
         .flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
     let found = containers.into_iter().find(|container| container.name == name);
     let container = found.ok_or_else(|| ConfigError(format!("container {name} not found")))?;
-    extract(container, resource, around)
+    extract(container, resource, context)
 }
 
 /// A resource of the container that `resource` names, or of `container` itself.
@@ -100,11 +100,11 @@ pub fn resource_value(
     pod: &Pod,
     container: &Container,
     resource: &ResourceFieldSelector,
-    around: &Surroundings,
+    context: &PodContext,
 ) -> Result<String, ConfigError> {
     match resource.container_name.as_deref() {
-        None | Some("") => extract(container, resource, around),
-        Some(_) => resource_value_of(pod, resource, around),
+        None | Some("") => extract(container, resource, context),
+        Some(_) => resource_value_of(pod, resource, context),
     }
 }
 
@@ -113,18 +113,18 @@ pub fn resource_value(
 fn extract(
     container: &Container,
     resource: &ResourceFieldSelector,
-    around: &Surroundings,
+    context: &PodContext,
 ) -> Result<String, ConfigError> {
     let unsupported =
         || ConfigError(format!("unsupported container resource : {}", resource.resource));
     let (kind, name) = resource.resource.split_once('.').ok_or_else(unsupported)?;
     let resources = container.resources.as_ref();
     let (map, node) = match kind {
-        "limits" => (resources.and_then(|all| all.limits.as_ref()), Some(around)),
+        "limits" => (resources.and_then(|all| all.limits.as_ref()), Some(context)),
         "requests" => (resources.and_then(|all| all.requests.as_ref()), None),
         _ => return Err(unsupported()),
     };
-    let node = |capacity: fn(&Surroundings) -> Quantity| node.map_or(Quantity::ZERO, capacity);
+    let node = |capacity: fn(&PodContext) -> Quantity| node.map_or(Quantity::ZERO, capacity);
     let otherwise = match name {
         "cpu" => node(|node| Quantity::from_milli(node.node_cpu_milli)),
         "memory" => node(|node| Quantity::from_units(node.node_memory)),
@@ -164,10 +164,10 @@ mod tests {
 
     #[test]
     fn fields_read_as_upstream_writes_them() {
-        let around = Surroundings { node_name: "node".into(), ..Surroundings::default() };
+        let context = PodContext { node_name: "node".into(), ..PodContext::default() };
         let get = |path: &str| {
             let field = ObjectFieldSelector { field_path: path.into(), ..Default::default() };
-            field_value(&pod(), &field, &around).map_err(|error| error.0)
+            field_value(&pod(), &field, &context).map_err(|error| error.0)
         };
         let table = [
             ("metadata.labels", "app=\"x\"\ntier=\"a \\\"b\\\"\\n\\x01é\""),
@@ -185,16 +185,16 @@ mod tests {
 
     #[test]
     fn resources_are_divided_and_rounded_up() {
-        let around = Surroundings {
+        let context = PodContext {
             node_cpu_milli: 4000,
             node_memory: 1 << 30,
             node_storage: 7,
-            ..Surroundings::default()
+            ..PodContext::default()
         };
         let get = |container: &str, resource: &str, divisor: &str| {
             let selector = serde_json::from_value(json!({
                 "containerName": container, "resource": resource, "divisor": divisor}));
-            resource_value_of(&pod(), &selector.expect("a selector"), &around)
+            resource_value_of(&pod(), &selector.expect("a selector"), &context)
                 .map_err(|error| error.0)
         };
         let table = [

@@ -12,6 +12,7 @@
 //! are tables.
 
 pub mod conditions;
+pub mod desired;
 pub(super) mod devices;
 pub mod env;
 pub mod fields;
@@ -26,4 +27,6 @@ pub mod stop;
 pub mod storage;
 pub mod support;
 pub mod user;
-pub mod wish;
+
+#[expect(deprecated, reason = "keeps the released paths")]
+pub use crate::deprecated::wish;

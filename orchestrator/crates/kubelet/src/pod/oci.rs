@@ -14,6 +14,9 @@ use api::quantity::Quantity;
 pub use api::resources::QosClass as Qos;
 use images::ImageConfig;
 
+#[expect(deprecated, reason = "keeps the released paths")]
+pub use crate::deprecated::Ingredients;
+
 /// What container engines give a program that is root in its container.
 const DEFAULT_CAPABILITIES: [&str; 14] = [
     "CAP_AUDIT_WRITE",
@@ -81,7 +84,7 @@ pub struct Host {
 
 /// All that a container's configuration is made from.
 #[derive(Debug)]
-pub struct Ingredients<'a> {
+pub struct SpecInput<'a> {
     /// The pod's spec.
     pub spec: &'a PodSpec,
     /// The container's.
@@ -110,30 +113,30 @@ pub struct Ingredients<'a> {
 
 /// The OCI configuration, and the capabilities to keep after the system call filter is loaded,
 /// where one is asked for.
-pub fn build(with: &Ingredients<'_>) -> Result<(Value, Option<Vec<String>>), ConfigError> {
-    let security = with.container.security_context.as_ref();
-    let privileged = is_privileged(with.container);
-    let wanted = if privileged { with.host.capabilities.clone() } else { capabilities(with)? };
-    let filter = wants_filter(with);
+pub fn build(input: &SpecInput<'_>) -> Result<(Value, Option<Vec<String>>), ConfigError> {
+    let security = input.container.security_context.as_ref();
+    let privileged = is_privileged(input.container);
+    let wanted = if privileged { input.host.capabilities.clone() } else { capabilities(input)? };
+    let filter = wants_seccomp(input);
     // Mounts inside can only be seen outside if the container's whole tree has peers.
-    let peers = if with.binds.iter().any(|bind| bind.shared) { "shared" } else { "slave" };
+    let peers = if input.binds.iter().any(|bind| bind.shared) { "shared" } else { "slave" };
     let open = privileged
         || security.and_then(|context| context.proc_mount.as_deref()) == Some("Unmasked");
     let (masked, read_only) =
         if open { (&[][..], &[][..]) } else { (&MASKED_PATHS[..], &READONLY_PATHS[..]) };
     let spec = json!({
         "ociVersion": "1.0.2",
-        "process": process(with, &wanted, filter)?,
+        "process": process(input, &wanted, filter)?,
         "root": {
             "path": "",
             "readonly": security.and_then(|context| context.read_only_root_filesystem) == Some(true),
         },
-        "mounts": mounts(with),
+        "mounts": mounts(input),
         "linux": {
-            "namespaces": namespaces(with),
-            "cgroupsPath": with.cgroup,
+            "namespaces": namespaces(input),
+            "cgroupsPath": input.cgroup,
             "rootfsPropagation": peers,
-            "resources": resources(with.container),
+            "resources": resources(input.container),
             "maskedPaths": masked,
             "readonlyPaths": read_only,
         },
@@ -144,11 +147,11 @@ pub fn build(with: &Ingredients<'_>) -> Result<(Value, Option<Vec<String>>), Con
 /// The program and what it may do. `wanted` are its capabilities, `filter` whether it gets a system
 /// call filter.
 fn process(
-    with: &Ingredients<'_>,
+    input: &SpecInput<'_>,
     wanted: &BTreeSet<String>,
     filter: bool,
 ) -> Result<Value, ConfigError> {
-    let security = with.container.security_context.as_ref();
+    let security = input.container.security_context.as_ref();
     let no_new_privileges =
         security.and_then(|context| context.allow_privilege_escalation) == Some(false);
     let mut granted = wanted.clone();
@@ -156,28 +159,29 @@ fn process(
         // Needed to load the filter and to drop to the wanted set afterwards.
         granted.extend(["CAP_SYS_ADMIN".to_owned(), "CAP_SETPCAP".to_owned()]);
     }
-    let mut environment = environment(with);
-    environment.insert(0, format!("HOSTNAME={}", with.hostname));
-    let terminal = with.container.tty == Some(true);
+    let mut environment = environment(input);
+    environment.insert(0, format!("HOSTNAME={}", input.hostname));
+    let terminal = input.container.tty == Some(true);
     if terminal && !environment.iter().any(|line| line.starts_with("TERM=")) {
         environment.push("TERM=xterm".to_owned());
     }
-    let directory = [with.container.working_dir.as_deref(), Some(with.image.working_dir.as_str())]
-        .into_iter()
-        .flatten()
-        .find(|directory| !directory.is_empty())
-        .unwrap_or("/");
+    let directory =
+        [input.container.working_dir.as_deref(), Some(input.image.working_dir.as_str())]
+            .into_iter()
+            .flatten()
+            .find(|directory| !directory.is_empty())
+            .unwrap_or("/");
     let mut process = json!({
         "terminal": terminal,
-        "user": {"uid": with.user.uid, "gid": with.user.gid, "additionalGids": with.user.groups},
-        "args": arguments(with)?,
+        "user": {"uid": input.user.uid, "gid": input.user.gid, "additionalGids": input.user.groups},
+        "args": arguments(input)?,
         "env": environment,
         "cwd": directory,
         "capabilities": {
             "bounding": granted, "effective": granted, "permitted": granted,
             "inheritable": [], "ambient": [],
         },
-        "oomScoreAdj": oom_score(with),
+        "oomScoreAdj": oom_score(input),
     });
     // Left out when false: libcontainer takes its mere presence as a wish.
     if no_new_privileges {
@@ -193,27 +197,27 @@ pub fn is_privileged(container: &Container) -> bool {
 
 /// Network, ipc and uts are the shim's, inherited by not being named. On v1 the cgroup tree is
 /// mounted for the container alone; on v2 it takes a namespace to hide the rest of the node.
-fn namespaces(with: &Ingredients<'_>) -> Vec<Value> {
-    let pid = match with.pids_of {
-        _ if with.spec.host_pid == Some(true) => None,
+fn namespaces(input: &SpecInput<'_>) -> Vec<Value> {
+    let pid = match input.pids_of {
+        _ if input.spec.host_pid == Some(true) => None,
         Some(process) => Some(json!({"type": "pid", "path": format!("/proc/{process}/ns/pid")})),
         None => Some(json!({"type": "pid"})),
     };
-    let cgroup = with.host.cgroup_v2 && !is_privileged(with.container);
+    let cgroup = input.host.cgroup_v2 && !is_privileged(input.container);
     let all = [pid, Some(json!({"type": "mount"})), cgroup.then(|| json!({"type": "cgroup"}))];
     all.into_iter().flatten().collect()
 }
 
-fn environment(with: &Ingredients<'_>) -> Vec<String> {
+fn environment(input: &SpecInput<'_>) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
-    let own = |name: &str| find(with.environment, name).is_some();
-    for line in &with.image.env {
+    let own = |name: &str| find(input.environment, name).is_some();
+    for line in &input.image.env {
         let name = line.split('=').next().unwrap_or(line);
         if !own(name) {
             lines.push(line.clone());
         }
     }
-    lines.extend(with.environment.iter().map(|(name, value)| format!("{name}={value}")));
+    lines.extend(input.environment.iter().map(|(name, value)| format!("{name}={value}")));
     if !lines.iter().any(|line| line.starts_with("PATH=")) {
         lines.push(format!("PATH={DEFAULT_PATH}"));
     }
@@ -221,30 +225,30 @@ fn environment(with: &Ingredients<'_>) -> Vec<String> {
 }
 
 /// The pod's command replaces the image's entry point and its arguments; its args only those.
-fn arguments(with: &Ingredients<'_>) -> Result<Vec<String>, ConfigError> {
-    let list = |words: &Option<Vec<String>>| words.clone().filter(|words| !words.is_empty());
-    let (command, args) = match (list(&with.container.command), list(&with.container.args)) {
+fn arguments(input: &SpecInput<'_>) -> Result<Vec<String>, ConfigError> {
+    let list = |argv: &Option<Vec<String>>| argv.clone().filter(|argv| !argv.is_empty());
+    let (command, args) = match (list(&input.container.command), list(&input.container.args)) {
         (Some(command), args) => (command, args.unwrap_or_default()),
-        (None, Some(args)) => (with.image.entrypoint.clone(), args),
-        (None, None) => (with.image.entrypoint.clone(), with.image.cmd.clone()),
+        (None, Some(args)) => (input.image.entrypoint.clone(), args),
+        (None, None) => (input.image.entrypoint.clone(), input.image.cmd.clone()),
     };
-    let words: Vec<String> = command
+    let argv: Vec<String> = command
         .iter()
         .chain(&args)
-        .map(|word| expand(word, |name| find(with.environment, name)))
+        .map(|word| expand(word, |name| find(input.environment, name)))
         .collect();
-    if words.is_empty() {
+    if argv.is_empty() {
         return Err(ConfigError("no command specified".to_owned()));
     }
-    Ok(words)
+    Ok(argv)
 }
 
-fn capabilities(with: &Ingredients<'_>) -> Result<BTreeSet<String>, ConfigError> {
-    let host = with.host;
+fn capabilities(input: &SpecInput<'_>) -> Result<BTreeSet<String>, ConfigError> {
+    let host = input.host;
     let mut set: BTreeSet<String> =
         DEFAULT_CAPABILITIES.iter().map(|name| (*name).to_owned()).collect();
-    let wishes =
-        with.container.security_context.as_ref().and_then(|context| context.capabilities.as_ref());
+    let requested =
+        input.container.security_context.as_ref().and_then(|context| context.capabilities.as_ref());
     let names = |list: Option<&Vec<String>>| -> Vec<String> {
         list.into_iter()
             .flatten()
@@ -254,8 +258,8 @@ fn capabilities(with: &Ingredients<'_>) -> Result<BTreeSet<String>, ConfigError>
             })
             .collect()
     };
-    let add = names(wishes.and_then(|wishes| wishes.add.as_ref()));
-    let drop = names(wishes.and_then(|wishes| wishes.drop.as_ref()));
+    let add = names(requested.and_then(|requested| requested.add.as_ref()));
+    let drop = names(requested.and_then(|requested| requested.drop.as_ref()));
     if add.iter().any(|name| name == "ALL") {
         set = host.capabilities.clone();
     }
@@ -275,23 +279,23 @@ fn capabilities(with: &Ingredients<'_>) -> Result<BTreeSet<String>, ConfigError>
     Ok(set)
 }
 
-fn wants_filter(with: &Ingredients<'_>) -> bool {
-    if is_privileged(with.container) {
+fn wants_seccomp(input: &SpecInput<'_>) -> bool {
+    if is_privileged(input.container) {
         return false;
     }
-    let own = with.container.security_context.as_ref().and_then(|c| c.seccomp_profile.as_ref());
-    let pod = with.spec.security_context.as_ref().and_then(|c| c.seccomp_profile.as_ref());
+    let own = input.container.security_context.as_ref().and_then(|c| c.seccomp_profile.as_ref());
+    let pod = input.spec.security_context.as_ref().and_then(|c| c.seccomp_profile.as_ref());
     own.or(pod).is_some_and(|profile| profile.type_ == "RuntimeDefault")
 }
 
-fn mounts(with: &Ingredients<'_>) -> Vec<Value> {
+fn mounts(input: &SpecInput<'_>) -> Vec<Value> {
     let plain = |target: &str, kind: &str, options: &[&str]| json!({"destination": target, "type": kind, "source": kind, "options": options});
-    let access = if is_privileged(with.container) { "rw" } else { "ro" };
+    let access = if is_privileged(input.container) { "rw" } else { "ro" };
     // Programs open their terminal by name, which takes its owner. Root makes them for others too.
-    let owner = format!("uid={}", with.user.uid);
+    let owner = format!("uid={}", input.user.uid);
     let mut terminals =
         vec!["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"];
-    if with.user.uid != 0 {
+    if input.user.uid != 0 {
         terminals.push(&owner);
     }
     let mut mounts = vec![
@@ -301,18 +305,18 @@ fn mounts(with: &Ingredients<'_>) -> Vec<Value> {
         plain("/dev/mqueue", "mqueue", &["nosuid", "noexec", "nodev"]),
         plain("/sys", "sysfs", &["nosuid", "noexec", "nodev", access]),
         plain("/sys/fs/cgroup", "cgroup", &["nosuid", "noexec", "nodev", "relatime", access]),
-        bind(&with.shm.to_string_lossy(), "/dev/shm", "rw"),
+        bind(&input.shm.to_string_lossy(), "/dev/shm", "rw"),
     ];
     // A mount over a mount must come after it.
-    let mut binds: Vec<&Bind> = with.binds.iter().collect();
+    let mut binds: Vec<&Bind> = input.binds.iter().collect();
     binds.sort_by(|one, two| one.target.cmp(&two.target));
-    for wish in binds {
-        let access = match (wish.read_only, wish.recursive_read_only) {
+    for volume in binds {
+        let access = match (volume.read_only, volume.recursive_read_only) {
             (false, _) => "rw",
             (true, false) => "ro",
             (true, true) => "rro",
         };
-        mounts.push(bind(&wish.source.to_string_lossy(), &wish.target, access));
+        mounts.push(bind(&volume.source.to_string_lossy(), &volume.target, access));
     }
     mounts
 }
@@ -352,18 +356,18 @@ fn resources(container: &Container) -> Value {
 }
 
 /// Kubernetes' scores: who reserves more is killed later, and what the node needs last.
-fn oom_score(with: &Ingredients<'_>) -> i64 {
-    let node_critical = with.spec.priority_class_name.as_deref() == Some("system-node-critical");
-    let wanted = match with.qos {
+fn oom_score(input: &SpecInput<'_>) -> i64 {
+    let node_critical = input.spec.priority_class_name.as_deref() == Some("system-node-critical");
+    let wanted = match input.qos {
         _ if node_critical => -997,
         Qos::Guaranteed => -997,
         Qos::BestEffort => 1000,
         Qos::Burstable => {
-            let request = amount(with.container, "requests", "memory").map_or(0, Quantity::units);
-            (1000 - request.saturating_mul(1000) / with.host.memory.max(1)).clamp(3, 999)
+            let request = amount(input.container, "requests", "memory").map_or(0, Quantity::units);
+            (1000 - request.saturating_mul(1000) / input.host.memory.max(1)).clamp(3, 999)
         }
     };
-    wanted.max(with.host.oom_score_floor)
+    wanted.max(input.host.oom_score_floor)
 }
 
 #[cfg(test)]
@@ -396,7 +400,7 @@ mod tests {
             cmd: vec!["default".into()],
             ..ImageConfig::default()
         };
-        build(&Ingredients {
+        build(&SpecInput {
             pids_of: None,
             spec: &spec,
             container: &spec.containers[0],

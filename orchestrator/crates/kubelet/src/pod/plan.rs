@@ -3,7 +3,7 @@
 //! The worker calls [`plan`] whenever something changed or the plan's own wake-up time came, does
 //! what it says, and asks again. Nothing here is told *what* changed; the plan only compares. What
 //! must be remembered between calls (when a signal was sent, how long a crashing container has to
-//! wait) is in [`Memory`], which a new kubelet starts empty: the containers' own history is the
+//! wait) is in [`PlanState`], which a new kubelet starts empty: the containers' own history is the
 //! shim's, and that survives.
 //!
 //! ```text
@@ -15,13 +15,16 @@
 //! then 10 s, 20 s, 40 s … at most 5 min between an exit and the next start; a run of 10 min clears
 //! the slate. How containers stop is in `stop`.
 
-mod memory;
+mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::memory::{Crash, FAILED_MOUNT, Failure, Memory, Wait};
-use super::wish::{Next, Wanted, Wish};
+pub use self::state::{CrashBackoff, FAILED_MOUNT, PlanState, PodFailure, StartFailure};
+use super::desired::{DesiredContainer, DesiredPod, RestartAction};
 use shim::{ContainerPhase, ContainerState, State};
+
+#[expect(deprecated, reason = "keeps the released paths")]
+pub use crate::deprecated::{Crash, Failure, Memory, Seen, Wait, ended, newest, over, runs};
 
 const BACKOFF_FIRST_MS: i64 = 10_000;
 const BACKOFF_MAX_MS: i64 = 300_000;
@@ -29,7 +32,7 @@ const BACKOFF_RESET_MS: i64 = 600_000;
 
 /// What is, beside the containers.
 #[derive(Debug, Clone, Default)]
-pub struct Seen {
+pub struct Observed {
     /// Since when the shim answers and the network is up.
     pub sandbox_ms: Option<i64>,
     /// The pod is (or was, when it began to go) ready: somebody may be sending to it.
@@ -125,7 +128,10 @@ pub fn id(name: &str, attempt: u32) -> String {
 }
 
 /// The latest attempt of a container.
-pub fn newest<'a>(state: &'a State, name: &str) -> Option<(&'a String, &'a ContainerState)> {
+pub fn latest_attempt<'a>(
+    state: &'a State,
+    name: &str,
+) -> Option<(&'a String, &'a ContainerState)> {
     state
         .containers
         .iter()
@@ -134,7 +140,7 @@ pub fn newest<'a>(state: &'a State, name: &str) -> Option<(&'a String, &'a Conta
 }
 
 /// Exit code and time, if the container is over.
-pub fn ended(phase: &ContainerPhase) -> Option<(i32, i64)> {
+pub fn exit_status(phase: &ContainerPhase) -> Option<(i32, i64)> {
     match phase {
         ContainerPhase::Starting | ContainerPhase::Running => None,
         ContainerPhase::Failed { finished_ms, .. } => Some((128, *finished_ms)),
@@ -144,69 +150,79 @@ pub fn ended(phase: &ContainerPhase) -> Option<(i32, i64)> {
 }
 
 /// Whether any container still runs.
-pub fn runs(state: &State) -> bool {
-    state.containers.values().any(|container| ended(&container.phase).is_none())
+pub fn any_running(state: &State) -> bool {
+    state.containers.values().any(|container| exit_status(&container.phase).is_none())
 }
 
 /// Whether no container but sidecars runs or will ever run again.
-pub fn over(wish: &Wish, state: &State) -> bool {
-    let rests = |wanted: &Wanted, failed: bool| {
-        newest(state, &wanted.name)
-            .and_then(|(_, container)| ended(&container.phase))
-            .is_some_and(|(code, _)| (code != 0 || !failed) && wanted.after(code) == Next::Rest)
+pub fn is_finished(desired_pod: &DesiredPod, state: &State) -> bool {
+    let stays_exited = |desired: &DesiredContainer, failed: bool| {
+        latest_attempt(state, &desired.name)
+            .and_then(|(_, container)| exit_status(&container.phase))
+            .is_some_and(|(code, _)| {
+                (code != 0 || !failed) && desired.restart_action(code) == RestartAction::NoRestart
+            })
     };
-    let mut init = wish.init.iter().filter(|wanted| !wanted.sidecar);
-    init.any(|wanted| rests(wanted, true)) || wish.main.iter().all(|wanted| rests(wanted, false))
+    let mut init = desired_pod.init.iter().filter(|desired| !desired.sidecar);
+    init.any(|desired| stays_exited(desired, true))
+        || desired_pod.main.iter().all(|desired| stays_exited(desired, false))
 }
 
 /// Plans the next steps.
-pub fn plan(wish: &Wish, state: &State, seen: &Seen, memory: &mut Memory, now: i64) -> Plan {
-    let mut planner = Planner { wish, state, seen, memory, now, plan: Plan::default() };
+pub fn plan(
+    desired_pod: &DesiredPod,
+    state: &State,
+    observed: &Observed,
+    plan_state: &mut PlanState,
+    now: i64,
+) -> Plan {
+    let mut planner =
+        Planner { desired_pod, state, observed, plan_state, now, plan: Plan::default() };
     planner.plan();
     planner.plan
 }
 
 /// The input of a plan, and the plan as far as it goes.
 pub(super) struct Planner<'a> {
-    pub(super) wish: &'a Wish,
+    pub(super) desired_pod: &'a DesiredPod,
     pub(super) state: &'a State,
-    pub(super) seen: &'a Seen,
-    pub(super) memory: &'a mut Memory,
+    pub(super) observed: &'a Observed,
+    pub(super) plan_state: &'a mut PlanState,
     pub(super) now: i64,
     pub(super) plan: Plan,
 }
 
 impl Planner<'_> {
     fn plan(&mut self) {
-        let over = over(self.wish, self.state);
-        if !over {
+        let is_finished = is_finished(self.desired_pod, self.state);
+        if !is_finished {
             self.watch_deadline();
         }
-        if over || self.wish.deleting.is_some() || self.memory.failed.is_some() {
+        if is_finished || self.desired_pod.deleting.is_some() || self.plan_state.failed.is_some() {
             self.stop_all();
             return;
         }
-        let Some(sandbox_ms) = self.seen.sandbox_ms else {
-            match self.memory.waits.get(SANDBOX).map(|wait| wait.until_ms) {
+        let Some(sandbox_ms) = self.observed.sandbox_ms else {
+            match self.plan_state.waits.get(SANDBOX).map(|wait| wait.until_ms) {
                 Some(until) if until > self.now => self.plan.wake(until),
                 _ => self.plan.actions.push(Action::MakeSandbox),
             }
             return;
         };
         let round_ms = self.round_ms();
-        if !self.stop_former(round_ms) && self.initialize(round_ms.max(sandbox_ms)) {
+        if !self.stop_previous_round(round_ms) && self.initialize(round_ms.max(sandbox_ms)) {
             self.run_main(round_ms);
         }
-        for wanted in &self.wish.ephemeral {
-            self.step(wanted, i64::MIN);
+        for desired in &self.desired_pod.ephemeral {
+            self.step(desired, i64::MIN);
         }
-        self.forget_old();
-        self.memory.stops.retain(|id, _| self.state.containers.contains_key(id));
+        self.prune_old_attempts();
+        self.plan_state.stops.retain(|id, _| self.state.containers.contains_key(id));
     }
 
     fn watch_deadline(&mut self) {
-        let Some(until) = self.wish.active_until_ms else { return };
-        if self.memory.failed.is_some() {
+        let Some(until) = self.desired_pod.active_until_ms else { return };
+        if self.plan_state.failed.is_some() {
             return;
         }
         if self.now < until {
@@ -214,7 +230,7 @@ impl Planner<'_> {
             return;
         }
         let message = "Pod was active on the node longer than the specified deadline";
-        self.memory.failed = Some(Failure {
+        self.plan_state.failed = Some(PodFailure {
             reason: "DeadlineExceeded".to_owned(),
             message: message.to_owned(),
             grace_ms: None,
@@ -224,38 +240,38 @@ impl Planner<'_> {
     /// When a container's end last asked for all containers to run again; what started before that
     /// moment belongs to a former round.
     fn round_ms(&self) -> i64 {
-        let asks = |container: &ContainerState| {
-            let (code, finished) = ended(&container.phase)?;
-            let next = self.wish.find(&container.name)?.after(code);
-            (next == Next::All).then_some(finished)
+        let restart_all_at = |container: &ContainerState| {
+            let (code, finished) = exit_status(&container.phase)?;
+            let next = self.desired_pod.find(&container.name)?.restart_action(code);
+            (next == RestartAction::RestartAllContainers).then_some(finished)
         };
-        self.state.containers.values().filter_map(asks).max().unwrap_or(i64::MIN)
+        self.state.containers.values().filter_map(restart_all_at).max().unwrap_or(i64::MIN)
     }
 
     /// Starts what comes before the main containers, and keeps sidecars running. Tells whether the
     /// main containers may run; once one has, they may.
     fn initialize(&mut self, since: i64) -> bool {
         let state = self.state;
-        let current = |wanted: &Wanted| {
-            newest(state, &wanted.name).filter(|(_, container)| {
-                container.started_ms >= since || ended(&container.phase).is_none()
+        let current = |desired: &DesiredContainer| {
+            latest_attempt(state, &desired.name).filter(|(_, container)| {
+                container.started_ms >= since || exit_status(&container.phase).is_none()
             })
         };
-        let wish = self.wish;
-        let initialized = wish.main.iter().any(|wanted| current(wanted).is_some());
-        let last = wish.init.iter().rposition(|wanted| current(wanted).is_some());
-        for (nth, wanted) in wish.init.iter().enumerate() {
+        let desired_pod = self.desired_pod;
+        let initialized = desired_pod.main.iter().any(|desired| current(desired).is_some());
+        let last = desired_pod.init.iter().rposition(|desired| current(desired).is_some());
+        for (nth, desired) in desired_pod.init.iter().enumerate() {
             let passed = initialized || last.is_some_and(|last| nth < last);
-            if wanted.sidecar {
-                self.step(wanted, since);
-                if !passed && !self.is_up(&wanted.name) {
+            if desired.sidecar {
+                self.step(desired, since);
+                if !passed && !self.is_up(&desired.name) {
                     return false;
                 }
                 continue;
             }
-            let end = current(wanted).and_then(|(_, container)| ended(&container.phase));
+            let end = current(desired).and_then(|(_, container)| exit_status(&container.phase));
             if !passed && end.is_none_or(|(code, _)| code != 0) {
-                self.step(wanted, since);
+                self.step(desired, since);
                 return false;
             }
         }
@@ -263,20 +279,20 @@ impl Planner<'_> {
     }
 
     fn is_up(&self, name: &str) -> bool {
-        newest(self.state, name).is_some_and(|(id, container)| {
+        latest_attempt(self.state, name).is_some_and(|(id, container)| {
             container.phase == ContainerPhase::Running
-                && self.seen.started.contains(id)
-                && !self.seen.hooked.contains(id)
+                && self.observed.started.contains(id)
+                && !self.observed.hooked.contains(id)
         })
     }
 
     /// A container whose `postStart` hook runs holds back those after it.
     fn run_main(&mut self, round_ms: i64) {
-        for wanted in &self.wish.main {
-            let started = self.step(wanted, round_ms);
-            let hooked = newest(self.state, &wanted.name)
-                .is_some_and(|(id, _)| self.seen.hooked.contains(id));
-            if hooked || (started && wanted.post_start) {
+        for desired in &self.desired_pod.main {
+            let started = self.step(desired, round_ms);
+            let hooked = latest_attempt(self.state, &desired.name)
+                .is_some_and(|(id, _)| self.observed.hooked.contains(id));
+            if hooked || (started && desired.post_start) {
                 return;
             }
         }
@@ -284,38 +300,38 @@ impl Planner<'_> {
 
     /// Brings one container closer to running; tells whether it is started now. What started before
     /// `since` runs again however it ended.
-    fn step(&mut self, wanted: &Wanted, since: i64) -> bool {
-        let Some((id, container)) = newest(self.state, &wanted.name) else {
-            return self.start(wanted, 0);
+    fn step(&mut self, desired: &DesiredContainer, since: i64) -> bool {
+        let Some((id, container)) = latest_attempt(self.state, &desired.name) else {
+            return self.start(desired, 0);
         };
-        let Some((code, finished)) = ended(&container.phase) else {
-            if let Some(unhealthy) = self.seen.unhealthy.get(id) {
-                self.stop_unhealthy(id, wanted, unhealthy);
+        let Some((code, finished)) = exit_status(&container.phase) else {
+            if let Some(unhealthy) = self.observed.unhealthy.get(id) {
+                self.stop_unhealthy(id, desired, unhealthy);
             }
             return false;
         };
-        let former = container.started_ms < since;
-        if !former && wanted.after(code) == Next::Rest {
+        let previous_round = container.started_ms < since;
+        if !previous_round && desired.restart_action(code) == RestartAction::NoRestart {
             return false;
         }
-        if !(former && code == 0) {
+        if !(previous_round && code == 0) {
             let until = self.back_off(container, finished);
             if until > self.now {
                 self.plan.wake(until);
                 return false;
             }
         }
-        self.start(wanted, container.attempt + 1)
+        self.start(desired, container.attempt + 1)
     }
 
-    fn start(&mut self, wanted: &Wanted, attempt: u32) -> bool {
-        match self.memory.waits.get(&wanted.name) {
+    fn start(&mut self, desired: &DesiredContainer, attempt: u32) -> bool {
+        match self.plan_state.waits.get(&desired.name) {
             Some(wait) if wait.until_ms > self.now => {
                 self.plan.wake(wait.until_ms);
                 false
             }
             _ => {
-                self.plan.actions.push(Action::Start { name: wanted.name.clone(), attempt });
+                self.plan.actions.push(Action::Start { name: desired.name.clone(), attempt });
                 true
             }
         }
@@ -323,7 +339,7 @@ impl Planner<'_> {
 
     /// Until when a container waits after this exit: decided and told once, then remembered.
     fn back_off(&mut self, container: &ContainerState, finished: i64) -> i64 {
-        let known = self.memory.crashes.get(&container.name);
+        let known = self.plan_state.crashes.get(&container.name);
         if let Some(crash) = known.filter(|crash| crash.attempt == container.attempt) {
             return crash.until_ms;
         }
@@ -338,16 +354,17 @@ impl Planner<'_> {
         if until_ms > self.now {
             self.plan.actions.push(Action::BackOff { name: container.name.clone() });
         }
-        let crash = Crash { attempt: container.attempt, delay_ms, until_ms };
-        self.memory.crashes.insert(container.name.clone(), crash);
+        let crash = CrashBackoff { attempt: container.attempt, delay_ms, until_ms };
+        self.plan_state.crashes.insert(container.name.clone(), crash);
         until_ms
     }
 
     /// Keeps the latest attempt and the one before, which `logs --previous` and `lastState` show.
-    fn forget_old(&mut self) {
+    fn prune_old_attempts(&mut self) {
         for (id, container) in &self.state.containers {
-            let latest = newest(self.state, &container.name).map_or(0, |(_, one)| one.attempt);
-            if container.attempt + 1 < latest && ended(&container.phase).is_some() {
+            let latest =
+                latest_attempt(self.state, &container.name).map_or(0, |(_, one)| one.attempt);
+            if container.attempt + 1 < latest && exit_status(&container.phase).is_some() {
                 self.plan.actions.push(Action::Forget { id: id.clone() });
             }
         }

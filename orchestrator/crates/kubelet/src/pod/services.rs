@@ -16,7 +16,7 @@ fn has_address(service: &Service) -> bool {
 }
 
 fn of_service(service: &Service) -> Vec<(String, String)> {
-    let (address, name) = (&service.spec.cluster_ip, screaming(&service.meta.name));
+    let (address, name) = (&service.spec.cluster_ip, env_name(&service.meta.name));
     let mut all = vec![(format!("{name}_SERVICE_HOST"), address.clone())];
     for (nth, port) in service.spec.ports.iter().enumerate() {
         if nth == 0 {
@@ -24,7 +24,7 @@ fn of_service(service: &Service) -> Vec<(String, String)> {
             all.push((format!("{name}_PORT"), url(address, port)));
         }
         if !port.name.is_empty() {
-            let key = format!("{name}_SERVICE_PORT_{}", screaming(&port.name));
+            let key = format!("{name}_SERVICE_PORT_{}", env_name(&port.name));
             all.push((key, port.port.to_string()));
         }
         let prefix = format!("{name}_PORT_{}_{}", port.port, protocol(port).to_uppercase());
@@ -36,7 +36,7 @@ fn of_service(service: &Service) -> Vec<(String, String)> {
     all
 }
 
-fn screaming(name: &str) -> String {
+fn env_name(name: &str) -> String {
     name.replace('-', "_").to_uppercase()
 }
 

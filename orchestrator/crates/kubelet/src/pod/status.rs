@@ -9,16 +9,21 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, PodSpec, VolumeMount};
 use serde_json::{Map, Value, json};
 
-use super::conditions::{Facts, conditions};
+use super::conditions::{ConditionInput, conditions};
+use super::desired::{DesiredContainer, DesiredPod, ephemeral};
 use super::oci::Qos;
-use super::plan::{FAILED_MOUNT, Memory, SANDBOX, ended, newest, over, runs};
-use super::wish::{Wanted, Wish, ephemeral};
+use super::plan::{
+    FAILED_MOUNT, PlanState, SANDBOX, any_running, exit_status, is_finished, latest_attempt,
+};
 use api::time;
 use shim::{ContainerPhase, ContainerState, State};
 
+#[expect(deprecated, reason = "keeps the released paths")]
+pub use crate::deprecated::Known;
+
 /// What a status is made from.
 #[derive(Clone, Copy)]
-pub struct Known<'a> {
+pub struct StatusInput<'a> {
     /// The pod's uid.
     pub uid: &'a str,
     /// `namespace_name`.
@@ -26,11 +31,11 @@ pub struct Known<'a> {
     /// Its spec.
     pub spec: &'a PodSpec,
     /// The same, as the plan reads it.
-    pub wish: &'a Wish,
+    pub wish: &'a DesiredPod,
     /// What the shim says.
     pub state: &'a State,
     /// What the plan remembers.
-    pub memory: &'a Memory,
+    pub memory: &'a PlanState,
     /// The sandbox stands.
     pub sandbox: bool,
     /// Running containers that answer their readiness probe, or have none.
@@ -52,37 +57,41 @@ pub struct Known<'a> {
 }
 
 /// The whole status. `last` is the status before this one.
-pub fn status(known: &Known<'_>, last: &Value) -> Value {
-    let list = |containers: &[Container], wanted: &[Wanted]| -> Vec<Value> {
-        containers.iter().zip(wanted).map(|(one, wanted)| container(known, one, wanted)).collect()
+pub fn status(input: &StatusInput<'_>, last: &Value) -> Value {
+    let list = |containers: &[Container], desired: &[DesiredContainer]| -> Vec<Value> {
+        containers
+            .iter()
+            .zip(desired)
+            .map(|(one, desired)| container(input, one, desired))
+            .collect()
     };
-    let main = list(&known.spec.containers, &known.wish.main);
-    let init = list(known.spec.init_containers.as_deref().unwrap_or_default(), &known.wish.init);
+    let main = list(&input.spec.containers, &input.wish.main);
+    let init = list(input.spec.init_containers.as_deref().unwrap_or_default(), &input.wish.init);
     let phase = match last.get("phase").and_then(Value::as_str) {
         // Whoever saw the pod end has replaced it: it never comes back.
         Some("Succeeded") => "Succeeded",
         Some("Failed") => "Failed",
-        _ => phase(known, &init),
+        _ => phase(input, &init),
     };
-    let now = time::seconds(timestamp(known.now_ms));
-    let facts = Facts {
-        spec: known.spec,
-        wish: known.wish,
+    let now = time::seconds(timestamp(input.now_ms));
+    let facts = ConditionInput {
+        spec: input.spec,
+        desired_pod: input.wish,
         init: &init,
         main: &main,
         phase,
-        failing: known.memory.failed.is_some(),
-        sandbox: known.sandbox,
-        begun: begun(known),
-        generation: known.generation,
+        failing: input.memory.failed.is_some(),
+        sandbox: input.sandbox,
+        main_started: main_started(input),
+        generation: input.generation,
         now: &now,
     };
     let mut status = Map::new();
     status.insert("phase".into(), phase.into());
-    status.insert("observedGeneration".into(), known.generation.into());
+    status.insert("observedGeneration".into(), input.generation.into());
     status.insert("conditions".into(), conditions(&facts, last).into());
     // A reason belongs to its phase, which waits for the containers to end.
-    if let Some(failure) = &known.memory.failed
+    if let Some(failure) = &input.memory.failed
         && phase == "Failed"
     {
         for (name, text) in [("reason", &failure.reason), ("message", &failure.message)] {
@@ -91,9 +100,9 @@ pub fn status(known: &Known<'_>, last: &Value) -> Value {
             }
         }
     }
-    status.insert("hostIP".into(), known.host_ip.into());
-    status.insert("hostIPs".into(), json!([{"ip": known.host_ip}]));
-    if let Some(ip) = known.pod_ip {
+    status.insert("hostIP".into(), input.host_ip.into());
+    status.insert("hostIPs".into(), json!([{"ip": input.host_ip}]));
+    if let Some(ip) = input.pod_ip {
         status.insert("podIP".into(), ip.into());
         status.insert("podIPs".into(), json!([{"ip": ip}]));
     }
@@ -103,12 +112,12 @@ pub fn status(known: &Known<'_>, last: &Value) -> Value {
         status.insert("initContainerStatuses".into(), init.into());
     }
     status.insert("containerStatuses".into(), main.into());
-    let ephemeral = list(&ephemeral(known.spec), &known.wish.ephemeral);
+    let ephemeral = list(&ephemeral(input.spec), &input.wish.ephemeral);
     if !ephemeral.is_empty() {
         status.insert("ephemeralContainerStatuses".into(), ephemeral.into());
     }
     // The class that the pod was created with cannot be changed.
-    let class = last["qosClass"].as_str().unwrap_or_else(|| Qos::of(known.spec).text());
+    let class = last["qosClass"].as_str().unwrap_or_else(|| Qos::of(input.spec).text());
     status.insert("qosClass".into(), class.into());
     Value::Object(status)
 }
@@ -127,63 +136,67 @@ fn timestamp(ms: i64) -> Timestamp {
     Timestamp::from_millisecond(ms).unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
-fn phase(known: &Known<'_>, init: &[Value]) -> &'static str {
-    let (wish, state) = (known.wish, known.state);
+fn phase(input: &StatusInput<'_>, init: &[Value]) -> &'static str {
+    let (desired_pod, state) = (input.wish, input.state);
     // While a program runs, whoever waits for the pod's end must not take its place.
-    if !runs(state) {
-        if known.memory.failed.is_some() {
+    if !any_running(state) {
+        if input.memory.failed.is_some() {
             return "Failed";
         }
         // What is being deleted runs no more, whatever its restart policy.
-        let leaves = wish.deleting.is_some()
-            && wish.main.iter().all(|wanted| newest(state, &wanted.name).is_some());
-        if leaves || over(wish, state) {
-            let succeeded = |wanted: &Wanted| {
-                let end = newest(state, &wanted.name).and_then(|(_, one)| ended(&one.phase));
+        let deleted = desired_pod.deleting.is_some()
+            && desired_pod
+                .main
+                .iter()
+                .all(|desired| latest_attempt(state, &desired.name).is_some());
+        if deleted || is_finished(desired_pod, state) {
+            let succeeded = |desired: &DesiredContainer| {
+                let end = latest_attempt(state, &desired.name)
+                    .and_then(|(_, one)| exit_status(&one.phase));
                 end.is_some_and(|(code, _)| code == 0)
             };
-            return if wish.main.iter().all(succeeded) { "Succeeded" } else { "Failed" };
+            return if desired_pod.main.iter().all(succeeded) { "Succeeded" } else { "Failed" };
         }
     }
-    let started = |wanted: &Wanted| {
-        newest(state, &wanted.name).is_some_and(|(id, one)| {
-            one.attempt > 0 || (one.phase != ContainerPhase::Starting && !(known.starting)(id))
+    let started = |desired: &DesiredContainer| {
+        latest_attempt(state, &desired.name).is_some_and(|(id, one)| {
+            one.attempt > 0 || (one.phase != ContainerPhase::Starting && !(input.starting)(id))
         })
     };
-    let initialized = begun(known)
+    let initialized = main_started(input)
         || init
             .iter()
-            .zip(&wish.init)
+            .zip(&desired_pod.init)
             .all(|(status, one)| status[if one.sidecar { "started" } else { "ready" }] == true);
-    if initialized && wish.main.iter().all(started) { "Running" } else { "Pending" }
+    if initialized && desired_pod.main.iter().all(started) { "Running" } else { "Pending" }
 }
 
 /// Whether any main container has ever started: the pod was initialized, whatever came later.
-fn begun(known: &Known<'_>) -> bool {
-    known.wish.main.iter().any(|wanted| newest(known.state, &wanted.name).is_some())
+fn main_started(input: &StatusInput<'_>) -> bool {
+    input.wish.main.iter().any(|desired| latest_attempt(input.state, &desired.name).is_some())
 }
 
-fn container(known: &Known<'_>, spec: &Container, wanted: &Wanted) -> Value {
-    let latest = newest(known.state, &spec.name);
-    let (state, last) = states(known, spec, latest);
+fn container(input: &StatusInput<'_>, spec: &Container, desired: &DesiredContainer) -> Value {
+    let latest = latest_attempt(input.state, &spec.name);
+    let (state, last) = states(input, spec, latest);
     let id = latest.map_or("", |(id, _)| id.as_str());
     let running = latest.is_some_and(|(_, one)| one.phase == ContainerPhase::Running)
-        && !(known.starting)(id);
+        && !(input.starting)(id);
     let succeeded =
-        latest.and_then(|(_, one)| ended(&one.phase)).is_some_and(|(code, _)| code == 0);
-    let before_main = !wanted.sidecar && known.wish.init.contains(wanted);
+        latest.and_then(|(_, one)| exit_status(&one.phase)).is_some_and(|(code, _)| code == 0);
+    let before_main = !desired.sidecar && input.wish.init.contains(desired);
     let mut value = json!({
         "name": spec.name,
         "image": latest.map_or_else(|| spec.image.as_deref().unwrap_or(""), |(_, one)| &one.image),
         "imageID": latest.map_or("", |(_, one)| &one.image_id),
         "restartCount": latest.map_or(0, |(_, one)| one.attempt),
-        "ready": if before_main { succeeded } else { running && (known.ready)(id) },
-        "started": running && (before_main || (known.started)(id)),
+        "ready": if before_main { succeeded } else { running && (input.ready)(id) },
+        "started": running && (before_main || (input.started)(id)),
         "state": state,
         "lastState": last,
     });
     if !id.is_empty() {
-        value["containerID"] = container_id(known.uid, id).into();
+        value["containerID"] = container_id(input.uid, id).into();
         let mounts = spec.volume_mounts.iter().flatten().map(mount);
         value["volumeMounts"] = mounts.collect::<Vec<_>>().into();
         if let Some(resources) = &spec.resources {
@@ -213,7 +226,7 @@ pub fn container_id(uid: &str, id: &str) -> String {
 }
 
 fn states(
-    known: &Known<'_>,
+    input: &StatusInput<'_>,
     spec: &Container,
     latest: Option<(&String, &ContainerState)>,
 ) -> (Value, Value) {
@@ -227,17 +240,17 @@ fn states(
     };
     let previous = latest.and_then(|(_, one)| {
         let before = super::plan::id(name, one.attempt.checked_sub(1)?);
-        let container = known.state.containers.get(&before)?;
-        Some(terminated(known, &before, container))
+        let container = input.state.containers.get(&before)?;
+        Some(terminated(input, &before, container))
     });
     let previous = previous.unwrap_or_else(|| json!({}));
-    let failure = known.memory.waits.get(name).or_else(|| known.memory.waits.get(SANDBOX));
+    let failure = input.memory.waits.get(name).or_else(|| input.memory.waits.get(SANDBOX));
     // A container whose volumes are missing counts as being created; events say why it takes long.
     let failure = failure.filter(|wait| wait.reason != FAILED_MOUNT);
     let Some((id, container)) = latest else {
         return match failure {
             Some(wait) => (waiting(wait.reason, Some(&wait.message)), json!({})),
-            None if !known.wish.init.is_empty() && known.wish.find(name).is_some() => {
+            None if !input.wish.init.is_empty() && input.wish.find(name).is_some() => {
                 (waiting("PodInitializing", None), json!({}))
             }
             None => (waiting("ContainerCreating", None), json!({})),
@@ -245,7 +258,7 @@ fn states(
     };
     match &container.phase {
         ContainerPhase::Starting => (waiting("ContainerCreating", None), previous),
-        ContainerPhase::Running if (known.starting)(id) => {
+        ContainerPhase::Running if (input.starting)(id) => {
             (waiting("ContainerCreating", None), previous)
         }
         ContainerPhase::Running => {
@@ -255,20 +268,20 @@ fn states(
         ContainerPhase::Failed { .. }
         | ContainerPhase::Exited { .. }
         | ContainerPhase::Lost { .. } => {
-            let end = terminated(known, id, container);
+            let end = terminated(input, id, container);
             if let Some(wait) = failure {
                 return (waiting(wait.reason, Some(&wait.message)), end);
             }
-            let crash = known.memory.crashes.get(name).filter(|crash| {
-                crash.attempt == container.attempt && crash.until_ms > known.now_ms
+            let crash = input.memory.crashes.get(name).filter(|crash| {
+                crash.attempt == container.attempt && crash.until_ms > input.now_ms
             });
             match crash {
-                Some(crash) if known.wish.deleting.is_none() && known.memory.failed.is_none() => {
+                Some(crash) if input.wish.deleting.is_none() && input.memory.failed.is_none() => {
                     let message = format!(
                         "back-off {} restarting failed container={name} pod={}({})",
                         span(crash.delay_ms),
-                        known.name,
-                        known.uid
+                        input.name,
+                        input.uid
                     );
                     (waiting("CrashLoopBackOff", Some(&message)), end)
                 }
@@ -287,7 +300,7 @@ fn span(ms: i64) -> String {
     }
 }
 
-fn terminated(known: &Known<'_>, id: &str, container: &ContainerState) -> Value {
+fn terminated(input: &StatusInput<'_>, id: &str, container: &ContainerState) -> Value {
     let (code, signal, reason, message, finished) = match &container.phase {
         ContainerPhase::Failed { message, finished_ms } => {
             (128, 0, "StartError", Some(message.clone()), *finished_ms)
@@ -311,12 +324,12 @@ fn terminated(known: &Known<'_>, id: &str, container: &ContainerState) -> Value 
         "reason": reason,
         "startedAt": time::seconds(timestamp(container.started_ms)),
         "finishedAt": time::seconds(timestamp(finished)),
-        "containerID": container_id(known.uid, id),
+        "containerID": container_id(input.uid, id),
     });
     if signal != 0 {
         inner["signal"] = signal.into();
     }
-    if let Some(message) = message.or_else(|| known.messages.get(id).cloned()) {
+    if let Some(message) = message.or_else(|| input.messages.get(id).cloned()) {
         inner["message"] = message.into();
     }
     json!({"terminated": inner})
@@ -325,30 +338,30 @@ fn terminated(known: &Known<'_>, id: &str, container: &ContainerState) -> Value 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pod::plan::{Crash, Failure, Wait};
-    use crate::pod::wish::RestartPolicy;
+    use crate::pod::desired::RestartPolicy;
+    use crate::pod::plan::{CrashBackoff, PodFailure, StartFailure};
 
     struct Case {
         spec: PodSpec,
-        wish: Wish,
+        desired_pod: DesiredPod,
         state: State,
-        memory: Memory,
+        memory: PlanState,
     }
 
     fn case(restart: RestartPolicy, containers: &[(u32, ContainerPhase)]) -> Case {
         let spec = json!({"containers": [{"name": "a", "image": "testbox:v1"}]});
         Case {
             spec: serde_json::from_value(spec).expect("a spec"),
-            wish: Wish {
+            desired_pod: DesiredPod {
                 init: vec![],
                 ephemeral: vec![],
-                main: vec![Wanted::plain("a", restart)],
+                main: vec![DesiredContainer::plain("a", restart)],
                 grace_ms: 0,
                 deleting: None,
                 active_until_ms: None,
             },
             state: state_of(containers),
-            memory: Memory::default(),
+            memory: PlanState::default(),
         }
     }
 
@@ -373,11 +386,11 @@ mod tests {
 
     fn run(case: &Case, now_ms: i64, last: &Value) -> Value {
         status(
-            &Known {
+            &StatusInput {
                 uid: "u",
                 name: "n_p",
                 spec: &case.spec,
-                wish: &case.wish,
+                wish: &case.desired_pod,
                 state: &case.state,
                 memory: &case.memory,
                 sandbox: true,
@@ -403,7 +416,7 @@ mod tests {
             (vec![], "Pending"),
         ] {
             let mut case = case(RestartPolicy::Always, &containers);
-            case.wish.deleting = Some(0);
+            case.desired_pod.deleting = Some(0);
             assert_eq!(run(&case, 5_000, &Value::Null)["phase"], phase, "{containers:?}");
         }
     }
@@ -452,7 +465,7 @@ mod tests {
     fn a_crash_loop_says_so_and_why_it_ended() {
         let mut case =
             case(RestartPolicy::Always, &[(0, exited(1, false)), (1, exited(137, true))]);
-        let crash = Crash { attempt: 1, delay_ms: 160_000, until_ms: 9_000_000 };
+        let crash = CrashBackoff { attempt: 1, delay_ms: 160_000, until_ms: 9_000_000 };
         case.memory.crashes.insert("a".into(), crash);
         let status = run(&case, 3_000, &Value::Null);
         let container = &status["containerStatuses"][0];
@@ -485,7 +498,7 @@ mod tests {
     #[test]
     fn a_pod_that_must_end_is_failed_only_when_nothing_runs() {
         let mut late = case(RestartPolicy::Always, &[(0, ContainerPhase::Running)]);
-        late.memory.failed = Some(Failure {
+        late.memory.failed = Some(PodFailure {
             reason: "DeadlineExceeded".into(),
             message: "too long".into(),
             grace_ms: None,
@@ -515,8 +528,12 @@ mod tests {
         let mut case = case(RestartPolicy::Always, &[]);
         for message in ["no such image", ""] {
             let (failed_ms, until_ms) = (1000, 6000);
-            let wait =
-                Wait { reason: "ErrImagePull", message: message.into(), failed_ms, until_ms };
+            let wait = StartFailure {
+                reason: "ErrImagePull",
+                message: message.into(),
+                failed_ms,
+                until_ms,
+            };
             case.memory.waits.insert("a".into(), wait);
             let status = run(&case, 1000, &Value::Null);
             let waiting = &status["containerStatuses"][0]["state"]["waiting"];
@@ -533,8 +550,9 @@ mod tests {
             "initContainers": names.map(|name| json!({"name": name})), "containers": [{"name": "a"}],
         });
         case.spec = serde_json::from_value(spec).expect("a spec");
-        case.wish.init = names.map(|name| Wanted::plain(name, RestartPolicy::Always)).into();
-        case.wish.init[1].sidecar = true;
+        case.desired_pod.init =
+            names.map(|name| DesiredContainer::plain(name, RestartPolicy::Always)).into();
+        case.desired_pod.init[1].sidecar = true;
         for (name, phase) in [("done", exited(0, false)), ("sidecar", ContainerPhase::Running)] {
             let mut one = state_of(&[(0, phase)]).containers.remove("a-0").expect("is there");
             one.name = name.into();

@@ -10,8 +10,8 @@
 
 use nix::sys::signal::Signal;
 
-use super::plan::{Action, Planner, Unhealthy, ended, runs};
-use super::wish::{RestartPolicy, Wanted};
+use super::desired::{DesiredContainer, RestartPolicy};
+use super::plan::{Action, Planner, Unhealthy, any_running, exit_status};
 
 /// A killed process that does not go (uninterruptible sleep) is killed again this often.
 const KILL_AGAIN_MS: i64 = 5_000;
@@ -53,7 +53,7 @@ pub(super) struct Stop {
 }
 
 /// A container that has to go.
-struct Leaving<'a> {
+struct StopRequest<'a> {
     id: &'a str,
     name: &'a str,
     pre_stop: bool,
@@ -71,20 +71,24 @@ struct Leaving<'a> {
 impl Planner<'_> {
     /// Stops every container, then lets go of the sandbox, then of the pod if it is being deleted.
     pub(super) fn stop_all(&mut self) {
-        let (wish, state) = (self.wish, self.state);
-        let failed = self.memory.failed.as_ref().and_then(|failure| failure.grace_ms);
-        let grace_ms = wish.deleting.unwrap_or(wish.grace_ms).min(failed.unwrap_or(i64::MAX));
-        let since_ms = *self.memory.stopping_ms.get_or_insert(self.now);
-        let drain =
-            if self.seen.ready && wish.deleting.is_some() { DRAIN_MS.min(grace_ms / 2) } else { 0 };
+        let (desired_pod, state) = (self.desired_pod, self.state);
+        let failed = self.plan_state.failed.as_ref().and_then(|failure| failure.grace_ms);
+        let grace_ms =
+            desired_pod.deleting.unwrap_or(desired_pod.grace_ms).min(failed.unwrap_or(i64::MAX));
+        let since_ms = *self.plan_state.stopping_ms.get_or_insert(self.now);
+        let drain = if self.observed.ready && desired_pod.deleting.is_some() {
+            DRAIN_MS.min(grace_ms / 2)
+        } else {
+            0
+        };
         for (id, container) in &state.containers {
-            if ended(&container.phase).is_some() {
+            if exit_status(&container.phase).is_some() {
                 continue;
             }
-            self.stop(&Leaving {
+            self.stop(&StopRequest {
                 id,
                 name: &container.name,
-                pre_stop: wish.find(&container.name).is_some_and(|wanted| wanted.pre_stop),
+                pre_stop: desired_pod.find(&container.name).is_some_and(|desired| desired.pre_stop),
                 grace_ms,
                 since_ms,
                 undisturbed_ms: since_ms + drain,
@@ -92,10 +96,10 @@ impl Planner<'_> {
                 why: format!("Stopping container {}", container.name),
             });
         }
-        match (runs(state), wish.deleting) {
+        match (any_running(state), desired_pod.deleting) {
             (true, _) => {}
             (false, Some(_)) => self.plan.actions.push(Action::Remove),
-            (false, None) if self.seen.sandbox_ms.is_some() => {
+            (false, None) if self.observed.sandbox_ms.is_some() => {
                 self.plan.actions.push(Action::ReleaseSandbox);
             }
             (false, None) => {}
@@ -104,47 +108,53 @@ impl Planner<'_> {
 
     /// A sidecar stops after the main containers and after the sidecars that started later.
     fn waits_for_others(&self, name: &str) -> bool {
-        let wish = self.wish;
-        let Some(nth) = wish.init.iter().position(|wanted| wanted.sidecar && wanted.name == name)
+        let desired_pod = self.desired_pod;
+        let Some(nth) =
+            desired_pod.init.iter().position(|desired| desired.sidecar && desired.name == name)
         else {
             return false;
         };
-        let later = wish.init[nth + 1..].iter().filter(|wanted| wanted.sidecar);
-        wish.main.iter().chain(later).any(|wanted| {
+        let later = desired_pod.init[nth + 1..].iter().filter(|desired| desired.sidecar);
+        desired_pod.main.iter().chain(later).any(|desired| {
             let mut containers = self.state.containers.values();
-            containers.any(|one| one.name == wanted.name && ended(&one.phase).is_none())
+            containers.any(|one| one.name == desired.name && exit_status(&one.phase).is_none())
         })
     }
 
     /// Stops what still runs from before `round_ms`; tells whether anything does.
-    pub(super) fn stop_former(&mut self, round_ms: i64) -> bool {
+    pub(super) fn stop_previous_round(&mut self, round_ms: i64) -> bool {
         let mut any = false;
         for (id, container) in &self.state.containers {
-            if ended(&container.phase).is_some() || container.started_ms >= round_ms {
+            if exit_status(&container.phase).is_some() || container.started_ms >= round_ms {
                 continue;
             }
             any = true;
             let why = format!("Stopping container {}", container.name);
-            self.stop_one(id, &container.name, self.wish.grace_ms, why);
+            self.stop_one(id, &container.name, self.desired_pod.grace_ms, why);
         }
         any
     }
 
-    pub(super) fn stop_unhealthy(&mut self, id: &str, wanted: &Wanted, unhealthy: &Unhealthy) {
-        let again = if wanted.policy == RestartPolicy::Never { "" } else { ", will be restarted" };
-        let kind = if wanted.sidecar { "Init container" } else { "Container" };
-        let why = format!("{kind} {} {}{again}", wanted.name, unhealthy.why);
-        let grace_ms = unhealthy.grace_ms.unwrap_or(self.wish.grace_ms);
-        self.stop_one(id, &wanted.name, grace_ms, why);
+    pub(super) fn stop_unhealthy(
+        &mut self,
+        id: &str,
+        desired: &DesiredContainer,
+        unhealthy: &Unhealthy,
+    ) {
+        let again = if desired.policy == RestartPolicy::Never { "" } else { ", will be restarted" };
+        let kind = if desired.sidecar { "Init container" } else { "Container" };
+        let why = format!("{kind} {} {}{again}", desired.name, unhealthy.why);
+        let grace_ms = unhealthy.grace_ms.unwrap_or(self.desired_pod.grace_ms);
+        self.stop_one(id, &desired.name, grace_ms, why);
     }
 
     fn stop_one(&mut self, id: &str, name: &str, grace_ms: i64, why: String) {
         let since_ms =
-            self.memory.stops.get(id).map_or(self.now, |stop| stop.deadline_ms - grace_ms);
-        self.stop(&Leaving {
+            self.plan_state.stops.get(id).map_or(self.now, |stop| stop.deadline_ms - grace_ms);
+        self.stop(&StopRequest {
             id,
             name,
-            pre_stop: self.wish.find(name).is_some_and(|wanted| wanted.pre_stop),
+            pre_stop: self.desired_pod.find(name).is_some_and(|desired| desired.pre_stop),
             grace_ms,
             since_ms,
             undisturbed_ms: since_ms,
@@ -153,12 +163,12 @@ impl Planner<'_> {
         });
     }
 
-    fn stop(&mut self, leaving: &Leaving<'_>) {
-        let (id, now) = (leaving.id.to_owned(), self.now);
-        let deadline_ms = leaving.since_ms + leaving.grace_ms;
+    fn stop(&mut self, request: &StopRequest<'_>) {
+        let (id, now) = (request.id.to_owned(), self.now);
+        let deadline_ms = request.since_ms + request.grace_ms;
         let plan = &mut self.plan;
-        let stop = self.memory.stops.entry(id.clone()).or_insert_with(|| {
-            let (name, why) = (leaving.name.to_owned(), leaving.why.clone());
+        let stop = self.plan_state.stops.entry(id.clone()).or_insert_with(|| {
+            let (name, why) = (request.name.to_owned(), request.why.clone());
             plan.actions.push(Action::Killing { name, why });
             Stop {
                 deadline_ms,
@@ -173,19 +183,19 @@ impl Planner<'_> {
             stop.deadline_ms = deadline_ms;
             stop.kill_ms = stop.kill_ms.min(deadline_ms);
         }
-        if !stop.terminated && leaving.grace_ms > 0 {
-            if leaving.pre_stop && !stop.hook && now < stop.kill_ms {
+        if !stop.terminated && request.grace_ms > 0 {
+            if request.pre_stop && !stop.hook && now < stop.kill_ms {
                 stop.hook = true;
                 plan.actions.push(Action::PreStop { id });
                 return;
             }
             // A `postStart` hook that still runs holds up nothing.
-            let hooked = stop.hook && self.seen.hooked.contains(leaving.id);
-            let held = leaving.waits || hooked;
-            if now < stop.kill_ms && (held || now < leaving.undisturbed_ms) {
+            let hooked = stop.hook && self.observed.hooked.contains(request.id);
+            let held = request.waits || hooked;
+            if now < stop.kill_ms && (held || now < request.undisturbed_ms) {
                 plan.wake(stop.kill_ms);
-                if now < leaving.undisturbed_ms {
-                    plan.wake(leaving.undisturbed_ms);
+                if now < request.undisturbed_ms {
+                    plan.wake(request.undisturbed_ms);
                 }
                 return;
             }

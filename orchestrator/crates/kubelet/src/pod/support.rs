@@ -13,7 +13,7 @@ use serde_json::Value;
 use api::Quantity;
 
 /// What is honoured at one place of the spec.
-enum Honoured {
+enum Support {
     /// Anything, or somebody else's business (the scheduler's, the apiserver's).
     All,
     /// These values only.
@@ -30,9 +30,9 @@ enum Honoured {
     Each(&'static Self),
 }
 
-use Honoured::{All, Amounts, Each, Fields, True, Union, Values};
+use Support::{All, Amounts, Each, Fields, True, Union, Values};
 
-const POD: Honoured = Fields(&[
+const POD: Support = Fields(&[
     ("activeDeadlineSeconds", All),
     ("affinity", All),
     ("automountServiceAccountToken", All),
@@ -72,7 +72,7 @@ const POD: Honoured = Fields(&[
     ("volumes", Each(&VOLUME)),
 ]);
 
-const POD_SECURITY: Honoured = Fields(&[
+const POD_SECURITY: Support = Fields(&[
     ("fsGroup", All),
     ("fsGroupChangePolicy", All),
     ("runAsGroup", All),
@@ -103,9 +103,9 @@ const SAFE_SYSCTLS: [&str; 14] = [
     "net.ipv4.tcp_wmem",
 ];
 
-const SECCOMP: Honoured = Fields(&[("type", Values(&["RuntimeDefault", "Unconfined"]))]);
+const SECCOMP: Support = Fields(&[("type", Values(&["RuntimeDefault", "Unconfined"]))]);
 
-const VOLUME: Honoured = Union(&[
+const VOLUME: Support = Union(&[
     ("name", All),
     (
         "configMap",
@@ -125,7 +125,7 @@ const VOLUME: Honoured = Union(&[
     ),
 ]);
 
-const PROJECTION: Honoured = Fields(&[
+const PROJECTION: Support = Fields(&[
     (
         "clusterTrustBundle",
         Fields(&[
@@ -157,12 +157,12 @@ const PROJECTION: Honoured = Fields(&[
     ),
 ]);
 
-const KEYS: Honoured = Each(&Fields(&[("key", All), ("mode", All), ("path", All)]));
+const KEYS: Support = Each(&Fields(&[("key", All), ("mode", All), ("path", All)]));
 
-const DOWNWARD_FILE: Honoured =
+const DOWNWARD_FILE: Support =
     Fields(&[("fieldRef", All), ("mode", All), ("path", All), ("resourceFieldRef", All)]);
 
-const CONTAINER: Honoured = Fields(&[
+const CONTAINER: Support = Fields(&[
     ("args", All),
     ("command", All),
     ("env", Each(&ENV)),
@@ -189,16 +189,16 @@ const CONTAINER: Honoured = Fields(&[
     ("workingDir", All),
 ]);
 
-const LIFECYCLE: Honoured =
+const LIFECYCLE: Support =
     Fields(&[("postStart", HANDLER), ("preStop", HANDLER), ("stopSignal", All)]);
 
-const HANDLER: Honoured =
+const HANDLER: Support =
     Union(&[("exec", All), ("httpGet", HTTP_GET), ("sleep", Fields(&[("seconds", All)]))]);
 
-const HTTP_GET: Honoured =
+const HTTP_GET: Support =
     Fields(&[("host", All), ("httpHeaders", All), ("path", All), ("port", All), ("scheme", All)]);
 
-const ENV: Honoured = Fields(&[
+const ENV: Support = Fields(&[
     ("name", All),
     ("value", All),
     (
@@ -212,7 +212,7 @@ const ENV: Honoured = Fields(&[
     ),
 ]);
 
-const PORT: Honoured = Fields(&[
+const PORT: Support = Fields(&[
     ("containerPort", All),
     ("hostIP", All),
     ("hostPort", All),
@@ -220,7 +220,7 @@ const PORT: Honoured = Fields(&[
     ("protocol", All),
 ]);
 
-const MOUNT: Honoured = Fields(&[
+const MOUNT: Support = Fields(&[
     ("mountPath", All),
     ("mountPropagation", All),
     ("name", All),
@@ -230,12 +230,12 @@ const MOUNT: Honoured = Fields(&[
     ("subPathExpr", All),
 ]);
 
-const RESOURCES: Honoured = Fields(&[
+const RESOURCES: Support = Fields(&[
     ("limits", Amounts(&["cpu", "memory", "ephemeral-storage"])),
     ("requests", Amounts(&["cpu", "memory", "ephemeral-storage"])),
 ]);
 
-const PROBE: Honoured = Union(&[
+const PROBE: Support = Union(&[
     ("exec", All),
     ("failureThreshold", All),
     ("grpc", Fields(&[("port", All), ("service", All)])),
@@ -248,7 +248,7 @@ const PROBE: Honoured = Union(&[
     ("timeoutSeconds", All),
 ]);
 
-const CONTAINER_SECURITY: Honoured = Fields(&[
+const CONTAINER_SECURITY: Support = Fields(&[
     ("allowPrivilegeEscalation", All),
     ("capabilities", Fields(&[("add", All), ("drop", All)])),
     ("privileged", All),
@@ -273,37 +273,37 @@ pub fn unsupported(spec: &Value, selinux: bool) -> Vec<String> {
     found
 }
 
-fn walk(honoured: &Honoured, value: &Value, path: &str, found: &mut Vec<String>) {
-    if let (True, Value::Bool(false)) = (honoured, value) {
+fn walk(support: &Support, value: &Value, path: &str, found: &mut Vec<String>) {
+    if let (True, Value::Bool(false)) = (support, value) {
         found.push(format!("{path}=false"));
         return;
     }
-    if asks_nothing(value) {
+    if is_unset(value) {
         return;
     }
-    match (honoured, value) {
+    match (support, value) {
         (All, _) | (True, Value::Bool(_)) => {}
         (Fields(known) | Union(known), Value::Object(fields)) => {
             for (name, value) in fields {
                 let path = format!("{path}.{name}");
-                let chosen = matches!(honoured, Union(_)) && value.is_object();
+                let chosen = matches!(support, Union(_)) && value.is_object();
                 match known.iter().find(|(known, _)| known == name) {
-                    Some((_, honoured)) => walk(honoured, value, &path, found),
-                    None if asks_nothing(value) && !chosen => {}
+                    Some((_, support)) => walk(support, value, &path, found),
+                    None if is_unset(value) && !chosen => {}
                     None => found.push(path),
                 }
             }
         }
         (Amounts(known), Value::Object(amounts)) => {
-            let asked = |amount| Quantity::from_json(amount).is_none_or(|one| !one.is_zero());
+            let nonzero = |amount| Quantity::from_json(amount).is_none_or(|one| !one.is_zero());
             let unknown = amounts.iter().filter(|(name, amount)| {
-                !known.contains(&name.as_str()) && !name.contains('/') && asked(amount)
+                !known.contains(&name.as_str()) && !name.contains('/') && nonzero(amount)
             });
             found.extend(unknown.map(|(name, _)| format!("{path}.{name}")));
         }
-        (Each(honoured), Value::Array(elements)) => {
+        (Each(support), Value::Array(elements)) => {
             for (index, element) in elements.iter().enumerate() {
-                walk(honoured, element, &format!("{path}[{index}]"), found);
+                walk(support, element, &format!("{path}[{index}]"), found);
             }
         }
         (Values(known), Value::String(text)) if known.contains(&text.as_str()) => {}
@@ -313,14 +313,14 @@ fn walk(honoured: &Honoured, value: &Value, path: &str, found: &mut Vec<String>)
     }
 }
 
-fn asks_nothing(value: &Value) -> bool {
+fn is_unset(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Bool(on) => !on,
         Value::Number(number) => number.as_f64() == Some(0.0),
         Value::String(text) => text.is_empty(),
-        Value::Array(elements) => elements.iter().all(asks_nothing),
-        Value::Object(fields) => fields.values().all(asks_nothing),
+        Value::Array(elements) => elements.iter().all(is_unset),
+        Value::Object(fields) => fields.values().all(is_unset),
     }
 }
 

@@ -32,8 +32,9 @@ pub fn resolve(
 ) -> Result<User, ConfigError> {
     let pod = spec.security_context.as_ref();
     let own = container.security_context.as_ref();
-    let wished_uid = own.and_then(|c| c.run_as_user).or_else(|| pod.and_then(|p| p.run_as_user));
-    let wished_gid = own.and_then(|c| c.run_as_group).or_else(|| pod.and_then(|p| p.run_as_group));
+    let run_as_user = own.and_then(|c| c.run_as_user).or_else(|| pod.and_then(|p| p.run_as_user));
+    let run_as_group =
+        own.and_then(|c| c.run_as_group).or_else(|| pod.and_then(|p| p.run_as_group));
     let non_root =
         own.and_then(|c| c.run_as_non_root).or_else(|| pod.and_then(|p| p.run_as_non_root));
     let (image_name, image_group) = match image_user.split_once(':') {
@@ -41,21 +42,21 @@ pub fn resolve(
         None => (image_user, None),
     };
     let image_uid = lookup(image_name, passwd, 2);
-    let uid = match wished_uid {
+    let uid = match run_as_user {
         Some(uid) => id(uid)?,
         None if image_name.is_empty() => 0,
         None => image_uid
             .ok_or_else(|| ConfigError(format!("no user {image_name} in the image's passwd")))?,
     };
     if non_root == Some(true) {
-        if wished_uid.is_none() && !image_name.is_empty() && image_name.parse::<u32>().is_err() {
+        if run_as_user.is_none() && !image_name.is_empty() && image_name.parse::<u32>().is_err() {
             return Err(ConfigError(format!(
                 "container has runAsNonRoot and image has non-numeric user ({image_name}), cannot \
                  verify user is non-root"
             )));
         }
         if uid == 0 {
-            let who = if wished_uid.is_some() {
+            let who = if run_as_user.is_some() {
                 "container's runAsUser breaks non-root policy"
             } else {
                 "container has runAsNonRoot and image will run as root"
@@ -63,15 +64,15 @@ pub fn resolve(
             return Err(ConfigError(who.to_owned()));
         }
     }
-    let gid = match (wished_gid, image_group) {
+    let gid = match (run_as_group, image_group) {
         (Some(gid), _) => id(gid)?,
-        (None, Some(name)) if wished_uid.is_none() => lookup(name, group, 2)
+        (None, Some(name)) if run_as_user.is_none() => lookup(name, group, 2)
             .ok_or_else(|| ConfigError(format!("no group {name} in the image's group file")))?,
         // As container engines do: the primary group of that user, if the image knows it.
         _ => primary_group(uid, passwd).unwrap_or(0),
     };
     let merge = pod.and_then(|p| p.supplemental_groups_policy.as_deref()) != Some("Strict");
-    let name = match wished_uid {
+    let name = match run_as_user {
         None if !image_name.is_empty() && image_name.parse::<u32>().is_err() => Some(image_name),
         _ => user_name(uid, passwd),
     };

@@ -28,8 +28,8 @@ pub(super) async fn check(
         ));
     };
     let request = HealthCheckRequest { service: service.to_owned() };
-    let answer = tokio::time::timeout(limit, HealthClient::new(channel).check(request)).await;
-    match answer {
+    let response = tokio::time::timeout(limit, HealthClient::new(channel).check(request)).await;
+    match response {
         Err(_) => Err(timed_out(limit)),
         Ok(Err(status)) => Err(match status.code() {
             Code::Unimplemented => format!(

@@ -120,18 +120,18 @@ impl Get {
         let port = self.url.port_or_known_default().unwrap_or(80);
         let stream = dial(host, port).await.map_err(failed)?;
         if self.url.scheme() != "https" {
-            return self.talk(stream).await.map_err(failed);
+            return self.round_trip(stream).await.map_err(failed);
         }
         let name =
             ServerName::try_from(host.to_owned()).map_err(|error| failed(error.to_string()))?;
         match TlsConnector::from(unverified::client()).connect(name, stream).await {
-            Ok(stream) => self.talk(stream).await.map_err(failed),
+            Ok(stream) => self.round_trip(stream).await.map_err(failed),
             Err(error) if speaks_no_tls(&error) => Err(GetError::Plain(self.url.clone())),
             Err(error) => Err(failed(error.to_string())),
         }
     }
 
-    async fn talk<S>(&self, stream: S) -> Result<(Response, Option<String>), String>
+    async fn round_trip<S>(&self, stream: S) -> Result<(Response, Option<String>), String>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -152,7 +152,7 @@ impl Get {
             let location = response.headers().get(LOCATION);
             let location = location.and_then(|value| value.to_str().ok()).map(str::to_owned);
             let status = response.status();
-            Ok((Response { status, body: beginning(response.into_body()).await? }, location))
+            Ok((Response { status, body: read_body_prefix(response.into_body()).await? }, location))
         };
         // The connection moves the bytes; it may be done before the answer is taken from it.
         match select(std::pin::pin!(exchange), std::pin::pin!(connection)).await {
@@ -166,7 +166,7 @@ fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-async fn beginning(mut body: Incoming) -> Result<String, String> {
+async fn read_body_prefix(mut body: Incoming) -> Result<String, String> {
     let mut bytes = Vec::new();
     while bytes.len() < BODY_BYTES
         && let Some(frame) = body.frame().await

@@ -1,6 +1,6 @@
 //! Probes: asking a container, from the node, whether it is well.
 //!
-//! [`Schedule`] is the pure part: when to ask, and what the answers add up to. [`ask`] is the asking:
+//! [`Schedule`] is the pure part: when to ask, and what the answers add up to. [`run_probe`] is the asking:
 //! a program in the container, an HTTP request, a gRPC health check or a TCP connection.
 
 mod grpc;
@@ -17,12 +17,15 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::pod::env::expand;
-pub use schedule::{Schedule, Taken};
+pub use schedule::{Schedule, ScheduleUpdate};
 use shim::{Shim, ShimError};
+
+#[expect(deprecated, reason = "keeps the released paths")]
+pub use crate::deprecated::{Answer, Purpose, Taken, ask};
 
 /// What a probe is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Purpose {
+pub enum ProbeType {
     /// Slow starters: the others wait for it.
     Startup,
     /// May traffic be sent?
@@ -31,7 +34,7 @@ pub enum Purpose {
     Liveness,
 }
 
-impl Purpose {
+impl ProbeType {
     /// As events word it, at the beginning of a sentence.
     pub fn text(self) -> &'static str {
         match self {
@@ -43,11 +46,11 @@ impl Purpose {
 }
 
 /// The probe of a container for a purpose, if it has one.
-pub fn of(container: &Container, purpose: Purpose) -> Option<&Probe> {
-    match purpose {
-        Purpose::Startup => container.startup_probe.as_ref(),
-        Purpose::Readiness => container.readiness_probe.as_ref(),
-        Purpose::Liveness => container.liveness_probe.as_ref(),
+pub fn of(container: &Container, probe_type: ProbeType) -> Option<&Probe> {
+    match probe_type {
+        ProbeType::Startup => container.startup_probe.as_ref(),
+        ProbeType::Readiness => container.readiness_probe.as_ref(),
+        ProbeType::Liveness => container.liveness_probe.as_ref(),
     }
 }
 
@@ -91,57 +94,57 @@ pub struct Target {
 
 /// An answer to a probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum ProbeResult {
     /// All is well.
-    Good,
+    Success,
     /// Well enough, but somebody should know this.
-    Doubtful(String),
+    Warning(String),
     /// Not well, and what was said.
-    Bad(String),
+    Failure(String),
     /// The question could not be asked; that says nothing about the container.
-    Unasked(String),
+    Unknown(String),
 }
 
 /// Asks once.
-pub async fn ask(probe: &Probe, target: &Target) -> Answer {
+pub async fn run_probe(probe: &Probe, target: &Target) -> ProbeResult {
     let limit = timing(probe).timeout;
     let (container, address) = (&target.container, target.address.to_string());
     if let Some(action) = &probe.exec {
-        return ask_program(action, target, limit).await;
+        return run_exec_probe(action, target, limit).await;
     }
     if let Some(action) = &probe.http_get {
         return match http::Get::new(action, container, &address, "probe") {
-            Ok(get) => ask_http(get, limit).await,
-            Err(message) => Answer::Unasked(message),
+            Ok(get) => run_http_probe(get, limit).await,
+            Err(message) => ProbeResult::Unknown(message),
         };
     }
     if let Some(action) = &probe.grpc {
         let Ok(port) = u16::try_from(action.port) else {
-            return Answer::Unasked(format!("invalid port number: {}", action.port));
+            return ProbeResult::Unknown(format!("invalid port number: {}", action.port));
         };
         let service = action.service.as_deref().unwrap_or_default();
         return match grpc::check(&address, port, service, limit).await {
-            Ok(()) => Answer::Good,
-            Err(message) => Answer::Bad(message),
+            Ok(()) => ProbeResult::Success,
+            Err(message) => ProbeResult::Failure(message),
         };
     }
     let Some(action) = &probe.tcp_socket else {
-        return Answer::Unasked("missing probe handler".to_owned());
+        return ProbeResult::Unknown("missing probe handler".to_owned());
     };
     let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&address);
     let port = match port(&action.port, container) {
         Ok(port) => port,
-        Err(message) => return Answer::Unasked(message),
+        Err(message) => return ProbeResult::Unknown(message),
     };
     match timeout(limit, dial(host, port)).await {
-        Ok(Ok(_)) => Answer::Good,
-        Ok(Err(message)) => Answer::Bad(message),
-        Err(_) => Answer::Bad(format!("dial tcp {host}:{port}: i/o timeout")),
+        Ok(Ok(_)) => ProbeResult::Success,
+        Ok(Err(message)) => ProbeResult::Failure(message),
+        Err(_) => ProbeResult::Failure(format!("dial tcp {host}:{port}: i/o timeout")),
     }
 }
 
 /// Asks by a program in the container: its exit code is the answer, its output the words.
-async fn ask_program(action: &ExecAction, target: &Target, limit: Duration) -> Answer {
+async fn run_exec_probe(action: &ExecAction, target: &Target, limit: Duration) -> ProbeResult {
     let variables = target.container.env.iter().flatten();
     // Only what the spec spells out is known here.
     let find = |name: &str| {
@@ -151,34 +154,35 @@ async fn ask_program(action: &ExecAction, target: &Target, limit: Duration) -> A
     let words = action.command.iter().flatten();
     let command: Vec<String> = words.map(|word| expand(word, find)).collect();
     match target.shim.exec(&target.id, &command, limit).await {
-        Ok(done) if done.code == 0 => Answer::Good,
-        Ok(done) => Answer::Bad(String::from_utf8_lossy(&done.text).into_owned()),
-        Err(ShimError::TimedOut(limit)) => Answer::Bad(format!(
+        Ok(done) if done.code == 0 => ProbeResult::Success,
+        Ok(done) => ProbeResult::Failure(String::from_utf8_lossy(&done.text).into_owned()),
+        Err(ShimError::TimedOut(limit)) => ProbeResult::Failure(format!(
             "command timed out: \"{}\" timed out after {}s",
             command.join(" "),
             limit.as_secs()
         )),
-        Err(error) => Answer::Unasked(error.to_string()),
+        Err(error) => ProbeResult::Unknown(error.to_string()),
     }
 }
 
-async fn ask_http(get: http::Get, limit: Duration) -> Answer {
+async fn run_http_probe(get: http::Get, limit: Duration) -> ProbeResult {
     let late = format!(
         "Get \"{}\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)",
         get.url()
     );
     match timeout(limit, get.send()).await {
-        Err(_) => Answer::Bad(late),
-        Ok(Err(error)) => Answer::Bad(error.to_string()),
-        Ok(Ok(response)) if response.status.is_success() => Answer::Good,
-        Ok(Ok(response)) if response.status.is_redirection() => Answer::Doubtful(format!(
+        Err(_) => ProbeResult::Failure(late),
+        Ok(Err(error)) => ProbeResult::Failure(error.to_string()),
+        Ok(Ok(response)) if response.status.is_success() => ProbeResult::Success,
+        Ok(Ok(response)) if response.status.is_redirection() => ProbeResult::Warning(format!(
             "Probe terminated redirects, Response body: {}",
             response.body
         )),
         // Without the body, which may hold what events should not.
-        Ok(Ok(response)) => {
-            Answer::Bad(format!("HTTP probe failed with statuscode: {}", response.status.as_u16()))
-        }
+        Ok(Ok(response)) => ProbeResult::Failure(format!(
+            "HTTP probe failed with statuscode: {}",
+            response.status.as_u16()
+        )),
     }
 }
 
@@ -222,7 +226,7 @@ mod tests {
         serde_json::from_value(json!({"name": "c", "ports": ports})).expect("a container")
     }
 
-    async fn answer(probe: Value) -> Answer {
+    async fn result(probe: Value) -> ProbeResult {
         let probe = serde_json::from_value(probe).expect("a probe");
         let target = Target {
             id: "c-0".into(),
@@ -230,7 +234,7 @@ mod tests {
             address: IpAddr::from([127, 0, 0, 1]),
             shim: Shim::at("/nonexistent"),
         };
-        ask(&probe, &target).await
+        run_probe(&probe, &target).await
     }
 
     #[test]
@@ -248,42 +252,48 @@ mod tests {
         let port = listener.local_addr().expect("has an address").port();
         let answers = ["204 No Content", "500 Oh", "302 Found\r\nLocation: http://localhost/"];
         let server = async {
-            for answer in answers {
+            for result in answers {
                 let (mut stream, _) = listener.accept().await.expect("accepts");
                 let _ = stream.read(&mut [0_u8; 512]).await;
-                let text = format!("HTTP/1.1 {answer}\r\nConnection: close\r\n\r\n");
+                let text = format!("HTTP/1.1 {result}\r\nConnection: close\r\n\r\n");
                 stream.write_all(text.as_bytes()).await.expect("writes");
             }
         };
         let client = async {
             let probe = || json!({"httpGet": {"port": port}});
-            [answer(probe()).await, answer(probe()).await, answer(probe()).await]
+            [result(probe()).await, result(probe()).await, result(probe()).await]
         };
-        let ((), [good, bad, doubtful]) = tokio::join!(server, client);
-        assert_eq!(good, Answer::Good);
-        assert_eq!(bad, Answer::Bad("HTTP probe failed with statuscode: 500".to_owned()));
-        assert!(matches!(doubtful, Answer::Doubtful(_)), "{doubtful:?}");
+        let ((), [success, bad, doubtful]) = tokio::join!(server, client);
+        assert_eq!(success, ProbeResult::Success);
+        assert_eq!(bad, ProbeResult::Failure("HTTP probe failed with statuscode: 500".to_owned()));
+        assert!(matches!(doubtful, ProbeResult::Warning(_)), "{doubtful:?}");
     }
 
     #[tokio::test]
     async fn a_refused_connection_reads_as_everywhere() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
         let port = listener.local_addr().expect("has an address").port();
-        assert_eq!(answer(json!({"tcpSocket": {"port": port}})).await, Answer::Good);
+        assert_eq!(result(json!({"tcpSocket": {"port": port}})).await, ProbeResult::Success);
         drop(listener);
         let refused = format!("dial tcp 127.0.0.1:{port}: connect: connection refused");
-        let dialled = answer(json!({"tcpSocket": {"port": port}})).await;
-        assert_eq!(dialled, Answer::Bad(refused.clone()));
-        let got = answer(json!({"httpGet": {"port": port, "path": "x"}})).await;
-        assert_eq!(got, Answer::Bad(format!("Get \"http://127.0.0.1:{port}/x\": {refused}")));
+        let dialled = result(json!({"tcpSocket": {"port": port}})).await;
+        assert_eq!(dialled, ProbeResult::Failure(refused.clone()));
+        let got = result(json!({"httpGet": {"port": port, "path": "x"}})).await;
+        assert_eq!(
+            got,
+            ProbeResult::Failure(format!("Get \"http://127.0.0.1:{port}/x\": {refused}"))
+        );
     }
 
     #[tokio::test]
     async fn what_cannot_be_asked_says_nothing_about_the_container() {
-        assert!(matches!(answer(json!({"tcpSocket": {"port": "no"}})).await, Answer::Unasked(_)));
-        assert!(matches!(answer(json!({})).await, Answer::Unasked(_)));
+        assert!(matches!(
+            result(json!({"tcpSocket": {"port": "no"}})).await,
+            ProbeResult::Unknown(_)
+        ));
+        assert!(matches!(result(json!({})).await, ProbeResult::Unknown(_)));
         let command = json!({"exec": {"command": ["true"]}});
-        assert!(matches!(answer(command).await, Answer::Unasked(_)), "its shim is gone");
+        assert!(matches!(result(command).await, ProbeResult::Unknown(_)), "its shim is gone");
     }
 
     #[tokio::test]
@@ -297,14 +307,14 @@ mod tests {
         let server = tonic::transport::Server::builder();
         let asking = async {
             let probe = |service: &str| json!({"grpc": {"port": port, "service": service}});
-            [answer(probe("up")).await, answer(probe("down")).await]
+            [result(probe("up")).await, result(probe("down")).await]
         };
         let [up, down] = tokio::select! {
             answers = asking => answers,
             _ = server.serve_with_incoming(health, incoming) => panic!("the server ended"),
         };
-        assert_eq!(up, Answer::Good);
+        assert_eq!(up, ProbeResult::Success);
         let why = "service unhealthy (responded with \"NOT_SERVING\")";
-        assert_eq!(down, Answer::Bad(why.to_owned()));
+        assert_eq!(down, ProbeResult::Failure(why.to_owned()));
     }
 }

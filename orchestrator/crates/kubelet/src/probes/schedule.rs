@@ -7,7 +7,7 @@
 
 use k8s_openapi::api::core::v1::Probe;
 
-use super::{Purpose, Timing, timing};
+use super::{ProbeType, Timing, timing};
 
 /// The first pause between probes that do not count; each one after it is twice as long.
 const EARLY_PAUSE_MS: i64 = 250;
@@ -19,7 +19,7 @@ pub struct Schedule {
     /// When the next probe is due that counts.
     next_ms: i64,
     early: Option<Early>,
-    gauge: Gauge,
+    counter: ResultCounter,
 }
 
 /// The next probe that only a success makes count.
@@ -31,7 +31,7 @@ struct Early {
 
 /// What an answer meant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Taken {
+pub struct ScheduleUpdate {
     /// It counted: a failure is worth telling.
     pub counted: bool,
     /// The verdict, if this answer changed it.
@@ -40,28 +40,33 @@ pub struct Taken {
 
 impl Schedule {
     /// For a container that started at `started_ms` and is asked from `now_ms` on.
-    pub fn new(probe: &Probe, purpose: Purpose, started_ms: i64, now_ms: i64) -> Self {
+    pub fn new(probe: &Probe, probe_type: ProbeType, started_ms: i64, now_ms: i64) -> Self {
         let Timing { initial_delay, period, .. } = timing(probe);
         let (delay_ms, period_ms) = (millis(initial_delay), millis(period));
         let first = if delay_ms > 0 { delay_ms } else { period_ms };
         let next_ms = started_ms.saturating_add(first).max(now_ms);
         let early = Early { at_ms: now_ms, pause_ms: EARLY_PAUSE_MS };
-        let eager = purpose != Purpose::Liveness && delay_ms == 0 && now_ms < next_ms;
-        Self { period_ms, next_ms, early: eager.then_some(early), gauge: Gauge::new(probe) }
+        let eager = probe_type != ProbeType::Liveness && delay_ms == 0 && now_ms < next_ms;
+        Self {
+            period_ms,
+            next_ms,
+            early: eager.then_some(early),
+            counter: ResultCounter::new(probe),
+        }
     }
 
-    /// For a container whose state a former kubelet told: it is asked again after `share` of a
+    /// For a container whose state a former kubelet told: it is asked again after `jitter` of a
     /// period, between 0 and 1, so that not all containers of a node are asked at once.
     #[expect(clippy::cast_possible_truncation, reason = "a part of a period fits")]
     pub fn resumed(
         probe: &Probe,
-        purpose: Purpose,
+        probe_type: ProbeType,
         started_ms: i64,
         now_ms: i64,
-        share: f64,
+        jitter: f64,
     ) -> Self {
-        let new = Self::new(probe, purpose, started_ms, now_ms);
-        let spread_ms = (new.period_ms as f64 * share.clamp(0.0, 1.0)) as i64;
+        let new = Self::new(probe, probe_type, started_ms, now_ms);
+        let spread_ms = (new.period_ms as f64 * jitter.clamp(0.0, 1.0)) as i64;
         Self { next_ms: new.next_ms.max(now_ms.saturating_add(spread_ms)), early: None, ..new }
     }
 
@@ -71,27 +76,27 @@ impl Schedule {
     }
 
     /// Takes the answer to the probe that was due, which came at `now_ms`.
-    pub fn take(&mut self, good: bool, now_ms: i64) -> Taken {
+    pub fn record(&mut self, success: bool, now_ms: i64) -> ScheduleUpdate {
         match self.early.take() {
-            Some(early) if !good => {
+            Some(early) if !success => {
                 let at_ms = now_ms.saturating_add(early.pause_ms);
                 if at_ms < self.next_ms {
                     self.early = Some(Early { at_ms, pause_ms: early.pause_ms * 2 });
                 }
-                return Taken { counted: false, verdict: None };
+                return ScheduleUpdate { counted: false, verdict: None };
             }
             Some(_) => self.next_ms = now_ms.saturating_add(self.period_ms),
             // An answer that took longer than a period leaves out what was due meanwhile.
             None => self.next_ms = self.next_ms.saturating_add(self.period_ms).max(now_ms),
         }
-        Taken { counted: true, verdict: self.gauge.take(good) }
+        ScheduleUpdate { counted: true, verdict: self.counter.record(success) }
     }
 
     /// Leaves out the probe that was due: it could not be asked, which says nothing.
-    pub fn skip(&mut self, now_ms: i64) -> Taken {
+    pub fn skip(&mut self, now_ms: i64) -> ScheduleUpdate {
         self.early = None;
         self.next_ms = self.next_ms.max(now_ms).saturating_add(self.period_ms);
-        Taken { counted: true, verdict: None }
+        ScheduleUpdate { counted: true, verdict: None }
     }
 }
 
@@ -101,7 +106,7 @@ fn millis(span: std::time::Duration) -> i64 {
 
 /// Counts answers; tells when the verdict changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Gauge {
+struct ResultCounter {
     success_threshold: u32,
     failure_threshold: u32,
     run: u32,
@@ -109,7 +114,7 @@ struct Gauge {
     verdict: Option<bool>,
 }
 
-impl Gauge {
+impl ResultCounter {
     /// A gauge for `probe`, without a verdict yet.
     fn new(probe: &Probe) -> Self {
         let threshold = |value: Option<i32>, default: u32| {
@@ -126,13 +131,13 @@ impl Gauge {
     }
 
     /// Takes an answer; the verdict, if this answer changed it.
-    fn take(&mut self, good: bool) -> Option<bool> {
-        self.run = if self.last == Some(good) { self.run.saturating_add(1) } else { 1 };
-        self.last = Some(good);
-        let threshold = if good { self.success_threshold } else { self.failure_threshold };
-        if self.run >= threshold && self.verdict != Some(good) {
-            self.verdict = Some(good);
-            return Some(good);
+    fn record(&mut self, success: bool) -> Option<bool> {
+        self.run = if self.last == Some(success) { self.run.saturating_add(1) } else { 1 };
+        self.last = Some(success);
+        let threshold = if success { self.success_threshold } else { self.failure_threshold };
+        if self.run >= threshold && self.verdict != Some(success) {
+            self.verdict = Some(success);
+            return Some(success);
         }
         None
     }
@@ -153,9 +158,9 @@ mod tests {
         let mut counted = 0;
         for _ in 0..1000 {
             let now = schedule.next_ms();
-            let taken = schedule.take(now >= up_ms, now);
-            counted += usize::from(taken.counted);
-            if taken.verdict == Some(wanted) {
+            let recorded = schedule.record(now >= up_ms, now);
+            counted += usize::from(recorded.counted);
+            if recorded.verdict == Some(wanted) {
                 return (now, counted);
             }
         }
@@ -165,7 +170,7 @@ mod tests {
     #[test]
     fn a_slow_starter_has_as_many_periods_as_its_threshold() {
         let slow = probe(json!({"periodSeconds": 10, "failureThreshold": 30}));
-        let new = || Schedule::new(&slow, Purpose::Startup, 0, 0);
+        let new = || Schedule::new(&slow, ProbeType::Startup, 0, 0);
         assert_eq!(until(&mut new(), false, i64::MAX), (300_000, 30));
         assert_eq!(until(&mut new(), true, 40_000), (40_000, 4));
     }
@@ -173,44 +178,49 @@ mod tests {
     #[test]
     fn early_answers_end_the_waiting_and_early_failures_count_for_nothing() {
         let default = probe(json!({}));
-        for purpose in [Purpose::Startup, Purpose::Readiness] {
-            let mut schedule = Schedule::new(&default, purpose, 0, 0);
-            assert_eq!(until(&mut schedule, true, 1_000), (1_750, 1), "{purpose:?}");
+        for probe_type in [ProbeType::Startup, ProbeType::Readiness] {
+            let mut schedule = Schedule::new(&default, probe_type, 0, 0);
+            assert_eq!(until(&mut schedule, true, 1_000), (1_750, 1), "{probe_type:?}");
             assert_eq!(schedule.next_ms(), 11_750, "a period after the last");
         }
         let once = probe(json!({"failureThreshold": 1}));
-        let mut liveness = Schedule::new(&once, Purpose::Liveness, 0, 0);
+        let mut liveness = Schedule::new(&once, ProbeType::Liveness, 0, 0);
         assert_eq!(until(&mut liveness, false, i64::MAX), (10_000, 1), "a period to come up");
     }
 
     #[test]
     fn delays_count_from_the_start_of_the_container() {
         let late = probe(json!({"initialDelaySeconds": 60}));
-        let at = |now| Schedule::new(&late, Purpose::Readiness, 1_000, now).next_ms();
+        let at = |now| Schedule::new(&late, ProbeType::Readiness, 1_000, now).next_ms();
         assert_eq!((at(1_000), at(50_000), at(70_000)), (61_000, 61_000, 70_000));
-        let resumed = |now| Schedule::resumed(&late, Purpose::Readiness, 1_000, now, 0.5).next_ms();
+        let resumed =
+            |now| Schedule::resumed(&late, ProbeType::Readiness, 1_000, now, 0.5).next_ms();
         assert_eq!((resumed(2_000), resumed(70_000)), (61_000, 75_000));
     }
 
     #[test]
     fn a_slow_answer_leaves_out_what_was_due_meanwhile() {
-        let mut schedule = Schedule::new(&probe(json!({})), Purpose::Liveness, 0, 0);
-        schedule.take(true, 35_000);
+        let mut schedule = Schedule::new(&probe(json!({})), ProbeType::Liveness, 0, 0);
+        schedule.record(true, 35_000);
         assert_eq!(schedule.next_ms(), 35_000);
-        schedule.take(true, 35_100);
+        schedule.record(true, 35_100);
         assert_eq!(schedule.next_ms(), 45_000);
     }
 
     #[test]
     fn verdicts_change_only_after_enough_equal_answers() {
-        let mut gauge = Gauge::new(&probe(json!({"successThreshold": 2, "failureThreshold": 3})));
+        let mut counter =
+            ResultCounter::new(&probe(json!({"successThreshold": 2, "failureThreshold": 3})));
         let answers = [true, false, true, true, true, false, false, true, false, false, false];
-        let verdicts: Vec<_> = answers.into_iter().map(|good| gauge.take(good)).collect();
+        let verdicts: Vec<_> = answers.into_iter().map(|success| counter.record(success)).collect();
         let mut expected = vec![None; answers.len()];
         expected[3] = Some(true);
         expected[10] = Some(false);
         assert_eq!(verdicts, expected);
-        let mut zero = Gauge::new(&probe(json!({"failureThreshold": 0})));
-        assert_eq!([false, false, false].map(|good| zero.take(good)), [None, None, Some(false)]);
+        let mut zero = ResultCounter::new(&probe(json!({"failureThreshold": 0})));
+        assert_eq!(
+            [false, false, false].map(|success| zero.record(success)),
+            [None, None, Some(false)]
+        );
     }
 }

@@ -16,7 +16,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 pub(super) use self::access::authorize;
-use super::worker::off_thread;
+use super::worker::run_blocking;
 use super::{Shared, cgroup};
 use api::Object;
 use api::resources::PodResources;
@@ -75,7 +75,7 @@ impl Stats {
         drop(last);
         let shared = Arc::clone(shared);
         let walk = if full { Some(Arc::clone(&self.walk).lock_owned().await) } else { None };
-        off_thread(move || render::summary(&sample, &shared, walk.is_some()).to_string()).await
+        run_blocking(move || render::summary(&sample, &shared, walk.is_some()).to_string()).await
     }
 }
 
@@ -87,7 +87,7 @@ pub(super) async fn resource_metrics(shared: &Arc<Shared>) -> String {
 impl Sample {
     async fn take(shared: &Arc<Shared>, before: Option<Arc<Self>>) -> Arc<Self> {
         let shared = Arc::clone(shared);
-        Arc::new(off_thread(move || Self::read(&shared, before.as_deref())).await)
+        Arc::new(run_blocking(move || Self::read(&shared, before.as_deref())).await)
     }
 
     fn read(shared: &Shared, before: Option<&Self>) -> Self {

@@ -46,18 +46,18 @@ pub(super) fn write(volume: &Path, payload: &Payload, group: Option<u32>) -> io:
     };
     let first = current.is_none();
     let kept = match current {
-        Some(name) if shows(&volume.join(&name), payload) => name.into_os_string(),
-        _ => exchange(volume, payload, group)?,
+        Some(name) if matches_payload(&volume.join(&name), payload) => name.into_os_string(),
+        _ => swap_data_dir(volume, payload, group)?,
     };
     let tops: BTreeSet<&OsStr> = payload.keys().filter_map(|path| path.iter().next()).collect();
     for name in &tops {
         link(volume, name, first)?;
     }
-    tidy(volume, &tops, &kept)
+    remove_stale(volume, &tops, &kept)
 }
 
 /// Whether a data directory holds exactly the payload.
-fn shows(data: &Path, payload: &Payload) -> bool {
+fn matches_payload(data: &Path, payload: &Payload) -> bool {
     let mut files = 0;
     let mut directories = vec![data.to_owned()];
     while let Some(directory) = directories.pop() {
@@ -78,7 +78,7 @@ fn shows(data: &Path, payload: &Payload) -> bool {
 }
 
 /// Writes a new data directory and switches to it; returns its name.
-fn exchange(volume: &Path, payload: &Payload, group: Option<u32>) -> io::Result<OsString> {
+fn swap_data_dir(volume: &Path, payload: &Payload, group: Option<u32>) -> io::Result<OsString> {
     let name = jiff::Timestamp::now().strftime("..%Y_%m_%d_%H_%M_%S.%9N").to_string();
     let data = volume.join(&name);
     let done = fill(&data, payload).and_then(|()| publish(volume, &name, group));
@@ -108,7 +108,7 @@ fn fill(data: &Path, payload: &Payload) -> io::Result<()> {
 
 fn publish(volume: &Path, name: &str, group: Option<u32>) -> io::Result<()> {
     if let Some(group) = group {
-        ownership::give(volume, group, ownership::Access::ReadOnly)?;
+        ownership::set_group(volume, group, ownership::Access::ReadOnly)?;
     }
     let fresh = volume.join(NEW_DATA);
     remove(&fresh)?;
@@ -144,7 +144,7 @@ fn link(volume: &Path, name: &OsStr, first: bool) -> io::Result<()> {
 
 /// Removes the names of keys that are gone, and data directories that are not in use. Directories
 /// are mount points of other volumes, and stay.
-fn tidy(volume: &Path, tops: &BTreeSet<&OsStr>, kept: &OsStr) -> io::Result<()> {
+fn remove_stale(volume: &Path, tops: &BTreeSet<&OsStr>, kept: &OsStr) -> io::Result<()> {
     for entry in std::fs::read_dir(volume)? {
         let entry = entry?;
         let name = entry.file_name();

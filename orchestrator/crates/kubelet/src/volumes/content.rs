@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::atomic::{File, Payload};
-use crate::pod::env::{ConfigError, Surroundings, field_value, resource_value_of};
+use crate::pod::env::{ConfigError, PodContext, field_value, resource_value_of};
 use crate::pod::references::Token;
 
 /// Permissions of files whose author asks for none.
@@ -20,9 +20,9 @@ const NAME_BYTES_MAX: usize = 255;
 pub(super) fn of(
     pod: &Pod,
     volume: &Volume,
-    around: &Surroundings,
+    context: &PodContext,
 ) -> Result<Option<Payload>, ConfigError> {
-    let files = Files { pod, around };
+    let files = Files { pod, context };
     if let Some(source) = &volume.config_map {
         let ConfigMapVolumeSource { default_mode, items, name, optional, .. } = source.clone();
         let source = ConfigMapProjection { items, name, optional };
@@ -57,7 +57,7 @@ pub(super) fn of(
 /// Where the content comes from.
 struct Files<'a> {
     pod: &'a Pod,
-    around: &'a Surroundings,
+    context: &'a PodContext,
 }
 
 impl Files<'_> {
@@ -76,16 +76,16 @@ impl Files<'_> {
             return self.downward(source.items.as_deref(), default);
         }
         if let Some(source) = &part.service_account_token {
-            let token = self.around.tokens.get(&Token::of(source)).cloned();
+            let token = self.context.tokens.get(&Token::of(source)).cloned();
             let token = token.unwrap_or_else(|| Err("the token was not fetched".to_owned()));
             return self.credential(&source.path, token.map_err(ConfigError)?, default);
         }
         if let Some(source) = &part.cluster_trust_bundle {
-            let anchors = super::trust::anchors(source, &self.around.trust_bundles);
+            let anchors = super::trust::anchors(source, &self.context.trust_bundles);
             return self.credential(&source.path, anchors.map_err(ConfigError)?, default);
         }
         if let Some(held) = self
-            .around
+            .context
             .certificates
             .iter()
             .find(|one| Some(&one.source) == part.pod_certificate.as_ref())
@@ -127,7 +127,7 @@ impl Files<'_> {
     ) -> Result<Payload, ConfigError> {
         let optional = source.optional == Some(true);
         let nothing = ConfigMap::default();
-        let map = match self.around.config_map(&source.name) {
+        let map = match self.context.config_map(&source.name) {
             Err(_) if optional => &nothing,
             found => found?,
         };
@@ -145,7 +145,7 @@ impl Files<'_> {
     ) -> Result<Payload, ConfigError> {
         let optional = source.optional == Some(true);
         let nothing = Secret::default();
-        let secret = match self.around.secret(&source.name) {
+        let secret = match self.context.secret(&source.name) {
             Err(_) if optional => &nothing,
             found => found?,
         };
@@ -162,8 +162,8 @@ impl Files<'_> {
         let mut files = Payload::new();
         for item in items.unwrap_or_default() {
             let text = match (&item.field_ref, &item.resource_field_ref) {
-                (Some(field), _) => field_value(self.pod, field, self.around)?,
-                (None, Some(resource)) => resource_value_of(self.pod, resource, self.around)?,
+                (Some(field), _) => field_value(self.pod, field, self.context)?,
+                (None, Some(resource)) => resource_value_of(self.pod, resource, self.context)?,
                 (None, None) => String::new(),
             };
             let mode = mode(item.mode.or(default))?;
@@ -262,7 +262,7 @@ mod tests {
             "data": {"text": "t"}, "binaryData": {"raw": "/wA="}});
         let secret =
             json!({"apiVersion": "v1", "kind": "Secret", "data": {"key": "cw==", "text": "dQ=="}});
-        let around = Surroundings {
+        let context = PodContext {
             config_maps: [(
                 "m".to_owned(),
                 Arc::new(serde_json::from_value(map).expect("a ConfigMap")),
@@ -273,12 +273,12 @@ mod tests {
                 Arc::new(serde_json::from_value(secret).expect("a Secret")),
             )]
             .into(),
-            ..Surroundings::default()
+            ..PodContext::default()
         };
         let mut volume = volume;
         volume["name"] = json!("v");
         let volume: Volume = serde_json::from_value(volume).expect("a volume");
-        let files = of(&pod, &volume, &around).map_err(|error| error.0)?.expect("it has content");
+        let files = of(&pod, &volume, &context).map_err(|error| error.0)?.expect("it has content");
         let line = |(path, file): (&PathBuf, &File)| {
             format!("{}={} {:o}", path.display(), file.data.escape_ascii(), file.mode)
         };

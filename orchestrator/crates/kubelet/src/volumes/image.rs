@@ -18,12 +18,12 @@ use nix::sys::stat::Mode;
 use nix::unistd::{chdir, chroot, fchdir};
 
 use super::namespace;
-use super::wanted::absolute;
+use super::volume_mount::absolute;
 use crate::pod::oci::Bind;
 
 /// What an image declares, and where its files are.
 #[derive(Debug, Clone)]
-pub(crate) struct Declared {
+pub(crate) struct ImageVolumes {
     /// Paths in the container.
     pub(crate) volumes: Vec<String>,
     /// Directory of all layers; `layers` are relative to it.
@@ -33,7 +33,11 @@ pub(crate) struct Declared {
 }
 
 /// Makes the declared volumes that no bind covers, in the container's bundle.
-pub(super) fn make(declared: &Declared, bundle: &Path, binds: &[Bind]) -> io::Result<Vec<Bind>> {
+pub(super) fn make(
+    declared: &ImageVolumes,
+    bundle: &Path,
+    binds: &[Bind],
+) -> io::Result<Vec<Bind>> {
     let targets = declared.volumes.iter().map(|path| absolute(path));
     let free = targets.filter(|target| binds.iter().all(|bind| bind.target != *target));
     let volume = |(nth, target): (usize, String)| {
@@ -46,7 +50,7 @@ pub(super) fn make(declared: &Declared, bundle: &Path, binds: &[Bind]) -> io::Re
     }
     let image = bundle.join("image");
     std::fs::create_dir_all(&image)?;
-    namespace::apart(|| {
+    namespace::in_private_namespace(|| {
         let root = open_image(declared, &image)?;
         made.iter().try_for_each(|volume| {
             // What an interrupted attempt has left.
@@ -85,7 +89,7 @@ pub(crate) fn mount_image(
 }
 
 /// Where the image's files can be read as one tree, in a mount namespace that ends soon.
-fn open_image(declared: &Declared, at: &Path) -> io::Result<PathBuf> {
+fn open_image(declared: &ImageVolumes, at: &Path) -> io::Result<PathBuf> {
     if let [only] = declared.layers.as_slice() {
         return Ok(declared.layers_dir.join(only));
     }
@@ -118,17 +122,17 @@ fn copy(source: &Path, target: &Path) -> io::Result<()> {
             copy(&from, &to)?;
         } else if kind.is_file() {
             std::fs::copy(&from, &to)?;
-            like(&from, &to)?;
+            copy_metadata(&from, &to)?;
         } else if kind.is_symlink() {
             symlink(std::fs::read_link(&from)?, &to)?;
             let metadata = from.symlink_metadata()?;
             lchown(&to, Some(metadata.uid()), Some(metadata.gid()))?;
         }
     }
-    like(source, target)
+    copy_metadata(source, target)
 }
 
-fn like(source: &Path, target: &Path) -> io::Result<()> {
+fn copy_metadata(source: &Path, target: &Path) -> io::Result<()> {
     let metadata = source.metadata()?;
     let file = std::fs::File::open(target)?;
     std::os::unix::fs::fchown(&file, Some(metadata.uid()), Some(metadata.gid()))?;

@@ -31,7 +31,7 @@ mod ownership;
 pub(super) mod persistent;
 mod stage;
 mod trust;
-mod wanted;
+mod volume_mount;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -41,10 +41,10 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
 pub use self::dns::Dns;
 pub(super) use self::dns::Warning;
 pub(super) use self::files::{make_message_file, message_file, write_etc};
-pub(super) use self::image::{Declared, mount_image};
-pub(super) use self::mounts::{Ingredients, binds};
+pub(super) use self::image::{ImageVolumes, mount_image};
+pub(super) use self::mounts::{MountInput, binds};
 pub(super) use self::stage::{mount_point, share_on_node};
-use super::pod::env::{ConfigError, Surroundings};
+use super::pod::env::{ConfigError, PodContext};
 use super::pod::oci::amount;
 use api::quantity::Quantity;
 use shim::Tmpfs;
@@ -132,7 +132,7 @@ fn fs_group(spec: &PodSpec) -> Option<u32> {
 pub(super) fn set_up(
     pod: &Pod,
     pod_dir: &Path,
-    around: &Surroundings,
+    context: &PodContext,
     shim: i32,
 ) -> Result<(), VolumeError> {
     let volumes = || pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
@@ -148,7 +148,7 @@ pub(super) fn set_up(
                 && volume.ephemeral.is_none()
                 && volume.csi.is_none()
         });
-        own.map(|volume| set_up_one(pod, volume, pod_dir, around)).collect::<Vec<_>>()
+        own.map(|volume| set_up_one(pod, volume, pod_dir, context)).collect::<Vec<_>>()
     };
     let own = namespace::within(shim, work).map_err(disk(pod_dir))?;
     of_node.into_iter().chain(own).collect()
@@ -158,19 +158,19 @@ fn set_up_one(
     pod: &Pod,
     volume: &Volume,
     pod_dir: &Path,
-    around: &Surroundings,
+    context: &PodContext,
 ) -> Result<(), VolumeError> {
     let failed = |message| VolumeError::SetUp { volume: volume.name.clone(), message };
     let path = directory(pod_dir, &volume.name);
     let group = pod.spec.as_ref().and_then(fs_group);
-    let written = match content::of(pod, volume, around) {
+    let written = match content::of(pod, volume, context) {
         Ok(Some(payload)) => make_directory(&path, None)
             .and_then(|()| atomic::write(&path, &payload, group))
             .and_then(|()| mounts::make_nested(pod, volume, &path)),
         Ok(None) => make_directory(&path, group),
         Err(ConfigError(message)) => return Err(failed(message)),
     };
-    let shared = pod.spec.as_ref().is_some_and(|spec| wanted::is_shared(spec, &volume.name));
+    let shared = pod.spec.as_ref().is_some_and(|spec| volume_mount::is_shared(spec, &volume.name));
     let written = written.and_then(|()| if shared { stage::share(&path) } else { Ok(()) });
     written.map_err(|error| failed(error.to_string()))
 }
@@ -187,7 +187,7 @@ fn make_directory(path: &Path, group: Option<u32>) -> io::Result<()> {
     std::fs::create_dir_all(&fresh)?;
     std::fs::set_permissions(&fresh, std::fs::Permissions::from_mode(0o777))?;
     if let Some(group) = group {
-        ownership::give(&fresh, group, ownership::Access::ReadWrite)?;
+        ownership::set_group(&fresh, group, ownership::Access::ReadWrite)?;
     }
     std::fs::rename(fresh, path)
 }

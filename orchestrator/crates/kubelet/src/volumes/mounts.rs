@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
 
-use super::image::{self, Declared};
+use super::image::{self, ImageVolumes};
 use super::stage::{self, Stage};
-use super::wanted::{Wanted, absolute};
+use super::volume_mount::{ResolvedMount, absolute};
 use super::{message_file, namespace};
 use crate::pod::env::ConfigError;
 use crate::pod::oci::Bind;
@@ -18,7 +18,7 @@ const DEFAULT_MESSAGE_PATH: &str = "/dev/termination-log";
 
 /// What a container's mounts are made from.
 #[derive(Debug)]
-pub(crate) struct Ingredients {
+pub(crate) struct MountInput {
     /// The pod's spec.
     pub(crate) spec: PodSpec,
     /// The container's.
@@ -26,7 +26,7 @@ pub(crate) struct Ingredients {
     /// The container's variables.
     pub(crate) environment: Vec<(String, String)>,
     /// What its image declares.
-    pub(crate) declared: Declared,
+    pub(crate) declared: ImageVolumes,
     /// The pod's directory.
     pub(crate) pod_dir: PathBuf,
     /// The container's name in it.
@@ -36,23 +36,24 @@ pub(crate) struct Ingredients {
 }
 
 /// What of the node a container sees: its volumes and the pod's own files.
-pub(crate) fn binds(with: &Ingredients) -> Result<Vec<Bind>, ConfigError> {
-    let (container, pod_dir) = (&with.container, with.pod_dir.as_path());
-    let mut binds = own_files(container, pod_dir, &with.id);
-    let mut wanted = Vec::new();
+pub(crate) fn binds(input: &MountInput) -> Result<Vec<Bind>, ConfigError> {
+    let (container, pod_dir) = (&input.container, input.pod_dir.as_path());
+    let mut binds = own_files(container, pod_dir, &input.id);
+    let mut resolved = Vec::new();
     for (nth, mount) in container.volume_mounts.iter().flatten().enumerate() {
-        let one = Wanted::new(&with.spec, container, mount, nth, &with.environment, pod_dir)?;
+        let one =
+            ResolvedMount::new(&input.spec, container, mount, nth, &input.environment, pod_dir)?;
         // A mount of the pod's own wins over the files everybody gets.
         binds.retain(|bind| bind.target != one.bind.target);
-        wanted.push(one);
+        resolved.push(one);
     }
     let failed = |error: io::Error| ConfigError(error.to_string());
-    if wanted.iter().any(|one| one.staged.is_some()) {
-        make_ready(&mut wanted, with)?;
+    if resolved.iter().any(|one| one.staged.is_some()) {
+        stage_mounts(&mut resolved, input)?;
     }
-    binds.extend(wanted.into_iter().map(|one| one.bind));
-    let bundle = pod_dir.join("containers").join(&with.id);
-    binds.extend(image::make(&with.declared, &bundle, &binds).map_err(failed)?);
+    binds.extend(resolved.into_iter().map(|one| one.bind));
+    let bundle = pod_dir.join("containers").join(&input.id);
+    binds.extend(image::make(&input.declared, &bundle, &binds).map_err(failed)?);
     Ok(binds)
 }
 
@@ -79,25 +80,25 @@ fn own_files(container: &Container, pod_dir: &Path, id: &str) -> Vec<Bind> {
 
 /// Makes ready what cannot be mounted as it is. Paths of the node are opened where the node sees
 /// them, everything else where the pod does.
-fn make_ready(wanted: &mut [Wanted], with: &Ingredients) -> Result<(), ConfigError> {
-    let name = &with.container.name;
-    let open = |one: &Wanted, of_node: bool| {
+fn stage_mounts(resolved: &mut [ResolvedMount], input: &MountInput) -> Result<(), ConfigError> {
+    let name = &input.container.name;
+    let open = |one: &ResolvedMount, of_node: bool| {
         let staged = one.staged.as_ref().filter(|staged| staged.of_node == of_node);
         staged.map(|staged| stage::open(&one.bind.source, staged, name)).transpose()
     };
     let of_node: Vec<Option<OwnedFd>> =
-        wanted.iter().map(|one| open(one, true)).collect::<Result<_, _>>()?;
+        resolved.iter().map(|one| open(one, true)).collect::<Result<_, _>>()?;
     let ready = || {
-        let stage = Stage::new(&with.pod_dir, name)?;
-        for (one, tree) in wanted.iter_mut().zip(of_node) {
+        let stage = Stage::new(&input.pod_dir, name)?;
+        for (one, tree) in resolved.iter_mut().zip(of_node) {
             let tree = tree.map_or_else(|| open(one, false), |tree| Ok(Some(tree)))?;
             if let (Some(tree), Some(staged)) = (tree, &one.staged) {
-                one.bind.source = stage.show(staged, &tree)?;
+                one.bind.source = stage.attach(staged, &tree)?;
             }
         }
         Ok(())
     };
-    namespace::within(with.shim, ready).map_err(|error| ConfigError(error.to_string()))?
+    namespace::within(input.shim, ready).map_err(|error| ConfigError(error.to_string()))?
 }
 
 /// Makes the directories of a read-only volume on which others are mounted.

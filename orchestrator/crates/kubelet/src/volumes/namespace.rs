@@ -25,7 +25,7 @@ pub(super) fn within<T: Send>(pid: i32, work: impl FnOnce() -> T + Send) -> io::
 }
 
 /// Runs `work` where nobody else sees what it mounts, and nothing of it is left afterwards.
-pub(super) fn apart<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
+pub(super) fn in_private_namespace<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
     let enter = || {
         unshare(CloneFlags::CLONE_NEWNS)?;
         let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;

@@ -24,11 +24,11 @@ const REFUSALS: [ErrorKind; 4] = [
 
 /// Gives everything below `root`, and `root` last, to `group`. Permissions are only ever added: a
 /// file of mode 0400 becomes readable for the group, one of 0644 stays as it is.
-pub(super) fn give(root: &Path, group: u32, access: Access) -> io::Result<()> {
+pub(super) fn set_group(root: &Path, group: u32, access: Access) -> io::Result<()> {
     let metadata = root.symlink_metadata()?;
     if metadata.is_dir() {
         for entry in std::fs::read_dir(root)? {
-            give(&entry?.path(), group, access)?;
+            set_group(&entry?.path(), group, access)?;
         }
     }
     let set = |mode| std::fs::set_permissions(root, Permissions::from_mode(mode));
@@ -72,7 +72,7 @@ mod tests {
             let file = dir.path().join("file");
             std::fs::write(&file, "").expect("writes");
             std::fs::set_permissions(&file, Permissions::from_mode(before)).expect("is ours");
-            give(dir.path(), own, access).expect("is ours");
+            set_group(dir.path(), own, access).expect("is ours");
             assert_eq!(mode(&file), after, "{access:?} {before:o}");
         }
         assert_eq!(mode(dir.path()), 0o2770);

@@ -125,7 +125,7 @@ pub(crate) fn substitute(
             continue;
         };
         volume.host_path = Some(source.clone());
-        if managed && !super::wanted::is_read_only(volume) {
+        if managed && !super::volume_mount::is_read_only(volume) {
             let done = directory(pod_dir, &name);
             apply_fs_group(&spec, Path::new(&source.path), &done)
                 .map_err(|why| failed(why.to_string()))?;
@@ -141,7 +141,7 @@ fn apply_fs_group(spec: &PodSpec, path: &Path, done: &Path) -> io::Result<()> {
         spec.security_context.as_ref().and_then(|one| one.fs_group_change_policy.as_deref());
     let root = path.metadata()?;
     if policy != Some("OnRootMismatch") || root.gid() != group || root.mode() & 0o2770 != 0o2770 {
-        ownership::give(&path.canonicalize()?, group, Access::ReadWrite)?;
+        ownership::set_group(&path.canonicalize()?, group, Access::ReadWrite)?;
     }
     std::fs::create_dir_all(done)
 }

@@ -20,7 +20,7 @@ use nix::libc;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::inside::{at, is_directory, make_inside, open_inside};
-use super::wanted::{Propagation, Staged};
+use super::volume_mount::{Propagation, Staged};
 use crate::pod::env::ConfigError;
 
 /// Copies the mount that shows the wanted part of a volume, or of a path of the node, and makes the
@@ -174,7 +174,7 @@ impl Stage {
     }
 
     /// Attaches a copied mount; returns where.
-    pub(super) fn show(&self, wanted: &Staged, tree: &OwnedFd) -> Result<PathBuf, ConfigError> {
+    pub(super) fn attach(&self, wanted: &Staged, tree: &OwnedFd) -> Result<PathBuf, ConfigError> {
         let target = self.0.join(wanted.nth.to_string());
         let shown = attach(tree, &target).and_then(|()| {
             let peers = match wanted.propagation {

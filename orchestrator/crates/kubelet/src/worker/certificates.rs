@@ -22,7 +22,7 @@ const RETRY_MS: i64 = 10_000;
 pub(super) struct Certificates {
     all: Vec<(Credential, State)>,
     /// Changes with the requests, while one is open.
-    pub(super) answers: Option<watch::Receiver<i64>>,
+    pub(super) request_changes: Option<watch::Receiver<i64>>,
 }
 
 enum State {
@@ -48,7 +48,7 @@ impl Worker {
         }
         for (credential, state) in &mut all {
             // Before the request is read, so that no answer is missed.
-            let answers = self.shared.config.context.caches.any(&REQUEST).revisions();
+            let request_changes = self.shared.config.context.caches.any(&REQUEST).revisions();
             let due = match (Box::pin(self.advance_certificate(credential, state)).await, &*state) {
                 (Err(error), _) => {
                     if let Err(why) = &mut credential.pem {
@@ -58,7 +58,7 @@ impl Worker {
                 }
                 (_, State::Due(at)) => Some(*at),
                 (_, State::Requested { .. }) => {
-                    self.certificates.answers.get_or_insert(answers);
+                    self.certificates.request_changes.get_or_insert(request_changes);
                     None
                 }
                 (_, State::Refused) => None,
@@ -80,7 +80,7 @@ impl Worker {
             }
             State::Requested { request, private_key } => {
                 match self.shared.registry().find(&REQUEST, request).await? {
-                    Some(request) => answered(&request, private_key, credential),
+                    Some(request) => apply_decision(&request, private_key, credential),
                     None => Some(State::Due(now_ms() + RETRY_MS)),
                 }
             }
@@ -117,7 +117,11 @@ impl Worker {
 }
 
 /// Takes the signer's answer, if there is one.
-fn answered(request: &Object, private_key: &str, credential: &mut Credential) -> Option<State> {
+fn apply_decision(
+    request: &Object,
+    private_key: &str,
+    credential: &mut Credential,
+) -> Option<State> {
     let decision = decision(request)?;
     let [verdict, reason, message] =
         ["type", "reason", "message"].map(|field| text(decision, field));

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::host;
-use super::super::pod::env::Surroundings;
+use super::super::pod::env::PodContext;
 use super::super::pod::plan::FAILED_MOUNT;
 use super::super::pod::references::{projections, references};
 use super::super::pod::services;
 use super::super::volumes::{self, VolumeError};
 use super::start::CONFIG_ERROR;
-use super::{Worker, now_ms, off_thread};
+use super::{Worker, now_ms, run_blocking};
 use api::{Key, Status};
 use client::Severity;
 use client::view::{ClusterTrustBundle, Service};
@@ -20,14 +20,14 @@ const API_SERVICE: (&str, &str) = ("default", "kubernetes");
 /// How long a container waits for the newest Services before it starts with those that are known.
 const SERVICES_WAIT: Duration = Duration::from_secs(2);
 /// Pause after what a running pod refers to could not be read.
-const LOOK_AGAIN_MS: i64 = 5_000;
+const READ_RETRY_MS: i64 = 5_000;
 /// Pause after a running pod's volumes could not be brought up to date. A change of what they show
 /// ends it.
-const SET_UP_AGAIN_MS: i64 = 120_000;
+const SET_UP_RETRY_MS: i64 = 120_000;
 
 impl Worker {
     /// The outside world as this pod's containers and volumes see it now.
-    pub(super) async fn surroundings(&mut self) -> Result<Surroundings, Status> {
+    pub(super) async fn pod_context(&mut self) -> Result<PodContext, Status> {
         if self.references.is_none() {
             let spec = self.pod.spec.as_ref();
             let all = spec.map(references).unwrap_or_default();
@@ -38,7 +38,7 @@ impl Worker {
         let certificates = self.renew_certificates().await;
         let trust_bundles = self.follow_trust_bundles().await?;
         let config = &self.shared.config;
-        let mut around = Surroundings {
+        let mut context = PodContext {
             pod_ip: self.host_or_pod_address().map(|ip| ip.to_string()).unwrap_or_default(),
             host_ip: config.node_ip.to_string(),
             node_name: config.node_name.clone(),
@@ -49,12 +49,12 @@ impl Worker {
             node_cpu_milli: host::processors().saturating_mul(1000),
             node_memory: host::memory(),
             node_storage: host::storage(&config.data_dir),
-            ..Surroundings::default()
+            ..PodContext::default()
         };
         if let Some(references) = &mut self.references {
-            references.fill(&mut around);
+            references.fill(&mut context);
         }
-        Ok(around)
+        Ok(context)
     }
 
     /// The bundles that were made before the pod, and maybe later ones, if it mounts any.
@@ -103,35 +103,35 @@ impl Worker {
     /// volumes show it.
     pub(super) async fn refresh(&mut self) {
         self.refresh_ms = None;
-        let waits = self.memory.waits.values_mut();
+        let waits = self.plan_state.waits.values_mut();
         for wait in waits.filter(|wait| [FAILED_MOUNT, CONFIG_ERROR].contains(&wait.reason)) {
             wait.until_ms = 0;
         }
-        if self.sandbox_ms.is_some() && self.wish.deleting.is_none() {
+        if self.sandbox_ms.is_some() && self.desired_pod.deleting.is_none() {
             self.update_volumes().await;
         }
     }
 
     /// Lets the volumes of a running pod show what they should, or tries again later.
     pub(super) async fn update_volumes(&mut self) {
-        let around = match self.surroundings().await {
-            Ok(around) => around,
+        let context = match self.pod_context().await {
+            Ok(context) => context,
             Err(error) => {
                 logging::warn!(pod = %self.key, %error, "the pod's volumes are not brought up to date");
-                self.refresh_ms = Some(now_ms() + LOOK_AGAIN_MS);
+                self.refresh_ms = Some(now_ms() + READ_RETRY_MS);
                 return;
             }
         };
-        if let Err(error) = self.set_up_volumes(&around).await {
+        if let Err(error) = self.set_up_volumes(&context).await {
             self.event(Severity::Warning, FAILED_MOUNT, error.to_string());
-            self.refresh_ms = Some(now_ms() + SET_UP_AGAIN_MS);
+            self.refresh_ms = Some(now_ms() + SET_UP_RETRY_MS);
         }
     }
 
     /// Makes the pod's volumes, and lets them show what they should.
-    pub(super) async fn set_up_volumes(&self, around: &Surroundings) -> Result<(), VolumeError> {
+    pub(super) async fn set_up_volumes(&self, context: &PodContext) -> Result<(), VolumeError> {
         let (pod, dir, shim) = (self.pod.clone(), self.dir.clone(), self.state.pid);
-        let around = around.clone();
-        off_thread(move || volumes::set_up(&pod, &dir, &around, shim)).await
+        let context = context.clone();
+        run_blocking(move || volumes::set_up(&pod, &dir, &context, shim)).await
     }
 }

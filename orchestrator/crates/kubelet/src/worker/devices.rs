@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::super::device_filter::DeviceFilterError;
 use super::super::pod::oci::is_privileged;
-use super::super::pod::plan::ended;
-use super::{Worker, off_thread};
+use super::super::pod::plan::exit_status;
+use super::{Worker, run_blocking};
 use client::Severity;
 
 impl Worker {
@@ -19,18 +19,19 @@ impl Worker {
             return Ok(());
         }
         let (shared, cgroup) = (Arc::clone(&self.shared), format!("{}/{id}", self.cgroup));
-        off_thread(move || shared.device_filter.iter().try_for_each(|it| it.attach(&cgroup))).await
+        run_blocking(move || shared.device_filter.iter().try_for_each(|it| it.attach(&cgroup)))
+            .await
     }
 
     /// Filters containers that an older release started without a filter. One that cannot get it runs
     /// on as it did, with a warning, and is not started again.
     pub(super) async fn filter_adopted_devices(&self) {
         for (id, one) in &self.state.containers {
-            if ended(&one.phase).is_none()
+            if exit_status(&one.phase).is_none()
                 && let Err(error) = self.filter_devices(&one.name, id).await
             {
                 let text = format!("The container may have access to the node's devices: {error}");
-                self.event_of(&one.name, Severity::Warning, "FailedDeviceFilter", text);
+                self.container_event(&one.name, Severity::Warning, "FailedDeviceFilter", text);
             }
         }
     }

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::super::pod::plan::{Failure, runs};
+use super::super::pod::plan::{PodFailure, any_running};
 use super::super::pod::storage::{Usage, exceeded, is_limited, volumes};
-use super::{Worker, off_thread};
+use super::{Worker, run_blocking};
 use client::Severity;
 
 /// Between two measurements.
@@ -22,23 +22,23 @@ const EVICTED: &str = "Evicted";
 pub(super) type Measuring = JoinSet<Usage>;
 
 /// Directories that count for one container or one volume.
-type Places = BTreeMap<String, Vec<PathBuf>>;
+type PathsByName = BTreeMap<String, Vec<PathBuf>>;
 
 impl Worker {
     /// Sees to it that a limited pod is measured while it runs.
     pub(super) fn measure_later(&mut self) {
         let limited = self.pod.spec.as_ref().is_some_and(is_limited);
-        if !limited || !runs(&self.state) || self.memory.failed.is_some() {
+        if !limited || !any_running(&self.state) || self.plan_state.failed.is_some() {
             self.measuring.abort_all();
         } else if self.measuring.is_empty() {
-            let (containers, volumes) = self.places();
+            let (containers, volumes) = self.usage_paths();
             let files = self.files();
             self.measuring.spawn(async move {
                 tokio::time::sleep(EVERY).await;
-                let sum = |places: Places| {
-                    places.into_iter().map(|(name, paths)| (name, bytes(&paths))).collect()
+                let sum = |usage_paths: PathsByName| {
+                    usage_paths.into_iter().map(|(name, paths)| (name, bytes(&paths))).collect()
                 };
-                off_thread(move || Usage {
+                run_blocking(move || Usage {
                     containers: sum(containers),
                     volumes: sum(volumes),
                     files: bytes(&files),
@@ -48,8 +48,8 @@ impl Worker {
         }
     }
 
-    fn places(&self) -> (Places, Places) {
-        let mut containers = Places::new();
+    fn usage_paths(&self) -> (PathsByName, PathsByName) {
+        let mut containers = PathsByName::new();
         for (id, one) in &self.state.containers {
             let paths = containers.entry(one.name.clone()).or_insert_with(|| {
                 let logs = self.log_file(&one.name, 0);
@@ -59,8 +59,8 @@ impl Worker {
             paths.extend([bundle.join("upper"), bundle.join("volumes")]);
         }
         let on_disk = self.pod.spec.iter().flat_map(volumes);
-        let place = |name: &String| vec![self.dir.join("volumes").join(name)];
-        (containers, on_disk.map(|volume| (volume.name.clone(), place(&volume.name))).collect())
+        let path_of = |name: &String| vec![self.dir.join("volumes").join(name)];
+        (containers, on_disk.map(|volume| (volume.name.clone(), path_of(&volume.name))).collect())
     }
 
     /// Where the files are that the kubelet mounts into containers.
@@ -70,24 +70,24 @@ impl Worker {
 
     /// Removes the `emptyDir` volumes of a pod that has ended; of an evicted one, all that it wrote.
     pub(super) async fn reclaim_disk(&mut self) {
-        let (containers, volumes) = self.places();
+        let (containers, volumes) = self.usage_paths();
         let mut paths: Vec<PathBuf> = volumes.into_values().flatten().collect();
-        if self.memory.failed.as_ref().is_some_and(|failure| failure.reason == EVICTED) {
+        if self.plan_state.failed.as_ref().is_some_and(|failure| failure.reason == EVICTED) {
             paths.extend(containers.into_values().flatten().chain(self.files()));
         }
-        if let Err(error) = off_thread(move || remove_all(&paths)).await {
+        if let Err(error) = run_blocking(move || remove_all(&paths)).await {
             logging::warn!(pod = %self.key, %error, "the pod's files are left");
         }
     }
 
     /// Evicts the pod if it uses more than it may.
-    pub(super) fn judge_usage(&mut self, usage: &Usage) {
+    pub(super) fn evict_if_over_limit(&mut self, usage: &Usage) {
         let Some(message) = self.pod.spec.as_ref().and_then(|spec| exceeded(spec, usage)) else {
             return;
         };
         self.event(Severity::Warning, EVICTED, message.clone());
         let reason = EVICTED.to_owned();
-        self.memory.failed = Some(Failure { reason, message, grace_ms: Some(GRACE_MS) });
+        self.plan_state.failed = Some(PodFailure { reason, message, grace_ms: Some(GRACE_MS) });
     }
 }
 

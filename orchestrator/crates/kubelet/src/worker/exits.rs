@@ -36,8 +36,8 @@ impl Worker {
     pub(super) async fn publish_exit(&mut self, name: &str) {
         let policy = self.pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
         if policy == Some("Always") && is_running(&self.written, name) {
-            self.learn();
-            self.tell().await;
+            self.sync_derived_state();
+            self.write_status().await;
         }
     }
 }

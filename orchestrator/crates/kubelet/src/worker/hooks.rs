@@ -12,11 +12,11 @@ use super::super::probes::http::{Get, GetError};
 use shim::{ContainerPhase, State};
 
 /// For a program that a hook runs. The end of the container comes first, as a rule.
-const PATIENCE: Duration = Duration::from_secs(24 * 3600);
+const EXEC_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// When a hook runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Moment {
+pub(super) enum HookType {
     /// Right after the container's start; until it is done the container does not count as running.
     PostStart,
     /// Before the container gets its stop signal.
@@ -25,11 +25,11 @@ pub(super) enum Moment {
 
 /// A hook that ended.
 #[derive(Debug)]
-pub(super) struct Done {
+pub(super) struct HookResult {
     /// The container's id.
     pub(super) id: String,
     /// Which hook.
-    pub(super) moment: Moment,
+    pub(super) hook_type: HookType,
     /// What to tell about a success, or what went wrong.
     pub(super) outcome: Result<Option<String>, String>,
 }
@@ -37,27 +37,27 @@ pub(super) struct Done {
 /// All hooks of a pod.
 #[derive(Default)]
 pub(super) struct Hooks {
-    tasks: JoinSet<Done>,
-    running: BTreeMap<String, (Moment, AbortHandle)>,
+    tasks: JoinSet<HookResult>,
+    running: BTreeMap<String, (HookType, AbortHandle)>,
     /// Containers whose `postStart` hook failed.
     failed: BTreeSet<String>,
 }
 
 impl Hooks {
     /// Runs a container's hook, if it has one for this moment.
-    pub(super) fn begin(&mut self, target: Target, moment: Moment) {
+    pub(super) fn begin(&mut self, target: Target, hook_type: HookType) {
         let hooks = target.container.lifecycle.clone().unwrap_or_default();
-        let handler = match moment {
-            Moment::PostStart => hooks.post_start,
-            Moment::PreStop => hooks.pre_stop,
+        let handler = match hook_type {
+            HookType::PostStart => hooks.post_start,
+            HookType::PreStop => hooks.pre_stop,
         };
         let Some(handler) = handler else { return };
         let id = target.id.clone();
         let task = self.tasks.spawn(async move {
             let outcome = run(&handler, &target).await;
-            Done { id: target.id, moment, outcome }
+            HookResult { id: target.id, hook_type, outcome }
         });
-        if let Some((_, former)) = self.running.insert(id, (moment, task)) {
+        if let Some((_, former)) = self.running.insert(id, (hook_type, task)) {
             former.abort();
         }
     }
@@ -78,15 +78,16 @@ impl Hooks {
     }
 
     /// The next hook that ends; `None` if none runs.
-    pub(super) async fn next(&mut self) -> Option<Done> {
+    pub(super) async fn next(&mut self) -> Option<HookResult> {
         loop {
             // A hook that was aborted has nothing to say.
             let Ok(done) = self.tasks.join_next().await? else { continue };
-            if self.running.get(&done.id).is_none_or(|(moment, _)| *moment != done.moment) {
+            if self.running.get(&done.id).is_none_or(|(hook_type, _)| *hook_type != done.hook_type)
+            {
                 continue;
             }
             self.running.remove(&done.id);
-            if done.moment == Moment::PostStart && done.outcome.is_err() {
+            if done.hook_type == HookType::PostStart && done.outcome.is_err() {
                 self.failed.insert(done.id.clone());
             }
             return Some(done);
@@ -100,7 +101,7 @@ impl Hooks {
 
     /// Whether the container's `postStart` hook runs.
     pub(super) fn is_starting(&self, id: &str) -> bool {
-        self.running.get(id).is_some_and(|(moment, _)| *moment == Moment::PostStart)
+        self.running.get(id).is_some_and(|(hook_type, _)| *hook_type == HookType::PostStart)
     }
 
     /// Containers that cannot stay because their `postStart` hook failed.
@@ -118,7 +119,7 @@ async fn run(handler: &LifecycleHandler, target: &Target) -> Result<Option<Strin
     }
     if let Some(action) = &handler.exec {
         let command = action.command.clone().unwrap_or_default();
-        let done = target.shim.exec(&target.id, &command, PATIENCE).await;
+        let done = target.shim.exec(&target.id, &command, EXEC_TIMEOUT).await;
         return match done.map_err(|error| error.to_string())? {
             done if done.code == 0 => Ok(None),
             done => {

@@ -17,10 +17,10 @@ use k8s_openapi::api::core::v1::{
 };
 use tokio::task::JoinSet;
 
-use super::super::pod::plan::{Unhealthy, Wait, newest};
-use super::super::pod::wish::RestartPolicy;
-use super::start::{CREATE_AGAIN_MS, Failure, create_error};
-use super::{Worker, now_ms, off_thread};
+use super::super::pod::desired::RestartPolicy;
+use super::super::pod::plan::{StartFailure, Unhealthy, latest_attempt};
+use super::start::{CREATE_RETRY_MS, StartError, create_error};
+use super::{Worker, now_ms, run_blocking};
 use api::Key;
 use api::kinds::{SECRET, SERVICE_ACCOUNT};
 use client::Severity;
@@ -34,7 +34,7 @@ const BACKOFF_MAX_MS: i64 = 300_000;
 /// How long a failure shows its own name before it shows the waiting after it.
 const FAILURE_SHOWN_MS: i64 = 2_000;
 /// Looking for an image that may not be pulled is cheap, and somebody may just have imported it.
-const LOOK_AGAIN_MS: i64 = 3_000;
+const NEVER_PULL_RETRY_MS: i64 = 3_000;
 
 /// The images of one pod. Its pulls end with it, unless another pod wants the same.
 #[derive(Default)]
@@ -43,14 +43,14 @@ pub(super) struct Images {
     ready: BTreeMap<String, (Reference, Image)>,
     /// By container and volume: what its `image` volumes show at its next start.
     pub(super) volumes: BTreeMap<String, BTreeMap<String, Image>>,
-    pulls: JoinSet<Pulled>,
+    pulls: JoinSet<PullResult>,
     /// By container: pulls that ended and were not looked at yet.
-    ended: BTreeMap<String, Pulled>,
+    ended: BTreeMap<String, PullResult>,
     /// By image.
     backoffs: BTreeMap<String, Backoff>,
 }
 
-struct Pulled {
+struct PullResult {
     container: String,
     image: String,
     outcome: Result<Image, PullError>,
@@ -75,7 +75,7 @@ impl Backoff {
 
 impl Images {
     /// Takes the image that [`Worker::has_image`] found.
-    pub(super) fn take(&mut self, container: &str) -> Result<(Reference, Image), Failure> {
+    pub(super) fn take(&mut self, container: &str) -> Result<(Reference, Image), StartError> {
         self.ready.remove(container).ok_or_else(|| create_error("the image was not looked for"))
     }
 
@@ -97,15 +97,17 @@ impl Worker {
     /// Running containers whose image is not the one that the pod asks for any more. Only those that
     /// run again after any end: the pod of another might be over.
     pub(super) fn outdated(&self) -> impl Iterator<Item = (String, Unhealthy)> + '_ {
-        let sidecars = self.wish.init.iter().filter(|wanted| wanted.sidecar);
-        let lasting = self.wish.main.iter().chain(sidecars);
-        lasting.filter(|wanted| wanted.policy == RestartPolicy::Always).filter_map(move |wanted| {
-            let (id, one) = newest(&self.state, &wanted.name)?;
-            let image = self.container(&wanted.name)?.image.as_deref()?;
-            let outdated = one.phase == ContainerPhase::Running && differ(&one.image, image);
-            let why = || Unhealthy { why: "definition changed".to_owned(), grace_ms: None };
-            outdated.then(|| (id.clone(), why()))
-        })
+        let sidecars = self.desired_pod.init.iter().filter(|desired| desired.sidecar);
+        let lasting = self.desired_pod.main.iter().chain(sidecars);
+        lasting.filter(|desired| desired.policy == RestartPolicy::Always).filter_map(
+            move |desired| {
+                let (id, one) = latest_attempt(&self.state, &desired.name)?;
+                let image = self.container(&desired.name)?.image.as_deref()?;
+                let outdated = one.phase == ContainerPhase::Running && differ(&one.image, image);
+                let why = || Unhealthy { why: "definition changed".to_owned(), grace_ms: None };
+                outdated.then(|| (id.clone(), why()))
+            },
+        )
     }
 
     /// Whether a container's image is here. If not, the container waits: for a pull that is under way,
@@ -113,7 +115,7 @@ impl Worker {
     pub(super) async fn has_image(&mut self, name: &str) -> bool {
         let spec = self.pod.spec.clone().unwrap_or_default();
         let Some(container) = &self.container(name).cloned() else { return false };
-        match Box::pin(self.look_with_volumes(&spec, container)).await {
+        match Box::pin(self.ensure_images(&spec, container)).await {
             Ok(Some(found)) => {
                 self.images.ready.insert(name.to_owned(), found);
                 return true;
@@ -122,27 +124,27 @@ impl Worker {
                 let initializing = spec.init_containers.is_some_and(|all| !all.is_empty());
                 let reason = if initializing { "PodInitializing" } else { "ContainerCreating" };
                 let (failed_ms, until_ms) = (now_ms(), i64::MAX);
-                let wait = Wait { reason, message: String::new(), failed_ms, until_ms };
-                self.memory.waits.insert(name.to_owned(), wait);
+                let wait = StartFailure { reason, message: String::new(), failed_ms, until_ms };
+                self.plan_state.waits.insert(name.to_owned(), wait);
             }
             Err(failure) => {
-                let known = self.memory.waits.get(name);
+                let known = self.plan_state.waits.get(name);
                 if known.is_none_or(|wait| wait.reason != failure.reason) {
                     let text = format!("Error: {}", failure.reason);
-                    self.event_of(name, Severity::Warning, "Failed", text);
+                    self.container_event(name, Severity::Warning, "Failed", text);
                 }
-                self.fail(name, failure.reason, failure.message, failure.again_ms);
+                self.fail(name, failure.reason, failure.message, failure.retry_ms);
             }
         }
         false
     }
 
     /// The images of a container's volumes one after the other, then its own.
-    async fn look_with_volumes(
+    async fn ensure_images(
         &mut self,
         spec: &PodSpec,
         container: &Container,
-    ) -> Result<Option<(Reference, Image)>, Failure> {
+    ) -> Result<Option<(Reference, Image)>, StartError> {
         for volume in spec.volumes.iter().flatten() {
             let mounted =
                 container.volume_mounts.iter().flatten().any(|one| one.name == volume.name);
@@ -152,36 +154,39 @@ impl Worker {
                 .get(&container.name)
                 .is_some_and(|all| all.contains_key(&volume.name));
             let Some(source) = volume.image.clone().filter(|_| mounted && !found) else { continue };
-            let wanted = Container {
+            let desired = Container {
                 image: source.reference,
                 image_pull_policy: source.pull_policy,
                 ..container.clone()
             };
-            let Some((_, image)) = self.look(&wanted).await? else { return Ok(None) };
-            self.images.volumes.entry(wanted.name).or_default().insert(volume.name.clone(), image);
+            let Some((_, image)) = self.ensure_image(&desired).await? else { return Ok(None) };
+            self.images.volumes.entry(desired.name).or_default().insert(volume.name.clone(), image);
         }
-        self.look(container).await
+        self.ensure_image(container).await
     }
 
     /// The image, nothing if it is being pulled, or why there is none.
-    async fn look(&mut self, container: &Container) -> Result<Option<(Reference, Image)>, Failure> {
+    async fn ensure_image(
+        &mut self,
+        container: &Container,
+    ) -> Result<Option<(Reference, Image)>, StartError> {
         let text = container.image.as_deref().unwrap_or("");
         let reference = Reference::parse(text).map_err(|error| {
             let message = format!("Failed to apply default image tag \"{text}\": {error}");
-            self.once(&container.name, Severity::Warning, "InspectFailed", &message);
-            Failure { reason: "InvalidImageName", message, again_ms: CREATE_AGAIN_MS }
+            self.event_once(&container.name, Severity::Warning, "InspectFailed", &message);
+            StartError { reason: "InvalidImageName", message, retry_ms: CREATE_RETRY_MS }
         })?;
         let ended = self.images.ended.remove(&container.name);
         if let Some(pulled) = ended.filter(|pulled| pulled.image == text) {
-            return self.conclude(pulled).map(|image| Some((reference, image)));
+            return self.finish_pull(pulled).map(|image| Some((reference, image)));
         }
-        let (store, wanted) = (self.shared.images.clone(), reference.clone());
+        let (store, desired) = (self.shared.images.clone(), reference.clone());
         let find = move || {
-            let found = store.find(&wanted)?;
+            let found = store.find(&desired)?;
             found.iter().for_each(|image| store.touch(image));
             Ok::<_, ImageError>(found)
         };
-        let found = off_thread(find).await.map_err(create_error)?;
+        let found = run_blocking(find).await.map_err(create_error)?;
         let policy = container.image_pull_policy.as_deref();
         // What came out of a file has no newer version anywhere.
         let usable = found.filter(|image| policy != Some("Always") || !image.is_pulled());
@@ -191,7 +196,7 @@ impl Worker {
             let text = format!(
                 "Container image \"{text}\" already present on machine and can be accessed by the pod"
             );
-            self.event_of(&container.name, Severity::Normal, "Pulled", text);
+            self.container_event(&container.name, Severity::Normal, "Pulled", text);
             return Ok(Some((reference, image)));
         }
         if policy == Some("Never") {
@@ -200,8 +205,12 @@ impl Worker {
                  {}",
                 self.shared.import_hint()
             );
-            self.once(&container.name, Severity::Warning, "ErrImageNeverPull", &message);
-            return Err(Failure { reason: "ErrImageNeverPull", message, again_ms: LOOK_AGAIN_MS });
+            self.event_once(&container.name, Severity::Warning, "ErrImageNeverPull", &message);
+            return Err(StartError {
+                reason: "ErrImageNeverPull",
+                message,
+                retry_ms: NEVER_PULL_RETRY_MS,
+            });
         }
         self.pull(container, text, reference).await.map(|()| None)
     }
@@ -212,40 +221,40 @@ impl Worker {
         container: &Container,
         text: &str,
         reference: Reference,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), StartError> {
         let now = now_ms();
         if let Some(backoff) = self.images.backoffs.get(text).filter(|one| one.until_ms > now) {
-            let said = format!("Back-off pulling image \"{text}\"");
-            let message = format!("{said}: ErrImagePull: {}", backoff.message);
-            let again_ms = backoff.until_ms - now;
-            self.once(&container.name, Severity::Normal, "BackOff", &said);
-            return Err(Failure { reason: "ImagePullBackOff", message, again_ms });
+            let event = format!("Back-off pulling image \"{text}\"");
+            let message = format!("{event}: ErrImagePull: {}", backoff.message);
+            let retry_ms = backoff.until_ms - now;
+            self.event_once(&container.name, Severity::Normal, "BackOff", &event);
+            return Err(StartError { reason: "ImagePullBackOff", message, retry_ms });
         }
-        let said = format!("Pulling image \"{text}\"");
-        self.event_of(&container.name, Severity::Normal, "Pulling", said);
+        let event = format!("Pulling image \"{text}\"");
+        self.container_event(&container.name, Severity::Normal, "Pulling", event);
         let begun = Instant::now();
         let logins = self.logins(&reference).await;
         let pull = self.shared.puller.pull(&reference, logins, Arc::new(Progress::default()));
         let (container, image) = (container.name.clone(), text.to_owned());
         self.images.pulls.spawn(async move {
             let outcome = pull.await;
-            Pulled { container, image, outcome, took: begun.elapsed() }
+            PullResult { container, image, outcome, took: begun.elapsed() }
         });
         Ok(())
     }
 
     /// Tells how a pull ended.
-    fn conclude(&mut self, pulled: Pulled) -> Result<Image, Failure> {
-        let Pulled { container, image: text, outcome, took } = pulled;
+    fn finish_pull(&mut self, pulled: PullResult) -> Result<Image, StartError> {
+        let PullResult { container, image: text, outcome, took } = pulled;
         match outcome {
             Ok(image) => {
                 self.images.backoffs.remove(&text);
                 let (took, size) = (duration(took), image.size);
-                let said = format!(
+                let event = format!(
                     "Successfully pulled image \"{text}\" in {took} ({took} including waiting). Image \
                      size: {size} bytes."
                 );
-                self.event_of(&container, Severity::Normal, "Pulled", said);
+                self.container_event(&container, Severity::Normal, "Pulled", event);
                 Ok(image)
             }
             Err(error) => {
@@ -254,21 +263,21 @@ impl Worker {
                     let hint = self.shared.import_hint();
                     message.push_str(&format!("; an image from a file needs no registry: {hint}"));
                 }
-                let said = format!("Failed to pull image \"{text}\": {message}");
-                self.event_of(&container, Severity::Warning, "Failed", said);
+                let event = format!("Failed to pull image \"{text}\": {message}");
+                self.container_event(&container, Severity::Warning, "Failed", event);
                 let previous = self.images.backoffs.get(&text);
                 let backoff = Backoff::after(previous, now_ms(), message.clone());
                 self.images.backoffs.insert(text, backoff);
-                Err(Failure { reason: "ErrImagePull", message, again_ms: FAILURE_SHOWN_MS })
+                Err(StartError { reason: "ErrImagePull", message, retry_ms: FAILURE_SHOWN_MS })
             }
         }
     }
 
     /// An event that is not repeated while the container waits for the same reason.
-    fn once(&self, container: &str, severity: Severity, reason: &str, message: &str) {
-        let known = self.memory.waits.get(container);
+    fn event_once(&self, container: &str, severity: Severity, reason: &str, message: &str) {
+        let known = self.plan_state.waits.get(container);
         if known.is_none_or(|wait| !wait.message.starts_with(message)) {
-            self.event_of(container, severity, reason, message.to_owned());
+            self.container_event(container, severity, reason, message.to_owned());
         }
     }
 
@@ -320,7 +329,7 @@ impl Worker {
             return own;
         }
         let account = spec.and_then(|spec| spec.service_account_name.as_deref());
-        let key = self.beside(account.unwrap_or("default"));
+        let key = self.namespaced_key(account.unwrap_or("default"));
         match self.shared.registry().get(&SERVICE_ACCOUNT, &key).await {
             Ok(object) => {
                 names(object.typed::<ServiceAccount>().ok().and_then(|one| one.image_pull_secrets))
@@ -330,7 +339,7 @@ impl Worker {
     }
 
     async fn add_secret(&self, keyring: &mut Keyring, name: &str) -> Result<(), String> {
-        let object = self.shared.registry().get(&SECRET, &self.beside(name)).await;
+        let object = self.shared.registry().get(&SECRET, &self.namespaced_key(name)).await;
         let object = object.map_err(|error| error.to_string())?;
         let secret: Secret = object.typed().map_err(|error| error.to_string())?;
         let data = secret.data.unwrap_or_default();
@@ -346,7 +355,7 @@ impl Worker {
     }
 
     /// An object of the pod's namespace.
-    fn beside(&self, name: &str) -> Key {
+    fn namespaced_key(&self, name: &str) -> Key {
         Key::namespaced(self.key.namespace.as_deref().unwrap_or_default(), name)
     }
 }

@@ -23,9 +23,9 @@ mod probing;
 mod resizing;
 mod sandbox;
 mod start;
-mod telling;
+mod status;
 mod tokens;
-mod words;
+mod termination;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -38,12 +38,15 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::admission::Refusal;
+use super::admission::Rejection;
 use super::configs::References;
+use super::pod::desired::{DesiredPod, RestartPolicy, ephemeral};
 use super::pod::oci::Qos;
-use super::pod::plan::{Action, Failure, Memory, Seen, Wait, ended, id, newest, plan, runs};
+use super::pod::plan::{
+    Action, Observed, PlanState, PodFailure, StartFailure, any_running, exit_status, id,
+    latest_attempt, plan,
+};
 use super::pod::stop::signal_number;
-use super::pod::wish::{RestartPolicy, Wish, ephemeral};
 use super::pod::{references, resize};
 use super::probes::Target;
 use super::{Shared, cgroup, volumes};
@@ -52,9 +55,9 @@ use api::{Key, Object, schema};
 use client::Severity;
 use disk::Measuring;
 pub(super) use disk::bytes as disk_usage;
-use hooks::{Hooks, Moment};
+use hooks::{HookType, Hooks};
 use image::Images;
-use probing::{Probes, Scene};
+use probing::{ProbeContext, Probes};
 use registry::{DeleteOptions, Preconditions};
 use shim::{ContainerPhase, ContainerState, Shim, ShimError, State, Watch};
 
@@ -67,7 +70,7 @@ const SIGKILL: i32 = 9;
 
 /// What a worker is told from outside; only the latest counts.
 #[derive(Debug, Clone)]
-pub(super) struct Told {
+pub(super) struct PodUpdate {
     /// The pod as the registry has it.
     pub(super) object: Arc<Object>,
     /// It has been removed there: clean up, nobody needs to be told.
@@ -75,24 +78,24 @@ pub(super) struct Told {
     /// The node stops and takes its pods along.
     pub(super) stop: bool,
     /// It does not fit here, and never will.
-    pub(super) refusal: Option<Refusal>,
+    pub(super) rejection: Option<Rejection>,
 }
 
 /// How a worker ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum WorkerExit {
     /// Nothing of the pod is left.
     Removed,
     /// The node stops; the pod is stopped and waits for the next start.
     Stopped,
     /// Nobody tells this worker anything any more; the pod is left as it is.
-    Left,
+    Detached,
 }
 
 /// A pod in a worker's care.
 pub(super) struct Worker {
     shared: Arc<Shared>,
-    told: watch::Receiver<Told>,
+    updates: watch::Receiver<PodUpdate>,
     object: Arc<Object>,
     key: Key,
     uid: String,
@@ -103,9 +106,9 @@ pub(super) struct Worker {
     dir: PathBuf,
     cgroup: String,
     shim: Shim,
-    wish: Wish,
+    desired_pod: DesiredPod,
     state: State,
-    memory: Memory,
+    plan_state: PlanState,
     /// Since when the shim answers and the network is up.
     sandbox_ms: Option<i64>,
     address: Option<Ipv4Addr>,
@@ -134,10 +137,10 @@ impl Worker {
     /// Takes a pod into care, with the resources of `allocated`. Fails if that is no pod at all.
     pub(super) fn new(
         shared: Arc<Shared>,
-        told: watch::Receiver<Told>,
+        updates: watch::Receiver<PodUpdate>,
         allocated: &Object,
     ) -> Result<Self, serde_json::Error> {
-        let Told { object, gone, stop, .. } = told.borrow().clone();
+        let PodUpdate { object, gone, stop, .. } = updates.borrow().clone();
         let pod: Pod = schema::typed(&POD.definition, allocated)?;
         let uid = object.uid().to_owned();
         let spec = pod.spec.clone().unwrap_or_default();
@@ -146,11 +149,11 @@ impl Worker {
             key: object.key(),
             cgroup: cgroup::of_pod(&shared.config.cgroup_root, Qos::of(&spec), &uid),
             shim: Shim::at(&dir),
-            wish: Wish::of(&object, &pod, gone || stop),
+            desired_pod: DesiredPod::of(&object, &pod, gone || stop),
             state: State::default(),
             ephemeral: Vec::new(),
             resizing: resizing::Resizing::default(),
-            memory: Memory::after(failed(&object)),
+            plan_state: PlanState::with_failure(failed(&object)),
             sandbox_ms: None,
             address: None,
             watch: None,
@@ -168,7 +171,7 @@ impl Worker {
             retry: false,
             refresh_ms: None,
             shared,
-            told,
+            updates,
             object,
             uid,
             pod,
@@ -177,13 +180,13 @@ impl Worker {
     }
 
     /// Runs until the pod is gone or the node stops.
-    pub(super) async fn run(mut self) -> End {
-        self.hear();
+    pub(super) async fn run(mut self) -> WorkerExit {
+        self.apply_update();
         self.adopt().await;
         loop {
-            let end = self.turn().await;
+            let end = self.sync_pod().await;
             if let Some(end) = end {
-                if end == End::Removed {
+                if end == WorkerExit::Removed {
                     self.shared.running.forget(&self.key, &self.uid);
                 }
                 return end;
@@ -192,7 +195,7 @@ impl Worker {
     }
 
     /// Plans, acts, tells, waits.
-    async fn turn(&mut self) -> Option<End> {
+    async fn sync_pod(&mut self) -> Option<WorkerExit> {
         if self.refresh_ms.is_some_and(|at| at <= now_ms()) {
             self.refresh().await;
         }
@@ -200,37 +203,38 @@ impl Worker {
             self.rotate_tokens().await;
         }
         let nothing_runs = self.state.containers.is_empty() && self.sandbox_ms.is_none();
-        if nothing_runs && self.wish.deleting.is_none() && self.refuse().await {
+        if nothing_runs && self.desired_pod.deleting.is_none() && self.reject_if_unrunnable().await
+        {
             let wake = self.wake(None, now_ms());
             return self.wait(wake).await;
         }
         Box::pin(self.resize()).await;
         let now = now_ms();
-        let seen = self.seen();
-        let planned = plan(&self.wish, &self.state, &seen, &mut self.memory, now);
+        let observed = self.observe();
+        let planned = plan(&self.desired_pod, &self.state, &observed, &mut self.plan_state, now);
         let acted = !planned.actions.is_empty();
         for action in planned.actions {
-            if let Some(end) = self.act(action).await {
+            if let Some(end) = self.execute(action).await {
                 return Some(end);
             }
         }
-        self.learn();
+        self.sync_derived_state();
         if acted {
             return None;
         }
-        let stopping = self.told.borrow().stop;
-        if stopping && !runs(&self.state) {
-            return Some(End::Stopped);
+        let stopping = self.updates.borrow().stop;
+        if stopping && !any_running(&self.state) {
+            return Some(WorkerExit::Stopped);
         }
         if Box::pin(self.await_exit_report()).await {
             return None;
         }
-        self.tell().await;
+        self.write_status().await;
         let wake = self.wake(planned.wake_ms, now);
         self.wait(wake).await
     }
 
-    fn seen(&self) -> Seen {
+    fn observe(&self) -> Observed {
         let ready = self
             .written
             .get("conditions")
@@ -238,7 +242,7 @@ impl Worker {
             .into_iter()
             .flatten()
             .any(|one| one["type"] == "Ready" && one["status"] == "True");
-        Seen {
+        Observed {
             sandbox_ms: self.sandbox_ms,
             ready,
             started: self.probes.all_started(),
@@ -259,21 +263,21 @@ impl Worker {
         all.into_iter().flatten().min()
     }
 
-    async fn act(&mut self, action: Action) -> Option<End> {
+    async fn execute(&mut self, action: Action) -> Option<WorkerExit> {
         match action {
             Action::MakeSandbox => self.make_sandbox().await,
             Action::Start { name, attempt } => {
                 Box::pin(self.publish_exit(&name)).await;
                 if self.has_image(&name).await {
                     self.start(&name, attempt).await;
-                    self.hook(&id(&name, attempt), Moment::PostStart);
+                    self.hook(&id(&name, attempt), HookType::PostStart);
                 }
             }
-            Action::BackOff { name } => self.tell_back_off(&name),
+            Action::BackOff { name } => self.report_back_off(&name),
             Action::Killing { name, why } => {
-                self.event_of(&name, Severity::Normal, "Killing", why);
+                self.container_event(&name, Severity::Normal, "Killing", why);
             }
-            Action::PreStop { id } => self.hook(&id, Moment::PreStop),
+            Action::PreStop { id } => self.hook(&id, HookType::PreStop),
             Action::Terminate { id } => {
                 let signal = self.stop_signal(&id);
                 self.signal(&id, signal).await;
@@ -285,10 +289,10 @@ impl Worker {
                 self.reclaim_disk().await;
             }
             Action::Remove => {
-                let told = self.told.borrow().clone();
-                if told.stop && !told.gone && self.object.deletion_timestamp().is_none() {
-                    self.rest().await;
-                    return Some(End::Stopped);
+                let update = self.updates.borrow().clone();
+                if update.stop && !update.gone && self.object.deletion_timestamp().is_none() {
+                    self.suspend_sandbox().await;
+                    return Some(WorkerExit::Stopped);
                 }
                 return self.remove().await;
             }
@@ -306,19 +310,19 @@ impl Worker {
     fn stop_signal(&self, id: &str) -> i32 {
         let name = self.state.containers.get(id).map_or("", |one| one.name.as_str());
         let hooks = self.container(name).and_then(|container| container.lifecycle.as_ref());
-        let wished = hooks.and_then(|hooks| hooks.stop_signal.clone());
-        let named = wished.or_else(|| start::image_stop_signal(&self.dir, id));
+        let from_spec = hooks.and_then(|hooks| hooks.stop_signal.clone());
+        let named = from_spec.or_else(|| start::image_stop_signal(&self.dir, id));
         named.and_then(|name| signal_number(&name)).unwrap_or(SIGTERM)
     }
 
     /// Runs a hook of a container that runs, if it has one.
-    fn hook(&mut self, id: &str, moment: Moment) {
+    fn hook(&mut self, id: &str, hook_type: HookType) {
         let running = |one: &&ContainerState| one.phase == ContainerPhase::Running;
         let Some(one) = self.state.containers.get(id).filter(running) else { return };
         let container = self.container(&one.name).cloned();
         let Some((container, address)) = container.zip(self.host_or_pod_address()) else { return };
         let target = Target { id: id.to_owned(), container, address, shim: self.shim.clone() };
-        self.hooks.begin(target, moment);
+        self.hooks.begin(target, hook_type);
     }
 
     async fn forget(&mut self, id: &str) {
@@ -328,7 +332,7 @@ impl Worker {
         let log = self.log_file(&container.name, container.attempt);
         let message = volumes::message_file(&self.dir, id);
         self.messages.remove(id);
-        off_thread(move || {
+        run_blocking(move || {
             let _ = std::fs::remove_dir_all(bundle);
             let _ = std::fs::remove_file(message);
             let _ = std::fs::remove_file(&log);
@@ -349,25 +353,25 @@ impl Worker {
     }
 
     /// Brings everything derived up to what is known now.
-    fn learn(&mut self) {
-        let scene = Scene {
+    fn sync_derived_state(&mut self) {
+        let context = ProbeContext {
             pod: &self.pod,
             shim: &self.shim,
             state: &self.state,
             status: &self.written,
             address: self.host_or_pod_address(),
-            stopping: self.wish.deleting.is_some() || self.memory.failed.is_some(),
+            stopping: self.desired_pod.deleting.is_some() || self.plan_state.failed.is_some(),
             starting: &|id| self.hooks.is_starting(id),
         };
-        self.probes.follow(&scene);
+        self.probes.follow(&context);
         self.hooks.follow(&self.state);
         self.measure_later();
         for (id, container) in &self.state.containers {
-            let Some((code, _)) = ended(&container.phase) else { continue };
+            let Some((code, _)) = exit_status(&container.phase) else { continue };
             if self.messages.contains_key(id) {
                 continue;
             }
-            let text = self.last_words(id, &container.name, container.attempt, code);
+            let text = self.termination_message(id, &container.name, container.attempt, code);
             self.messages.insert(id.clone(), text);
         }
         self.shared.running.publish(&self.object, &self.state);
@@ -388,7 +392,7 @@ impl Worker {
     }
 
     /// Waits until something changed or `wake` came.
-    async fn wait(&mut self, wake: Option<i64>) -> Option<End> {
+    async fn wait(&mut self, wake: Option<i64>) -> Option<WorkerExit> {
         let now = now_ms();
         let sleep = wake.map(|at| Duration::from_millis(u64::try_from(at - now).unwrap_or(0)));
         let shim = async {
@@ -403,7 +407,8 @@ impl Worker {
                 None => std::future::pending().await,
             }
         };
-        let certificates = async { self.certificates.answers.as_mut()?.changed().await.ok() };
+        let certificates =
+            async { self.certificates.request_changes.as_mut()?.changed().await.ok() };
         let trust_bundles = async { self.trust_bundles.as_mut()?.changed().await.ok() };
         let published = async { self.published.as_mut()?.changed().await.ok() };
         let room = async { self.resizing.room.as_mut()?.changed().await.ok() };
@@ -414,29 +419,29 @@ impl Worker {
             }
         };
         tokio::select! {
-            changed = self.told.changed() => {
+            changed = self.updates.changed() => {
                 if changed.is_err() {
-                    return Some(End::Left);
+                    return Some(WorkerExit::Detached);
                 }
                 let before = self.pod.metadata.clone();
-                self.hear();
+                self.apply_update();
                 let now = &self.pod.metadata;
                 if (&before.labels, &before.annotations) != (&now.labels, &now.annotations) {
                     self.refresh().await;
                 }
             }
             // Its container is tried again, and finds the image or the reason.
-            name = self.images.pulled() => drop(self.memory.waits.remove(&name)),
+            name = self.images.pulled() => drop(self.plan_state.waits.remove(&name)),
             () = references => self.refresh().await,
             Some(()) = certificates => self.refresh().await,
             Some(()) = trust_bundles => self.refresh().await,
             state = shim => self.update_state(state).await,
-            Some(verdict) = self.probes.next() => self.judge(&verdict),
-            Some(done) = self.hooks.next() => self.tell_hook(&done),
+            Some(update) = self.probes.next() => self.report_probe(&update),
+            Some(done) = self.hooks.next() => self.report_hook(&done),
             Some(usage) = self.measuring.join_next() => {
                 // A measurement that was called off has no result.
                 if let Ok(usage) = usage {
-                    self.judge_usage(&usage);
+                    self.evict_if_over_limit(&usage);
                 }
             }
             Some(()) = room => {}
@@ -452,22 +457,22 @@ impl Worker {
             Some(state) if state.version > self.state.version => self.state = state,
             // Sent before the state that is known already was asked for.
             Some(_) => {}
-            None => self.lost().await,
+            None => self.handle_shim_loss().await,
         }
     }
 
-    fn hear(&mut self) {
-        let told = self.told.borrow_and_update().clone();
-        if told.object.resource_version() >= self.object.resource_version() {
-            self.object = told.object;
+    fn apply_update(&mut self) {
+        let update = self.updates.borrow_and_update().clone();
+        if update.object.resource_version() >= self.object.resource_version() {
+            self.object = update.object;
         }
         match schema::typed(&POD.definition, &self.object) {
             Ok(pod) => self.update_pod(pod),
             Err(error) => logging::error!(pod = %self.key, %error, "is no readable pod"),
         }
-        self.update_wish();
+        self.update_desired_pod();
         // Somebody else may have ended it: no phase follows a last one.
-        self.memory.failed = self.memory.failed.take().or_else(|| failed(&self.object));
+        self.plan_state.failed = self.plan_state.failed.take().or_else(|| failed(&self.object));
     }
 
     /// Takes over a new version of the pod, but for resources, which have to be allocated first.
@@ -491,41 +496,41 @@ impl Worker {
         self.pod.metadata.generation.unwrap_or(0)
     }
 
-    fn update_wish(&mut self) {
-        let told = self.told.borrow();
-        self.wish = Wish::of(&self.object, &self.pod, told.gone || told.stop);
+    fn update_desired_pod(&mut self) {
+        let update = self.updates.borrow();
+        self.desired_pod = DesiredPod::of(&self.object, &self.pod, update.gone || update.stop);
         // What is stopped for a resize runs again, whatever its exit code.
-        for wanted in &mut self.wish.main {
-            if newest(&self.state, &wanted.name)
+        for desired in &mut self.desired_pod.main {
+            if latest_attempt(&self.state, &desired.name)
                 .is_some_and(|(id, _)| self.resizing.restarting.contains(id))
             {
-                wanted.policy = RestartPolicy::Always;
+                desired.policy = RestartPolicy::Always;
             }
         }
     }
 
     /// Confirms the deletion once nothing is left.
-    async fn remove(&mut self) -> Option<End> {
+    async fn remove(&mut self) -> Option<WorkerExit> {
         (self.probes, self.hooks) = (Probes::default(), Hooks::default());
         self.release_sandbox().await;
         // The end of the containers belongs to the record of the pod, which others may keep. It is told
         // while the traces are there: without them, a next kubelet would know less than the record.
         if !self.state.containers.is_empty() {
-            self.learn();
-            self.tell().await;
+            self.sync_derived_state();
+            self.write_status().await;
         }
         // The pod holds its claims until drivers have unmounted them.
-        if !self.shared.csi.release(|uid| uid == self.uid) && !self.told.borrow().gone {
+        if !self.shared.csi.release(|uid| uid == self.uid) && !self.updates.borrow().gone {
             tokio::time::sleep(WRITE_RETRY).await;
-            return self.told.borrow().stop.then_some(End::Stopped);
+            return self.updates.borrow().stop.then_some(WorkerExit::Stopped);
         }
-        if let Err(message) = self.remove_traces().await {
+        if let Err(message) = self.remove_files().await {
             logging::warn!(pod = %self.key, message, "the pod cannot be removed yet");
             tokio::time::sleep(WRITE_RETRY).await;
             return None;
         }
-        if self.told.borrow().gone {
-            return Some(End::Removed);
+        if self.updates.borrow().gone {
+            return Some(WorkerExit::Removed);
         }
         let options = DeleteOptions {
             grace_period_seconds: Some(0),
@@ -533,10 +538,10 @@ impl Worker {
             ..DeleteOptions::default()
         };
         match self.shared.registry().delete(&self.shared.actor, &POD, &self.key, &options).await {
-            Ok(_) => Some(End::Removed),
-            Err(error) if error.is_not_found() || error.is_conflict() => Some(End::Removed),
+            Ok(_) => Some(WorkerExit::Removed),
+            Err(error) if error.is_not_found() || error.is_conflict() => Some(WorkerExit::Removed),
             // A webhook that refuses may have stopped with the node. The next kubelet confirms.
-            Err(_) if self.told.borrow().stop => Some(End::Stopped),
+            Err(_) if self.updates.borrow().stop => Some(WorkerExit::Stopped),
             Err(error) => {
                 logging::warn!(pod = %self.key, %error, "the pod's end cannot be confirmed yet");
                 tokio::time::sleep(WRITE_RETRY).await;
@@ -549,26 +554,27 @@ impl Worker {
     async fn shim_failed(&mut self, error: &ShimError) {
         logging::warn!(pod = %self.key, %error, "the shim failed");
         if matches!(error, ShimError::Gone(_)) {
-            self.lost().await;
+            self.handle_shim_loss().await;
         }
     }
 
-    fn fail(&mut self, name: &str, reason: &'static str, message: String, again_ms: i64) {
+    fn fail(&mut self, name: &str, reason: &'static str, message: String, retry_ms: i64) {
         let now = now_ms();
-        let known = self.memory.waits.get(name);
+        let known = self.plan_state.waits.get(name);
         // The same failure goes on: only its next try moves.
         let failed_ms = known
             .filter(|wait| wait.reason == reason && wait.message == message)
             .map_or(now, |wait| wait.failed_ms);
-        let wait = Wait { reason, message, failed_ms, until_ms: now + again_ms };
-        self.memory.waits.insert(name.to_owned(), wait);
+        let wait = StartFailure { reason, message, failed_ms, until_ms: now + retry_ms };
+        self.plan_state.waits.insert(name.to_owned(), wait);
     }
 }
 
 /// Why the pod has failed, if a former kubelet said that it has: no phase follows that one.
-fn failed(object: &Object) -> Option<Failure> {
+fn failed(object: &Object) -> Option<PodFailure> {
     let text = |name: &str| object.text(&format!("/status/{name}")).unwrap_or_default().to_owned();
-    let failure = || Failure { reason: text("reason"), message: text("message"), grace_ms: None };
+    let failure =
+        || PodFailure { reason: text("reason"), message: text("message"), grace_ms: None };
     (text("phase") == "Failed").then(failure)
 }
 
@@ -577,7 +583,9 @@ fn now_ms() -> i64 {
 }
 
 /// Runs blocking work on a thread of its own kind.
-pub(super) async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(super) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(value) => value,
         // A panic there is a panic here.
@@ -588,7 +596,7 @@ pub(super) async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Sen
 /// Marks everything that ran under a dead shim.
 fn mark_lost(state: &mut State) {
     for container in state.containers.values_mut() {
-        if ended(&container.phase).is_none() {
+        if exit_status(&container.phase).is_none() {
             container.phase = ContainerPhase::Lost { finished_ms: now_ms() };
         }
     }

@@ -9,35 +9,35 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::super::pod::plan::{Unhealthy, newest};
+use super::super::pod::desired::millis;
+use super::super::pod::plan::{Unhealthy, latest_attempt};
 use super::super::pod::status::container_id;
-use super::super::pod::wish::millis;
-use super::super::probes::{Answer, Purpose, Schedule, Target, ask, of, timing};
+use super::super::probes::{ProbeResult, ProbeType, Schedule, Target, of, run_probe, timing};
 use super::now_ms;
 use shim::{ContainerPhase, ContainerState, Shim, State};
 
 /// Verdicts that wait to be read by the worker.
-const VERDICTS: usize = 16;
+const UPDATES_MAX: usize = 16;
 /// How often a question that cannot be asked is tried.
 const TRIES: usize = 3;
 
 /// What a probe found.
 #[derive(Debug)]
-pub(super) struct Verdict {
+pub(super) struct ProbeUpdate {
     /// The container's id.
     pub(super) id: String,
     /// Which probe.
-    pub(super) purpose: Purpose,
+    pub(super) probe_type: ProbeType,
     /// The changed verdict, if this answer changed it.
     changed: Option<bool>,
     /// The probe's own grace for a container that it has stopped.
     grace_ms: Option<i64>,
     /// What the answer was, unless all is well.
-    pub(super) answer: Answer,
+    pub(super) result: ProbeResult,
 }
 
 /// What probes follow.
-pub(super) struct Scene<'a> {
+pub(super) struct ProbeContext<'a> {
     /// The pod as it is wished.
     pub(super) pod: &'a Pod,
     /// What holds the containers, and what it says.
@@ -53,7 +53,7 @@ pub(super) struct Scene<'a> {
     pub(super) starting: &'a dyn Fn(&str) -> bool,
 }
 
-impl<'a> Scene<'a> {
+impl<'a> ProbeContext<'a> {
     /// Running containers that may have probes: main containers and sidecars.
     fn running(&self) -> BTreeMap<&'a String, (&'a ContainerState, &'a Container)> {
         let spec = self.pod.spec.as_ref();
@@ -62,7 +62,7 @@ impl<'a> Scene<'a> {
         let main = spec.into_iter().flat_map(|spec| &spec.containers);
         main.chain(sidecars)
             .filter_map(|container| {
-                let (id, one) = newest(self.state, &container.name)?;
+                let (id, one) = latest_attempt(self.state, &container.name)?;
                 let up = one.phase == ContainerPhase::Running && !(self.starting)(id);
                 up.then_some((id, (one, container)))
             })
@@ -73,14 +73,14 @@ impl<'a> Scene<'a> {
 /// All probes of a pod.
 pub(super) struct Probes {
     tasks: JoinSet<()>,
-    asked: BTreeMap<String, Asked>,
-    sender: mpsc::Sender<Verdict>,
-    verdicts: mpsc::Receiver<Verdict>,
+    containers: BTreeMap<String, ContainerProbes>,
+    sender: mpsc::Sender<ProbeUpdate>,
+    updates: mpsc::Receiver<ProbeUpdate>,
 }
 
 /// One running container.
-struct Asked {
-    tasks: BTreeMap<Purpose, AbortHandle>,
+struct ContainerProbes {
+    tasks: BTreeMap<ProbeType, AbortHandle>,
     ready: bool,
     started: bool,
     /// A former kubelet asked this container before.
@@ -90,51 +90,51 @@ struct Asked {
 
 impl Default for Probes {
     fn default() -> Self {
-        let (sender, verdicts) = mpsc::channel(VERDICTS);
-        Self { tasks: JoinSet::new(), asked: BTreeMap::new(), sender, verdicts }
+        let (sender, updates) = mpsc::channel(UPDATES_MAX);
+        Self { tasks: JoinSet::new(), containers: BTreeMap::new(), sender, updates }
     }
 }
 
 impl Probes {
     /// Asks every running container what is to be asked of it now, and nobody else.
-    pub(super) fn follow(&mut self, scene: &Scene<'_>) {
-        let running = scene.running();
-        self.asked.retain(|id, asked| {
+    pub(super) fn follow(&mut self, context: &ProbeContext<'_>) {
+        let running = context.running();
+        self.containers.retain(|id, probes| {
             let keep = running.contains_key(id);
             if !keep {
-                asked.tasks.values().for_each(AbortHandle::abort);
+                probes.tasks.values().for_each(AbortHandle::abort);
             }
             keep
         });
         for (id, (one, container)) in running {
-            let asked = self.asked.entry(id.clone()).or_insert_with(|| {
-                let uid = scene.pod.metadata.uid.as_deref().unwrap_or_default();
-                Asked::new(container, scene.status, &container_id(uid, id))
+            let probes = self.containers.entry(id.clone()).or_insert_with(|| {
+                let uid = context.pod.metadata.uid.as_deref().unwrap_or_default();
+                ContainerProbes::new(container, context.status, &container_id(uid, id))
             });
-            let wanted = asked.wanted(container, scene.stopping);
-            asked.tasks.retain(|purpose, task| {
-                let keep = wanted.contains(purpose);
+            let active = probes.active(container, context.stopping);
+            probes.tasks.retain(|probe_type, task| {
+                let keep = active.contains(probe_type);
                 if !keep {
                     task.abort();
                 }
                 keep
             });
-            let Some(address) = scene.address else { continue };
-            for purpose in wanted {
-                if asked.tasks.contains_key(&purpose) {
+            let Some(address) = context.address else { continue };
+            for probe_type in active {
+                if probes.tasks.contains_key(&probe_type) {
                     continue;
                 }
-                let Some(schedule) = asked.schedule(container, purpose, one.started_ms) else {
+                let Some(schedule) = probes.schedule(container, probe_type, one.started_ms) else {
                     continue;
                 };
                 let target = Target {
                     id: id.clone(),
                     container: container.clone(),
                     address,
-                    shim: scene.shim.clone(),
+                    shim: context.shim.clone(),
                 };
-                let probing = probe(target, purpose, schedule, self.sender.clone());
-                asked.tasks.insert(purpose, self.tasks.spawn(probing));
+                let probing = probe(target, probe_type, schedule, self.sender.clone());
+                probes.tasks.insert(probe_type, self.tasks.spawn(probing));
             }
         }
         // Reap what ended or was aborted.
@@ -143,52 +143,53 @@ impl Probes {
 
     /// Whether traffic may be sent to the container.
     pub(super) fn ready(&self, id: &str) -> bool {
-        self.asked.get(id).is_some_and(|asked| asked.ready && asked.started)
+        self.containers.get(id).is_some_and(|probes| probes.ready && probes.started)
     }
 
     /// Whether the container has come up.
     pub(super) fn started(&self, id: &str) -> bool {
-        self.asked.get(id).is_some_and(|asked| asked.started)
+        self.containers.get(id).is_some_and(|probes| probes.started)
     }
 
     /// Every container that has come up.
     pub(super) fn all_started(&self) -> BTreeSet<String> {
-        self.asked.iter().filter(|(_, one)| one.started).map(|(id, _)| id.clone()).collect()
+        self.containers.iter().filter(|(_, one)| one.started).map(|(id, _)| id.clone()).collect()
     }
 
     /// Containers that have to be stopped for their probes' sake.
     pub(super) fn unhealthy(&self) -> BTreeMap<String, Unhealthy> {
-        self.asked
+        self.containers
             .iter()
-            .filter_map(|(id, asked)| Some((id.clone(), asked.unhealthy.clone()?)))
+            .filter_map(|(id, probes)| Some((id.clone(), probes.unhealthy.clone()?)))
             .collect()
     }
 
     /// The next verdict, already taken into account. Never ends.
-    pub(super) async fn next(&mut self) -> Option<Verdict> {
+    pub(super) async fn next(&mut self) -> Option<ProbeUpdate> {
         loop {
-            let verdict = self.verdicts.recv().await?;
+            let update = self.updates.recv().await?;
             // What was on its way when its probe was stopped is no news.
-            let asked = self.asked.get_mut(&verdict.id);
-            let Some(asked) = asked.filter(|asked| asked.tasks.contains_key(&verdict.purpose))
+            let probes = self.containers.get_mut(&update.id);
+            let Some(probes) =
+                probes.filter(|probes| probes.tasks.contains_key(&update.probe_type))
             else {
                 continue;
             };
-            asked.take(&verdict);
-            return Some(verdict);
+            probes.record(&update);
+            return Some(update);
         }
     }
 }
 
-impl Asked {
+impl ContainerProbes {
     /// A container as it begins, or as the status of a former kubelet knows it.
     fn new(container: &Container, status: &Value, id: &str) -> Self {
-        let has = |purpose| of(container, purpose).is_some();
-        let (ready, started) = told(status, id);
+        let has = |probe_type| of(container, probe_type).is_some();
+        let (ready, started) = reported_readiness(status, id);
         Self {
             tasks: BTreeMap::new(),
-            ready: ready || !has(Purpose::Readiness),
-            started: started || !has(Purpose::Startup),
+            ready: ready || !has(ProbeType::Readiness),
+            started: started || !has(ProbeType::Startup),
             resumed: started,
             unhealthy: None,
         }
@@ -196,50 +197,52 @@ impl Asked {
 
     /// What is to be asked now: startup first, then the others; once it stops, only whether traffic
     /// may still be sent.
-    fn wanted(&self, container: &Container, stopping: bool) -> Vec<Purpose> {
-        let wanted: &[Purpose] = match (self.started, stopping) {
-            (false, false) if self.unhealthy.is_none() => &[Purpose::Startup],
+    fn active(&self, container: &Container, stopping: bool) -> Vec<ProbeType> {
+        let active: &[ProbeType] = match (self.started, stopping) {
+            (false, false) if self.unhealthy.is_none() => &[ProbeType::Startup],
             (false, _) => &[],
-            (true, false) if self.unhealthy.is_none() => &[Purpose::Readiness, Purpose::Liveness],
-            (true, _) => &[Purpose::Readiness],
+            (true, false) if self.unhealthy.is_none() => {
+                &[ProbeType::Readiness, ProbeType::Liveness]
+            }
+            (true, _) => &[ProbeType::Readiness],
         };
-        wanted.iter().copied().filter(|purpose| of(container, *purpose).is_some()).collect()
+        active.iter().copied().filter(|probe_type| of(container, *probe_type).is_some()).collect()
     }
 
     fn schedule(
         &self,
         container: &Container,
-        purpose: Purpose,
+        probe_type: ProbeType,
         started_ms: i64,
     ) -> Option<Schedule> {
-        let probe = of(container, purpose)?;
+        let probe = of(container, probe_type)?;
         let now = now_ms();
         // Who is not known to be ready is asked at once: somebody waits for it.
-        let known = self.resumed && (self.ready || purpose != Purpose::Readiness);
+        let known = self.resumed && (self.ready || probe_type != ProbeType::Readiness);
         Some(if known {
-            Schedule::resumed(probe, purpose, started_ms, now, rand::random())
+            Schedule::resumed(probe, probe_type, started_ms, now, rand::random())
         } else {
-            Schedule::new(probe, purpose, started_ms, now)
+            Schedule::new(probe, probe_type, started_ms, now)
         })
     }
 
-    fn take(&mut self, verdict: &Verdict) {
-        match (verdict.purpose, verdict.changed) {
-            (Purpose::Readiness, Some(good)) => self.ready = good,
-            (Purpose::Startup, Some(true)) => self.started = true,
-            (Purpose::Startup | Purpose::Liveness, Some(false)) => {
+    fn record(&mut self, update: &ProbeUpdate) {
+        match (update.probe_type, update.changed) {
+            (ProbeType::Readiness, Some(success)) => self.ready = success,
+            (ProbeType::Startup, Some(true)) => self.started = true,
+            (ProbeType::Startup | ProbeType::Liveness, Some(false)) => {
                 self.unhealthy = Some(Unhealthy {
-                    why: format!("failed {} probe", verdict.purpose.text().to_lowercase()),
-                    grace_ms: verdict.grace_ms,
+                    why: format!("failed {} probe", update.probe_type.text().to_lowercase()),
+                    grace_ms: update.grace_ms,
                 });
             }
-            (Purpose::Liveness, Some(true)) | (_, None) => {}
+            (ProbeType::Liveness, Some(true)) | (_, None) => {}
         }
     }
 }
 
 /// What a status tells of the container with this id: whether it is ready, whether it has come up.
-fn told(status: &Value, id: &str) -> (bool, bool) {
+fn reported_readiness(status: &Value, id: &str) -> (bool, bool) {
     let list = |name: &str| status.get(name).and_then(Value::as_array).into_iter().flatten();
     let mut containers = list("containerStatuses").chain(list("initContainerStatuses"));
     let Some(container) = containers.find(|one| one["containerID"] == id) else {
@@ -251,25 +254,25 @@ fn told(status: &Value, id: &str) -> (bool, bool) {
 }
 
 /// Asks once more, and once more, if the question itself fails.
-async fn ask_again(probe: &Probe, target: &Target) -> Answer {
-    let mut answer = ask(probe, target).await;
+async fn run_probe_with_retries(probe: &Probe, target: &Target) -> ProbeResult {
+    let mut result = run_probe(probe, target).await;
     for _ in 1..TRIES {
-        if !matches!(answer, Answer::Unasked(_)) {
+        if !matches!(result, ProbeResult::Unknown(_)) {
             break;
         }
-        answer = ask(probe, target).await;
+        result = run_probe(probe, target).await;
     }
-    answer
+    result
 }
 
 /// Asks one container for one purpose, again and again, until the verdict ends it.
 async fn probe(
     target: Target,
-    purpose: Purpose,
+    probe_type: ProbeType,
     mut schedule: Schedule,
-    verdicts: mpsc::Sender<Verdict>,
+    updates: mpsc::Sender<ProbeUpdate>,
 ) {
-    let Some(probe) = of(&target.container, purpose) else { return };
+    let Some(probe) = of(&target.container, probe_type) else { return };
     let timing = timing(probe);
     // A clock that was set back must not silence the probe.
     let pause_max = timing.period.max(timing.initial_delay);
@@ -277,21 +280,22 @@ async fn probe(
     loop {
         let pause = u64::try_from(schedule.next_ms() - now_ms()).unwrap_or(0);
         tokio::time::sleep(Duration::from_millis(pause).min(pause_max)).await;
-        let answer = ask_again(probe, &target).await;
-        let taken = match &answer {
-            Answer::Good | Answer::Doubtful(_) => schedule.take(true, now_ms()),
-            Answer::Bad(_) => schedule.take(false, now_ms()),
-            Answer::Unasked(_) => schedule.skip(now_ms()),
+        let result = run_probe_with_retries(probe, &target).await;
+        let recorded = match &result {
+            ProbeResult::Success | ProbeResult::Warning(_) => schedule.record(true, now_ms()),
+            ProbeResult::Failure(_) => schedule.record(false, now_ms()),
+            ProbeResult::Unknown(_) => schedule.skip(now_ms()),
         };
-        if taken.verdict.is_some() || (taken.counted && answer != Answer::Good) {
+        if recorded.verdict.is_some() || (recorded.counted && result != ProbeResult::Success) {
             let id = target.id.clone();
-            let verdict = Verdict { id, purpose, changed: taken.verdict, grace_ms, answer };
-            if verdicts.send(verdict).await.is_err() {
+            let update =
+                ProbeUpdate { id, probe_type, changed: recorded.verdict, grace_ms, result };
+            if updates.send(update).await.is_err() {
                 return;
             }
         }
-        match (purpose, taken.verdict) {
-            (Purpose::Startup, Some(_)) | (Purpose::Liveness, Some(false)) => return,
+        match (probe_type, recorded.verdict) {
+            (ProbeType::Startup, Some(_)) | (ProbeType::Liveness, Some(false)) => return,
             _ => {}
         }
     }
@@ -308,8 +312,8 @@ mod tests {
         let probe = json!({"tcpSocket": {"port": 80}});
         let container = json!({"name": "c", "livenessProbe": probe, "readinessProbe": probe});
         let container: Container = serde_json::from_value(container).expect("a container");
-        let asked = Asked::new(&container, &Value::Null, "id");
-        assert_eq!(asked.wanted(&container, false), [Purpose::Readiness, Purpose::Liveness]);
-        assert_eq!(asked.wanted(&container, true), [Purpose::Readiness]);
+        let probes = ContainerProbes::new(&container, &Value::Null, "id");
+        assert_eq!(probes.active(&container, false), [ProbeType::Readiness, ProbeType::Liveness]);
+        assert_eq!(probes.active(&container, true), [ProbeType::Readiness]);
     }
 }

@@ -11,10 +11,10 @@ use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use super::{Worker, now_ms, off_thread};
+use super::{Worker, now_ms, run_blocking};
 use crate::cgroup;
 use crate::pod::limits::{PodLimits, containers};
-use crate::pod::plan::{Unhealthy, newest, over};
+use crate::pod::plan::{Unhealthy, is_finished, latest_attempt};
 use crate::pod::resize::{self, IN_PROGRESS, PENDING, Step};
 use crate::pod::status::container_id;
 use api::resources::{Amounts, PodResources};
@@ -63,9 +63,9 @@ impl Resizing {
 impl Worker {
     /// Takes a resize as far as it can go now.
     pub(super) async fn resize(&mut self) {
-        if self.wish.deleting.is_some()
-            || self.memory.failed.is_some()
-            || over(&self.wish, &self.state)
+        if self.desired_pod.deleting.is_some()
+            || self.plan_state.failed.is_some()
+            || is_finished(&self.desired_pod, &self.state)
         {
             self.resizing = Resizing::default();
             return;
@@ -111,7 +111,7 @@ impl Worker {
 
     fn running_containers(&self) -> impl Iterator<Item = (&String, &Container)> {
         self.pod.spec.iter().flat_map(containers).filter_map(|container| {
-            let (id, state) = newest(&self.state, &container.name)?;
+            let (id, state) = latest_attempt(&self.state, &container.name)?;
             (state.phase == ContainerPhase::Running).then_some((id, container))
         })
     }
@@ -127,7 +127,7 @@ impl Worker {
                 wanted.requests(),
                 &self.shared.capacity(),
             );
-            admitted.map_err(|refusal| ("Deferred", refusal.message))
+            admitted.map_err(|rejection| ("Deferred", rejection.message))
         } else {
             Err(("Infeasible", "this node does not honour yet: spec.resources".to_owned()))
         };
@@ -167,7 +167,7 @@ impl Worker {
         actuated.retain(|id, _| {
             state.containers.get(id).is_some_and(|one| one.phase == ContainerPhase::Running)
         });
-        let latest = |name: &str| Some(newest(state, name)?.0);
+        let latest = |name: &str| Some(latest_attempt(state, name)?.0);
         restarting.retain(|id| containers(spec).any(|one| latest(&one.name) == Some(id)));
         let mut old = spec.clone();
         resize::assign(&mut old, |name| actuated.get(latest(name)?).cloned());
@@ -180,7 +180,7 @@ impl Worker {
                 None => _ = actuated.remove(id),
             }
         }
-        self.update_wish();
+        self.update_desired_pod();
         if self.sandbox_ms.is_none() {
             return Ok(());
         }
@@ -191,7 +191,7 @@ impl Worker {
         for (id, new) in in_place {
             let (group, limits) = (format!("{}/{id}", self.cgroup), PodLimits::of_container(new));
             check_usage(&group, &format!("container {:?}", new.name), limits)?;
-            off_thread(move || cgroup::resize(&group, &limits))
+            run_blocking(move || cgroup::resize(&group, &limits))
                 .await
                 .map_err(|error| error.to_string())?;
             self.resizing.actuated.remove(&id);
@@ -204,7 +204,7 @@ impl Worker {
 
     async fn limit_pod(&self, limits: PodLimits) -> Result<(), String> {
         let group = self.cgroup.clone();
-        off_thread(move || {
+        run_blocking(move || {
             check_usage(&group, "pod", limits)?;
             cgroup::create(&group, &limits).map_err(|error| error.to_string())
         })
@@ -215,7 +215,7 @@ impl Worker {
     pub(super) fn describe_resize(&self, status: &mut Value) {
         for list in ["containerStatuses", "initContainerStatuses"] {
             for one in status.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
-                let id = newest(&self.state, text(one, "name"));
+                let id = latest_attempt(&self.state, text(one, "name"));
                 if let Some(actuated) = id.and_then(|(id, _)| self.resizing.actuated.get(id)) {
                     one["resources"] = json!(actuated);
                 }

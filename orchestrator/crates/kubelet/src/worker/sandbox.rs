@@ -6,17 +6,17 @@ use std::time::{Duration, UNIX_EPOCH};
 use k8s_openapi::api::core::v1::PodSpec;
 
 use super::super::pod::limits::PodLimits;
-use super::super::pod::plan::{SANDBOX, over};
+use super::super::pod::plan::{SANDBOX, is_finished};
 use super::super::{cgroup, volumes};
-use super::{Worker, mark_lost, off_thread};
+use super::{Worker, mark_lost, run_blocking};
 use api::Object;
 use client::Severity;
 use shim::{SANDBOX_FILE, Sandbox};
 
 /// How long processes may take to die of SIGKILL.
-const DEATH: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before a sandbox that failed is tried again.
-const AGAIN_MS: i64 = 5_000;
+const RETRY_MS: i64 = 5_000;
 /// The pod as it was admitted, with the resources that are allocated to it.
 const RECORD_FILE: &str = "pod.json";
 
@@ -41,7 +41,7 @@ impl Worker {
                 logging::info!(pod = %self.key, "adopted");
                 self.state = state;
                 self.watch = Some(watch);
-                self.sandbox_ms = Some(self.made_ms());
+                self.sandbox_ms = Some(self.created_ms());
                 self.address = self.known_address();
                 self.filter_adopted_devices().await;
                 self.resume_resize();
@@ -52,10 +52,10 @@ impl Worker {
             }
             None => {
                 self.state = self.shim.recorded_state().unwrap_or_default();
-                self.lost().await;
+                self.handle_shim_loss().await;
             }
         }
-        self.learn();
+        self.sync_derived_state();
     }
 
     fn known_address(&self) -> Option<std::net::Ipv4Addr> {
@@ -66,7 +66,7 @@ impl Worker {
     }
 
     /// When the sandbox was made: its description is written just before.
-    fn made_ms(&self) -> i64 {
+    fn created_ms(&self) -> i64 {
         let written = std::fs::metadata(self.dir.join(SANDBOX_FILE)).and_then(|it| it.modified());
         let since = written.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         since.and_then(|since| i64::try_from(since.as_millis()).ok()).unwrap_or(0)
@@ -89,39 +89,39 @@ impl Worker {
     }
 
     /// The shim is dead: what it held is killed and forgotten, what it recorded stays.
-    pub(super) async fn lost(&mut self) {
+    pub(super) async fn handle_shim_loss(&mut self) {
         self.watch = None;
         self.sandbox_ms = None;
         mark_lost(&mut self.state);
         let group = self.cgroup.clone();
-        let outcome = off_thread(move || {
-            cgroup::kill_all(&group, DEATH).and_then(|()| cgroup::remove(&group))
+        let outcome = run_blocking(move || {
+            cgroup::kill_all(&group, KILL_TIMEOUT).and_then(|()| cgroup::remove(&group))
         })
         .await;
         if let Err(error) = outcome {
             logging::warn!(pod = %self.key, %error, "orphans of a dead shim are left");
         }
         // A pod that is over gets no new sandbox, and none that could be released.
-        if self.memory.failed.is_some() || over(&self.wish, &self.state) {
+        if self.plan_state.failed.is_some() || is_finished(&self.desired_pod, &self.state) {
             self.free_address_and_volumes().await;
         }
     }
 
     /// Starts the shim and connects the network.
     pub(super) async fn make_sandbox(&mut self) {
-        if !self.state.containers.is_empty() && !self.memory.waits.contains_key(SANDBOX) {
+        if !self.state.containers.is_empty() && !self.plan_state.waits.contains_key(SANDBOX) {
             let text = "Pod sandbox changed, it will be killed and re-created.".to_owned();
             self.event(Severity::Normal, "SandboxChanged", text);
         }
         match self.try_sandbox().await {
             Ok(()) => {
-                self.memory.waits.remove(SANDBOX);
-                self.sandbox_ms = Some(self.made_ms());
+                self.plan_state.waits.remove(SANDBOX);
+                self.sandbox_ms = Some(self.created_ms());
             }
             Err(message) => {
                 let text = format!("Failed to create pod sandbox: {message}");
                 self.event(Severity::Warning, "FailedCreatePodSandBox", text.clone());
-                self.fail(SANDBOX, "CreatePodSandboxError", text, AGAIN_MS);
+                self.fail(SANDBOX, "CreatePodSandboxError", text, RETRY_MS);
                 // Half a sandbox is none.
                 self.end_shim().await;
             }
@@ -171,7 +171,7 @@ impl Worker {
     pub(super) async fn write_record(&self, spec: &PodSpec) -> Result<(), String> {
         let (dir, mut record) = (self.dir.clone(), Object::clone(&self.object));
         record.set("/spec", serde_json::json!(spec));
-        let written = off_thread(move || {
+        let written = run_blocking(move || {
             let fresh = dir.join(RECORD_FILE).with_added_extension("new");
             std::fs::create_dir_all(&dir)?;
             std::fs::write(&fresh, record.as_value().to_string())?;
@@ -190,7 +190,7 @@ impl Worker {
         let limits = PodLimits::of(&self.pod.spec.clone().unwrap_or_default());
         let address = address
             .map_or_else(|| self.shared.config.node_ip.to_string(), |address| address.to_string());
-        off_thread(move || {
+        run_blocking(move || {
             cgroup::create(&group, &limits).map_err(|error| format!("cgroup {group}: {error}"))?;
             volumes::write_etc(&pod, &dir, &hostname, &address, &dns)
                 .map_err(|error| error.to_string())
@@ -215,7 +215,7 @@ impl Worker {
     }
 
     /// Lets go of the shim of a pod that stops with its node: it keeps its address for the next start.
-    pub(super) async fn rest(&mut self) {
+    pub(super) async fn suspend_sandbox(&mut self) {
         self.end_shim().await;
         if !self.host_network()
             && let Err(error) = self.shared.network.disconnect(&self.uid).await
@@ -232,17 +232,17 @@ impl Worker {
         if self.shim.shutdown().await.is_err() && pid > 1 {
             kill_shim(pid, &self.dir);
         }
-        self.lost_quietly().await;
+        self.remove_cgroup().await;
     }
 
     /// Removes the pod's cgroup once its shim has let go.
-    async fn lost_quietly(&mut self) {
+    async fn remove_cgroup(&mut self) {
         mark_lost(&mut self.state);
         let group = self.cgroup.clone();
-        let outcome = off_thread(move || {
-            cgroup::kill_all(&group, DEATH)
+        let outcome = run_blocking(move || {
+            cgroup::kill_all(&group, KILL_TIMEOUT)
                 .and_then(|()| cgroup::remove(&group))
-                .and_then(|()| cgroup::weigh_class(&group))
+                .and_then(|()| cgroup::update_qos_weight(&group))
         })
         .await;
         if let Err(error) = outcome {
@@ -251,10 +251,10 @@ impl Worker {
     }
 
     /// Removes what the pod has on disk.
-    pub(super) async fn remove_traces(&self) -> Result<(), String> {
+    pub(super) async fn remove_files(&self) -> Result<(), String> {
         let dir = self.dir.clone();
         let logs = self.shared.log_dir(&self.key, &self.uid);
-        off_thread(move || super::disk::remove_all(&[dir, logs])).await
+        run_blocking(move || super::disk::remove_all(&[dir, logs])).await
     }
 }
 

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use serde_json::Value;
 
-use super::super::pod::env::{ConfigError, Surroundings, environment};
-use super::super::pod::oci::{Ingredients, Qos, build, is_privileged};
-use super::super::pod::plan::{FAILED_MOUNT, id, newest};
+use super::super::pod::env::{ConfigError, PodContext, environment};
+use super::super::pod::oci::{Qos, SpecInput, build, is_privileged};
+use super::super::pod::plan::{FAILED_MOUNT, id, latest_attempt};
 use super::super::pod::support::unsupported;
 use super::super::pod::user;
 use super::super::volumes::{self, VolumeError};
-use super::{Worker, off_thread};
+use super::{Worker, run_blocking};
 use api::Status;
 use client::Severity;
 use images::{Image, Reference};
@@ -19,8 +19,8 @@ use shim::{ContainerPhase, StartRequest};
 
 /// Why a container waits whose configuration is missing or wrong.
 pub(super) const CONFIG_ERROR: &str = "CreateContainerConfigError";
-const CONFIG_AGAIN_MS: i64 = 3_000;
-pub(super) const CREATE_AGAIN_MS: i64 = 10_000;
+const CONFIG_RETRY_MS: i64 = 3_000;
+pub(super) const CREATE_RETRY_MS: i64 = 10_000;
 
 /// Where the OCI image specification puts an image's stop signal in the runtime configuration, which
 /// lives as long as the container does.
@@ -34,44 +34,44 @@ pub(super) fn image_stop_signal(pod_dir: &Path, id: &str) -> Option<String> {
 }
 
 /// Why a container was not started, in Kubernetes' word and ours, and when to try again.
-pub(super) struct Failure {
+pub(super) struct StartError {
     pub(super) reason: &'static str,
     pub(super) message: String,
-    pub(super) again_ms: i64,
+    pub(super) retry_ms: i64,
 }
 
-impl From<ConfigError> for Failure {
+impl From<ConfigError> for StartError {
     fn from(error: ConfigError) -> Self {
-        Self { reason: CONFIG_ERROR, message: error.0, again_ms: CONFIG_AGAIN_MS }
+        Self { reason: CONFIG_ERROR, message: error.0, retry_ms: CONFIG_RETRY_MS }
     }
 }
 
-impl From<Status> for Failure {
+impl From<Status> for StartError {
     fn from(error: Status) -> Self {
         Self::from(ConfigError(error.to_string()))
     }
 }
 
-impl From<VolumeError> for Failure {
+impl From<VolumeError> for StartError {
     fn from(error: VolumeError) -> Self {
         match error {
             VolumeError::SetUp { .. } => {
-                Self { reason: FAILED_MOUNT, message: error.to_string(), again_ms: CONFIG_AGAIN_MS }
+                Self { reason: FAILED_MOUNT, message: error.to_string(), retry_ms: CONFIG_RETRY_MS }
             }
             // No event: that is how every volume of a driver begins.
             VolumeError::Pending => {
-                Self { reason: FAILED_MOUNT, message: String::new(), again_ms: CONFIG_AGAIN_MS }
+                Self { reason: FAILED_MOUNT, message: String::new(), retry_ms: CONFIG_RETRY_MS }
             }
             VolumeError::Disk { .. } => create_error(error),
         }
     }
 }
 
-pub(super) fn create_error(message: impl ToString) -> Failure {
-    Failure {
+pub(super) fn create_error(message: impl ToString) -> StartError {
+    StartError {
         reason: "CreateContainerError",
         message: message.to_string(),
-        again_ms: CREATE_AGAIN_MS,
+        retry_ms: CREATE_RETRY_MS,
     }
 }
 
@@ -82,29 +82,34 @@ impl Worker {
         let Some(container) = &self.container(name).cloned() else { return };
         match self.try_start(&spec, container, attempt).await {
             Ok(started) => {
-                self.memory.waits.remove(name);
+                self.plan_state.waits.remove(name);
                 if started {
-                    self.event_of(name, Severity::Normal, "Started", "Container started".into());
+                    self.container_event(
+                        name,
+                        Severity::Normal,
+                        "Started",
+                        "Container started".into(),
+                    );
                 }
             }
             Err(failure) => {
-                let known = self.memory.waits.get(name);
-                let news = known.is_none_or(|wait| wait.message != failure.message);
-                if news && !failure.message.is_empty() {
+                let known = self.plan_state.waits.get(name);
+                let changed = known.is_none_or(|wait| wait.message != failure.message);
+                if changed && !failure.message.is_empty() {
                     self.report(name, &failure);
                 }
-                self.fail(name, failure.reason, failure.message, failure.again_ms);
+                self.fail(name, failure.reason, failure.message, failure.retry_ms);
             }
         }
     }
 
-    fn report(&self, name: &str, failure: &Failure) {
+    fn report(&self, name: &str, failure: &StartError) {
         if failure.reason == FAILED_MOUNT {
             self.event(Severity::Warning, FAILED_MOUNT, failure.message.clone());
             return;
         }
         let text = format!("Error: {}", failure.message);
-        self.event_of(name, Severity::Warning, "Failed", text);
+        self.container_event(name, Severity::Warning, "Failed", text);
     }
 
     /// Tells whether the program ran; if not, that counts as an attempt all the same.
@@ -113,15 +118,15 @@ impl Worker {
         spec: &PodSpec,
         container: &Container,
         attempt: u32,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, StartError> {
         self.check_ephemeral(container)?;
-        let around = self.surroundings().await?;
+        let context = self.pod_context().await?;
         self.shared.csi.prepare_for(spec).map_err(create_error)?;
-        self.set_up_volumes(&around).await?;
+        self.set_up_volumes(&context).await?;
         let spec = &self.with_persistent_volumes(spec.clone()).await?;
         let (reference, image) = self.images.take(&container.name)?;
         let volume_use_files = self.mount_images(&container.name).await?;
-        let request = self.request(spec, container, attempt, &reference, image, &around).await?;
+        let request = self.request(spec, container, attempt, &reference, image, &context).await?;
         let request = StartRequest { volume_use_files, ..request };
         let id = request.id.clone();
         self.filter_devices(&container.name, &id).await.map_err(create_error)?;
@@ -133,7 +138,7 @@ impl Worker {
         }
         if self.state.containers.contains_key(&id) {
             let text = "Container created".to_owned();
-            self.event_of(&container.name, Severity::Normal, "Created", text);
+            self.container_event(&container.name, Severity::Normal, "Created", text);
         }
         let Err(error) = outcome else { return Ok(true) };
         let message = error.to_string();
@@ -142,7 +147,7 @@ impl Worker {
             Some(ContainerPhase::Failed { .. }) => {
                 let text =
                     format!("Error: failed to start container \"{}\": {message}", container.name);
-                self.event_of(&container.name, Severity::Warning, "Failed", text);
+                self.container_event(&container.name, Severity::Warning, "Failed", text);
                 Ok(false)
             }
             _ => Err(create_error(message)),
@@ -173,7 +178,7 @@ impl Worker {
         else {
             return Ok(self.state.pause);
         };
-        match newest(&self.state, target) {
+        match latest_attempt(&self.state, target) {
             Some((_, one)) if one.phase == ContainerPhase::Running => Ok(Some(one.pid)),
             _ => Err(ConfigError(format!("unable to find target container {target}"))),
         }
@@ -185,7 +190,7 @@ impl Worker {
         for (volume, image) in self.images.volumes.remove(container).unwrap_or_default() {
             let (layers_dir, layers) = (store.layers_dir(), store.layer_names(&image));
             let (dir, shim) = (self.dir.clone(), self.state.pid);
-            off_thread(move || {
+            run_blocking(move || {
                 let mounted = volumes::mount_image(&layers_dir, &layers, &dir, &volume, shim);
                 mounted.map_err(|error| VolumeError::SetUp { volume, message: error.to_string() })
             })
@@ -201,7 +206,7 @@ impl Worker {
         let claimed = Box::pin(volumes::persistent::resolve(&self.shared, &self.object)).await?;
         self.published = None;
         let dir = self.dir.clone();
-        off_thread(move || volumes::persistent::substitute(spec, claimed, &dir)).await
+        run_blocking(move || volumes::persistent::substitute(spec, claimed, &dir)).await
     }
 
     async fn request(
@@ -211,27 +216,27 @@ impl Worker {
         attempt: u32,
         reference: &Reference,
         image: Image,
-        around: &Surroundings,
-    ) -> Result<StartRequest, Failure> {
+        context: &PodContext,
+    ) -> Result<StartRequest, StartError> {
         let id = id(&container.name, attempt);
         let store = self.shared.images.clone();
         let (dir, message) = (self.dir.clone(), id.clone());
-        let prepared = off_thread(move || {
+        let prepared = run_blocking(move || {
             let config = store.config(&image).map_err(create_error)?;
             let files = ["etc/passwd", "etc/group"].map(|path| store.read_file(&image, path));
             volumes::make_message_file(&dir, &message)?;
-            Ok::<_, Failure>((store, image, config, files))
+            Ok::<_, StartError>((store, image, config, files))
         });
         let (store, image, config, [passwd, group]) = prepared.await?;
-        let environment = environment(&self.pod, container, around)?;
+        let environment = environment(&self.pod, container, context)?;
         let identity =
             user::resolve(spec, container, &config.user, passwd.as_deref(), group.as_deref())?;
         let layers = store.layer_names(&image);
-        let mounts = volumes::Ingredients {
+        let mounts = volumes::MountInput {
             spec: spec.clone(),
             container: container.clone(),
             environment: environment.clone(),
-            declared: volumes::Declared {
+            declared: volumes::ImageVolumes {
                 volumes: config.volumes.keys().cloned().collect(),
                 layers_dir: store.layers_dir(),
                 layers: layers.clone(),
@@ -240,9 +245,9 @@ impl Worker {
             id: id.clone(),
             shim: self.state.pid,
         };
-        let binds = off_thread(move || volumes::binds(&mounts)).await?;
+        let binds = run_blocking(move || volumes::binds(&mounts)).await?;
         let cgroup = format!("{}/{id}", self.cgroup);
-        let (mut oci, seccomp) = build(&Ingredients {
+        let (mut oci, seccomp) = build(&SpecInput {
             spec,
             container,
             image: &config,

@@ -3,18 +3,18 @@
 use super::*;
 use serde_json::{Value, json};
 
-fn wish_of(spec: Value) -> Wish {
+fn wish_of(spec: Value) -> DesiredPod {
     let object = json!({"metadata": {"name": "p"}, "spec": spec});
     let object = api::Object::from_value(object).expect("an object");
-    Wish::of(&object, &object.typed().expect("a pod"), false)
+    DesiredPod::of(&object, &object.typed().expect("a pod"), false)
 }
 
-fn wish(policy: &str) -> Wish {
+fn desired_pod(policy: &str) -> DesiredPod {
     wish_of(json!({"restartPolicy": policy, "containers": [{"name": "a"}]}))
 }
 
-fn seen() -> Seen {
-    Seen { sandbox_ms: Some(0), ..Seen::default() }
+fn observed() -> Observed {
+    Observed { sandbox_ms: Some(0), ..Observed::default() }
 }
 
 fn exited(code: i32, finished_ms: i64) -> ContainerPhase {
@@ -64,32 +64,35 @@ const RUNNING: ContainerPhase = ContainerPhase::Running;
 
 #[test]
 fn a_new_pod_gets_a_sandbox_then_its_containers() {
-    let wish = wish("Always");
-    let mut memory = Memory::default();
-    let first = plan(&wish, &State::default(), &Seen::default(), &mut memory, 0);
+    let desired_pod = desired_pod("Always");
+    let mut plan_state = PlanState::default();
+    let first = plan(&desired_pod, &State::default(), &Observed::default(), &mut plan_state, 0);
     assert_eq!(steps(&first), ["make sandbox"]);
-    let second = plan(&wish, &State::default(), &seen(), &mut memory, 0);
+    let second = plan(&desired_pod, &State::default(), &observed(), &mut plan_state, 0);
     assert_eq!(steps(&second), ["start a 0"]);
     let running = state(&[("a", 0, 0, RUNNING)]);
-    assert_eq!(plan(&wish, &running, &seen(), &mut memory, 0), Plan::default());
+    assert_eq!(plan(&desired_pod, &running, &observed(), &mut plan_state, 0), Plan::default());
 }
 
 #[test]
 fn the_first_restart_is_immediate_and_later_ones_back_off() {
-    let wish = wish("Always");
-    let mut memory = Memory::default();
+    let desired_pod = desired_pod("Always");
+    let mut plan_state = PlanState::default();
     let mut now = 1000;
     let mut delays = Vec::new();
     for attempt in 0..8 {
         let crashed = state(&[("a", attempt, now, exited(1, now))]);
-        let planned = plan(&wish, &crashed, &seen(), &mut memory, now);
+        let planned = plan(&desired_pod, &crashed, &observed(), &mut plan_state, now);
         let at = planned.wake_ms.unwrap_or(now);
         if at > now {
             assert_eq!(steps(&planned), ["back off a"], "it is told once");
-            assert_eq!(steps(&plan(&wish, &crashed, &seen(), &mut memory, now)), NOTHING);
+            assert_eq!(
+                steps(&plan(&desired_pod, &crashed, &observed(), &mut plan_state, now)),
+                NOTHING
+            );
         }
         delays.push((at - now) / 1000);
-        let later = plan(&wish, &crashed, &seen(), &mut memory, at);
+        let later = plan(&desired_pod, &crashed, &observed(), &mut plan_state, at);
         assert_eq!(steps(&later), [format!("start a {}", attempt + 1)]);
         now = at;
     }
@@ -98,11 +101,12 @@ fn the_first_restart_is_immediate_and_later_ones_back_off() {
 
 #[test]
 fn a_long_run_clears_the_slate() {
-    let mut memory = Memory::default();
-    let crash = Crash { attempt: 3, delay_ms: 300_000, until_ms: 0 };
-    memory.crashes.insert("a".into(), crash);
+    let mut plan_state = PlanState::default();
+    let crash = CrashBackoff { attempt: 3, delay_ms: 300_000, until_ms: 0 };
+    plan_state.crashes.insert("a".into(), crash);
     let crashed = state(&[("a", 4, 0, exited(1, BACKOFF_RESET_MS))]);
-    let planned = plan(&wish("Always"), &crashed, &seen(), &mut memory, BACKOFF_RESET_MS);
+    let planned =
+        plan(&desired_pod("Always"), &crashed, &observed(), &mut plan_state, BACKOFF_RESET_MS);
     assert_eq!(steps(&planned), ["start a 5"]);
 }
 
@@ -110,19 +114,19 @@ fn a_long_run_clears_the_slate() {
 fn a_pod_whose_containers_rest_lets_go_of_its_sandbox() {
     for (policy, code) in [("OnFailure", 0), ("Never", 1)] {
         let ended = state(&[("a", 0, 0, exited(code, 5))]);
-        let planned = plan(&wish(policy), &ended, &seen(), &mut Memory::default(), 5);
+        let planned = plan(&desired_pod(policy), &ended, &observed(), &mut PlanState::default(), 5);
         assert_eq!(steps(&planned), ["release sandbox"], "{policy} {code}");
     }
 }
 
 #[test]
 fn deletion_drains_terminates_waits_kills_and_removes() {
-    let wish = Wish { deleting: Some(10_000), ..wish("Always") };
-    let mut memory = Memory::default();
-    let ready = Seen { ready: true, ..seen() };
+    let desired_pod = DesiredPod { deleting: Some(10_000), ..desired_pod("Always") };
+    let mut plan_state = PlanState::default();
+    let ready = Observed { ready: true, ..observed() };
     let running = state(&[("a", 0, 0, RUNNING)]);
     let mut at = |now| {
-        let planned = plan(&wish, &running, &ready, &mut memory, now);
+        let planned = plan(&desired_pod, &running, &ready, &mut plan_state, now);
         (steps(&planned).join(", "), planned.wake_ms)
     };
     assert_eq!(at(0), ("Stopping container a".into(), Some(500)));
@@ -132,47 +136,52 @@ fn deletion_drains_terminates_waits_kills_and_removes() {
     assert_eq!(at(10_001), (String::new(), Some(15_000)));
     assert_eq!(at(15_000), ("kill a-0".into(), Some(20_000)));
     let gone = state(&[("a", 0, 0, exited(137, 1))]);
-    let last = plan(&wish, &gone, &ready, &mut memory, 15_001);
+    let last = plan(&desired_pod, &gone, &ready, &mut plan_state, 15_001);
     assert_eq!(steps(&last), ["remove"]);
 }
 
 #[test]
 fn a_short_grace_still_leaves_two_seconds_after_the_signal() {
-    let wish = Wish { deleting: Some(1_000), ..wish("Always") };
-    let mut memory = Memory::default();
+    let desired_pod = DesiredPod { deleting: Some(1_000), ..desired_pod("Always") };
+    let mut plan_state = PlanState::default();
     let running = state(&[("a", 0, 0, RUNNING)]);
-    let mut at = |now| steps(&plan(&wish, &running, &seen(), &mut memory, now));
+    let mut at = |now| steps(&plan(&desired_pod, &running, &observed(), &mut plan_state, now));
     assert_eq!(at(0), ["Stopping container a", "terminate a-0"]);
     assert_eq!((at(1_999), at(2_000)), (vec![], vec!["kill a-0".to_owned()]));
 }
 
 #[test]
 fn a_second_deletion_without_grace_is_obeyed_at_once() {
-    let mut wish = Wish { deleting: Some(30_000), ..wish("Always") };
-    let mut memory = Memory::default();
+    let mut desired_pod = DesiredPod { deleting: Some(30_000), ..desired_pod("Always") };
+    let mut plan_state = PlanState::default();
     let running = state(&[("a", 0, 0, RUNNING)]);
-    let first = plan(&wish, &running, &seen(), &mut memory, 0);
+    let first = plan(&desired_pod, &running, &observed(), &mut plan_state, 0);
     assert_eq!(steps(&first), ["Stopping container a", "terminate a-0"]);
-    wish.deleting = Some(0);
-    assert_eq!(steps(&plan(&wish, &running, &seen(), &mut memory, 100)), ["kill a-0"]);
+    desired_pod.deleting = Some(0);
+    assert_eq!(
+        steps(&plan(&desired_pod, &running, &observed(), &mut plan_state, 100)),
+        ["kill a-0"]
+    );
 }
 
 #[test]
 fn the_pre_stop_hook_is_part_of_the_grace() {
     let hook = json!({"preStop": {"sleep": {"seconds": 5}}});
     let spec = json!({"containers": [{"name": "a", "lifecycle": hook}]});
-    let wish = Wish { deleting: Some(10_000), ..wish_of(spec) };
+    let desired_pod = DesiredPod { deleting: Some(10_000), ..wish_of(spec) };
     let running = state(&[("a", 0, 0, RUNNING)]);
-    let hooked = Seen { hooked: BTreeSet::from(["a-0".to_owned()]), ..seen() };
-    let mut memory = Memory::default();
-    let mut at = |seen: &Seen, now| steps(&plan(&wish, &running, seen, &mut memory, now));
-    assert_eq!(at(&seen(), 0), ["Stopping container a", "hook a-0"]);
+    let hooked = Observed { hooked: BTreeSet::from(["a-0".to_owned()]), ..observed() };
+    let mut plan_state = PlanState::default();
+    let mut at = |observed: &Observed, now| {
+        steps(&plan(&desired_pod, &running, observed, &mut plan_state, now))
+    };
+    assert_eq!(at(&observed(), 0), ["Stopping container a", "hook a-0"]);
     assert_eq!(at(&hooked, 4_999), NOTHING);
-    assert_eq!(at(&seen(), 5_000), ["terminate a-0"]);
-    assert_eq!(at(&seen(), 10_000), ["kill a-0"]);
+    assert_eq!(at(&observed(), 5_000), ["terminate a-0"]);
+    assert_eq!(at(&observed(), 10_000), ["kill a-0"]);
     // A hook that takes all of it leaves the program two seconds.
-    memory = Memory::default();
-    let mut at = |now| steps(&plan(&wish, &running, &hooked, &mut memory, now));
+    plan_state = PlanState::default();
+    let mut at = |now| steps(&plan(&desired_pod, &running, &hooked, &mut plan_state, now));
     assert_eq!(at(0).len(), 2);
     assert_eq!((at(9_999), at(10_000)), (vec![], vec!["terminate a-0".to_owned()]));
     assert_eq!((at(11_999), at(12_000)), (vec![], vec!["kill a-0".to_owned()]));
@@ -182,9 +191,10 @@ fn the_pre_stop_hook_is_part_of_the_grace() {
 fn init_containers_run_one_after_the_other() {
     let spec =
         json!({"initContainers": [{"name": "i"}, {"name": "j"}], "containers": [{"name": "a"}]});
-    let wish = wish_of(spec);
-    let mut memory = Memory::default();
-    let mut next = |state: &State| steps(&plan(&wish, state, &seen(), &mut memory, 100));
+    let desired_pod = wish_of(spec);
+    let mut plan_state = PlanState::default();
+    let mut next =
+        |state: &State| steps(&plan(&desired_pod, state, &observed(), &mut plan_state, 100));
     assert_eq!(next(&State::default()), ["start i 0"]);
     assert_eq!(next(&state(&[("i", 0, 0, RUNNING)])), NOTHING);
     assert_eq!(next(&state(&[("i", 0, 0, exited(1, 50))])), ["start i 1"]);
@@ -195,12 +205,13 @@ fn init_containers_run_one_after_the_other() {
 
 #[test]
 fn a_new_sandbox_is_initialized_again() {
-    let wish = wish_of(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}]}));
+    let desired_pod =
+        wish_of(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}]}));
     let lost = ContainerPhase::Lost { finished_ms: 90 };
     let old = [("i", 0, 0, exited(0, 10)), ("a", 0, 20, lost)];
-    let new = Seen { sandbox_ms: Some(100), ..Seen::default() };
-    let mut memory = Memory::default();
-    let mut next = |state: &State| steps(&plan(&wish, state, &new, &mut memory, 200));
+    let new = Observed { sandbox_ms: Some(100), ..Observed::default() };
+    let mut plan_state = PlanState::default();
+    let mut next = |state: &State| steps(&plan(&desired_pod, state, &new, &mut plan_state, 200));
     assert_eq!(next(&state(&old)), ["start i 1"]);
     let [first, main] = old;
     let again = ("i", 1, 110, exited(0, 120));
@@ -212,11 +223,11 @@ fn a_failed_init_container_ends_a_pod_that_never_restarts() {
     let spec = json!({"restartPolicy": "Never",
         "initContainers": [{"name": "i"}], "containers": [{"name": "a"}]});
     let failed = state(&[("i", 0, 0, exited(1, 50))]);
-    let planned = plan(&wish_of(spec), &failed, &seen(), &mut Memory::default(), 100);
+    let planned = plan(&wish_of(spec), &failed, &observed(), &mut PlanState::default(), 100);
     assert_eq!(steps(&planned), ["release sandbox"]);
 }
 
-fn with_sidecars(policy: &str) -> Wish {
+fn with_sidecars(policy: &str) -> DesiredPod {
     let sidecar = |name: &str| json!({"name": name, "restartPolicy": "Always"});
     wish_of(json!({
         "restartPolicy": policy, "containers": [{"name": "a"}],
@@ -226,15 +237,19 @@ fn with_sidecars(policy: &str) -> Wish {
 
 #[test]
 fn sidecars_come_up_in_turn_and_run_on() {
-    let wish = with_sidecars("Always");
-    let up =
-        |ids: &[&str]| Seen { started: ids.iter().map(|id| (*id).to_owned()).collect(), ..seen() };
-    let mut memory = Memory::default();
-    let mut next = |state: &State, seen: &Seen| steps(&plan(&wish, state, seen, &mut memory, 100));
-    assert_eq!(next(&State::default(), &seen()), ["start s 0"]);
+    let desired_pod = with_sidecars("Always");
+    let up = |ids: &[&str]| Observed {
+        started: ids.iter().map(|id| (*id).to_owned()).collect(),
+        ..observed()
+    };
+    let mut plan_state = PlanState::default();
+    let mut next = |state: &State, observed: &Observed| {
+        steps(&plan(&desired_pod, state, observed, &mut plan_state, 100))
+    };
+    assert_eq!(next(&State::default(), &observed()), ["start s 0"]);
     let s = ("s", 0, 0, RUNNING);
     assert_eq!(
-        next(&state(std::slice::from_ref(&s)), &seen()),
+        next(&state(std::slice::from_ref(&s)), &observed()),
         NOTHING,
         "its startup probe has not passed"
     );
@@ -242,7 +257,7 @@ fn sidecars_come_up_in_turn_and_run_on() {
     let i = ("i", 0, 0, RUNNING);
     let crashed = ("s", 0, 0, exited(1, 50));
     let beside = state(&[crashed.clone(), i]);
-    assert_eq!(next(&beside, &seen()), ["start s 1"], "beside a later one");
+    assert_eq!(next(&beside, &observed()), ["start s 1"], "beside a later one");
     let done = ("i", 0, 0, exited(0, 60));
     assert_eq!(next(&state(&[s.clone(), done.clone()]), &up(&["s-0"])), ["start t 0"]);
     let t = ("t", 0, 0, RUNNING);
@@ -255,12 +270,12 @@ fn sidecars_come_up_in_turn_and_run_on() {
 
 #[test]
 fn sidecars_stop_last_and_in_reverse() {
-    let wish = with_sidecars("Never");
-    let mut memory = Memory::default();
+    let desired_pod = with_sidecars("Never");
+    let mut plan_state = PlanState::default();
     let mut next = |containers: &[(&str, u32, i64, ContainerPhase)], now| {
         let mut all = vec![("i", 0, 0, exited(0, 1))];
         all.extend_from_slice(containers);
-        steps(&plan(&wish, &state(&all), &seen(), &mut memory, now)).join(", ")
+        steps(&plan(&desired_pod, &state(&all), &observed(), &mut plan_state, now)).join(", ")
     };
     let (s, t) = (("s", 0, 0, RUNNING), ("t", 0, 0, RUNNING));
     let main = ("a", 0, 0, exited(0, 5));
@@ -278,14 +293,15 @@ fn sidecars_stop_last_and_in_reverse() {
 fn a_rule_restarts_the_whole_pod() {
     let rule = json!({"action": "RestartAllContainers",
         "exitCodes": {"operator": "In", "values": [42]}});
-    let wish = wish_of(json!({
+    let desired_pod = wish_of(json!({
         "restartPolicy": "Never", "initContainers": [{"name": "i"}],
         "containers": [
             {"name": "a", "restartPolicy": "Never", "restartPolicyRules": [rule]},
             {"name": "b"}],
     }));
-    let mut memory = Memory::default();
-    let mut next = |state: &State, now| steps(&plan(&wish, state, &seen(), &mut memory, now));
+    let mut plan_state = PlanState::default();
+    let mut next =
+        |state: &State, now| steps(&plan(&desired_pod, state, &observed(), &mut plan_state, now));
     let i = ("i", 0, 0, exited(0, 5));
     let a = ("a", 0, 10, exited(42, 50));
     let first = next(&state(&[i.clone(), a.clone(), ("b", 0, 10, RUNNING)]), 50);
@@ -300,70 +316,81 @@ fn a_rule_restarts_the_whole_pod() {
 fn a_post_start_hook_holds_back_the_next_container() {
     let hook = json!({"postStart": {"sleep": {"seconds": 5}}});
     let spec = json!({"containers": [{"name": "a", "lifecycle": hook}, {"name": "b"}]});
-    let wish = wish_of(spec);
-    let mut memory = Memory::default();
-    let mut next = |state: &State, seen: &Seen| steps(&plan(&wish, state, seen, &mut memory, 100));
-    assert_eq!(next(&State::default(), &seen()), ["start a 0"]);
+    let desired_pod = wish_of(spec);
+    let mut plan_state = PlanState::default();
+    let mut next = |state: &State, observed: &Observed| {
+        steps(&plan(&desired_pod, state, observed, &mut plan_state, 100))
+    };
+    assert_eq!(next(&State::default(), &observed()), ["start a 0"]);
     let running = state(&[("a", 0, 0, RUNNING)]);
-    let hooked = Seen { hooked: BTreeSet::from(["a-0".to_owned()]), ..seen() };
+    let hooked = Observed { hooked: BTreeSet::from(["a-0".to_owned()]), ..observed() };
     assert_eq!(next(&running, &hooked), NOTHING);
-    assert_eq!(next(&running, &seen()), ["start b 0"]);
-    let leaving = Wish { deleting: Some(10_000), ..wish };
-    let stopped = plan(&leaving, &running, &hooked, &mut Memory::default(), 100);
+    assert_eq!(next(&running, &observed()), ["start b 0"]);
+    let request = DesiredPod { deleting: Some(10_000), ..desired_pod };
+    let stopped = plan(&request, &running, &hooked, &mut PlanState::default(), 100);
     assert_eq!(steps(&stopped), ["Stopping container a", "terminate a-0"]);
 }
 
 #[test]
 fn a_container_that_could_not_start_waits_its_turn() {
-    let wish = wish("Always");
-    let mut memory = Memory::default();
-    let wait =
-        Wait { reason: "ErrImagePull", message: String::new(), failed_ms: 0, until_ms: 5000 };
-    memory.waits.insert("a".into(), wait);
-    let early = plan(&wish, &State::default(), &seen(), &mut memory, 100);
+    let desired_pod = desired_pod("Always");
+    let mut plan_state = PlanState::default();
+    let wait = StartFailure {
+        reason: "ErrImagePull",
+        message: String::new(),
+        failed_ms: 0,
+        until_ms: 5000,
+    };
+    plan_state.waits.insert("a".into(), wait);
+    let early = plan(&desired_pod, &State::default(), &observed(), &mut plan_state, 100);
     assert_eq!(early, Plan { actions: vec![], wake_ms: Some(5000) });
-    let later = plan(&wish, &State::default(), &seen(), &mut memory, 5000);
+    let later = plan(&desired_pod, &State::default(), &observed(), &mut plan_state, 5000);
     assert_eq!(steps(&later), ["start a 0"]);
 }
 
 #[test]
 fn an_unhealthy_container_is_stopped_and_then_restarted() {
-    let wish = wish("Always");
-    let mut memory = Memory::default();
+    let desired_pod = desired_pod("Always");
+    let mut plan_state = PlanState::default();
     let running = state(&[("a", 0, 0, RUNNING)]);
     let failed = Unhealthy { why: "failed liveness probe".to_owned(), grace_ms: Some(7_000) };
-    let unhealthy = Seen { unhealthy: BTreeMap::from([("a-0".to_owned(), failed)]), ..seen() };
-    let first = plan(&wish, &running, &unhealthy, &mut memory, 0);
+    let unhealthy =
+        Observed { unhealthy: BTreeMap::from([("a-0".to_owned(), failed)]), ..observed() };
+    let first = plan(&desired_pod, &running, &unhealthy, &mut plan_state, 0);
     let why = "Container a failed liveness probe, will be restarted";
     assert_eq!(
         (steps(&first), first.wake_ms),
         (vec![why.into(), "terminate a-0".into()], Some(7_000))
     );
-    assert_eq!(steps(&plan(&wish, &running, &unhealthy, &mut memory, 6_999)), NOTHING);
-    assert_eq!(steps(&plan(&wish, &running, &unhealthy, &mut memory, 7_000)), ["kill a-0"]);
+    assert_eq!(steps(&plan(&desired_pod, &running, &unhealthy, &mut plan_state, 6_999)), NOTHING);
+    assert_eq!(
+        steps(&plan(&desired_pod, &running, &unhealthy, &mut plan_state, 7_000)),
+        ["kill a-0"]
+    );
     let gone = state(&[("a", 0, 0, exited(137, 30_001))]);
-    let next = plan(&wish, &gone, &unhealthy, &mut memory, 30_001);
+    let next = plan(&desired_pod, &gone, &unhealthy, &mut plan_state, 30_001);
     assert_eq!(steps(&next), ["start a 1"]);
 }
 
 #[test]
 fn an_overdue_pod_is_stopped_and_failed() {
-    let wish = Wish { active_until_ms: Some(1000), ..wish("Always") };
-    let mut memory = Memory::default();
+    let desired_pod = DesiredPod { active_until_ms: Some(1000), ..desired_pod("Always") };
+    let mut plan_state = PlanState::default();
     let running = state(&[("a", 0, 0, RUNNING)]);
-    assert_eq!(plan(&wish, &running, &seen(), &mut memory, 0).wake_ms, Some(1000));
-    let late = plan(&wish, &running, &seen(), &mut memory, 1000);
+    assert_eq!(plan(&desired_pod, &running, &observed(), &mut plan_state, 0).wake_ms, Some(1000));
+    let late = plan(&desired_pod, &running, &observed(), &mut plan_state, 1000);
     assert_eq!(steps(&late), ["Stopping container a", "terminate a-0"]);
     let gone = state(&[("a", 0, 0, exited(143, 1001))]);
-    let last = plan(&wish, &gone, &seen(), &mut memory, 1001);
+    let last = plan(&desired_pod, &gone, &observed(), &mut plan_state, 1001);
     assert_eq!(steps(&last), ["release sandbox"]);
-    assert_eq!(memory.failed.as_ref().map(|why| why.reason.as_str()), Some("DeadlineExceeded"));
+    assert_eq!(plan_state.failed.as_ref().map(|why| why.reason.as_str()), Some("DeadlineExceeded"));
 }
 
 #[test]
 fn only_two_attempts_are_kept() {
     let history =
         state(&[("a", 0, 0, exited(1, 1)), ("a", 1, 0, exited(1, 2)), ("a", 2, 0, RUNNING)]);
-    let planned = plan(&wish("Always"), &history, &seen(), &mut Memory::default(), 10);
+    let planned =
+        plan(&desired_pod("Always"), &history, &observed(), &mut PlanState::default(), 10);
     assert_eq!(steps(&planned), ["forget a-0"]);
 }

@@ -9,7 +9,7 @@ pub const FAILED_MOUNT: &str = "FailedMount";
 
 /// A container that could not be started, and when to try again.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wait {
+pub struct StartFailure {
     /// `ErrImagePull`, `CreateContainerConfigError`, …
     pub reason: &'static str,
     /// Whole sentence.
@@ -22,7 +22,7 @@ pub struct Wait {
 
 /// How long a container that ended must wait.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Crash {
+pub struct CrashBackoff {
     /// The attempt that ended.
     pub attempt: u32,
     /// The wait.
@@ -33,7 +33,7 @@ pub struct Crash {
 
 /// Why the node ends a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct PodFailure {
     /// `DeadlineExceeded`, `Evicted`.
     pub reason: String,
     /// Whole sentence.
@@ -44,21 +44,21 @@ pub struct Failure {
 
 /// What is remembered between plans.
 #[derive(Debug, Clone, Default)]
-pub struct Memory {
+pub struct PlanState {
     /// Containers that could not be started, by name.
-    pub waits: BTreeMap<String, Wait>,
+    pub waits: BTreeMap<String, StartFailure>,
     /// Containers that ended and wait, by name.
-    pub crashes: BTreeMap<String, Crash>,
+    pub crashes: BTreeMap<String, CrashBackoff>,
     /// The pod is to end by the node's decision.
-    pub failed: Option<Failure>,
+    pub failed: Option<PodFailure>,
     pub(in crate::pod) stops: BTreeMap<String, Stop>,
     /// Since when the whole pod stops.
     pub(in crate::pod) stopping_ms: Option<i64>,
 }
 
-impl Memory {
+impl PlanState {
     /// What a kubelet remembers of a pod that has failed before its time, if it has.
-    pub fn after(failed: Option<Failure>) -> Self {
+    pub fn with_failure(failed: Option<PodFailure>) -> Self {
         Self { failed, ..Self::default() }
     }
 }

@@ -29,19 +29,19 @@ impl RestartPolicy {
 
 /// What follows a container's end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Next {
+pub enum RestartAction {
     /// Nothing: it is over for good.
-    Rest,
+    NoRestart,
     /// It runs again.
-    Again,
+    Restart,
     /// Every container of the pod runs again, from the first init container on.
-    All,
+    RestartAllContainers,
 }
 
 /// A rule that looks at the exit code before the policy does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Rule {
-    next: Next,
+    action: RestartAction,
     /// Whether the code must be among `codes`, or must not.
     within: bool,
     codes: Vec<i32>,
@@ -49,7 +49,7 @@ struct Rule {
 
 /// One container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
+pub struct DesiredContainer {
     /// Its name.
     pub name: String,
     /// An init container that goes on running beside the main containers.
@@ -63,7 +63,7 @@ pub struct Wanted {
     rules: Vec<Rule>,
 }
 
-impl Wanted {
+impl DesiredContainer {
     /// A container without hooks and rules.
     #[cfg(test)]
     pub fn plain(name: &str, policy: RestartPolicy) -> Self {
@@ -91,28 +91,28 @@ impl Wanted {
     }
 
     /// What follows its end with this exit code.
-    pub fn after(&self, code: i32) -> Next {
+    pub fn restart_action(&self, code: i32) -> RestartAction {
         let rule = self.rules.iter().find(|rule| rule.codes.contains(&code) == rule.within);
         if let Some(rule) = rule {
-            return rule.next;
+            return rule.action;
         }
         match self.policy {
-            RestartPolicy::Always => Next::Again,
-            RestartPolicy::OnFailure if code != 0 => Next::Again,
-            RestartPolicy::OnFailure | RestartPolicy::Never => Next::Rest,
+            RestartPolicy::Always => RestartAction::Restart,
+            RestartPolicy::OnFailure if code != 0 => RestartAction::Restart,
+            RestartPolicy::OnFailure | RestartPolicy::Never => RestartAction::NoRestart,
         }
     }
 }
 
 fn rule(rule: &ContainerRestartRule) -> Option<Rule> {
     let codes = rule.exit_codes.as_ref()?;
-    let next = match rule.action.as_str() {
-        "Restart" => Next::Again,
-        "RestartAllContainers" => Next::All,
+    let action = match rule.action.as_str() {
+        "Restart" => RestartAction::Restart,
+        "RestartAllContainers" => RestartAction::RestartAllContainers,
         _ => return None,
     };
     let within = codes.operator == "In";
-    Some(Rule { next, within, codes: codes.values.clone().unwrap_or_default() })
+    Some(Rule { action, within, codes: codes.values.clone().unwrap_or_default() })
 }
 
 /// A grace in milliseconds. One of more than 68 years is as good as one without an end, and can be added
@@ -128,13 +128,13 @@ pub fn ephemeral(spec: &PodSpec) -> Vec<Container> {
 
 /// The whole pod.
 #[derive(Debug, Clone)]
-pub struct Wish {
+pub struct DesiredPod {
     /// Init containers, in order.
-    pub init: Vec<Wanted>,
+    pub init: Vec<DesiredContainer>,
     /// The others, in order.
-    pub main: Vec<Wanted>,
+    pub main: Vec<DesiredContainer>,
     /// Ephemeral containers, which run once.
-    pub ephemeral: Vec<Wanted>,
+    pub ephemeral: Vec<DesiredContainer>,
     /// Grace before SIGKILL when the node stops a container by itself.
     pub grace_ms: i64,
     /// The pod is to go, with this much grace.
@@ -143,9 +143,9 @@ pub struct Wish {
     pub active_until_ms: Option<i64>,
 }
 
-impl Wish {
-    /// Reads the wishes out of a pod. `leave` asks it to go although nobody deleted it.
-    pub fn of(object: &Object, pod: &Pod, leave: bool) -> Self {
+impl DesiredPod {
+    /// Reads the wishes out of a pod. `terminate` asks it to go although nobody deleted it.
+    pub fn of(object: &Object, pod: &Pod, terminate: bool) -> Self {
         let nothing = PodSpec::default();
         let spec = pod.spec.as_ref().unwrap_or(&nothing);
         let grace_ms = millis(spec.termination_grace_period_seconds.unwrap_or(30));
@@ -156,17 +156,17 @@ impl Wish {
             .map(|_| millis(object.int("/metadata/deletionGracePeriodSeconds").unwrap_or(30)));
         let begun = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
         let list = |containers: &[Container], init| {
-            containers.iter().map(|one| Wanted::of(one, policy, init)).collect()
+            containers.iter().map(|one| DesiredContainer::of(one, policy, init)).collect()
         };
         Self {
             init: list(spec.init_containers.as_deref().unwrap_or_default(), true),
             main: list(&spec.containers, false),
             ephemeral: ephemeral(spec)
                 .iter()
-                .map(|one| Wanted::of(one, RestartPolicy::Never, false))
+                .map(|one| DesiredContainer::of(one, RestartPolicy::Never, false))
                 .collect(),
             grace_ms,
-            deleting: deleting.or_else(|| leave.then_some(grace_ms)),
+            deleting: deleting.or_else(|| terminate.then_some(grace_ms)),
             active_until_ms: spec.active_deadline_seconds.zip(begun).map(|(seconds, begun)| {
                 begun.0.as_millisecond().saturating_add(seconds.saturating_mul(1000))
             }),
@@ -174,13 +174,13 @@ impl Wish {
     }
 
     /// Init and main containers.
-    pub fn all(&self) -> impl Iterator<Item = &Wanted> {
+    pub fn all(&self) -> impl Iterator<Item = &DesiredContainer> {
         self.init.iter().chain(&self.main)
     }
 
     /// The container of this name.
-    pub fn find(&self, name: &str) -> Option<&Wanted> {
-        self.all().find(|wanted| wanted.name == name)
+    pub fn find(&self, name: &str) -> Option<&DesiredContainer> {
+        self.all().find(|desired| desired.name == name)
     }
 }
 
@@ -189,42 +189,51 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn wish(spec: Value) -> Wish {
+    fn desired_pod(spec: Value) -> DesiredPod {
         let object = Object::from_value(json!({"metadata": {"name": "p"}, "spec": spec}))
             .expect("an object");
         let pod = object.typed().expect("a pod");
-        Wish::of(&object, &pod, false)
+        DesiredPod::of(&object, &pod, false)
     }
 
     #[test]
     fn policies_decide_who_runs_again() {
-        for (policy, code, next) in [
-            ("Always", 0, Next::Again),
-            ("OnFailure", 0, Next::Rest),
-            ("OnFailure", 1, Next::Again),
-            ("Never", 1, Next::Rest),
+        for (policy, code, action) in [
+            ("Always", 0, RestartAction::Restart),
+            ("OnFailure", 0, RestartAction::NoRestart),
+            ("OnFailure", 1, RestartAction::Restart),
+            ("Never", 1, RestartAction::NoRestart),
         ] {
-            let wish = wish(json!({"restartPolicy": policy, "containers": [{"name": "a"}]}));
-            assert_eq!(wish.main[0].after(code), next, "{policy} {code}");
+            let desired_pod =
+                desired_pod(json!({"restartPolicy": policy, "containers": [{"name": "a"}]}));
+            assert_eq!(desired_pod.main[0].restart_action(code), action, "{policy} {code}");
         }
     }
 
     #[test]
     fn the_first_rule_that_fits_wins_over_the_policies() {
         let rule = |action: &str, operator: &str, codes: &[i32]| json!({"action": action, "exitCodes": {"operator": operator, "values": codes}});
-        let wish = wish(json!({"restartPolicy": "Always", "containers": [{
+        let desired_pod = desired_pod(json!({"restartPolicy": "Always", "containers": [{
             "name": "a", "restartPolicy": "Never",
             "restartPolicyRules": [
                 rule("Restart", "In", &[42]), rule("RestartAllContainers", "NotIn", &[0, 1, 42])],
         }]}));
-        let next = [0, 1, 42, 2].map(|code| wish.main[0].after(code));
-        assert_eq!(next, [Next::Rest, Next::Rest, Next::Again, Next::All]);
+        let action = [0, 1, 42, 2].map(|code| desired_pod.main[0].restart_action(code));
+        assert_eq!(
+            action,
+            [
+                RestartAction::NoRestart,
+                RestartAction::NoRestart,
+                RestartAction::Restart,
+                RestartAction::RestartAllContainers
+            ]
+        );
     }
 
     #[test]
     fn only_init_containers_become_sidecars() {
         let always = json!({"name": "a", "restartPolicy": "Always"});
-        let wish = wish(json!({"initContainers": [always], "containers": [always]}));
-        assert_eq!((wish.init[0].sidecar, wish.main[0].sidecar), (true, false));
+        let desired_pod = desired_pod(json!({"initContainers": [always], "containers": [always]}));
+        assert_eq!((desired_pod.init[0].sidecar, desired_pod.main[0].sidecar), (true, false));
     }
 }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::super::admission::Refusal;
-use super::super::pod::conditions::OURS;
+use super::super::admission::Rejection;
+use super::super::pod::conditions::KUBELET_CONDITIONS;
 use super::super::pod::resize::{IN_PROGRESS, PENDING};
-use super::super::pod::status::{Known, refused, status};
+use super::super::pod::status::{StatusInput, refused, status};
 use super::super::pod::support::unsupported;
-use super::super::probes::Answer;
+use super::super::probes::ProbeResult;
 use super::exits::has_unreported_exit;
-use super::hooks::{Done, Moment};
-use super::probing::Verdict;
+use super::hooks::{HookResult, HookType};
+use super::probing::ProbeUpdate;
 use super::{Worker, now_ms};
 use api::kinds::{POD, RUNTIME_CLASS};
 use api::validate::error::list;
@@ -24,15 +24,15 @@ use registry::Part;
 
 impl Worker {
     /// Writes the status if it differs from the last one written.
-    pub(super) async fn tell(&mut self) {
-        if !self.told.borrow().gone {
-            let new = self.picture();
-            self.write(new).await;
+    pub(super) async fn write_status(&mut self) {
+        if !self.updates.borrow().gone {
+            let new = self.build_status();
+            self.commit_status(new).await;
         }
     }
 
     /// The status of the pod. A container whose exit code is not known yet is at least not ready.
-    fn picture(&self) -> Value {
+    fn build_status(&self) -> Value {
         let exited = |id: &str| self.state.containers.get(id).is_some_and(has_unreported_exit);
         let host_ip = self.shared.config.node_ip.to_string();
         let address = self.host_or_pod_address().map(|address| address.to_string());
@@ -45,13 +45,13 @@ impl Worker {
             .filter(|(_, text)| !text.is_empty())
             .map(|(id, text)| (id.clone(), text.clone()))
             .collect();
-        let known = Known {
+        let input = StatusInput {
             uid: &self.uid,
             name: &name,
             spec: &spec,
-            wish: &self.wish,
+            wish: &self.desired_pod,
             state: &self.state,
-            memory: &self.memory,
+            memory: &self.plan_state,
             sandbox: self.sandbox_ms.is_some(),
             ready: &|id| self.probes.ready(id) && !exited(id),
             started: &|id| self.probes.started(id),
@@ -65,42 +65,42 @@ impl Worker {
         // Others write conditions too, readiness gates among them.
         let mut last = self.written.clone();
         last["conditions"] = self.object.items("/status/conditions").into();
-        let mut status = status(&known, &last);
+        let mut status = status(&input, &last);
         self.describe_resize(&mut status);
         status
     }
 
     /// Says why this pod does not run here, if it does not: it does not fit, which ends it, or it uses
     /// what this node does not honour, for which it waits.
-    pub(super) async fn refuse(&mut self) -> bool {
-        let refusal = self.told.borrow().refusal.clone();
+    pub(super) async fn reject_if_unrunnable(&mut self) -> bool {
+        let rejection = self.updates.borrow().rejection.clone();
         let spec = self.object.get("/spec").unwrap_or(&Value::Null);
         let mut unknown = unsupported(spec, self.shared.selinux);
-        let runtime = self.foreign_runtime().await;
+        let runtime = self.unsupported_runtime().await;
         unknown.extend(runtime.clone().unwrap_or_else(|status| Some(status.message)));
-        let (phase, prefix, refusal) = if let Some(refusal) = refusal {
-            ("Failed", "Pod was rejected: ", refusal)
+        let (phase, prefix, rejection) = if let Some(rejection) = rejection {
+            ("Failed", "Pod was rejected: ", rejection)
         } else if unknown.is_empty() {
             return false;
         } else {
             let message = format!("this node does not honour yet: {}", unknown.join(", "));
-            ("Pending", "", Refusal { reason: "UnsupportedFields".to_owned(), message })
+            ("Pending", "", Rejection { reason: "UnsupportedFields".to_owned(), message })
         };
-        let message = format!("{prefix}{}", refusal.message);
+        let message = format!("{prefix}{}", rejection.message);
         let generation = self.object.generation();
-        let new = refused(&self.written, phase, &refusal.reason, &message, generation);
+        let new = refused(&self.written, phase, &rejection.reason, &message, generation);
         if new != self.written && !self.retry {
-            self.event(Severity::Warning, &refusal.reason, refusal.message);
+            self.event(Severity::Warning, &rejection.reason, rejection.message);
         }
         self.shared.running.publish(&self.object, &self.state);
-        self.write(new).await;
+        self.commit_status(new).await;
         self.retry |= runtime.is_err_and(|status| status.is_retryable());
         true
     }
 
     /// The handler that the pod's class asks for, unless that means plain Linux containers. A pod
     /// that asks for a sandbox must never run without one.
-    async fn foreign_runtime(&self) -> Result<Option<String>, Status> {
+    async fn unsupported_runtime(&self) -> Result<Option<String>, Status> {
         let class = self.object.text("/spec/runtimeClassName");
         let Some(class) = class.filter(|_| POD.strategy().ended(&self.object).is_none()) else {
             return Ok(None);
@@ -110,7 +110,7 @@ impl Worker {
         Ok(handler.map(|handler| format!("the runtime handler {handler:?}")))
     }
 
-    async fn write(&mut self, new: Value) {
+    async fn commit_status(&mut self, new: Value) {
         self.retry = false;
         // The node controller marks the pods of a silent node, and only their kubelet undoes that.
         let marked =
@@ -158,42 +158,44 @@ impl Worker {
     }
 
     /// Tells what a probe found, where it is worth telling.
-    pub(super) fn judge(&self, verdict: &Verdict) {
-        let probe = verdict.purpose.text();
-        let (reason, text) = match &verdict.answer {
-            Answer::Good => return,
-            Answer::Doubtful(text) => ("ProbeWarning", format!("{probe} probe warning: {text}")),
-            Answer::Bad(text) => ("Unhealthy", format!("{probe} probe failed: {text}")),
-            Answer::Unasked(text) => (
+    pub(super) fn report_probe(&self, update: &ProbeUpdate) {
+        let probe = update.probe_type.text();
+        let (reason, text) = match &update.result {
+            ProbeResult::Success => return,
+            ProbeResult::Warning(text) => {
+                ("ProbeWarning", format!("{probe} probe warning: {text}"))
+            }
+            ProbeResult::Failure(text) => ("Unhealthy", format!("{probe} probe failed: {text}")),
+            ProbeResult::Unknown(text) => (
                 "Unhealthy",
                 format!("{probe} probe errored and resulted in unknown state: {text}"),
             ),
         };
-        self.event_of(self.name_of(&verdict.id), Severity::Warning, reason, text);
+        self.container_event(self.name_of(&update.id), Severity::Warning, reason, text);
     }
 
     /// Tells how a hook ended, without its words: they may hold what events should not.
-    pub(super) fn tell_hook(&self, done: &Done) {
-        let (reason, text) = match (&done.outcome, done.moment) {
+    pub(super) fn report_hook(&self, done: &HookResult) {
+        let (reason, text) = match (&done.outcome, done.hook_type) {
             (Ok(None), _) => return,
             (Ok(Some(notice)), _) => ("LifecycleHTTPFallback", notice.clone()),
-            (Err(_), Moment::PostStart) => ("FailedPostStartHook", "PostStartHook failed".into()),
-            (Err(_), Moment::PreStop) => ("FailedPreStopHook", "PreStopHook failed".into()),
+            (Err(_), HookType::PostStart) => ("FailedPostStartHook", "PostStartHook failed".into()),
+            (Err(_), HookType::PreStop) => ("FailedPreStopHook", "PreStopHook failed".into()),
         };
         if let Err(error) = &done.outcome {
             logging::info!(pod = %self.key, container = done.id, error, reason);
         }
-        self.event_of(self.name_of(&done.id), Severity::Warning, reason, text);
+        self.container_event(self.name_of(&done.id), Severity::Warning, reason, text);
     }
 
     /// Tells that a container waits before it starts again.
-    pub(super) fn tell_back_off(&self, name: &str) {
+    pub(super) fn report_back_off(&self, name: &str) {
         let namespace = self.key.namespace.as_deref().unwrap_or_default();
         let text = format!(
             "Back-off restarting failed container {name} in pod {}_{namespace}({})",
             self.key.name, self.uid
         );
-        self.event_of(name, Severity::Warning, "BackOff", text);
+        self.container_event(name, Severity::Warning, "BackOff", text);
     }
 
     fn name_of<'a>(&'a self, id: &'a str) -> &'a str {
@@ -201,15 +203,15 @@ impl Worker {
     }
 
     /// An event about one container of the pod.
-    pub(super) fn event_of(
+    pub(super) fn container_event(
         &self,
         container: &str,
         severity: Severity,
         reason: &str,
         message: String,
     ) {
-        let init = self.wish.init.iter().any(|wanted| wanted.name == container);
-        let list = match self.wish.find(container) {
+        let init = self.desired_pod.init.iter().any(|desired| desired.name == container);
+        let list = match self.desired_pod.find(container) {
             Some(_) if init => "initContainers",
             Some(_) => "containers",
             None => "ephemeralContainers",
@@ -236,7 +238,7 @@ impl Worker {
 
 /// Makes the node's own conditions as they are in `new`, and leaves those of others alone.
 fn merge_conditions(pod: &mut Object, new: &[Value]) {
-    for kind in OURS.into_iter().chain([PENDING, IN_PROGRESS]) {
+    for kind in KUBELET_CONDITIONS.into_iter().chain([PENDING, IN_PROGRESS]) {
         if let Some(condition) = new.iter().find(|one| one["type"] == kind) {
             pod.set_condition(condition.clone());
         } else if let Some(Value::Array(all)) = pod.as_value_mut().pointer_mut("/status/conditions")

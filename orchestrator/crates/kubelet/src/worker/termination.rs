@@ -17,7 +17,13 @@ const LOG_READ_BYTES: u64 = 64 << 10;
 
 impl Worker {
     /// The container's termination message, or the end of its log where that is asked for.
-    pub(super) fn last_words(&self, id: &str, name: &str, attempt: u32, code: i32) -> String {
+    pub(super) fn termination_message(
+        &self,
+        id: &str,
+        name: &str,
+        attempt: u32,
+        code: i32,
+    ) -> String {
         let file = volumes::message_file(&self.dir, id);
         let text = tail(&file, MESSAGE_BYTES).unwrap_or_default();
         let policy = self

@@ -32,7 +32,7 @@ impl Propagation {
 
 /// What a `volumeMount` asks for.
 #[derive(Debug)]
-pub(super) struct Wanted {
+pub(super) struct ResolvedMount {
     /// The mount, as far as it is known.
     pub(super) bind: Bind,
     /// What has to be made ready first, where the volume cannot be mounted as it is.
@@ -54,7 +54,7 @@ pub(super) struct Staged {
     pub(super) of_node: bool,
 }
 
-impl Wanted {
+impl ResolvedMount {
     /// Reads the `nth` mount of a container.
     pub(super) fn new(
         spec: &PodSpec,
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn run(mounts: Value) -> Result<Vec<Wanted>, ConfigError> {
+    fn run(mounts: Value) -> Result<Vec<ResolvedMount>, ConfigError> {
         let spec: PodSpec = serde_json::from_value(json!({
             "containers": [{"name": "c", "volumeMounts": mounts}],
             "volumes": [
@@ -173,7 +173,9 @@ mod tests {
         .expect("a spec");
         let (container, pod) = (&spec.containers[0], Path::new("/pod"));
         let mounts = container.volume_mounts.iter().flatten().enumerate();
-        mounts.map(|(nth, mount)| Wanted::new(&spec, container, mount, nth, &[], pod)).collect()
+        mounts
+            .map(|(nth, mount)| ResolvedMount::new(&spec, container, mount, nth, &[], pod))
+            .collect()
     }
 
     #[test]
@@ -185,7 +187,7 @@ mod tests {
             {"name": "h", "mountPath": "/h", "mountPropagation": "HostToContainer"},
             {"name": "s", "mountPath": "/s", "mountPropagation": "Bidirectional"},
             {"name": "s", "mountPath": "/s2"}]));
-        let line = |Wanted { bind, staged }: &Wanted| {
+        let line = |ResolvedMount { bind, staged }: &ResolvedMount| {
             let access = match (bind.read_only, bind.recursive_read_only) {
                 (false, _) => "rw",
                 (true, false) => "ro",

@@ -12,7 +12,7 @@ use super::cluster::{ApiserverSetup, KubeletSetup};
 use super::config::{self, absolute};
 use super::data_dir::DataDir;
 use super::footprint::Footprint;
-use super::ranges::{Ranges, Wanted};
+use super::ranges::{Ranges, RequestedRanges};
 use super::record::{NodeTrace, Record};
 use super::signals::Signals;
 use super::{backend, cluster, host};
@@ -20,7 +20,7 @@ use crate::args;
 use anyhow::Context as _;
 use client::Context;
 use etcd::Store;
-use kubelet::AtEnd;
+use kubelet::ShutdownHandle;
 use pki::Pki;
 use registry::Registry;
 use tasks::Tasks;
@@ -31,17 +31,17 @@ const STORE_DEFAULT: &str = "https://127.0.0.1:2379";
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A part about to run: its store, its tasks, and the surroundings most parts want.
-struct Part {
+struct Component {
     registry: Registry,
     context: Context,
     tasks: Tasks,
 }
 
-impl Part {
+impl Component {
     /// The context of a component that works only while it leads: another process may run the same
     /// one against the same store. The identity is new with every start, so that a process never
     /// takes the lease of the one before it for its own.
-    fn one_of_several(&self) -> anyhow::Result<Context> {
+    fn leader_elected(&self) -> anyhow::Result<Context> {
         let host = host::name().context("cannot read the host name")?;
         Ok(self.context.clone().among_others(&format!("{host}_{}", uuid::Uuid::new_v4())))
     }
@@ -49,26 +49,26 @@ impl Part {
 
 /// Runs the API server alone.
 pub fn apiserver(args: &args::Apiserver) -> anyhow::Result<()> {
-    let (ranges, _) = known(&args.cidrs, &args.component.data)?;
+    let (ranges, _) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     let address = SocketAddr::new(args.api_address, args.api_port);
-    run(&args.component, Some(ranges), async |part| {
+    run(&args.component, Some(ranges), async |component| {
         let listener = cluster::bind("--api-port", address).await?;
         let pki = open_pki(&args.component, ranges, None, address.ip())?;
         let advertise = host::advertised(address, ranges).context("cannot list addresses")?;
         let compact_every = Duration::from_secs(args.compaction_interval);
         let setup = ApiserverSetup { pki: &pki, advertise, compact_every, access: &args.access };
-        let config = setup.config(part.registry.clone(), listener)?;
-        let stop = part.tasks.token();
-        part.tasks.spawn("API server", &part.tasks, apiserver::run(config, stop));
+        let config = setup.config(component.registry.clone(), listener)?;
+        let stop = component.tasks.token();
+        component.tasks.spawn("API server", &component.tasks, apiserver::run(config, stop));
         Ok(())
     })
 }
 
 /// Runs the scheduler alone.
 pub fn scheduler(args: &args::Component) -> anyhow::Result<()> {
-    run(args, None, async |part| {
-        let context = part.one_of_several()?;
-        part.tasks.spawn("scheduler", &part.tasks, scheduler::run(context));
+    run(args, None, async |component| {
+        let context = component.leader_elected()?;
+        component.tasks.spawn("scheduler", &component.tasks, scheduler::run(context));
         Ok(())
     })
 }
@@ -76,38 +76,38 @@ pub fn scheduler(args: &args::Component) -> anyhow::Result<()> {
 /// Runs the controllers alone.
 pub fn controllers(args: &args::Component) -> anyhow::Result<()> {
     let ca = pki_dir(&args.data)?.join("ca.crt");
-    run(args, None, async |part| {
+    run(args, None, async |component| {
         // Every namespace tells its pods which authority signs for the API.
         let root_ca = std::fs::read_to_string(&ca).with_context(|| {
             format!("cannot read {} (the API server makes it in its data directory)", ca.display())
         })?;
-        let definitions = registry::custom::Definitions::read(&part.registry, false).await?;
-        let learning = definitions.follow(part.tasks.token());
-        part.tasks.spawn("custom resources", &part.tasks, async {
-            learning.await;
+        let definitions = registry::custom::Definitions::read(&component.registry, false).await?;
+        let following = definitions.follow(component.tasks.token());
+        component.tasks.spawn("custom resources", &component.tasks, async {
+            following.await;
             Ok::<(), std::convert::Infallible>(())
         });
         let signer = pki::signer(&pki_dir(&args.data)?);
         let token_keys = pki::token_keys(&pki_dir(&args.data)?)?;
         let config = controllers::Config { root_ca, token_keys, signer };
-        let controllers = controllers::run(part.one_of_several()?, config);
-        part.tasks.spawn("controllers", &part.tasks, controllers);
+        let controllers = controllers::run(component.leader_elected()?, config);
+        component.tasks.spawn("controllers", &component.tasks, controllers);
         Ok(())
     })
 }
 
 /// Runs the kubelet alone. Its pods outlive it.
 pub fn kubelet(args: &args::Kubelet) -> anyhow::Result<()> {
-    let (ranges, footprint) = known(&args.cidrs, &args.component.data)?;
+    let (ranges, footprint) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     crate::root::require("the node agent")?;
     let host_name = host::name().context("cannot read the host name")?;
     let name = config::node_name(args.node_name.as_deref(), &host_name)?;
     let images = config::image_sources(&args.registries)?;
     // Held until the end: `down` finds the process by it, and what the node left by the record.
     let data = DataDir::open(&absolute(&args.component.data.data_dir)?)?;
-    leave_trace(data.path(), ranges, &footprint)
+    record_node(data.path(), ranges, &footprint)
         .with_context(|| format!("cannot write to data directory {}", data.path().display()))?;
-    run(&args.component, Some(ranges), async |part| {
+    run(&args.component, Some(ranges), async |component| {
         let any = SocketAddr::from(([0, 0, 0, 0], args.kubelet_port));
         let listener = cluster::bind("--kubelet-port", any).await?;
         let pki = open_pki(&args.component, ranges, Some(&name), any.ip())?;
@@ -122,28 +122,31 @@ pub fn kubelet(args: &args::Kubelet) -> anyhow::Result<()> {
             dns: args.cluster_dns,
             images: images.clone(),
         };
-        let config = setup.config(part.context.clone(), listener, api)?;
-        let stop = part.tasks.token();
-        let kubelet = kubelet::run(config, stop, AtEnd::default());
-        part.tasks.spawn("kubelet", &part.tasks, kubelet);
+        let config = setup.config(component.context.clone(), listener, api)?;
+        let stop = component.tasks.token();
+        let kubelet = kubelet::run(config, stop, ShutdownHandle::default());
+        component.tasks.spawn("kubelet", &component.tasks, kubelet);
         Ok(())
     })
 }
 
 /// The ranges and names of the data directory's cluster. Parts that run alone must agree on them, so what
 /// neither a flag nor an earlier start says is the same for all.
-fn known(cidrs: &args::Cidrs, data: &args::Data) -> anyhow::Result<(Ranges, Footprint)> {
+fn ranges_and_footprint(
+    cidrs: &args::Cidrs,
+    data: &args::Data,
+) -> anyhow::Result<(Ranges, Footprint)> {
     let path = absolute(&data.data_dir)?;
-    let wanted = Wanted::parse(cidrs)?;
+    let requested = RequestedRanges::parse(cidrs)?;
     let record = Record::read(&path)
         .with_context(|| format!("cannot read data directory {}", path.display()))?;
-    let ranges = wanted.or(record.as_ref().map(Record::ranges).unwrap_or_default())?;
+    let ranges = requested.or(record.as_ref().map(Record::ranges).unwrap_or_default())?;
     let trace = record.as_ref().and_then(|record| record.node.as_ref());
     Ok((ranges, Footprint::of(&path, trace)))
 }
 
 /// Records that a node runs here.
-fn leave_trace(data_dir: &Path, ranges: Ranges, footprint: &Footprint) -> std::io::Result<()> {
+fn record_node(data_dir: &Path, ranges: Ranges, footprint: &Footprint) -> std::io::Result<()> {
     let mut record = Record::read(data_dir)?.unwrap_or_default();
     record.ranges = Some(ranges);
     record.node = Some(NodeTrace::of(ranges, footprint));
@@ -152,56 +155,56 @@ fn leave_trace(data_dir: &Path, ranges: Ranges, footprint: &Footprint) -> std::i
 
 /// Runs the Service proxy alone.
 pub fn proxy(args: &args::Proxy) -> anyhow::Result<()> {
-    let (ranges, footprint) = known(&args.cidrs, &args.component.data)?;
+    let (ranges, footprint) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     crate::root::require("the Service proxy")?;
     let host_name = host::name().context("cannot read the host name")?;
     let node_name = config::node_name(args.node_name.as_deref(), &host_name)?;
-    run(&args.component, Some(ranges), async |part| {
+    run(&args.component, Some(ranges), async |component| {
         let config = cluster::proxy_config(&node_name, ranges, &footprint);
-        let stop = part.tasks.token();
-        let proxy = proxy::run(part.context.clone(), config, stop);
-        part.tasks.spawn("proxy", &part.tasks, proxy);
+        let stop = component.tasks.token();
+        let proxy = proxy::run(component.context.clone(), config, stop);
+        component.tasks.spawn("proxy", &component.tasks, proxy);
         Ok(())
     })
 }
 
 /// Runs the cluster's name server alone.
 pub fn dns(args: &args::Dns) -> anyhow::Result<()> {
-    let (ranges, _) = known(&args.cidrs, &args.component.data)?;
+    let (ranges, _) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     crate::root::require("the cluster's name server (its port is below 1024)")?;
     let mut config = cluster::dns_config(ranges)?;
     config.listen = args.dns_address.unwrap_or(config.listen);
-    run(&args.component, Some(ranges), async |part| {
-        let stop = part.tasks.token();
-        let dns = dns::run(part.context.clone(), config, stop);
-        part.tasks.spawn("cluster DNS", &part.tasks, dns);
+    run(&args.component, Some(ranges), async |component| {
+        let stop = component.tasks.token();
+        let dns = dns::run(component.context.clone(), config, stop);
+        component.tasks.spawn("cluster DNS", &component.tasks, dns);
         Ok(())
     })
 }
 
 /// Runs the ingress controller alone.
 pub fn ingress(args: &args::Ingress) -> anyhow::Result<()> {
-    let (ranges, _) = known(&args.cidrs, &args.component.data)?;
+    let (ranges, _) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     let config = super::exposure::ingress_config(args.ports, node_address(ranges)?);
-    run(&args.component, Some(ranges), async |part| {
+    run(&args.component, Some(ranges), async |component| {
         let (bound, _) = tokio::sync::oneshot::channel();
-        let ingress = ingress::run(part.context.clone(), config, bound);
-        part.tasks.spawn("ingress", &part.tasks, ingress);
+        let ingress = ingress::run(component.context.clone(), config, bound);
+        component.tasks.spawn("ingress", &component.tasks, ingress);
         Ok(())
     })
 }
 
 /// Runs the cloud controller alone, with the provider of this machine.
 pub fn cloud_controller(args: &args::Proxy) -> anyhow::Result<()> {
-    let (ranges, footprint) = known(&args.cidrs, &args.component.data)?;
+    let (ranges, footprint) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     crate::root::require("the cloud controller")?;
     let host_name = host::name().context("cannot read the host name")?;
     let node_name = config::node_name(args.node_name.as_deref(), &host_name)?;
     let local = cloud::Local::new(&node_name, node_address(ranges)?, footprint.metric);
-    run(&args.component, Some(ranges), async |part| {
+    run(&args.component, Some(ranges), async |component| {
         let provider = std::sync::Arc::new(local);
-        let cloud = cloud::run(part.context.clone(), provider, ranges.cluster);
-        part.tasks.spawn("cloud controller", &part.tasks, cloud);
+        let cloud = cloud::run(component.context.clone(), provider, ranges.cluster);
+        component.tasks.spawn("cloud controller", &component.tasks, cloud);
         Ok(())
     })
 }
@@ -215,44 +218,44 @@ fn node_address(ranges: Ranges) -> anyhow::Result<IpAddr> {
 fn run(
     args: &args::Component,
     ranges: Option<Ranges>,
-    start: impl AsyncFnOnce(&Part) -> anyhow::Result<()>,
+    start: impl AsyncFnOnce(&Component) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     logging::to_stderr(&args.log.log_level)?;
     super::runtime()?.block_on(async {
         let mut signals = Signals::listen()?;
-        let store = reach(args).await?;
+        let store = connect(args).await?;
         registry::claim(&store).await?;
         let tasks = Tasks::new();
         let config = ranges.map(cluster::registry_config).unwrap_or_default();
         let registry = Registry::new(store, config);
         let context = Context::new(registry.clone(), &tasks, &tasks);
-        let part = Part { registry, context, tasks };
-        start(&part).await?;
+        let component = Component { registry, context, tasks };
+        start(&component).await?;
         tokio::select! {
             _ = signals.next() => {}
-            () = part.tasks.stopping() => {}
+            () = component.tasks.stopping() => {}
         }
-        part.tasks.stop();
-        Ok(part.tasks.wait(STOP_TIMEOUT).await?)
+        component.tasks.stop();
+        Ok(component.tasks.wait(STOP_TIMEOUT).await?)
     })
 }
 
 /// The store of the flags; without them the one that `up` runs on this machine.
-async fn reach(args: &args::Component) -> anyhow::Result<Store> {
-    let mut wanted = args.store.clone();
-    if wanted.store_endpoints.is_empty() {
+async fn connect(args: &args::Component) -> anyhow::Result<Store> {
+    let mut requested = args.store.clone();
+    if requested.store_endpoints.is_empty() {
         let dir = pki_dir(&args.data)?;
         let [ca, cert, key] = pki::store_client_files(&dir)
             .context("no --store-endpoints given, and this machine has no store of its own")?;
-        wanted = args::Store {
+        requested = args::Store {
             store_endpoints: vec![STORE_DEFAULT.to_owned()],
             store_cacert: Some(ca),
             store_cert: Some(cert),
             store_key: Some(key),
         };
     }
-    config::check_endpoints(&wanted)?;
-    Ok(backend::reach(&wanted).await?.0)
+    config::check_endpoints(&requested)?;
+    Ok(backend::connect(&requested).await?.0)
 }
 
 fn pki_dir(data: &args::Data) -> anyhow::Result<std::path::PathBuf> {
