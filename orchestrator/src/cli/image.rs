@@ -68,7 +68,7 @@ fn import(args: &args::ImageImport) -> anyhow::Result<()> {
         store.import(path, name)
     };
     let imported = imported.context("nothing was imported")?;
-    // No registry has it to bring it again.
+    // Sync now: an imported image cannot be pulled again.
     store.settle()?;
     let mut out = std::io::stdout().lock();
     for Imported { name, layers, digest } in imported {

@@ -72,7 +72,8 @@ fn version() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What the parser says, without its outline of the usage: the error, the flags it concerns, its tips.
+/// The parser's error in one line, without its usage outline: the error, the flags it concerns, its
+/// tips.
 fn one_line(text: &str) -> String {
     let message = text.split("\n\nUsage:").next().unwrap_or(text);
     let message = message.split("\n\nFor more information").next().unwrap_or(message);

@@ -97,7 +97,7 @@ fn a_cgroup_in_use_is_named_and_the_rest_removed() {
     });
 }
 
-/// Goal: whoever asks for processors has them, whatever those do that ask for nothing.
+/// Goal: pods get the CPU that they request, whatever best-effort pods do.
 #[test]
 fn classes_weigh_what_their_pods_ask_for() {
     in_private_network(|| async {

@@ -15,7 +15,7 @@ fn command(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| (*word).to_owned()).collect()
 }
 
-/// Reads until `wanted` has been said.
+/// Reads until the output contains `wanted`.
 async fn hear(pipe: &Pipe, wanted: &str) -> String {
     let mut text = String::new();
     let read = async {

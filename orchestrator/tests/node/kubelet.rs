@@ -133,7 +133,7 @@ impl Node {
         self.kubelet = Some((handle, stop, shutdown));
     }
 
-    /// As `kill -9` would: no farewell of any kind.
+    /// As `kill -9` would: without any shutdown.
     async fn kill_kubelet(&mut self) {
         let (handle, _, _) = self.kubelet.take().expect("it runs");
         handle.abort();
@@ -315,7 +315,7 @@ async fn get(port: u16, pki: &Pki, cert: &str, key: &str, path: &str) -> (u16, S
     let request = format!("GET {path} HTTP/1.0\r\n\r\n");
     stream.write_all(request.as_bytes()).await.expect("sends");
     let mut answer = Vec::new();
-    // The peer may close without a farewell; what came counts.
+    // The peer may close without a TLS `close_notify`; the bytes received count.
     let _ = stream.read_to_end(&mut answer).await;
     let text = String::from_utf8_lossy(&answer).into_owned();
     let code = text.get(9..12).and_then(|code| code.parse().ok()).unwrap_or(0);

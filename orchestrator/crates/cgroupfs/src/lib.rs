@@ -21,7 +21,8 @@ pub fn is_v2() -> bool {
     Path::new(MOUNT).join("cgroup.controllers").exists()
 }
 
-/// Whether there are any: `ip netns exec` hides them, and some containers have none.
+/// Whether any cgroup file system is mounted: `ip netns exec` hides them, and some containers have
+/// none.
 pub fn is_mounted() -> bool {
     !roots().is_empty()
 }
@@ -113,11 +114,11 @@ pub fn set(cgroup: &str, by: &str, v1: &str, v2: &str, value: &str) -> io::Resul
     written.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", file.display())))
 }
 
-/// On v2 a controller reaches a cgroup only when every one above it hands it down.
+/// On v2, enables a controller in `cgroup.subtree_control` of every ancestor, as the cgroup needs.
 fn enable_controller(root: &Path, cgroup: &Path, controller: &str) {
     let above: Vec<&Path> = cgroup.ancestors().skip(1).collect();
     for directory in above.into_iter().rev() {
-        // Where this is refused, so is the setting that needs it, which says so.
+        // If this fails, so does the write that needs the controller, which reports the error.
         let file = root.join(directory).join("cgroup.subtree_control");
         let _ = std::fs::write(file, format!("+{controller}"));
     }
@@ -180,7 +181,8 @@ pub fn remove(cgroup: &str) -> io::Result<()> {
     Err(io::Error::other(Vec::from_iter(left).join("; ")))
 }
 
-/// Removes a tree from below; `left` hears of the lowest cgroups that stay, once for all controllers.
+/// Removes a tree bottom-up. `left` collects the errors of the lowest cgroups that remain, once for
+/// all controllers.
 fn remove_tree(root: &Path, cgroup: &Path, left: &mut BTreeSet<String>) -> bool {
     let directory = root.join(cgroup);
     let mut empty = true;
@@ -200,8 +202,8 @@ fn remove_tree(root: &Path, cgroup: &Path, left: &mut BTreeSet<String>) -> bool 
     }
 }
 
-/// Keeps what a new container has in memory from being swapped out, and on v2 makes the kernel kill
-/// all of it or nothing when memory runs out. Kernels without this accounting lack the files.
+/// Disables swap for a new container, and on v2 makes an OOM kill take all its processes. Kernels
+/// without this accounting lack the files.
 pub fn keep_from_swap(cgroup: &str) {
     let relative = cgroup.trim_start_matches('/');
     if is_v2() {

@@ -1,8 +1,8 @@
 //! Reading images from files: OCI layouts, OCI archives, and `docker save` archives.
 //!
-//! An archive is first spread into a directory of the store's own and then read as a layout is, because
-//! what describes its members may stand behind them. Links, by which older Dockers say that a layer
-//! repeats, are remembered and never made, so no name leads out of the archive.
+//! An archive is first extracted into a scratch directory and then read like a layout, because its
+//! manifests may come after the files that they describe. Links, by which older Dockers say that a
+//! layer repeats, are remembered and never made, so no name leads out of the archive.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -36,7 +36,7 @@ const DEPTH_MAX: usize = 4;
 /// A directory with images in it.
 pub(super) struct Source<'a> {
     store: &'a ImageStore,
-    /// What the user called it.
+    /// The user's name for it, for error messages.
     origin: String,
     directory: PathBuf,
     /// Members that are another name for another one.
@@ -50,7 +50,7 @@ impl<'a> Source<'a> {
         Self { store, origin: path.display().to_string(), directory, links: BTreeMap::new() }
     }
 
-    /// An archive, compressed or not, spread into the empty `directory`.
+    /// An archive, compressed or not, extracted into the empty `directory`.
     pub(super) fn archive(
         store: &'a ImageStore,
         origin: &str,
@@ -61,7 +61,7 @@ impl<'a> Source<'a> {
         Ok(Self { store, origin: origin.to_owned(), directory: directory.to_owned(), links })
     }
 
-    /// Takes every image into the store. `name` is for the only one.
+    /// Imports every image into the store. `name` overrides the name, and requires a single image.
     pub(super) fn read(&self, name: Option<&Reference>) -> Result<Vec<ArchiveImage>, ImageError> {
         // `docker save` writes both forms now; the OCI one carries the digests.
         let found = if self.has("index.json") {
@@ -103,7 +103,7 @@ impl<'a> Source<'a> {
         read_document(self.open(name)?, &format!("{}: {}", self.origin, name.display()))
     }
 
-    /// Takes in a document that a digest names.
+    /// Verifies and stores the document with this digest.
     fn named_document(&self, digest: &str) -> Result<Vec<u8>, ImageError> {
         let text = self.document(&blob(digest))?;
         let found = digest_of(&text);
@@ -173,7 +173,7 @@ impl<'a> Source<'a> {
         Err(self.invalid_archive("indexes inside indexes go too deep"))
     }
 
-    /// Takes in everything a manifest names.
+    /// Stores the configuration and the layers of a manifest.
     fn take(&self, manifest: &Manifest, digest: String) -> Result<Parts, ImageError> {
         let config = self.named_document(&manifest.config.digest)?;
         let diff_ids = diff_ids(&config).map_err(|error| self.invalid_archive(error))?;

@@ -1,8 +1,9 @@
-//! What images are made of, on disk: documents, unpacked layers, and what is still on its way.
+//! Image content on disk: documents, unpacked layers, and partial downloads.
 //!
-//! Content arrives before the name that holds it. Whoever brings some holds `arrivals` shared from the
-//! first byte until the name is written, and the sweep, which removes what no name holds, needs that
-//! lock for itself alone; if it cannot have it, it leaves a mark, and the last arrival sweeps.
+//! Content is written before the name that refers to it. A pull or import holds the lock file
+//! `arrivals` shared from the first byte until the name is written. The sweep, which removes
+//! unreferenced content, needs that lock exclusively; if it cannot get it, it leaves a marker file,
+//! and the last pull or import sweeps.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -36,7 +37,7 @@ const STAGING: &str = "staging";
 pub(super) const USE: &str = "use";
 pub(super) const FOLDERS: [&str; 6] = [BLOBS, LAYERS, IMPLIED, PARTIAL, STAGING, USE];
 
-/// Keeps the sweep away while content has no name yet.
+/// Blocks the sweep while content is being written that no name refers to yet.
 #[derive(Debug)]
 pub(super) struct IngestGuard {
     store: ImageStore,
@@ -60,10 +61,10 @@ impl Drop for IngestGuard {
     }
 }
 
-/// Somebody wanted to sweep while content arrived.
+/// The marker file of a sweep that was postponed by a pull or import.
 const UNSWEPT: &str = "unswept";
 
-/// A directory of one's own, gone with its owner.
+/// A temporary directory, removed on drop.
 pub(super) struct Scratch(pub(super) PathBuf);
 
 impl Drop for Scratch {
@@ -73,7 +74,7 @@ impl Drop for Scratch {
 }
 
 impl ImageStore {
-    /// Begins to bring content in.
+    /// Takes the shared lock under which content is added.
     pub(super) fn ingest(&self) -> Result<IngestGuard, ImageError> {
         let lock = self.flock("arrivals", FlockArg::LockShared)?;
         Ok(IngestGuard { store: self.clone(), lock })
@@ -135,7 +136,7 @@ impl ImageStore {
             {
                 return unpacked.map(drop);
             }
-            // What cannot be read is most often not what was asked for: the digest tells.
+            // Unreadable content is most often the wrong content, so check the digest first.
             let actual = packed.finish()?;
             if let Some(digest) = digest.filter(|digest| *digest != actual) {
                 return Err(damaged(format!("the content of {digest} has digest {actual}")));
@@ -148,7 +149,7 @@ impl ImageStore {
         })
     }
 
-    /// Fills a layer's directory. Nobody sees it before `fill` is done.
+    /// Fills a layer's directory, which becomes visible atomically once `fill` is done.
     pub(super) fn place_layer(
         &self,
         diff_id: &str,
@@ -160,13 +161,13 @@ impl ImageStore {
         fill(&root).map_err(|error| self.failed("layer", error))?;
         let target = self.layer(diff_id);
         match std::fs::rename(&root, &target) {
-            // Somebody was faster with the same.
+            // Another pull stored the same layer first.
             Err(_) if target.exists() => Ok(()),
             outcome => outcome.map_err(at(&target)),
         }
     }
 
-    /// A failure while content was written, in words that help.
+    /// Classifies an I/O error that occurred while content was written.
     pub(super) fn failed(&self, what: &str, error: io::Error) -> ImageError {
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
@@ -221,7 +222,7 @@ impl ImageStore {
         unreachable!("a directory does not hold all numbers")
     }
 
-    /// Removes what processes were unpacking when they died. Whoever unpacks now keeps this away.
+    /// Removes the staging directories of dead processes. Skipped while a pull or import runs.
     pub(super) fn clear_staging(&self) -> Result<(), ImageError> {
         let alone = self.flock("arrivals", FlockArg::LockExclusiveNonblock)?;
         match alone {
@@ -230,7 +231,7 @@ impl ImageStore {
         }
     }
 
-    /// Has the last arrival sweep.
+    /// Leaves the sweep to the last pull or import that ends.
     pub(super) fn sweep_later(&self) -> Result<(), ImageError> {
         let mark = self.mark(UNSWEPT);
         std::fs::write(&mark, "").map_err(at(&mark))
@@ -253,7 +254,7 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Removes what no name holds.
+    /// Removes the content that no name refers to.
     pub(super) fn sweep(&self) -> Result<(), ImageError> {
         let Some(_alone) = self.flock("arrivals", FlockArg::LockExclusiveNonblock)? else {
             return self.sweep_later();
@@ -321,7 +322,7 @@ fn remove_others(folder: &Path, keep: impl Fn(&str, &Path) -> bool) -> Result<()
     Ok(())
 }
 
-/// Whether containers hold a lock. Who removes an image holds it, too, but alone.
+/// Whether containers hold the lock (shared), as opposed to a removal (exclusive) or nobody.
 fn is_shared(path: &Path) -> bool {
     let free = |how| File::open(path).is_ok_and(|file| Flock::lock(file, how).is_ok());
     !free(FlockArg::LockExclusiveNonblock) && free(FlockArg::LockSharedNonblock)
@@ -332,7 +333,7 @@ fn is_recent(path: &Path) -> bool {
     modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age < PARTIAL_AGE_MAX))
 }
 
-/// Whether unpacking failed by what was read, rather than by the disk or the network.
+/// Whether unpacking failed because of the content, rather than the disk or the network.
 fn is_damage(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, QuotaExceeded, StorageFull};
     !matches!(error.kind(), ConnectionAborted | QuotaExceeded | StorageFull)
@@ -342,7 +343,7 @@ fn damaged(reason: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
-/// Reads a small document, or says that it is none.
+/// Reads a document; fails if it exceeds [`DOCUMENT_BYTES_MAX`].
 pub(super) fn read_document(source: impl Read, origin: &str) -> Result<Vec<u8>, ImageError> {
     let mut text = Vec::new();
     source.take(DOCUMENT_BYTES_MAX + 1).read_to_end(&mut text).map_err(disk(origin))?;

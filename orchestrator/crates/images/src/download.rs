@@ -1,13 +1,14 @@
-//! One layer on its way: bytes from a registry, unpacked while they come.
+//! Downloads one layer from a registry, and unpacks it while it arrives.
 //!
 //! ```text
 //!  registry ──▶ feed (async) ──channel──▶ Incoming (a thread of its own) ──▶ digest, gunzip, untar
-//!                                            └──▶ partial/<digest>: read first by whoever resumes
+//!                                            └──▶ partial/<digest>: read first on resume
 //! ```
 //!
-//! The network may fail at any byte. The feed asks again from where it stopped, and the unpacking
-//! thread notices nothing; a process that dies leaves the partial file, and the next one begins with
-//! it. The channel is short, so a slow disk slows the network down instead of filling the memory.
+//! The network may fail at any byte. The feed resumes from where it stopped, and the unpacking
+//! thread notices nothing; a process that dies leaves the partial file, and the next one begins
+//! with it. The channel is short, so a slow disk slows the network down instead of filling the
+//! memory.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write as _};
@@ -36,7 +37,7 @@ const PIECES: usize = 16;
 const TRIES: u32 = 5;
 const PAUSE_FIRST: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// How often a download that another pull has in hand is looked at.
+/// Poll interval while another pull downloads the same layer.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Brings one layer into the store, unless it is there or another pull brings it.
@@ -73,7 +74,7 @@ pub(super) async fn layer(
         Ok(outcome) => outcome,
         Err(error) => std::panic::resume_unwind(error.into_panic()),
     };
-    // If the disk failed, the feed stopped only because nobody took its bytes.
+    // If the disk failed, the feed stopped only because the receiver was dropped.
     match (fed, unpacked) {
         (Err(FeedError::Failed(error)), _) => Err(error.into()),
         (_, unpacked) => {
@@ -84,10 +85,10 @@ pub(super) async fn layer(
     }
 }
 
-/// Why no more bytes come.
+/// Why the feed stopped.
 enum FeedError {
     Failed(RegistryError),
-    /// Nobody takes them any more.
+    /// The unpacking thread has dropped the receiver.
     Unwanted,
 }
 
@@ -121,7 +122,7 @@ async fn feed(
     Ok(())
 }
 
-/// Sends what one response brings.
+/// Sends the body of one response.
 async fn feed_response(
     repository: &Repository,
     descriptor: &Descriptor,
@@ -152,7 +153,7 @@ async fn feed_response(
     Ok(())
 }
 
-/// What has come of a layer so far, on disk, locked by the one who adds to it.
+/// A partly downloaded layer on disk, locked by the pull that appends to it.
 struct Partial {
     file: Flock<File>,
     path: PathBuf,
@@ -160,7 +161,7 @@ struct Partial {
 }
 
 impl Partial {
-    /// Opens the file; `None` if somebody else has it.
+    /// Opens the file; `None` if another pull holds its lock.
     fn open(store: &ImageStore, digest: &str) -> Result<Option<Self>, ImageError> {
         let path = store.partial(digest);
         let opened = OpenOptions::new().read(true).append(true).create(true).open(&path);
@@ -170,13 +171,13 @@ impl Partial {
             Err((_, errno)) => return Err(at(&path)(errno.into())),
         };
         let metadata = file.metadata().map_err(at(&path))?;
-        // Whoever had it may have finished and removed it since it was opened.
+        // The previous holder may have finished and removed the file since it was opened.
         let current = std::fs::metadata(&path).is_ok_and(|now| now.ino() == metadata.ino());
         Ok(current.then(|| Self { file, path, length: metadata.len() }))
     }
 }
 
-/// The layer's bytes in order: those of the partial file first, then what the network brings.
+/// The layer's bytes in order: first from the partial file, then from the network.
 struct Incoming {
     partial: Partial,
     /// Bytes handed out.

@@ -1,11 +1,11 @@
-//! What can go wrong with images.
+//! Errors of the image store.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use super::reference::ReferenceError;
 
-/// What can go wrong with images. Every text is a whole sentence for a terminal or an event.
+/// An error of the image store. Every text is a whole sentence for a terminal or an event.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
     /// The name is no image name.
@@ -33,12 +33,12 @@ pub enum ImageError {
         "no space left on the disk of {}: free some, or remove images that nobody uses", .0.display()
     )]
     Full(PathBuf),
-    /// The disk refused.
+    /// A file system operation failed.
     #[error("image store: {context}: {source}")]
     Disk {
         /// What was being done.
         context: String,
-        /// What the disk said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },

@@ -1,8 +1,8 @@
-//! Looking after the images of a node: fresh ones settle on the disk, and before it is full, unused
-//! ones go, by the kubelet's thresholds.
+//! Image garbage collection by the kubelet's disk thresholds, and the periodic sync of new images
+//! to disk.
 //!
-//! Only what a registry can bring again is removed, and only what no container runs; the image that
-//! was used longest ago goes first.
+//! Only images that can be pulled again and that no container uses are removed, least recently used
+//! first.
 
 use std::time::{Duration, SystemTime};
 
@@ -22,7 +22,7 @@ const LOW_PERCENT: u64 = 80;
 /// A pod that was just given an image gets the time to start with it.
 const AGE_MIN: Duration = Duration::from_secs(120);
 
-/// Looks after the disk until `stop`.
+/// Syncs and collects images periodically until `stop`.
 pub async fn run(store: ImageStore, stop: CancellationToken) {
     loop {
         tokio::select! {
@@ -47,7 +47,8 @@ pub async fn run(store: ImageStore, stop: CancellationToken) {
     }
 }
 
-/// Removes images until the disk is used less; `used` says how much it is now, in percent.
+/// Removes images from above the high threshold down to the low one; `used` gives the disk usage in
+/// percent.
 fn collect(
     store: &ImageStore,
     used: impl Fn() -> Result<u64, ImageError>,

@@ -1,4 +1,4 @@
-//! Images: a content-addressed store of what containers run, without a daemon. For users there is
+//! A content-addressed store of container images, without a daemon. For users there is
 //! `docs/images.md`.
 //!
 //! ```text
@@ -11,7 +11,7 @@
 //!   staging/                what is being unpacked
 //!   boot, unswept            marks: see `settle` and `content`
 //!   use/<hex>               locked shared by each shim that runs a container of that image
-//!   lock, arrivals          writers of the index; who brings content that has no name yet
+//!   lock, arrivals          locks: of index writers; of pulls and imports in progress
 //! ```
 //!
 //! An image enters by [`Puller::pull`] from a registry or by [`ImageStore::import`] from a file, also
@@ -20,8 +20,9 @@
 //! that a container runs cannot be removed: its shim holds a shared lock on `use/<hex>`, and the
 //! kernel drops the lock with the shim, however that dies.
 //!
-//! Reading order: `reference` and `manifest` (*pure*) say what there is, `store` and `content` keep
-//! it, `tar` and `unpack` make directories of layers, `registry`, `download` and `pull` fetch them.
+//! Reading order: `reference` and `manifest` (*pure*) parse names and documents, `store` and
+//! `content` keep images, `tar` and `unpack` make directories of layers, `registry`, `download` and
+//! `pull` fetch them.
 
 mod archive;
 mod builtin;

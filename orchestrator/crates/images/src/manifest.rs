@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::reference::valid_digest;
 
-/// What a registry is asked for: indexes and manifests of both families.
+/// The `Accept` header: indexes and manifests, both OCI and Docker.
 pub(super) const ACCEPTED: &str = "application/vnd.oci.image.index.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, \
     application/vnd.oci.image.manifest.v1+json, \
@@ -28,7 +28,7 @@ pub(super) enum Document {
 /// What one image is made of.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub(super) struct Manifest {
-    /// How it wants to be run.
+    /// The image's configuration.
     pub(super) config: Descriptor,
     /// Lowest first.
     pub(super) layers: Vec<Descriptor>,
@@ -143,8 +143,8 @@ pub(super) fn architecture() -> &'static str {
     }
 }
 
-/// The entry that suits a machine best. Entries without a platform are taken at their word, after
-/// those that have the right one.
+/// The entry that suits a machine best. An entry without a platform is accepted, but ranks after
+/// those with a matching one.
 pub(super) fn choose<'a>(entries: &'a [Descriptor], architecture: &str) -> Option<&'a Descriptor> {
     let rank = |entry: &Descriptor| match &entry.platform {
         Some(platform) => rank(platform, architecture),

@@ -1,4 +1,4 @@
-//! How far a pull is, for those who watch it.
+//! The progress of a pull, for display.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -30,7 +30,7 @@ impl Progress {
         let (received, done) = (AtomicU64::new(0), AtomicBool::new(false));
         let layer = Arc::new(Layer { digest: digest.to_owned(), size, received, done });
         let mut layers = self.layers.lock().expect("no panic holds it");
-        // Another endpoint brings what the last one did not.
+        // The next endpoint retries a layer that the previous one failed to deliver.
         layers.retain(|known| known.digest != layer.digest);
         layers.push(Arc::clone(&layer));
         drop(layers);

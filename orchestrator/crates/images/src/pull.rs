@@ -1,8 +1,8 @@
 //! Pulling an image: from its name at a registry to layers that a container can use.
 //!
-//! Two pulls of one image by the same credentials are one: the later one waits for the first. A pull
-//! lives as long as somebody waits for it; dropped, it leaves nothing but whole layers and partial
-//! downloads, with which the next one begins.
+//! Concurrent pulls of one image with the same credentials are merged: the later one waits for the
+//! first. A pull runs while any caller awaits it; dropped, it leaves only whole layers and partial
+//! downloads, from which the next pull resumes.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
@@ -37,19 +37,19 @@ pub struct PullError {
     cause: Cause,
 }
 
-/// What would help after a failed pull.
+/// The kind of a pull failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
-    /// Nothing that can be told.
+    /// Any other failure.
     Other,
-    /// A way to the registry.
+    /// The registry cannot be reached.
     Unreachable,
-    /// Other credentials.
+    /// The registry denied access.
     Denied,
 }
 
 impl PullError {
-    /// What would help.
+    /// The kind of failure.
     pub fn cause(&self) -> Cause {
         self.cause
     }
@@ -85,7 +85,7 @@ impl Failure {
 pub struct Sources {
     /// A `registries.yaml`, if not the default one.
     pub registries: Option<PathBuf>,
-    /// Do not ask registries themselves that have mirrors.
+    /// Do not fall back to a registry that has mirrors.
     pub mirrors_only: bool,
 }
 
@@ -93,12 +93,12 @@ type SharedPull = Shared<BoxFuture<'static, Result<Image, PullError>>>;
 type WeakPull = WeakShared<BoxFuture<'static, Result<Image, PullError>>>;
 type Key = (String, Vec<Login>);
 
-/// One way to show who asks.
+/// A credential to try in a pull.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Login {
     /// What the registry sees.
     pub credential: Credential,
-    /// It is a pod's own: the image is for pods that have it too, not for every pod of the node.
+    /// It comes from a pod's Secret: only pods with the same credential may use the image.
     pub private: bool,
 }
 
@@ -117,8 +117,8 @@ impl Puller {
         Self { store, sources, downloads, running: Mutex::default() }
     }
 
-    /// Brings the image that `reference` means at its registry now. The logins are tried in turn;
-    /// without any, one asks as nobody.
+    /// Pulls the image that `reference` now resolves to. The logins are tried in turn; without any,
+    /// the pull is anonymous.
     pub fn pull(
         &self,
         reference: &Reference,
@@ -152,9 +152,9 @@ struct Pull {
     progress: Arc<Progress>,
 }
 
-/// What a name means at a registry.
+/// The result of resolving a reference at a registry.
 enum Resolved {
-    /// What is here already.
+    /// The stored image is current.
     Unchanged(Image),
     Changed(Box<Remote>),
 }
@@ -196,7 +196,7 @@ impl Pull {
         Err(PullError { image, reason: reasons.join("; "), cause })
     }
 
-    /// Asks one endpoint after another for the image. What one has begun to bring the next one ends.
+    /// Tries each endpoint in turn. A later endpoint resumes the downloads of an earlier one.
     async fn attempt(
         &self,
         registries: &Registries,
@@ -223,7 +223,7 @@ impl Pull {
             };
             match outcome {
                 Ok(image) => return Ok(image),
-                // The disk is the same for all.
+                // Another endpoint would not help with a local disk error.
                 Err(error @ Failure::Store(_)) => return Err(error),
                 Err(error) => reasons.push((url, error)),
             }
@@ -231,7 +231,8 @@ impl Pull {
         Err(self.unavailable(&reasons, resolved))
     }
 
-    /// What all endpoints said; `resolved` if one of them knew at least what the name means.
+    /// Combines the errors of all endpoints; `resolved` if one of them at least resolved the
+    /// reference.
     fn unavailable(&self, reasons: &[(String, Failure)], resolved: bool) -> Failure {
         let text = match reasons {
             [] => format!("no endpoint is configured for {}", self.reference.registry()),
@@ -250,14 +251,14 @@ impl Pull {
         Failure::Unavailable { text, cause }
     }
 
-    /// Brings in what is missing of an image, and names it.
+    /// Downloads the missing parts of an image, and adds it to the index.
     async fn fetch(&self, remote: Remote, private: Option<String>) -> Result<Image, Failure> {
         let Remote { repository, target, digest, text, manifest } = remote;
         let ingest = Arc::new(self.store.ingest()?);
         let config = repository.config(&manifest.config.digest).await?;
         let diff_ids = diff_ids(&config.text)
             .map_err(|error| Failure::Invalid(format!("{}: {error}", config.digest)))?;
-        // Before gigabytes come for nothing.
+        // Check before downloading gigabytes in vain.
         check_layers(&self.reference, manifest.layers.len(), &diff_ids)?;
         self.layers(&ingest, &repository, &manifest.layers, &diff_ids).await?;
         let layers = manifest.layers.into_iter().map(|one| (one.digest, one.size)).collect();
@@ -277,7 +278,7 @@ impl Pull {
         }
     }
 
-    /// Asks one endpoint what the name means.
+    /// Resolves the reference at one endpoint.
     async fn resolve(
         &self,
         repository: Repository,

@@ -1,9 +1,10 @@
-//! What a power failure leaves of images.
+//! Durability of images across a power failure.
 //!
-//! Layers are thousands of files, and writing them through to the disk while a pod waits would double
-//! the time of a pull. So a fresh image is used at once and counts as unsettled until the disk has it.
-//! After a boot, images that never settled are forgotten with their layers: files of theirs may be
-//! empty. A registry brings them again; what came out of a file settles before the import ends.
+//! Layers are thousands of files, and writing them through to the disk while a pod waits would
+//! double the time of a pull. So a fresh image is used at once and counts as unsettled until it is
+//! synced to disk. After a boot, images that never settled are forgotten with their layers: files
+//! of theirs may be empty. Pulled images can be pulled again; imported ones are synced before the
+//! import ends.
 
 use std::fs::File;
 
@@ -16,7 +17,7 @@ use super::store::ImageStore;
 const BOOT: &str = "boot";
 
 impl ImageStore {
-    /// Forgets what the last boot did not finish writing. Does nothing twice in one boot.
+    /// After a reboot, removes the images that were not synced. Does nothing twice in one boot.
     pub(super) fn recover(&self) -> Result<(), ImageError> {
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         let mark = self.mark(BOOT);
@@ -33,12 +34,12 @@ impl ImageStore {
         if index.images.len() < known {
             self.save(&index)?;
         }
-        // Layers without a name are as doubtful.
+        // Unreferenced layers may be incomplete too.
         self.sweep()?;
         std::fs::write(&mark, boot).map_err(at(&mark))
     }
 
-    /// Has the disk write everything, and notes which images are safe now.
+    /// Syncs the file system, and marks the images that are now durable.
     pub fn settle(&self) -> Result<(), ImageError> {
         let fresh = self.index()?.images;
         if !fresh.values().any(|image| image.unsettled) {

@@ -1,4 +1,4 @@
-//! The image store itself: the index of names, what an image says about its program, who uses it.
+//! The image store: the index of names, image configurations, and the locks of images in use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -76,7 +76,7 @@ fn distinct_layers(diff_ids: &[String]) -> impl Iterator<Item = &String> {
     diff_ids.iter().rev().filter(move |diff_id| seen.insert(*diff_id))
 }
 
-/// What a container takes from its image unless its own spec says otherwise.
+/// The image's defaults for its containers: the `config` object of the OCI image configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ImageConfig {
@@ -96,7 +96,7 @@ pub struct ImageConfig {
     pub volumes: BTreeMap<String, serde_json::Value>,
 }
 
-/// What is brought in under a name.
+/// The stored parts of an image, before it gets a name.
 #[derive(Debug)]
 pub(super) struct Parts {
     pub(super) manifest: String,
@@ -109,7 +109,7 @@ pub(super) struct Parts {
     pub(super) private: Option<String>,
 }
 
-/// What an import brought in.
+/// One imported image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Imported {
     /// The name it can be run by.
@@ -243,7 +243,7 @@ impl ImageStore {
         Ok(lookup(&self.index()?, reference).map(|(_, image)| image.clone()))
     }
 
-    /// What the image says about its program.
+    /// The image's defaults for its containers.
     pub fn config(&self, image: &Image) -> Result<ImageConfig, ImageError> {
         #[derive(Deserialize)]
         struct Document {
@@ -293,12 +293,13 @@ impl ImageStore {
         &self.root
     }
 
-    /// A small file of the store's own.
+    /// The path of a marker file.
     pub(super) fn mark(&self, name: &str) -> PathBuf {
         self.root.join(name)
     }
 
-    /// Makes `reference` mean an image whose parts are all here. The caller holds an arrival.
+    /// Points `reference` at an image whose parts are all stored. The caller holds an
+    /// `IngestGuard`.
     pub(super) fn name_image(
         &self,
         reference: &Reference,
@@ -330,8 +331,9 @@ impl ImageStore {
         Ok(image)
     }
 
-    /// What a name meant before goes with this arrival. While a container runs it, it stays under its
-    /// digest: the container's files are in its layers.
+    /// Handles the image that a name pointed at before: it is swept after this pull or import.
+    /// While a container uses it, it stays under its digest: the container's files are in its
+    /// layers.
     fn retire(
         &self,
         index: &mut Index,
@@ -349,8 +351,8 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Lets those use an image who have just shown that they may pull it: the pods with the credential
-    /// of that fingerprint, or all.
+    /// Grants use of an image after a successful check at the registry: to the pods with the
+    /// credential of that fingerprint, or to all.
     pub(super) fn admit(
         &self,
         reference: &Reference,
@@ -388,7 +390,7 @@ impl ImageStore {
         Ok(Some(id))
     }
 
-    /// Takes a lock of the store's; `None` if somebody has it and waiting was not asked for.
+    /// Takes one of the store's locks; `None` if it is held and `how` is non-blocking.
     pub(super) fn flock(
         &self,
         name: &str,
@@ -403,7 +405,7 @@ impl ImageStore {
         }
     }
 
-    /// Notes that the image is of use: the one that was used longest ago goes first.
+    /// Marks the image as recently used, for garbage collection.
     pub fn touch(&self, image: &Image) {
         let file = File::options().write(true).open(self.use_file(image));
         // It only decides what goes first when the disk is full.
@@ -455,7 +457,7 @@ pub(super) fn parents_id(diff_ids: &[String]) -> String {
     digest_of(diff_ids.join(" ").as_bytes())
 }
 
-/// Refuses what no container could mount; `layers` is their number in the manifest.
+/// Refuses an image that no container could mount; `layers` is their number in the manifest.
 pub(super) fn check_layers(
     reference: &Reference,
     layers: usize,

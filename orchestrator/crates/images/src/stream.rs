@@ -1,4 +1,4 @@
-//! What a layer passes through on its way: digests and decompression.
+//! Stream adapters for layers: hashing, decompression and read-ahead.
 
 use std::io::{self, BufReader, Read};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -20,7 +20,7 @@ impl<R: Read> HashingReader<R> {
         Self { inner, hash: Sha256::new() }
     }
 
-    /// Reads what is left, and names all that came through.
+    /// Reads the rest, and returns the digest of the whole stream.
     pub(super) fn finish(mut self) -> io::Result<String> {
         io::copy(&mut self, &mut io::sink())?;
         Ok(digest_text(self.hash))
@@ -54,8 +54,8 @@ pub(super) fn decompressed<'a>(mut stream: impl Read + 'a) -> io::Result<Box<dyn
     }
 }
 
-/// Lets `use_it` read what `open` opens, while a thread of its own reads a few buffers ahead: taking
-/// the compression off costs as much as writing the files.
+/// Passes the stream from `open` to `use_it`, while another thread reads a few buffers ahead:
+/// decompression costs as much as writing the files.
 pub(super) fn read_ahead<'a, T>(
     open: impl FnOnce() -> io::Result<Box<dyn Read + 'a>> + Send,
     use_it: impl FnOnce(Ahead) -> T,

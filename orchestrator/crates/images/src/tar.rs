@@ -1,4 +1,4 @@
-//! Reading tar streams from strangers, one member at a time.
+//! Reading untrusted tar streams, one member at a time.
 //!
 //! Layers come from many writers: old V7, ustar, GNU's long names and sparse files, and PAX records,
 //! whose values may hold any byte (a file's capabilities do). Each description of a member is bounded,
@@ -72,8 +72,8 @@ impl Content {
     }
 }
 
-/// A tar stream. Read the content of the member that [`Archive::next`] told of from the archive
-/// itself; what is left of it is skipped.
+/// A tar stream. After [`Archive::next`], read that member's content from the archive itself;
+/// unread content is skipped.
 pub(super) struct Archive<R> {
     inner: R,
     /// Bytes of the current member that were not read yet, and the padding behind them.
@@ -81,7 +81,7 @@ pub(super) struct Archive<R> {
     padding: u64,
 }
 
-/// What extension members said about the next one.
+/// The values that extension members (PAX, GNU) set for the next member.
 #[derive(Debug, Default)]
 struct Extensions {
     bytes: u64,
@@ -260,7 +260,7 @@ impl<R: Read> Archive<R> {
         Ok(text)
     }
 
-    /// A file of PAX times, sparse or not.
+    /// The content map of a regular file, which PAX records may declare sparse.
     fn content(&mut self, extensions: &Extensions) -> io::Result<Content> {
         let stored = self.content;
         let sparse = &extensions.sparse;
@@ -340,7 +340,7 @@ impl Extensions {
         let whole = || number::<u64>(value).ok_or_else(wrong);
         let id = || number::<u32>(value).ok_or_else(wrong);
         match key {
-            // An empty value takes back what was said before.
+            // An empty value cancels an earlier record.
             b"path" => self.path = (!value.is_empty()).then(|| value.to_owned()),
             b"linkpath" => self.link = (!value.is_empty()).then(|| value.to_owned()),
             b"size" => self.size = Some(whole()?),

@@ -4,9 +4,9 @@
 //! `.wh..wh..opq`. Overlayfs says the same by a character device 0:0 and by an extended attribute.
 //! Both speak of the layers below only, wherever in the stream they stand.
 //!
-//! A layer is input from strangers. Its names are taken as seen from inside the image: `..` ends at
-//! the root, and a symbolic link on the way leads to another place in the layer, never out of it.
-//! The directory being filled belongs to this process alone, so nobody can change it in between.
+//! A layer is untrusted input. Its names are taken as seen from inside the image: `..` ends at the
+//! root, and a symbolic link on the way leads to another place in the layer, never out of it. The
+//! directory being filled belongs to this process alone, so nobody can change it in between.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -26,7 +26,7 @@ const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
 /// Overlayfs reads it on a directory as "nothing below shows through".
 pub(super) const OPAQUE_ATTRIBUTE: &str = "trusted.overlay.opaque";
-/// Overlayfs's own attributes: a layer that brought them would speak for the store.
+/// Overlayfs's own attributes, which a layer must not be able to set.
 pub(super) const OVERLAY_ATTRIBUTES: &[u8] = b"trusted.overlay.";
 /// A layer larger than this is refused: a compressed bomb must not fill the disk.
 const UNPACKED_BYTES_MAX: u64 = 64 << 30;
@@ -58,11 +58,11 @@ pub(super) fn unpack(stream: impl Read, target: &Path) -> io::Result<BTreeSet<Pa
 /// A layer's directory while it is filled.
 struct Layer<'a> {
     root: &'a Path,
-    /// Only root can give files away; an unprivileged import serves inspection and tests.
+    /// Only root can change owners; an unprivileged import serves inspection and tests.
     privileged: bool,
     /// Directories that exist because something is in them.
     implied: BTreeSet<PathBuf>,
-    /// Names that the layers below no longer show, as told so far.
+    /// The whiteouts seen so far.
     hidden: BTreeSet<PathBuf>,
     /// Directories get their times last: filling them changes them.
     times: Vec<(PathBuf, Time)>,
@@ -125,8 +125,8 @@ impl<'a> Layer<'a> {
         self.describe(&path, member)
     }
 
-    /// Owner, attributes, mode and time of what is no regular file. Giving a file away takes its
-    /// setuid bit and its capabilities, so the order matters.
+    /// Sets owner, attributes, mode and time of a member that is not a regular file. `chown` clears
+    /// the setuid bit and capabilities, so the order matters.
     fn describe(&self, path: &Path, member: &Member) -> io::Result<()> {
         if self.privileged {
             lchown(path, Some(member.owner), Some(member.group))?;
@@ -283,7 +283,7 @@ impl<'a> Layer<'a> {
     fn clear(&mut self, path: &Path) -> io::Result<()> {
         match std::fs::symlink_metadata(path) {
             Ok(metadata) if metadata.is_dir() => {
-                // Whatever was resolved may have led through it.
+                // The cached parent may have been resolved through it.
                 self.parent = None;
                 let relative = path.strip_prefix(self.root).unwrap_or(path).to_owned();
                 self.implied.retain(|known| !known.starts_with(&relative));

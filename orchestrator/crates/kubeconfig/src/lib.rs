@@ -1,9 +1,9 @@
 //! The cluster's entry in the user's kubeconfig: added beside others, taken out again, never more.
 //!
-//! The file belongs to the user. Everything in it that is not the cluster's own entry stays as it is,
-//! fields this program has never heard of included (comments go, as they do with `kubectl config`).
-//! It is replaced as a whole, follows a symbolic link to its target, keeps its owner, and is readable by
-//! nobody else, since it holds a key.
+//! The file belongs to the user. Everything in it that is not the cluster's own entry stays as it
+//! is, unknown fields included (comments go, as they do with `kubectl config`). It is replaced as a
+//! whole, follows a symbolic link to its target, keeps its owner, and is readable by nobody else,
+//! since it holds a key.
 //!
 //! Which file: the flag, else the first name in `$KUBECONFIG`, else `~/.kube/config` of the user who
 //! called: under `sudo` that is not root, and files made there become theirs.
@@ -19,7 +19,7 @@ use nix::unistd::{Gid, Uid, User, chown};
 
 pub use merge::{Entry, MergeError};
 
-/// Where the kubeconfig is, and whose files made there become.
+/// The kubeconfig's path, and the owner for new files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     pub path: PathBuf,

@@ -1,7 +1,9 @@
-//! What the pods of this node have been allocated, and whether one more, or a larger one, fits.
+//! Pod admission: the resources allocated to this node's pods, and whether a new or resized pod
+//! fits.
 //!
-//! The scheduler counts, so what it binds fits. A pod that names its node itself was never counted:
-//! it is refused here, for good, in the words of upstream's kubelet. A resize waits for room.
+//! Pods bound by the scheduler fit, because it counts resources. A pod that sets `nodeName` itself
+//! was never counted: if it does not fit, it is rejected for good, with upstream's message. A
+//! resize is deferred until there is room.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,12 +14,12 @@ use api::resources::{self, Amounts, scalar};
 use api::{Object, Quantity};
 use client::view::{HostPort, Pod};
 
-/// Why a pod is refused.
+/// Why a pod is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Rejection {
     /// `OutOfcpu`, `OutOfpods`, …
     pub(super) reason: String,
-    /// The whole sentence.
+    /// The message for the status and the event.
     pub(super) message: String,
 }
 
@@ -26,8 +28,8 @@ pub(super) struct Rejection {
 pub(super) struct Allocations(watch::Sender<BTreeMap<String, Amounts>>);
 
 impl Allocations {
-    /// Allocates `requests` to a pod, in the place of what it had, if they fit beside the others.
-    /// A resource that `capacity` does not name is not counted by this node.
+    /// Allocates `requests` to a pod, replacing its previous allocation, if they fit beside the
+    /// other pods'. Resources missing from `capacity` are not counted by this node.
     pub(super) fn admit(
         &self,
         uid: &str,
@@ -62,13 +64,13 @@ impl Allocations {
         self.0.send_if_modified(|pods| pods.remove(uid).is_some());
     }
 
-    /// Tells when there may be more room.
+    /// Notifies when allocations change, which may free room.
     pub(super) fn changes(&self) -> watch::Receiver<BTreeMap<String, Amounts>> {
         self.0.subscribe()
     }
 }
 
-/// Refuses a pod that wants a host port which one of the `others` holds.
+/// Rejects a pod whose host port is held by one of the `others`.
 pub(super) fn check_ports(
     pod: &Object,
     others: impl Iterator<Item = Arc<Object>>,

@@ -1,8 +1,8 @@
 //! The cgroups of pods and of their QoS classes: paths, limits and CPU weights.
 //!
-//! libcontainer sets the limits of a container's own cgroup; the levels above it are set here. CPU is
-//! shared by weight: among the pods of a class by their requests, and among classes by the sum of
-//! their pods' requests, so best-effort pods get what the others leave.
+//! libcontainer sets the limits of a container's own cgroup; the levels above it are set here. CPU
+//! is shared by weight: among the pods of a class by their requests, and among classes by the sum
+//! of their pods' requests, so best-effort pods get only idle CPU time.
 
 use std::io;
 use std::sync::{Mutex, PoisonError};
@@ -19,8 +19,8 @@ use super::pod::oci::{CPU_PERIOD_US, Qos};
 #[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::deprecated::{weigh_class, weigh_node};
 
-/// Where every kubelet with the cgroupfs driver keeps its pods, and where ours did before its root was
-/// named after the data directory. What is below it belongs to others unless its uid says otherwise.
+/// The root cgroup of every kubelet with the cgroupfs driver, and of ours before its root was named
+/// after the data directory. A cgroup below it is ours only if it bears the uid of one of our pods.
 const SHARED_ROOT: &str = "/kubepods";
 
 /// The cgroup of a pod: below `root`, or where an earlier version started it and it still runs.
@@ -30,17 +30,18 @@ pub fn of_pod(root: &str, qos: Qos, uid: &str) -> String {
     if !exists(&own) && exists(&shared) { shared } else { own }
 }
 
-/// The cgroups that a pod has below the root that other kubelets use too.
+/// The pod's cgroups below [`SHARED_ROOT`].
 pub(super) fn below_shared_root(uid: &str) -> Vec<String> {
     let classes = [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort];
     let cgroups = classes.map(|qos| qos.pod_cgroup(SHARED_ROOT, uid));
     cgroups.into_iter().filter(|cgroup| exists(cgroup)).collect()
 }
 
-/// Creates a pod's cgroup with its limits, for containers to come below it, and weighs its class anew.
+/// Creates a pod's cgroup, the parent of its containers' cgroups, sets its limits and updates the
+/// weight of its QoS class.
 ///
-/// Pods start side by side and share the upper ones. On v2, libcontainer fails where another process
-/// makes a directory between its look and its own attempt.
+/// Pods start concurrently and share the upper cgroups. On v2, libcontainer fails if another
+/// process creates a directory between its check and its own `mkdir`.
 pub fn create(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
     if is_v2() {
         cgroupfs::create_v2(cgroup)?;
@@ -55,7 +56,7 @@ pub fn create(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
 pub(super) fn resize(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
     let weight = if is_v2() { container_weight(limits.cpu_shares) } else { limits.cpu_shares };
     set(cgroup, "cpu", "cpu.shares", "cpu.weight", &weight.to_string())?;
-    // On v1 the limit of memory cannot pass that of memory and swap, where the kernel has one.
+    // On v1 the memory limit cannot exceed the memory+swap limit, if the kernel has one.
     if let Some(file) = file(cgroup, "memory", "memory.memsw.limit_in_bytes") {
         let _ = std::fs::write(file, "-1");
     }
@@ -71,23 +72,24 @@ fn set_limits(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
     let memory = set(cgroup, "memory", "memory.limit_in_bytes", "memory.max", &text(limits.memory));
     let cpu =
         set(cgroup, "cpu", "cpu.cfs_quota_us", "cpu.max", &(text(limits.cpu_quota_us) + &period));
-    // A kernel that knows no such limit refuses to lift it, too.
+    // A kernel without support for a limit also fails to unset it, which is no error.
     limits.memory.map_or(Ok(()), |_| memory)?;
     limits.cpu_quota_us.map_or(Ok(()), |_| cpu)
 }
 
-/// Gives all pods together the weight of this many processors.
+/// Sets the CPU weight of all pods together to that of `processors` CPUs.
 pub fn set_node_weight(cgroup_root: &str, processors: i64) -> io::Result<()> {
     set_weight(cgroup_root, shares(processors.saturating_mul(1000)))
 }
 
-/// Gives the class of a pod that came or went the weight of its pods together.
+/// Sets the CPU weight of a pod's QoS class to the sum of its pods' weights, after a pod was added
+/// or removed.
 pub fn update_qos_weight(pod_cgroup: &str) -> io::Result<()> {
-    /// Two pods that come together must not both count without the other.
+    /// Serialized, so that two pods starting together do not each sum without the other.
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let class = pod_cgroup.rsplit_once('/').map_or("", |(class, _)| class);
-    // Another kubelet weighs its own classes, and guaranteed pods have none above them.
+    // Leave other kubelets' classes alone. Guaranteed pods have no class cgroup.
     let ours = !class.starts_with(&format!("{SHARED_ROOT}/")) && exists(class);
     match class.rsplit('/').next() {
         Some("besteffort") if ours => set_weight(class, SHARES_MIN),

@@ -1,4 +1,5 @@
-//! The ConfigMaps and Secrets that pods of this node refer to, each followed by a watch of its own.
+//! A watch-based cache of the ConfigMaps and Secrets that this node's pods refer to, one watch
+//! each.
 //!
 //! ```text
 //!  pod a ──┐                         ┌── watch /registry/configmaps/ns/shared
@@ -6,10 +7,10 @@
 //!  pod c ──┘   (held)        (shared)└── the latest content, parsed once
 //! ```
 //!
-//! An object is held as long as some pod refers to it, and nothing else of the cluster is read: the
-//! memory of a node depends on its pods alone. Every pod begins with a fresh read, so that what was
-//! written before the pod is seen by it. What is `immutable` is not watched: it stays as it was for
-//! the pods that have it, whatever takes its place later.
+//! An object is cached while some pod refers to it, and no other object is read: a node's memory
+//! use depends only on its pods. Every pod starts with a fresh read, so it sees all writes made
+//! before it. An `immutable` object is not watched: the pods that have it keep it, even if it is
+//! later replaced.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -27,13 +28,13 @@ use api::{Key, Status};
 use etcd::{Entry, EventKind, Range, Store, StoreError, WatchFrom};
 use registry::{codec, key};
 
-/// Pauses after failures in a row: from the first to the last and no longer.
+/// Bounds of the backoff after consecutive failures.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
-/// Names are looked through for unused ones when there are so many, and whenever they have doubled.
+/// Unused entries are pruned at this many entries, and whenever their number has doubled.
 const PRUNE_AT: usize = 64;
 
-/// All objects that are followed.
+/// All watched ConfigMaps and Secrets.
 pub(super) struct Configs {
     store: Store,
     entries: Mutex<Entries>,
@@ -44,7 +45,7 @@ struct Entries {
     prune_at: usize,
 }
 
-/// One followed object. The watch ends with the last holder.
+/// One watched object. Dropping the last reference stops the watch.
 struct Object {
     latest: watch::Sender<Snapshot>,
     _watch: JoinSet<()>,
@@ -53,9 +54,9 @@ struct Object {
 /// An object as of a revision.
 #[derive(Debug, Clone, Default)]
 struct Snapshot {
-    /// Nothing newer is known up to here.
+    /// The snapshot is current up to this revision.
     as_of: i64,
-    /// When it was last written; 0 where it does not exist.
+    /// The object's mod revision; 0 if it does not exist.
     written: i64,
     content: Option<Content>,
 }
@@ -65,7 +66,7 @@ impl Snapshot {
         self.content.as_ref().is_some_and(Content::is_immutable)
     }
 
-    /// Takes over what is newer; says whether the object changed.
+    /// Applies a newer snapshot; returns whether the object changed.
     fn update(&mut self, snapshot: &Self) -> bool {
         if snapshot.as_of <= self.as_of {
             return false;
@@ -80,7 +81,8 @@ impl Snapshot {
 }
 
 impl Object {
-    /// Learns what was read; false if that took the place of an immutable object, which stays.
+    /// Applies a fresh read. Returns false if an immutable object was replaced: the cached one is
+    /// kept.
     fn accepts(&self, snapshot: &Snapshot) -> bool {
         let mut taken = true;
         self.latest.send_if_modified(|latest| {
@@ -107,7 +109,7 @@ impl Content {
     }
 }
 
-/// Where an object stands in the store, and how it is read.
+/// An object's key in the store, and its decoder.
 #[derive(Debug, Clone)]
 struct Location {
     path: String,
@@ -154,7 +156,7 @@ impl Configs {
         Self { store, entries: Mutex::new(entries) }
     }
 
-    /// Follows what a pod of `namespace` refers to, for as long as the answer is held.
+    /// Watches the objects that a pod of `namespace` refers to, until the result is dropped.
     pub(super) async fn follow(
         &self,
         namespace: &str,
@@ -172,7 +174,7 @@ impl Configs {
         Ok(References { all })
     }
 
-    /// The object at a place where `snapshot` has just been read.
+    /// The cache entry for `location`, created or updated from the `snapshot` just read.
     fn object(&self, location: Location, snapshot: Snapshot) -> Arc<Object> {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         let present = entries.objects.get(&location.path).and_then(Weak::upgrade);
@@ -233,7 +235,7 @@ async fn follow(
     Err(StoreError::Unavailable("the watch ended".to_owned()))
 }
 
-/// What one pod refers to.
+/// One pod's subscriptions to its ConfigMaps and Secrets.
 #[derive(Default)]
 pub(super) struct References {
     all: BTreeMap<Reference, Subscription>,
@@ -245,7 +247,7 @@ struct Subscription {
 }
 
 impl References {
-    /// Returns when something changed since [`Self::fill`] last looked.
+    /// Returns when an object has changed since the last [`Self::fill`].
     pub(super) async fn changed(&mut self) {
         let changes =
             self.all.values_mut().map(|subscription| Box::pin(subscription.latest.changed()));
@@ -257,7 +259,7 @@ impl References {
         let _ = select_all(changes).await;
     }
 
-    /// Puts what exists into a pod's surroundings.
+    /// Adds the objects that exist to a pod's context.
     pub(super) fn fill(&mut self, context: &mut PodContext) {
         for (reference, subscription) in &mut self.all {
             match (reference, subscription.latest.borrow_and_update().content.clone()) {

@@ -1,4 +1,4 @@
-//! What this node is: its capacity, its addresses, and what this process may do.
+//! Facts about this node: its capacity, and the capabilities of this process.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -51,7 +51,7 @@ const CAPABILITIES: [&str; 41] = [
     "CAP_CHECKPOINT_RESTORE",
 ];
 
-/// The capabilities named in the text of a `/proc/<pid>/status`: what may be passed on.
+/// The capabilities that a process can pass on, from the text of its `/proc/<pid>/status`.
 pub fn capabilities(status: &str) -> BTreeSet<String> {
     let mask = |field: &str| {
         status

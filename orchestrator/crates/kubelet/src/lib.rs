@@ -1,14 +1,14 @@
-//! The node agent: runs the pods that are bound to this node.
+//! The kubelet: runs the pods that are bound to this node.
 //!
-//! Reading order: [`pod`] decides (pure), the `worker` of each pod acts, the [`shim`] holds its
-//! processes, [`images`] what they run, [`network`] how they are reached, `volumes` what they see of
-//! the node. `configs` follows the ConfigMaps and Secrets that pods refer to,
-//! `node` is the node's own object and heartbeat, `server` answers the apiserver.
+//! Reading order: [`pod`] decides (pure), each pod's `worker` acts, and `volumes` sets up its
+//! mounts. `configs` watches the ConfigMaps and Secrets that pods refer to, `node` maintains the
+//! Node and its Lease, `server` serves the apiserver. Three crates are re-exported: [`shim`] holds
+//! a pod's processes, [`images`] stores and pulls images, [`network`] connects pods.
 //!
 //! On disk, below the data directory: `pods/<uid>/` (one pod: its shim's socket and state, its
-//! volumes, the bundles of its containers), `kubelet/addresses.json` (who holds which pod address),
-//! `images/`, `storage/` (persistent volumes), `csi/` (sockets and mounts of drivers). Logs are where
-//! every tool looks for them, in `/var/log/pods`.
+//! volumes, the bundles of its containers), `kubelet/addresses.json` (pod IP allocations),
+//! `images/`, `storage/` (persistent volumes), `csi/` (sockets and mounts of drivers). Logs are
+//! where every tool looks for them, in `/var/log/pods`.
 //!
 //! The kubelet can die at any moment: pods live in their shims, and the next kubelet adopts them.
 
@@ -73,7 +73,7 @@ use worker::{PodUpdate, Worker, WorkerExit};
 #[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::deprecated::{AtEnd, Leftovers};
 
-/// Changes of pods that wait to be handed to workers.
+/// Capacity of the queue of pod changes.
 const CHANGES: usize = 256;
 
 /// How the kubelet is started.
@@ -88,9 +88,9 @@ pub struct KubeletConfig {
     pub data_dir: PathBuf,
     /// `/var/log/pods`.
     pub log_dir: PathBuf,
-    /// The cgroup above this kubelet's pods, and no one else's.
+    /// The parent cgroup of this kubelet's pods, shared with no other kubelet.
     pub cgroup_root: String,
-    /// This very program: what shims are started from.
+    /// The path of this binary, from which shims are started.
     pub program: PathBuf,
     /// Where images are pulled from.
     pub images: Sources,
@@ -102,14 +102,14 @@ pub struct KubeletConfig {
     pub api_service: (Ipv4Addr, u16),
     /// Where the kubelet's own server listens.
     pub listener: TcpListener,
-    /// Its certificates, and whom it admits.
+    /// The server's certificates and admitted clients.
     pub tls: ServerTls,
-    /// What signs the tokens that pods find in their volumes.
+    /// The keys that sign projected service account tokens.
     pub token_keys: pki::jwt::SigningKeys,
 }
 
 impl KubeletConfig {
-    /// The Service by which pods find the API, until it can be read.
+    /// A stand-in for the `kubernetes` Service, until the real one can be read.
     fn api_service(&self) -> Service {
         let (ip, port) = self.api_service;
         let port =
@@ -125,7 +125,7 @@ impl KubeletConfig {
 /// Why the kubelet cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum KubeletError {
-    /// Containers cannot be held.
+    /// No cgroup file system is mounted.
     #[error(
         "no cgroups are mounted at /sys/fs/cgroup, so no container can start here: mount them, or \
          run the node elsewhere"
@@ -140,9 +140,9 @@ pub enum KubeletError {
     /// A directory.
     #[error("{path}: {source}")]
     Directory {
-        /// Which.
+        /// Its path.
         path: PathBuf,
-        /// What the disk said.
+        /// The I/O error.
         #[source]
         source: std::io::Error,
     },
@@ -151,7 +151,7 @@ pub enum KubeletError {
     Tls(String),
 }
 
-/// What becomes of the pods when the kubelet ends; can be decided until it does.
+/// Controls whether pods are stopped when the kubelet shuts down, and reports the progress.
 #[derive(Debug, Clone, Default)]
 pub struct ShutdownHandle {
     stop_pods: watch::Sender<bool>,
@@ -159,18 +159,18 @@ pub struct ShutdownHandle {
 }
 
 impl ShutdownHandle {
-    /// Pods are left running for the next kubelet unless this is called before the end.
+    /// Makes the shutdown stop all pods. Otherwise they keep running for the next kubelet.
     pub fn stop_pods(&self) {
         self.stop_pods.send_replace(true);
     }
 
-    /// How many pods still stop, once they do: for a progress display.
+    /// The number of pods still stopping, once the shutdown has begun: for a progress display.
     pub fn left(&self) -> watch::Receiver<Option<usize>> {
         self.left.subscribe()
     }
 }
 
-/// What all workers share.
+/// State shared by all pod workers.
 struct Shared {
     config: KubeletConfig,
     actor: Actor,
@@ -181,7 +181,7 @@ struct Shared {
     host: Host,
     /// On cgroup v2.
     device_filter: Option<DeviceFilter>,
-    /// Labels of containers are enforced here.
+    /// The kernel enforces SELinux labels.
     selinux: bool,
     running: Arc<Running>,
     allocations: Allocations,
@@ -194,7 +194,7 @@ impl Shared {
         &self.config.context.registry
     }
 
-    /// What this node has for pods, with the extended resources that its object declares.
+    /// The node's capacity, including the extended resources declared in its Node object.
     fn capacity(&self) -> Amounts {
         let node = self.nodes.get(&Key::cluster(&self.config.node_name));
         let mut capacity = node.map(|node| node.status.capacity.clone()).unwrap_or_default();
@@ -218,7 +218,8 @@ impl Shared {
     }
 }
 
-/// Runs the kubelet until `stop`. Pods go on running afterwards, unless `shutdown` says otherwise.
+/// Runs the kubelet until `stop`. Pods keep running afterwards, unless
+/// [`ShutdownHandle::stop_pods`] was called.
 pub async fn run(
     config: KubeletConfig,
     stop: CancellationToken,
@@ -235,7 +236,7 @@ pub async fn run(
     let (sender, changes) = mpsc::channel(CHANGES);
     let registry = shared.registry().clone();
     let store = registry.store().clone();
-    // The heart beats on while pods stop, so that nobody takes the node for dead meanwhile.
+    // Heartbeats continue while pods stop, so that the node is not marked as dead meanwhile.
     let background_stop = CancellationToken::new();
     let background = async {
         tokio::join!(
@@ -339,7 +340,7 @@ async fn prepare(
 /// The pods of this node, one worker each.
 struct PodWorkers {
     shared: Arc<Shared>,
-    /// By uid: what each worker is told.
+    /// The channel to each worker, by pod uid.
     updates: BTreeMap<String, watch::Sender<PodUpdate>>,
     workers: JoinSet<(String, WorkerExit)>,
 }
@@ -357,7 +358,7 @@ impl PodWorkers {
     ) {
         // Admission needs the extended resources.
         stop.run_until_cancelled(self.shared.nodes.synced()).await;
-        // Pods of the first list: those that are at home here come before those that are new.
+        // Collect the initial list, so that pods already on this node are admitted before new ones.
         let mut first = Some(Vec::new());
         loop {
             tokio::select! {
@@ -386,7 +387,7 @@ impl PodWorkers {
         if *shutdown.stop_pods.borrow() {
             self.stop_pods(shutdown).await;
         }
-        // Workers end with this set, pods do not: their shims hold them.
+        // This stops the workers, not the pods: their shims hold them.
         self.workers.shutdown().await;
     }
 
@@ -399,10 +400,10 @@ impl PodWorkers {
         self.shared.csi.release(|uid| !self.updates.contains_key(uid));
     }
 
-    /// Hands a pod to its worker, which is made if there is none.
+    /// Sends a pod to its worker, which is started if there is none.
     fn update_pod(&mut self, object: Arc<Object>) {
         let uid = object.uid().to_owned();
-        // Another pod of this name took the place of the one we know.
+        // A known pod of the same name but another uid has been replaced.
         let key = object.key();
         let replaced: Vec<String> = self
             .updates
@@ -414,7 +415,7 @@ impl PodWorkers {
             self.shared.allocations.release(&known);
             self.updates[&known].send_modify(|update| update.gone = true);
         }
-        // Before the pods that the scheduler has bound in its place.
+        // Free a terminal pod's resources before admitting the pods scheduled in its place.
         if POD.strategy().ended(&object).is_some() {
             self.shared.allocations.release(&uid);
         }
@@ -434,7 +435,7 @@ impl PodWorkers {
         let directory = self.shared.pod_dir(&uid);
         let new = !directory.exists() && !update.object.is_deleting();
         let ended = POD.strategy().ended(&update.object).is_some();
-        // A pod that is over and left no traces needs no worker.
+        // A terminal pod without a directory needs no worker.
         if new && ended {
             return;
         }
@@ -447,7 +448,7 @@ impl PodWorkers {
                 admission::check_ports(&update.object, others.map(|other| other.object)).err();
         }
         if !ended && !update.gone && update.rejection.is_none() {
-            // What an earlier kubelet has admitted stays, whatever the capacity is now.
+            // A pod admitted by an earlier kubelet stays, whatever the capacity is now.
             let capacity = if new { self.shared.capacity() } else { Amounts::new() };
             let requests = PodResources::of(&allocated).requests();
             update.rejection = self.shared.allocations.admit(&uid, requests, &capacity).err();
@@ -476,7 +477,7 @@ impl PodWorkers {
                 self.shared.allocations.release(&uid);
             }
             Err(error) if error.is_panic() => {
-                // One pod is stuck until the next change of it; the others go on.
+                // That pod is stuck until its next update; the others go on.
                 logging::error!(%error, "a pod's worker panicked");
                 self.updates.retain(|_, update| update.receiver_count() > 0);
             }
@@ -484,8 +485,8 @@ impl PodWorkers {
         }
     }
 
-    /// Pod directories that no pod of the registry owns: remains of pods deleted while no kubelet
-    /// ran. A worker that is told its pod is gone takes care of each.
+    /// Cleans up the directories of pods that were deleted while no kubelet ran: each gets a worker
+    /// whose update is marked `gone`.
     fn clear_orphans(&mut self) {
         let Ok(entries) = std::fs::read_dir(self.shared.config.data_dir.join("pods")) else {
             return;
@@ -513,7 +514,7 @@ impl PodWorkers {
         }
     }
 
-    /// Stops every pod gracefully and says how many are left.
+    /// Stops every pod gracefully and reports how many are left.
     async fn stop_pods(&mut self, shutdown: &ShutdownHandle) {
         for update in self.updates.values() {
             update.send_modify(|update| update.stop = true);

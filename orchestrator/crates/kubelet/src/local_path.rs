@@ -1,7 +1,7 @@
 //! The provisioner of the StorageClass `local-path`: a volume is a directory of this node.
 //!
-//! It answers to the name that k3s and kind use, so that their classes work as they are. Sizes are
-//! recorded and not enforced. It removes nothing but direct children of its own directory.
+//! It has the provisioner name that k3s and kind use, so that their classes work as they are. Sizes
+//! are recorded and not enforced. It removes nothing but direct children of its own directory.
 
 use std::fs::Permissions;
 use std::io;
@@ -87,7 +87,7 @@ impl Controller for LocalPath {
 }
 
 impl LocalPath {
-    /// It becomes the default class unless there is one.
+    /// Creates the StorageClass, as the default class unless there is one already.
     async fn publish_class(&self, api: &Api) -> Result<(), Error> {
         if self.classes.get(&Key::cluster(CLASS)).is_some() {
             return Ok(());
@@ -246,7 +246,7 @@ impl LocalPath {
     }
 }
 
-/// What a directory cannot offer.
+/// Why the claim cannot be served by a directory, if it cannot.
 fn unsupported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'static str> {
     let checks = [
         (!class.waits_for_consumer(), "volumeBindingMode must be WaitForFirstConsumer"),

@@ -17,7 +17,7 @@ use super::running::Running;
 use api::Key;
 use shim::log_files;
 
-/// How often a followed log is looked at once everything in it is told.
+/// Poll interval at the end of a followed log.
 const FOLLOW_STEP: Duration = Duration::from_millis(50);
 /// Log text is handed over in pieces of about this size.
 const CHUNK: usize = 32 << 10;
@@ -47,7 +47,8 @@ impl LogReader {
         let mut newer = self.parts_after(None).await?;
         let mut part = newer.pop().ok_or(io::ErrorKind::NotFound)?;
         loop {
-            // Both are asked before reading: what was written before an end is read after it.
+            // Check both before reading, so that all output written before an exit or a rotation is
+            // read.
             let alive = self.running.is_running(&self.key, &self.container, self.attempt);
             if self.query.follow && newer.is_empty() {
                 newer = self.parts_after(Some(part.inode)).await?;
@@ -69,8 +70,8 @@ impl LogReader {
         }
     }
 
-    /// Opens the files that are newer than one, the newest first. A rotation moves them in the same
-    /// direction, so one may be met twice, but none is missed.
+    /// Opens the files newer than the one with inode `last`, newest first. A rotation renames files
+    /// in the same direction, so a file may be met twice, but none is missed.
     async fn parts_after(&self, last: Option<u64>) -> io::Result<Vec<Part>> {
         let mut parts: Vec<Part> = Vec::new();
         for name in log_files(&self.path) {
@@ -89,7 +90,7 @@ impl LogReader {
         Ok(parts)
     }
 
-    /// Counts the lines that the time and the stream asked for let through.
+    /// Counts the lines that match the query's time and stream.
     async fn count(&self, now: Timestamp) -> io::Result<u64> {
         let filter = Filter::new(&self.query, now, 0);
         let mut lines = Lines::default();
@@ -107,7 +108,7 @@ impl LogReader {
     }
 }
 
-/// Hands over every whole line there is; says whether more may be given out.
+/// Sends every complete line available; returns whether more may be sent.
 async fn drain(
     reader: &mut BufReader<File>,
     filter: &mut Filter,

@@ -1,4 +1,4 @@
-//! Reading CRI logs: which lines of a container's files somebody asked for, in what form.
+//! Reading CRI logs: parsing entries, and filtering and formatting them as a log request specifies.
 //!
 //! Pure: [`entry`] takes a line apart, [`Filter`] decides and renders. Files and sockets are the
 //! server's.
@@ -31,10 +31,10 @@ pub(super) fn entry(line: &[u8]) -> Option<Entry<'_>> {
     Some(Entry { time, stream, full, text: parts.next()? })
 }
 
-/// What somebody asked for.
+/// The parameters of a log request: upstream's `PodLogOptions`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Query {
-    /// Go on as the container writes.
+    /// Keep streaming as the container writes.
     pub(super) follow: bool,
     /// The attempt before the latest.
     pub(super) previous: bool,
@@ -42,9 +42,9 @@ pub(super) struct Query {
     pub(super) timestamps: bool,
     /// Only so many lines from the end.
     pub(super) tail_lines: Option<u64>,
-    /// Only what was written in the last seconds.
+    /// Only lines of the last so many seconds.
     pub(super) since_seconds: Option<i64>,
-    /// Only what was written from then on.
+    /// Only lines from this time on.
     pub(super) since: Option<Timestamp>,
     /// At most so many bytes.
     pub(super) limit_bytes: Option<u64>,
@@ -53,7 +53,7 @@ pub(super) struct Query {
 }
 
 impl Query {
-    /// Reads the query part of a request's address.
+    /// Parses a URL query string.
     pub(super) fn parse(query: &str) -> Result<Self, String> {
         let mut parsed = Self::default();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -167,7 +167,7 @@ impl Filter {
                 .is_none_or(|since| entry.time.parse::<Timestamp>().is_ok_and(|time| time >= since))
     }
 
-    /// Renders an entry behind what is in `out`; says whether more may be given out.
+    /// Appends an entry to `out`; returns whether more may follow.
     pub(super) fn render(&mut self, entry: &Entry<'_>, out: &mut Vec<u8>) -> bool {
         if !self.admits(entry) {
             return true;

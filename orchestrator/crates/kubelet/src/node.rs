@@ -1,7 +1,7 @@
-//! This node's own object and its heartbeat.
+//! The Node object and its heartbeat.
 //!
-//! The Node object says what the machine has and that the kubelet runs; the Lease in
-//! `kube-node-lease` is renewed every 10 s and is what others judge the node's life by. The object
+//! The Node object reports the machine's capacity and that the kubelet is ready. The Lease in
+//! `kube-node-lease` is renewed every 10 s, and the node controller judges liveness by it. The Node
 //! itself is written only when something changed, and every 5 min.
 
 use std::net::IpAddr;
@@ -26,10 +26,10 @@ const LEASE_SECONDS: i64 = 40;
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// Pods a node takes, as upstream's default.
 const PODS_MAX: i64 = 110;
-/// Upstream's version that this node speaks like.
+/// The upstream kubelet version that this node reports.
 const KUBELET_VERSION: &str = "v1.37.0";
 
-/// What a node object is made from.
+/// The values that the Node object is built from.
 #[derive(Debug, Clone)]
 pub(super) struct NodeConfig {
     pub(super) name: String,
@@ -70,8 +70,8 @@ pub(super) async fn run(
             }
         }
     };
-    // Whoever adds an extended resource to the capacity leaves it to us to make it allocatable.
-    // And after a long pause the node controller has declared the node's state unknown.
+    // Rewrite the status when an extended resource was added to the capacity (the kubelet makes it
+    // allocatable), or when the node controller has set Ready to Unknown after missed heartbeats.
     let corrections = async {
         let (key, mut changes) = (Key::cluster(&node_config.name), nodes.revisions());
         let stale = || {
@@ -159,7 +159,7 @@ fn architecture() -> &'static str {
     }
 }
 
-/// What this machine has for pods.
+/// This machine's capacity for pods.
 pub(super) fn capacity(data_dir: &Path) -> Value {
     json!({
         "cpu": host::processors().to_string(),

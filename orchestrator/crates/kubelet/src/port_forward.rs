@@ -32,13 +32,13 @@ const TUNNEL_PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
 const CONNECTIONS_MAX: usize = 1024;
 /// Ports of one WebSocket session: a channel's number is one ASCII character.
 const PORTS_MAX: usize = 32;
-/// What is moved at once, and how many such chunks may wait.
+/// The size of a chunk, and how many chunks may be queued.
 const CHUNK: usize = 32 << 10;
 const QUEUED_MAX: usize = 4;
 /// How long a connection outlasts its client.
 const FLUSH: Duration = Duration::from_secs(1);
-/// How long a pod may go on sending after a half-close, which is also all that kubectl tells of a
-/// connection that has broken.
+/// How long a pod may go on sending after a half-close. kubectl reports a broken connection as a
+/// half-close too.
 const HALF_CLOSED: Duration = Duration::from_secs(10);
 /// While a pod reads nothing, only a write finds out that the client is gone.
 const PING_EVERY: Duration = Duration::from_secs(20);
@@ -50,7 +50,7 @@ pub(super) struct Pod {
     pub(super) netns: OwnedFd,
 }
 
-/// Agrees to a session in the protocol that the request asks for.
+/// Accepts a session in the protocol that the client offers.
 pub(super) fn accept(pod: Pod, head: &Parts, upgrade: Upgrade) -> Result<Response<()>, String> {
     let (pod, headers) = (Arc::new(pod), &head.headers);
     if !upgrade.is_websocket() {
@@ -180,7 +180,7 @@ async fn over_channels(
             if let Some((channel, bytes)) = protocol.split(message)
                 && let Some(input) = inputs.get(&channel)
             {
-                // What comes after the pod has closed the connection is dropped.
+                // Data that arrives after the pod has closed the connection is dropped.
                 let _ = input.send(bytes).await;
             }
         }
@@ -189,7 +189,7 @@ async fn over_channels(
         () = writing => {}
         () = reading => {}
     }
-    // What a client has sent before it left still reaches the pod.
+    // Data that the client sent before disconnecting still reaches the pod.
     drop((sink, stream, inputs, queued));
     let _ = tokio::join!(upgrade::close(socket), tokio::time::timeout(FLUSH, tasks.join_all()));
 }
@@ -238,7 +238,7 @@ async fn over_spdy(pod: Arc<Pod>, mut connection: Connection) {
         () = reading => {}
         () = pinging => {}
     }
-    // What a client has sent before it left still reaches the pod.
+    // Data that the client sent before disconnecting still reaches the pod.
     session.forwards.clear();
     let flushed = async { while session.tasks.join_next().await.is_some() {} };
     let _ = tokio::time::timeout(FLUSH, flushed).await;

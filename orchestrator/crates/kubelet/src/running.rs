@@ -1,4 +1,4 @@
-//! What runs on this node right now, for those who ask while workers work.
+//! A shared view of the pods and containers on this node, readable without involving their workers.
 //!
 //! Workers publish; the server and the shutdown read. Short sections under one lock.
 
@@ -23,7 +23,7 @@ struct Entry {
     state: State,
 }
 
-/// Where a container stands, as a reader of logs needs it.
+/// A container's attempts, as a log request needs them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Attempt {
     /// The pod's uid.
@@ -37,11 +37,11 @@ pub(super) struct Attempt {
 }
 
 impl Running {
-    /// Records what a worker knows of its pod.
+    /// Records a worker's current pod object and container states.
     pub(super) fn publish(&self, object: &Arc<Object>, state: &State) {
         let mut pods = self.lock();
         let key = object.key();
-        // A pod that still stops does not hide the one that took its place.
+        // A terminating pod must not overwrite its replacement of the same name.
         let replaced = pods.get(&key).is_some_and(|entry| {
             let known = &entry.object;
             known.uid() != object.uid() && known.resource_version() > object.resource_version()

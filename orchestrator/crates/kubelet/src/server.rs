@@ -1,9 +1,9 @@
 //! The kubelet's own HTTPS server on port 10250: container logs, programs run in containers, health,
 //! forwarded ports, the pods it runs.
 //!
-//! The apiserver is admitted to all of it, by a certificate of the cluster's CA with the apiserver's
-//! name. Others get one request a connection, for statistics only, by a token. Of upstream's metrics
-//! only those of resources are built; the others answer 501.
+//! The apiserver is admitted to all of it, by a certificate of the cluster's CA with the
+//! apiserver's name. Others get one request a connection, for statistics only, by a token. Of
+//! upstream's metrics endpoints only `/metrics/resource` exists; the others answer 501.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -45,13 +45,13 @@ use streams::upgrade::{Afterwards, Upgrade};
 /// A client that does not finish the handshake within this long is dropped.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long anybody but the apiserver may hold a connection.
+/// How long a client other than the apiserver may hold a connection.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(15);
 const UPGRADE_REQUIRED: &str = "Upgrade request required";
 
 type Body = BoxBody<Bytes, io::Error>;
 
-/// Certificates of the server, and who may come.
+/// The server's certificates, and the clients that it admits.
 #[derive(Clone)]
 pub struct ServerTls {
     /// The server's certificate chain, PEM.
@@ -108,7 +108,7 @@ impl Server {
         Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), shared, stats: Stats::default() })
     }
 
-    /// Serves until `stop`; running answers are cut off.
+    /// Serves until `stop`; responses in progress are cut off.
     pub(super) async fn run(self, listener: TcpListener, stop: CancellationToken) {
         let server = Arc::new(self);
         let mut connections = JoinSet::new();
@@ -165,7 +165,7 @@ impl Server {
             .keep_alive(admitted)
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades();
-        // A client that goes away mid-answer is its own business.
+        // A client that disconnects during a response is not the server's error.
         let _ =
             tokio::time::timeout(if admitted { Duration::MAX } else { SCRAPE_TIMEOUT }, connection)
                 .await;
@@ -220,7 +220,7 @@ impl Server {
         }
     }
 
-    /// Agrees to run a program in a container, or to connect to the container's own.
+    /// Accepts an `exec` or `attach` request.
     fn stream(
         &self,
         head: &mut Parts,
@@ -242,7 +242,7 @@ impl Server {
         streaming::accept(shim, id, options, &head.headers, upgrade)
     }
 
-    /// Agrees to forward ports of a pod.
+    /// Accepts a port-forward request.
     fn port_forward(&self, head: &mut Parts, key: Key) -> Result<Response<()>, String> {
         let not_running = || format!("pod {:?} is not running", key.name);
         let (uid, shim) = self.shared.running.sandbox(&key).ok_or_else(not_running)?;
@@ -327,7 +327,7 @@ pub(super) fn log_directory(root: &Path, namespace: &str, pod: &str, uid: &str) 
     root.join(format!("{namespace}_{pod}_{uid}"))
 }
 
-/// The answer to a handshake.
+/// The response to an upgrade request.
 fn upgraded(agreed: Result<Response<()>, String>) -> Response<Body> {
     match agreed {
         Ok(response) => response.map(|()| Body::default()),

@@ -1,4 +1,4 @@
-//! Programs run in containers for somebody at the other end of a stream: `exec` and `attach`.
+//! Streaming sessions for `exec` and `attach`.
 //!
 //! A session moves bytes between the socket's channels and the program's pipes, both ways at once and
 //! only as fast as the slower side takes them. It ends with the program, whose exit code is the last
@@ -20,17 +20,17 @@ use streams::channels::{End, Input, Output, Protocol, SPDY_PROTOCOLS, Size};
 use streams::spdy::remote_command;
 use streams::upgrade::{self, MessageSink, MessageStream, Messages, Upgrade};
 
-/// What is moved at once.
+/// The size of the copy buffers.
 const CHUNK: usize = 32 << 10;
-/// A client with a terminal tells its size at once; others are not waited for any longer.
+/// How long to wait for the initial terminal size, which clients send at once if at all.
 const FIRST_SIZE_TIMEOUT: Duration = Duration::from_millis(250);
-/// A sign of life for the client, which cannot be answered while its input is not taken.
+/// Interval of keepalives to the client, whose pings cannot be answered while its input is blocked.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-/// How long a program may go on with the input of a client that has left: before the fifth version
-/// of the protocol, leaving is the only way to end the input.
+/// How long a program may keep processing input after its client disconnected: before protocol v5,
+/// disconnecting is the only way to close stdin.
 const GRACE: Duration = Duration::from_secs(15);
 
-/// What somebody asked for, in the parameters of upstream's kubelets.
+/// The options of an `exec` or `attach` request, in the query parameters of upstream's kubelet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct StreamOptions {
     /// Empty for an `attach`.
@@ -42,7 +42,7 @@ pub(super) struct StreamOptions {
 }
 
 impl StreamOptions {
-    /// Reads the query part of a request's address.
+    /// Parses a URL query string.
     pub(super) fn parse(query: &str) -> Result<Self, String> {
         let mut options = Self::default();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -73,11 +73,11 @@ struct StreamSession {
     options: StreamOptions,
     sink: MessageSink,
     stream: MessageStream,
-    /// Read while waiting for something else.
+    /// A message that arrived instead of the initial terminal size.
     early: Option<Input>,
 }
 
-/// Agrees to a session over WebSocket or SPDY.
+/// Accepts a session over WebSocket or SPDY.
 pub(super) fn accept(
     shim: Shim,
     container: String,
@@ -136,12 +136,12 @@ async fn serve(
 }
 
 impl StreamSession {
-    /// Sends a message; false if nobody is there any more.
+    /// Sends a message; false if the client has disconnected.
     async fn send(&mut self, message: Message) -> bool {
         self.sink.send(message).await.is_ok()
     }
 
-    /// The terminal's size, if the client tells it before anything else.
+    /// The terminal's size, if that is the client's first message.
     async fn first_size(&mut self) -> Option<WindowSize> {
         let message = timeout(FIRST_SIZE_TIMEOUT, self.stream.next()).await.ok()??.ok()?;
         match self.protocol.input(message) {
@@ -160,13 +160,13 @@ impl StreamSession {
         let attached = options.command.is_empty();
         let code = async {
             if attached {
-                // A container's own end is told by its streams.
+                // An attach ends when the container's streams close.
                 return std::future::pending().await;
             }
             exit.code().await.map_or_else(|error| End::Failed(error.to_string()), End::Exited)
         };
         let stdin = stdin.filter(|_| options.stdin);
-        // What is read from a container's terminal here is missing in its log.
+        // Reading a container's terminal here would take that output away from its log.
         let stdout = stdout.filter(|_| options.stdout || !attached);
         let early = self.early.take();
         let stream = &mut self.stream;
@@ -182,7 +182,8 @@ impl StreamSession {
         }
     }
 
-    /// Tells how it ended and closes the connection in order, so that nothing on its way is lost.
+    /// Sends the exit status and closes the connection gracefully, so that no data in flight is
+    /// lost.
     async fn finish(mut self, end: &End) {
         let last = self.protocol.end(end);
         let close = CloseFrame { code: CloseCode::Normal, reason: "".into() };
@@ -192,7 +193,7 @@ impl StreamSession {
             }
         }
         let rest = async { while let Some(Ok(_)) = self.stream.next().await {} };
-        // Who does not answer is cut off.
+        // A client that does not finish closing is cut off.
         let _ = timeout(LINGER, rest).await;
     }
 }
@@ -216,7 +217,7 @@ async fn copy_output(
     // Output for a client that is gone is dropped, so that the program can finish its input.
     let mut gone = false;
     let end = loop {
-        // The container may have closed them before anybody came.
+        // The container may have closed its streams before the attach.
         if follows && stdout.is_none() && stderr.is_none() {
             return Some(End::Exited(0));
         }
@@ -240,7 +241,8 @@ async fn copy_output(
     if gone {
         return None;
     }
-    // It wrote all this before it ended. What it left running may hold the pipes for ever.
+    // Drain the output written before the exit. Background processes may hold the pipes open for
+    // ever.
     for (channel, pipe) in [(Output::Stdout, stdout), (Output::Stderr, stderr)] {
         let Some(mut pipe) = pipe.filter(|_| options.wants(channel)) else { continue };
         while let Some(length) = pipe.leftover(&mut chunks.0) {
@@ -274,7 +276,7 @@ async fn copy_input(
                 if let Some(pipe) = &stdin
                     && pipe.write_all(&bytes).await.is_err()
                 {
-                    // The program closed its input; what still comes is for nobody.
+                    // The program closed its input; further input is dropped.
                     stdin = None;
                 }
             }

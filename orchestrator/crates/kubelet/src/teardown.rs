@@ -1,8 +1,8 @@
 //! Removing everything a kubelet made on this machine: `down`.
 //!
-//! Works without a kubelet and without the registry, from what is on disk and in the kernel: shims
-//! by the pod directories, containers by cgroup, the pod network by the bridge. What cannot be
-//! removed is named, and the rest is removed all the same.
+//! Works without a kubelet and without the registry, from the state on disk and in the kernel:
+//! shims by the pod directories, containers by cgroup, the pod network by the bridge. Failures are
+//! reported, and the rest is removed all the same.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,21 +13,21 @@ use shim::{STATE_FILE, State};
 
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What to remove.
+/// Where [`teardown`] finds the things that a kubelet made.
 #[derive(Debug, Clone)]
 pub struct TeardownConfig {
     /// The kubelet's data directory.
     pub data_dir: PathBuf,
     /// `/var/log/pods`.
     pub log_dir: PathBuf,
-    /// The cgroup above this kubelet's pods, and no one else's.
+    /// The parent cgroup of this kubelet's pods, shared with no other kubelet.
     pub cgroup_root: String,
     /// The bridge.
     pub bridge: String,
 }
 
-/// Removes every pod, process, mount, namespace, cgroup, link and log; returns what could not be.
-/// Images stay: they are the caller's to remove with the data directory.
+/// Removes every pod, process, mount, namespace, cgroup, link and log; returns the failures. Images
+/// stay: the caller removes them with the data directory.
 pub async fn teardown(config: &TeardownConfig) -> Vec<String> {
     let owned = config.clone();
     let uids = uids(&config.data_dir);
@@ -50,7 +50,7 @@ fn remove_pods(config: &TeardownConfig) -> Vec<String> {
     let mut failures = Vec::new();
     let pods = config.data_dir.join("pods");
     let uids = uids(&config.data_dir);
-    // Shims first: nobody may restart or start anything behind our back. Their mounts and network
+    // Kill the shims first, so that none starts a container meanwhile. Their mounts and network
     // namespaces go with them.
     for directory in uids.iter().map(|uid| pods.join(uid)) {
         let state = std::fs::read(directory.join(STATE_FILE)).ok();

@@ -1,4 +1,4 @@
-//! Asking nf_tables for the base chains that pods' packets pass: one dump over netlink, read by hand.
+//! Lists the nf_tables base chains that pods' packets pass: one netlink dump, parsed by hand.
 //!
 //! `iptables` of every current distribution is a front of nf_tables, so a firewall's policy shows
 //! here. The message is small and fixed, and so is its reading: type-length-value attributes.
@@ -16,7 +16,7 @@ use nix::sys::socket::{
 pub(super) struct Chain {
     pub(super) table: String,
     pub(super) name: String,
-    /// It sees what goes through the node; else what comes to it.
+    /// It is at the forward hook; otherwise at the input hook.
     pub(super) forwards: bool,
     pub(super) drops: bool,
 }

@@ -1,8 +1,8 @@
-//! Which pod holds which address: a small pool, written to disk at each change.
+//! IP address management: a small pool of pod addresses, written to disk at each change.
 //!
 //! The node's range gives all but its first address (the network), its second (the bridge) and its
-//! last (broadcast). A freed address is used again as late as possible, because somebody may still
-//! be talking to its last holder.
+//! last (broadcast). A freed address is used again as late as possible, because peers may still be
+//! sending to its previous pod.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -39,18 +39,18 @@ pub use crate::deprecated::{Routed, routed};
 
 /// The bridge of every cluster that an earlier version set up: it may carry pods of several.
 pub const SHARED_BRIDGE: &str = "orch0";
-/// The kernel's limit for what a link is called besides its name.
+/// The kernel's limit for a link's alias.
 const ALIAS_BYTES: usize = 255;
 
 /// Why the pod network is not as it should be.
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
-    /// The kernel refused.
+    /// A kernel operation failed.
     #[error("pod network: {context}: {source}")]
     Kernel {
         /// What was being done.
         context: String,
-        /// What the kernel said.
+        /// The error.
         #[source]
         source: std::io::Error,
     },
@@ -73,7 +73,7 @@ pub struct NetworkConfig {
     pub pod_cidr: Cidr,
     /// The bridge's name, at most 15 bytes.
     pub bridge: String,
-    /// Whose bridge it is, for people.
+    /// The bridge's owner, shown as its alias.
     pub owner: String,
     /// The metric that this node's routes are known by.
     pub metric: u32,
@@ -130,7 +130,7 @@ impl Network {
     }
 }
 
-/// What a bridge says of its owner: as much as the kernel keeps.
+/// The bridge's alias: `owner`, cut to the kernel's limit.
 pub fn alias(owner: &str) -> &str {
     &owner[..owner.floor_char_boundary(ALIAS_BYTES)]
 }
@@ -141,12 +141,13 @@ pub async fn remove(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
     link::remove_bridge(bridge, uids).await
 }
 
-/// Every range that this machine routes.
+/// The IPv4 routes of the main table.
 pub async fn list_routes() -> Result<Vec<Route>, NetworkError> {
     routes::all().await
 }
 
-/// Makes the whole range the cluster's: what no pod holds is refused on this node.
+/// Adds an `unreachable` route for the range, so that packets to unassigned addresses are refused
+/// on this node.
 pub async fn claim(range: Cidr, metric: u32) -> Result<(), NetworkError> {
     routes::refuse(range, metric).await
 }
@@ -166,8 +167,8 @@ fn sysctls(bridge: &str) -> Result<(), NetworkError> {
         }
     };
     set("ipv4/ip_forward", "1")?;
-    // Answers to a Service come back by another way than the packet went: only a loose check fits.
-    // The kernel takes the higher number of the link's own setting and that for all links.
+    // Replies from a Service return by another path than the request took, so `rp_filter` must be
+    // loose. The kernel uses the higher of the link's own setting and that for all links.
     let filter = |link: &str| format!("ipv4/conf/{link}/rp_filter");
     let is_strict = |link: &str| {
         let path = format!("/proc/sys/net/{}", filter(link));

@@ -64,7 +64,7 @@ pub(super) fn host_link(uid: &str) -> String {
     format!("ve{}", &hex[hex.len().saturating_sub(12)..])
 }
 
-/// A hardware address that says the IP address, so that stale neighbour entries are never wrong.
+/// A MAC address derived from the IP address, so that stale neighbour entries are never wrong.
 fn hardware_address(address: Ipv4Addr) -> Vec<u8> {
     [&[0x0a, 0x58][..], &address.octets()].concat()
 }

@@ -1,4 +1,4 @@
-//! What on this machine will make pods unreachable, said before anybody wonders.
+//! Preflight checks for host settings that would make pods unreachable.
 
 use std::fmt;
 use std::path::Path;

@@ -8,7 +8,7 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The servers behind systemd-resolved, whose own address only the node itself can reach.
 const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 
-/// What a `resolv.conf` says.
+/// A parsed `resolv.conf`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ResolvConf {
     /// The `nameserver` lines.
@@ -27,7 +27,7 @@ pub fn of_node() -> ResolvConf {
     })
 }
 
-/// The servers that this node's own names are asked of.
+/// The node's upstream name servers.
 pub fn name_servers() -> Vec<IpAddr> {
     of_node().servers.iter().filter_map(|server| server.parse().ok()).collect()
 }

@@ -1,4 +1,4 @@
-//! Routes of the node: which ranges it already uses, and the one that refuses what no pod holds.
+//! Routes of the node: listing and removing them, and adding `unreachable` and gateway routes.
 
 use std::net::Ipv4Addr;
 
@@ -13,19 +13,19 @@ use super::NetworkError;
 use super::link::{failed, is, name_of, with_netlink};
 use api::Cidr;
 
-/// A range that the node's main table routes.
+/// A route of the node's main table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
     pub range: Cidr,
-    /// The link that leads there; none for a route that refuses.
+    /// The outgoing link; `None` for a route that rejects.
     pub link: Option<String>,
-    /// What `ip link` calls the link besides: our bridges tell their data directory by it.
+    /// The link's alias: our bridges carry their data directory there.
     pub alias: Option<String>,
     pub metric: u32,
 }
 
-/// Refuses what is sent to an address of the cluster that nobody holds. Its metric is above that of
-/// any real route to the same range, which therefore wins.
+/// Adds the `unreachable` route for a range of the cluster. Its metric is above that of any real
+/// route to the same range, which therefore wins.
 pub(super) async fn refuse(range: Cidr, metric: u32) -> Result<(), NetworkError> {
     let route = RouteMessageBuilder::<Ipv4Addr>::new()
         .destination_prefix(range.network(), range.prefix_length())
@@ -40,7 +40,7 @@ pub(super) async fn refuse(range: Cidr, metric: u32) -> Result<(), NetworkError>
     .await
 }
 
-/// Leads a range to a neighbour.
+/// Routes a range through a gateway.
 pub async fn route_via(range: Cidr, gateway: Ipv4Addr, metric: u32) -> Result<(), NetworkError> {
     let route = RouteMessageBuilder::<Ipv4Addr>::new()
         .destination_prefix(range.network(), range.prefix_length())
@@ -54,7 +54,7 @@ pub async fn route_via(range: Cidr, gateway: Ipv4Addr, metric: u32) -> Result<()
     .await
 }
 
-/// Every range that is routed.
+/// The IPv4 routes of the main table.
 pub(super) async fn all() -> Result<Vec<Route>, NetworkError> {
     with_netlink(async |handle| {
         Ok(list(&handle).await?.into_iter().map(|(_, read)| read).collect())

@@ -1,8 +1,8 @@
-//! Clients that follow a running container's own streams.
+//! `attach`: clients that follow a running container's own streams.
 //!
-//! Each gets a pipe of its own. What a client has not taken yet is kept for it, and meanwhile the
-//! container's output waits, as it would for a slow terminal; a client that takes nothing for ten
-//! seconds is cut off, so that nobody who walked away can stop a container.
+//! Each client gets its own pipe. Output that a client has not read is buffered, and the
+//! container's output is blocked meanwhile, as by a slow terminal. A client that reads nothing for
+//! ten seconds is cut off, so that an abandoned session cannot stall a container.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -16,23 +16,23 @@ use super::live::{Input, nonblocking};
 use super::protocol::{Response, Stream};
 use super::server::Shim;
 
-/// A client that takes nothing for this long is cut off.
+/// A client that reads nothing for this long is cut off.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A container's output: its id, and which of the two.
 type Source<'a> = (&'a str, usize);
 
-/// Somebody who follows one output of a container.
+/// One client's subscription to one output of a container.
 struct Tap {
     client: u64,
     container: String,
     which: usize,
     pipe: File,
-    /// Read from the container and not taken yet.
+    /// Read from the container, and not yet written to the client.
     pending: Vec<u8>,
-    /// When something was last taken, while anything is pending.
+    /// When the client last made progress, while data is pending.
     since: Instant,
-    /// The output is over: what is pending is the last.
+    /// The output has ended: no data follows `pending`.
     ending: bool,
     broken: bool,
 }
@@ -55,7 +55,7 @@ impl Tap {
     }
 }
 
-/// Everybody who follows an output of this pod.
+/// All subscriptions to the outputs of this pod.
 #[derive(Default)]
 pub(super) struct Taps(Vec<Tap>);
 
@@ -64,13 +64,13 @@ impl Taps {
         self.0.iter_mut().filter(move |tap| tap.container == container && tap.which == which)
     }
 
-    /// Whether everybody has taken what there was.
+    /// Whether no client of this output has data pending.
     pub(super) fn have_room(&self, (container, which): Source<'_>) -> bool {
         let behind = |tap: &Tap| !tap.pending.is_empty();
         !self.0.iter().any(|tap| tap.container == container && tap.which == which && behind(tap))
     }
 
-    /// Hands out what was read from an output.
+    /// Passes data from an output to its clients.
     pub(super) fn push(&mut self, source: Source<'_>, bytes: &[u8]) {
         for tap in self.of(source) {
             if tap.pending.is_empty() {
@@ -91,7 +91,7 @@ impl Taps {
         self.0.retain(|tap| tap.client != client);
     }
 
-    /// Hands over what can be, and lets go of those who have everything or will not take it.
+    /// Writes pending data, and drops the taps that are finished, broken or stalled.
     pub(super) fn flush_and_prune(&mut self) {
         self.0.iter_mut().for_each(Tap::flush);
         self.0.retain(|tap| {
@@ -106,7 +106,7 @@ impl Taps {
         self.0.iter().filter(|tap| !tap.pending.is_empty()).map(|tap| tap.pipe.as_fd())
     }
 
-    /// How long until somebody has to be cut off.
+    /// The time until the first stalled client is cut off.
     pub(super) fn timeout(&self) -> Option<Duration> {
         let behind = self.0.iter().filter(|tap| !tap.pending.is_empty());
         behind.map(|tap| STALL_TIMEOUT.saturating_sub(tap.since.elapsed())).min()
@@ -116,7 +116,7 @@ impl Taps {
         self.0.is_empty()
     }
 
-    /// How many clients follow something.
+    /// The number of attached clients.
     pub(super) fn clients(&self) -> usize {
         let mut clients: Vec<u64> = self.0.iter().map(|tap| tap.client).collect();
         clients.dedup();
@@ -132,7 +132,8 @@ impl Shim {
         let [stdin, stdout, stderr] = wanted;
         let mut files: Vec<(Stream, OwnedFd)> = Vec::new();
         let input = match &live.input {
-            // The first client takes the only end there is: when it goes, the input is over.
+            // With `stdinOnce` the first client gets the only write end, so its departure closes
+            // stdin.
             Input::Pipe(_) if stdin && live.request.stdin_once => {
                 match std::mem::replace(&mut live.input, Input::Closed) {
                     Input::Pipe(pipe) => Some((Stream::Stdin, pipe)),
@@ -140,7 +141,7 @@ impl Shim {
                 }
             }
             Input::Pipe(pipe) if stdin => Some((Stream::Stdin, pipe.try_clone()?)),
-            // To be resized even by those who will not type.
+            // Clients without stdin get it too, for resizing.
             Input::Terminal(master) => Some((Stream::Terminal, master.try_clone()?)),
             _ => None,
         };
@@ -167,7 +168,7 @@ impl Shim {
         Ok(())
     }
 
-    /// Answers with open files.
+    /// Sends a client a `Streams` response with its file descriptors.
     pub(super) fn send_streams(&mut self, client: u64, files: Vec<(Stream, OwnedFd)>) {
         let (streams, files): (Vec<Stream>, Vec<OwnedFd>) = files.into_iter().unzip();
         let borrowed: Vec<BorrowedFd<'_>> = files.iter().map(AsFd::as_fd).collect();

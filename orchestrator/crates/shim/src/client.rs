@@ -19,10 +19,10 @@ use super::{SANDBOX_FILE, SOCKET_FILE, STATE_FILE};
 /// A shim that does not answer within this long is taken for dead.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Why a shim did not do as asked.
+/// Why a request to a shim failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ShimError {
-    /// Nobody answers: the process is gone or stuck.
+    /// The shim does not respond: its process is gone or stuck.
     #[error("the pod's shim does not answer: {0}")]
     Gone(#[source] io::Error),
     /// It answered, and refused or failed.
@@ -90,7 +90,7 @@ impl Shim {
         }
     }
 
-    /// The last state written, for when nobody answers.
+    /// The last state written to disk, for when the shim does not respond.
     pub fn recorded_state(&self) -> Option<State> {
         let text = std::fs::read(self.pod.join(STATE_FILE)).ok()?;
         serde_json::from_slice(&text).ok()

@@ -45,7 +45,7 @@ impl Drop for ConsoleSocket {
     }
 }
 
-/// Tells a terminal how large its window is.
+/// Sets a terminal's window size.
 pub(super) fn resize(terminal: &impl AsFd, size: WindowSize) -> io::Result<()> {
     let size =
         libc::winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };

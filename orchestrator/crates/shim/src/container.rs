@@ -20,7 +20,8 @@ use super::helper::{Helper, builder, chain};
 use super::protocol::{ExecRequest, StartRequest};
 use super::{devices, workdir};
 
-/// A program on its way: our ends of its streams, and who will report.
+/// A program being started: the shim's ends of its streams, and the helper that reports the
+/// outcome.
 pub(super) struct Launched {
     pub(super) io: Io,
     pub(super) helper: Helper,
@@ -39,7 +40,7 @@ pub(super) fn bundle(pod: &Path, id: &str) -> PathBuf {
     pod.join("containers").join(id)
 }
 
-/// Prepares and launches a container; the helper will say how it went.
+/// Prepares and launches a container; the helper reports the outcome.
 pub(super) fn launch(
     pod: &Path,
     request: &StartRequest,
@@ -59,7 +60,7 @@ pub(super) fn launch(
 
 /// Undoes [`launch`]'s mount and removes libcontainer's own state.
 pub(super) fn unmount_root(pod: &Path, id: &str) {
-    // Detached: whoever still looks inside keeps it alive just as long as needed.
+    // Lazy unmount: a process that still uses the mount keeps it alive as long as needed.
     let _ = umount2(&bundle(pod, id).join("rootfs"), MntFlags::MNT_DETACH);
     let _ = std::fs::remove_dir_all(pod.join("runtime").join(id));
 }

@@ -1,4 +1,4 @@
-//! Open files that travel over a Unix socket, beside the bytes of a line.
+//! Passing file descriptors over a Unix socket (`SCM_RIGHTS`), along with the bytes of a line.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -8,7 +8,7 @@ use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, s
 /// More than this many in one message are cut off: standard streams and a terminal are four.
 const AT_ONCE_MAX: usize = 4;
 
-/// Sends `bytes` together with `files`; says how many bytes went.
+/// Sends `bytes` together with `files`; returns the number of bytes sent.
 pub(super) fn send(
     socket: BorrowedFd<'_>,
     bytes: &[u8],

@@ -13,12 +13,12 @@ const IN_EVERY_CONTAINER: [&str; 12] = [
     "zero",
 ];
 
-/// Every device below `directory`, as the OCI specification words it.
+/// Every device below `directory`, in the format of the OCI runtime spec.
 pub(super) fn of(directory: &Path) -> Vec<Value> {
     let mut found = Vec::new();
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     for entry in entries.filter(|entry| !excluded(&entry.file_name().to_string_lossy())) {
-        // What goes away meanwhile is no device of the node any more.
+        // Skip entries that vanished meanwhile.
         let (Ok(kind), Ok(metadata)) = (entry.file_type(), entry.metadata()) else { continue };
         if kind.is_dir() {
             found.extend(of(&entry.path()));

@@ -1,6 +1,6 @@
 //! Programs that clients run in a container beside its own.
 //!
-//! The client gets the far ends of the program's streams, so nothing of theirs passes the shim. A
+//! The client gets the far ends of the program's streams, so no data passes through the shim. A
 //! program lives as long as its client's connection: when that ends first, the program is killed
 //! with all that it started.
 
@@ -19,15 +19,15 @@ use super::server::Shim;
 
 /// More sessions than this at once are refused: the kubelet's own requests need connections too.
 const SESSIONS_MAX: usize = 32;
-/// Who forks faster than this many rounds kill is left to the container's own end.
+/// Processes that keep forking through this many rounds of kills are left until the container ends.
 const KILL_ROUNDS: usize = 64;
 
 /// A program that a client runs.
 pub(super) struct Exec {
     cgroup: String,
-    /// Until its client has them.
+    /// The program's streams, until they are sent to the client.
     io: Option<Io>,
-    /// Until it reported.
+    /// The helper, until it has reported.
     pub(super) helper: Option<Helper>,
     /// The program's process, once it runs.
     pid: i32,
@@ -53,7 +53,7 @@ impl Shim {
         Ok(())
     }
 
-    /// Sessions need a container that runs, and a place.
+    /// Fails unless the container runs and the pod is below its session limit.
     pub(super) fn check_running(&self, id: &str) -> io::Result<()> {
         match self.state.containers.get(id) {
             None => return Err(io::Error::other(format!("container not found ({id:?})"))),
@@ -96,7 +96,7 @@ impl Shim {
         self.forget_early_exits();
     }
 
-    /// Tells whoever runs the process `pid` how it ended; says whether anybody does.
+    /// Sends the exit code of `pid` to the client that started it; returns whether there is one.
     pub(super) fn exec_ended(&mut self, pid: i32, exit: Exit) -> bool {
         let found = self.execs.iter().find(|(_, exec)| exec.pid == pid).map(|(client, _)| *client);
         let Some(client) = found else { return false };
@@ -105,7 +105,7 @@ impl Shim {
         true
     }
 
-    /// A client has left: what it ran ends.
+    /// Handles a client's disconnect: drops its taps and kills its program.
     pub(super) fn abandon(&mut self, client: u64) {
         self.taps.remove_client(client);
         if let Some(exec) = self.execs.get_mut(&client) {
@@ -117,7 +117,7 @@ impl Shim {
     }
 }
 
-/// What the client holds of a program's streams.
+/// The client's ends of a program's streams.
 fn client_ends(io: Io) -> io::Result<Vec<(Stream, std::os::fd::OwnedFd)>> {
     Ok(match io {
         Io::Pipes { stdin, stdout, stderr } => {
@@ -130,7 +130,7 @@ fn client_ends(io: Io) -> io::Result<Vec<(Stream, std::os::fd::OwnedFd)>> {
 /// Kills the session that `leader` opened and all that descends from it within the cgroup.
 fn kill_session(cgroup: &str, leader: i32) {
     let mut killed = BTreeSet::new();
-    // Once more for what was forked meanwhile; a round that finds nobody new is the last.
+    // Repeat for processes forked meanwhile, until a round finds no new one.
     for _ in 0..KILL_ROUNDS {
         let stats = cgroupfs::processes(cgroup).into_iter().filter_map(|pid| {
             let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
@@ -149,7 +149,7 @@ fn kill_session(cgroup: &str, leader: i32) {
     }
 }
 
-/// Of a `/proc/<pid>/stat`; the name before them may hold anything.
+/// Parses a `/proc/<pid>/stat`. The command name before the two fields may hold any character.
 fn parent_and_session(stat: &str) -> Option<(i32, i32)> {
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(1);
     Some((fields.next()?.parse().ok()?, fields.nth(1)?.parse().ok()?))

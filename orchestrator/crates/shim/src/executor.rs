@@ -1,4 +1,5 @@
-//! The last steps of a container's process before its program: find it, filter, let go of privileges.
+//! The last steps before a container's program is executed: find it, load the seccomp filter, drop
+//! privileges.
 //!
 //! libcontainer calls this inside the container, as the container's user. Loading a system call
 //! filter needs `CAP_SYS_ADMIN` unless privileges can never be gained again. A container whose spec

@@ -27,7 +27,7 @@ pub(super) enum Report {
     Failed(String),
 }
 
-/// A helper at work, and what it has said so far.
+/// A running helper, and its report as far as it was read.
 pub(super) struct Helper {
     pub(super) pipe: File,
     text: Vec<u8>,
@@ -50,7 +50,7 @@ impl Helper {
         let outcome = outcome.map_or_else(Report::Failed, Report::Running);
         let mut line = serde_json::to_vec(&outcome).unwrap_or_default();
         line.push(b'\n');
-        // The shim may be gone; there is nobody else to tell.
+        // The shim may be gone, and there is no other place to report to.
         let _ = File::from(report).write_all(&line);
         exit_now()
     }
@@ -95,8 +95,8 @@ fn reset_signals() -> nix::Result<()> {
     nix::sys::signal::sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)
 }
 
-/// An error and its causes in one line; parts that repeat their cause are left out. What the
-/// executor says about a program needs none of the layers around it.
+/// An error and its causes in one line; parts that repeat their cause are left out. An executor's
+/// error about the program is returned without its wrappers.
 pub(super) fn chain(error: &dyn std::error::Error) -> String {
     let mut parts = vec![error.to_string()];
     let mut cause = error.source();

@@ -16,8 +16,8 @@
 //! mounts go with its mount namespace, the pod's network interface with the network namespace. Only
 //! processes could stay behind if it is killed; the kubelet finds those by cgroup.
 //!
-//! The shim decides nothing. It starts what it is told to, sends the signals it is told to, writes
-//! logs, and says what happened; `state.json` keeps the last word for a kubelet that comes after it.
+//! The shim decides nothing. It starts containers and sends signals on request, writes logs, and
+//! reports state; `state.json` keeps the last state for a later kubelet.
 
 mod attach;
 mod client;
@@ -47,9 +47,9 @@ pub use protocol::{
 pub use server::main;
 pub use session::{Output, Pipe, Session, Terminal, read};
 
-/// The file that holds the last state, readable when nobody answers the socket.
+/// The file that holds the last state, readable when the shim does not respond.
 pub const STATE_FILE: &str = "state.json";
 /// The socket in the pod's directory.
 pub const SOCKET_FILE: &str = "shim.sock";
-/// What the pod's namespaces should look like, written by the kubelet before it starts the shim.
+/// The [`Sandbox`] description, written by the kubelet before it starts the shim.
 pub const SANDBOX_FILE: &str = "sandbox.json";

@@ -1,4 +1,4 @@
-//! What the shim holds open: the streams of a running container, and its clients.
+//! The shim's open resources: the streams of a running container, and its client connections.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -21,7 +21,7 @@ pub(super) struct Output {
     pub(super) cutter: LineCutter,
 }
 
-/// What clients can write into.
+/// A container's stdin.
 pub(super) enum Input {
     /// Nothing, or no longer.
     Closed,
@@ -32,7 +32,7 @@ pub(super) enum Input {
     Terminal(OwnedFd),
 }
 
-/// What the shim holds for a container that is not over.
+/// The resources of a container that has not terminated.
 pub(super) struct Live {
     pub(super) request: StartRequest,
     pub(super) input: Input,
@@ -40,7 +40,7 @@ pub(super) struct Live {
     pub(super) log: LogFile,
     /// The helper, until it reported.
     pub(super) helper: Option<Helper>,
-    /// Who waits for the start.
+    /// The client that waits for the start.
     pub(super) client: Option<u64>,
     pub(super) _use_locks: Vec<Flock<File>>,
 }
@@ -80,7 +80,7 @@ impl Client {
         self.send_with(response, &[]);
     }
 
-    /// Sends an answer and the open files that it names.
+    /// Sends a response and the file descriptors that it lists.
     pub(super) fn send_with(&mut self, response: &Response, files: &[BorrowedFd<'_>]) {
         let mut line = serde_json::to_vec(response).unwrap_or_default();
         line.push(b'\n');
@@ -119,7 +119,8 @@ impl Live {
         Ok(())
     }
 
-    /// Moves what one stream has to the log and to whoever follows; says whether there may be more.
+    /// Copies one read from a stream to the log and to attached clients; returns whether there may
+    /// be more.
     pub(super) fn pump(&mut self, which: usize, taps: &mut Taps) -> bool {
         let output = &mut self.outputs[which];
         let Some(pipe) = &mut output.pipe else { return false };
@@ -132,7 +133,7 @@ impl Live {
             Ok(length) => length,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return true,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
-            // What a terminal answers once nobody holds its other end.
+            // A terminal's master gives EIO once its other end is closed.
             Err(_) => {
                 self.close(which, taps);
                 return false;

@@ -19,7 +19,7 @@ const PART_BYTES: usize = 16 << 10;
 const FILE_BYTES_MAX: u64 = 10 << 20;
 /// and this many of those are kept.
 const OLD_FILES: u32 = 4;
-/// What a container says is for root and the group of the log, not for every user of the node.
+/// Container output is readable by root and the log's group, not by every user of the node.
 const FILE_MODE: u32 = 0o640;
 
 /// Cuts a byte stream into log entries; keeps the unfinished rest.

@@ -44,7 +44,7 @@ pub(super) fn start(pod: &Path) -> io::Result<i32> {
 
 fn confine(root: &Path) -> io::Result<()> {
     setsid()?;
-    // Whatever the orchestrator was started with.
+    // Close the descriptors that the orchestrator inherited.
     create_syscall().close_range(0).map_err(io::Error::other)?;
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(Some("tmpfs"), root, Some("tmpfs"), MsFlags::empty(), Some("mode=755"))?;

@@ -1,4 +1,4 @@
-//! What kubelet and shim say to each other: one JSON object a line.
+//! The protocol between kubelet and shim: one JSON object per line.
 //!
 //! A connection carries one request and its answer, with these exceptions. `Watch` is answered by
 //! the whole state now and again after each change. Whole states, not events: a reader that was away
@@ -13,7 +13,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// What those are told who want to run or attach something in a container that has ended.
+/// The error for an exec or attach in a container that has terminated.
 pub(super) const NOT_RUNNING: &str = "container is in CONTAINER_EXITED state";
 
 /// A longer request is refused.
@@ -105,7 +105,7 @@ pub struct ExecRequest {
     pub size: Option<WindowSize>,
 }
 
-/// One open file of an answer.
+/// One file descriptor of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Stream {
@@ -169,7 +169,7 @@ pub struct StartRequest {
     pub stdin_once: bool,
 }
 
-/// An answer, one line.
+/// A response, one line.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "answer", rename_all = "kebab-case")]
 pub(super) enum Response {
@@ -203,8 +203,8 @@ impl Response {
 /// Every container the shim knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
-    /// Rises with everything that is told to watchers. A state asked for may overtake one that is on
-    /// its way to a watcher, who must not take the older for news.
+    /// Increases with every state sent to watchers. A requested state may overtake one on its way
+    /// to a watcher, which uses this to ignore the older.
     #[serde(default)]
     pub version: u64,
     /// The shim's process.
@@ -216,7 +216,7 @@ pub struct State {
     pub containers: BTreeMap<String, ContainerState>,
 }
 
-/// What is known about one container.
+/// The state of one container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerState {
     /// The container's name in the pod's spec.
@@ -231,11 +231,11 @@ pub struct ContainerState {
     pub pid: i32,
     /// When it was started, milliseconds since 1970.
     pub started_ms: i64,
-    /// Where it stands.
+    /// Its phase.
     pub phase: ContainerPhase,
 }
 
-/// Where a container stands.
+/// The phase of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "phase", rename_all = "kebab-case")]
 pub enum ContainerPhase {

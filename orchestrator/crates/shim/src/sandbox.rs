@@ -8,8 +8,8 @@ use nix::sched::{CloneFlags, unshare};
 
 use super::protocol::Sandbox;
 
-/// What a pod's own network allows to every program in it, as containerd sets it: ports below 1024,
-/// and `ping`.
+/// The default sysctls of a pod's network namespace, as containerd sets them: any program may bind
+/// ports below 1024 and `ping`.
 const NETWORK_SETTINGS: [(&str, &str); 2] =
     [("ip_unprivileged_port_start", "0"), ("ping_group_range", "0 2147483647")];
 
@@ -21,7 +21,7 @@ pub(super) fn enter(pod: &Path, sandbox: &Sandbox) -> io::Result<()> {
     unshare(flags)?;
     for (name, value) in NETWORK_SETTINGS.iter().filter(|_| !sandbox.host_network) {
         if let Err(error) = std::fs::write(format!("/proc/sys/net/ipv4/{name}"), value) {
-            // Only programs without privileges miss it.
+            // Not fatal: only unprivileged programs need it.
             let _ = writeln!(io::stderr(), "shim: {name}: {error}");
         }
     }

@@ -35,7 +35,8 @@ fn errno(number: i32) -> SeccompAction {
     SeccompAction::Errno(number.unsigned_abs())
 }
 
-/// Two filters, because one has a single answer for what matches: of several the strictest counts.
+/// Two filters, because a filter has a single action for all its matches. Of several filters'
+/// actions the strictest wins.
 pub(super) fn filters() -> Result<Vec<BpfProgram>, seccompiler::BackendError> {
     let arch = TargetArch::try_from(std::env::consts::ARCH)?;
     let mut allowed: BTreeMap<i64, Vec<SeccompRule>> =
@@ -116,7 +117,7 @@ const COMMON: &[i64] = calls!(
     SYS_writev
 );
 
-/// Calls younger than the C library's table, with one number everywhere: `cachestat`,
+/// System calls newer than the C library's table, with one number everywhere: `cachestat`,
 /// `map_shadow_stack`, `futex_wake`, `futex_wait`, `futex_requeue`.
 const RECENT: &[i64] = &[451, 453, 454, 455, 456];
 

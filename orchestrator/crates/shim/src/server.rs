@@ -1,8 +1,8 @@
 //! The shim's one loop: everything it waits for goes through one poll(2).
 //!
-//! Waited for: the listening socket, clients, SIGCHLD by signalfd, helpers that report a start, the
-//! output of containers, and those who follow it. Nothing in the loop blocks; a client that does not
-//! read its answer is dropped, and reads the whole state again when it comes back.
+//! It polls the listening socket, clients, SIGCHLD by signalfd, helpers that report a start, the
+//! output of containers, and the pipes of attached clients. Nothing in the loop blocks; a client
+//! that does not read its response is dropped, and reads the whole state again when it reconnects.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -71,14 +71,15 @@ fn run(pod: PathBuf) -> io::Result<()> {
         shim.poll_once(Some(&listener), &signals)?;
     }
     std::fs::remove_file(SOCKET_FILE)?;
-    // The last output of a container may still be on its way to those who follow it.
+    // Finish sending the containers' last output to attached clients.
     while !shim.taps.is_empty() {
         shim.poll_once(None, &signals)?;
     }
     Ok(())
 }
 
-/// SIGCHLD arrives by descriptor; what terminals and service managers send is not for containers.
+/// SIGCHLD is read from a signalfd. Signals from terminals and service managers are blocked: they
+/// must not end containers.
 fn block_signals() -> io::Result<SignalFd> {
     let mut mask = SigSet::empty();
     for signal in [Signal::SIGCHLD, Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM] {
@@ -104,7 +105,7 @@ pub(super) struct Shim {
     done: bool,
 }
 
-/// What a ready descriptor belongs to.
+/// The owner of a polled descriptor.
 enum Source {
     Listener,
     Signals,
@@ -112,7 +113,7 @@ enum Source {
     Report(String),
     ExecReport(u64),
     Output(String, usize),
-    /// Somebody who follows an output can take more.
+    /// An attached client's pipe is writable.
     Tap,
 }
 
@@ -175,7 +176,8 @@ impl Shim {
                 waited.push((helper.pipe.as_fd(), Source::Report(id.clone())));
             }
             for (which, output) in live.outputs.iter().enumerate() {
-                // Who follows an output slows the container down, as a terminal would.
+                // A slow attached client applies backpressure to the container, as a terminal
+                // would.
                 if let Some(pipe) = &output.pipe
                     && self.taps.have_room((id, which))
                 {
@@ -353,7 +355,7 @@ impl Shim {
         self.changed = true;
     }
 
-    /// Whether some helper has yet to say which process it started.
+    /// Whether any helper has yet to report its process.
     fn expects_reports(&self) -> bool {
         self.live.values().any(|live| live.helper.is_some())
             || self.execs.values().any(|exec| exec.helper.is_some())
@@ -361,7 +363,7 @@ impl Shim {
 
     pub(super) fn forget_early_exits(&mut self) {
         if !self.expects_reports() {
-            // Nobody is left who could own them.
+            // No pending report can claim them.
             self.early.clear();
         }
     }
@@ -369,7 +371,8 @@ impl Shim {
     /// Collects every child that ended: first processes, helpers, execs, orphans of containers.
     fn reap(&mut self) {
         while let Some((pid, exit)) = process::reap() {
-            // No container can start without it: the kubelet makes a new sandbox.
+            // No container can start without the pause process: exit, so that the kubelet makes a
+            // new sandbox.
             self.done |= self.state.pause == Some(pid);
             if !self.ended(pid, exit) && !self.exec_ended(pid, exit) && self.expects_reports() {
                 self.early.insert(pid, exit);
@@ -377,7 +380,7 @@ impl Shim {
         }
     }
 
-    /// The first process of a container ended. Says whether it was one.
+    /// Handles the exit of `pid` if it is a container's first process; returns whether it was.
     fn ended(&mut self, pid: i32, exit: Exit) -> bool {
         let running =
             |state: &ContainerState| state.pid == pid && state.phase == ContainerPhase::Running;
@@ -390,11 +393,11 @@ impl Shim {
         true
     }
 
-    /// Writes the last output, lets go of everything, and records how the container ended.
+    /// Writes the last output, releases the container's resources, and records how it ended.
     fn finish(&mut self, id: &str, phase: ContainerPhase) {
         if let Some(mut live) = self.live.remove(id) {
-            // In a pid namespace that is not its own, a container's other processes outlive the first.
-            // What does not die is reported below.
+            // In a pid namespace that is not its own, a container's other processes outlive the
+            // first. Survivors are reported below, when the cgroup cannot be removed.
             let _ = cgroupfs::kill_all(&live.request.cgroup, Duration::from_secs(1));
             for which in 0..live.outputs.len() {
                 while live.pump(which, &mut self.taps) {}
@@ -435,7 +438,7 @@ impl Shim {
         Response::Ok
     }
 
-    /// Tells everybody the state: the file for later kubelets, the watchers for this one.
+    /// Publishes the state: to the file for later kubelets, and to the current watchers.
     fn publish(&mut self) {
         let write = || -> io::Result<()> {
             std::fs::write("state.json.new", serde_json::to_vec(&self.state)?)?;
@@ -451,7 +454,7 @@ impl Shim {
     }
 }
 
-/// What the pod's last shim recorded: its history counts on, but what it ran is gone.
+/// The state recorded by the pod's previous shim, with its running containers marked lost.
 fn inherited() -> State {
     let mut state = std::fs::read(STATE_FILE)
         .ok()

@@ -1,4 +1,4 @@
-//! The kubelet's end of a program that runs in a container, or of a container's own streams.
+//! The kubelet's end of an exec or attach session.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -15,12 +15,12 @@ use super::client::{Shim, ShimError};
 use super::protocol::{ExecRequest, NOT_RUNNING, Request, Response, Stream, WindowSize};
 use super::{console, descriptors};
 
-/// Of a program's output, probes and hooks get so much.
+/// Probes and hooks capture at most this much of a program's output.
 const CAPTURED_MAX: usize = 10 << 10;
-/// What a program has left in a pipe when it ends is less than this many reads.
+/// Bounds the reads that drain a pipe after its program has exited.
 const LEFTOVER_READS: u32 = 1024;
 
-/// What a program that ran to its end gave.
+/// The exit code and output of a finished program.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Output {
     /// Its exit code; 128 + signal where a signal ended it.
@@ -40,11 +40,11 @@ pub struct Session {
     pub stderr: Option<Pipe>,
     /// To resize.
     pub terminal: Option<Terminal>,
-    /// The shim's further word.
+    /// Yields the exit code.
     pub exit: Exit,
 }
 
-/// Nobody to talk to: the shim ends with the pod's last container.
+/// Maps a connection error to "not running": the shim ends with the pod's last container.
 fn ended(error: io::Error) -> ShimError {
     use ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
     match error.kind() {
@@ -144,7 +144,8 @@ impl Session {
                 length = read(&mut self.stderr, &mut chunks.1) => keep(&mut text, &chunks.1[..length]),
             }
         };
-        // It wrote all this before it ended. What it left running may hold the pipes for ever.
+        // Drain the output written before the exit. Background processes may hold the pipes open
+        // for ever.
         for mut pipe in [self.stdout, self.stderr].into_iter().flatten() {
             while let Some(length) = pipe.leftover(&mut chunks.0) {
                 keep(&mut text, &chunks.0[..length]);
@@ -159,7 +160,7 @@ fn keep(text: &mut Vec<u8>, bytes: &[u8]) {
     text.extend_from_slice(&bytes[..bytes.len().min(room)]);
 }
 
-/// Reads from a stream that may be there. Its end is told once, as 0; then this waits for ever.
+/// Reads from an optional stream. Returns 0 once at its end, and after that never completes.
 pub async fn read(pipe: &mut Option<Pipe>, buffer: &mut [u8]) -> usize {
     let Some(open) = pipe else { return std::future::pending().await };
     let length = open.read(buffer).await.unwrap_or(0);
@@ -169,7 +170,7 @@ pub async fn read(pipe: &mut Option<Pipe>, buffer: &mut [u8]) -> usize {
     length
 }
 
-/// The shim's word about the end.
+/// The connection on which the shim reports the program's exit.
 pub struct Exit {
     stream: UnixStream,
     text: Vec<u8>,
@@ -177,7 +178,7 @@ pub struct Exit {
 }
 
 impl Exit {
-    /// Waits for the program's exit code. Nothing is lost when this is given up and called again.
+    /// Waits for the program's exit code. Cancel-safe.
     pub async fn code(&mut self) -> Result<i32, ShimError> {
         match self.read_response().await.map_err(ShimError::Gone)? {
             Response::Exited { code } => Ok(code),
@@ -209,7 +210,7 @@ impl Exit {
 pub struct Terminal(OwnedFd);
 
 impl Terminal {
-    /// Tells the program its new size.
+    /// Sets the terminal's window size.
     pub fn resize(&self, size: WindowSize) -> io::Result<()> {
         console::resize(&self.0, size)
     }
@@ -234,14 +235,14 @@ impl Pipe {
     pub async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let outcome = self.file.async_io(Interest::READABLE, |mut file| file.read(buffer)).await;
         match outcome {
-            // What a terminal answers once its program is gone.
+            // A terminal's master gives EIO once its program is gone.
             Err(error) if error.raw_os_error() == Some(nix::libc::EIO) => Ok(0),
             outcome => outcome,
         }
     }
 
-    /// The next of what an ended program left here; `None` when that is all. Others may go on writing,
-    /// so there is a bound.
+    /// Reads buffered output after the program's exit; `None` when it is drained. Other processes
+    /// may go on writing, so the number of reads is bounded.
     pub fn leftover(&mut self, buffer: &mut [u8]) -> Option<usize> {
         self.leftovers += 1;
         let length = self.file.get_ref().read(buffer).ok()?;

@@ -16,14 +16,14 @@ pub(super) fn make(root: &Path, spec: &Value) -> io::Result<()> {
         .map_err(|error| io::Error::other(format!("working directory {directory}: {error}")))
 }
 
-/// The directory of the node that holds `directory`, and the way from there. `None` if that is no
-/// place to make anything.
+/// The node directory that backs `directory`, and the relative path from there. `None` if it lies
+/// in a mount that is read-only or not a bind mount.
 fn locate(root: &Path, spec: &Value, directory: &Path) -> Option<(PathBuf, PathBuf)> {
     let mounts = spec["mounts"].as_array().into_iter().flatten().filter_map(|mount| {
         let rest = directory.strip_prefix(mount["destination"].as_str()?).ok()?;
         Some((mount, rest))
     });
-    // The shortest way is left from the innermost; of equals the last is on top.
+    // The innermost mount leaves the shortest path; of equals the last is on top.
     let Some((mount, rest)) = mounts.min_by_key(|(_, rest)| rest.components().count()) else {
         return Some((
             root.to_owned(),
@@ -38,7 +38,8 @@ fn locate(root: &Path, spec: &Value, directory: &Path) -> Option<(PathBuf, PathB
     Some((PathBuf::from(mount["source"].as_str()?), rest.to_owned()))
 }
 
-/// Makes what is missing of `relative`. Links lead where they would lead in the container, never out.
+/// Creates the missing directories of `relative`. Symlinks resolve as in the container, never
+/// outside `base`.
 fn make_below(base: &Path, relative: &Path) -> nix::Result<()> {
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     let how = OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_IN_ROOT);

@@ -44,8 +44,8 @@ impl Backend {
         }
     }
 
-    /// Waits until the embedded store has failed, and says why. A remote one that is gone for a while
-    /// is waited for by its clients.
+    /// Waits until the embedded store has failed, and returns the reason. Never returns for a
+    /// remote store: its clients retry.
     pub(super) async fn failed(&self) -> String {
         match &self.embedded {
             Some(node) => node.failed().await,
@@ -84,8 +84,8 @@ async fn embed(listen: &StoreListen, pki: &Pki, data_dir: &Path) -> anyhow::Resu
     Ok(Backend { store: Store::from_channel(node.connect()), access, embedded: Some(node) })
 }
 
-/// Connects to a running store and waits for its first answer, so that a wrong address or certificate
-/// is told at once.
+/// Connects to a running store and waits for its first response, so that a wrong address or
+/// certificate is reported at once.
 pub(super) async fn connect(remote: &args::Store) -> anyhow::Result<(Store, StoreAccess)> {
     let endpoints = remote.store_endpoints.clone();
     let named = endpoints.join(",");

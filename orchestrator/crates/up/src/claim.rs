@@ -1,7 +1,7 @@
-//! Takes the address ranges of this cluster, beside whatever else uses this machine's network.
+//! Claims this cluster's address ranges, without overlapping the machine's other networks.
 //!
-//! A claimed range has a route of ours, and the routes are what the next cluster looks at. Only when
-//! nothing is in the way is anything changed.
+//! A claimed range has a route of ours, which the next cluster sees. Nothing is changed unless both
+//! ranges are free.
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
@@ -31,7 +31,7 @@ pub(super) async fn footprint(data_dir: &Path, trace: Option<&NodeTrace>) -> Foo
     if recorded.is_taken(data_dir, &routes) { Footprint::of(data_dir, None) } else { recorded }
 }
 
-/// Settles the ranges and routes them. `before` is what an earlier start has recorded.
+/// Chooses the ranges and adds their routes. `before` is the record of an earlier start.
 pub(super) async fn claim(
     requested: RequestedRanges,
     before: Option<&Record>,
@@ -51,7 +51,7 @@ pub(super) async fn claim(
             anyhow::bail!("{}", overlap_message(purpose, flag, range, other, &routes));
         }
     }
-    // Ranges of an earlier start lead elsewhere again: to where they were given up for, perhaps.
+    // Remove the routes of ranges that this cluster no longer uses.
     pod_network::remove_routes(|route| is_stale(route, ranges, footprint)).await?;
     pod_network::claim(ranges.cluster, footprint.metric).await?;
     let service = proxy::claim(ranges.service, footprint.metric).await;
@@ -74,8 +74,8 @@ pub(super) async fn with_neighbours(error: anyhow::Error, own: &Footprint) -> an
     anyhow::anyhow!("{error:#}; this machine also has the cluster in {}", others.join(", "))
 }
 
-/// The default route takes nothing, and neither does a route that refuses, unless it is how another
-/// cluster claims its range.
+/// Whether a route occupies its range. The default route does not, nor does a rejecting route,
+/// unless it is another cluster's claim.
 fn is_taken(route: &Route, footprint: &Footprint) -> bool {
     let leads = route.link.is_some() || footprint::bridge_behind(route).is_some();
     leads && route.range.prefix_length() > 0 && !footprint.owns(route)
@@ -110,7 +110,7 @@ async fn lock_ranges() -> Option<UnixListener> {
         }
         tokio::time::sleep(LOCK_RETRY).await;
     }
-    // Whoever holds it that long is no cluster that starts.
+    // A holder that takes this long is not a starting cluster: go on without the lock.
     None
 }
 

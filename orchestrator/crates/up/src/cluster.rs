@@ -49,7 +49,7 @@ const DOMAIN: &str = "cluster.local";
 const KUBELET_CLIENT: &str = "kube-apiserver-kubelet-client";
 const API_SERVICE_PORT: u16 = 443;
 
-/// What the parts are started with.
+/// The settings that the components are started with.
 pub(super) struct Setup<'a> {
     pub(super) config: &'a Config,
     pub(super) ranges: Ranges,
@@ -77,7 +77,7 @@ impl Listeners {
             None => None,
         };
         if let StoreConfig::Embedded(listen) = &config.store {
-            // Only a look: the store binds it itself, when other things have been done already.
+            // Only a check: the store binds the address itself, after other steps have run.
             drop(bind("--store-listen", listen.address).await?);
         }
         Ok(Self { api, kubelet })
@@ -179,7 +179,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts kubelet and proxy, and waits for the node's first sign of life.
+    /// Starts kubelet, proxy and DNS, and waits until the node is Ready.
     async fn start_node(
         &self,
         setup: &Setup<'_>,
@@ -208,7 +208,8 @@ impl Cluster {
         let names = dns::run(context.clone(), dns_config(setup.ranges)?, self.edge.token());
         self.edge.spawn("cluster DNS", &self.root, names);
 
-        // The object may be there from an earlier run; the heartbeat tells that it is meant now.
+        // The Node may be from an earlier run; only a fresh heartbeat shows that this kubelet is
+        // up.
         let leases: Cache<Lease> = context.caches.get();
         let key = Key::namespaced(LEASE_NAMESPACE, name);
         let beats = || leases.get(&key).and_then(|lease| lease.spec.renew_time);
@@ -219,7 +220,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until a part has failed, and says which.
+    /// Waits until a component has failed, and returns its error.
     pub(super) async fn failed(&self) -> anyhow::Error {
         self.root.stopping().await;
         let failure = self.root.take_failure();
@@ -230,12 +231,12 @@ impl Cluster {
     pub(super) async fn abandon(&self) {
         self.root.stop();
         for stage in [&self.control, &self.node, &self.edge, &self.front] {
-            // What does not stop in time ends with the process.
+            // A task that does not stop in time ends with the process.
             let _ = stage.wait(STAGE_TIMEOUT).await;
         }
     }
 
-    /// Stops everything in order, with the pods if that is the wish.
+    /// Stops everything in order, including the pods if `mode` says so.
     pub(super) async fn stop(
         &self,
         mode: ShutdownMode,
@@ -260,7 +261,7 @@ impl Cluster {
     }
 }
 
-/// Tells how many pods still stop, as often as that changes; never returns.
+/// Prints the number of pods still stopping, whenever it changes; never returns.
 async fn show_left(shutdown: &ShutdownHandle, progress: &Progress) {
     let mut left = shutdown.left();
     loop {
@@ -274,7 +275,7 @@ async fn show_left(shutdown: &ShutdownHandle, progress: &Progress) {
     }
 }
 
-/// Returns once the condition holds on the cache; it is looked at after every change.
+/// Returns once the condition holds; it is checked after every change of the cache.
 async fn wait_until<T: View>(cache: &Cache<T>, condition: impl Fn() -> bool) {
     let changed = Arc::new(Notify::new());
     let notify = Arc::clone(&changed);
@@ -289,7 +290,7 @@ fn is_ready(node: &Node) -> bool {
     conditions.iter().any(|condition| condition.kind == "Ready" && condition.status == "True")
 }
 
-/// What an API server's configuration is made of.
+/// The input of the API server's configuration.
 pub(super) struct ApiserverSetup<'a> {
     pub(super) pki: &'a Pki,
     /// Where the `kubernetes` Service leads to.
@@ -299,7 +300,7 @@ pub(super) struct ApiserverSetup<'a> {
 }
 
 impl ApiserverSetup<'_> {
-    /// What the API server is started with.
+    /// The API server's configuration.
     pub(super) fn config(
         &self,
         registry: Registry,
@@ -325,7 +326,7 @@ impl ApiserverSetup<'_> {
     }
 }
 
-/// What a registry of this cluster is made with.
+/// The registry's configuration.
 pub(super) fn registry_config(ranges: Ranges) -> registry::Config {
     registry::Config { service_cidr: ranges.service, ..registry::Config::default() }
 }
@@ -340,7 +341,7 @@ fn admin_token(pki: &Pki) -> StaticToken {
     StaticToken { token: pki.admin_token.clone(), user }
 }
 
-/// What a kubelet's configuration is made of.
+/// The input of the kubelet's configuration.
 pub(super) struct KubeletSetup<'a> {
     pub(super) name: &'a str,
     pub(super) ranges: Ranges,
@@ -353,7 +354,7 @@ pub(super) struct KubeletSetup<'a> {
 }
 
 impl KubeletSetup<'_> {
-    /// What the kubelet is started with; `api` is where the API server can be reached.
+    /// The kubelet's configuration; `api` is the API server's address.
     pub(super) fn config(
         &self,
         context: Context,
@@ -392,7 +393,7 @@ impl KubeletSetup<'_> {
     }
 }
 
-/// What the Service proxy of node `name` is started with.
+/// The configuration of the Service proxy of node `name`.
 pub(super) fn proxy_config(name: &str, ranges: Ranges, footprint: &Footprint) -> ProxyConfig {
     ProxyConfig {
         node_name: name.to_owned(),
@@ -408,8 +409,8 @@ fn dns_service(ranges: Ranges) -> anyhow::Result<Ipv4Addr> {
     ranges.service.nth(10).context("the Service range is too small")
 }
 
-/// What the cluster's name server is started with. It listens at the node's address on its bridge,
-/// which is the cluster's own.
+/// The configuration of the cluster's name server. It listens at the node's address on the
+/// cluster's own bridge.
 pub(super) fn dns_config(ranges: Ranges) -> anyhow::Result<dns::Config> {
     Ok(dns::Config {
         domain: DOMAIN.to_owned(),
@@ -420,7 +421,7 @@ pub(super) fn dns_config(ranges: Ranges) -> anyhow::Result<dns::Config> {
     })
 }
 
-/// What a node leaves on this machine, for `down`.
+/// The configuration for tearing the node down, for `down`.
 pub(super) fn teardown_config(data_dir: PathBuf, footprint: &Footprint) -> TeardownConfig {
     TeardownConfig {
         data_dir,

@@ -1,4 +1,4 @@
-//! What `up` was asked for, checked before a file or a port is touched.
+//! The configuration of `up`, validated before a file or a port is touched.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -59,7 +59,7 @@ pub struct NodeConfig {
 }
 
 impl Config {
-    /// Turns what was typed into what it means.
+    /// Validates the flags and builds the configuration.
     pub fn new(args: args::Up, host_name: &str) -> anyhow::Result<Self> {
         let ranges = RequestedRanges::parse(&args.cidrs)?;
         let store = if args.store.store_endpoints.is_empty() {
@@ -159,7 +159,8 @@ fn is_node_name(name: &str) -> bool {
         })
 }
 
-/// What the flags say about registries. The file is read now, so that a mistake in it shows at once.
+/// The image sources from the flags. The registries file is read now, so that a mistake in it shows
+/// at once.
 pub fn image_sources(args: &args::Registries) -> anyhow::Result<Sources> {
     let file = args.private_registry.as_deref().map(absolute).transpose()?;
     let mirrors_only = args.disable_default_registry_endpoint;

@@ -19,7 +19,7 @@ use nix::unistd::Pid;
 const FORMAT: u32 = 1;
 const FORMAT_PREFIX: &str = "orchestrator data ";
 
-/// How long a process is given to let go after it was asked to.
+/// How long a process has to release the lock after SIGTERM.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 const RELEASE_POLL: Duration = Duration::from_millis(20);
 
@@ -72,8 +72,8 @@ impl DataDir {
         pki::write_whole(&path.join("format"), text.as_bytes(), 0o600).map_err(at)
     }
 
-    /// Takes an existing directory from the process that uses it, by asking that process to end.
-    /// `None` when there is no such directory. `on_wait` hears whom it waits for.
+    /// Takes an existing directory from the process that uses it, by sending it SIGTERM. `None`
+    /// when there is no such directory. `on_wait` is called with that process's pid.
     pub fn take_over(path: &Path, mut on_wait: impl FnMut(&str)) -> Result<Option<Self>, Error> {
         if !path.exists() {
             return Ok(None);
@@ -88,8 +88,8 @@ impl DataDir {
                 Ok(lock) => return Ok(Some(Self { path: path.to_owned(), _lock: lock })),
                 Err(holder) => holder,
             };
-            // The number is only ever that of the process which holds the lock right now: whoever
-            // takes the lock writes it first thing. Asking twice would be the second Ctrl-C.
+            // The pid is always that of the current holder, which writes it right after locking.
+            // Signal it only once: a second signal would act as the second Ctrl-C.
             if signalled.as_ref() != Some(&holder) {
                 on_wait(&holder);
                 if let Ok(pid) = holder.parse() {
@@ -134,7 +134,7 @@ fn terminate(pid: Pid, path: &Path) -> Result<(), Error> {
     }
 }
 
-/// Takes the lock, or says which process has it.
+/// Takes the lock, or returns the pid of its holder.
 fn try_lock(path: &Path) -> Result<Result<Flock<fs::File>, String>, Error> {
     let path = path.join("lock");
     let at = |source| Error::File { path: path.clone(), source };
@@ -173,7 +173,7 @@ fn read_format(path: &Path) -> Result<Option<u32>, Error> {
     }
 }
 
-/// Whether nothing is in there but what a start that was cut short leaves.
+/// Whether the directory holds only the remains of an interrupted first start.
 fn is_fresh(path: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(path)? {
         let name = entry?.file_name();

@@ -1,8 +1,8 @@
 //! `orchestrator down`: takes away what `up` made on this machine.
 //!
-//! It works from what is found on the machine, not from what was asked for: pods are known by their
-//! directories and cgroups, the network by names that belong to the data directory. So it can be run after
-//! any crash, and run again when it was interrupted; what other clusters made stays.
+//! It works from the machine's state, not from flags: pods are found by their directories and
+//! cgroups, the network by names that belong to the data directory. So it can be run after any
+//! crash, and run again when it was interrupted; other clusters are not touched.
 
 use std::path::Path;
 
@@ -50,7 +50,7 @@ pub fn run(args: &args::Down) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes pods, network and table. Everything is tried; what could not be removed is one error.
+/// Removes pods, network and table. Every step is tried; the failures are joined into one error.
 async fn take_down(
     data_dir: &Path,
     footprint: &Footprint,

@@ -14,7 +14,8 @@ use tasks::Tasks;
 
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Starts both. Of one that is switched off, what an earlier run has published is removed.
+/// Starts both. If one is switched off, the addresses that it published in an earlier run are
+/// withdrawn.
 pub(super) fn start(setup: &Setup<'_>, context: &Context, tasks: &Tasks, root: &Tasks) {
     let (flags, address) = (setup.config.exposure, setup.advertise.ip());
     let (bound, ingress_has_ports) = oneshot::channel();

@@ -17,7 +17,7 @@ use proxy::SHARED_TABLE;
 const METRIC_BASE: u32 = 1 << 31;
 const BRIDGE_PREFIX: &str = "orch-";
 
-/// What one node is called on its machine.
+/// The names of one node's cgroup, bridge and table, and its route metric.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Footprint {
     pub cgroup_root: String,
@@ -44,7 +44,7 @@ impl Footprint {
         Self { cgroup_root: format!("/kubepods-{name}"), bridge, table, metric, shared }
     }
 
-    /// What the record keeps; nothing for a node under shared names.
+    /// The name to store in the record; `None` for a node under shared names.
     pub fn name(&self) -> Option<String> {
         self.shared.is_none().then(|| format!("{:08x}", self.metric))
     }

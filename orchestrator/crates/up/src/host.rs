@@ -36,7 +36,7 @@ fn is_outside(address: IpAddr, cluster: Cidr) -> bool {
     }
 }
 
-/// What this machine's certificates must name, when its API server listens on `api`.
+/// The names and addresses for this machine's certificates, when its API server listens on `api`.
 pub(super) fn names(host: &str, node: &str, ranges: Ranges, api: IpAddr) -> std::io::Result<Names> {
     let mut addresses = addresses(ranges.cluster)?;
     addresses.push(ranges.bridge().into());

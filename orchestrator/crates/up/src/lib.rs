@@ -5,13 +5,14 @@
 //!                                                                    └─▶ kubelet, proxy ─▶ node Ready
 //! ```
 //!
-//! Each step is one line on the terminal. What can be wrong with the machine (not root, ports, address
-//! ranges, the data directory) is found out before the store is opened. After that the process waits for
-//! the first of: Ctrl-C, SIGTERM, a part that fails.
+//! Each step is one line on the terminal. Problems with the machine (not root, ports, address
+//! ranges, the data directory) are detected before the store is opened. After that the process
+//! waits for the first of: Ctrl-C, SIGTERM, a part that fails.
 //!
-//! Stopping goes backwards. Ctrl-C first stops those who would replace a stopping pod, then the pods,
-//! gracefully; their objects stay, so the next `up` starts them again. A second Ctrl-C, or SIGTERM,
-//! leaves the containers running: they belong to their shims, and the next `up` adopts them.
+//! Stopping goes backwards. Ctrl-C first stops the controllers, which would replace a stopping pod,
+//! then the pods, gracefully; their objects stay, so the next `up` starts them again. A second
+//! Ctrl-C, or SIGTERM, leaves the containers running: they belong to their shims, and the next `up`
+//! adopts them.
 
 mod access;
 pub mod args;
@@ -63,7 +64,7 @@ pub fn run(args: args::Up) -> anyhow::Result<()> {
     logging::to_file(&data.path().join("orchestrator.log"), &config.log_level)?;
     let runtime = runtime()?;
     let result = runtime.block_on(serve(&config, &host_name, &data, &mut progress));
-    // Whatever still blocks a thread of the pool must not hold the process.
+    // A task still blocking a pool thread must not keep the process alive.
     runtime.shutdown_background();
     result
 }
@@ -161,7 +162,7 @@ async fn serve(
     result
 }
 
-/// Waits for the end, and brings it about.
+/// Waits for a signal or a failure, then stops the cluster.
 async fn supervise(
     cluster: &Cluster,
     backend: &Backend,
@@ -184,7 +185,7 @@ async fn supervise(
     }
 }
 
-/// Settles the cluster's address ranges, and says what on this machine stands in the way of pods.
+/// Chooses the cluster's address ranges, and prints the preflight warnings.
 async fn choose_ranges(
     config: &Config,
     before: Option<&Record>,
@@ -223,7 +224,7 @@ fn certificates(
     Ok(pki)
 }
 
-/// Writes the kubeconfig. Returns what to tell about it.
+/// Writes the kubeconfig; returns its path and context.
 fn write_kubeconfig(config: &Config, pki: &Pki) -> anyhow::Result<KubeconfigEntry> {
     let admin = pki.identity(Role::Admin)?;
     let ip = config.api.ip();

@@ -1,4 +1,4 @@
-//! What the person at the terminal sees: one short line per step, with its time.
+//! Progress output on the terminal: one short line per step, with its time.
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -25,18 +25,18 @@ impl Progress {
         self.print(format!("  {step:<14}{:>7}  {detail}", short(took)).trim_end());
     }
 
-    /// A line after which the clock of the next step begins anew: something was waited for.
+    /// Prints a line and restarts the step timer, before a wait.
     pub(super) fn begin(&mut self, text: &str) {
         self.print(text);
         self.step = Instant::now();
     }
 
-    /// Something worth knowing that stops nothing.
+    /// Prints a warning.
     pub(super) fn warn(&self, text: &str) {
         self.print(&format!("  warning: {text}"));
     }
 
-    /// A line as it is.
+    /// Prints a line as it is.
     pub(super) fn print(&self, text: &str) {
         let mut out = std::io::stdout().lock();
         let _ = writeln!(out, "{text}");

@@ -25,7 +25,7 @@ pub struct Ranges {
 }
 
 impl Default for Ranges {
-    /// What a cluster gets that has the machine to itself.
+    /// The ranges of a cluster that has the machine to itself.
     fn default() -> Self {
         Self { cluster: known("10.244.0.0/16"), service: known("10.96.0.0/12") }
     }
@@ -48,7 +48,7 @@ impl Ranges {
     }
 }
 
-/// The ranges that the flags name.
+/// The ranges given by flags.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RequestedRanges {
     cluster: Option<Cidr>,
@@ -71,7 +71,7 @@ impl RequestedRanges {
         Ok(requested)
     }
 
-    /// What no flag names stays as it was.
+    /// Fills the ranges not given by flags from `before`.
     pub fn or(self, before: Ranges) -> anyhow::Result<Ranges> {
         check(Ranges {
             cluster: self.cluster.unwrap_or(before.cluster),
@@ -79,8 +79,8 @@ impl RequestedRanges {
         })
     }
 
-    /// What no flag names is the first range that overlaps none of `taken`; the usual one where
-    /// everything is taken, so that whoever checks it can say by whom.
+    /// Fills the ranges not given by flags with the first candidates that overlap none of `taken`.
+    /// If all are taken, the default is used, so that the caller's check can name the conflict.
     pub fn or_free(self, taken: &[Cidr]) -> anyhow::Result<Ranges> {
         let free = |range: &Cidr, other: Option<Cidr>| {
             !taken.iter().chain(&other).any(|taken| taken.overlaps(*range))

@@ -1,4 +1,4 @@
-//! What `up` leaves for `env` and `down`: one small file in the data directory.
+//! The record that `up` writes for `env` and `down`: one small file in the data directory.
 
 use std::fs;
 use std::io;
@@ -39,7 +39,7 @@ pub struct KubeconfigEntry {
     pub context: String,
 }
 
-/// What a node set up on this machine.
+/// The ranges and the name of the node that was set up on this machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeTrace {
     pub cluster_cidr: Cidr,

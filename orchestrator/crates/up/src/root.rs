@@ -1,4 +1,4 @@
-//! What needs root says so with the exact command to run.
+//! The check for root, whose error gives the exact command to run.
 
 use std::ffi::OsString;
 

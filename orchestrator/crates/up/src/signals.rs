@@ -1,9 +1,9 @@
-//! What the person or the system wants: Ctrl-C, or SIGTERM.
+//! Shutdown signals: Ctrl-C and SIGTERM.
 
 use anyhow::Context as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// How the process shall end.
+/// Whether a shutdown stops the pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ShutdownMode {
     /// Ctrl-C: pods too.

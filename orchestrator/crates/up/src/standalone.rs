@@ -1,8 +1,8 @@
-//! One part alone, as a process of its own, against a store that runs elsewhere.
+//! Runs one component as a process of its own, against a store that runs elsewhere.
 //!
-//! The log goes to standard error, and the process ends with the first signal or the first failure. The
-//! part reaches the store with the flags given, or with the certificates that `up` or `apiserver` left
-//! in the data directory.
+//! The log goes to standard error, and the process ends with the first signal or the first failure.
+//! The component connects to the store with the flags given, or with the certificates that `up` or
+//! `apiserver` left in the data directory.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -27,10 +27,10 @@ use tasks::Tasks;
 
 /// Where a store of ours listens unless told otherwise.
 const STORE_DEFAULT: &str = "https://127.0.0.1:2379";
-/// How long a part may take to stop.
+/// How long a component may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A part about to run: its store, its tasks, and the surroundings most parts want.
+/// The registry, context and task tree of a standalone component.
 struct Component {
     registry: Registry,
     context: Context,
@@ -38,9 +38,9 @@ struct Component {
 }
 
 impl Component {
-    /// The context of a component that works only while it leads: another process may run the same
-    /// one against the same store. The identity is new with every start, so that a process never
-    /// takes the lease of the one before it for its own.
+    /// A context with leader election: another process may run the same component against the same
+    /// store. The identity is new with every start, so that a process never takes its predecessor's
+    /// lease for its own.
     fn leader_elected(&self) -> anyhow::Result<Context> {
         let host = host::name().context("cannot read the host name")?;
         Ok(self.context.clone().among_others(&format!("{host}_{}", uuid::Uuid::new_v4())))
@@ -77,7 +77,7 @@ pub fn scheduler(args: &args::Component) -> anyhow::Result<()> {
 pub fn controllers(args: &args::Component) -> anyhow::Result<()> {
     let ca = pki_dir(&args.data)?.join("ca.crt");
     run(args, None, async |component| {
-        // Every namespace tells its pods which authority signs for the API.
+        // The root CA is published in every namespace.
         let root_ca = std::fs::read_to_string(&ca).with_context(|| {
             format!("cannot read {} (the API server makes it in its data directory)", ca.display())
         })?;
@@ -103,7 +103,8 @@ pub fn kubelet(args: &args::Kubelet) -> anyhow::Result<()> {
     let host_name = host::name().context("cannot read the host name")?;
     let name = config::node_name(args.node_name.as_deref(), &host_name)?;
     let images = config::image_sources(&args.registries)?;
-    // Held until the end: `down` finds the process by it, and what the node left by the record.
+    // Held until the end: `down` finds the process by this lock, and the node's resources by the
+    // record.
     let data = DataDir::open(&absolute(&args.component.data.data_dir)?)?;
     record_node(data.path(), ranges, &footprint)
         .with_context(|| format!("cannot write to data directory {}", data.path().display()))?;
@@ -130,8 +131,8 @@ pub fn kubelet(args: &args::Kubelet) -> anyhow::Result<()> {
     })
 }
 
-/// The ranges and names of the data directory's cluster. Parts that run alone must agree on them, so what
-/// neither a flag nor an earlier start says is the same for all.
+/// The ranges and names of the data directory's cluster. Standalone components must agree on them,
+/// so values set by neither a flag nor an earlier start have fixed defaults.
 fn ranges_and_footprint(
     cidrs: &args::Cidrs,
     data: &args::Data,
@@ -214,7 +215,7 @@ fn node_address(ranges: Ranges) -> anyhow::Result<IpAddr> {
     Ok(host::primary(&addresses, ranges.bridge()).into())
 }
 
-/// Reaches the store, starts the part, and waits for a signal or a failure.
+/// Connects to the store, starts the component, and waits for a signal or a failure.
 fn run(
     args: &args::Component,
     ranges: Option<Ranges>,

@@ -224,7 +224,7 @@ fn without_bpf_no_container_starts_unfiltered() {
     });
 }
 
-/// The pause process is in no container's cgroup: whoever could trace it would get past the filter.
+/// The pause process is in no container's cgroup: a process that traced it would bypass the filter.
 #[test]
 fn the_pause_process_cannot_be_traced_by_its_own_user() {
     in_private_network(|| async {

@@ -1,4 +1,4 @@
-//! Images from archives and from a registry that this file plays, as a pod meets them.
+//! Pods with images from archives and from a mock registry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 
 use super::*;
 
-/// What the registry hands out, by path, to whoever is `me` with the password `secret`.
+/// The registry's content by path, served to the user `me` with the password `secret`.
 type Content = BTreeMap<String, Vec<u8>>;
 
 fn digest(bytes: &[u8]) -> String {

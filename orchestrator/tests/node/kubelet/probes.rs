@@ -1,4 +1,4 @@
-//! Probes and lifecycle hooks of real containers: what they ask, and what follows from the answer.
+//! Probes and lifecycle hooks of real containers, and the effects of their results.
 
 use super::*;
 

@@ -187,7 +187,7 @@ fn configuration_is_waited_for_shown_and_kept_up_to_date() {
         node.start_kubelet().await;
         eventually("the change is missed", || eyes.read("map/a").as_deref() == Some("3")).await;
 
-        // What is gone stays as it was, and holds nothing else up.
+        // A deleted source leaves its files as they were, and blocks no other volume.
         let (key, options) = (Key::namespaced("default", "login"), DeleteOptions::default());
         node.registry.delete(&actor(), &SECRET, &key, &options).await.expect("may be deleted");
         node.change(&CONFIG_MAP, "map", "/data", json!({"a": "4"})).await;

@@ -1,7 +1,7 @@
-//! What a registry asks before it hands anything out, and the answer to it.
+//! Registry authentication: `WWW-Authenticate` challenges and the `Authorization` header for them.
 //!
-//! A refused request names what would help: a name and password with the request itself, or a token
-//! from another address, which takes name and password there and is good for one repository.
+//! A 401 response names the scheme: Basic credentials on the request itself, or a Bearer token from
+//! a token server, which takes the credentials and grants access to one repository.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use super::credentials::Credential;
 const TOKEN_BYTES_MAX: usize = 1 << 20;
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One thing that a registry would accept.
+/// One authentication scheme that a registry accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Challenge {
     /// Name and password.

@@ -26,22 +26,22 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Of an error's text, this much is worth reading.
 const REASON_CHARS_MAX: usize = 300;
 
-/// Why a registry gave nothing.
+/// Why a registry request failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum RegistryError {
-    /// It does not have the image, or says so.
+    /// The registry does not have the image, or claims so.
     #[error("{0}: not found")]
     NotFound(String),
-    /// It wants other credentials, or any.
+    /// Credentials are missing or were refused.
     #[error("pull access denied, repository does not exist or may require authorization: {0}")]
     Denied(String),
-    /// It cannot answer now, and perhaps says for how long.
+    /// The registry is overloaded or failing; with its `Retry-After`, if any.
     #[error("{0}")]
     Busy(String, Option<Duration>),
-    /// It did not answer.
+    /// There was no response.
     #[error("failed to do request: {0}")]
     Unreachable(String),
-    /// It answered what nobody can use.
+    /// The response is invalid.
     #[error("{0}")]
     Unusable(String),
 }
@@ -71,18 +71,18 @@ pub(in super::super) struct Repository {
     http: reqwest::Client,
     endpoint: Endpoint,
     credential: Option<Credential>,
-    /// What the last challenge was answered with.
+    /// The `Authorization` header from the last challenge.
     authorization: Mutex<Option<HeaderValue>>,
 }
 
-/// A manifest or an index.
+/// A fetched document (manifest, index or configuration) with its digest.
 pub(in super::super) struct Fetched {
     pub(in super::super) digest: String,
     pub(in super::super) text: Vec<u8>,
 }
 
 impl Repository {
-    /// Prepares to ask; nothing is sent yet.
+    /// Builds the client; nothing is sent yet.
     pub(in super::super) fn new(
         endpoint: Endpoint,
         credential: Option<Credential>,
@@ -142,8 +142,8 @@ impl Repository {
     }
 
     /// Begins to fetch a layer from the byte `from` on. Returns the response, and the byte that it
-    /// begins with: not every registry can start in the middle. What the registry may not hand out is
-    /// fetched from `elsewhere`, where nobody is told who asks.
+    /// begins with: not every registry can start in the middle. Non-distributable layers are
+    /// fetched from `elsewhere`, without credentials.
     pub(in super::super) async fn layer(
         &self,
         digest: &str,
@@ -193,7 +193,7 @@ impl Repository {
         };
         let known = self.authorization.lock().expect("no panic holds it").clone();
         let response = attempt(known).await?;
-        // Whoever the registry redirects to may not ask for what is meant for the registry.
+        // A redirect target must not get the registry's credentials by sending a challenge.
         if response.status() != StatusCode::UNAUTHORIZED || !is_origin(response.url(), url) {
             return self.check_status(response).await;
         }
@@ -207,7 +207,7 @@ impl Repository {
         self.check_status(attempt(Some(header)).await?).await
     }
 
-    /// Tells a useful response from the kinds of refusal.
+    /// Maps an unsuccessful status to its [`RegistryError`].
     async fn check_status(&self, response: Response) -> Result<Response, RegistryError> {
         let status = response.status();
         if status.is_success() {
@@ -230,7 +230,7 @@ impl Repository {
     }
 }
 
-/// Whether an answer from `responder` is one of the server that `requested` names.
+/// Whether `responder` has the same origin as the `requested` URL.
 fn is_origin(responder: &Url, requested: &str) -> bool {
     Url::parse(requested).is_ok_and(|requested| requested.origin() == responder.origin())
 }
@@ -239,7 +239,8 @@ fn host(url: &str) -> &str {
     url.split("://").nth(1).and_then(|rest| rest.split('/').next()).unwrap_or(url)
 }
 
-/// A machine that knows no authorities can still do with an endpoint's own, or with none.
+/// Builds the HTTP client. On a machine without system CAs, it falls back to the endpoint's own CA,
+/// or to none.
 fn client(endpoint: &Endpoint) -> Result<reqwest::Client, String> {
     configured(endpoint, true).or_else(|_| configured(endpoint, false))
 }
@@ -299,7 +300,7 @@ pub(super) async fn read_body(
     Ok(body)
 }
 
-/// A refusal in the registry's own words, or what there is of them.
+/// The status, with the registry's error messages if the body has any.
 pub(super) fn reason(status: StatusCode, body: &[u8]) -> String {
     let value: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
     let text = |object: &serde_json::Value, keys: [&str; 2]| {

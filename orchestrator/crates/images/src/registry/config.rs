@@ -34,7 +34,7 @@ const HUB: &str = "registry-1.docker.io";
 pub struct Registries {
     mirrors: BTreeMap<String, Mirror>,
     hosts: BTreeMap<String, Host>,
-    /// Registries with mirrors are not asked themselves.
+    /// Do not fall back to a registry that has mirrors.
     mirrors_only: bool,
 }
 
@@ -44,7 +44,7 @@ struct Mirror {
     rewrites: Vec<(Regex, String)>,
 }
 
-/// How a host is spoken to.
+/// The credentials and TLS settings of a host.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Host {
     credential: Option<Credential>,
@@ -57,13 +57,13 @@ struct Host {
 pub(in super::super) struct Tls {
     /// Authority that signed for the registry, beside those of the system.
     pub(super) ca_file: Option<PathBuf>,
-    /// What this node shows.
+    /// The client certificate.
     pub(super) cert_file: Option<PathBuf>,
     pub(super) key_file: Option<PathBuf>,
     pub(super) insecure_skip_verify: bool,
 }
 
-/// One place to ask for an image.
+/// One endpoint to pull an image from.
 #[derive(Debug, Clone, PartialEq)]
 pub(in super::super) struct Endpoint {
     /// `https://host/v2`, without the last slash.
@@ -73,7 +73,7 @@ pub(in super::super) struct Endpoint {
     /// The registry that a mirror stands for.
     pub(super) namespace: Option<String>,
     pub(super) tls: Tls,
-    /// What the file has for this host.
+    /// The credential configured for this host.
     pub(super) credential: Option<Credential>,
 }
 
@@ -145,7 +145,7 @@ impl Registries {
         Ok(read)
     }
 
-    /// Where to ask for an image, in order.
+    /// The endpoints for an image, in order.
     pub(in super::super) fn endpoints(&self, image: &Reference) -> Vec<Endpoint> {
         let registry = image.registry();
         let mirror = self.mirrors.get(registry).or_else(|| self.mirrors.get("*"));
@@ -164,7 +164,7 @@ impl Registries {
                 endpoints.push(endpoint);
             }
         }
-        // An endpoint that is the registry itself was asked for by name.
+        // The registry itself is used anyway if it is listed among its mirrors.
         let named = mirror.is_none_or(|mirror| endpoints.len() < mirror.endpoints.len());
         if named || !self.mirrors_only {
             endpoints.push(own);

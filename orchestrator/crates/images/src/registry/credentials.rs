@@ -1,4 +1,4 @@
-//! Who one is to a registry: Docker's configuration files, and Secrets that hold the same.
+//! Registry credentials: Docker's configuration files, and Secrets of the same format.
 //!
 //! A registry's entry may name a host, a path on it, or a pattern of hosts; the most specific ones come
 //! first, and all that match are tried, so that credentials can be rotated. The rules are those of the
@@ -21,7 +21,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// What one shows to a registry.
+/// A credential for a registry.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub enum Credential {
     /// Name and password.
@@ -40,7 +40,7 @@ impl std::fmt::Debug for Credential {
 }
 
 impl Credential {
-    /// Tells credentials apart without saying what they are.
+    /// A digest that identifies the credential without revealing it.
     pub fn fingerprint(&self) -> String {
         digest_of(
             match self {
@@ -128,7 +128,7 @@ impl Keyring {
         self.add(&auths)
     }
 
-    /// What this process's user told Docker: `~/.docker/config.json`.
+    /// The credentials of this process's user: `~/.docker/config.json`.
     pub fn of_user() -> Result<Self, String> {
         let folder = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
         let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".docker"));
@@ -167,7 +167,7 @@ impl Keyring {
         Ok(())
     }
 
-    /// What to show for an image, best first.
+    /// The credentials for an image, best match first.
     pub fn lookup(&self, image: &Reference) -> Vec<Credential> {
         let name = image.name();
         let matching = |wanted: &dyn Fn(&str) -> bool| -> Vec<Credential> {
@@ -181,7 +181,8 @@ impl Keyring {
         found
     }
 
-    /// Why there may be nothing to show: another program keeps it.
+    /// A hint for the user if the image's credentials are kept by a credential helper, which is not
+    /// run.
     pub fn hint(&self, image: &Reference) -> Option<String> {
         let hub = ["docker.io", "index.docker.io"];
         let fits = |helper: &&Helper| match helper.registry.as_deref().map(key) {
@@ -199,7 +200,7 @@ impl Keyring {
     }
 }
 
-/// An entry's name without what says nothing: the scheme, and the version of the API.
+/// Normalizes an entry's name: strips the scheme and the API version.
 fn key(name: &str) -> String {
     let name =
         name.strip_prefix("https://").or_else(|| name.strip_prefix("http://")).unwrap_or(name);
@@ -229,8 +230,8 @@ fn matches(key: &str, image: &str) -> bool {
         && patterns.iter().zip(&parts).all(|(pattern, part)| glob(pattern, part))
 }
 
-/// Whether a pattern fits. Patterns come from Secrets, so this takes no longer for odd ones: between
-/// two stars the first match is as good as any.
+/// Glob matching without backtracking, because patterns come from Secrets: between two stars the
+/// first match is as good as any.
 fn glob(pattern: &str, text: &str) -> bool {
     let mut pieces = pattern.split('*');
     let first = pieces.next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Registries: where they are, who one is to them, and how they are spoken to.
+//! Registries: their configuration, credentials, and the client.
 
 mod auth;
 mod client;

@@ -1,9 +1,9 @@
 //! Volumes of CSI drivers.
 //!
-//! Workers say which volumes their pods need and wait to be told; a controller here, with one key
-//! for each volume, calls the drivers ([`operations`]). So calls for a volume never overlap, and a
-//! driver that hangs holds up no worker. Every call may be repeated, which is how a new kubelet
-//! goes on from the records in [`root`]. None of it runs until a pod has to do with a driver.
+//! Pod workers request volumes and wait for a notification; a controller here, with one key per
+//! volume, calls the drivers ([`operations`]). So calls for a volume never overlap, and a hanging
+//! driver blocks no worker. Every call is idempotent, so a restarted kubelet resumes from the
+//! records in [`root`]. The controller starts only once a pod involves a driver.
 
 mod operations;
 mod registration;
@@ -36,7 +36,7 @@ const RECHECK: Duration = Duration::from_secs(10);
 /// For drivers with `requiresRepublish`.
 const REPUBLISH_EVERY: Duration = Duration::from_secs(60);
 
-/// A volume as one pod wants it.
+/// One pod's request to mount a volume.
 pub(super) struct Mount {
     pub(super) pod: Arc<Object>,
     /// The name of the PersistentVolume; none for an inline volume.
@@ -50,7 +50,7 @@ pub(super) struct Mount {
 #[derive(Clone)]
 pub(super) struct Published {
     pub(super) path: PathBuf,
-    /// It is for the kubelet to apply `fsGroup`.
+    /// The kubelet, not the driver, applies `fsGroup`.
     pub(super) chown: bool,
     again: Option<Instant>,
 }
@@ -58,7 +58,7 @@ pub(super) struct Published {
 /// The use of a volume by a pod.
 #[derive(Clone, Default)]
 struct Usage {
-    /// None while only a record of an earlier kubelet tells of it.
+    /// `None` while the usage is known only from an earlier kubelet's record.
     mount: Option<Arc<Mount>>,
     outcome: Option<Result<Published, String>>,
     released: bool,
@@ -81,7 +81,7 @@ pub(super) enum Item {
     Changed(String),
 }
 
-/// See the module's text.
+/// The CSI volume manager: registered drivers, and the pods that use each volume.
 pub(super) struct Csi {
     pub(super) root: Root,
     node: String,
@@ -128,7 +128,7 @@ impl Csi {
         controller::run(self, &self.work, &context.api(Self::NAME), stop).await;
     }
 
-    /// Gets ready for a pod that mounts the kubelet's directory, as drivers do.
+    /// Prepares the kubelet's directory if the pod mounts it, as driver pods do.
     pub(super) fn prepare_for(&self, spec: &PodSpec) -> std::io::Result<()> {
         let mut paths = spec.volumes.iter().flatten().filter_map(|one| one.host_path.as_ref());
         if paths.any(|one| std::path::Path::new(&one.path).starts_with(&self.root.0)) {
@@ -139,7 +139,8 @@ impl Csi {
         Ok(())
     }
 
-    /// Asks for a volume, which the pod calls `name`, and tells what has come of that so far.
+    /// Requests a volume, called `name` in the pod. Returns the outcome, or `None` while it is
+    /// pending.
     pub(super) fn mount(
         &self,
         volume: CsiVolume,
@@ -155,7 +156,8 @@ impl Csi {
         usage.outcome.clone()
     }
 
-    /// Has the volumes unmounted of the pods whose uids are `is_finished`. Tells whether they are.
+    /// Requests the unmount of the volumes of pods whose uid `is_finished` accepts. Returns whether
+    /// all are unmounted.
     pub(super) fn release(&self, is_finished: impl Fn(&str) -> bool) -> bool {
         let mut done = true;
         for (volume, users) in &mut self.state().volumes {
@@ -169,7 +171,7 @@ impl Csi {
         done
     }
 
-    /// Tells when a volume has been published.
+    /// Notifies when a volume has been published.
     pub(super) fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
@@ -223,14 +225,14 @@ impl Csi {
         };
         let published = match &usage.outcome {
             Some(Ok(done)) if done.again.is_none_or(|at| Instant::now() < at) => done.clone(),
-            // If it fails, the volume is still there.
+            // A failed republish leaves the volume mounted.
             Some(Ok(_)) => Box::pin(operation.publish(user, mount)).await?,
             _ => Box::pin(operation.publish(user, mount))
                 .await
                 .inspect_err(|why| set_outcome(Err(format!("{why:#}"))))?,
         };
         let again = published.again;
-        // Before the pod starts, which may need the room.
+        // Expand before the pod starts: it may need the space.
         let expanded = Box::pin(operation.expand(user, mount)).await;
         set_outcome(Ok(published));
         self.changes.send_replace(());

@@ -1,4 +1,4 @@
-//! What a driver is asked to do with one volume: stage, publish, expand, and the way back.
+//! The CSI node calls for one volume: stage, publish, expand, unpublish and unstage.
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::Secret;
@@ -24,7 +24,7 @@ use registry::token::{BoundObject, DEFAULT_SECONDS, ISSUER, Request};
 
 const RESIZE_STATUS: &str = "/status/allocatedResourceStatuses/storage";
 
-/// No failure: a change of the attachment ends the wait.
+/// The volume is not attached yet. Not a failure: a change of the VolumeAttachment ends the wait.
 #[derive(Debug, thiserror::Error)]
 #[error("waiting for VolumeAttachment {0}")]
 pub(super) struct Unattached(Key);
@@ -85,8 +85,8 @@ impl Operation<'_> {
         Ok(Published { path: self.csi.root.0.join(target(user)), chown, again })
     }
 
-    /// Records a mount point for a call that mounts it. What a driver has refused for good, it is
-    /// not asked to undo: it may refuse that too, and the pod would never go.
+    /// Records a mount point, then makes the call that mounts it. After a final error the record is
+    /// erased: the driver might refuse the unmount too, and the pod could never be deleted.
     async fn mount_at(
         &self,
         point: &str,
@@ -96,7 +96,7 @@ impl Operation<'_> {
         self.csi.root.record(point, self.volume)?;
         call.await.inspect_err(|error| {
             if first && rpc::is_final(error) {
-                // If something is there after all, so stays the record.
+                // If the mount point is not empty after all, the record stays.
                 let _ = self.csi.root.erase(point);
             }
         })
@@ -116,7 +116,8 @@ impl Operation<'_> {
         Ok(driver.into_value()["spec"].take())
     }
 
-    /// Brings a persistent volume to the node, and adds to `publish` what follows from that.
+    /// Waits for the attachment of a persistent volume and stages it. Fills in the publish context
+    /// and staging path of `publish`.
     async fn stage(
         &self,
         driver: &Driver,
@@ -127,10 +128,10 @@ impl Operation<'_> {
         let (root, point) = (&self.csi.root, staging(self.volume));
         root.record(&point, self.volume)?;
         if attach {
-            // First, so that what is seen attached stays so.
+            // Mark it in use first, so that it is not detached after it was seen attached.
             let node = self.mark_in_use(true).await?;
             publish.publish_context = self.attachment().await?;
-            // Its controller withdraws a volume here before it has it detached.
+            // The attach/detach controller removes a volume from this list before detaching it.
             let mut attached = node.items("/status/volumesAttached").iter();
             ensure!(
                 attached.any(|one| one["name"] == self.volume.unique_name()),
@@ -159,7 +160,7 @@ impl Operation<'_> {
         staged.context("MountVolume.MountDevice failed")
     }
 
-    /// What the attacher has to tell the node, once it has attached the volume.
+    /// The attachment metadata, once the attacher has attached the volume.
     async fn attachment(&self) -> anyhow::Result<Strings> {
         let key = Key::cluster(self.volume.attachment(&self.csi.node));
         let found = self.api.get(&VOLUME_ATTACHMENT, &key).await?;

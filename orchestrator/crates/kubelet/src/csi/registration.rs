@@ -1,4 +1,5 @@
-//! Drivers come and go with the sockets of their registrars, and are listed in the node's CSINode.
+//! Plugin registration: a driver is registered while its registrar's socket exists, and is listed
+//! in the node's CSINode.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
@@ -116,7 +117,7 @@ impl Csi {
         Ok(driver)
     }
 
-    /// Writes a driver into the Node and the CSINode, or takes it out.
+    /// Adds a driver to the Node and the CSINode, or removes it if `entry` is `None`.
     async fn publish_node_info(
         &self,
         name: &str,
@@ -141,7 +142,7 @@ impl Csi {
             new.set("/spec/drivers", json!([]));
             api.create(&CSI_NODE, new.into_value()).await?;
         }
-        // An entry is immutable: one that differs goes first, in a write of its own.
+        // Entries are immutable: a changed one is first removed, in a separate write.
         for add in [None, entry] {
             let list = |object: &mut Object| {
                 let mut all = object.items("/spec/drivers").to_vec();

@@ -1,7 +1,8 @@
 //! The directory that drivers know as `/var/lib/kubelet`.
 //!
-//! Their manifests name that path, and a cluster keeps to its data directory. So `hostPath` volumes
-//! below it are redirected to `DATA_DIR/csi`, and drivers are told paths as they see them.
+//! Driver manifests hard-code that path, but a cluster writes only to its data directory. So
+//! `hostPath` volumes below it are redirected to `DATA_DIR/csi`, and drivers are given paths as
+//! they see them.
 //!
 //! ```text
 //! plugins_registry/*.sock                                 registrars
@@ -10,7 +11,7 @@
 //! ```
 //!
 //! Beside each mount point a record names its volume, from before the driver is asked to mount it
-//! until it has unmounted it. Nothing here is removed recursively: it might be somebody's data.
+//! until it has unmounted it. Nothing here is removed recursively: it might hold a volume's data.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,7 +30,7 @@ const OF_POD: &str = "volumes/kubernetes.io~csi";
 /// The uid of a pod, and the name of a volume in it.
 pub(super) type User = (String, String);
 
-/// See the module's text. Mount points are given relative to it.
+/// The directory `DATA_DIR/csi`. Mount points are relative to it.
 pub(crate) struct Root(pub(super) PathBuf);
 
 pub(super) fn staging(volume: &CsiVolume) -> String {
@@ -46,11 +47,11 @@ pub(super) fn for_driver(point: &str) -> String {
 
 impl Root {
     pub(crate) fn of(data_dir: &Path) -> Self {
-        // As the table of mounts has it.
+        // Canonical, as paths in mountinfo are.
         Self(data_dir.canonicalize().unwrap_or_else(|_| data_dir.to_owned()).join("csi"))
     }
 
-    /// Where a path that a driver names lies on the node.
+    /// Translates a path as drivers see it to the path on the node.
     pub(super) fn on_node(&self, path: &str) -> PathBuf {
         Path::new(path).strip_prefix(SEEN_AS).map_or_else(|_| path.into(), |rest| self.0.join(rest))
     }
@@ -61,7 +62,8 @@ impl Root {
         }
     }
 
-    /// Whether a mount point is there. It is not looked at: that hangs if its server is gone.
+    /// Whether a mount point exists. Lists its parent, because `stat` hangs if the volume's server
+    /// is gone.
     pub(super) fn has(&self, point: &str) -> io::Result<bool> {
         let path = self.0.join(point);
         let beside = std::fs::read_dir(path.parent().unwrap_or(&self.0))?;
@@ -87,7 +89,7 @@ impl Root {
             Ok(points.into_iter().filter(|point| point.starts_with(&self.0)).collect())
         };
         for point in mounted()?.iter().rev() {
-            // One may have gone with another. What counts is what is left.
+            // An earlier unmount may have removed this one; the check below decides.
             let _ = umount2(point, MntFlags::MNT_DETACH);
         }
         mounted()?.first().map_or(Ok(()), |left| {
@@ -126,7 +128,8 @@ impl Root {
         Ok(())
     }
 
-    /// What may be staged, and what may be published for whom.
+    /// The volumes that may be staged (no user) or published (with their user), by the records on
+    /// disk.
     pub(super) fn records(&self) -> Vec<(CsiVolume, Option<User>)> {
         let read = |directory: &Path| {
             serde_json::from_slice(&std::fs::read(directory.join(RECORD)).ok()?).ok()

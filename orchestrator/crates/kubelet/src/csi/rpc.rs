@@ -52,7 +52,7 @@ pub(super) async fn call<A: Message + Default + 'static>(
     tokio::time::timeout(CALL_TIMEOUT, call).await.context("context deadline exceeded")?
 }
 
-/// An error that the plugin has answered.
+/// A gRPC error returned by the plugin.
 #[derive(Debug, thiserror::Error)]
 #[error("rpc error: code = {:?} desc = {}", .0.code(), .0.message())]
 pub(super) struct RpcError(tonic::Status);
@@ -61,7 +61,7 @@ pub(super) struct RpcError(tonic::Status);
 pub(super) fn is_final(error: &anyhow::Error) -> bool {
     use tonic::Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable};
     error.downcast_ref().is_some_and(|RpcError(status)| {
-        // One with a source was made here, of a broken connection.
+        // A status with a source was generated locally, from a broken connection.
         std::error::Error::source(status).is_none()
             && ![Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable]
                 .contains(&status.code())

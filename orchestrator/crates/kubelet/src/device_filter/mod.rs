@@ -22,7 +22,7 @@ use super::cgroup;
 use super::pod::devices::ALLOWED_DEVICES;
 use bpf::BpfError;
 
-/// Tells our program from others on a cgroup, also for later releases. `bpftool` shows it.
+/// Identifies our program among others on a cgroup, also for later releases. `bpftool` shows it.
 const NAME: bpf::Name = *b"orch_devices\0\0\0\0";
 
 /// Why a container cannot get its filter.
@@ -95,7 +95,7 @@ impl DeviceFilter {
 fn without_memlock_limit<T>(work: impl FnOnce() -> T) -> T {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_MEMLOCK) else { return work() };
     let set = |soft, hard| setrlimit(Resource::RLIMIT_MEMLOCK, soft, hard);
-    // The hard limit is the most without CAP_SYS_RESOURCE. If it is too low, `work` says so.
+    // Without CAP_SYS_RESOURCE the hard limit is the maximum. If it is too low, `work` fails.
     let _ = set(RLIM_INFINITY, RLIM_INFINITY).or_else(|_| set(hard, hard));
     let result = work();
     let _ = set(soft, hard);

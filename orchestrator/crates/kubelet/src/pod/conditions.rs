@@ -8,19 +8,19 @@ use super::desired::{DesiredContainer, DesiredPod};
 #[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::deprecated::OURS;
 
-/// Conditions that are the node's to say.
+/// The pod conditions that the kubelet owns.
 pub const KUBELET_CONDITIONS: [&str; 5] =
     ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"];
 
-/// What conditions are made from.
+/// The input from which conditions are computed.
 pub(super) struct ConditionInput<'a> {
     pub(super) spec: &'a PodSpec,
     pub(super) desired_pod: &'a DesiredPod,
-    /// The statuses of init and main containers, as they will be told.
+    /// The new statuses of init and main containers.
     pub(super) init: &'a [Value],
     pub(super) main: &'a [Value],
     pub(super) phase: &'a str,
-    /// The node is ending the pod, whatever its phase still says.
+    /// The kubelet is failing the pod, although its phase may not show that yet.
     pub(super) failing: bool,
     pub(super) sandbox: bool,
     /// Any main container has ever started.
@@ -29,13 +29,13 @@ pub(super) struct ConditionInput<'a> {
     pub(super) now: &'a str,
 }
 
-/// True, or the reason and the message why not.
+/// `Ok(reason)` if the condition is true, else the reason and the message.
 type ConditionResult = Result<&'static str, (&'static str, String)>;
 
 /// All conditions of the pod; `last` is the status before this one.
 pub(super) fn conditions(input: &ConditionInput<'_>, last: &Value) -> Vec<Value> {
     let old = last.get("conditions").and_then(Value::as_array).cloned().unwrap_or_default();
-    // Conditions of others (readiness gates, schedulers) are not ours to drop.
+    // Keep the conditions owned by others (readiness gates, schedulers).
     let foreign = |one: &&Value| !KUBELET_CONDITIONS.contains(&one["type"].as_str().unwrap_or(""));
     let others: Vec<Value> = old.iter().filter(foreign).cloned().collect();
     let containers_ready = containers_ready(input);
@@ -81,7 +81,7 @@ fn containers_ready(input: &ConditionInput<'_>) -> ConditionResult {
     Err(("ContainersNotReady", message))
 }
 
-/// Conditions of others on which the pod's readiness depends, too.
+/// Checks the pod's readiness gates against the conditions owned by others.
 fn readiness_gates(spec: &PodSpec, others: &[Value]) -> ConditionResult {
     let messages: Vec<String> = spec
         .readiness_gates

@@ -1,11 +1,11 @@
-//! What a pod's spec wishes, as far as planning cares: its containers in order, and when each runs
-//! again.
+//! The desired state of a pod, as the planner needs it: its containers in order, and their restart
+//! rules.
 
 use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, Pod, PodSpec};
 
 use api::Object;
 
-/// When an ended container runs again.
+/// When an exited container is restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RestartPolicy {
     /// Whatever its exit code.
@@ -27,18 +27,18 @@ impl RestartPolicy {
     }
 }
 
-/// What follows a container's end.
+/// The action after a container's exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RestartAction {
-    /// Nothing: it is over for good.
+    /// The container stays terminated.
     NoRestart,
-    /// It runs again.
+    /// The container is restarted.
     Restart,
     /// Every container of the pod runs again, from the first init container on.
     RestartAllContainers,
 }
 
-/// A rule that looks at the exit code before the policy does.
+/// One of `restartPolicyRules`, which take precedence over the restart policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Rule {
     action: RestartAction,
@@ -47,18 +47,18 @@ struct Rule {
     codes: Vec<i32>,
 }
 
-/// One container.
+/// The desired state of one container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DesiredContainer {
     /// Its name.
     pub name: String,
     /// An init container that goes on running beside the main containers.
     pub sidecar: bool,
-    /// It has a `postStart` hook: those after it wait until that is done.
+    /// It has a `postStart` hook: later containers wait until the hook is done.
     pub post_start: bool,
     /// It has a `preStop` hook.
     pub pre_stop: bool,
-    /// When no rule fits.
+    /// Applies when no rule matches.
     pub policy: RestartPolicy,
     rules: Vec<Rule>,
 }
@@ -90,7 +90,7 @@ impl DesiredContainer {
         }
     }
 
-    /// What follows its end with this exit code.
+    /// The action after an exit with this code.
     pub fn restart_action(&self, code: i32) -> RestartAction {
         let rule = self.rules.iter().find(|rule| rule.codes.contains(&code) == rule.within);
         if let Some(rule) = rule {
@@ -115,8 +115,8 @@ fn rule(rule: &ContainerRestartRule) -> Option<Rule> {
     Some(Rule { action, within, codes: codes.values.clone().unwrap_or_default() })
 }
 
-/// A grace in milliseconds. One of more than 68 years is as good as one without an end, and can be added
-/// to any time.
+/// Converts a grace period to milliseconds. Capped at 68 years, so that adding it to a time cannot
+/// overflow.
 pub fn millis(seconds: i64) -> i64 {
     seconds.clamp(0, i64::from(i32::MAX)) * 1000
 }
@@ -126,25 +126,26 @@ pub fn ephemeral(spec: &PodSpec) -> Vec<Container> {
     serde_json::from_value(serde_json::json!(spec.ephemeral_containers)).unwrap_or_default()
 }
 
-/// The whole pod.
+/// The desired state of a pod.
 #[derive(Debug, Clone)]
 pub struct DesiredPod {
     /// Init containers, in order.
     pub init: Vec<DesiredContainer>,
-    /// The others, in order.
+    /// Main containers, in order.
     pub main: Vec<DesiredContainer>,
     /// Ephemeral containers, which run once.
     pub ephemeral: Vec<DesiredContainer>,
-    /// Grace before SIGKILL when the node stops a container by itself.
+    /// `terminationGracePeriodSeconds`, for stops that the kubelet initiates.
     pub grace_ms: i64,
-    /// The pod is to go, with this much grace.
+    /// The grace period of the deletion, if the pod is being deleted.
     pub deleting: Option<i64>,
-    /// The pod may not run after this moment.
+    /// The end of `activeDeadlineSeconds`.
     pub active_until_ms: Option<i64>,
 }
 
 impl DesiredPod {
-    /// Reads the wishes out of a pod. `terminate` asks it to go although nobody deleted it.
+    /// Derives the desired state from a pod. `terminate` stops it even without a deletion
+    /// timestamp.
     pub fn of(object: &Object, pod: &Pod, terminate: bool) -> Self {
         let nothing = PodSpec::default();
         let spec = pod.spec.as_ref().unwrap_or(&nothing);

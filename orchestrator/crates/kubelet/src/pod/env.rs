@@ -12,7 +12,7 @@ pub use super::fields::{field_value, resource_value, resource_value_of};
 #[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::deprecated::Surroundings;
 
-/// What the outside world adds to a pod's spec.
+/// The data from outside a pod's spec that its environment variables and volumes need.
 #[derive(Debug, Clone, Default)]
 pub struct PodContext {
     /// The pod's address.
@@ -29,13 +29,13 @@ pub struct PodContext {
     pub tokens: BTreeMap<super::references::Token, Result<String, String>>,
     /// All trust bundles, if the pod mounts any.
     pub trust_bundles: Vec<Arc<client::view::ClusterTrustBundle>>,
-    /// The certificates that its volumes show.
+    /// The pod certificates for its projected volumes.
     pub certificates: Vec<super::references::Credential>,
     /// Variables that lead to the API server and other services.
     pub services: Vec<(String, String)>,
-    /// What the node has, where a container sets no limit: milli CPU and bytes.
+    /// The node's CPU in millicores: the default for a container without a limit.
     pub node_cpu_milli: i64,
-    /// See `node_cpu_milli`.
+    /// The node's memory in bytes, likewise.
     pub node_memory: i64,
     /// The node's disk in bytes.
     pub node_storage: i64,
@@ -107,12 +107,12 @@ pub fn expand(text: &str, mut lookup: impl FnMut(&str) -> Option<String>) -> Str
     out
 }
 
-/// Looks a variable up in the answer of [`environment`].
+/// Looks a variable up in the result of [`environment`].
 pub fn find(variables: &[(String, String)], name: &str) -> Option<String> {
     variables.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone())
 }
 
-/// Variables in the order they were first named, and where each is.
+/// Variables in the order of their first definition, with an index by name.
 #[derive(Default)]
 struct Variables {
     in_order: Vec<(String, String)>,
@@ -134,7 +134,7 @@ impl Variables {
         }
     }
 
-    /// Takes over every key of a ConfigMap or Secret.
+    /// Adds every key of a ConfigMap or Secret.
     fn add_env_from(
         &mut self,
         source: &EnvFromSource,
@@ -165,7 +165,7 @@ impl Variables {
     }
 }
 
-/// What was found; nothing where it is missing and may be.
+/// Turns the error for a missing source into `None` if the source is optional.
 fn unless_optional<T>(
     found: Result<T, ConfigError>,
     optional: Option<bool>,

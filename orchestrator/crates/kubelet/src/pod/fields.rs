@@ -47,7 +47,7 @@ fn subscript(path: &str) -> Option<(&str, &str)> {
     path.strip_suffix("']")?.split_once("['").filter(|(map, _)| !map.is_empty())
 }
 
-/// A map as the downward API writes it: `key="value"` a line, without one at the end.
+/// A map as the downward API writes it: one `key="value"` per line, without a final newline.
 fn listing(map: Option<&BTreeMap<String, String>>) -> String {
     let line = |(key, value): (&String, &String)| format!("{key}={}", quoted(value));
     map.into_iter().flatten().map(line).collect::<Vec<_>>().join("\n")
@@ -79,7 +79,7 @@ fn quoted(text: &str) -> String {
     out
 }
 
-/// A resource of the container that `resource` names, for volumes, which belong to none.
+/// A resource of the container that `resource` names. For volumes, which belong to no container.
 pub fn resource_value_of(
     pod: &Pod,
     resource: &ResourceFieldSelector,
@@ -108,8 +108,8 @@ pub fn resource_value(
     }
 }
 
-/// A limit or request, in units of the divisor, rounded up. Where there is no limit, the node's
-/// capacity is one.
+/// A limit or request, in units of the divisor, rounded up. A missing limit defaults to the node's
+/// capacity.
 fn extract(
     container: &Container,
     resource: &ResourceFieldSelector,

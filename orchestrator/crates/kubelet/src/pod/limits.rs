@@ -1,19 +1,19 @@
-//! What the kernel enforces for a pod as a whole: a share of the processors by what it asks for, and the
-//! limits of its containers together.
+//! Pod-level cgroup settings: CPU shares from the pod's requests, and the sum of its containers'
+//! limits.
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
 use super::oci::{CPU_PERIOD_US, PIDS_MAX};
 use api::resources::{PodResources, scalar};
 
-/// The least and the most that the kernel takes.
+/// The kernel's bounds for `cpu.shares`.
 pub const SHARES_MIN: u64 = 2;
 pub const SHARES_MAX: u64 = 262_144;
 
 /// Settings of a pod's cgroup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PodLimits {
-    /// 1024 for each processor it asks for.
+    /// 1024 for each requested CPU.
     pub cpu_shares: u64,
     /// Microseconds in each period; `None` where a container has no limit.
     pub cpu_quota_us: Option<i64>,
@@ -29,7 +29,7 @@ impl PodLimits {
         Self::of(&PodSpec { containers: vec![container.clone()], ..PodSpec::default() })
     }
 
-    /// The same, with room for what `other` allows.
+    /// These settings with the higher of each limit of `self` and `other`.
     #[must_use]
     pub fn widened(self, other: Self) -> Self {
         let wider = |one: Option<i64>, other: Option<i64>| Some(one?.max(other?));
@@ -58,17 +58,17 @@ impl PodLimits {
     }
 }
 
-/// The weight of so many thousandths of a processor.
+/// Converts millicores to `cpu.shares`.
 pub fn shares(milli: i64) -> u64 {
     u64::try_from(milli.saturating_mul(1024) / 1000).unwrap_or(0).clamp(SHARES_MIN, SHARES_MAX)
 }
 
-/// The same on cgroup v2, whose weights go from 1 to 10000.
+/// Converts `cpu.shares` to the `cpu.weight` of cgroup v2, from 1 to 10000.
 pub fn weight(shares: u64) -> u64 {
     1 + (shares.clamp(SHARES_MIN, SHARES_MAX) - SHARES_MIN) * 9999 / (SHARES_MAX - SHARES_MIN)
 }
 
-/// Container runtimes convert along a curve instead, which takes the default of v1 to that of v2.
+/// Converts like container runtimes do: along a curve that maps the default of v1 to that of v2.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "between 1 and 10000")]
 pub fn container_weight(shares: u64) -> u64 {
     let bits = (shares.clamp(SHARES_MIN, SHARES_MAX) as f64).log2();

@@ -1,14 +1,15 @@
-//! One pod, from its spec to running containers and back: pure decisions here, the shell in `worker`.
+//! The pure decisions about one pod, from its spec to running containers and their status. The I/O
+//! is in `worker`.
 //!
 //! ```text
 //!            ┌ support: may this spec run here at all? ┐
-//! pod spec ──┼ wish: who is to run, and when again     │
-//! shim state ┤ plan: what to do next, and when to look ┼──▶ worker: does it, waits, writes status
-//! probes ────┤ status: what to tell the world          │
+//! pod spec ──┼ desired: containers and restart rules   │
+//! shim state ┤ plan: next actions and wake-up time     ┼──▶ worker: does it, waits, writes status
+//! probes ────┤ status: the PodStatus to report         │
 //!            └ oci + env: how to start one container   ┘
 //! ```
 //!
-//! Nothing here has a clock, files or sockets: the same input gives the same answer, and the tests
+//! Nothing here has a clock, files or sockets: the same input gives the same output, and the tests
 //! are tables.
 
 pub mod conditions;

@@ -1,4 +1,4 @@
-//! A container as the OCI runtime specification words it.
+//! Builds a container's OCI runtime spec (`config.json`).
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use images::ImageConfig;
 #[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::deprecated::Ingredients;
 
-/// What container engines give a program that is root in its container.
+/// The default capabilities of container engines.
 const DEFAULT_CAPABILITIES: [&str; 14] = [
     "CAP_AUDIT_WRITE",
     "CAP_CHOWN",
@@ -54,7 +54,7 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 pub(super) const PIDS_MAX: i64 = 8192;
 pub(crate) const CPU_PERIOD_US: i64 = 100_000;
 
-/// A directory or file of the node that appears in the container.
+/// A bind mount of a directory or file of the node into the container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Bind {
     /// On the node.
@@ -63,9 +63,9 @@ pub struct Bind {
     pub target: String,
     /// The container may not write there.
     pub read_only: bool,
-    /// Nor to what is mounted below it.
+    /// Submounts are read-only too.
     pub recursive_read_only: bool,
-    /// What the container mounts there is seen outside.
+    /// Mounts made by the container propagate to the outside.
     pub shared: bool,
 }
 
@@ -82,14 +82,14 @@ pub struct Host {
     pub memory: i64,
 }
 
-/// All that a container's configuration is made from.
+/// The input from which a container's OCI runtime spec is built.
 #[derive(Debug)]
 pub struct SpecInput<'a> {
     /// The pod's spec.
     pub spec: &'a PodSpec,
-    /// The container's.
+    /// The container's spec.
     pub container: &'a Container,
-    /// The image's wishes.
+    /// The image's configuration.
     pub image: &'a ImageConfig,
     /// From [`super::env::environment`].
     pub environment: &'a [(String, String)],
@@ -111,14 +111,14 @@ pub struct SpecInput<'a> {
     pub host: &'a Host,
 }
 
-/// The OCI configuration, and the capabilities to keep after the system call filter is loaded,
-/// where one is asked for.
+/// The OCI runtime spec and, if the container gets a seccomp filter, the capabilities to keep once
+/// it is loaded.
 pub fn build(input: &SpecInput<'_>) -> Result<(Value, Option<Vec<String>>), ConfigError> {
     let security = input.container.security_context.as_ref();
     let privileged = is_privileged(input.container);
     let wanted = if privileged { input.host.capabilities.clone() } else { capabilities(input)? };
     let filter = wants_seccomp(input);
-    // Mounts inside can only be seen outside if the container's whole tree has peers.
+    // Mounts propagate out of the container only if its root mount is shared.
     let peers = if input.binds.iter().any(|bind| bind.shared) { "shared" } else { "slave" };
     let open = privileged
         || security.and_then(|context| context.proc_mount.as_deref()) == Some("Unmasked");
@@ -144,8 +144,7 @@ pub fn build(input: &SpecInput<'_>) -> Result<(Value, Option<Vec<String>>), Conf
     Ok((spec, filter.then(|| wanted.into_iter().collect())))
 }
 
-/// The program and what it may do. `wanted` are its capabilities, `filter` whether it gets a system
-/// call filter.
+/// The `process` section. `wanted` are its capabilities, `filter` whether it gets a seccomp filter.
 fn process(
     input: &SpecInput<'_>,
     wanted: &BTreeSet<String>,
@@ -183,14 +182,14 @@ fn process(
         },
         "oomScoreAdj": oom_score(input),
     });
-    // Left out when false: libcontainer takes its mere presence as a wish.
+    // Left out when false: libcontainer treats the field's presence as true.
     if no_new_privileges {
         process["noNewPrivileges"] = json!(true);
     }
     Ok(process)
 }
 
-/// Whether the container may do all that this node's own root may.
+/// Whether the container is privileged.
 pub fn is_privileged(container: &Container) -> bool {
     container.security_context.as_ref().and_then(|context| context.privileged) == Some(true)
 }
@@ -224,7 +223,7 @@ fn environment(input: &SpecInput<'_>) -> Vec<String> {
     lines
 }
 
-/// The pod's command replaces the image's entry point and its arguments; its args only those.
+/// `command` replaces the image's entrypoint and cmd; `args` alone replaces only cmd.
 fn arguments(input: &SpecInput<'_>) -> Result<Vec<String>, ConfigError> {
     let list = |argv: &Option<Vec<String>>| argv.clone().filter(|argv| !argv.is_empty());
     let (command, args) = match (list(&input.container.command), list(&input.container.args)) {
@@ -291,7 +290,8 @@ fn wants_seccomp(input: &SpecInput<'_>) -> bool {
 fn mounts(input: &SpecInput<'_>) -> Vec<Value> {
     let plain = |target: &str, kind: &str, options: &[&str]| json!({"destination": target, "type": kind, "source": kind, "options": options});
     let access = if is_privileged(input.container) { "rw" } else { "ro" };
-    // Programs open their terminal by name, which takes its owner. Root makes them for others too.
+    // Programs open their terminal by name, so the container's user must own it. Not for root,
+    // which also creates terminals for other users.
     let owner = format!("uid={}", input.user.uid);
     let mut terminals =
         vec!["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"];
@@ -355,7 +355,8 @@ fn resources(container: &Container) -> Value {
     resources
 }
 
-/// Kubernetes' scores: who reserves more is killed later, and what the node needs last.
+/// Kubernetes' OOM score adjustment: larger memory requests are killed later, node-critical pods
+/// last.
 fn oom_score(input: &SpecInput<'_>) -> i64 {
     let node_critical = input.spec.priority_class_name.as_deref() == Some("system-node-critical");
     let wanted = match input.qos {

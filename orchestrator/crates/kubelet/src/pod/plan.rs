@@ -1,9 +1,10 @@
-//! What to do next for one pod: a pure function of what is wished, what is, and what time it is.
+//! The next actions for one pod: a pure function of desired state, observed state and time.
+//! Upstream's counterpart is `computePodActions`.
 //!
-//! The worker calls [`plan`] whenever something changed or the plan's own wake-up time came, does
-//! what it says, and asks again. Nothing here is told *what* changed; the plan only compares. What
-//! must be remembered between calls (when a signal was sent, how long a crashing container has to
-//! wait) is in [`PlanState`], which a new kubelet starts empty: the containers' own history is the
+//! The worker calls [`plan`] whenever something changed or the plan's own wake-up time came,
+//! executes the actions, and calls it again. Planning is level-triggered: it compares states and
+//! gets no events. State needed between calls (when a signal was sent, a container's crash backoff)
+//! is in [`PlanState`], which a new kubelet starts empty: the containers' own history is the
 //! shim's, and that survives.
 //!
 //! ```text
@@ -12,8 +13,8 @@
 //! ```
 //!
 //! Init containers run again in every new sandbox. Restarts: the first after an exit is immediate,
-//! then 10 s, 20 s, 40 s … at most 5 min between an exit and the next start; a run of 10 min clears
-//! the slate. How containers stop is in `stop`.
+//! then 10 s, 20 s, 40 s … at most 5 min between an exit and the next start; a run of 10 min resets
+//! the backoff. How containers stop is in `stop`.
 
 mod state;
 
@@ -30,31 +31,31 @@ const BACKOFF_FIRST_MS: i64 = 10_000;
 const BACKOFF_MAX_MS: i64 = 300_000;
 const BACKOFF_RESET_MS: i64 = 600_000;
 
-/// What is, beside the containers.
+/// The observed state of the pod, other than the shim's container states.
 #[derive(Debug, Clone, Default)]
 pub struct Observed {
     /// Since when the shim answers and the network is up.
     pub sandbox_ms: Option<i64>,
-    /// The pod is (or was, when it began to go) ready: somebody may be sending to it.
+    /// The pod is ready, or was when its termination began: it may be receiving traffic.
     pub ready: bool,
-    /// Running containers, by id, that have come up: a startup probe has passed.
+    /// Running containers, by id, that have passed their startup probe or have none.
     pub started: BTreeSet<String>,
-    /// Running containers, by id, one of whose lifecycle hooks runs.
+    /// Running containers, by id, with a lifecycle hook in progress.
     pub hooked: BTreeSet<String>,
-    /// Running containers, by id, that cannot stay.
+    /// Running containers, by id, that must be stopped.
     pub unhealthy: BTreeMap<String, Unhealthy>,
 }
 
 /// Why a running container has to be stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unhealthy {
-    /// As events say it: `failed liveness probe`, `definition changed`.
+    /// The wording for events: `failed liveness probe`, `definition changed`.
     pub why: String,
-    /// The probe's own grace, where it has one.
+    /// The probe's own grace period, if it has one.
     pub grace_ms: Option<i64>,
 }
 
-/// One step.
+/// One step for the worker to execute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Start the shim and connect the network.
@@ -66,16 +67,16 @@ pub enum Action {
         /// How many starts came before.
         attempt: u32,
     },
-    /// Tell that a container that ended has to wait before it starts again.
+    /// Emit the `BackOff` event for a container that waits to be restarted.
     BackOff {
         /// Its name.
         name: String,
     },
-    /// Tell that a container begins to stop.
+    /// Emit the `Killing` event for a container that begins to stop.
     Killing {
         /// Its name.
         name: String,
-        /// The whole sentence that says why.
+        /// The event's message.
         why: String,
     },
     /// Run the `preStop` hook of a running container.
@@ -83,7 +84,7 @@ pub enum Action {
         /// Its id.
         id: String,
     },
-    /// Ask a running container to end, with its stop signal.
+    /// Send a running container its stop signal.
     Terminate {
         /// Its id.
         id: String,
@@ -93,14 +94,14 @@ pub enum Action {
         /// Its id.
         id: String,
     },
-    /// Drop an ended container that nobody asks about any more.
+    /// Remove an exited container that neither status nor logs refer to any more.
     Forget {
         /// Its id.
         id: String,
     },
-    /// The pod is over: let go of its shim and its network, keep what it left to say.
+    /// The pod has finished: release its shim and network, keep its logs and container states.
     ReleaseSandbox,
-    /// The pod is to go and nothing of it runs: remove everything.
+    /// The pod is being deleted and no container runs: remove everything.
     Remove,
 }
 
@@ -119,7 +120,7 @@ impl Plan {
     }
 }
 
-/// The key under which a failure to make the sandbox waits.
+/// The key in [`PlanState::waits`] for a failure to create the sandbox.
 pub const SANDBOX: &str = "";
 
 /// The id of a container's attempt.
@@ -139,7 +140,7 @@ pub fn latest_attempt<'a>(
         .max_by_key(|(_, container)| container.attempt)
 }
 
-/// Exit code and time, if the container is over.
+/// Exit code and finish time, if the container has terminated.
 pub fn exit_status(phase: &ContainerPhase) -> Option<(i32, i64)> {
     match phase {
         ContainerPhase::Starting | ContainerPhase::Running => None,
@@ -154,7 +155,7 @@ pub fn any_running(state: &State) -> bool {
     state.containers.values().any(|container| exit_status(&container.phase).is_none())
 }
 
-/// Whether no container but sidecars runs or will ever run again.
+/// Whether the pod has finished: no container but sidecars runs or will ever run again.
 pub fn is_finished(desired_pod: &DesiredPod, state: &State) -> bool {
     let stays_exited = |desired: &DesiredContainer, failed: bool| {
         latest_attempt(state, &desired.name)
@@ -182,7 +183,7 @@ pub fn plan(
     planner.plan
 }
 
-/// The input of a plan, and the plan as far as it goes.
+/// The input of [`plan`], and the plan built so far.
 pub(super) struct Planner<'a> {
     pub(super) desired_pod: &'a DesiredPod,
     pub(super) state: &'a State,
@@ -237,8 +238,8 @@ impl Planner<'_> {
         });
     }
 
-    /// When a container's end last asked for all containers to run again; what started before that
-    /// moment belongs to a former round.
+    /// The time of the last exit that triggered `RestartAllContainers`. Containers started before
+    /// it belong to a previous round.
     fn round_ms(&self) -> i64 {
         let restart_all_at = |container: &ContainerState| {
             let (code, finished) = exit_status(&container.phase)?;
@@ -248,8 +249,8 @@ impl Planner<'_> {
         self.state.containers.values().filter_map(restart_all_at).max().unwrap_or(i64::MIN)
     }
 
-    /// Starts what comes before the main containers, and keeps sidecars running. Tells whether the
-    /// main containers may run; once one has, they may.
+    /// Runs the init containers and keeps sidecars running. Returns whether the main containers may
+    /// run, which is always so once one of them has started.
     fn initialize(&mut self, since: i64) -> bool {
         let state = self.state;
         let current = |desired: &DesiredContainer| {
@@ -298,8 +299,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Brings one container closer to running; tells whether it is started now. What started before
-    /// `since` runs again however it ended.
+    /// Starts or restarts one container if that is due; returns whether a start was planned. A
+    /// container started before `since` is restarted whatever its exit code.
     fn step(&mut self, desired: &DesiredContainer, since: i64) -> bool {
         let Some((id, container)) = latest_attempt(self.state, &desired.name) else {
             return self.start(desired, 0);
@@ -337,7 +338,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Until when a container waits after this exit: decided and told once, then remembered.
+    /// The end of a container's backoff after this exit. Computed and reported once, then
+    /// remembered.
     fn back_off(&mut self, container: &ContainerState, finished: i64) -> i64 {
         let known = self.plan_state.crashes.get(&container.name);
         if let Some(crash) = known.filter(|crash| crash.attempt == container.attempt) {
@@ -347,7 +349,7 @@ impl Planner<'_> {
         let delay_ms = match known {
             _ if ran_long => 0,
             Some(last) => (last.delay_ms * 2).clamp(BACKOFF_FIRST_MS, BACKOFF_MAX_MS),
-            // A former kubelet kept count, or the node itself was away: begin anew.
+            // First exit, or the count was lost with a kubelet or node restart: begin anew.
             None => 0,
         };
         let until_ms = finished.saturating_add(delay_ms);

@@ -12,7 +12,7 @@ use registry::token::{DEFAULT_SECONDS, ISSUER};
 /// A certificate of the pod.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Credential {
-    /// What asks for it.
+    /// The projection that requests it.
     pub source: PodCertificateProjection,
     /// The private key and the chain, or why there are none.
     pub pem: Result<(String, String), String>,
@@ -21,14 +21,14 @@ pub struct Credential {
 /// A token of the pod's service account.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Token {
-    /// Whom it is for.
+    /// The token's audience.
     pub audience: String,
-    /// How long it lasts.
+    /// Its lifetime.
     pub seconds: i64,
 }
 
 impl Token {
-    /// The one that a volume asks for.
+    /// The token that a projection requests.
     pub fn of(source: &ServiceAccountTokenProjection) -> Self {
         let audience = source.audience.as_deref().filter(|one| !one.is_empty()).unwrap_or(ISSUER);
         let seconds = source.expiration_seconds.unwrap_or(DEFAULT_SECONDS);
@@ -36,7 +36,7 @@ impl Token {
     }
 }
 
-/// The tokens that the pod's volumes show.
+/// The tokens that the pod's volumes project.
 pub fn tokens(spec: &PodSpec) -> BTreeSet<Token> {
     projections(spec)
         .filter_map(|part| part.service_account_token.as_ref())

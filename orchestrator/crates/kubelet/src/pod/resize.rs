@@ -1,5 +1,5 @@
-//! In-place resize: what differs between the resources that a pod desires (its spec), those that the
-//! node has allocated to it, and those that are actuated in its cgroups.
+//! In-place resize: the differences between a pod's desired resources (its spec), those allocated
+//! by the node, and those actuated in its cgroups.
 
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use serde_json::{Value, json};
@@ -9,9 +9,9 @@ use super::oci::amount;
 use api::resources::RESIZABLE;
 use api::validate::error::list;
 
-/// The condition while more is desired than allocated.
+/// The pod condition while the desired resources are not allocated.
 pub const PENDING: &str = "PodResizePending";
-/// The condition while what is allocated is not actuated.
+/// The pod condition while the allocated resources are not actuated.
 pub const IN_PROGRESS: &str = "PodResizeInProgress";
 
 /// How a running container gets its new resources.
@@ -23,7 +23,7 @@ pub enum Step {
     Restart,
 }
 
-/// What it takes to get from `old` to `new`, if they differ.
+/// How to resize a container from `old` to `new`; `None` if their resources are equal.
 pub fn step(old: &Container, new: &Container) -> Option<Step> {
     let differs = |name: &&str| {
         ["requests", "limits"].iter().any(|side| amount(old, side, name) != amount(new, side, name))

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use client::view::{Service, ServicePort};
 
-/// The variables of `services`, the last of a name counts.
+/// The variables of `services`. Of two with the same name, the last wins.
 pub fn variables<'a>(services: impl IntoIterator<Item = &'a Service>) -> BTreeMap<String, String> {
     let reachable = services.into_iter().filter(|service| has_address(service));
     reachable.flat_map(of_service).collect()
 }
 
-/// Headless Services and names of outside hosts have no address to tell.
+/// Headless and ExternalName Services have no cluster IP.
 fn has_address(service: &Service) -> bool {
     !matches!(service.spec.cluster_ip.as_str(), "" | "None") && !service.spec.ports.is_empty()
 }

@@ -1,7 +1,7 @@
-//! What to tell the world about a pod: its `status`, from what is known now.
+//! Builds a pod's `status` from its current state.
 //!
-//! Pure: times come in, and what must survive from the last status (when a condition changed, when
-//! the pod started) is read from it.
+//! Pure: the time is an input, and values that must persist (condition transition times, the start
+//! time) are read from the previous status.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use shim::{ContainerPhase, ContainerState, State};
 #[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::deprecated::Known;
 
-/// What a status is made from.
+/// The input from which a pod's status is built.
 #[derive(Clone, Copy)]
 pub struct StatusInput<'a> {
     /// The pod's uid.
@@ -30,15 +30,15 @@ pub struct StatusInput<'a> {
     pub name: &'a str,
     /// Its spec.
     pub spec: &'a PodSpec,
-    /// The same, as the plan reads it.
+    /// The desired state derived from the spec.
     pub wish: &'a DesiredPod,
-    /// What the shim says.
+    /// The shim's container states.
     pub state: &'a State,
-    /// What the plan remembers.
+    /// The planner's state.
     pub memory: &'a PlanState,
-    /// The sandbox stands.
+    /// The sandbox is ready.
     pub sandbox: bool,
-    /// Running containers that answer their readiness probe, or have none.
+    /// Running containers that pass their readiness probe, or have none.
     pub ready: &'a dyn Fn(&str) -> bool,
     /// Running containers that have passed their startup probe, or have none.
     pub started: &'a dyn Fn(&str) -> bool,
@@ -50,7 +50,7 @@ pub struct StatusInput<'a> {
     pub pod_ip: Option<&'a str>,
     /// The node's address.
     pub host_ip: &'a str,
-    /// Which version of the spec all this follows.
+    /// The generation of the spec, reported as `observedGeneration`.
     pub generation: i64,
     /// The time.
     pub now_ms: i64,
@@ -68,7 +68,7 @@ pub fn status(input: &StatusInput<'_>, last: &Value) -> Value {
     let main = list(&input.spec.containers, &input.wish.main);
     let init = list(input.spec.init_containers.as_deref().unwrap_or_default(), &input.wish.init);
     let phase = match last.get("phase").and_then(Value::as_str) {
-        // Whoever saw the pod end has replaced it: it never comes back.
+        // A terminal phase is final: controllers that saw it have replaced the pod.
         Some("Succeeded") => "Succeeded",
         Some("Failed") => "Failed",
         _ => phase(input, &init),
@@ -90,7 +90,7 @@ pub fn status(input: &StatusInput<'_>, last: &Value) -> Value {
     status.insert("phase".into(), phase.into());
     status.insert("observedGeneration".into(), input.generation.into());
     status.insert("conditions".into(), conditions(&facts, last).into());
-    // A reason belongs to its phase, which waits for the containers to end.
+    // The reason is reported with the Failed phase, which waits for the containers to exit.
     if let Some(failure) = &input.memory.failed
         && phase == "Failed"
     {
@@ -122,7 +122,7 @@ pub fn status(input: &StatusInput<'_>, last: &Value) -> Value {
     Value::Object(status)
 }
 
-/// The status of a pod this node does not run, and why.
+/// The status of a pod that this node rejects or cannot run, with the reason.
 pub fn refused(last: &Value, phase: &str, reason: &str, message: &str, generation: i64) -> Value {
     let mut status = last.as_object().cloned().unwrap_or_default();
     status.insert("phase".into(), phase.into());
@@ -138,12 +138,12 @@ fn timestamp(ms: i64) -> Timestamp {
 
 fn phase(input: &StatusInput<'_>, init: &[Value]) -> &'static str {
     let (desired_pod, state) = (input.wish, input.state);
-    // While a program runs, whoever waits for the pod's end must not take its place.
+    // No terminal phase while a container runs: a replacement pod must not start yet.
     if !any_running(state) {
         if input.memory.failed.is_some() {
             return "Failed";
         }
-        // What is being deleted runs no more, whatever its restart policy.
+        // A pod that is being deleted is not restarted, whatever its restart policy.
         let deleted = desired_pod.deleting.is_some()
             && desired_pod
                 .main
@@ -220,7 +220,7 @@ fn mount(mount: &VolumeMount) -> Value {
     value
 }
 
-/// The id by which the world knows a container: the node's runtime, the pod, the attempt.
+/// The `containerID` in a status: runtime name, pod uid, and the id of the attempt.
 pub fn container_id(uid: &str, id: &str) -> String {
     format!("orchestrator://{uid}/{id}")
 }
@@ -291,7 +291,7 @@ fn states(
     }
 }
 
-/// A wait as Go prints durations: `10s`, `2m40s`.
+/// A duration as Go prints it: `10s`, `2m40s`.
 fn span(ms: i64) -> String {
     let seconds = ms / 1000;
     match (seconds / 60, seconds % 60) {

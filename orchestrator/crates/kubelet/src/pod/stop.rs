@@ -1,12 +1,13 @@
-//! How containers stop: hook, signal, patience, SIGKILL.
+//! Graceful termination of containers: preStop hook, stop signal, grace period, SIGKILL.
 //!
 //! ```text
 //! Killing ─▶ preStop hook ─▶ (a sidecar: its turn) ─▶ stop signal ─▶ … grace is over ─▶ SIGKILL
 //! ```
 //!
-//! One grace period covers all of it. Where it is short, or hook or turn used it up, the program still
-//! has two seconds to react to its signal. Main containers stop together; sidecars stop when all of
-//! them have ended, in the reverse of the order in which they started.
+//! One grace period covers all of it. If it is short, or was used up by the hook or by waiting for
+//! other containers, the program still has two seconds to react to its signal. Main containers stop
+//! together; sidecars stop when all of them have ended, in the reverse of the order in which they
+//! started.
 
 use nix::sys::signal::Signal;
 
@@ -15,10 +16,10 @@ use super::plan::{Action, Planner, Unhealthy, any_running, exit_status};
 
 /// A killed process that does not go (uninterruptible sleep) is killed again this often.
 const KILL_AGAIN_MS: i64 = 5_000;
-/// How long a ready pod goes on undisturbed once it is being deleted: endpoints leave the proxies
-/// before its containers are asked to stop.
+/// Delay before a ready pod that is being deleted gets its stop signals, so that proxies drop its
+/// endpoints first.
 const DRAIN_MS: i64 = 500;
-/// What a program has after its signal, although the grace period is over.
+/// The minimum time between the stop signal and SIGKILL, even after the grace period.
 const GRACE_MIN_MS: i64 = 2_000;
 
 /// The number of a signal by its name: `SIGQUIT`, `quit`, `3`, `SIGRTMIN+3`.
@@ -40,7 +41,7 @@ pub fn signal_number(name: &str) -> Option<i32> {
     REALTIME.contains(&number).then_some(number)
 }
 
-/// How far a container is on its way out.
+/// The progress of one container's termination.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Stop {
     /// The end of the grace period.
@@ -52,24 +53,24 @@ pub(super) struct Stop {
     killed_ms: Option<i64>,
 }
 
-/// A container that has to go.
+/// A container to stop, and how.
 struct StopRequest<'a> {
     id: &'a str,
     name: &'a str,
     pre_stop: bool,
-    /// The whole grace period; without any, SIGKILL is all there is.
+    /// The grace period; if zero, only SIGKILL is sent.
     grace_ms: i64,
-    /// When it began.
+    /// When the grace period began.
     since_ms: i64,
     /// No signal before this moment.
     undisturbed_ms: i64,
-    /// Others have to end first.
+    /// Other containers have to exit first.
     waits: bool,
     why: String,
 }
 
 impl Planner<'_> {
-    /// Stops every container, then lets go of the sandbox, then of the pod if it is being deleted.
+    /// Stops every container, then releases the sandbox, or removes the pod if it is being deleted.
     pub(super) fn stop_all(&mut self) {
         let (desired_pod, state) = (self.desired_pod, self.state);
         let failed = self.plan_state.failed.as_ref().and_then(|failure| failure.grace_ms);
@@ -121,7 +122,7 @@ impl Planner<'_> {
         })
     }
 
-    /// Stops what still runs from before `round_ms`; tells whether anything does.
+    /// Stops the running containers started before `round_ms`; returns whether there are any.
     pub(super) fn stop_previous_round(&mut self, round_ms: i64) -> bool {
         let mut any = false;
         for (id, container) in &self.state.containers {
@@ -178,7 +179,7 @@ impl Planner<'_> {
                 killed_ms: None,
             }
         });
-        // A second, more impatient request shortens the grace; none lengthens it.
+        // A later request can shorten the grace period, but never extend it.
         if deadline_ms < stop.deadline_ms {
             stop.deadline_ms = deadline_ms;
             stop.kill_ms = stop.kill_ms.min(deadline_ms);

@@ -1,8 +1,7 @@
-//! Whether a pod uses more local disk than it may. Pure; upstream's rules, order and messages.
+//! Ephemeral storage limits. Pure; upstream's rules, order and messages.
 //!
-//! Counted are what containers write into their own file systems, their logs, volumes of the kind
-//! `emptyDir` on disk, and the files that the kubelet mounts. The pod that exceeds a limit
-//! is evicted.
+//! Usage is the containers' writable layers, their logs, disk-backed `emptyDir` volumes, and the
+//! files that the kubelet mounts. A pod that exceeds a limit is evicted.
 
 use std::collections::BTreeMap;
 

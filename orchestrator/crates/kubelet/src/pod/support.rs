@@ -1,24 +1,24 @@
-//! What of a pod's spec this node honours. Everything else is named, never ignored.
+//! The PodSpec fields that this node supports. Any other field is reported, never ignored.
 //!
 //! The table below mirrors the shape of a PodSpec. A field that is set and not in the table keeps
 //! the pod Pending, with an event that lists it: better a pod that waits than one that runs without
 //! what its author asked for.
 //!
-//! What is null, `false`, zero or empty asks for nothing, however deep it is nested, so it holds no
-//! pod back. There are two exceptions, and the table marks them: fields that are true by default,
-//! and unions, where an empty member is a choice too (`emptyDir: {}`).
+//! A value that is null, `false`, zero or empty counts as unset, however deeply it is nested. There
+//! are two exceptions, and the table marks them: fields that are true by default, and unions, where
+//! an empty member is a choice too (`emptyDir: {}`).
 
 use serde_json::Value;
 
 use api::Quantity;
 
-/// What is honoured at one place of the spec.
+/// The values supported at one path of the spec.
 enum Support {
-    /// Anything, or somebody else's business (the scheduler's, the apiserver's).
+    /// Any value, or the field is handled elsewhere (scheduler, apiserver).
     All,
     /// These values only.
     Values(&'static [&'static str]),
-    /// `true` or nothing: what is true by default asks for something when it is `false`.
+    /// Only `true`, the field's default: `false` is an unsupported request.
     True,
     /// An object with these fields.
     Fields(&'static [(&'static str, Self)]),
@@ -84,8 +84,7 @@ const POD_SECURITY: Support = Fields(&[
     ("sysctls", Each(&Fields(&[("name", Values(&SAFE_SYSCTLS)), ("value", All)]))),
 ]);
 
-/// Settings of the kernel that belong to a pod's namespaces and harm nobody else, as upstream lists
-/// them.
+/// Upstream's safe sysctls: namespaced, and without effect on other pods.
 const SAFE_SYSCTLS: [&str; 14] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
@@ -260,9 +259,9 @@ const CONTAINER_SECURITY: Support = Fields(&[
     ("seccompProfile", SECCOMP),
 ]);
 
-/// The fields of a pod's spec that are set and not honoured, as dotted paths; empty if all are.
-/// `selinux` says whether this node enforces SELinux labels: where it does not, they are left out, as
-/// container runtimes do.
+/// The fields of a pod's spec that are set and not supported, as dotted paths; empty if all are.
+/// `selinux` says whether this node enforces SELinux labels: where it does not, they are left out,
+/// as container runtimes do.
 pub fn unsupported(spec: &Value, selinux: bool) -> Vec<String> {
     let mut found = Vec::new();
     walk(&POD, spec, "spec", &mut found);

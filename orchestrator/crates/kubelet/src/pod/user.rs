@@ -1,8 +1,8 @@
-//! Who a container runs as: the pod's wishes over the image's, checked against `runAsNonRoot`.
+//! A container's user and groups: the security context overrides the image, and `runAsNonRoot` is
+//! checked.
 //!
 //! The list of groups is never empty: it begins with the primary group, as containerd writes it. A
-//! runtime that is given no list leaves the process in the groups of whoever started the runtime,
-//! which is root's.
+//! runtime that is given no list leaves the process in the groups of its own caller, which is root.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +21,8 @@ pub struct User {
     pub groups: Vec<u32>,
 }
 
-/// Resolves the identity of `container`. `image_user` is the image's own wish; `passwd` and `group`
-/// are the image's files.
+/// Resolves the identity of `container`. `image_user` is the `User` of the image's configuration;
+/// `passwd` and `group` are the image's files.
 pub fn resolve(
     spec: &PodSpec,
     container: &Container,
@@ -104,7 +104,7 @@ fn id(number: i64) -> Result<u32, ConfigError> {
     u32::try_from(number).map_err(|_| ConfigError(format!("{number} is no user or group id")))
 }
 
-/// A numeric id as it is, a name by the colon-separated `file`.
+/// Parses a numeric id, or looks a name up in the colon-separated `file`.
 fn lookup(name: &str, file: Option<&str>, column: usize) -> Option<u32> {
     if let Ok(number) = name.parse() {
         return Some(number);

@@ -8,7 +8,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-/// Asks a server whether `service` serves; the error says why it does not.
+/// Checks whether `service` is serving; the error is the probe's failure message.
 pub(super) async fn check(
     address: &str,
     port: u16,
@@ -20,7 +20,7 @@ pub(super) async fn check(
     let endpoint = Endpoint::from_shared(format!("http://{server}"))
         .and_then(|endpoint| endpoint.user_agent("kube-probe/1.37"))
         .map_err(|error| error.to_string())?;
-    // Upstream tries again until the time is over, and this is what it says then.
+    // Upstream retries until the timeout, and then reports this message.
     let Ok(Ok(channel)) = tokio::time::timeout(limit, endpoint.connect()).await else {
         return Err(format!(
             "timeout: failed to connect service \"{server}\" within {}s: context deadline exceeded",

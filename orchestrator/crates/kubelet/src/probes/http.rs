@@ -23,9 +23,9 @@ use url::Url;
 use super::{dial, port};
 use pki::unverified;
 
-/// What is read of an answer's body.
+/// At most this much of a response body is read.
 const BODY_BYTES: usize = 10 << 10;
-/// Status codes that send the client elsewhere; the others of their class do not.
+/// The 3xx status codes that are followed as redirects.
 const REDIRECTS: [u16; 5] = [301, 302, 303, 307, 308];
 /// After so many redirects something is wrong.
 const REDIRECTS_MAX: usize = 10;
@@ -37,7 +37,7 @@ pub struct Get {
     headers: HeaderMap,
 }
 
-/// An answer, after all redirects that could be followed.
+/// The response, after all redirects that could be followed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
     /// Its status code.
@@ -46,13 +46,13 @@ pub struct Response {
     pub body: String,
 }
 
-/// Why there is no answer.
+/// Why there is no response.
 #[derive(Debug, thiserror::Error)]
 pub enum GetError {
-    /// Where the connection failed, in Go's words, which people search for.
+    /// The request failed. Worded like Go's error, which people search for.
     #[error("Get \"{url}\": {why}")]
     Failed {
-        /// What was asked.
+        /// The request's URL.
         url: Url,
         /// What went wrong.
         why: String,
@@ -93,7 +93,7 @@ impl Get {
         self
     }
 
-    /// What is asked for.
+    /// The request's URL.
     pub fn url(&self) -> &Url {
         &self.url
     }
@@ -154,7 +154,7 @@ impl Get {
             let status = response.status();
             Ok((Response { status, body: read_body_prefix(response.into_body()).await? }, location))
         };
-        // The connection moves the bytes; it may be done before the answer is taken from it.
+        // The connection future drives the I/O, and may finish before the response is read.
         match select(std::pin::pin!(exchange), std::pin::pin!(connection)).await {
             Either::Left((outcome, _)) => outcome,
             Either::Right((_, exchange)) => exchange.await,

@@ -1,7 +1,8 @@
-//! Probes: asking a container, from the node, whether it is well.
+//! Startup, readiness and liveness probes.
 //!
-//! [`Schedule`] is the pure part: when to ask, and what the answers add up to. [`run_probe`] is the asking:
-//! a program in the container, an HTTP request, a gRPC health check or a TCP connection.
+//! [`Schedule`] is the pure part: when to probe, and when the results reach a threshold.
+//! [`run_probe`] runs one probe: an exec in the container, an HTTP request, a gRPC health check or
+//! a TCP connection.
 
 mod grpc;
 pub mod http;
@@ -23,10 +24,10 @@ use shim::{Shim, ShimError};
 #[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::deprecated::{Answer, Purpose, Taken, ask};
 
-/// What a probe is for.
+/// The type of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProbeType {
-    /// Slow starters: the others wait for it.
+    /// Has it started? The other probes wait for this one.
     Startup,
     /// May traffic be sent?
     Readiness,
@@ -35,7 +36,7 @@ pub enum ProbeType {
 }
 
 impl ProbeType {
-    /// As events word it, at the beginning of a sentence.
+    /// The capitalized name used in events.
     pub fn text(self) -> &'static str {
         match self {
             Self::Startup => "Startup",
@@ -45,7 +46,7 @@ impl ProbeType {
     }
 }
 
-/// The probe of a container for a purpose, if it has one.
+/// The container's probe of this type, if it has one.
 pub fn of(container: &Container, probe_type: ProbeType) -> Option<&Probe> {
     match probe_type {
         ProbeType::Startup => container.startup_probe.as_ref(),
@@ -57,17 +58,17 @@ pub fn of(container: &Container, probe_type: ProbeType) -> Option<&Probe> {
 /// A probe's timing, defaults filled in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Before the first question.
+    /// Before the first probe.
     pub initial_delay: Duration,
-    /// Between questions.
+    /// Between probes.
     pub period: Duration,
-    /// For an answer.
+    /// For one probe.
     pub timeout: Duration,
 }
 
 /// The timing of a probe.
 pub fn timing(probe: &Probe) -> Timing {
-    // Zero asks for the default, as an absent field does.
+    // Zero means the default, as an absent field does.
     let seconds = |value: Option<i32>, default: u64| {
         let given = value.and_then(|seconds| u64::try_from(seconds).ok());
         Duration::from_secs(given.filter(|seconds| *seconds > 0).unwrap_or(default))
@@ -86,26 +87,26 @@ pub struct Target {
     pub id: String,
     /// Its spec.
     pub container: Container,
-    /// Where the pod is reached.
+    /// The pod's IP address.
     pub address: IpAddr,
-    /// What holds its processes.
+    /// The pod's shim.
     pub shim: Shim,
 }
 
-/// An answer to a probe.
+/// The result of one probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProbeResult {
-    /// All is well.
+    /// The probe succeeded.
     Success,
-    /// Well enough, but somebody should know this.
+    /// It counts as a success, with a message for a warning event.
     Warning(String),
-    /// Not well, and what was said.
+    /// The probe failed, with its output.
     Failure(String),
-    /// The question could not be asked; that says nothing about the container.
+    /// The probe could not be run, which says nothing about the container.
     Unknown(String),
 }
 
-/// Asks once.
+/// Runs a probe once.
 pub async fn run_probe(probe: &Probe, target: &Target) -> ProbeResult {
     let limit = timing(probe).timeout;
     let (container, address) = (&target.container, target.address.to_string());
@@ -143,10 +144,10 @@ pub async fn run_probe(probe: &Probe, target: &Target) -> ProbeResult {
     }
 }
 
-/// Asks by a program in the container: its exit code is the answer, its output the words.
+/// Runs an exec probe: the exit code decides the result, the output is its message.
 async fn run_exec_probe(action: &ExecAction, target: &Target, limit: Duration) -> ProbeResult {
     let variables = target.container.env.iter().flatten();
-    // Only what the spec spells out is known here.
+    // Only variables with a literal value in the spec are expanded.
     let find = |name: &str| {
         let named = variables.clone().filter(|one| one.name == name);
         named.filter_map(|one| one.value.clone()).next_back()
@@ -178,7 +179,7 @@ async fn run_http_probe(get: http::Get, limit: Duration) -> ProbeResult {
             "Probe terminated redirects, Response body: {}",
             response.body
         )),
-        // Without the body, which may hold what events should not.
+        // Without the body, which may hold data that must not appear in events.
         Ok(Ok(response)) => ProbeResult::Failure(format!(
             "HTTP probe failed with statuscode: {}",
             response.status.as_u16()

@@ -1,45 +1,45 @@
-//! When a probe asks, and what its answers add up to. Pure: times are milliseconds since 1970.
+//! When a probe runs, and when its results reach a threshold. Pure: times are Unix milliseconds.
 //!
-//! Probes that count come every `periodSeconds`. The first comes `initialDelaySeconds` after the
-//! container's start; without a delay it comes one period after it, so that one period is what every
-//! program has to come up. In that first period readiness and startup are asked in between as well,
-//! at ever longer pauses: a success ends somebody's waiting, a failure counts for nothing.
+//! Regular probes run every `periodSeconds`. The first runs `initialDelaySeconds` after the
+//! container's start or, without a delay, one period after it, so every program has one period to
+//! come up. During that period readiness and startup probes also run early, at doubling intervals:
+//! an early success counts, an early failure is ignored.
 
 use k8s_openapi::api::core::v1::Probe;
 
 use super::{ProbeType, Timing, timing};
 
-/// The first pause between probes that do not count; each one after it is twice as long.
+/// The first interval between early probes; it doubles each time.
 const EARLY_PAUSE_MS: i64 = 250;
 
 /// One probe of one running container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule {
     period_ms: i64,
-    /// When the next probe is due that counts.
+    /// When the next regular probe is due.
     next_ms: i64,
     early: Option<Early>,
     counter: ResultCounter,
 }
 
-/// The next probe that only a success makes count.
+/// The next early probe, which counts only if it succeeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Early {
     at_ms: i64,
     pause_ms: i64,
 }
 
-/// What an answer meant.
+/// The effect of one probe result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScheduleUpdate {
-    /// It counted: a failure is worth telling.
+    /// The result counted: a failure deserves an event.
     pub counted: bool,
-    /// The verdict, if this answer changed it.
+    /// Whether the probe passes, if this result changed that.
     pub verdict: Option<bool>,
 }
 
 impl Schedule {
-    /// For a container that started at `started_ms` and is asked from `now_ms` on.
+    /// For a container that started at `started_ms` and is probed from `now_ms` on.
     pub fn new(probe: &Probe, probe_type: ProbeType, started_ms: i64, now_ms: i64) -> Self {
         let Timing { initial_delay, period, .. } = timing(probe);
         let (delay_ms, period_ms) = (millis(initial_delay), millis(period));
@@ -55,8 +55,8 @@ impl Schedule {
         }
     }
 
-    /// For a container whose state a former kubelet told: it is asked again after `jitter` of a
-    /// period, between 0 and 1, so that not all containers of a node are asked at once.
+    /// For a container whose state an earlier kubelet reported. The first probe waits `jitter` (0
+    /// to 1) of a period, so that a node's containers are not all probed at once.
     #[expect(clippy::cast_possible_truncation, reason = "a part of a period fits")]
     pub fn resumed(
         probe: &Probe,
@@ -70,12 +70,12 @@ impl Schedule {
         Self { next_ms: new.next_ms.max(now_ms.saturating_add(spread_ms)), early: None, ..new }
     }
 
-    /// When to ask next.
+    /// When the next probe is due.
     pub fn next_ms(&self) -> i64 {
         self.early.map_or(self.next_ms, |early| early.at_ms)
     }
 
-    /// Takes the answer to the probe that was due, which came at `now_ms`.
+    /// Records the result of the due probe, which finished at `now_ms`.
     pub fn record(&mut self, success: bool, now_ms: i64) -> ScheduleUpdate {
         match self.early.take() {
             Some(early) if !success => {
@@ -86,13 +86,13 @@ impl Schedule {
                 return ScheduleUpdate { counted: false, verdict: None };
             }
             Some(_) => self.next_ms = now_ms.saturating_add(self.period_ms),
-            // An answer that took longer than a period leaves out what was due meanwhile.
+            // If a probe took longer than a period, the probes missed meanwhile are skipped.
             None => self.next_ms = self.next_ms.saturating_add(self.period_ms).max(now_ms),
         }
         ScheduleUpdate { counted: true, verdict: self.counter.record(success) }
     }
 
-    /// Leaves out the probe that was due: it could not be asked, which says nothing.
+    /// Skips the due probe, which could not be run; the thresholds are unaffected.
     pub fn skip(&mut self, now_ms: i64) -> ScheduleUpdate {
         self.early = None;
         self.next_ms = self.next_ms.max(now_ms).saturating_add(self.period_ms);
@@ -104,7 +104,7 @@ fn millis(span: std::time::Duration) -> i64 {
     i64::try_from(span.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// Counts answers; tells when the verdict changes.
+/// Counts consecutive equal results against the success and failure thresholds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ResultCounter {
     success_threshold: u32,
@@ -115,7 +115,7 @@ struct ResultCounter {
 }
 
 impl ResultCounter {
-    /// A gauge for `probe`, without a verdict yet.
+    /// A counter for `probe`, without a verdict yet.
     fn new(probe: &Probe) -> Self {
         let threshold = |value: Option<i32>, default: u32| {
             let count = value.and_then(|count| u32::try_from(count).ok()).unwrap_or(0);
@@ -130,7 +130,7 @@ impl ResultCounter {
         }
     }
 
-    /// Takes an answer; the verdict, if this answer changed it.
+    /// Records a result; returns the verdict if it changed.
     fn record(&mut self, success: bool) -> Option<bool> {
         self.run = if self.last == Some(success) { self.run.saturating_add(1) } else { 1 };
         self.last = Some(success);

@@ -1,4 +1,4 @@
-//! Who may scrape a kubelet: service accounts whose roles allow `get` on `nodes/metrics` or
+//! Authorization of scrapers: service accounts whose roles allow `get` on `nodes/metrics` or
 //! `nodes/stats`, as those of metrics-server and Prometheus do.
 
 use http::header::AUTHORIZATION;

@@ -1,4 +1,4 @@
-//! What the kernel has counted: of a cgroup in either version, of a disk, of a network namespace.
+//! Kernel counters of a cgroup (v1 or v2), a disk and a network namespace.
 
 use std::path::Path;
 
@@ -43,7 +43,7 @@ pub(super) fn memory(group: &str) -> Option<Memory> {
         cgroup::memory_usage(group).unwrap_or_else(|| rss_bytes + of("total_cache", "file"));
     let working_set_bytes = (usage_bytes - of("total_inactive_file", "inactive_file")).max(0);
     let limit = number(group, "memory", if v2 { "memory.max" } else { "memory.limit_in_bytes" });
-    // For no limit v1 has a number near the largest.
+    // v1 reports "no limit" as a number near `i64::MAX`.
     let limit =
         limit.filter(|bytes| *bytes < 1 << 62).or_else(|| (group == ROOT).then(host::memory));
     Some(Memory {

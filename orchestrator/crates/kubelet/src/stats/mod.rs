@@ -1,7 +1,7 @@
-//! What the node and its pods use: `/stats/summary` and `/metrics/resource`.
+//! Resource usage of the node and its pods: `/stats/summary` and `/metrics/resource`.
 //!
-//! Nothing is sampled until somebody asks. A rate of processor use is that since the last question,
-//! and the first question in a while waits a second for it.
+//! Samples are taken on request only. The CPU rate covers the time since the previous sample;
+//! without a recent one, the request takes two samples a second apart.
 
 mod access;
 mod counters;
@@ -22,13 +22,13 @@ use api::Object;
 use api::resources::PodResources;
 use shim::{ContainerPhase, State};
 
-/// A sample answers all who ask within this time.
+/// A sample is reused for this long.
 const FRESH: Duration = Duration::from_secs(5);
-/// The times over which a rate is taken.
+/// Bounds of the window over which a rate is computed.
 const WINDOW_MIN: Duration = Duration::from_secs(1);
 const WINDOW_MAX: Duration = Duration::from_secs(90);
 
-/// Those who ask take turns.
+/// The latest sample. Its lock serializes requests.
 #[derive(Default)]
 pub(super) struct Stats {
     last: Mutex<Option<Arc<Sample>>>,
@@ -59,7 +59,7 @@ struct Pod {
 }
 
 impl Stats {
-    /// The Summary API. Without `full` it tells of processors and memory only.
+    /// The Summary API. Without `full` it reports CPU and memory only.
     pub(super) async fn summary(&self, shared: &Arc<Shared>, full: bool) -> String {
         let mut last = self.last.lock().await;
         let sample = match last.clone().filter(|last| last.taken.elapsed() < WINDOW_MAX) {

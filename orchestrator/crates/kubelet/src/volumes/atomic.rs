@@ -1,4 +1,4 @@
-//! Files that change all at once: how ConfigMaps, Secrets and the downward API reach a volume.
+//! Atomic updates of ConfigMap, Secret and downward API volumes, as by upstream's `AtomicWriter`.
 //!
 //! ```text
 //! VOLUME/key             → ..data/key                     what containers open
@@ -6,9 +6,9 @@
 //! VOLUME/..2026_01_31_12_00_00.000000001/key              the bytes
 //! ```
 //!
-//! A change writes a whole new directory and then renames one link over `..data`. Whoever resolves
-//! `..data` once and reads below it sees one version, never a mixture; whoever wants to hear of
-//! changes watches `..data`, as programs in containers do.
+//! An update writes a whole new directory and then renames one link over `..data`. A reader that
+//! resolves `..data` once sees one version, never a mixture. Programs in containers watch `..data`
+//! to notice updates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -22,10 +22,10 @@ use super::ownership;
 const DATA: &str = "..data";
 const NEW_DATA: &str = "..data_tmp";
 
-/// A file to be shown.
+/// A file of the payload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct File {
-    /// What it holds.
+    /// Its content.
     pub(super) data: Vec<u8>,
     /// Its permissions.
     pub(super) mode: u32,
@@ -36,8 +36,8 @@ pub(super) struct File {
 /// Files by their path in the volume: relative, plain, and never beginning with `..`.
 pub(super) type Payload = BTreeMap<PathBuf, File>;
 
-/// Makes `volume` show `payload` and nothing else. `group` is the pod's fsGroup. Every step may be
-/// interrupted: the next call tidies up.
+/// Makes `volume` contain exactly `payload`. `group` is the pod's fsGroup. Every step may be
+/// interrupted: the next call cleans up.
 pub(super) fn write(volume: &Path, payload: &Payload, group: Option<u32>) -> io::Result<()> {
     let current = match std::fs::read_link(volume.join(DATA)) {
         Ok(target) => Some(target),
@@ -97,7 +97,7 @@ fn fill(data: &Path, payload: &Payload) -> io::Result<()> {
         let target = data.join(path);
         make_parents(data, path)?;
         std::fs::write(&target, &file.data)?;
-        // The process's umask has no say.
+        // Explicitly, so that the umask does not apply.
         std::fs::set_permissions(&target, Permissions::from_mode(file.mode))?;
         if file.owner.is_some() {
             std::os::unix::fs::lchown(&target, file.owner, None)?;

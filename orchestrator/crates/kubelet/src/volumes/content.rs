@@ -1,4 +1,5 @@
-//! What a volume of ConfigMaps, Secrets or pod fields shows: its files, before any is written.
+//! Computes the files of a ConfigMap, Secret, downward API or projected volume, without writing
+//! them.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
@@ -16,7 +17,7 @@ use crate::pod::references::Token;
 const DEFAULT_MODE: i32 = 0o644;
 const NAME_BYTES_MAX: usize = 255;
 
-/// The files of a volume; none where its content is not written by the node.
+/// The files of a volume; `None` if the kubelet does not write its content.
 pub(super) fn of(
     pod: &Pod,
     volume: &Volume,
@@ -106,7 +107,8 @@ impl Files<'_> {
         Err(ConfigError("a source of a projected volume that is not built yet".to_owned()))
     }
 
-    /// Where the pod says who will read such a file, nobody else can.
+    /// A credential file. It is private (0600) if the pod sets a single `runAsUser` or an
+    /// `fsGroup`.
     fn credential(
         &self,
         path: &str,
@@ -174,7 +176,7 @@ impl Files<'_> {
     }
 }
 
-/// The user that all containers are told to run as, if it is one.
+/// The `runAsUser` of the containers, if all have the same.
 fn sole_user(spec: &PodSpec) -> Option<u32> {
     let of_pod = spec.security_context.as_ref().and_then(|context| context.run_as_user);
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
@@ -222,7 +224,8 @@ fn mode(bits: Option<i32>) -> Result<u32, ConfigError> {
         .ok_or_else(|| ConfigError(format!("{bits} is no file mode")))
 }
 
-/// A path that stays in its volume, and apart from the names that exchange it.
+/// Validates a path: it must stay inside the volume, and not begin with `..`, which the atomic
+/// writer reserves.
 fn relative(path: &str) -> Result<PathBuf, ConfigError> {
     let error = |why: &str| Err(ConfigError(format!("invalid path: {why}: {path:?}")));
     if path.is_empty() {

@@ -9,8 +9,8 @@
 //! None                      –                             –                              –
 //! ```
 //!
-//! What `dnsConfig` names is added to that. Resolvers take no more than a few servers and searches:
-//! what is beyond is left out, and an event says so.
+//! The entries of `dnsConfig` are added to that. Resolvers accept only a few servers and search
+//! domains: the excess is dropped, with an event.
 
 use std::net::IpAddr;
 
@@ -25,7 +25,7 @@ const SEARCH_CHARS_MAX: usize = 2048;
 /// Some resolvers abort on a longer one.
 const DOMAIN_CHARS_MAX: usize = 253;
 
-/// How pods find names.
+/// The cluster's DNS settings for pods.
 #[derive(Debug, Clone, Default)]
 pub struct Dns {
     /// The cluster's name server, where it has one.
@@ -34,7 +34,7 @@ pub struct Dns {
     pub domain: String,
 }
 
-/// Something about a pod's names that its owner should know: an event's reason and message.
+/// A warning event about a pod's DNS configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Warning {
     /// The event's reason.
@@ -90,7 +90,7 @@ fn without_repeats(words: &mut Vec<String>) {
     words.retain(|word| seen.insert(word.clone()));
 }
 
-/// The resolver of a pod, and what its owner should know about it. `pod` is its name for messages.
+/// A pod's resolver configuration, and any warnings about it. `pod` is its name for messages.
 pub(super) fn resolver(
     spec: &PodSpec,
     namespace: &str,

@@ -1,4 +1,5 @@
-//! The files that every container gets: `hosts`, `hostname`, `resolv.conf`, and its last words.
+//! The files that every container gets: `hosts`, `hostname`, `resolv.conf`, and its termination
+//! message file.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -8,12 +9,12 @@ use k8s_openapi::api::core::v1::Pod;
 use super::dns::{self, Dns, Warning};
 use super::{VolumeError, disk, hosts};
 
-/// Where a container's last words are on the node.
+/// The path of a container's termination message file on the node.
 pub(crate) fn message_file(pod_dir: &Path, id: &str) -> PathBuf {
     pod_dir.join("messages").join(id)
 }
 
-/// Makes the file for a container's last words: anybody may write to it.
+/// Creates a container's termination message file, world-writable.
 pub(crate) fn make_message_file(pod_dir: &Path, id: &str) -> Result<(), VolumeError> {
     let file = message_file(pod_dir, id);
     let write = || {
@@ -24,7 +25,7 @@ pub(crate) fn make_message_file(pod_dir: &Path, id: &str) -> Result<(), VolumeEr
     write().map_err(disk(&file))
 }
 
-/// Writes the files that all containers of the pod share; returns what its owner should know.
+/// Writes the files that all containers of the pod share; returns the DNS warnings.
 pub(crate) fn write_etc(
     pod: &Pod,
     pod_dir: &Path,

@@ -1,4 +1,4 @@
-//! `hostPath`: a path of the node, checked for what its author expects there.
+//! `hostPath` volumes: a path of the node, checked against the volume's `type`.
 
 use std::fs::File;
 use std::io;
@@ -7,7 +7,7 @@ use std::path::{Component, Path};
 
 use k8s_openapi::api::core::v1::HostPathVolumeSource;
 
-/// Checks the path, and makes what is missing where that is asked for.
+/// Checks the path, and creates it for the `…OrCreate` types.
 pub(super) fn check(source: &HostPathVolumeSource) -> Result<(), String> {
     let path = Path::new(&source.path);
     if path.components().any(|part| part == Component::ParentDir) {
@@ -51,7 +51,7 @@ fn make_file(path: &Path) -> io::Result<()> {
     file.set_permissions(std::fs::Permissions::from_mode(0o644))
 }
 
-/// What is at a path, in the API's words.
+/// The `hostPath` type of the file at `path`.
 fn kind(path: &Path) -> Result<&'static str, String> {
     let found = match path.metadata() {
         Ok(metadata) => metadata.file_type(),

@@ -1,11 +1,12 @@
-//! Volumes that an image declares: directories of the node, each beginning as the image has it.
+//! Volumes that an image declares: directories of the node, initialized with the image's content.
 //!
 //! ```text
 //! pods/<uid>/containers/<id>/volumes/<nth>
 //! ```
 //!
-//! They are writable where the container's root is not, lie on the node's own file system and not on
-//! layers, and go with the container. Where the pod mounts something itself, it wins.
+//! They are writable even if the container's root is not, lie on the node's file system and not on
+//! overlayfs, and are removed with the container. A mount of the pod at the same path takes
+//! precedence.
 
 use std::fs::{FileTimes, Permissions};
 use std::io;
@@ -21,7 +22,7 @@ use super::namespace;
 use super::volume_mount::absolute;
 use crate::pod::oci::Bind;
 
-/// What an image declares, and where its files are.
+/// The volumes that an image declares, and the layers with their content.
 #[derive(Debug, Clone)]
 pub(crate) struct ImageVolumes {
     /// Paths in the container.
@@ -53,7 +54,7 @@ pub(super) fn make(
     namespace::in_private_namespace(|| {
         let root = open_image(declared, &image)?;
         made.iter().try_for_each(|volume| {
-            // What an interrupted attempt has left.
+            // Remove the remains of an interrupted attempt.
             let _ = std::fs::remove_dir_all(&volume.source);
             std::fs::create_dir_all(&volume.source)?;
             match resolve(&root, &volume.target) {
@@ -66,8 +67,8 @@ pub(super) fn make(
     Ok(made)
 }
 
-/// Shows an image as a volume of the pod whose shim is `shim`. Containers that run keep what the
-/// volume showed when they started.
+/// Mounts an image as a volume of the pod whose shim is `shim`. Running containers keep the content
+/// that the volume had when they started.
 pub(crate) fn mount_image(
     layers_dir: &Path,
     layers: &[String],

@@ -1,8 +1,9 @@
-//! Paths that stay in their volume, whatever links a container has put there.
+//! Safe `subPath` resolution: a path stays in its volume, whatever symlinks a container has put
+//! there.
 //!
-//! A link is followed as far as it leads to another place of the same volume. Between looking and
-//! opening a container may exchange any part of the path, so the path is walked again, part by part,
-//! and no link is followed then. What comes out is a descriptor, which nobody can exchange.
+//! Symlinks are followed only within the volume. A container may swap any component between
+//! resolving and opening, so the resolved path is walked again, component by component, without
+//! following symlinks. The result is a file descriptor, which cannot be swapped.
 
 use std::ffi::OsStr;
 use std::io;
@@ -32,7 +33,7 @@ pub(super) fn open_inside(volume: &Path, path: &Path) -> io::Result<OwnedFd> {
     Ok(at)
 }
 
-/// A part of a volume, which may be a file as a whole and then bears no slash behind it.
+/// Joins `part` to `volume`. An empty part adds no trailing slash, since the volume may be a file.
 pub(super) fn at(volume: &Path, part: &Path) -> PathBuf {
     if part.as_os_str().is_empty() { volume.to_owned() } else { volume.join(part) }
 }
@@ -53,7 +54,7 @@ pub(super) fn make_inside(volume: &Path, path: &Path) -> io::Result<()> {
         mkdirat(&at, *part, mode)?;
         let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         at = openat(&at, *part, flags, Mode::empty())?;
-        // The process's umask has no say.
+        // Explicitly, so that the umask does not apply.
         fchmod(&at, mode)?;
     }
     Ok(())

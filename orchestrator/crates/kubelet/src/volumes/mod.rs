@@ -12,10 +12,11 @@
 //! mounts from. Volumes in memory, Secrets among them, are mounted only there: they never touch a
 //! disk, and go with the pod.
 //!
-//! Reading order: [`content`] decides what a volume shows (pure), [`atomic`] shows it, [`ownership`]
-//! gives it to the pod's group. [`mounts`] says where a container sees it; [`wanted`] reads what it
-//! asks for (pure), [`stage`] makes parts of volumes and paths of the node ready, [`image`] what images
-//! declare. [`files`] writes the rest, with the help of [`dns`] and [`hosts`] (pure).
+//! Reading order: [`content`] computes a volume's files (pure), [`atomic`] writes them,
+//! [`ownership`] applies `fsGroup`. [`mounts`] builds a container's bind mounts: [`volume_mount`]
+//! resolves each `volumeMount` (pure), [`stage`] prepares subpaths and host paths, [`image`] the
+//! volumes that images declare. [`files`] writes the rest, with the help of [`dns`] and [`hosts`]
+//! (pure).
 
 mod atomic;
 mod content;
@@ -52,7 +53,7 @@ use shim::Tmpfs;
 /// Why volumes are not ready.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum VolumeError {
-    /// One volume cannot be set up; in the words that tools look for.
+    /// One volume cannot be set up. The wording is upstream's, which tools look for.
     #[error("MountVolume.SetUp failed for volume \"{volume}\" : {message}")]
     SetUp {
         /// Its name.
@@ -60,15 +61,15 @@ pub(super) enum VolumeError {
         /// What is missing or wrong.
         message: String,
     },
-    /// A driver is at work.
+    /// A CSI driver has not published the volume yet.
     #[error("waiting for a CSI driver")]
     Pending,
-    /// The disk refused.
+    /// A file system operation failed.
     #[error("{path}: {source}")]
     Disk {
         /// Where.
         path: PathBuf,
-        /// What the disk said.
+        /// The I/O error.
         source: io::Error,
     },
 }
@@ -95,7 +96,7 @@ pub(super) fn tmpfs(spec: &PodSpec, pod_dir: &Path, memory: i64) -> Vec<Tmpfs> {
     volumes.map(mount).collect()
 }
 
-/// What holds secrets, or may, is kept off the disk.
+/// Whether the volume is a tmpfs. Volumes that may hold secrets are kept off the disk.
 fn in_memory(volume: &Volume) -> bool {
     let medium = volume.empty_dir.as_ref().and_then(|source| source.medium.as_deref());
     medium == Some("Memory")
@@ -111,7 +112,7 @@ fn memory_limit(spec: &PodSpec) -> Option<i64> {
     };
     let main: Option<i64> = spec.containers.iter().map(limit).sum();
     let init: Option<Vec<i64>> = spec.init_containers.iter().flatten().map(limit).collect();
-    // They run one after another, before the others.
+    // Init containers run one after another, before the main containers.
     Some(init?.into_iter().max().unwrap_or(0).max(main?)).filter(|limit| *limit > 0)
 }
 
@@ -127,8 +128,8 @@ fn fs_group(spec: &PodSpec) -> Option<u32> {
     group.and_then(|group| u32::try_from(group).ok())
 }
 
-/// Makes every volume of the pod, and brings those up to date whose content the node writes. `shim`
-/// is the pod's; may be called at any time, and again. One that fails does not hold up the others.
+/// Creates every volume of the pod, and updates those whose content the kubelet writes. `shim` is
+/// the pid of the pod's shim. Idempotent; one failing volume does not hold up the others.
 pub(super) fn set_up(
     pod: &Pod,
     pod_dir: &Path,
@@ -175,8 +176,8 @@ fn set_up_one(
     written.map_err(|error| failed(error.to_string()))
 }
 
-/// Makes a directory that anybody may write to, and that belongs to the pod's group where there is
-/// one. It appears complete: what containers made of one that is there is left alone.
+/// Atomically creates a world-writable directory, owned by the pod's `fsGroup` if it has one. An
+/// existing directory is left as the containers have changed it.
 fn make_directory(path: &Path, group: Option<u32>) -> io::Result<()> {
     use std::os::unix::fs::PermissionsExt;
     if path.exists() {

@@ -1,4 +1,4 @@
-//! Where a container sees its volumes and the files every container gets.
+//! A container's bind mounts: its volumes, and the files that every container gets.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -13,29 +13,29 @@ use super::{message_file, namespace};
 use crate::pod::env::ConfigError;
 use crate::pod::oci::Bind;
 
-/// Where a container's last words go unless its spec says otherwise.
+/// The default `terminationMessagePath`.
 const DEFAULT_MESSAGE_PATH: &str = "/dev/termination-log";
 
-/// What a container's mounts are made from.
+/// The input from which a container's mounts are built.
 #[derive(Debug)]
 pub(crate) struct MountInput {
     /// The pod's spec.
     pub(crate) spec: PodSpec,
-    /// The container's.
+    /// The container's spec.
     pub(crate) container: Container,
     /// The container's variables.
     pub(crate) environment: Vec<(String, String)>,
-    /// What its image declares.
+    /// The volumes that its image declares.
     pub(crate) declared: ImageVolumes,
     /// The pod's directory.
     pub(crate) pod_dir: PathBuf,
-    /// The container's name in it.
+    /// The container's id.
     pub(crate) id: String,
-    /// The process of the pod's shim.
+    /// The pid of the pod's shim.
     pub(crate) shim: i32,
 }
 
-/// What of the node a container sees: its volumes and the pod's own files.
+/// A container's bind mounts: its volumes and the pod's own files.
 pub(crate) fn binds(input: &MountInput) -> Result<Vec<Bind>, ConfigError> {
     let (container, pod_dir) = (&input.container, input.pod_dir.as_path());
     let mut binds = own_files(container, pod_dir, &input.id);
@@ -43,7 +43,7 @@ pub(crate) fn binds(input: &MountInput) -> Result<Vec<Bind>, ConfigError> {
     for (nth, mount) in container.volume_mounts.iter().flatten().enumerate() {
         let one =
             ResolvedMount::new(&input.spec, container, mount, nth, &input.environment, pod_dir)?;
-        // A mount of the pod's own wins over the files everybody gets.
+        // A `volumeMount` overrides a default file at the same path.
         binds.retain(|bind| bind.target != one.bind.target);
         resolved.push(one);
     }
@@ -78,8 +78,8 @@ fn own_files(container: &Container, pod_dir: &Path, id: &str) -> Vec<Bind> {
     binds
 }
 
-/// Makes ready what cannot be mounted as it is. Paths of the node are opened where the node sees
-/// them, everything else where the pod does.
+/// Stages the mounts that cannot be bound directly. Host paths are opened in the node's mount
+/// namespace, all others in the pod's.
 fn stage_mounts(resolved: &mut [ResolvedMount], input: &MountInput) -> Result<(), ConfigError> {
     let name = &input.container.name;
     let open = |one: &ResolvedMount, of_node: bool| {
@@ -104,7 +104,7 @@ fn stage_mounts(resolved: &mut [ResolvedMount], input: &MountInput) -> Result<()
 /// Makes the directories of a read-only volume on which others are mounted.
 pub(super) fn make_nested(pod: &Pod, volume: &Volume, path: &Path) -> io::Result<()> {
     let nested = pod.spec.iter().flat_map(|spec| nested(spec, &volume.name));
-    // What the volume shows there itself is a mount point too.
+    // A path that the volume already has serves as the mount point.
     let missing = nested.map(|nested| path.join(nested)).filter(|point| !point.exists());
     missing.into_iter().try_for_each(std::fs::create_dir_all)
 }

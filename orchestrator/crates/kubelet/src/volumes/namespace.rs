@@ -1,4 +1,4 @@
-//! Work in another mount namespace than the kubelet's: a pod's, or one for the moment.
+//! Running code in another mount namespace than the kubelet's: a pod's, or a temporary one.
 
 use std::fs::File;
 use std::io;
@@ -7,9 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 
-/// Runs `work` where the process `pid` sees its files: what is mounted there only, is there, and
-/// what `work` mounts stays there. It runs on a thread of its own, which ends with it, because a
-/// thread that has changed its namespace is of no use to anybody else.
+/// Runs `work` in the mount namespace of the process `pid`. It runs on a throw-away thread, because
+/// a thread that has changed its namespace cannot be reused.
 pub(super) fn within<T: Send>(pid: i32, work: impl FnOnce() -> T + Send) -> io::Result<T> {
     let namespace = File::open(format!("/proc/{pid}/ns/mnt"))?;
     // A pod's mounts must never appear on the node, where they would outlive the pod.
@@ -17,14 +16,14 @@ pub(super) fn within<T: Send>(pid: i32, work: impl FnOnce() -> T + Send) -> io::
         return Err(io::Error::other("the pod has no mount namespace of its own"));
     }
     let enter = move || {
-        // Threads that share root and working directory may not change their mounts apart.
+        // A thread must stop sharing its root and working directory before it can call `setns`.
         unshare(CloneFlags::CLONE_FS)?;
         setns(namespace, CloneFlags::CLONE_NEWNS)
     };
     on_a_thread(enter, work)
 }
 
-/// Runs `work` where nobody else sees what it mounts, and nothing of it is left afterwards.
+/// Runs `work` in a private mount namespace, which disappears afterwards with all its mounts.
 pub(super) fn in_private_namespace<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
     let enter = || {
         unshare(CloneFlags::CLONE_NEWNS)?;
@@ -42,7 +41,7 @@ fn on_a_thread<T: Send>(
         let thread = scope.spawn(move || enter().map(|()| work()));
         match thread.join() {
             Ok(done) => Ok(done?),
-            // A panic there is a panic here.
+            // Propagate the panic.
             Err(panic) => std::panic::resume_unwind(panic),
         }
     })

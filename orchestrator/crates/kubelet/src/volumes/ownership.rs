@@ -1,4 +1,4 @@
-//! A volume's group: what a pod's `fsGroup` makes of the files in it.
+//! Applying a pod's `fsGroup` to the files of a volume.
 
 use std::fs::{Metadata, Permissions};
 use std::io::{self, ErrorKind};
@@ -22,8 +22,8 @@ const REFUSALS: [ErrorKind; 4] = [
     ErrorKind::InvalidInput,
 ];
 
-/// Gives everything below `root`, and `root` last, to `group`. Permissions are only ever added: a
-/// file of mode 0400 becomes readable for the group, one of 0644 stays as it is.
+/// Sets the group of everything below `root`, and of `root` last. Permissions are only ever added:
+/// a file of mode 0400 becomes readable for the group, one of 0644 stays as it is.
 pub(super) fn set_group(root: &Path, group: u32, access: Access) -> io::Result<()> {
     let metadata = root.symlink_metadata()?;
     if metadata.is_dir() {

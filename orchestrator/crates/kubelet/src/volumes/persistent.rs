@@ -29,7 +29,7 @@ pub(crate) struct Claimed {
     managed: bool,
 }
 
-/// Follows the pod's claims to their volumes, and asks drivers for theirs, all at once.
+/// Resolves the pod's claims to their volumes, and requests all its CSI volumes at once.
 pub(crate) async fn resolve(
     shared: &Shared,
     pod: &Arc<Object>,
@@ -112,7 +112,7 @@ fn existing(path: String) -> HostPathVolumeSource {
     HostPathVolumeSource { path, type_: Some("Directory".into()) }
 }
 
-/// Makes the paths ready, and gives the spec with them in the place of its claims.
+/// Prepares the paths, and returns the spec with `hostPath` volumes in place of its claims.
 pub(crate) fn substitute(
     mut spec: PodSpec,
     all: Vec<Claimed>,
@@ -134,7 +134,8 @@ pub(crate) fn substitute(
     Ok(spec)
 }
 
-/// Once for each pod, which `done` records: what its containers make of the modes afterwards stays.
+/// Applies `fsGroup` once per pod, which `done` records, so that later mode changes by its
+/// containers are kept.
 fn apply_fs_group(spec: &PodSpec, path: &Path, done: &Path) -> io::Result<()> {
     let Some(group) = fs_group(spec).filter(|_| !done.exists()) else { return Ok(()) };
     let policy =

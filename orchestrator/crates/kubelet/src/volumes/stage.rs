@@ -1,13 +1,13 @@
-//! Mounts made ready for one container: parts of volumes, paths of the node, and shared volumes.
+//! Staged mounts of one container: subpaths, host paths, and volumes with mount propagation.
 //!
 //! ```text
 //! pods/<uid>/mounts/<container>/        bound to itself, unbindable
 //! pods/<uid>/mounts/<container>/<nth>   what the container's nth volumeMount shows
 //! ```
 //!
-//! They exist in the pod's mount namespace only. Their root cannot be bound, so that a container
-//! that mounts all of the node does not get them a second time; and to take it away takes all of a
-//! former attempt's along.
+//! They exist in the pod's mount namespace only. Their root is unbindable, so a container that
+//! mounts the node's whole file system does not get them a second time. Unmounting the root removes
+//! all mounts of the previous attempt.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -23,8 +23,8 @@ use super::inside::{at, is_directory, make_inside, open_inside};
 use super::volume_mount::{Propagation, Staged};
 use crate::pod::env::ConfigError;
 
-/// Copies the mount that shows the wanted part of a volume, or of a path of the node, and makes the
-/// part where it is missing. The copy is attached nowhere yet.
+/// Clones the mount of a subpath or host path, creating the directory if it is missing. The clone
+/// is still detached.
 pub(super) fn open(
     volume: &Path,
     wanted: &Staged,
@@ -35,7 +35,7 @@ pub(super) fn open(
         check_propagation(volume, wanted.propagation)?;
     }
     if whole && !volume.exists() {
-        // A path of the node of which nothing is expected.
+        // A `hostPath` without a `type`.
         std::fs::create_dir_all(volume).map_err(|error| {
             ConfigError(format!("failed to mkdir \"{}\": {error}", volume.display()))
         })?;
@@ -47,7 +47,8 @@ pub(super) fn open(
     copy.map_err(failed("prepare subPath", wanted, container))
 }
 
-/// What exactly is wrong may tell about the node: that is for its log, not for the pod's owner.
+/// The detailed error may reveal facts about the node, so it is logged and kept from the pod's
+/// owner.
 fn failed(
     what: &'static str,
     wanted: &Staged,
@@ -62,7 +63,7 @@ fn failed(
     }
 }
 
-/// The mount of an open file, beginning there; with those below it if `whole`.
+/// Clones the mount tree at an open file; with its submounts if `whole`.
 fn copy(file: &OwnedFd, whole: bool) -> io::Result<OwnedFd> {
     let below = if whole { libc::AT_RECURSIVE } else { 0 };
     let flags = (libc::AT_EMPTY_PATH | below).cast_unsigned()
@@ -89,14 +90,14 @@ fn check_propagation(path: &Path, wanted: Propagation) -> Result<(), ConfigError
     )))
 }
 
-/// With whom a mount exchanges later ones.
+/// The propagation type of a mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Peers {
-    /// With nobody.
+    /// Private.
     None,
-    /// It only receives.
+    /// A slave: it only receives mount events.
     Master,
-    /// It also sends.
+    /// Shared: it also sends them.
     Shared,
 }
 
@@ -124,8 +125,8 @@ fn mount_of<'a>(mounts: &'a str, path: &Path) -> (&'a str, Peers) {
     found
 }
 
-/// Lets containers of a pod share what they mount in a volume: its directory becomes a mount that
-/// has peers. Runs in the pod's mount namespace.
+/// Makes a volume's directory a shared mount, so that mounts in it propagate between the pod's
+/// containers. Runs in the pod's mount namespace.
 pub(super) fn share(volume: &Path) -> io::Result<()> {
     let mounts = std::fs::read_to_string("/proc/thread-self/mountinfo")?;
     let (point, peers) = mount_of(&mounts, volume);
@@ -139,7 +140,7 @@ pub(super) fn share(volume: &Path) -> io::Result<()> {
     Ok(change(volume, MsFlags::MS_SHARED)?)
 }
 
-/// Sees to it that a directory of the node lies on a shared mount.
+/// Ensures that a directory of the node lies on a shared mount.
 pub(crate) fn share_on_node(directory: &Path) -> io::Result<()> {
     check_propagation(directory, Propagation::Bidirectional).or_else(|_| share(directory))
 }
@@ -151,11 +152,11 @@ pub(crate) fn mount_point(line: &str) -> PathBuf {
     escapes.iter().fold(point, |point, (escape, plain)| point.replace(escape, plain)).into()
 }
 
-/// Where one container's mounts are made ready. Lives in the pod's mount namespace.
+/// The directory of one container's staged mounts, in the pod's mount namespace.
 pub(super) struct Stage(PathBuf);
 
 impl Stage {
-    /// An empty stage. What was made ready for the container's last attempt goes.
+    /// An empty stage. The mounts of the container's previous attempt are removed.
     pub(super) fn new(pod_dir: &Path, container: &str) -> Result<Self, ConfigError> {
         let directory = pod_dir.join("mounts").join(container);
         let make = || {
@@ -173,7 +174,7 @@ impl Stage {
         Ok(Self(directory))
     }
 
-    /// Attaches a copied mount; returns where.
+    /// Attaches a cloned mount; returns its path.
     pub(super) fn attach(&self, wanted: &Staged, tree: &OwnedFd) -> Result<PathBuf, ConfigError> {
         let target = self.0.join(wanted.nth.to_string());
         let shown = attach(tree, &target).and_then(|()| {
@@ -190,8 +191,8 @@ impl Stage {
 }
 
 fn attach(tree: &OwnedFd, target: &Path) -> io::Result<()> {
-    // One of the two kinds is left from the last attempt. Neither call removes a mount, or anything
-    // that is not empty.
+    // The last attempt may have left a file or a directory. Neither call removes a mount, or
+    // anything that is not empty.
     let _ = std::fs::remove_dir(target);
     if is_directory(tree)? {
         let _ = std::fs::remove_file(target);
@@ -210,7 +211,7 @@ fn bind(directory: &Path) -> nix::Result<()> {
     mount(Some(directory), directory, None::<&str>, MsFlags::MS_BIND, None::<&str>)
 }
 
-/// Changes with whom a mount exchanges later ones.
+/// Changes the propagation type of a mount.
 fn change(target: &Path, peers: MsFlags) -> nix::Result<()> {
     mount(None::<&str>, target, None::<&str>, peers, None::<&str>)
 }

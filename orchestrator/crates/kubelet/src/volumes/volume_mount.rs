@@ -1,4 +1,4 @@
-//! One `volumeMount`, from its text to what has to be mounted.
+//! Resolves one `volumeMount` to a bind mount.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
@@ -9,14 +9,14 @@ use super::directory;
 use crate::pod::env::{ConfigError, expand, find};
 use crate::pod::oci::Bind;
 
-/// What of later mounts below a path is seen on the other side.
+/// `mountPropagation`: the directions in which later mounts below a path propagate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Propagation {
-    /// Nothing.
+    /// Neither.
     Private,
-    /// The container sees what is mounted outside.
+    /// From the outside into the container.
     HostToContainer,
-    /// Outside is seen what the container mounts, too.
+    /// Both.
     Bidirectional,
 }
 
@@ -30,27 +30,27 @@ impl Propagation {
     }
 }
 
-/// What a `volumeMount` asks for.
+/// A resolved `volumeMount`.
 #[derive(Debug)]
 pub(super) struct ResolvedMount {
     /// The mount, as far as it is known.
     pub(super) bind: Bind,
-    /// What has to be made ready first, where the volume cannot be mounted as it is.
+    /// Set if the volume cannot be bound directly, and has to be staged first.
     pub(super) staged: Option<Staged>,
 }
 
-/// A mount that has to be made ready.
+/// A mount that has to be staged.
 #[derive(Debug)]
 pub(super) struct Staged {
     /// Which of the container's mounts this is.
     pub(super) nth: usize,
     /// The volume's name.
     pub(super) name: String,
-    /// The part of the volume that is mounted; empty for all of it.
+    /// The subpath; empty for the whole volume.
     pub(super) part: PathBuf,
-    /// Who sees later mounts below it.
+    /// The mount's propagation.
     pub(super) propagation: Propagation,
-    /// It is a path of the node, and not of the pod.
+    /// The volume is a `hostPath`.
     pub(super) of_node: bool,
 }
 
@@ -92,7 +92,8 @@ impl ResolvedMount {
     }
 }
 
-/// What the node writes out is read-only whatever a mount says, and so is a claim that says so.
+/// Volumes that the kubelet writes are read-only whatever the mount says, and so are claims and CSI
+/// volumes with `readOnly`.
 pub(super) fn is_read_only(volume: &Volume) -> bool {
     (volume.empty_dir.is_none() && volume.host_path.is_none())
         || volume.csi.as_ref().is_some_and(|source| source.read_only == Some(true))
@@ -102,14 +103,14 @@ pub(super) fn is_read_only(volume: &Volume) -> bool {
             .is_some_and(|claim| claim.read_only == Some(true))
 }
 
-/// Whether some container shares with others what is mounted in a volume.
+/// Whether any container mounts the volume with mount propagation.
 pub(super) fn is_shared(spec: &PodSpec, volume: &str) -> bool {
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     let mut mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten());
     mounts.any(|mount| mount.name == volume && Propagation::of(mount) != Propagation::Private)
 }
 
-/// The part of its volume that a mount asks for; empty for all of it.
+/// The mount's `subPath` or expanded `subPathExpr`; empty for the whole volume.
 fn part(mount: &VolumeMount, environment: &[(String, String)]) -> Result<PathBuf, ConfigError> {
     let mut missing = BTreeSet::new();
     let text = match mount.sub_path_expr.as_deref().filter(|text| !text.is_empty()) {
@@ -151,7 +152,7 @@ fn recursive_read_only(mount: &VolumeMount) -> Result<bool, ConfigError> {
     }
 }
 
-/// A mount path without what means nothing in it: doubled and trailing slashes, `.`.
+/// Normalizes a mount path: no doubled or trailing slashes, no `.`.
 pub(super) fn absolute(path: &str) -> String {
     let parts = Path::new(path).components();
     let clean: PathBuf = parts.filter(|part| matches!(part, Component::Normal(_))).collect();

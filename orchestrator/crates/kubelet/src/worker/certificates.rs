@@ -1,4 +1,5 @@
-//! The certificates in a pod's volumes: a key made here, a PodCertificateRequest, a signer's answer.
+//! Pod certificates: generates a key, creates a PodCertificateRequest, and reads the signer's
+//! decision.
 
 use k8s_openapi::api::core::v1::PodCertificateProjection;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
@@ -21,7 +22,7 @@ const RETRY_MS: i64 = 10_000;
 #[derive(Default)]
 pub(super) struct Certificates {
     all: Vec<(Credential, State)>,
-    /// Changes with the requests, while one is open.
+    /// Notifies of changes to requests, while one is open.
     pub(super) request_changes: Option<watch::Receiver<i64>>,
 }
 
@@ -36,7 +37,8 @@ enum State {
 }
 
 impl Worker {
-    /// Asks for what is missing or due. A certificate serves until the next one is issued.
+    /// Requests the certificates that are missing or due. A certificate serves until the next one
+    /// is issued.
     pub(super) async fn renew_certificates(&mut self) -> Vec<Credential> {
         let mut all = std::mem::take(&mut self.certificates).all;
         let parts = self.pod.spec.iter().flat_map(projections);
@@ -47,7 +49,7 @@ impl Worker {
             ));
         }
         for (credential, state) in &mut all {
-            // Before the request is read, so that no answer is missed.
+            // Subscribe before reading the request, so that no decision is missed.
             let request_changes = self.shared.config.context.caches.any(&REQUEST).revisions();
             let due = match (Box::pin(self.advance_certificate(credential, state)).await, &*state) {
                 (Err(error), _) => {
@@ -116,7 +118,7 @@ impl Worker {
     }
 }
 
-/// Takes the signer's answer, if there is one.
+/// Applies the signer's decision, if there is one, and returns the next state.
 fn apply_decision(
     request: &Object,
     private_key: &str,

@@ -1,4 +1,4 @@
-//! What a pod refers to beyond its own object, and the volumes that show it.
+//! The objects that a pod refers to, and the refresh of the volumes that project them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,14 +19,14 @@ use client::view::{ClusterTrustBundle, Service};
 const API_SERVICE: (&str, &str) = ("default", "kubernetes");
 /// How long a container waits for the newest Services before it starts with those that are known.
 const SERVICES_WAIT: Duration = Duration::from_secs(2);
-/// Pause after what a running pod refers to could not be read.
+/// Retry interval after the objects that a running pod refers to could not be read.
 const READ_RETRY_MS: i64 = 5_000;
-/// Pause after a running pod's volumes could not be brought up to date. A change of what they show
-/// ends it.
+/// Retry interval after a running pod's volumes could not be updated. A change of their sources
+/// retries at once.
 const SET_UP_RETRY_MS: i64 = 120_000;
 
 impl Worker {
-    /// The outside world as this pod's containers and volumes see it now.
+    /// Collects the current data for this pod's environment variables and volumes.
     pub(super) async fn pod_context(&mut self) -> Result<PodContext, Status> {
         if self.references.is_none() {
             let spec = self.pod.spec.as_ref();
@@ -57,7 +57,7 @@ impl Worker {
         Ok(context)
     }
 
-    /// The bundles that were made before the pod, and maybe later ones, if it mounts any.
+    /// If the pod mounts ClusterTrustBundles: all of them, at least as recent as the pod.
     async fn follow_trust_bundles(&mut self) -> Result<Vec<Arc<ClusterTrustBundle>>, Status> {
         if self
             .pod
@@ -99,8 +99,8 @@ impl Worker {
         Ok(services::variables(visible.iter().map(AsRef::as_ref)).into_iter().collect())
     }
 
-    /// Something changed that the pod refers to: containers that wait for it are tried at once, and
-    /// volumes show it.
+    /// Handles a change of an object that the pod refers to: retries the containers that wait for
+    /// it, and updates the volumes.
     pub(super) async fn refresh(&mut self) {
         self.refresh_ms = None;
         let waits = self.plan_state.waits.values_mut();
@@ -112,7 +112,7 @@ impl Worker {
         }
     }
 
-    /// Lets the volumes of a running pod show what they should, or tries again later.
+    /// Updates the volumes of a running pod, or schedules a retry.
     pub(super) async fn update_volumes(&mut self) {
         let context = match self.pod_context().await {
             Ok(context) => context,
@@ -128,7 +128,7 @@ impl Worker {
         }
     }
 
-    /// Makes the pod's volumes, and lets them show what they should.
+    /// Creates the pod's volumes and writes their content.
     pub(super) async fn set_up_volumes(&self, context: &PodContext) -> Result<(), VolumeError> {
         let (pod, dir, shim) = (self.pod.clone(), self.dir.clone(), self.state.pid);
         let context = context.clone();

@@ -14,7 +14,7 @@ use client::Severity;
 
 /// Between two measurements.
 const EVERY: Duration = Duration::from_secs(10);
-/// What an evicted pod has to say farewell.
+/// The grace period of an evicted pod.
 const GRACE_MS: i64 = 1_000;
 const EVICTED: &str = "Evicted";
 
@@ -25,7 +25,7 @@ pub(super) type Measuring = JoinSet<Usage>;
 type PathsByName = BTreeMap<String, Vec<PathBuf>>;
 
 impl Worker {
-    /// Sees to it that a limited pod is measured while it runs.
+    /// Keeps a measurement scheduled while a pod with a storage limit runs.
     pub(super) fn measure_later(&mut self) {
         let limited = self.pod.spec.as_ref().is_some_and(is_limited);
         if !limited || !any_running(&self.state) || self.plan_state.failed.is_some() {
@@ -101,7 +101,7 @@ pub(super) fn remove_all(paths: &[PathBuf]) -> Result<(), String> {
     })
 }
 
-/// What directories take on disk; a file with several names counts once.
+/// The disk usage of directories; a hard-linked file counts once.
 pub(crate) fn bytes(paths: &[PathBuf]) -> i64 {
     let mut seen = BTreeSet::new();
     let mut sum = 0_u64;

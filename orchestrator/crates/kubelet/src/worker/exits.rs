@@ -1,8 +1,8 @@
 //! Keeping containers that have exited out of the published status.
 //!
-//! The worker's state lags behind the kernel's: a process tears down its namespaces before its parent
-//! hears of its end, and the shim cleans up before it reports. So `/proc` is asked before a container
-//! is published as running.
+//! The worker's state lags behind the kernel's: a process tears down its namespaces before its
+//! parent gets SIGCHLD, and the shim cleans up before it reports. So `/proc` is checked before a
+//! container is published as running.
 
 use std::path::Path;
 use std::time::Duration;

@@ -11,10 +11,10 @@ use super::super::probes::Target;
 use super::super::probes::http::{Get, GetError};
 use shim::{ContainerPhase, State};
 
-/// For a program that a hook runs. The end of the container comes first, as a rule.
+/// The timeout of an exec hook. Normally the container ends long before.
 const EXEC_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// When a hook runs.
+/// The type of a lifecycle hook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HookType {
     /// Right after the container's start; until it is done the container does not count as running.
@@ -23,14 +23,14 @@ pub(super) enum HookType {
     PreStop,
 }
 
-/// A hook that ended.
+/// The result of a hook.
 #[derive(Debug)]
 pub(super) struct HookResult {
     /// The container's id.
     pub(super) id: String,
     /// Which hook.
     pub(super) hook_type: HookType,
-    /// What to tell about a success, or what went wrong.
+    /// An optional warning on success, or the error.
     pub(super) outcome: Result<Option<String>, String>,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Hooks {
 }
 
 impl Hooks {
-    /// Runs a container's hook, if it has one for this moment.
+    /// Starts a container's hook of this type, if it has one.
     pub(super) fn begin(&mut self, target: Target, hook_type: HookType) {
         let hooks = target.container.lifecycle.clone().unwrap_or_default();
         let handler = match hook_type {
@@ -80,7 +80,7 @@ impl Hooks {
     /// The next hook that ends; `None` if none runs.
     pub(super) async fn next(&mut self) -> Option<HookResult> {
         loop {
-            // A hook that was aborted has nothing to say.
+            // An aborted hook has no result.
             let Ok(done) = self.tasks.join_next().await? else { continue };
             if self.running.get(&done.id).is_none_or(|(hook_type, _)| *hook_type != done.hook_type)
             {
@@ -94,7 +94,7 @@ impl Hooks {
         }
     }
 
-    /// Containers one of whose hooks runs.
+    /// Containers with a hook in progress.
     pub(super) fn hooked(&self) -> BTreeSet<String> {
         self.running.keys().cloned().collect()
     }
@@ -104,7 +104,7 @@ impl Hooks {
         self.running.get(id).is_some_and(|(hook_type, _)| *hook_type == HookType::PostStart)
     }
 
-    /// Containers that cannot stay because their `postStart` hook failed.
+    /// Containers that must be stopped because their `postStart` hook failed.
     pub(super) fn unhealthy(&self) -> impl Iterator<Item = (String, Unhealthy)> + '_ {
         let failed = || Unhealthy { why: "failed postStart hook".to_owned(), grace_ms: None };
         self.failed.iter().map(move |id| (id.clone(), failed()))
@@ -131,7 +131,7 @@ async fn run(handler: &LifecycleHandler, target: &Target) -> Result<Option<Strin
     let Some(action) = &handler.http_get else {
         return Err("the hook asks for nothing this node knows".to_owned());
     };
-    // Any answer will do: the hook tells the program something, and asks nothing.
+    // Any HTTP status counts as success: a hook only notifies the program.
     let get = Get::new(action, &target.container, &target.address.to_string(), "lifecycle")?;
     match get.clone().send().await {
         Ok(_) => Ok(None),

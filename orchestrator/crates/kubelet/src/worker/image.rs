@@ -1,7 +1,8 @@
-//! The image of each container: found on the node, or pulled, in the kubelet's words.
+//! Ensures that each container's image is on the node, pulling it if need be, with upstream's
+//! events and reasons.
 //!
 //! ```text
-//!  is it here? ──yes, and the policy is content──▶ ready
+//!  is it here? ──yes, and the policy allows it──▶ ready
 //!      │ no
 //!  backing off? ──yes──▶ ImagePullBackOff, until the back-off is over
 //!      │ no
@@ -28,23 +29,24 @@ use images::registry::Keyring;
 use images::{Cause, Image, ImageError, Login, Progress, PullError, Reference};
 use shim::ContainerPhase;
 
-/// A failed pull is tried again after so long, then after twice that, and so on.
+/// The first backoff after a failed pull; it doubles with each failure.
 const BACKOFF_FIRST_MS: i64 = 10_000;
 const BACKOFF_MAX_MS: i64 = 300_000;
-/// How long a failure shows its own name before it shows the waiting after it.
+/// How long `ErrImagePull` is shown before `ImagePullBackOff`.
 const FAILURE_SHOWN_MS: i64 = 2_000;
-/// Looking for an image that may not be pulled is cheap, and somebody may just have imported it.
+/// Retry interval under `imagePullPolicy: Never`: the lookup is cheap, and the image may just have
+/// been imported.
 const NEVER_PULL_RETRY_MS: i64 = 3_000;
 
 /// The images of one pod. Its pulls end with it, unless another pod wants the same.
 #[derive(Default)]
 pub(super) struct Images {
-    /// By container: what it can be started with.
+    /// By container: the image for its next start.
     ready: BTreeMap<String, (Reference, Image)>,
-    /// By container and volume: what its `image` volumes show at its next start.
+    /// By container and volume: the images of its `image` volumes for its next start.
     pub(super) volumes: BTreeMap<String, BTreeMap<String, Image>>,
     pulls: JoinSet<PullResult>,
-    /// By container: pulls that ended and were not looked at yet.
+    /// By container: finished pulls that are not handled yet.
     ended: BTreeMap<String, PullResult>,
     /// By image.
     backoffs: BTreeMap<String, Backoff>,
@@ -94,8 +96,8 @@ impl Images {
 }
 
 impl Worker {
-    /// Running containers whose image is not the one that the pod asks for any more. Only those that
-    /// run again after any end: the pod of another might be over.
+    /// Running containers whose image differs from the spec's. Only those with restart policy
+    /// `Always`: stopping another might finish the pod.
     pub(super) fn outdated(&self) -> impl Iterator<Item = (String, Unhealthy)> + '_ {
         let sidecars = self.desired_pod.init.iter().filter(|desired| desired.sidecar);
         let lasting = self.desired_pod.main.iter().chain(sidecars);
@@ -165,7 +167,7 @@ impl Worker {
         self.ensure_image(container).await
     }
 
-    /// The image, nothing if it is being pulled, or why there is none.
+    /// The image; `None` while it is being pulled.
     async fn ensure_image(
         &mut self,
         container: &Container,
@@ -188,7 +190,7 @@ impl Worker {
         };
         let found = run_blocking(find).await.map_err(create_error)?;
         let policy = container.image_pull_policy.as_deref();
-        // What came out of a file has no newer version anywhere.
+        // An imported image has no newer version in any registry.
         let usable = found.filter(|image| policy != Some("Always") || !image.is_pulled());
         if let Some(image) = usable
             && self.may_use(&reference, &image).await
@@ -215,7 +217,7 @@ impl Worker {
         self.pull(container, text, reference).await.map(|()| None)
     }
 
-    /// Begins to pull, unless the last failure is too fresh.
+    /// Starts a pull, unless the image is in backoff.
     async fn pull(
         &mut self,
         container: &Container,
@@ -243,7 +245,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Tells how a pull ended.
+    /// Handles a finished pull: emits its event and updates the backoff.
     fn finish_pull(&mut self, pulled: PullResult) -> Result<Image, StartError> {
         let PullResult { container, image: text, outcome, took } = pulled;
         match outcome {
@@ -281,7 +283,8 @@ impl Worker {
         }
     }
 
-    /// Whether the pod could have pulled the image itself: one pod's Secret opens it for no other.
+    /// Whether the pod could have pulled the image itself: an image pulled with one pod's Secret is
+    /// not available to pods without it.
     async fn may_use(&self, reference: &Reference, image: &Image) -> bool {
         if image.private.is_empty() {
             return true;
@@ -290,7 +293,7 @@ impl Worker {
         logins.iter().any(|login| image.private.contains(&login.credential.fingerprint()))
     }
 
-    /// What to show to the registry: the pod's Secrets, then what this node has.
+    /// The registry credentials to try: the pod's pull secrets, then the node's.
     async fn logins(&self, image: &Reference) -> Vec<Login> {
         let mut keyring = Keyring::default();
         let mut missing = Vec::new();
@@ -354,7 +357,7 @@ impl Worker {
         }
     }
 
-    /// An object of the pod's namespace.
+    /// The key of an object in the pod's namespace.
     fn namespaced_key(&self, name: &str) -> Key {
         Key::namespaced(self.key.namespace.as_deref().unwrap_or_default(), name)
     }

@@ -1,4 +1,4 @@
-//! One worker per pod: asks the plan, does what it says, tells the world, waits.
+//! The pod worker: one task per pod that plans, executes the actions, writes the status, and waits.
 //!
 //! ```text
 //!  pod object ─┐                         ┌─▶ sandbox: shim, network, files of the pod
@@ -8,9 +8,9 @@
 //!  the clock  ─┘         └─▶ status ─────▶ the registry
 //! ```
 //!
-//! A worker owns its pod's directory and everything made for it. It begins by adopting what it
-//! finds there: a shim that lives on from a former kubelet, or the traces of one that died. It ends
-//! when everything of the pod is gone.
+//! A worker owns its pod's directory and everything made for it. It begins by adopting the state in
+//! that directory: a shim that outlived an earlier kubelet, or the records of a dead one. It ends
+//! when everything of the pod is removed.
 
 mod certificates;
 mod config;
@@ -68,16 +68,16 @@ const WRITE_RETRY: Duration = Duration::from_millis(500);
 const SIGTERM: i32 = 15;
 const SIGKILL: i32 = 9;
 
-/// What a worker is told from outside; only the latest counts.
+/// The input of a pod worker; only the latest update counts.
 #[derive(Debug, Clone)]
 pub(super) struct PodUpdate {
     /// The pod as the registry has it.
     pub(super) object: Arc<Object>,
-    /// It has been removed there: clean up, nobody needs to be told.
+    /// The pod was removed from the registry: clean up, and write no status.
     pub(super) gone: bool,
-    /// The node stops and takes its pods along.
+    /// The node is shutting down and stops its pods.
     pub(super) stop: bool,
-    /// It does not fit here, and never will.
+    /// Set if admission rejected the pod, which is final.
     pub(super) rejection: Option<Rejection>,
 }
 
@@ -86,13 +86,13 @@ pub(super) struct PodUpdate {
 pub(super) enum WorkerExit {
     /// Nothing of the pod is left.
     Removed,
-    /// The node stops; the pod is stopped and waits for the next start.
+    /// The node is shutting down; the pod is stopped until the next start.
     Stopped,
-    /// Nobody tells this worker anything any more; the pod is left as it is.
+    /// The update channel was closed; the pod is left as it is.
     Detached,
 }
 
-/// A pod in a worker's care.
+/// The worker of one pod.
 pub(super) struct Worker {
     shared: Arc<Shared>,
     updates: watch::Receiver<PodUpdate>,
@@ -122,9 +122,9 @@ pub(super) struct Worker {
     references: Option<References>,
     tokens: tokens::Tokens,
     certificates: certificates::Certificates,
-    /// Tells when trust bundles may have changed, if the pod mounts any.
+    /// Notifies when trust bundles may have changed, if the pod mounts any.
     trust_bundles: Option<watch::Receiver<i64>>,
-    /// Tells a pod that waits for volumes when a driver has published one.
+    /// Notifies a pod that waits for volumes when a CSI driver has published one.
     published: Option<watch::Receiver<()>>,
     /// The last status that was written.
     written: Value,
@@ -134,7 +134,8 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Takes a pod into care, with the resources of `allocated`. Fails if that is no pod at all.
+    /// Creates a pod's worker, with the resources of `allocated`. Fails if that does not decode as
+    /// a Pod.
     pub(super) fn new(
         shared: Arc<Shared>,
         updates: watch::Receiver<PodUpdate>,
@@ -194,7 +195,7 @@ impl Worker {
         }
     }
 
-    /// Plans, acts, tells, waits.
+    /// One iteration: plans, executes the actions, writes the status, and waits.
     async fn sync_pod(&mut self) -> Option<WorkerExit> {
         if self.refresh_ms.is_some_and(|at| at <= now_ms()) {
             self.refresh().await;
@@ -256,7 +257,7 @@ impl Worker {
         }
     }
 
-    /// When to look again if nothing happens.
+    /// When to sync again if no event arrives.
     fn wake(&self, planned: Option<i64>, now: i64) -> Option<i64> {
         let retry = self.retry.then(|| now + i64::try_from(WRITE_RETRY.as_millis()).unwrap_or(500));
         let all = [planned, retry, self.refresh_ms, self.tokens.due_ms(), self.resizing.retry_ms()];
@@ -306,7 +307,7 @@ impl Worker {
         }
     }
 
-    /// What asks a container to end: the pod's wish, the image's, or SIGTERM.
+    /// A container's stop signal: from the pod's spec, else from the image, else SIGTERM.
     fn stop_signal(&self, id: &str) -> i32 {
         let name = self.state.containers.get(id).map_or("", |one| one.name.as_str());
         let hooks = self.container(name).and_then(|container| container.lifecycle.as_ref());
@@ -352,7 +353,8 @@ impl Worker {
         self.shared.log_dir(&self.key, &self.uid).join(container).join(format!("{attempt}.log"))
     }
 
-    /// Brings everything derived up to what is known now.
+    /// Updates the state that derives from the containers' states: probes, hooks, disk measurement,
+    /// termination messages, and the view for the server.
     fn sync_derived_state(&mut self) {
         let context = ProbeContext {
             pod: &self.pod,
@@ -430,7 +432,7 @@ impl Worker {
                     self.refresh().await;
                 }
             }
-            // Its container is tried again, and finds the image or the reason.
+            // The container's start is retried, and picks up the pull's result.
             name = self.images.pulled() => drop(self.plan_state.waits.remove(&name)),
             () = references => self.refresh().await,
             Some(()) = certificates => self.refresh().await,
@@ -455,7 +457,7 @@ impl Worker {
     async fn update_state(&mut self, state: Option<State>) {
         match state {
             Some(state) if state.version > self.state.version => self.state = state,
-            // Sent before the state that is known already was asked for.
+            // Stale: a newer state was already fetched directly.
             Some(_) => {}
             None => self.handle_shim_loss().await,
         }
@@ -471,11 +473,12 @@ impl Worker {
             Err(error) => logging::error!(pod = %self.key, %error, "is no readable pod"),
         }
         self.update_desired_pod();
-        // Somebody else may have ended it: no phase follows a last one.
+        // Another writer may have set the phase to Failed, which is final.
         self.plan_state.failed = self.plan_state.failed.take().or_else(|| failed(&self.object));
     }
 
-    /// Takes over a new version of the pod, but for resources, which have to be allocated first.
+    /// Applies a new version of the pod, except for its resources, which have to be allocated
+    /// first.
     fn update_pod(&mut self, mut pod: Pod) {
         if let (Some(new), Some(old)) = (&mut pod.spec, &self.pod.spec) {
             self.shared.csi.root.redirect(new);
@@ -491,7 +494,8 @@ impl Worker {
         self.pod = pod;
     }
 
-    /// Of the spec that is acted on. A write of the status may have brought a newer object.
+    /// The generation of the spec that is acted on. A status write may have returned a newer
+    /// object.
     fn generation(&self) -> i64 {
         self.pod.metadata.generation.unwrap_or(0)
     }
@@ -499,7 +503,7 @@ impl Worker {
     fn update_desired_pod(&mut self) {
         let update = self.updates.borrow();
         self.desired_pod = DesiredPod::of(&self.object, &self.pod, update.gone || update.stop);
-        // What is stopped for a resize runs again, whatever its exit code.
+        // A container stopped for a resize is restarted, whatever its exit code.
         for desired in &mut self.desired_pod.main {
             if latest_attempt(&self.state, &desired.name)
                 .is_some_and(|(id, _)| self.resizing.restarting.contains(id))
@@ -509,12 +513,13 @@ impl Worker {
         }
     }
 
-    /// Confirms the deletion once nothing is left.
+    /// Removes the pod's sandbox, volumes and files, then deletes its object.
     async fn remove(&mut self) -> Option<WorkerExit> {
         (self.probes, self.hooks) = (Probes::default(), Hooks::default());
         self.release_sandbox().await;
-        // The end of the containers belongs to the record of the pod, which others may keep. It is told
-        // while the traces are there: without them, a next kubelet would know less than the record.
+        // The final container states belong in the status, since others may keep the object. Write
+        // it before removing the files: without them, the next kubelet would know less than the
+        // status.
         if !self.state.containers.is_empty() {
             self.sync_derived_state();
             self.write_status().await;
@@ -540,7 +545,7 @@ impl Worker {
         match self.shared.registry().delete(&self.shared.actor, &POD, &self.key, &options).await {
             Ok(_) => Some(WorkerExit::Removed),
             Err(error) if error.is_not_found() || error.is_conflict() => Some(WorkerExit::Removed),
-            // A webhook that refuses may have stopped with the node. The next kubelet confirms.
+            // A webhook may have stopped with the node. The next kubelet deletes the object.
             Err(_) if self.updates.borrow().stop => Some(WorkerExit::Stopped),
             Err(error) => {
                 logging::warn!(pod = %self.key, %error, "the pod's end cannot be confirmed yet");
@@ -550,7 +555,7 @@ impl Worker {
         }
     }
 
-    /// The shim refused or is gone; the next plan sees which.
+    /// Handles a failed request to the shim, which may be gone.
     async fn shim_failed(&mut self, error: &ShimError) {
         logging::warn!(pod = %self.key, %error, "the shim failed");
         if matches!(error, ShimError::Gone(_)) {
@@ -561,7 +566,7 @@ impl Worker {
     fn fail(&mut self, name: &str, reason: &'static str, message: String, retry_ms: i64) {
         let now = now_ms();
         let known = self.plan_state.waits.get(name);
-        // The same failure goes on: only its next try moves.
+        // The same failure as before: keep its time, and move only the retry.
         let failed_ms = known
             .filter(|wait| wait.reason == reason && wait.message == message)
             .map_or(now, |wait| wait.failed_ms);
@@ -570,7 +575,7 @@ impl Worker {
     }
 }
 
-/// Why the pod has failed, if a former kubelet said that it has: no phase follows that one.
+/// The pod's failure, if its status already has the terminal phase Failed.
 fn failed(object: &Object) -> Option<PodFailure> {
     let text = |name: &str| object.text(&format!("/status/{name}")).unwrap_or_default().to_owned();
     let failure =
@@ -582,18 +587,18 @@ fn now_ms() -> i64 {
     Timestamp::now().as_millisecond()
 }
 
-/// Runs blocking work on a thread of its own kind.
+/// Runs `work` on tokio's blocking pool.
 pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(value) => value,
-        // A panic there is a panic here.
+        // Propagate the panic.
         Err(error) => std::panic::resume_unwind(error.into_panic()),
     }
 }
 
-/// Marks everything that ran under a dead shim.
+/// Marks the containers that ran under a dead shim as lost.
 fn mark_lost(state: &mut State) {
     for container in state.containers.values_mut() {
         if exit_status(&container.phase).is_none() {

@@ -1,4 +1,4 @@
-//! The probes of one pod's running containers: a task for each, and what they found.
+//! The probe manager of one pod: a task per probe of each running container, and their results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,40 +16,40 @@ use super::super::probes::{ProbeResult, ProbeType, Schedule, Target, of, run_pro
 use super::now_ms;
 use shim::{ContainerPhase, ContainerState, Shim, State};
 
-/// Verdicts that wait to be read by the worker.
+/// Capacity of the queue of probe updates.
 const UPDATES_MAX: usize = 16;
-/// How often a question that cannot be asked is tried.
+/// How often a probe that cannot be run is tried.
 const TRIES: usize = 3;
 
-/// What a probe found.
+/// A probe result for the worker.
 #[derive(Debug)]
 pub(super) struct ProbeUpdate {
     /// The container's id.
     pub(super) id: String,
     /// Which probe.
     pub(super) probe_type: ProbeType,
-    /// The changed verdict, if this answer changed it.
+    /// Whether the probe passes, if this result changed that.
     changed: Option<bool>,
-    /// The probe's own grace for a container that it has stopped.
+    /// The probe's own grace period, for a container that it stops.
     grace_ms: Option<i64>,
-    /// What the answer was, unless all is well.
+    /// The result itself.
     pub(super) result: ProbeResult,
 }
 
-/// What probes follow.
+/// The pod's state, which decides the probes to run.
 pub(super) struct ProbeContext<'a> {
-    /// The pod as it is wished.
+    /// The pod.
     pub(super) pod: &'a Pod,
-    /// What holds the containers, and what it says.
+    /// The pod's shim and its container states.
     pub(super) shim: &'a Shim,
     pub(super) state: &'a State,
-    /// The last status that was told: what a former kubelet found out is in it.
+    /// The last status written, which holds an earlier kubelet's probe results.
     pub(super) status: &'a Value,
-    /// Where the pod is reached, once it is.
+    /// The pod's IP address, once it has one.
     pub(super) address: Option<IpAddr>,
     /// The containers are being stopped, or soon will be.
     pub(super) stopping: bool,
-    /// Containers whose `postStart` hook runs: nobody asks them yet.
+    /// Containers whose `postStart` hook runs: they are not probed yet.
     pub(super) starting: &'a dyn Fn(&str) -> bool,
 }
 
@@ -78,12 +78,12 @@ pub(super) struct Probes {
     updates: mpsc::Receiver<ProbeUpdate>,
 }
 
-/// One running container.
+/// The probe tasks and results of one running container.
 struct ContainerProbes {
     tasks: BTreeMap<ProbeType, AbortHandle>,
     ready: bool,
     started: bool,
-    /// A former kubelet asked this container before.
+    /// An earlier kubelet has probed this container.
     resumed: bool,
     unhealthy: Option<Unhealthy>,
 }
@@ -96,7 +96,7 @@ impl Default for Probes {
 }
 
 impl Probes {
-    /// Asks every running container what is to be asked of it now, and nobody else.
+    /// Starts the probes that running containers need now, and stops all others.
     pub(super) fn follow(&mut self, context: &ProbeContext<'_>) {
         let running = context.running();
         self.containers.retain(|id, probes| {
@@ -146,17 +146,17 @@ impl Probes {
         self.containers.get(id).is_some_and(|probes| probes.ready && probes.started)
     }
 
-    /// Whether the container has come up.
+    /// Whether the container has passed its startup probe, or has none.
     pub(super) fn started(&self, id: &str) -> bool {
         self.containers.get(id).is_some_and(|probes| probes.started)
     }
 
-    /// Every container that has come up.
+    /// Every container that is [`Self::started`].
     pub(super) fn all_started(&self) -> BTreeSet<String> {
         self.containers.iter().filter(|(_, one)| one.started).map(|(id, _)| id.clone()).collect()
     }
 
-    /// Containers that have to be stopped for their probes' sake.
+    /// Containers to stop because a startup or liveness probe failed.
     pub(super) fn unhealthy(&self) -> BTreeMap<String, Unhealthy> {
         self.containers
             .iter()
@@ -164,11 +164,11 @@ impl Probes {
             .collect()
     }
 
-    /// The next verdict, already taken into account. Never ends.
+    /// The next update, already applied. Never returns `None`.
     pub(super) async fn next(&mut self) -> Option<ProbeUpdate> {
         loop {
             let update = self.updates.recv().await?;
-            // What was on its way when its probe was stopped is no news.
+            // Ignore updates of probes that were stopped meanwhile.
             let probes = self.containers.get_mut(&update.id);
             let Some(probes) =
                 probes.filter(|probes| probes.tasks.contains_key(&update.probe_type))
@@ -182,7 +182,7 @@ impl Probes {
 }
 
 impl ContainerProbes {
-    /// A container as it begins, or as the status of a former kubelet knows it.
+    /// The initial state of a container, resumed from an earlier kubelet's status if that lists it.
     fn new(container: &Container, status: &Value, id: &str) -> Self {
         let has = |probe_type| of(container, probe_type).is_some();
         let (ready, started) = reported_readiness(status, id);
@@ -195,8 +195,8 @@ impl ContainerProbes {
         }
     }
 
-    /// What is to be asked now: startup first, then the others; once it stops, only whether traffic
-    /// may still be sent.
+    /// The probes to run now: startup first, then readiness and liveness; only readiness once the
+    /// container is being stopped.
     fn active(&self, container: &Container, stopping: bool) -> Vec<ProbeType> {
         let active: &[ProbeType] = match (self.started, stopping) {
             (false, false) if self.unhealthy.is_none() => &[ProbeType::Startup],
@@ -217,7 +217,7 @@ impl ContainerProbes {
     ) -> Option<Schedule> {
         let probe = of(container, probe_type)?;
         let now = now_ms();
-        // Who is not known to be ready is asked at once: somebody waits for it.
+        // A container not known to be ready is probed at once: traffic waits for it.
         let known = self.resumed && (self.ready || probe_type != ProbeType::Readiness);
         Some(if known {
             Schedule::resumed(probe, probe_type, started_ms, now, rand::random())
@@ -241,19 +241,19 @@ impl ContainerProbes {
     }
 }
 
-/// What a status tells of the container with this id: whether it is ready, whether it has come up.
+/// The `ready` and `started` that a status reports for the container with this id.
 fn reported_readiness(status: &Value, id: &str) -> (bool, bool) {
     let list = |name: &str| status.get(name).and_then(Value::as_array).into_iter().flatten();
     let mut containers = list("containerStatuses").chain(list("initContainerStatuses"));
     let Some(container) = containers.find(|one| one["containerID"] == id) else {
         return (false, false);
     };
-    // Somebody who missed the node's heartbeat may have declared the whole pod not ready.
+    // The node controller may have marked the whole pod not ready after missed heartbeats.
     let pod_ready = list("conditions").any(|one| one["type"] == "Ready" && one["status"] == "True");
     (pod_ready && container["ready"] == true, container["started"] == true)
 }
 
-/// Asks once more, and once more, if the question itself fails.
+/// Runs a probe, up to [`TRIES`] times while its result is unknown.
 async fn run_probe_with_retries(probe: &Probe, target: &Target) -> ProbeResult {
     let mut result = run_probe(probe, target).await;
     for _ in 1..TRIES {
@@ -265,7 +265,8 @@ async fn run_probe_with_retries(probe: &Probe, target: &Target) -> ProbeResult {
     result
 }
 
-/// Asks one container for one purpose, again and again, until the verdict ends it.
+/// Runs one probe of one container periodically, until a startup probe has a verdict or a liveness
+/// probe fails.
 async fn probe(
     target: Target,
     probe_type: ProbeType,

@@ -1,7 +1,7 @@
-//! Carries out a resize: allocates what the pod desires once it fits, then actuates it.
+//! Carries out a resize: allocates the desired resources once they fit, then actuates them.
 //!
-//! The worker's `pod` always has the allocated resources, and so has the record on disk. What is
-//! actuated, a later kubelet reads from the pod's status. Cgroups are written here and not by the
+//! The worker's `pod` and the record on disk always have the allocated resources. A restarted
+//! kubelet reads the actuated ones from the pod's status. Cgroups are written here and not by the
 //! shim, so that a pod can be resized whatever version its shim has.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,11 +31,12 @@ const RETRY_MS: i64 = 2_000;
 pub(super) struct Resizing {
     /// The spec, while its resources are not the allocated ones.
     pub(super) desired: Option<PodSpec>,
-    /// Tells a deferred resize when there may be room.
+    /// Notifies a deferred resize when there may be room.
     pub(super) room: Option<watch::Receiver<BTreeMap<String, Amounts>>>,
     /// Containers, by id, that are stopped in order to be resized.
     pub(super) restarting: BTreeSet<String>,
-    /// Running containers, by id, with what they have instead of the allocated resources.
+    /// The actuated resources of running containers, by id, where they differ from the allocated
+    /// ones.
     actuated: BTreeMap<String, ResourceRequirements>,
     pending: Option<Condition>,
     in_progress: Option<Condition>,
@@ -211,7 +212,7 @@ impl Worker {
         .await
     }
 
-    /// Adds to a status what is actuated, and the conditions of a resize.
+    /// Adds the actuated resources and the resize conditions to a status.
     pub(super) fn describe_resize(&self, status: &mut Value) {
         for list in ["containerStatuses", "initContainerStatuses"] {
             for one in status.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
@@ -243,7 +244,7 @@ impl Worker {
     }
 }
 
-/// To lower a memory limit below the usage would have the kernel kill.
+/// Refuses a memory limit below the current usage, which would cause an OOM kill.
 fn check_usage(group: &str, whose: &str, limits: PodLimits) -> Result<(), String> {
     match limits.memory.zip(cgroup::memory_usage(group)) {
         Some((limit, usage)) if limit < usage => Err(format!(

@@ -1,4 +1,4 @@
-//! A pod's sandbox: made, adopted, lost, released, and what is left of it removed.
+//! The lifecycle of a pod's sandbox: creation, adoption, loss of the shim, release and cleanup.
 
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
@@ -20,14 +20,15 @@ const RETRY_MS: i64 = 5_000;
 /// The pod as it was admitted, with the resources that are allocated to it.
 const RECORD_FILE: &str = "pod.json";
 
-/// What a pod's directory says of its pod.
+/// Reads the pod recorded in a pod directory.
 pub(crate) fn read_record(pod_dir: &Path) -> Option<Object> {
     let text = std::fs::read(pod_dir.join(RECORD_FILE)).ok()?;
     Object::from_value(serde_json::from_slice(&text).ok()?)
 }
 
 impl Worker {
-    /// Takes over what a former kubelet left: a living shim, or what a dead one recorded.
+    /// Adopts the pod from an earlier kubelet: its running shim, or the state that a dead one
+    /// recorded.
     pub(super) async fn adopt(&mut self) {
         if !self.dir.exists() {
             return;
@@ -47,7 +48,7 @@ impl Worker {
                 self.resume_resize();
                 // Drivers go on expanding and republishing. A failure shows when a container starts.
                 let _ = Box::pin(volumes::persistent::resolve(&self.shared, &self.object)).await;
-                // What the pod refers to may have changed while no kubelet ran.
+                // ConfigMaps and Secrets may have changed while no kubelet ran.
                 self.refresh().await;
             }
             None => {
@@ -65,7 +66,7 @@ impl Worker {
         self.shared.network.address(&self.uid).ok()
     }
 
-    /// When the sandbox was made: its description is written just before.
+    /// When the sandbox was created: the mtime of its description, which is written just before.
     fn created_ms(&self) -> i64 {
         let written = std::fs::metadata(self.dir.join(SANDBOX_FILE)).and_then(|it| it.modified());
         let since = written.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
@@ -88,7 +89,8 @@ impl Worker {
         name.trim_end_matches(['-', '.']).to_owned()
     }
 
-    /// The shim is dead: what it held is killed and forgotten, what it recorded stays.
+    /// Handles the shim's death: kills its containers and marks them lost, but keeps their recorded
+    /// states.
     pub(super) async fn handle_shim_loss(&mut self) {
         self.watch = None;
         self.sandbox_ms = None;
@@ -101,7 +103,7 @@ impl Worker {
         if let Err(error) = outcome {
             logging::warn!(pod = %self.key, %error, "orphans of a dead shim are left");
         }
-        // A pod that is over gets no new sandbox, and none that could be released.
+        // A finished pod gets no new sandbox whose release would free these.
         if self.plan_state.failed.is_some() || is_finished(&self.desired_pod, &self.state) {
             self.free_address_and_volumes().await;
         }
@@ -122,7 +124,7 @@ impl Worker {
                 let text = format!("Failed to create pod sandbox: {message}");
                 self.event(Severity::Warning, "FailedCreatePodSandBox", text.clone());
                 self.fail(SANDBOX, "CreatePodSandboxError", text, RETRY_MS);
-                // Half a sandbox is none.
+                // Tear down the partly created sandbox.
                 self.end_shim().await;
             }
         }
@@ -180,7 +182,7 @@ impl Worker {
         written.await.map_err(|error| format!("{}: {error}", self.dir.display()))
     }
 
-    /// The files that the pod's containers get, and the cgroup above theirs.
+    /// Writes the pod's `/etc` files and creates its cgroup.
     async fn write_files(
         &self,
         address: Option<std::net::Ipv4Addr>,
@@ -198,7 +200,7 @@ impl Worker {
         .await
     }
 
-    /// Lets go of the shim and the network of a pod that is over; its traces stay for readers.
+    /// Releases the shim, network and CSI volumes of a finished pod; its logs and records stay.
     pub(super) async fn release_sandbox(&mut self) {
         self.end_shim().await;
         self.free_address_and_volumes().await;
@@ -214,7 +216,8 @@ impl Worker {
         }
     }
 
-    /// Lets go of the shim of a pod that stops with its node: it keeps its address for the next start.
+    /// Stops the shim of a pod that stops with its node. The pod keeps its address for the next
+    /// start.
     pub(super) async fn suspend_sandbox(&mut self) {
         self.end_shim().await;
         if !self.host_network()
@@ -235,7 +238,7 @@ impl Worker {
         self.remove_cgroup().await;
     }
 
-    /// Removes the pod's cgroup once its shim has let go.
+    /// Kills any remaining processes and removes the pod's cgroup, after its shim has ended.
     async fn remove_cgroup(&mut self) {
         mark_lost(&mut self.state);
         let group = self.cgroup.clone();
@@ -250,7 +253,7 @@ impl Worker {
         }
     }
 
-    /// Removes what the pod has on disk.
+    /// Removes the pod's directory and logs.
     pub(super) async fn remove_files(&self) -> Result<(), String> {
         let dir = self.dir.clone();
         let logs = self.shared.log_dir(&self.key, &self.uid);
@@ -258,7 +261,7 @@ impl Worker {
     }
 }
 
-/// Kills a shim by number, if that number still is this pod's shim.
+/// Kills a shim by pid, if that pid still belongs to this pod's shim.
 pub(crate) fn kill_shim(pid: i32, pod_dir: &Path) {
     let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let ours =

@@ -17,7 +17,7 @@ use client::Severity;
 use images::{Image, Reference};
 use shim::{ContainerPhase, StartRequest};
 
-/// Why a container waits whose configuration is missing or wrong.
+/// The waiting reason of a container whose configuration is missing or wrong.
 pub(super) const CONFIG_ERROR: &str = "CreateContainerConfigError";
 const CONFIG_RETRY_MS: i64 = 3_000;
 pub(super) const CREATE_RETRY_MS: i64 = 10_000;
@@ -33,7 +33,7 @@ pub(super) fn image_stop_signal(pod_dir: &Path, id: &str) -> Option<String> {
     config.get("annotations")?.get(STOP_SIGNAL)?.as_str().map(str::to_owned)
 }
 
-/// Why a container was not started, in Kubernetes' word and ours, and when to try again.
+/// Why a container was not started: its waiting reason and message, and when to retry.
 pub(super) struct StartError {
     pub(super) reason: &'static str,
     pub(super) message: String,
@@ -58,7 +58,7 @@ impl From<VolumeError> for StartError {
             VolumeError::SetUp { .. } => {
                 Self { reason: FAILED_MOUNT, message: error.to_string(), retry_ms: CONFIG_RETRY_MS }
             }
-            // No event: that is how every volume of a driver begins.
+            // No event: every CSI volume is pending at first.
             VolumeError::Pending => {
                 Self { reason: FAILED_MOUNT, message: String::new(), retry_ms: CONFIG_RETRY_MS }
             }
@@ -112,7 +112,7 @@ impl Worker {
         self.container_event(name, Severity::Warning, "Failed", text);
     }
 
-    /// Tells whether the program ran; if not, that counts as an attempt all the same.
+    /// Returns whether the program ran; if not, that counts as an attempt all the same.
     async fn try_start(
         &mut self,
         spec: &PodSpec,
@@ -131,7 +131,7 @@ impl Worker {
         let id = request.id.clone();
         self.filter_devices(&container.name, &id).await.map_err(create_error)?;
         let outcome = self.shim.start(request).await;
-        // The shim's word, not the watch's, which may lag.
+        // Fetch the state directly: the watch may lag.
         match self.shim.state().await {
             Ok(state) => self.state = state,
             Err(error) => self.shim_failed(&error).await,
@@ -184,7 +184,8 @@ impl Worker {
         }
     }
 
-    /// Mounts the `image` volumes of a container, and gives the files that keep their images.
+    /// Mounts the `image` volumes of a container; returns the lock files that keep their images in
+    /// use.
     async fn mount_images(&mut self, container: &str) -> Result<Vec<PathBuf>, VolumeError> {
         let (store, mut use_files) = (&self.shared.images, Vec::new());
         for (volume, image) in self.images.volumes.remove(container).unwrap_or_default() {
@@ -267,7 +268,7 @@ impl Worker {
         Ok(StartRequest {
             name: container.name.clone(),
             attempt,
-            // What the runtime calls it: the full name, unless the pod pins a digest.
+            // The name for the status: the full name, unless the pod pins a digest.
             image: match reference.tag() {
                 Some(_) => reference.to_string(),
                 None => container.image.clone().unwrap_or_default(),

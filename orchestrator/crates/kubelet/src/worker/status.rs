@@ -1,4 +1,4 @@
-//! Telling the world: the pod's status, and events about it.
+//! Writing the pod's status, and emitting events about it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,8 +70,8 @@ impl Worker {
         status
     }
 
-    /// Says why this pod does not run here, if it does not: it does not fit, which ends it, or it uses
-    /// what this node does not honour, for which it waits.
+    /// Returns whether the pod cannot run here, and reports why: rejection by admission fails it,
+    /// unsupported fields keep it Pending.
     pub(super) async fn reject_if_unrunnable(&mut self) -> bool {
         let rejection = self.updates.borrow().rejection.clone();
         let spec = self.object.get("/spec").unwrap_or(&Value::Null);
@@ -98,8 +98,8 @@ impl Worker {
         true
     }
 
-    /// The handler that the pod's class asks for, unless that means plain Linux containers. A pod
-    /// that asks for a sandbox must never run without one.
+    /// The handler of the pod's RuntimeClass, unless it means plain Linux containers. A pod that
+    /// asks for a sandboxed runtime must never run without one.
     async fn unsupported_runtime(&self) -> Result<Option<String>, Status> {
         let class = self.object.text("/spec/runtimeClassName");
         let Some(class) = class.filter(|_| POD.strategy().ended(&self.object).is_none()) else {
@@ -112,7 +112,8 @@ impl Worker {
 
     async fn commit_status(&mut self, new: Value) {
         self.retry = false;
-        // The node controller marks the pods of a silent node, and only their kubelet undoes that.
+        // The node controller marks the pods of an unresponsive node not ready, and only their
+        // kubelet undoes that.
         let marked =
             self.object.condition("Ready").is_some_and(|it| it["reason"] == "NodeNotReady");
         if new == self.written && !marked {
@@ -124,7 +125,7 @@ impl Worker {
             if object.uid() != uid {
                 return Err(Status::not_found(&POD, object.name()));
             }
-            // What was said before and is not true any more.
+            // Remove a reason and message that no longer apply.
             for stale in ["reason", "message"] {
                 if !fields.contains_key(stale) {
                     object.remove(&format!("/status/{stale}"));
@@ -143,12 +144,12 @@ impl Worker {
         match shared.registry().modify(&shared.actor, &POD, &self.key, Part::Status, change).await {
             Ok(object) => {
                 self.written = new;
-                // Newer than what the index told, or as new.
+                // The write's result may be newer than the last update from the watch.
                 if object.resource_version() > self.object.resource_version() {
                     self.object = Arc::new(object);
                 }
             }
-            // It was removed under our hands; the index will say so.
+            // The pod was deleted meanwhile; the watch will report that.
             Err(error) if error.is_not_found() => self.written = new,
             Err(error) => {
                 logging::warn!(pod = %self.key, %error, "the pod's status cannot be written");
@@ -157,7 +158,7 @@ impl Worker {
         }
     }
 
-    /// Tells what a probe found, where it is worth telling.
+    /// Emits an event for a probe result other than success.
     pub(super) fn report_probe(&self, update: &ProbeUpdate) {
         let probe = update.probe_type.text();
         let (reason, text) = match &update.result {
@@ -174,7 +175,8 @@ impl Worker {
         self.container_event(self.name_of(&update.id), Severity::Warning, reason, text);
     }
 
-    /// Tells how a hook ended, without its words: they may hold what events should not.
+    /// Emits an event for a failed hook or an HTTP fallback. The hook's output is only logged: it
+    /// may hold data that must not appear in events.
     pub(super) fn report_hook(&self, done: &HookResult) {
         let (reason, text) = match (&done.outcome, done.hook_type) {
             (Ok(None), _) => return,
@@ -188,7 +190,7 @@ impl Worker {
         self.container_event(self.name_of(&done.id), Severity::Warning, reason, text);
     }
 
-    /// Tells that a container waits before it starts again.
+    /// Emits the `BackOff` event for a container that waits to be restarted.
     pub(super) fn report_back_off(&self, name: &str) {
         let namespace = self.key.namespace.as_deref().unwrap_or_default();
         let text = format!(
@@ -236,7 +238,7 @@ impl Worker {
     }
 }
 
-/// Makes the node's own conditions as they are in `new`, and leaves those of others alone.
+/// Sets the kubelet's conditions to those in `new`, and leaves all others alone.
 fn merge_conditions(pod: &mut Object, new: &[Value]) {
     for kind in KUBELET_CONDITIONS.into_iter().chain([PENDING, IN_PROGRESS]) {
         if let Some(condition) = new.iter().find(|one| one["type"] == kind) {

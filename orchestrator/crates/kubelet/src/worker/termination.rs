@@ -1,4 +1,4 @@
-//! The last words of a container: its termination message, or the end of its log.
+//! A container's termination message: from its message file, or from the end of its log.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -7,12 +7,12 @@ use std::path::Path;
 use super::super::{logs, volumes};
 use super::Worker;
 
-/// Of a longer last message only the end is told.
+/// A longer message is cut to its last so many bytes.
 const MESSAGE_BYTES: u64 = 4096;
-/// What of the log stands in for a missing last message.
+/// Limits of the log tail that replaces a missing message.
 const LOG_TAIL_BYTES: usize = 2048;
 const LOG_TAIL_LINES: usize = 80;
-/// What is read of the log for it: lines have times before them.
+/// How much of the log is read for that: each line has a timestamp prefix.
 const LOG_READ_BYTES: u64 = 64 << 10;
 
 impl Worker {
@@ -36,7 +36,8 @@ impl Worker {
     }
 }
 
-/// The end of a file. Its length is for a container to decide, and must not matter here.
+/// The last `max` bytes of a file. The container controls the file's size, so it is never read
+/// whole.
 fn tail(path: &Path, max: u64) -> io::Result<Vec<u8>> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();

@@ -10,7 +10,7 @@ use registry::token::{BoundObject, Request};
 
 /// No token is kept for longer, however long it lasts.
 const AGE_MAX_MS: i64 = 24 * 3600 * 1000;
-/// Pause after a token could not be had.
+/// Retry interval after a failed token request.
 const RETRY_MS: i64 = 5_000;
 
 /// The tokens of one pod.
@@ -65,7 +65,7 @@ impl Worker {
         }
     }
 
-    /// Replaces the tokens that are due in the volumes, also while the pod takes its time to stop.
+    /// Replaces the tokens that are due in the volumes, also while the pod is terminating.
     pub(super) async fn rotate_tokens(&mut self) {
         if self.sandbox_ms.is_none() {
             self.tokens = Tokens::default();

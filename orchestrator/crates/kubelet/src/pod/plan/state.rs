@@ -1,10 +1,10 @@
-//! What the planner keeps between calls: back-offs, stops under way, and why the pod failed.
+//! The planner's state between calls: backoffs, stops in progress, and why the pod failed.
 
 use std::collections::BTreeMap;
 
 use crate::pod::stop::Stop;
 
-/// Why a container waits whose volumes cannot be set up.
+/// The waiting reason of a container whose volumes cannot be set up.
 pub const FAILED_MOUNT: &str = "FailedMount";
 
 /// A container that could not be started, and when to try again.
@@ -12,7 +12,7 @@ pub const FAILED_MOUNT: &str = "FailedMount";
 pub struct StartFailure {
     /// `ErrImagePull`, `CreateContainerConfigError`, …
     pub reason: &'static str,
-    /// Whole sentence.
+    /// The message for the container's status.
     pub message: String,
     /// When it failed.
     pub failed_ms: i64,
@@ -20,44 +20,44 @@ pub struct StartFailure {
     pub until_ms: i64,
 }
 
-/// How long a container that ended must wait.
+/// The restart backoff of a container that exited.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CrashBackoff {
     /// The attempt that ended.
     pub attempt: u32,
-    /// The wait.
+    /// The length of the backoff.
     pub delay_ms: i64,
     /// When it is over.
     pub until_ms: i64,
 }
 
-/// Why the node ends a pod.
+/// Why the kubelet fails a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodFailure {
     /// `DeadlineExceeded`, `Evicted`.
     pub reason: String,
-    /// Whole sentence.
+    /// The message for the pod's status.
     pub message: String,
-    /// Its own grace, instead of the pod's.
+    /// A grace period that shortens the pod's own.
     pub grace_ms: Option<i64>,
 }
 
-/// What is remembered between plans.
+/// The state that the planner keeps between calls.
 #[derive(Debug, Clone, Default)]
 pub struct PlanState {
     /// Containers that could not be started, by name.
     pub waits: BTreeMap<String, StartFailure>,
-    /// Containers that ended and wait, by name.
+    /// Restart backoffs, by container name.
     pub crashes: BTreeMap<String, CrashBackoff>,
-    /// The pod is to end by the node's decision.
+    /// Set once the kubelet has decided to fail the pod.
     pub failed: Option<PodFailure>,
     pub(in crate::pod) stops: BTreeMap<String, Stop>,
-    /// Since when the whole pod stops.
+    /// When the termination of the whole pod began.
     pub(in crate::pod) stopping_ms: Option<i64>,
 }
 
 impl PlanState {
-    /// What a kubelet remembers of a pod that has failed before its time, if it has.
+    /// The initial state, with the failure that an earlier kubelet reported, if any.
     pub fn with_failure(failed: Option<PodFailure>) -> Self {
         Self { failed, ..Self::default() }
     }
