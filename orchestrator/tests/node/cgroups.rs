@@ -89,8 +89,8 @@ fn a_cgroup_in_use_is_named_and_the_rest_removed() {
         let (idle, busy) = (format!("{root}/burstable/podx"), format!("{root}/besteffort/pody"));
         drop(Placed::in_cgroup(&format!("{idle}/c")));
         let present = Placed::in_cgroup(&busy);
-        let said = cgroup::remove(&root).expect_err("a process is in there").to_string();
-        assert_eq!(said, format!("cgroup {busy}: Device or resource busy (os error 16)"));
+        let error_text = cgroup::remove(&root).expect_err("a process is in there").to_string();
+        assert_eq!(error_text, format!("cgroup {busy}: Device or resource busy (os error 16)"));
         assert!(cgroup::child_names(&root).iter().eq(["besteffort"]), "all else is gone");
         drop(present);
         cgroup::remove(&root).expect("nothing is in the way now");

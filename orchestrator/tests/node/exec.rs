@@ -9,14 +9,14 @@ use serde_json::json;
 use crate::in_private_network;
 use crate::shim::Pod;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn command(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| (*word).to_owned()).collect()
 }
 
 /// Reads until the output contains `wanted`.
-async fn hear(pipe: &Pipe, wanted: &str) -> String {
+async fn read_until(pipe: &Pipe, wanted: &str) -> String {
     let mut text = String::new();
     let read = async {
         while !text.contains(wanted) {
@@ -26,7 +26,7 @@ async fn hear(pipe: &Pipe, wanted: &str) -> String {
             text.push_str(&String::from_utf8_lossy(&chunk[..length]));
         }
     };
-    tokio::time::timeout(PATIENCE, read).await.expect("is said in time");
+    tokio::time::timeout(WAIT_TIMEOUT, read).await.expect("is said in time");
     text
 }
 
@@ -44,12 +44,12 @@ fn an_exec_runs_as_the_container_does() {
         });
         pod.shim.start(pod.request("a", container)).await.expect("starts");
         let run = |words: &'static [&'static str]| async {
-            pod.shim.exec("a", &command(words), PATIENCE).await
+            pod.shim.exec("a", &command(words), WAIT_TIMEOUT).await
         };
-        let said = run(&["testbox", "id", "then", "cat", "/proc/self/environ"]).await;
-        let said = said.expect("runs");
-        let text = String::from_utf8_lossy(&said.text).into_owned();
-        assert_eq!(said.code, 0, "{text}");
+        let captured = run(&["testbox", "id", "then", "cat", "/proc/self/environ"]).await;
+        let captured = captured.expect("runs");
+        let text = String::from_utf8_lossy(&captured.text).into_owned();
+        assert_eq!(captured.code, 0, "{text}");
         while !pod.output("a").contains("Seccomp_filters:") {
             tokio::task::yield_now().await;
         }
@@ -65,7 +65,7 @@ fn an_exec_runs_as_the_container_does() {
         assert_eq!((much.code, much.text.len()), (0, 10 << 10));
         let none = run(&["nope"]).await.expect_err("there is no such program").to_string();
         assert_eq!(none, "exec: \"nope\": executable file not found in $PATH");
-        let unknown = pod.shim.exec("b", &command(&["x"]), PATIENCE).await;
+        let unknown = pod.shim.exec("b", &command(&["x"]), WAIT_TIMEOUT).await;
         assert!(unknown.is_err_and(|error| error.to_string() == "container not found (\"b\")"));
 
         let late = Duration::from_millis(300);
@@ -91,7 +91,7 @@ fn a_terminal_has_its_size_from_the_start_and_a_name() {
             size: Some(WindowSize { columns: 97, rows: 31 }),
         };
         let mut session = pod.shim.open_exec(request).await.expect("runs");
-        let text = hear(session.stdout.as_ref().expect("a terminal"), "TERM=xterm").await;
+        let text = read_until(session.stdout.as_ref().expect("a terminal"), "TERM=xterm").await;
         assert!(text.contains("/dev/pts/0 97x31"), "{text}");
         assert_eq!(session.exit.code().await.expect("ends"), 0);
     });
@@ -110,7 +110,7 @@ fn clients_follow_a_container_and_the_first_to_type_ends_its_input() {
         let stdin = typist.stdin.take().expect("the container takes input");
         stdin.write_all(b"hello\n").await.expect("writes");
         for session in [&other, &typist] {
-            hear(session.stdout.as_ref().expect("is followed"), "hello\n").await;
+            read_until(session.stdout.as_ref().expect("is followed"), "hello\n").await;
         }
         drop(stdin);
         assert!(matches!(pod.ended("a").await, ContainerPhase::Exited { code: 0, .. }));

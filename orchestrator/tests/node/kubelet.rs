@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{in_private_network, program};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A store, a registry and a kubelet, alone in their network namespace.
 struct Node {
@@ -175,7 +175,7 @@ impl Node {
             if holds(&pod) {
                 return pod;
             }
-            assert!(begun.elapsed() < PATIENCE, "{name} is not {what}: {:#}", pod.as_value());
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "{name} is not {what}: {:#}", pod.as_value());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -194,7 +194,7 @@ impl Node {
         let key = Key::namespaced("default", name);
         let begun = Instant::now();
         while let Ok(pod) = self.registry.get(&POD, &key).await {
-            assert!(begun.elapsed() < PATIENCE, "{name} does not go: {:#}", pod.as_value());
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "{name} does not go: {:#}", pod.as_value());
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -364,7 +364,7 @@ fn a_pod_runs_is_reached_restarted_logged_and_removed() {
                 Ok(object) if ready(&object) => break,
                 _ => tokio::time::sleep(Duration::from_millis(5)).await,
             }
-            assert!(begun.elapsed() < PATIENCE, "the node does not get ready");
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "the node does not get ready");
         }
         eprintln!("node ready after {:?} (store and certificates included)", begun.elapsed());
 
@@ -442,7 +442,7 @@ fn a_new_kubelet_adopts_what_runs_and_removes_what_was_deleted_meanwhile() {
         let begun = Instant::now();
         let pods = node.dir.path().join("pods");
         while std::fs::read_dir(&pods).expect("is there").count() > 1 {
-            assert!(begun.elapsed() < PATIENCE, "the deleted pod is not removed");
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "the deleted pod is not removed");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let adopted = node.pod("stays").await;
@@ -552,19 +552,20 @@ fn statuses_say_what_happened() {
 async fn crashes_are_told(node: &Node) {
     for name in ["crash", "nocmd"] {
         let uid = node.pod(name).await.uid().to_owned();
-        let said = format!("Back-off restarting failed container c in pod {name}_default({uid})");
-        node.event("BackOff", &said).await;
+        let back_off =
+            format!("Back-off restarting failed container c in pod {name}_default({uid})");
+        node.event("BackOff", &back_off).await;
     }
     let events = node.events().await;
-    let told = |name: &str, severity: &str, reason: &str| {
+    let has_event = |name: &str, severity: &str, reason: &str| {
         events.iter().any(|event| {
             event.text("/involvedObject/name") == Some(name)
                 && event.text("/type") == Some(severity)
                 && event.text("/reason") == Some(reason)
         })
     };
-    assert!(told("crash", "Warning", "BackOff") && told("crash", "Normal", "Started"));
-    assert!(!told("nocmd", "Normal", "Started"));
+    assert!(has_event("crash", "Warning", "BackOff") && has_event("crash", "Normal", "Started"));
+    assert!(!has_event("nocmd", "Normal", "Started"));
 }
 
 #[test]

@@ -81,7 +81,7 @@ impl Node {
     async fn exec_reader(&self, pod: &Object, id: &str) -> String {
         let shim = Shim::at(self.dir.path().join("pods").join(pod.uid()));
         let command = ["testbox", "cat", "/disk"].map(str::to_owned);
-        let output = shim.exec(id, &command, PATIENCE).await.expect("runs");
+        let output = shim.exec(id, &command, WAIT_TIMEOUT).await.expect("runs");
         String::from_utf8_lossy(&output.text).into_owned()
     }
 

@@ -19,7 +19,8 @@ impl Node {
 async fn versions(watch: &mut Watch, last: impl Fn(&Object) -> bool) -> Vec<Object> {
     let mut versions = Vec::new();
     while !versions.last().is_some_and(&last) {
-        let event = tokio::time::timeout(PATIENCE, watch.recv()).await.expect("the pod goes on");
+        let event =
+            tokio::time::timeout(WAIT_TIMEOUT, watch.recv()).await.expect("the pod goes on");
         if let Event::Modified(pod) = event.expect("the watch lasts").expect("the store works") {
             versions.push(pod);
         }
@@ -92,7 +93,7 @@ async fn signal(pid: Pid, signal: Signal, state: &str) {
     let stat = || std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("is not reaped");
     let begun = Instant::now();
     while !stat().contains(&format!(") {state} ")) {
-        assert!(begun.elapsed() < PATIENCE, "{}", stat());
+        assert!(begun.elapsed() < WAIT_TIMEOUT, "{}", stat());
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -79,19 +79,19 @@ async fn answer(mut stream: TcpStream, content: Arc<Content>) {
 
 impl Node {
     /// Waits for an event with that reason and a message that begins so.
-    async fn hears(&self, reason: &str, message: &str) {
+    async fn wait_for_event(&self, reason: &str, message: &str) {
         let begun = Instant::now();
         loop {
             let events = self.registry.list(&EVENT, Some("default"), &ListOptions::default()).await;
             let events = events.expect("can be listed").items;
-            let said = |event: &Object| {
+            let is_expected = |event: &Object| {
                 event.text("/reason") == Some(reason)
                     && event.text("/message").is_some_and(|text| text.starts_with(message))
             };
-            if events.iter().any(said) {
+            if events.iter().any(is_expected) {
                 return;
             }
-            assert!(begun.elapsed() < PATIENCE, "no {reason}: {message}");
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "no {reason}: {message}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -123,15 +123,15 @@ fn a_pod_pulls_with_its_secret_and_others_do_not_share_it() {
         let first = node.running("first").await;
         assert_eq!(container(&first, "/image"), name.as_str());
         assert_eq!(container(&first, "/imageID"), format!("{host}/team/app@{target}").as_str());
-        node.hears("Pulling", &format!("Pulling image \"{name}\"")).await;
-        node.hears("Pulled", &format!("Successfully pulled image \"{name}\" in ")).await;
+        node.wait_for_event("Pulling", &format!("Pulling image \"{name}\"")).await;
+        node.wait_for_event("Pulled", &format!("Successfully pulled image \"{name}\" in ")).await;
 
         node.create("second", pod(json!([{"name": "login"}]))).await;
         node.create("stranger", pod(json!([]))).await;
         node.running("second").await;
         let refused = |pod: &Object| container(pod, "/state/waiting/reason") == "ImagePullBackOff";
-        let stranger = node.wait("stranger", "refused", refused).await;
-        let message = container(&stranger, "/state/waiting/message").to_string();
+        let unauthorized = node.wait("stranger", "refused", refused).await;
+        let message = container(&unauthorized, "/state/waiting/message").to_string();
         assert!(message.contains("pull access denied"), "{message}");
 
         let absent = json!({"name": "c", "image": "absent:1", "imagePullPolicy": "Never"});

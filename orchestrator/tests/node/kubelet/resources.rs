@@ -58,7 +58,7 @@ fn usage_is_measured_and_limits_change_in_place() {
         node.running("p").await;
         let begun = Instant::now();
         while !node.logs("/containerLogs/default/p/c").await.1.contains("holds 32") {
-            assert!(begun.elapsed() < PATIENCE, "it does not take its memory");
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "it does not take its memory");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         let summary: Value = node.logs("/stats/summary").await.1.parse().expect("is JSON");

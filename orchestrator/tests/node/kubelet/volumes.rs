@@ -48,7 +48,7 @@ impl Eyes {
 async fn eventually(what: &str, holds: impl Fn() -> bool) {
     let begun = Instant::now();
     while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "{what}");
+        assert!(begun.elapsed() < WAIT_TIMEOUT, "{what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -83,14 +83,14 @@ impl Node {
         let begun = Instant::now();
         loop {
             let events = self.events().await;
-            let said = |event: &Object| {
+            let is_expected = |event: &Object| {
                 (event.text("/reason"), event.text("/message")) == (Some(reason), Some(message))
             };
-            if events.iter().any(said) {
+            if events.iter().any(is_expected) {
                 return;
             }
             let all: Vec<_> = events.iter().map(|event| event.text("/message")).collect();
-            assert!(begun.elapsed() < PATIENCE, "no {reason} {message:?} in {all:#?}");
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "no {reason} {message:?} in {all:#?}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }

@@ -24,7 +24,7 @@ struct Mock {
     /// closes or stays silent.
     cuts: Mutex<Vec<(String, usize, bool)>>,
     no_ranges: bool,
-    asked: Mutex<Vec<String>>,
+    requests: Mutex<Vec<String>>,
 }
 
 /// A running registry; it ends with this.
@@ -52,9 +52,9 @@ impl Registry {
         Self { mock, host, _tasks: tasks }
     }
 
-    fn asked(&self, part: &str) -> usize {
-        let asked = self.mock.asked.lock().expect("no panic holds it");
-        asked.iter().filter(|line| line.contains(part)).count()
+    fn requests(&self, part: &str) -> usize {
+        let requests = self.mock.requests.lock().expect("no panic holds it");
+        requests.iter().filter(|line| line.contains(part)).count()
     }
 
     fn reference(&self) -> Reference {
@@ -75,7 +75,7 @@ async fn serve(mock: Arc<Mock>, host: String, mut stream: TcpStream) {
         lines.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.to_owned())
     };
     let range = header("range").unwrap_or_default();
-    mock.asked.lock().expect("no panic holds it").push(format!("{line} {range}"));
+    mock.requests.lock().expect("no panic holds it").push(format!("{line} {range}"));
     let path = line.split(' ').nth(1).unwrap_or_default().to_owned();
     let path = path.split('?').next().unwrap_or_default().to_owned();
     let respond = |status: &str, headers: &str, length: usize| {
@@ -193,7 +193,7 @@ async fn an_image_is_pulled_once_and_then_only_asked_for() {
     let both = tokio::join!(pull(&puller, &registry), pull(&puller, &registry));
     let image = both.0.expect("is pulled");
     assert_eq!(image, both.1.expect("is the same pull"));
-    assert_eq!(registry.asked("GET /v2/team/app/blobs"), 3, "each part came once");
+    assert_eq!(registry.requests("GET /v2/team/app/blobs"), 3, "each part came once");
     let known = puller.store.find(&registry.reference()).expect("readable").expect("is named");
     assert!(known.is_pulled() && known.digest() != known.manifest, "the index led to it");
     for (directory, file) in puller.store.layer_names(&image).iter().zip(["two", "one"]) {
@@ -201,8 +201,8 @@ async fn an_image_is_pulled_once_and_then_only_asked_for() {
     }
 
     assert_eq!(pull(&puller, &registry).await.expect("is there"), image);
-    assert_eq!(registry.asked("GET "), 5, "nothing came again");
-    assert_eq!(registry.asked("HEAD /v2/team/app/manifests/1"), 1);
+    assert_eq!(registry.requests("GET "), 5, "nothing came again");
+    assert_eq!(registry.requests("HEAD /v2/team/app/manifests/1"), 1);
 }
 
 #[tokio::test]
@@ -218,7 +218,7 @@ async fn a_download_goes_on_where_it_stopped() {
         .await;
         let (_dir, puller) = puller();
         pull(&puller, &registry).await.expect("the third connection brings the rest");
-        assert_eq!(registry.asked(&format!("{first} HTTP/1.1 bytes=")), 2);
+        assert_eq!(registry.requests(&format!("{first} HTTP/1.1 bytes=")), 2);
     }
 }
 
@@ -249,7 +249,7 @@ async fn a_pull_that_nobody_waits_for_ends_and_the_next_one_resumes_it() {
     }
     assert_eq!(puller.store.find(&registry.reference()).expect("readable"), None);
     pull(&puller, &registry).await.expect("is pulled");
-    assert_eq!(registry.asked(&format!("{first} HTTP/1.1 bytes=100000-")), 1);
+    assert_eq!(registry.requests(&format!("{first} HTTP/1.1 bytes=100000-")), 1);
     let left = |folder: &str| {
         let folder = puller.store.root().join(folder);
         std::fs::read_dir(folder).expect("is there").count()
@@ -296,7 +296,7 @@ async fn tokens_are_fetched_with_the_pods_credentials() {
     let image = pull(vec![basic("wrong"), basic("secret")]).await.expect("the second one fits");
     let secret = basic("secret").credential.fingerprint();
     assert_eq!(image.private, [secret].into(), "others have to show that they may");
-    assert_eq!(registry.asked("scope=repository%3Ateam%2Fapp%3Apull"), 4);
+    assert_eq!(registry.requests("scope=repository%3Ateam%2Fapp%3Apull"), 4);
 }
 
 #[tokio::test]
@@ -312,7 +312,7 @@ async fn mirrors_stand_for_the_hub() {
     let name = Reference::parse("app:1").expect("a name");
     puller.pull(&name, Vec::new(), Arc::default()).await.expect("the second mirror has it");
     assert!(puller.store.find(&name).expect("readable").is_some(), "it keeps its own name");
-    assert_eq!(registry.asked("/empty/team/app/manifests/1?ns=docker.io"), 1);
+    assert_eq!(registry.requests("/empty/team/app/manifests/1?ns=docker.io"), 1);
     let absent = Reference::parse("absent:1").expect("a name");
     let error = puller.pull(&absent, Vec::new(), Arc::default()).await.expect_err("nobody has it");
     assert!(error.to_string().contains("404 Not Found: not found"), "{error}");
@@ -339,5 +339,5 @@ async fn what_a_mirror_lacks_comes_from_the_next_endpoint() {
     assert!(!error.to_string().contains("failed to resolve"), "{error}");
     mirrors(&format!("\"http://{}\", \"http://{}\"", partial.host, whole.host));
     puller.pull(&name, Vec::new(), Arc::default()).await.expect("the second mirror has it");
-    assert_eq!(whole.asked(&format!("GET /v2/team/app/blobs/{first}")), 1);
+    assert_eq!(whole.requests(&format!("GET /v2/team/app/blobs/{first}")), 1);
 }

@@ -30,7 +30,7 @@ pub struct StatusInput<'a> {
     pub name: &'a str,
     /// Its spec.
     pub spec: &'a PodSpec,
-    /// The desired state derived from the spec.
+    /// The desired state derived from the spec. The field keeps its released name.
     pub wish: &'a DesiredPod,
     /// The shim's container states.
     pub state: &'a State,

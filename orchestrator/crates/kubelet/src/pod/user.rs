@@ -166,8 +166,8 @@ mod tests {
         assert_eq!(groups(json!({"runAsUser": 1000, "runAsGroup": 7}), ""), Ok(vec![7]));
         assert_eq!(groups(json!({}), "web"), Ok(vec![34, 36]));
         assert_eq!(groups(json!({"runAsUser": 33, "runAsGroup": 7}), ""), Ok(vec![7, 36]));
-        let wishes = json!({"runAsUser": 33, "fsGroup": 9, "supplementalGroups": [10, 9, 34]});
-        assert_eq!(groups(wishes, ""), Ok(vec![34, 36, 9, 10]));
+        let security = json!({"runAsUser": 33, "fsGroup": 9, "supplementalGroups": [10, 9, 34]});
+        assert_eq!(groups(security, ""), Ok(vec![34, 36, 9, 10]));
         let strict = json!({"supplementalGroupsPolicy": "Strict", "supplementalGroups": [10]});
         assert_eq!(groups(strict, "web"), Ok(vec![34, 10]));
     }

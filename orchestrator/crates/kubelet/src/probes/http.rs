@@ -247,16 +247,16 @@ mod tests {
 
     /// Answers each request with the next of `answers`, and returns what was asked for.
     async fn serve(listener: TcpListener, answers: Vec<String>) -> Vec<String> {
-        let mut asked = Vec::new();
+        let mut requests = Vec::new();
         for answer in answers {
             let (mut stream, _) = listener.accept().await.expect("accepts");
             let mut request = [0_u8; 1024];
             let length = stream.read(&mut request).await.expect("reads");
             let text = String::from_utf8_lossy(&request[..length]).into_owned();
-            asked.push(text.lines().next().unwrap_or_default().to_owned());
+            requests.push(text.lines().next().unwrap_or_default().to_owned());
             stream.write_all(answer.as_bytes()).await.expect("writes");
         }
-        asked
+        requests
     }
 
     async fn play(answers: &[&str]) -> (Result<Response, GetError>, Vec<String>) {
@@ -269,7 +269,7 @@ mod tests {
 
     #[tokio::test]
     async fn redirects_are_followed_on_the_same_host() {
-        let (response, asked) = play(&[
+        let (response, requests) = play(&[
             "HTTP/1.1 302 Found\r\nLocation: /next?a=b\r\nContent-Length: 0\r\n\r\n",
             "HTTP/1.1 301 Moved\r\nLocation: http://127.0.0.1:PORT/last\r\nContent-Length: 0\r\n\r\n",
             "HTTP/1.1 503 Busy\r\nContent-Length: 4\r\n\r\nbusy",
@@ -278,7 +278,7 @@ mod tests {
         let response = response.expect("an answer");
         assert_eq!((response.status.as_u16(), response.body.as_str()), (503, "busy"));
         let wanted = ["GET /start HTTP/1.1", "GET /next?a=b HTTP/1.1", "GET /last HTTP/1.1"];
-        assert_eq!(asked, wanted);
+        assert_eq!(requests, wanted);
     }
 
     #[tokio::test]

@@ -195,8 +195,8 @@ mod tests {
                 (true, true) => "rro",
             };
             let staged = staged.as_ref().map_or_else(String::new, |staged| {
-                let place = if staged.of_node { "node" } else { "pod" };
-                format!(" {place} {:?} {:?}", staged.propagation, staged.part)
+                let origin = if staged.of_node { "node" } else { "pod" };
+                format!(" {origin} {:?} {:?}", staged.propagation, staged.part)
             });
             format!("{} {} {access}{staged}", bind.source.display(), bind.target)
         };

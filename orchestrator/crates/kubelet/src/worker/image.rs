@@ -408,7 +408,7 @@ mod tests {
     #[test]
     fn an_image_is_another_one_only_if_its_full_name_is() {
         let digest = format!("a@sha256:{}", "0".repeat(64));
-        for (ran, wished, other) in [
+        for (ran, desired, other) in [
             ("docker.io/library/a:latest", "a", false),
             ("a:1", "docker.io/library/a:1", false),
             (digest.as_str(), digest.as_str(), false),
@@ -416,7 +416,7 @@ mod tests {
             ("a:1", "a:2", true),
             ("a:1", "registry.test/a:1", true),
         ] {
-            assert_eq!(differ(ran, wished), other, "{ran} {wished}");
+            assert_eq!(differ(ran, desired), other, "{ran} {desired}");
         }
     }
 

@@ -3,14 +3,14 @@
 use super::*;
 use serde_json::{Value, json};
 
-fn wish_of(spec: Value) -> DesiredPod {
+fn desired_of(spec: Value) -> DesiredPod {
     let object = json!({"metadata": {"name": "p"}, "spec": spec});
     let object = api::Object::from_value(object).expect("an object");
     DesiredPod::of(&object, &object.typed().expect("a pod"), false)
 }
 
 fn desired_pod(policy: &str) -> DesiredPod {
-    wish_of(json!({"restartPolicy": policy, "containers": [{"name": "a"}]}))
+    desired_of(json!({"restartPolicy": policy, "containers": [{"name": "a"}]}))
 }
 
 fn observed() -> Observed {
@@ -168,7 +168,7 @@ fn a_second_deletion_without_grace_is_obeyed_at_once() {
 fn the_pre_stop_hook_is_part_of_the_grace() {
     let hook = json!({"preStop": {"sleep": {"seconds": 5}}});
     let spec = json!({"containers": [{"name": "a", "lifecycle": hook}]});
-    let desired_pod = DesiredPod { deleting: Some(10_000), ..wish_of(spec) };
+    let desired_pod = DesiredPod { deleting: Some(10_000), ..desired_of(spec) };
     let running = state(&[("a", 0, 0, RUNNING)]);
     let hooked = Observed { hooked: BTreeSet::from(["a-0".to_owned()]), ..observed() };
     let mut plan_state = PlanState::default();
@@ -191,7 +191,7 @@ fn the_pre_stop_hook_is_part_of_the_grace() {
 fn init_containers_run_one_after_the_other() {
     let spec =
         json!({"initContainers": [{"name": "i"}, {"name": "j"}], "containers": [{"name": "a"}]});
-    let desired_pod = wish_of(spec);
+    let desired_pod = desired_of(spec);
     let mut plan_state = PlanState::default();
     let mut next =
         |state: &State| steps(&plan(&desired_pod, state, &observed(), &mut plan_state, 100));
@@ -206,7 +206,7 @@ fn init_containers_run_one_after_the_other() {
 #[test]
 fn a_new_sandbox_is_initialized_again() {
     let desired_pod =
-        wish_of(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}]}));
+        desired_of(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}]}));
     let lost = ContainerPhase::Lost { finished_ms: 90 };
     let old = [("i", 0, 0, exited(0, 10)), ("a", 0, 20, lost)];
     let new = Observed { sandbox_ms: Some(100), ..Observed::default() };
@@ -223,13 +223,13 @@ fn a_failed_init_container_ends_a_pod_that_never_restarts() {
     let spec = json!({"restartPolicy": "Never",
         "initContainers": [{"name": "i"}], "containers": [{"name": "a"}]});
     let failed = state(&[("i", 0, 0, exited(1, 50))]);
-    let planned = plan(&wish_of(spec), &failed, &observed(), &mut PlanState::default(), 100);
+    let planned = plan(&desired_of(spec), &failed, &observed(), &mut PlanState::default(), 100);
     assert_eq!(steps(&planned), ["release sandbox"]);
 }
 
 fn with_sidecars(policy: &str) -> DesiredPod {
     let sidecar = |name: &str| json!({"name": name, "restartPolicy": "Always"});
-    wish_of(json!({
+    desired_of(json!({
         "restartPolicy": policy, "containers": [{"name": "a"}],
         "initContainers": [sidecar("s"), {"name": "i"}, sidecar("t")],
     }))
@@ -293,7 +293,7 @@ fn sidecars_stop_last_and_in_reverse() {
 fn a_rule_restarts_the_whole_pod() {
     let rule = json!({"action": "RestartAllContainers",
         "exitCodes": {"operator": "In", "values": [42]}});
-    let desired_pod = wish_of(json!({
+    let desired_pod = desired_of(json!({
         "restartPolicy": "Never", "initContainers": [{"name": "i"}],
         "containers": [
             {"name": "a", "restartPolicy": "Never", "restartPolicyRules": [rule]},
@@ -316,7 +316,7 @@ fn a_rule_restarts_the_whole_pod() {
 fn a_post_start_hook_holds_back_the_next_container() {
     let hook = json!({"postStart": {"sleep": {"seconds": 5}}});
     let spec = json!({"containers": [{"name": "a", "lifecycle": hook}, {"name": "b"}]});
-    let desired_pod = wish_of(spec);
+    let desired_pod = desired_of(spec);
     let mut plan_state = PlanState::default();
     let mut next = |state: &State, observed: &Observed| {
         steps(&plan(&desired_pod, state, observed, &mut plan_state, 100))
