@@ -19,7 +19,7 @@ use orchestrator::etcd::Store;
 use orchestrator::kubelet::images::Sources;
 use orchestrator::kubelet::network::NetworkConfig;
 use orchestrator::kubelet::{
-    self, AtEnd, Dns, KubeletConfig, Leftovers, ServerTls, cgroup, teardown,
+    self, Dns, KubeletConfig, ServerTls, ShutdownHandle, TeardownConfig, cgroup, teardown,
 };
 use orchestrator::pki::{Names, Pki, Role};
 use orchestrator::registry::{self, Actor, Config, DeleteOptions, Registry, WriteOptions};
@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{in_private_network, program};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A store, a registry and a kubelet, alone in their network namespace.
 struct Node {
@@ -43,7 +43,7 @@ struct Node {
     tasks: Tasks,
     pki: Pki,
     cgroup_root: String,
-    kubelet: Option<(JoinHandle<()>, CancellationToken, AtEnd)>,
+    kubelet: Option<(JoinHandle<()>, CancellationToken, ShutdownHandle)>,
     port: u16,
 }
 
@@ -125,15 +125,15 @@ impl Node {
                 admitted: BTreeSet::from(["kube-apiserver-kubelet-client".to_owned()]),
             },
         };
-        let (stop, at_end) = (CancellationToken::new(), AtEnd::default());
-        let running = Box::pin(kubelet::run(config, stop.clone(), at_end.clone()));
+        let (stop, shutdown) = (CancellationToken::new(), ShutdownHandle::default());
+        let running = Box::pin(kubelet::run(config, stop.clone(), shutdown.clone()));
         let handle = tokio::spawn(async move {
             running.await.expect("the kubelet runs");
         });
-        self.kubelet = Some((handle, stop, at_end));
+        self.kubelet = Some((handle, stop, shutdown));
     }
 
-    /// As `kill -9` would: no farewell of any kind.
+    /// As `kill -9` would: without any shutdown.
     async fn kill_kubelet(&mut self) {
         let (handle, _, _) = self.kubelet.take().expect("it runs");
         handle.abort();
@@ -141,9 +141,9 @@ impl Node {
     }
 
     async fn stop_kubelet(&mut self, stop_pods: bool) {
-        let (handle, stop, at_end) = self.kubelet.take().expect("it runs");
+        let (handle, stop, shutdown) = self.kubelet.take().expect("it runs");
         if stop_pods {
-            at_end.stop_pods();
+            shutdown.stop_pods();
         }
         stop.cancel();
         handle.await.expect("it ends well");
@@ -175,7 +175,7 @@ impl Node {
             if holds(&pod) {
                 return pod;
             }
-            assert!(begun.elapsed() < PATIENCE, "{name} is not {what}: {:#}", pod.as_value());
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "{name} is not {what}: {:#}", pod.as_value());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -194,7 +194,7 @@ impl Node {
         let key = Key::namespaced("default", name);
         let begun = Instant::now();
         while let Ok(pod) = self.registry.get(&POD, &key).await {
-            assert!(begun.elapsed() < PATIENCE, "{name} does not go: {:#}", pod.as_value());
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "{name} does not go: {:#}", pod.as_value());
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -211,7 +211,7 @@ impl Node {
             stop.cancel();
             let _ = handle.await;
         }
-        let left = teardown(&Leftovers {
+        let left = teardown(&TeardownConfig {
             data_dir: self.dir.path().to_owned(),
             log_dir: self.dir.path().join("logs"),
             cgroup_root: self.cgroup_root.clone(),
@@ -315,7 +315,7 @@ async fn get(port: u16, pki: &Pki, cert: &str, key: &str, path: &str) -> (u16, S
     let request = format!("GET {path} HTTP/1.0\r\n\r\n");
     stream.write_all(request.as_bytes()).await.expect("sends");
     let mut answer = Vec::new();
-    // The peer may close without a farewell; what came counts.
+    // The peer may close without a TLS `close_notify`; the bytes received count.
     let _ = stream.read_to_end(&mut answer).await;
     let text = String::from_utf8_lossy(&answer).into_owned();
     let code = text.get(9..12).and_then(|code| code.parse().ok()).unwrap_or(0);
@@ -364,7 +364,7 @@ fn a_pod_runs_is_reached_restarted_logged_and_removed() {
                 Ok(object) if ready(&object) => break,
                 _ => tokio::time::sleep(Duration::from_millis(5)).await,
             }
-            assert!(begun.elapsed() < PATIENCE, "the node does not get ready");
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "the node does not get ready");
         }
         eprintln!("node ready after {:?} (store and certificates included)", begun.elapsed());
 
@@ -442,7 +442,7 @@ fn a_new_kubelet_adopts_what_runs_and_removes_what_was_deleted_meanwhile() {
         let begun = Instant::now();
         let pods = node.dir.path().join("pods");
         while std::fs::read_dir(&pods).expect("is there").count() > 1 {
-            assert!(begun.elapsed() < PATIENCE, "the deleted pod is not removed");
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "the deleted pod is not removed");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let adopted = node.pod("stays").await;
@@ -552,19 +552,20 @@ fn statuses_say_what_happened() {
 async fn crashes_are_told(node: &Node) {
     for name in ["crash", "nocmd"] {
         let uid = node.pod(name).await.uid().to_owned();
-        let said = format!("Back-off restarting failed container c in pod {name}_default({uid})");
-        node.event("BackOff", &said).await;
+        let back_off =
+            format!("Back-off restarting failed container c in pod {name}_default({uid})");
+        node.event("BackOff", &back_off).await;
     }
     let events = node.events().await;
-    let told = |name: &str, severity: &str, reason: &str| {
+    let has_event = |name: &str, severity: &str, reason: &str| {
         events.iter().any(|event| {
             event.text("/involvedObject/name") == Some(name)
                 && event.text("/type") == Some(severity)
                 && event.text("/reason") == Some(reason)
         })
     };
-    assert!(told("crash", "Warning", "BackOff") && told("crash", "Normal", "Started"));
-    assert!(!told("nocmd", "Normal", "Started"));
+    assert!(has_event("crash", "Warning", "BackOff") && has_event("crash", "Normal", "Started"));
+    assert!(!has_event("nocmd", "Normal", "Started"));
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Pulling an image: from its name at a registry to layers that a container can use.
 //!
-//! Two pulls of one image by the same credentials are one: the later one waits for the first. A pull
-//! lives as long as somebody waits for it; dropped, it leaves nothing but whole layers and partial
-//! downloads, with which the next one begins.
+//! Concurrent pulls of one image with the same credentials are merged: the later one waits for the
+//! first. A pull runs while any caller awaits it; dropped, it leaves only whole layers and partial
+//! downloads, from which the next pull resumes.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use futures_util::future::{BoxFuture, FutureExt as _, Shared, WeakShared};
 use futures_util::stream::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::Semaphore;
 
-use super::content::Arrival;
+use super::content::IngestGuard;
 use super::download;
 use super::error::ImageError;
 use super::manifest::{Descriptor, Document, Manifest, architecture, choose, diff_ids};
@@ -37,19 +37,19 @@ pub struct PullError {
     cause: Cause,
 }
 
-/// What would help after a failed pull.
+/// The kind of a pull failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
-    /// Nothing that can be told.
+    /// Any other failure.
     Other,
-    /// A way to the registry.
+    /// The registry cannot be reached.
     Unreachable,
-    /// Other credentials.
+    /// The registry denied access.
     Denied,
 }
 
 impl PullError {
-    /// What would help.
+    /// The kind of failure.
     pub fn cause(&self) -> Cause {
         self.cause
     }
@@ -66,7 +66,7 @@ pub(super) enum Failure {
     #[error("{text}")]
     Unavailable { text: String, cause: Cause },
     #[error("{0}")]
-    Unfit(String),
+    Invalid(String),
 }
 
 impl Failure {
@@ -75,7 +75,7 @@ impl Failure {
             Self::Registry(RegistryError::Denied(_)) => Cause::Denied,
             Self::Registry(RegistryError::Unreachable(_)) => Cause::Unreachable,
             Self::Unavailable { cause, .. } => *cause,
-            Self::Registry(_) | Self::Store(_) | Self::Unfit(_) => Cause::Other,
+            Self::Registry(_) | Self::Store(_) | Self::Invalid(_) => Cause::Other,
         }
     }
 }
@@ -85,20 +85,20 @@ impl Failure {
 pub struct Sources {
     /// A `registries.yaml`, if not the default one.
     pub registries: Option<PathBuf>,
-    /// Do not ask registries themselves that have mirrors.
+    /// Do not fall back to a registry that has mirrors.
     pub mirrors_only: bool,
 }
 
-type Running = Shared<BoxFuture<'static, Result<Image, PullError>>>;
-type Known = WeakShared<BoxFuture<'static, Result<Image, PullError>>>;
+type SharedPull = Shared<BoxFuture<'static, Result<Image, PullError>>>;
+type WeakPull = WeakShared<BoxFuture<'static, Result<Image, PullError>>>;
 type Key = (String, Vec<Login>);
 
-/// One way to show who asks.
+/// A credential to try in a pull.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Login {
     /// What the registry sees.
     pub credential: Credential,
-    /// It is a pod's own: the image is for pods that have it too, not for every pod of the node.
+    /// It comes from a pod's Secret: only pods with the same credential may use the image.
     pub private: bool,
 }
 
@@ -107,7 +107,7 @@ pub struct Puller {
     store: ImageStore,
     sources: Sources,
     downloads: Arc<Semaphore>,
-    running: Mutex<HashMap<Key, Known>>,
+    running: Mutex<HashMap<Key, WeakPull>>,
 }
 
 impl Puller {
@@ -117,8 +117,8 @@ impl Puller {
         Self { store, sources, downloads, running: Mutex::default() }
     }
 
-    /// Brings the image that `reference` means at its registry now. The logins are tried in turn;
-    /// without any, one asks as nobody.
+    /// Pulls the image that `reference` now resolves to. The logins are tried in turn; without any,
+    /// the pull is anonymous.
     pub fn pull(
         &self,
         reference: &Reference,
@@ -138,7 +138,7 @@ impl Puller {
             reference: reference.clone(),
             progress,
         };
-        let pull: Running = pull.run(key.1.clone()).boxed().shared();
+        let pull: SharedPull = pull.run(key.1.clone()).boxed().shared();
         running.extend(pull.downgrade().map(|pull| (key, pull)));
         pull
     }
@@ -152,9 +152,9 @@ struct Pull {
     progress: Arc<Progress>,
 }
 
-/// What a name means at a registry.
+/// The result of resolving a reference at a registry.
 enum Resolved {
-    /// What is here already.
+    /// The stored image is current.
     Unchanged(Image),
     Changed(Box<Remote>),
 }
@@ -178,12 +178,12 @@ impl Pull {
             Ok(registries) => registries,
             Err(reason) => return Err(PullError { image, reason, cause: Cause::Other }),
         };
-        let mut ways: Vec<Option<Login>> = logins.into_iter().map(Some).collect();
-        if ways.is_empty() {
-            ways.push(None);
+        let mut attempts: Vec<Option<Login>> = logins.into_iter().map(Some).collect();
+        if attempts.is_empty() {
+            attempts.push(None);
         }
         let (mut reasons, mut cause) = (Vec::new(), Cause::Other);
-        for login in ways {
+        for login in attempts {
             match self.attempt(&registries, login).await {
                 Ok(image) => return Ok(image),
                 Err(error) => {
@@ -196,7 +196,7 @@ impl Pull {
         Err(PullError { image, reason: reasons.join("; "), cause })
     }
 
-    /// Asks one endpoint after another for the image. What one has begun to bring the next one ends.
+    /// Tries each endpoint in turn. A later endpoint resumes the downloads of an earlier one.
     async fn attempt(
         &self,
         registries: &Registries,
@@ -210,7 +210,7 @@ impl Pull {
         for endpoint in registries.endpoints(&self.reference) {
             let repository = Repository::new(endpoint, credential.clone())?;
             let url = repository.url().to_owned();
-            let outcome = match self.ask(repository, known.as_ref()).await {
+            let outcome = match self.resolve(repository, known.as_ref()).await {
                 Ok(Resolved::Unchanged(image)) => {
                     self.store.admit(&self.reference, private)?;
                     return Ok(image);
@@ -223,7 +223,7 @@ impl Pull {
             };
             match outcome {
                 Ok(image) => return Ok(image),
-                // The disk is the same for all.
+                // Another endpoint would not help with a local disk error.
                 Err(error @ Failure::Store(_)) => return Err(error),
                 Err(error) => reasons.push((url, error)),
             }
@@ -231,7 +231,8 @@ impl Pull {
         Err(self.unavailable(&reasons, resolved))
     }
 
-    /// What all endpoints said; `resolved` if one of them knew at least what the name means.
+    /// Combines the errors of all endpoints; `resolved` if one of them at least resolved the
+    /// reference.
     fn unavailable(&self, reasons: &[(String, Failure)], resolved: bool) -> Failure {
         let text = match reasons {
             [] => format!("no endpoint is configured for {}", self.reference.registry()),
@@ -250,23 +251,23 @@ impl Pull {
         Failure::Unavailable { text, cause }
     }
 
-    /// Brings in what is missing of an image, and names it.
+    /// Downloads the missing parts of an image, and adds it to the index.
     async fn fetch(&self, remote: Remote, private: Option<String>) -> Result<Image, Failure> {
         let Remote { repository, target, digest, text, manifest } = remote;
-        let arrival = Arc::new(self.store.arrival()?);
+        let ingest = Arc::new(self.store.ingest()?);
         let config = repository.config(&manifest.config.digest).await?;
         let diff_ids = diff_ids(&config.text)
-            .map_err(|error| Failure::Unfit(format!("{}: {error}", config.digest)))?;
-        // Before gigabytes come for nothing.
+            .map_err(|error| Failure::Invalid(format!("{}: {error}", config.digest)))?;
+        // Check before downloading gigabytes in vain.
         check_layers(&self.reference, manifest.layers.len(), &diff_ids)?;
-        self.layers(&arrival, &repository, &manifest.layers, &diff_ids).await?;
+        self.layers(&ingest, &repository, &manifest.layers, &diff_ids).await?;
         let layers = manifest.layers.into_iter().map(|one| (one.digest, one.size)).collect();
         let (config, config_text) = (config.digest, config.text);
         let target = Some(target);
         let parts = Parts { manifest: digest, config, diff_ids, layers, target, private };
         let (store, name) = (self.store.clone(), self.reference.clone());
         let named = tokio::task::spawn_blocking(move || {
-            let _arrival = arrival;
+            let _ingest = ingest;
             store.add_document(&text)?;
             store.add_document(&config_text)?;
             store.name_image(&name, parts)
@@ -277,8 +278,8 @@ impl Pull {
         }
     }
 
-    /// Asks one endpoint what the name means.
-    async fn ask(
+    /// Resolves the reference at one endpoint.
+    async fn resolve(
         &self,
         repository: Repository,
         known: Option<&Image>,
@@ -296,7 +297,7 @@ impl Pull {
         let target = found.digest.clone();
         for _ in 0..DEPTH_MAX {
             let document = Document::parse(&found.text)
-                .map_err(|error| Failure::Unfit(format!("{}: {error}", found.digest)))?;
+                .map_err(|error| Failure::Invalid(format!("{}: {error}", found.digest)))?;
             match document {
                 Document::Manifest(manifest) => {
                     let (digest, text) = (found.digest, found.text);
@@ -306,7 +307,7 @@ impl Pull {
                 Document::Index(entries) => {
                     let entry = choose(&entries, architecture()).ok_or_else(|| {
                         let machine = architecture();
-                        Failure::Unfit(format!(
+                        Failure::Invalid(format!(
                             "no match for platform in manifest: linux/{machine}"
                         ))
                     })?;
@@ -314,13 +315,13 @@ impl Pull {
                 }
             }
         }
-        Err(Failure::Unfit("indexes inside indexes go too deep".to_owned()))
+        Err(Failure::Invalid("indexes inside indexes go too deep".to_owned()))
     }
 
     /// Fetches every layer that is not here.
     async fn layers(
         &self,
-        arrival: &Arc<Arrival>,
+        ingest: &Arc<IngestGuard>,
         repository: &Repository,
         layers: &[Descriptor],
         diff_ids: &[String],
@@ -335,7 +336,7 @@ impl Pull {
             let progress = self.progress.add(&layer.digest, layer.size);
             fetches.push(async move {
                 let _slot = self.downloads.acquire().await.expect("it is never closed");
-                download::layer(arrival, repository, layer, id, &progress).await
+                download::layer(ingest, repository, layer, id, &progress).await
             });
         }
         let fetches = futures_util::stream::iter(fetches).buffer_unordered(LAYERS_AT_ONCE);

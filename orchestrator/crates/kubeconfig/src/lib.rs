@@ -1,9 +1,9 @@
 //! The cluster's entry in the user's kubeconfig: added beside others, taken out again, never more.
 //!
-//! The file belongs to the user. Everything in it that is not the cluster's own entry stays as it is,
-//! fields this program has never heard of included (comments go, as they do with `kubectl config`).
-//! It is replaced as a whole, follows a symbolic link to its target, keeps its owner, and is readable by
-//! nobody else, since it holds a key.
+//! The file belongs to the user. Everything in it that is not the cluster's own entry stays as it
+//! is, unknown fields included (comments go, as they do with `kubectl config`). It is replaced as a
+//! whole, follows a symbolic link to its target, keeps its owner, and is readable by nobody else,
+//! since it holds a key.
 //!
 //! Which file: the flag, else the first name in `$KUBECONFIG`, else `~/.kube/config` of the user who
 //! called: under `sudo` that is not root, and files made there become theirs.
@@ -19,7 +19,7 @@ use nix::unistd::{Gid, Uid, User, chown};
 
 pub use merge::{Entry, MergeError};
 
-/// Where the kubeconfig is, and whose files made there become.
+/// The kubeconfig's path, and the owner for new files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     pub path: PathBuf,
@@ -136,13 +136,13 @@ fn write(path: &Path, text: &str, owner: Option<(u32, u32)>) -> Result<(), Error
     let held_by = fs::metadata(path).map(|held| (held.uid(), held.gid())).ok();
     if let Some(parent) = path.parent().filter(|parent| !parent.exists()) {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(at)?;
-        give(parent, owner).map_err(at)?;
+        set_owner(parent, owner).map_err(at)?;
     }
     pki::write_whole(path, text.as_bytes(), 0o600).map_err(at)?;
-    give(path, held_by.or(owner)).map_err(at)
+    set_owner(path, held_by.or(owner)).map_err(at)
 }
 
-fn give(path: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
+fn set_owner(path: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
     let Some((user, group)) = owner.filter(|_| Uid::effective().is_root()) else { return Ok(()) };
     chown(path, Some(Uid::from_raw(user)), Some(Gid::from_raw(group))).map_err(io::Error::from)
 }

@@ -1,7 +1,9 @@
-//! What the pods of this node have been allocated, and whether one more, or a larger one, fits.
+//! Pod admission: the resources allocated to this node's pods, and whether a new or resized pod
+//! fits.
 //!
-//! The scheduler counts, so what it binds fits. A pod that names its node itself was never counted:
-//! it is refused here, for good, in the words of upstream's kubelet. A resize waits for room.
+//! Pods bound by the scheduler fit, because it counts resources. A pod that sets `nodeName` itself
+//! was never counted: if it does not fit, it is rejected for good, with upstream's message. A
+//! resize is deferred until there is room.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,12 +14,12 @@ use api::resources::{self, Amounts, scalar};
 use api::{Object, Quantity};
 use client::view::{HostPort, Pod};
 
-/// Why a pod is refused.
+/// Why a pod is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct Rejection {
     /// `OutOfcpu`, `OutOfpods`, …
     pub(super) reason: String,
-    /// The whole sentence.
+    /// The message for the status and the event.
     pub(super) message: String,
 }
 
@@ -26,16 +28,16 @@ pub(super) struct Refusal {
 pub(super) struct Allocations(watch::Sender<BTreeMap<String, Amounts>>);
 
 impl Allocations {
-    /// Allocates `requests` to a pod, in the place of what it had, if they fit beside the others.
-    /// A resource that `capacity` does not name is not counted by this node.
+    /// Allocates `requests` to a pod, replacing its previous allocation, if they fit beside the
+    /// other pods'. Resources missing from `capacity` are not counted by this node.
     pub(super) fn admit(
         &self,
         uid: &str,
         mut requests: Amounts,
         capacity: &Amounts,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         requests.insert("pods".to_owned(), Quantity::from_units(1));
-        let mut refusal = None;
+        let mut rejection = None;
         self.0.send_if_modified(|pods| {
             let mut used = Amounts::new();
             for (_, other) in pods.iter().filter(|(other, _)| *other != uid) {
@@ -46,33 +48,33 @@ impl Allocations {
             };
             let names =
                 ["pods", "cpu", "memory"].into_iter().chain(capacity.keys().map(String::as_str));
-            refusal = names
+            rejection = names
                 .filter(|name| capacity.contains_key(*name))
                 .filter(grows)
                 .find_map(|name| shortage(name, [&requests, &used, capacity]));
-            if refusal.is_none() {
+            if rejection.is_none() {
                 pods.insert(uid.to_owned(), requests);
             }
-            refusal.is_none()
+            rejection.is_none()
         });
-        refusal.map_or(Ok(()), Err)
+        rejection.map_or(Ok(()), Err)
     }
 
     pub(super) fn release(&self, uid: &str) {
         self.0.send_if_modified(|pods| pods.remove(uid).is_some());
     }
 
-    /// Tells when there may be more room.
+    /// Notifies when allocations change, which may free room.
     pub(super) fn changes(&self) -> watch::Receiver<BTreeMap<String, Amounts>> {
         self.0.subscribe()
     }
 }
 
-/// Refuses a pod that wants a host port which one of the `others` holds.
+/// Rejects a pod whose host port is held by one of the `others`.
 pub(super) fn check_ports(
     pod: &Object,
     others: impl Iterator<Item = Arc<Object>>,
-) -> Result<(), Refusal> {
+) -> Result<(), Rejection> {
     let ports = |pod: &Object| {
         pod.typed()
             .ok()
@@ -85,15 +87,15 @@ pub(super) fn check_ports(
         return Ok(());
     }
     let why = "node(s) didn't have free ports for the requested pod ports";
-    Err(Refusal {
+    Err(Rejection {
         reason: "NodePorts".into(),
         message: format!("Predicate NodePorts failed: {why}"),
     })
 }
 
-fn shortage(resource: &str, amounts: [&Amounts; 3]) -> Option<Refusal> {
+fn shortage(resource: &str, amounts: [&Amounts; 3]) -> Option<Rejection> {
     let [requested, used, capacity] = amounts.map(|amounts| scalar(amounts, resource));
-    (requested > capacity.saturating_sub(used)).then(|| Refusal {
+    (requested > capacity.saturating_sub(used)).then(|| Rejection {
         reason: format!("OutOf{resource}"),
         message: format!(
             "Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, \
@@ -112,16 +114,16 @@ mod tests {
         let capacity = resources::read(&json!({"cpu": 2, "memory": "1Mi", "pods": 2, "a.b/c": 1}));
         let node = Allocations::default();
         let admit = |uid, requests| node.admit(uid, resources::read(&requests), &capacity);
-        let refusal = |uid, requests| admit(uid, requests).expect_err("is too much");
+        let rejection = |uid, requests| admit(uid, requests).expect_err("is too much");
         assert_eq!(admit("a", json!({"cpu": 1})), Ok(()));
         assert_eq!(admit("a", json!({"cpu": "1500m", "memory": 1})), Ok(()), "it counts once");
         let message =
             "Node didn't have enough resource: cpu, requested: 501, used: 1500, capacity: 2000";
-        assert_eq!(refusal("b", json!({"cpu": "501m"})).message, message);
-        assert_eq!(refusal("b", json!({"memory": "1Mi"})).reason, "OutOfmemory");
-        assert_eq!(refusal("b", json!({"a.b/c": 2})).reason, "OutOfa.b/c");
+        assert_eq!(rejection("b", json!({"cpu": "501m"})).message, message);
+        assert_eq!(rejection("b", json!({"memory": "1Mi"})).reason, "OutOfmemory");
+        assert_eq!(rejection("b", json!({"a.b/c": 2})).reason, "OutOfa.b/c");
         assert_eq!(admit("b", json!({"cpu": "500m", "a.b/uncounted": 1})), Ok(()));
-        assert_eq!(refusal("c", json!({})).reason, "OutOfpods");
+        assert_eq!(rejection("c", json!({})).reason, "OutOfpods");
         node.release("a");
         assert_eq!(admit("c", json!({"cpu": 1})), Ok(()));
     }

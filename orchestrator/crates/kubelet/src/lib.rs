@@ -1,14 +1,14 @@
-//! The node agent: runs the pods that are bound to this node.
+//! The kubelet: runs the pods that are bound to this node.
 //!
-//! Reading order: [`pod`] decides (pure), the `worker` of each pod acts, the [`shim`] holds its
-//! processes, [`images`] what they run, [`network`] how they are reached, `volumes` what they see of
-//! the node. `configs` follows the ConfigMaps and Secrets that pods refer to,
-//! `node` is the node's own object and heartbeat, `server` answers the apiserver.
+//! Reading order: [`pod`] decides (pure), each pod's `worker` acts, and `volumes` sets up its
+//! mounts. `configs` watches the ConfigMaps and Secrets that pods refer to, `node` maintains the
+//! Node and its Lease, `server` serves the apiserver. Three crates are re-exported: [`shim`] holds
+//! a pod's processes, [`images`] stores and pulls images, [`network`] connects pods.
 //!
 //! On disk, below the data directory: `pods/<uid>/` (one pod: its shim's socket and state, its
-//! volumes, the bundles of its containers), `kubelet/addresses.json` (who holds which pod address),
-//! `images/`, `storage/` (persistent volumes), `csi/` (sockets and mounts of drivers). Logs are where
-//! every tool looks for them, in `/var/log/pods`.
+//! volumes, the bundles of its containers), `kubelet/addresses.json` (pod IP allocations),
+//! `images/`, `storage/` (persistent volumes), `csi/` (sockets and mounts of drivers). Logs are
+//! where every tool looks for them, in `/var/log/pods`.
 //!
 //! The kubelet can die at any moment: pods live in their shims, and the next kubelet adopts them.
 
@@ -17,6 +17,7 @@ pub mod cgroup;
 pub mod host;
 mod configs;
 mod csi;
+mod deprecated;
 mod device_filter;
 mod local_path;
 mod log_reader;
@@ -45,7 +46,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use device_filter::DeviceFilter;
 pub use server::ServerTls;
-pub use teardown::{Leftovers, teardown};
+pub use teardown::{TeardownConfig, teardown};
 pub use volumes::Dns;
 
 pub use images;
@@ -67,9 +68,12 @@ use pod::oci::Host;
 use registry::{Actor, Registry};
 use running::Running;
 use server::Server;
-use worker::{End, Told, Worker};
+use worker::{PodUpdate, Worker, WorkerExit};
 
-/// Changes of pods that wait to be handed to workers.
+#[expect(deprecated, reason = "keeps the released paths")]
+pub use crate::deprecated::{AtEnd, Leftovers};
+
+/// Capacity of the queue of pod changes.
 const CHANGES: usize = 256;
 
 /// How the kubelet is started.
@@ -84,9 +88,9 @@ pub struct KubeletConfig {
     pub data_dir: PathBuf,
     /// `/var/log/pods`.
     pub log_dir: PathBuf,
-    /// The cgroup above this kubelet's pods, and no one else's.
+    /// The parent cgroup of this kubelet's pods, shared with no other kubelet.
     pub cgroup_root: String,
-    /// This very program: what shims are started from.
+    /// The path of this binary, from which shims are started.
     pub program: PathBuf,
     /// Where images are pulled from.
     pub images: Sources,
@@ -98,14 +102,14 @@ pub struct KubeletConfig {
     pub api_service: (Ipv4Addr, u16),
     /// Where the kubelet's own server listens.
     pub listener: TcpListener,
-    /// Its certificates, and whom it admits.
+    /// The server's certificates and admitted clients.
     pub tls: ServerTls,
-    /// What signs the tokens that pods find in their volumes.
+    /// The keys that sign projected service account tokens.
     pub token_keys: pki::jwt::SigningKeys,
 }
 
 impl KubeletConfig {
-    /// The Service by which pods find the API, until it can be read.
+    /// A stand-in for the `kubernetes` Service, until the real one can be read.
     fn api_service(&self) -> Service {
         let (ip, port) = self.api_service;
         let port =
@@ -121,7 +125,7 @@ impl KubeletConfig {
 /// Why the kubelet cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum KubeletError {
-    /// Containers cannot be held.
+    /// No cgroup file system is mounted.
     #[error(
         "no cgroups are mounted at /sys/fs/cgroup, so no container can start here: mount them, or \
          run the node elsewhere"
@@ -136,9 +140,9 @@ pub enum KubeletError {
     /// A directory.
     #[error("{path}: {source}")]
     Directory {
-        /// Which.
+        /// Its path.
         path: PathBuf,
-        /// What the disk said.
+        /// The I/O error.
         #[source]
         source: std::io::Error,
     },
@@ -147,26 +151,26 @@ pub enum KubeletError {
     Tls(String),
 }
 
-/// What becomes of the pods when the kubelet ends; can be decided until it does.
+/// Controls whether pods are stopped when the kubelet shuts down, and reports the progress.
 #[derive(Debug, Clone, Default)]
-pub struct AtEnd {
+pub struct ShutdownHandle {
     stop_pods: watch::Sender<bool>,
     left: watch::Sender<Option<usize>>,
 }
 
-impl AtEnd {
-    /// Pods are left running for the next kubelet unless this is called before the end.
+impl ShutdownHandle {
+    /// Makes the shutdown stop all pods. Otherwise they keep running for the next kubelet.
     pub fn stop_pods(&self) {
         self.stop_pods.send_replace(true);
     }
 
-    /// How many pods still stop, once they do: for a progress display.
+    /// The number of pods still stopping, once the shutdown has begun: for a progress display.
     pub fn left(&self) -> watch::Receiver<Option<usize>> {
         self.left.subscribe()
     }
 }
 
-/// What all workers share.
+/// State shared by all pod workers.
 struct Shared {
     config: KubeletConfig,
     actor: Actor,
@@ -177,7 +181,7 @@ struct Shared {
     host: Host,
     /// On cgroup v2.
     device_filter: Option<DeviceFilter>,
-    /// Labels of containers are enforced here.
+    /// The kernel enforces SELinux labels.
     selinux: bool,
     running: Arc<Running>,
     allocations: Allocations,
@@ -190,7 +194,7 @@ impl Shared {
         &self.config.context.registry
     }
 
-    /// What this node has for pods, with the extended resources that its object declares.
+    /// The node's capacity, including the extended resources declared in its Node object.
     fn capacity(&self) -> Amounts {
         let node = self.nodes.get(&Key::cluster(&self.config.node_name));
         let mut capacity = node.map(|node| node.status.capacity.clone()).unwrap_or_default();
@@ -214,15 +218,16 @@ impl Shared {
     }
 }
 
-/// Runs the kubelet until `stop`. Pods go on running afterwards, unless `at_end` says otherwise.
+/// Runs the kubelet until `stop`. Pods keep running afterwards, unless
+/// [`ShutdownHandle::stop_pods`] was called.
 #[tasks::boxed]
 pub async fn run(
     config: KubeletConfig,
     stop: CancellationToken,
-    at_end: AtEnd,
+    shutdown: ShutdownHandle,
 ) -> Result<(), KubeletError> {
     let (shared, server, listener) = prepare(config).await?;
-    let facts = node::Facts {
+    let node_config = node::NodeConfig {
         name: shared.config.node_name.clone(),
         address: shared.config.node_ip,
         pod_cidr: shared.config.network.pod_cidr,
@@ -232,26 +237,37 @@ pub async fn run(
     let (sender, changes) = mpsc::channel(CHANGES);
     let registry = shared.registry().clone();
     let store = registry.store().clone();
-    // The heart beats on while pods stop, so that nobody takes the node for dead meanwhile.
-    let quiet = CancellationToken::new();
+    // Heartbeats continue while pods stop, so that the node is not marked as dead meanwhile.
+    let background_stop = CancellationToken::new();
     let background = async {
         tokio::join!(
-            node::run(registry, shared.actor.clone(), facts, &shared.nodes, quiet.clone()),
-            server.run(listener, quiet.clone()),
+            node::run(
+                registry,
+                shared.actor.clone(),
+                node_config,
+                &shared.nodes,
+                background_stop.clone()
+            ),
+            server.run(listener, background_stop.clone()),
             Box::pin(local_path::run(
                 shared.config.context.separate(),
                 shared.config.node_name.clone(),
                 shared.config.data_dir.join("storage"),
-                quiet.clone()
+                background_stop.clone()
             )),
-            Box::pin(shared.csi.run(shared.config.context.separate(), quiet.clone())),
-            images::gc::run(shared.images.clone(), quiet.clone()),
-            node_pods::follow(store, shared.config.node_name.clone(), sender, quiet.clone()),
+            Box::pin(shared.csi.run(shared.config.context.separate(), background_stop.clone())),
+            images::gc::run(shared.images.clone(), background_stop.clone()),
+            node_pods::follow(
+                store,
+                shared.config.node_name.clone(),
+                sender,
+                background_stop.clone()
+            ),
         );
     };
     let pods = async {
-        Pods::new(Arc::clone(&shared)).run(changes, &stop, &at_end).await;
-        quiet.cancel();
+        PodWorkers::new(Arc::clone(&shared)).run(changes, &stop, &shutdown).await;
+        background_stop.cancel();
     };
     tokio::join!(background, pods);
     Ok(())
@@ -264,7 +280,7 @@ async fn prepare(
     if !cgroup::is_mounted() {
         return Err(KubeletError::NoCgroups);
     }
-    if let Err(error) = cgroup::weigh_node(&config.cgroup_root, host::processors()) {
+    if let Err(error) = cgroup::set_node_weight(&config.cgroup_root, host::processors()) {
         logging::warn!(%error, "pods and the rest of the node share the processors evenly");
     }
     let directory =
@@ -323,170 +339,172 @@ async fn prepare(
 }
 
 /// The pods of this node, one worker each.
-struct Pods {
+struct PodWorkers {
     shared: Arc<Shared>,
-    /// By uid: what each worker is told.
-    told: BTreeMap<String, watch::Sender<Told>>,
-    workers: JoinSet<(String, End)>,
+    /// The channel to each worker, by pod uid.
+    updates: BTreeMap<String, watch::Sender<PodUpdate>>,
+    workers: JoinSet<(String, WorkerExit)>,
 }
 
-impl Pods {
+impl PodWorkers {
     fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, told: BTreeMap::new(), workers: JoinSet::new() }
+        Self { shared, updates: BTreeMap::new(), workers: JoinSet::new() }
     }
 
     async fn run(
         mut self,
         mut changes: mpsc::Receiver<Change>,
         stop: &CancellationToken,
-        at_end: &AtEnd,
+        shutdown: &ShutdownHandle,
     ) {
         // Admission needs the extended resources.
         stop.run_until_cancelled(self.shared.nodes.synced()).await;
-        // Pods of the first list: those that are at home here come before those that are new.
+        // Collect the initial list, so that pods already on this node are admitted before new ones.
         let mut first = Some(Vec::new());
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
                 Some(ended) = self.workers.join_next(), if !self.workers.is_empty() => {
-                    self.ended(ended);
+                    self.worker_exited(ended);
                 }
                 change = changes.recv() => match change {
                     Some(Change::Now(object)) => match &mut first {
                         Some(first) => first.push(object),
-                        None => self.tell(object),
+                        None => self.update_pod(object),
                     },
                     Some(Change::Gone(key)) => match &mut first {
                         Some(first) => first.retain(|object| object.key() != key),
-                        None => self.gone(&key),
+                        None => self.pod_removed(&key),
                     },
                     Some(Change::Synced) => {
                         if let Some(first) = first.take() {
-                            self.begin(first);
+                            self.sync_initial_pods(first);
                         }
                     }
                     None => break,
                 },
             }
         }
-        if *at_end.stop_pods.borrow() {
-            self.stop_pods(at_end).await;
+        if *shutdown.stop_pods.borrow() {
+            self.stop_pods(shutdown).await;
         }
-        // Workers end with this set, pods do not: their shims hold them.
+        // This stops the workers, not the pods: their shims hold them.
         self.workers.shutdown().await;
     }
 
-    fn begin(&mut self, mut pods: Vec<Arc<Object>>) {
+    fn sync_initial_pods(&mut self, mut pods: Vec<Arc<Object>>) {
         pods.sort_by_key(|pod| {
             (!self.shared.pod_dir(pod.uid()).exists(), pod.creation_timestamp())
         });
-        pods.into_iter().for_each(|pod| self.tell(pod));
+        pods.into_iter().for_each(|pod| self.update_pod(pod));
         self.clear_orphans();
-        self.shared.csi.release(|uid| !self.told.contains_key(uid));
+        self.shared.csi.release(|uid| !self.updates.contains_key(uid));
     }
 
-    /// Hands a pod to its worker, which is made if there is none.
-    fn tell(&mut self, object: Arc<Object>) {
+    /// Sends a pod to its worker, which is started if there is none.
+    fn update_pod(&mut self, object: Arc<Object>) {
         let uid = object.uid().to_owned();
-        // Another pod of this name took the place of the one we know.
+        // A known pod of the same name but another uid has been replaced.
         let key = object.key();
         let replaced: Vec<String> = self
-            .told
+            .updates
             .iter()
-            .filter(|(known, told)| **known != uid && told.borrow().object.key() == key)
+            .filter(|(known, update)| **known != uid && update.borrow().object.key() == key)
             .map(|(known, _)| known.clone())
             .collect();
         for known in replaced {
             self.shared.allocations.release(&known);
-            self.told[&known].send_modify(|told| told.gone = true);
+            self.updates[&known].send_modify(|update| update.gone = true);
         }
-        // Before the pods that the scheduler has bound in its place.
+        // Free a terminal pod's resources before admitting the pods scheduled in its place.
         if POD.strategy().ended(&object).is_some() {
             self.shared.allocations.release(&uid);
         }
-        match self.told.get(&uid) {
-            Some(told) => told.send_modify(|told| {
-                told.object = object;
-                told.gone = false;
+        match self.updates.get(&uid) {
+            Some(update) => update.send_modify(|update| {
+                update.object = object;
+                update.gone = false;
             }),
-            None => self.employ(Told { object, gone: false, stop: false, refusal: None }),
+            None => {
+                self.start_worker(PodUpdate { object, gone: false, stop: false, rejection: None })
+            }
         }
     }
 
-    fn employ(&mut self, mut told: Told) {
-        let uid = told.object.uid().to_owned();
+    fn start_worker(&mut self, mut update: PodUpdate) {
+        let uid = update.object.uid().to_owned();
         let directory = self.shared.pod_dir(&uid);
-        let new = !directory.exists() && !told.object.is_deleting();
-        let ended = POD.strategy().ended(&told.object).is_some();
-        // A pod that is over and left no traces needs no worker.
+        let new = !directory.exists() && !update.object.is_deleting();
+        let ended = POD.strategy().ended(&update.object).is_some();
+        // A terminal pod without a directory needs no worker.
         if new && ended {
             return;
         }
         let allocated =
-            worker::read_record(&directory).map_or_else(|| Arc::clone(&told.object), Arc::new);
-        if new && !told.gone {
-            let others = self.told.values().map(|other| other.borrow().clone());
-            let others = others.filter(|other| !other.gone && other.refusal.is_none());
-            told.refusal =
-                admission::check_ports(&told.object, others.map(|other| other.object)).err();
+            worker::read_record(&directory).map_or_else(|| Arc::clone(&update.object), Arc::new);
+        if new && !update.gone {
+            let others = self.updates.values().map(|other| other.borrow().clone());
+            let others = others.filter(|other| !other.gone && other.rejection.is_none());
+            update.rejection =
+                admission::check_ports(&update.object, others.map(|other| other.object)).err();
         }
-        if !ended && !told.gone && told.refusal.is_none() {
-            // What an earlier kubelet has admitted stays, whatever the capacity is now.
+        if !ended && !update.gone && update.rejection.is_none() {
+            // A pod admitted by an earlier kubelet stays, whatever the capacity is now.
             let capacity = if new { self.shared.capacity() } else { Amounts::new() };
             let requests = PodResources::of(&allocated).requests();
-            told.refusal = self.shared.allocations.admit(&uid, requests, &capacity).err();
+            update.rejection = self.shared.allocations.admit(&uid, requests, &capacity).err();
         }
-        let (sender, receiver) = watch::channel(told);
+        let (sender, receiver) = watch::channel(update);
         match Worker::new(Arc::clone(&self.shared), receiver, &allocated) {
             Ok(worker) => {
-                self.told.insert(uid.clone(), sender);
+                self.updates.insert(uid.clone(), sender);
                 self.workers.spawn(async move { (uid, Box::pin(worker.run()).await) });
             }
             Err(error) => logging::error!(%error, "a pod bound here is no readable pod"),
         }
     }
 
-    fn gone(&mut self, key: &Key) {
-        for told in self.told.values().filter(|told| told.borrow().object.key() == *key) {
-            self.shared.allocations.release(told.borrow().object.uid());
-            told.send_modify(|told| told.gone = true);
+    fn pod_removed(&mut self, key: &Key) {
+        for update in self.updates.values().filter(|update| update.borrow().object.key() == *key) {
+            self.shared.allocations.release(update.borrow().object.uid());
+            update.send_modify(|update| update.gone = true);
         }
     }
 
-    fn ended(&mut self, ended: Result<(String, End), tokio::task::JoinError>) {
+    fn worker_exited(&mut self, ended: Result<(String, WorkerExit), tokio::task::JoinError>) {
         match ended {
             Ok((uid, _)) => {
-                self.told.remove(&uid);
+                self.updates.remove(&uid);
                 self.shared.allocations.release(&uid);
             }
             Err(error) if error.is_panic() => {
-                // One pod is stuck until the next change of it; the others go on.
+                // That pod is stuck until its next update; the others go on.
                 logging::error!(%error, "a pod's worker panicked");
-                self.told.retain(|_, told| told.receiver_count() > 0);
+                self.updates.retain(|_, update| update.receiver_count() > 0);
             }
             Err(_) => {}
         }
     }
 
-    /// Pod directories that no pod of the registry owns: remains of pods deleted while no kubelet
-    /// ran. A worker that is told its pod is gone takes care of each.
+    /// Cleans up the directories of pods that were deleted while no kubelet ran: each gets a worker
+    /// whose update is marked `gone`.
     fn clear_orphans(&mut self) {
         let Ok(entries) = std::fs::read_dir(self.shared.config.data_dir.join("pods")) else {
             return;
         };
         for entry in entries.flatten() {
             let uid = entry.file_name().to_string_lossy().into_owned();
-            if self.told.contains_key(&uid) {
+            if self.updates.contains_key(&uid) {
                 continue;
             }
             match worker::read_record(&entry.path()) {
                 Some(object) => {
                     logging::info!(pod = %object.key(), "removing a pod that was deleted meanwhile");
-                    self.employ(Told {
+                    self.start_worker(PodUpdate {
                         object: Arc::new(object),
                         gone: true,
                         stop: false,
-                        refusal: None,
+                        rejection: None,
                     });
                 }
                 None => {
@@ -497,15 +515,15 @@ impl Pods {
         }
     }
 
-    /// Stops every pod gracefully and says how many are left.
-    async fn stop_pods(&mut self, at_end: &AtEnd) {
-        for told in self.told.values() {
-            told.send_modify(|told| told.stop = true);
+    /// Stops every pod gracefully and reports how many are left.
+    async fn stop_pods(&mut self, shutdown: &ShutdownHandle) {
+        for update in self.updates.values() {
+            update.send_modify(|update| update.stop = true);
         }
-        at_end.left.send_replace(Some(self.workers.len()));
+        shutdown.left.send_replace(Some(self.workers.len()));
         while let Some(ended) = self.workers.join_next().await {
-            self.ended(ended);
-            at_end.left.send_replace(Some(self.workers.len()));
+            self.worker_exited(ended);
+            shutdown.left.send_replace(Some(self.workers.len()));
         }
     }
 }

@@ -1,9 +1,9 @@
 //! The kubelet's own HTTPS server on port 10250: container logs, programs run in containers, health,
 //! forwarded ports, the pods it runs.
 //!
-//! The apiserver is admitted to all of it, by a certificate of the cluster's CA with the apiserver's
-//! name. Others get one request a connection, for statistics only, by a token. Of upstream's metrics
-//! only those of resources are built; the others answer 501.
+//! The apiserver is admitted to all of it, by a certificate of the cluster's CA with the
+//! apiserver's name. Others get one request a connection, for statistics only, by a token. Of
+//! upstream's metrics endpoints only `/metrics/resource` exists; the others answer 501.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -36,22 +36,22 @@ use super::log_reader::LogReader;
 use super::logs::Query;
 use super::port_forward::{self, Pod};
 use super::stats::{self, Stats};
-use super::streaming::{self, Wish};
+use super::streaming::{self, StreamOptions};
 use api::limits::KUBELET_CONNECTIONS_MAX;
 use api::{Key, x509};
 use shim::Shim;
 use streams::upgrade::{Afterwards, Upgrade};
 
 /// A client that does not finish the handshake within this long is dropped.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long anybody but the apiserver may hold a connection.
-const SCRAPE: Duration = Duration::from_secs(15);
+/// How long a client other than the apiserver may hold a connection.
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(15);
 const UPGRADE_REQUIRED: &str = "Upgrade request required";
 
 type Body = BoxBody<Bytes, io::Error>;
 
-/// Certificates of the server, and who may come.
+/// The server's certificates, and the clients that it admits.
 #[derive(Clone)]
 pub struct ServerTls {
     /// The server's certificate chain, PEM.
@@ -108,7 +108,7 @@ impl Server {
         Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), shared, stats: Stats::default() })
     }
 
-    /// Serves until `stop`; running answers are cut off.
+    /// Serves until `stop`; responses in progress are cut off.
     pub(super) async fn run(self, listener: TcpListener, stop: CancellationToken) {
         let server = Arc::new(self);
         let mut connections = JoinSet::new();
@@ -133,7 +133,7 @@ impl Server {
     async fn serve(self: Arc<Self>, stream: TcpStream) {
         // Streams are interactive. A socket that has failed shows in the handshake.
         let _ = stream.set_nodelay(true);
-        let handshake = tokio::time::timeout(HANDSHAKE, self.acceptor.accept(stream)).await;
+        let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(stream)).await;
         let stream = match handshake {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => {
@@ -155,9 +155,9 @@ impl Server {
             request.extensions_mut().insert(later.clone());
             async move {
                 Ok::<_, std::convert::Infallible>(if admitted {
-                    server.answer(request).await
+                    server.handle(request).await
                 } else {
-                    Box::pin(server.answer_scraper(request)).await
+                    Box::pin(server.handle_scraper(request)).await
                 })
             }
         });
@@ -165,24 +165,25 @@ impl Server {
             .keep_alive(admitted)
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades();
-        // A client that goes away mid-answer is its own business.
+        // A client that disconnects during a response is not the server's error.
         let _ =
-            tokio::time::timeout(if admitted { Duration::MAX } else { SCRAPE }, connection).await;
+            tokio::time::timeout(if admitted { Duration::MAX } else { SCRAPE_TIMEOUT }, connection)
+                .await;
         afterwards.run().await;
     }
 
-    async fn answer_scraper(&self, request: Request<Incoming>) -> Response<Body> {
+    async fn handle_scraper(&self, request: Request<Incoming>) -> Response<Body> {
         let Some(subresource @ ("metrics" | "stats")) = request.uri().path().split('/').nth(1)
         else {
             return text(StatusCode::FORBIDDEN, "Forbidden: only the apiserver is admitted");
         };
         match stats::authorize(&self.shared, request.headers(), subresource).await {
-            Ok(()) => self.answer(request).await,
+            Ok(()) => self.handle(request).await,
             Err((status, why)) => text(status, why),
         }
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+    async fn handle(&self, request: Request<Incoming>) -> Response<Body> {
         let (mut head, _) = request.into_parts();
         let path = head.uri.path().to_owned();
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
@@ -219,7 +220,7 @@ impl Server {
         }
     }
 
-    /// Agrees to run a program in a container, or to connect to the container's own.
+    /// Accepts an `exec` or `attach` request.
     fn stream(
         &self,
         head: &mut Parts,
@@ -230,18 +231,18 @@ impl Server {
         let Some((uid, id)) = self.shared.running.container(key, container) else {
             return Err(format!("container {container:?} in pod {:?} is not running", key.name));
         };
-        let wish = Wish::parse(head.uri.query().unwrap_or(""))?;
-        if exec == wish.command.is_empty() {
+        let options = StreamOptions::parse(head.uri.query().unwrap_or(""))?;
+        if exec == options.command.is_empty() {
             return Err(
                 if exec { "you must specify a command" } else { "unknown parameter" }.into()
             );
         }
         let upgrade = Upgrade::take(head).ok_or(UPGRADE_REQUIRED)?;
         let shim = Shim::at(self.shared.pod_dir(&uid));
-        streaming::accept(shim, id, wish, &head.headers, upgrade)
+        streaming::accept(shim, id, options, &head.headers, upgrade)
     }
 
-    /// Agrees to forward ports of a pod.
+    /// Accepts a port-forward request.
     fn port_forward(&self, head: &mut Parts, key: Key) -> Result<Response<()>, String> {
         let not_running = || format!("pod {:?} is not running", key.name);
         let (uid, shim) = self.shared.running.sandbox(&key).ok_or_else(not_running)?;
@@ -326,7 +327,7 @@ pub(super) fn log_directory(root: &Path, namespace: &str, pod: &str, uid: &str) 
     root.join(format!("{namespace}_{pod}_{uid}"))
 }
 
-/// The answer to a handshake.
+/// The response to an upgrade request.
 fn upgraded(agreed: Result<Response<()>, String>) -> Response<Body> {
     match agreed {
         Ok(response) => response.map(|()| Body::default()),

@@ -1,4 +1,4 @@
-//! Routes of the node: which ranges it already uses, and the one that refuses what no pod holds.
+//! Routes of the node: listing and removing them, and adding `unreachable` and gateway routes.
 
 use std::net::Ipv4Addr;
 
@@ -13,19 +13,19 @@ use super::NetworkError;
 use super::link::{failed, is, name_of, with_netlink};
 use api::Cidr;
 
-/// A range that the node's main table routes.
+/// A route of the node's main table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Routed {
+pub struct Route {
     pub range: Cidr,
-    /// The link that leads there; none for a route that refuses.
+    /// The outgoing link; `None` for a route that rejects.
     pub link: Option<String>,
-    /// What `ip link` calls the link besides: our bridges tell their data directory by it.
+    /// The link's alias: our bridges carry their data directory there.
     pub alias: Option<String>,
     pub metric: u32,
 }
 
-/// Refuses what is sent to an address of the cluster that nobody holds. Its metric is above that of
-/// any real route to the same range, which therefore wins.
+/// Adds the `unreachable` route for a range of the cluster. Its metric is above that of any real
+/// route to the same range, which therefore wins.
 pub(super) async fn refuse(range: Cidr, metric: u32) -> Result<(), NetworkError> {
     let route = RouteMessageBuilder::<Ipv4Addr>::new()
         .destination_prefix(range.network(), range.prefix_length())
@@ -40,7 +40,7 @@ pub(super) async fn refuse(range: Cidr, metric: u32) -> Result<(), NetworkError>
     .await
 }
 
-/// Leads a range to a neighbour.
+/// Routes a range through a gateway.
 #[tasks::boxed]
 pub async fn route_via(range: Cidr, gateway: Ipv4Addr, metric: u32) -> Result<(), NetworkError> {
     let route = RouteMessageBuilder::<Ipv4Addr>::new()
@@ -55,8 +55,8 @@ pub async fn route_via(range: Cidr, gateway: Ipv4Addr, metric: u32) -> Result<()
     .await
 }
 
-/// Every range that is routed.
-pub(super) async fn all() -> Result<Vec<Routed>, NetworkError> {
+/// The IPv4 routes of the main table.
+pub(super) async fn all() -> Result<Vec<Route>, NetworkError> {
     with_netlink(async |handle| {
         Ok(list(&handle).await?.into_iter().map(|(_, read)| read).collect())
     })
@@ -64,7 +64,7 @@ pub(super) async fn all() -> Result<Vec<Routed>, NetworkError> {
 }
 
 /// Removes the routes that `own` picks.
-pub(super) async fn remove(own: impl Fn(&Routed) -> bool) -> Result<(), NetworkError> {
+pub(super) async fn remove(own: impl Fn(&Route) -> bool) -> Result<(), NetworkError> {
     with_netlink(async |handle| {
         for (route, read) in list(&handle).await?.into_iter().filter(|(_, read)| own(read)) {
             match handle.route().del(route).execute().await {
@@ -79,7 +79,7 @@ pub(super) async fn remove(own: impl Fn(&Routed) -> bool) -> Result<(), NetworkE
     .await
 }
 
-async fn list(handle: &Handle) -> Result<Vec<(RouteMessage, Routed)>, NetworkError> {
+async fn list(handle: &Handle) -> Result<Vec<(RouteMessage, Route)>, NetworkError> {
     let links: Vec<_> =
         handle.link().get().execute().try_collect().await.map_err(failed("links"))?;
     let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
@@ -90,7 +90,7 @@ async fn list(handle: &Handle) -> Result<Vec<(RouteMessage, Routed)>, NetworkErr
 }
 
 /// `None` for other tables than the main one.
-fn read(route: &RouteMessage, links: &[LinkMessage]) -> Option<Routed> {
+fn read(route: &RouteMessage, links: &[LinkMessage]) -> Option<Route> {
     let (mut table, mut metric) = (u32::from(route.header.table), 0);
     let (mut network, mut index) = (Ipv4Addr::UNSPECIFIED, None);
     for attribute in &route.attributes {
@@ -110,7 +110,7 @@ fn read(route: &RouteMessage, links: &[LinkMessage]) -> Option<Routed> {
             _ => None,
         })
     });
-    Some(Routed {
+    Some(Route {
         range: format!("{network}/{}", route.header.destination_prefix_length).parse().ok()?,
         link: (!refuses).then(|| link.and_then(name_of).unwrap_or("several links").to_owned()),
         alias,

@@ -17,12 +17,12 @@ use super::protocol::{Request, Response, Sandbox, StartRequest, State};
 use super::{SANDBOX_FILE, SOCKET_FILE, STATE_FILE};
 
 /// A shim that does not answer within this long is taken for dead.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Why a shim did not do as asked.
+/// Why a request to a shim failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ShimError {
-    /// Nobody answers: the process is gone or stuck.
+    /// The shim does not respond: its process is gone or stuck.
     #[error("the pod's shim does not answer: {0}")]
     Gone(#[source] io::Error),
     /// It answered, and refused or failed.
@@ -76,7 +76,7 @@ impl Shim {
             let log = tokio::fs::read_to_string(self.pod.join("shim.log")).await?;
             Err(io::Error::other(log.lines().last().unwrap_or("it ended at once").to_owned()))
         };
-        match timeout(PATIENCE, start).await {
+        match timeout(REQUEST_TIMEOUT, start).await {
             Ok(outcome) => outcome.map_err(ShimError::Gone),
             Err(_) => Err(ShimError::Gone(io::ErrorKind::TimedOut.into())),
         }
@@ -90,7 +90,7 @@ impl Shim {
         }
     }
 
-    /// The last state written, for when nobody answers.
+    /// The last state written to disk, for when the shim does not respond.
     pub fn recorded_state(&self) -> Option<State> {
         let text = std::fs::read(self.pod.join(STATE_FILE)).ok()?;
         serde_json::from_slice(&text).ok()
@@ -130,7 +130,7 @@ impl Shim {
     }
 
     async fn request(&self, request: &Request) -> Result<Response, ShimError> {
-        let talk = async {
+        let exchange = async {
             let stream = self.send(request).await?;
             let mut line = String::new();
             BufReader::new(stream).read_line(&mut line).await?;
@@ -139,7 +139,7 @@ impl Shim {
             }
             Ok(serde_json::from_str(&line)?)
         };
-        match timeout(PATIENCE, talk).await {
+        match timeout(REQUEST_TIMEOUT, exchange).await {
             Ok(Ok(Response::Error { message })) => Err(ShimError::Refused(message)),
             Ok(outcome) => outcome.map_err(ShimError::Gone),
             Err(_) => Err(ShimError::Gone(io::ErrorKind::TimedOut.into())),

@@ -20,7 +20,8 @@ use super::helper::{Helper, builder, chain};
 use super::protocol::{ExecRequest, StartRequest};
 use super::{devices, workdir};
 
-/// A program on its way: our ends of its streams, and who will report.
+/// A program being started: the shim's ends of its streams, and the helper that reports the
+/// outcome.
 pub(super) struct Launched {
     pub(super) io: Io,
     pub(super) helper: Helper,
@@ -39,7 +40,7 @@ pub(super) fn bundle(pod: &Path, id: &str) -> PathBuf {
     pod.join("containers").join(id)
 }
 
-/// Prepares and launches a container; the helper will say how it went.
+/// Prepares and launches a container; the helper reports the outcome.
 pub(super) fn launch(
     pod: &Path,
     request: &StartRequest,
@@ -59,7 +60,7 @@ pub(super) fn launch(
 
 /// Undoes [`launch`]'s mount and removes libcontainer's own state.
 pub(super) fn unmount_root(pod: &Path, id: &str) {
-    // Detached: whoever still looks inside keeps it alive just as long as needed.
+    // Lazy unmount: a process that still uses the mount keeps it alive as long as needed.
     let _ = umount2(&bundle(pod, id).join("rootfs"), MntFlags::MNT_DETACH);
     let _ = std::fs::remove_dir_all(pod.join("runtime").join(id));
 }
@@ -116,16 +117,16 @@ fn write_spec(bundle: &Path, request: &StartRequest) -> io::Result<()> {
 }
 
 /// The program's ends of its streams, as libcontainer takes them.
-enum Theirs {
+enum ChildIo {
     Pipes([OwnedFd; 3]),
     Terminal(PathBuf),
 }
 
-fn streams(pod: &Path, name: &str, process: &Value) -> io::Result<(Io, Theirs)> {
+fn streams(pod: &Path, name: &str, process: &Value) -> io::Result<(Io, ChildIo)> {
     if process["terminal"] == true {
         let socket = ConsoleSocket::open(pod, name)?;
         let path = socket.path.clone();
-        return Ok((Io::Terminal(socket), Theirs::Terminal(path)));
+        return Ok((Io::Terminal(socket), ChildIo::Terminal(path)));
     }
     // Pipes for all three, because libcontainer reopens /dev/null read-only.
     let (theirs_in, stdin) = pipe2(OFlag::O_CLOEXEC)?;
@@ -138,15 +139,15 @@ fn streams(pod: &Path, name: &str, process: &Value) -> io::Result<(Io, Theirs)> 
     for pipe in &theirs {
         fchown(pipe.as_fd(), uid, None)?;
     }
-    Ok((Io::Pipes { stdin, stdout, stderr }, Theirs::Pipes(theirs)))
+    Ok((Io::Pipes { stdin, stdout, stderr }, ChildIo::Pipes(theirs)))
 }
 
-fn connect(builder: ContainerBuilder, theirs: Theirs) -> ContainerBuilder {
+fn connect(builder: ContainerBuilder, theirs: ChildIo) -> ContainerBuilder {
     match theirs {
-        Theirs::Pipes([stdin, stdout, stderr]) => {
+        ChildIo::Pipes([stdin, stdout, stderr]) => {
             builder.with_stdin(stdin).with_stdout(stdout).with_stderr(stderr)
         }
-        Theirs::Terminal(socket) => builder.with_console_socket(Some(socket)),
+        ChildIo::Terminal(socket) => builder.with_console_socket(Some(socket)),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The kubelet's end of a program that runs in a container, or of a container's own streams.
+//! The kubelet's end of an exec or attach session.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -15,12 +15,12 @@ use super::client::{Shim, ShimError};
 use super::protocol::{ExecRequest, NOT_RUNNING, Request, Response, Stream, WindowSize};
 use super::{console, descriptors};
 
-/// Of a program's output, probes and hooks get so much.
+/// Probes and hooks capture at most this much of a program's output.
 const CAPTURED_MAX: usize = 10 << 10;
-/// What a program has left in a pipe when it ends is less than this many reads.
+/// Bounds the reads that drain a pipe after its program has exited.
 const LEFTOVER_READS: u32 = 1024;
 
-/// What a program that ran to its end gave.
+/// The exit code and output of a finished program.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Output {
     /// Its exit code; 128 + signal where a signal ended it.
@@ -40,11 +40,11 @@ pub struct Session {
     pub stderr: Option<Pipe>,
     /// To resize.
     pub terminal: Option<Terminal>,
-    /// The shim's further word.
+    /// Yields the exit code.
     pub exit: Exit,
 }
 
-/// Nobody to talk to: the shim ends with the pod's last container.
+/// Maps a connection error to "not running": the shim ends with the pod's last container.
 fn ended(error: io::Error) -> ShimError {
     use ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
     match error.kind() {
@@ -57,13 +57,13 @@ fn ended(error: io::Error) -> ShimError {
 
 impl Shim {
     /// Runs a program in a running container as the container's own program runs: user, environment,
-    /// directory, capabilities, filter and cgroup. When it takes longer than `patience` it is killed
+    /// directory, capabilities, filter and cgroup. When it takes longer than `limit` it is killed
     /// with all that it started.
     pub async fn exec(
         &self,
         container: &str,
         command: &[String],
-        patience: Duration,
+        limit: Duration,
     ) -> Result<Output, ShimError> {
         let request = ExecRequest {
             id: container.to_owned(),
@@ -72,7 +72,7 @@ impl Shim {
             size: None,
         };
         let run = async { self.open_exec(request).await?.capture().await };
-        timeout(patience, run).await.unwrap_or(Err(ShimError::TimedOut(patience)))
+        timeout(limit, run).await.unwrap_or(Err(ShimError::TimedOut(limit)))
     }
 
     /// Starts a program in a running container and hands over its streams.
@@ -94,7 +94,7 @@ impl Shim {
     async fn open(&self, request: &Request) -> Result<Session, ShimError> {
         let stream = self.send(request).await.map_err(ended)?;
         let mut exit = Exit { stream, text: Vec::new(), files: Vec::new() };
-        match exit.answer().await.map_err(ended)? {
+        match exit.read_response().await.map_err(ended)? {
             Response::Streams { streams } => {
                 let files = std::mem::take(&mut exit.files);
                 Session::connect(streams, files, exit).map_err(ShimError::Gone)
@@ -144,7 +144,8 @@ impl Session {
                 length = read(&mut self.stderr, &mut chunks.1) => keep(&mut text, &chunks.1[..length]),
             }
         };
-        // It wrote all this before it ended. What it left running may hold the pipes for ever.
+        // Drain the output written before the exit. Background processes may hold the pipes open
+        // for ever.
         for mut pipe in [self.stdout, self.stderr].into_iter().flatten() {
             while let Some(length) = pipe.leftover(&mut chunks.0) {
                 keep(&mut text, &chunks.0[..length]);
@@ -159,7 +160,7 @@ fn keep(text: &mut Vec<u8>, bytes: &[u8]) {
     text.extend_from_slice(&bytes[..bytes.len().min(room)]);
 }
 
-/// Reads from a stream that may be there. Its end is told once, as 0; then this waits for ever.
+/// Reads from an optional stream. Returns 0 once at its end, and after that never completes.
 pub async fn read(pipe: &mut Option<Pipe>, buffer: &mut [u8]) -> usize {
     let Some(open) = pipe else { return std::future::pending().await };
     let length = open.read(buffer).await.unwrap_or(0);
@@ -169,7 +170,7 @@ pub async fn read(pipe: &mut Option<Pipe>, buffer: &mut [u8]) -> usize {
     length
 }
 
-/// The shim's word about the end.
+/// The connection on which the shim reports the program's exit.
 pub struct Exit {
     stream: UnixStream,
     text: Vec<u8>,
@@ -177,16 +178,16 @@ pub struct Exit {
 }
 
 impl Exit {
-    /// Waits for the program's exit code. Nothing is lost when this is given up and called again.
+    /// Waits for the program's exit code. Cancel-safe.
     pub async fn code(&mut self) -> Result<i32, ShimError> {
-        match self.answer().await.map_err(ShimError::Gone)? {
+        match self.read_response().await.map_err(ShimError::Gone)? {
             Response::Exited { code } => Ok(code),
             Response::Error { message } => Err(ShimError::Refused(message)),
             other => Err(ShimError::Refused(format!("unexpected answer {other:?}"))),
         }
     }
 
-    async fn answer(&mut self) -> io::Result<Response> {
+    async fn read_response(&mut self) -> io::Result<Response> {
         loop {
             if let Some(end) = self.text.iter().position(|byte| *byte == b'\n') {
                 let rest = self.text.split_off(end + 1);
@@ -209,7 +210,7 @@ impl Exit {
 pub struct Terminal(OwnedFd);
 
 impl Terminal {
-    /// Tells the program its new size.
+    /// Sets the terminal's window size.
     pub fn resize(&self, size: WindowSize) -> io::Result<()> {
         console::resize(&self.0, size)
     }
@@ -234,14 +235,14 @@ impl Pipe {
     pub async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let outcome = self.file.async_io(Interest::READABLE, |mut file| file.read(buffer)).await;
         match outcome {
-            // What a terminal answers once its program is gone.
+            // A terminal's master gives EIO once its program is gone.
             Err(error) if error.raw_os_error() == Some(nix::libc::EIO) => Ok(0),
             outcome => outcome,
         }
     }
 
-    /// The next of what an ended program left here; `None` when that is all. Others may go on writing,
-    /// so there is a bound.
+    /// Reads buffered output after the program's exit; `None` when it is drained. Other processes
+    /// may go on writing, so the number of reads is bounded.
     pub fn leftover(&mut self, buffer: &mut [u8]) -> Option<usize> {
         self.leftovers += 1;
         let length = self.file.get_ref().read(buffer).ok()?;
@@ -275,9 +276,9 @@ mod tests {
             let (stream, _) = listener.accept().await.expect("accepts");
             let mut stream = BufReader::new(stream);
             stream.read_line(&mut String::new()).await.expect("is asked");
-            let answer =
+            let read_response =
                 "{\"answer\":\"error\",\"message\":\"unknown variant `exec`, expected `start`\"}\n";
-            stream.write_all(answer.as_bytes()).await.expect("answers");
+            stream.write_all(read_response.as_bytes()).await.expect("answers");
         };
         let shim = Shim::at(dir.path());
         let command = ["x".to_owned()];

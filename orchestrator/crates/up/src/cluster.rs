@@ -21,14 +21,14 @@ use super::config::{Config, StoreConfig};
 use super::footprint::Footprint;
 use super::progress::Progress;
 use super::ranges::Ranges;
-use super::signals::{Signals, Wish};
+use super::signals::{ShutdownMode, Signals};
 use api::{Key, user};
 use apiserver::{Pem, StaticToken};
 use client::view::{Lease, Namespace, Node, View};
 use client::{Cache, Context};
 use etcd::Store;
 use images::Sources;
-use kubelet::{AtEnd, Dns, KubeletConfig, Leftovers, ServerTls};
+use kubelet::{Dns, KubeletConfig, ServerTls, ShutdownHandle, TeardownConfig};
 use pki::{Identity, Pki, Role};
 use pod_network::NetworkConfig;
 use proxy::ProxyConfig;
@@ -49,7 +49,7 @@ const DOMAIN: &str = "cluster.local";
 const KUBELET_CLIENT: &str = "kube-apiserver-kubelet-client";
 const API_SERVICE_PORT: u16 = 443;
 
-/// What the parts are started with.
+/// The settings that the components are started with.
 pub(super) struct Setup<'a> {
     pub(super) config: &'a Config,
     pub(super) ranges: Ranges,
@@ -77,7 +77,7 @@ impl Listeners {
             None => None,
         };
         if let StoreConfig::Embedded(listen) = &config.store {
-            // Only a look: the store binds it itself, when other things have been done already.
+            // Only a check: the store binds the address itself, after other steps have run.
             drop(bind("--store-listen", listen.address).await?);
         }
         Ok(Self { api, kubelet })
@@ -97,7 +97,7 @@ pub(super) struct Cluster {
     control: Tasks,
     edge: Tasks,
     node: Tasks,
-    at_end: AtEnd,
+    shutdown: ShutdownHandle,
     /// Set when this machine is a node.
     has_node: bool,
 }
@@ -117,7 +117,7 @@ impl Cluster {
             control: root.stage(),
             edge: root.stage(),
             node: root.stage(),
-            at_end: AtEnd::default(),
+            shutdown: ShutdownHandle::default(),
             has_node: listeners.kubelet.is_some(),
             root,
         };
@@ -167,7 +167,7 @@ impl Cluster {
         // The node's heartbeat is an object in this namespace, which the API server makes.
         let namespaces: Cache<Namespace> = context.caches.get();
         let lease_namespace = Key::cluster(LEASE_NAMESPACE);
-        holds(&namespaces, || namespaces.get(&lease_namespace).is_some()).await;
+        wait_until(&namespaces, || namespaces.get(&lease_namespace).is_some()).await;
         progress.done("control plane", &format!("https://{}", setup.config.api));
 
         if let Some(listener) = listeners.kubelet {
@@ -179,7 +179,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts kubelet and proxy, and waits for the node's first sign of life.
+    /// Starts kubelet, proxy and DNS, and waits until the node is Ready.
     async fn start_node(
         &self,
         setup: &Setup<'_>,
@@ -199,7 +199,7 @@ impl Cluster {
             images: images.unwrap_or_default(),
         };
         let config = config.config(context.clone(), listener, setup.advertise)?;
-        let kubelet = kubelet::run(config, self.node.token(), self.at_end.clone());
+        let kubelet = kubelet::run(config, self.node.token(), self.shutdown.clone());
         self.node.spawn("kubelet", &self.root, kubelet);
 
         let config = proxy_config(name, setup.ranges, setup.footprint);
@@ -208,18 +208,19 @@ impl Cluster {
         let names = dns::run(context.clone(), dns_config(setup.ranges)?, self.edge.token());
         self.edge.spawn("cluster DNS", &self.root, names);
 
-        // The object may be there from an earlier run; the heartbeat tells that it is meant now.
+        // The Node may be from an earlier run; only a fresh heartbeat shows that this kubelet is
+        // up.
         let leases: Cache<Lease> = context.caches.get();
         let key = Key::namespaced(LEASE_NAMESPACE, name);
         let beats = || leases.get(&key).and_then(|lease| lease.spec.renew_time);
-        holds(&leases, || beats().is_some_and(|at| at >= started)).await;
+        wait_until(&leases, || beats().is_some_and(|at| at >= started)).await;
         let nodes: Cache<Node> = context.caches.get();
         let key = Key::cluster(name);
-        holds(&nodes, || nodes.get(&key).is_some_and(|node| is_ready(&node))).await;
+        wait_until(&nodes, || nodes.get(&key).is_some_and(|node| is_ready(&node))).await;
         Ok(())
     }
 
-    /// Waits until a part has failed, and says which.
+    /// Waits until a component has failed, and returns its error.
     pub(super) async fn failed(&self) -> anyhow::Error {
         self.root.stopping().await;
         let failure = self.root.take_failure();
@@ -230,38 +231,43 @@ impl Cluster {
     pub(super) async fn abandon(&self) {
         self.root.stop();
         for stage in [&self.control, &self.node, &self.edge, &self.front] {
-            // What does not stop in time ends with the process.
+            // A task that does not stop in time ends with the process.
             let _ = stage.wait(STAGE_TIMEOUT).await;
         }
     }
 
-    /// Stops everything in order, with the pods if that is the wish.
-    pub(super) async fn stop(&self, wish: Wish, signals: &mut Signals, progress: &mut Progress) {
-        if wish == Wish::LeavePods || !self.has_node {
-            progress.say(if self.has_node { "Stopping; pods stay." } else { "Stopping." });
+    /// Stops everything in order, including the pods if `mode` says so.
+    pub(super) async fn stop(
+        &self,
+        mode: ShutdownMode,
+        signals: &mut Signals,
+        progress: &mut Progress,
+    ) {
+        if mode == ShutdownMode::LeavePods || !self.has_node {
+            progress.print(if self.has_node { "Stopping; pods stay." } else { "Stopping." });
             return self.abandon().await;
         }
         progress.begin("Stopping the pods; Ctrl-C once more to leave them.");
         self.control.stop();
         let _ = self.control.wait(STAGE_TIMEOUT).await;
-        self.at_end.stop_pods();
+        self.shutdown.stop_pods();
         self.node.stop();
         tokio::select! {
             _ = self.node.wait(PODS_TIMEOUT) => progress.done("pods", "stopped"),
-            () = show_left(&self.at_end, progress) => {}
-            _ = signals.next() => progress.say("Pods that still run stay."),
+            () = show_left(&self.shutdown, progress) => {}
+            _ = signals.next() => progress.print("Pods that still run stay."),
         }
         self.abandon().await;
     }
 }
 
-/// Tells how many pods still stop, as often as that changes; never returns.
-async fn show_left(at_end: &AtEnd, progress: &Progress) {
-    let mut left = at_end.left();
+/// Prints the number of pods still stopping, whenever it changes; never returns.
+async fn show_left(shutdown: &ShutdownHandle, progress: &Progress) {
+    let mut left = shutdown.left();
     loop {
         let count = *left.borrow_and_update();
         if let Some(count) = count.filter(|count| *count > 0) {
-            progress.say(&format!("  {count} left"));
+            progress.print(&format!("  {count} left"));
         }
         if left.changed().await.is_err() {
             std::future::pending::<()>().await;
@@ -269,11 +275,11 @@ async fn show_left(at_end: &AtEnd, progress: &Progress) {
     }
 }
 
-/// Returns once the condition holds on the cache; it is looked at after every change.
-async fn holds<T: View>(cache: &Cache<T>, condition: impl Fn() -> bool) {
+/// Returns once the condition holds; it is checked after every change of the cache.
+async fn wait_until<T: View>(cache: &Cache<T>, condition: impl Fn() -> bool) {
     let changed = Arc::new(Notify::new());
-    let told = Arc::clone(&changed);
-    cache.subscribe(move |_| told.notify_one());
+    let notify = Arc::clone(&changed);
+    cache.subscribe(move |_| notify.notify_one());
     while !condition() {
         changed.notified().await;
     }
@@ -284,7 +290,7 @@ fn is_ready(node: &Node) -> bool {
     conditions.iter().any(|condition| condition.kind == "Ready" && condition.status == "True")
 }
 
-/// What an API server's configuration is made of.
+/// The input of the API server's configuration.
 pub(super) struct ApiserverSetup<'a> {
     pub(super) pki: &'a Pki,
     /// Where the `kubernetes` Service leads to.
@@ -294,7 +300,7 @@ pub(super) struct ApiserverSetup<'a> {
 }
 
 impl ApiserverSetup<'_> {
-    /// What the API server is started with.
+    /// The API server's configuration.
     pub(super) fn config(
         &self,
         registry: Registry,
@@ -320,7 +326,7 @@ impl ApiserverSetup<'_> {
     }
 }
 
-/// What a registry of this cluster is made with.
+/// The registry's configuration.
 pub(super) fn registry_config(ranges: Ranges) -> registry::Config {
     registry::Config { service_cidr: ranges.service, ..registry::Config::default() }
 }
@@ -335,7 +341,7 @@ fn admin_token(pki: &Pki) -> StaticToken {
     StaticToken { token: pki.admin_token.clone(), user }
 }
 
-/// What a kubelet's configuration is made of.
+/// The input of the kubelet's configuration.
 pub(super) struct KubeletSetup<'a> {
     pub(super) name: &'a str,
     pub(super) ranges: Ranges,
@@ -348,7 +354,7 @@ pub(super) struct KubeletSetup<'a> {
 }
 
 impl KubeletSetup<'_> {
-    /// What the kubelet is started with; `api` is where the API server can be reached.
+    /// The kubelet's configuration; `api` is the API server's address.
     pub(super) fn config(
         &self,
         context: Context,
@@ -387,7 +393,7 @@ impl KubeletSetup<'_> {
     }
 }
 
-/// What the Service proxy of node `name` is started with.
+/// The configuration of the Service proxy of node `name`.
 pub(super) fn proxy_config(name: &str, ranges: Ranges, footprint: &Footprint) -> ProxyConfig {
     ProxyConfig {
         node_name: name.to_owned(),
@@ -403,8 +409,8 @@ fn dns_service(ranges: Ranges) -> anyhow::Result<Ipv4Addr> {
     ranges.service.nth(10).context("the Service range is too small")
 }
 
-/// What the cluster's name server is started with. It listens at the node's address on its bridge,
-/// which is the cluster's own.
+/// The configuration of the cluster's name server. It listens at the node's address on the
+/// cluster's own bridge.
 pub(super) fn dns_config(ranges: Ranges) -> anyhow::Result<dns::Config> {
     Ok(dns::Config {
         domain: DOMAIN.to_owned(),
@@ -415,9 +421,9 @@ pub(super) fn dns_config(ranges: Ranges) -> anyhow::Result<dns::Config> {
     })
 }
 
-/// What a node leaves on this machine, for `down`.
-pub(super) fn leftovers(data_dir: PathBuf, footprint: &Footprint) -> Leftovers {
-    Leftovers {
+/// The configuration for tearing the node down, for `down`.
+pub(super) fn teardown_config(data_dir: PathBuf, footprint: &Footprint) -> TeardownConfig {
+    TeardownConfig {
         data_dir,
         log_dir: LOG_DIR.into(),
         cgroup_root: footprint.cgroup_root.clone(),

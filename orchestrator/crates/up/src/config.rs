@@ -1,4 +1,4 @@
-//! What `up` was asked for, checked before a file or a port is touched.
+//! The configuration of `up`, validated before a file or a port is touched.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 
-use super::ranges::Wanted;
+use super::ranges::RequestedRanges;
 use crate::args;
 use images::Sources;
 use images::registry::Registries;
@@ -26,7 +26,7 @@ pub struct Config {
     pub node_name: String,
     pub api: SocketAddr,
     pub exposure: args::Exposure,
-    pub ranges: Wanted,
+    pub ranges: RequestedRanges,
     /// Time between two compactions; zero for never.
     pub compact_every: Duration,
     pub access: args::Access,
@@ -59,9 +59,9 @@ pub struct NodeConfig {
 }
 
 impl Config {
-    /// Turns what was typed into what it means.
+    /// Validates the flags and builds the configuration.
     pub fn new(args: args::Up, host_name: &str) -> anyhow::Result<Self> {
-        let ranges = Wanted::parse(&args.cidrs)?;
+        let ranges = RequestedRanges::parse(&args.cidrs)?;
         let store = if args.store.store_endpoints.is_empty() {
             let stray = [&args.store.store_cacert, &args.store.store_cert, &args.store.store_key];
             ensure!(
@@ -159,7 +159,8 @@ fn is_node_name(name: &str) -> bool {
         })
 }
 
-/// What the flags say about registries. The file is read now, so that a mistake in it shows at once.
+/// The image sources from the flags. The registries file is read now, so that a mistake in it shows
+/// at once.
 pub fn image_sources(args: &args::Registries) -> anyhow::Result<Sources> {
     let file = args.private_registry.as_deref().map(absolute).transpose()?;
     let mirrors_only = args.disable_default_registry_endpoint;

@@ -19,7 +19,7 @@ use nix::unistd::Pid;
 const FORMAT: u32 = 1;
 const FORMAT_PREFIX: &str = "orchestrator data ";
 
-/// How long a process is given to let go after it was asked to.
+/// How long a process has to release the lock after SIGTERM.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 const RELEASE_POLL: Duration = Duration::from_millis(20);
 
@@ -72,30 +72,30 @@ impl DataDir {
         pki::write_whole(&path.join("format"), text.as_bytes(), 0o600).map_err(at)
     }
 
-    /// Takes an existing directory from the process that uses it, by asking that process to end.
-    /// `None` when there is no such directory. `asked` hears whom it waits for.
-    pub fn take_over(path: &Path, mut asked: impl FnMut(&str)) -> Result<Option<Self>, Error> {
+    /// Takes an existing directory from the process that uses it, by sending it SIGTERM. `None`
+    /// when there is no such directory. `on_wait` is called with that process's pid.
+    pub fn take_over(path: &Path, mut on_wait: impl FnMut(&str)) -> Result<Option<Self>, Error> {
         if !path.exists() {
             return Ok(None);
         }
         if read_format(path)?.is_none() {
             return Err(Error::Foreign { path: path.to_owned() });
         }
-        let mut told = None;
+        let mut signalled = None;
         let started = Instant::now();
         loop {
             let holder = match try_lock(path)? {
                 Ok(lock) => return Ok(Some(Self { path: path.to_owned(), _lock: lock })),
                 Err(holder) => holder,
             };
-            // The number is only ever that of the process which holds the lock right now: whoever
-            // takes the lock writes it first thing. Asking twice would be the second Ctrl-C.
-            if told.as_ref() != Some(&holder) {
-                asked(&holder);
+            // The pid is always that of the current holder, which writes it right after locking.
+            // Signal it only once: a second signal would act as the second Ctrl-C.
+            if signalled.as_ref() != Some(&holder) {
+                on_wait(&holder);
                 if let Ok(pid) = holder.parse() {
-                    ask_to_end(Pid::from_raw(pid), path)?;
+                    terminate(Pid::from_raw(pid), path)?;
                 }
-                told = Some(holder.clone());
+                signalled = Some(holder.clone());
             }
             if started.elapsed() > RELEASE_TIMEOUT {
                 return Err(Error::Stuck { path: path.to_owned(), holder });
@@ -127,14 +127,14 @@ impl DataDir {
     }
 }
 
-fn ask_to_end(pid: Pid, path: &Path) -> Result<(), Error> {
+fn terminate(pid: Pid, path: &Path) -> Result<(), Error> {
     match kill(pid, Signal::SIGTERM) {
         Ok(()) | Err(Errno::ESRCH) => Ok(()),
         Err(errno) => Err(Error::File { path: path.to_owned(), source: errno.into() }),
     }
 }
 
-/// Takes the lock, or says which process has it.
+/// Takes the lock, or returns the pid of its holder.
 fn try_lock(path: &Path) -> Result<Result<Flock<fs::File>, String>, Error> {
     let path = path.join("lock");
     let at = |source| Error::File { path: path.clone(), source };
@@ -173,7 +173,7 @@ fn read_format(path: &Path) -> Result<Option<u32>, Error> {
     }
 }
 
-/// Whether nothing is in there but what a start that was cut short leaves.
+/// Whether the directory holds only the remains of an interrupted first start.
 fn is_fresh(path: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(path)? {
         let name = entry?.file_name();
@@ -237,10 +237,10 @@ mod tests {
             std::thread::sleep(RELEASE_POLL);
         }
         fs::write(path.join("lock"), holder.id().to_string()).expect("written");
-        let mut asked = Vec::new();
-        let taken = DataDir::take_over(&path, |pid| asked.push(pid.to_owned()));
+        let mut on_wait = Vec::new();
+        let taken = DataDir::take_over(&path, |pid| on_wait.push(pid.to_owned()));
         taken.expect("it let go").expect("it is there").purge().expect("removed");
-        assert_eq!(asked, [holder.id().to_string()]);
+        assert_eq!(on_wait, [holder.id().to_string()]);
         assert!(!holder.wait().expect("our child").success(), "it was ended by a signal");
         assert!(!path.exists());
         assert!(DataDir::take_over(&path, |_| {}).expect("nothing there").is_none());

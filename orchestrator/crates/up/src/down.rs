@@ -1,8 +1,8 @@
 //! `orchestrator down`: takes away what `up` made on this machine.
 //!
-//! It works from what is found on the machine, not from what was asked for: pods are known by their
-//! directories and cgroups, the network by names that belong to the data directory. So it can be run after
-//! any crash, and run again when it was interrupted; what other clusters made stays.
+//! It works from the machine's state, not from flags: pods are found by their directories and
+//! cgroups, the network by names that belong to the data directory. So it can be run after any
+//! crash, and run again when it was interrupted; other clusters are not touched.
 
 use std::path::Path;
 
@@ -46,20 +46,21 @@ pub fn run(args: &args::Down) -> anyhow::Result<()> {
             progress.done("data", &format!("removed {}", path.display()));
         }
     }
-    progress.say("Down.");
+    progress.print("Down.");
     Ok(())
 }
 
-/// Removes pods, network and table. Everything is tried; what could not be removed is one error.
+/// Removes pods, network and table. Every step is tried; the failures are joined into one error.
 async fn take_down(
     data_dir: &Path,
     footprint: &Footprint,
     progress: &mut Progress,
 ) -> anyhow::Result<()> {
-    let mut failures = kubelet::teardown(&cluster::leftovers(data_dir.to_owned(), footprint)).await;
+    let mut failures =
+        kubelet::teardown(&cluster::teardown_config(data_dir.to_owned(), footprint)).await;
     progress.done("pods", "removed, with their mounts, cgroups, logs and network");
     // A shared bridge that is still there serves other pods, and so do the table and routes beside it.
-    let routes = kubelet::network::routed().await.unwrap_or_default();
+    let routes = kubelet::network::list_routes().await.unwrap_or_default();
     if !footprint.is_shared() || routes.iter().all(|route| !footprint.is_on_bridge(route)) {
         match proxy::teardown(&footprint.table) {
             Ok(()) => progress.done("services", "removed from the packet filter"),

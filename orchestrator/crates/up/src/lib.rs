@@ -5,22 +5,23 @@
 //!                                                                    └─▶ kubelet, proxy ─▶ node Ready
 //! ```
 //!
-//! Each step is one line on the terminal. What can be wrong with the machine (not root, ports, address
-//! ranges, the data directory) is found out before the store is opened. After that the process waits for
-//! the first of: Ctrl-C, SIGTERM, a part that fails.
+//! Each step is one line on the terminal. Problems with the machine (not root, ports, address
+//! ranges, the data directory) are detected before the store is opened. After that the process
+//! waits for the first of: Ctrl-C, SIGTERM, a part that fails.
 //!
-//! Stopping goes backwards. Ctrl-C first stops those who would replace a stopping pod, then the pods,
-//! gracefully; their objects stay, so the next `up` starts them again. A second Ctrl-C, or SIGTERM,
-//! leaves the containers running: they belong to their shims, and the next `up` adopts them.
+//! Stopping goes backwards. Ctrl-C first stops the controllers, which would replace a stopping pod,
+//! then the pods, gracefully; their objects stay, so the next `up` starts them again. A second
+//! Ctrl-C, or SIGTERM, leaves the containers running: they belong to their shims, and the next `up`
+//! adopts them.
 
 mod access;
-pub mod alone;
 pub mod args;
 mod backend;
 mod claim;
 mod cluster;
 pub mod config;
 pub mod data_dir;
+mod deprecated;
 pub mod down;
 mod exposure;
 pub mod footprint;
@@ -30,6 +31,7 @@ pub mod ranges;
 pub mod record;
 pub mod root;
 mod signals;
+pub mod standalone;
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -44,7 +46,10 @@ use pki::{Pki, Role};
 use progress::Progress;
 use ranges::Ranges;
 use record::{KubeconfigEntry, NodeTrace, Record};
-use signals::{Signals, Wish};
+use signals::{ShutdownMode, Signals};
+
+#[expect(deprecated, reason = "keeps the released paths")]
+pub use crate::deprecated::alone;
 
 /// Runs a cluster until it is asked to stop.
 pub fn run(args: args::Up) -> anyhow::Result<()> {
@@ -59,7 +64,7 @@ pub fn run(args: args::Up) -> anyhow::Result<()> {
     logging::to_file(&data.path().join("orchestrator.log"), &config.log_level)?;
     let runtime = runtime()?;
     let result = runtime.block_on(serve(&config, &host_name, &data, &mut progress));
-    // Whatever still blocks a thread of the pool must not hold the process.
+    // A task still blocking a pool thread must not keep the process alive.
     runtime.shutdown_background();
     result
 }
@@ -88,7 +93,7 @@ async fn serve(
     progress: &mut Progress,
 ) -> anyhow::Result<()> {
     let mut signals = Signals::listen()?;
-    progress.say(&format!(
+    progress.print(&format!(
         "orchestrator {}, data in {}",
         env!("CARGO_PKG_VERSION"),
         data.path().display()
@@ -101,7 +106,7 @@ async fn serve(
         Ok(listeners) => listeners,
         Err(error) => return Err(claim::with_neighbours(error, &footprint).await),
     };
-    let ranges = settle(config, before.as_ref(), &footprint, progress).await?;
+    let ranges = choose_ranges(config, before.as_ref(), &footprint, progress).await?;
     let pki = certificates(config, ranges, host_name, data, progress)?;
 
     let backend = Backend::start(&config.store, &pki, data.path()).await?;
@@ -140,15 +145,15 @@ async fn serve(
     };
     let started = tokio::select! {
         started = Cluster::start(&setup, backend.store.clone(), listeners, progress) => started,
-        wish = signals.next() => {
-            progress.say("Stopped before it was ready; pods stay as they are.");
+        mode = signals.next() => {
+            progress.print("Stopped before it was ready; pods stay as they are.");
             backend.shutdown().await;
-            return if wish == Wish::StopPods { Err(anyhow::anyhow!("interrupted")) } else { Ok(()) };
+            return if mode == ShutdownMode::StopPods { Err(anyhow::anyhow!("interrupted")) } else { Ok(()) };
         }
     };
     let result = match started {
         Ok(cluster) => {
-            say_ready(progress, &kubeconfig, config.node.is_some());
+            print_ready(progress, &kubeconfig, config.node.is_some());
             supervise(&cluster, &backend, &mut signals, progress).await
         }
         Err(error) => Err(error),
@@ -157,7 +162,7 @@ async fn serve(
     result
 }
 
-/// Waits for the end, and brings it about.
+/// Waits for a signal or a failure, then stops the cluster.
 async fn supervise(
     cluster: &Cluster,
     backend: &Backend,
@@ -165,8 +170,8 @@ async fn supervise(
     progress: &mut Progress,
 ) -> anyhow::Result<()> {
     tokio::select! {
-        wish = signals.next() => {
-            cluster.stop(wish, signals, progress).await;
+        mode = signals.next() => {
+            cluster.stop(mode, signals, progress).await;
             Ok(())
         }
         failure = cluster.failed() => {
@@ -180,8 +185,8 @@ async fn supervise(
     }
 }
 
-/// Settles the cluster's address ranges, and says what on this machine stands in the way of pods.
-async fn settle(
+/// Chooses the cluster's address ranges, and prints the preflight warnings.
+async fn choose_ranges(
     config: &Config,
     before: Option<&Record>,
     footprint: &Footprint,
@@ -219,7 +224,7 @@ fn certificates(
     Ok(pki)
 }
 
-/// Writes the kubeconfig. Returns what to tell about it.
+/// Writes the kubeconfig; returns its path and context.
 fn write_kubeconfig(config: &Config, pki: &Pki) -> anyhow::Result<KubeconfigEntry> {
     let admin = pki.identity(Role::Admin)?;
     let ip = config.api.ip();
@@ -235,16 +240,16 @@ fn write_kubeconfig(config: &Config, pki: &Pki) -> anyhow::Result<KubeconfigEntr
     Ok(KubeconfigEntry { path: target.path, context })
 }
 
-fn say_ready(progress: &Progress, kubeconfig: &KubeconfigEntry, with_node: bool) {
+fn print_ready(progress: &Progress, kubeconfig: &KubeconfigEntry, with_node: bool) {
     let KubeconfigEntry { path, context } = kubeconfig;
     progress
-        .say(&format!("The cluster is ready after {}. In a second terminal:", progress.total()));
-    progress.say(&format!(
+        .print(&format!("The cluster is ready after {}. In a second terminal:", progress.total()));
+    progress.print(&format!(
         "  kubectl get nodes     context \"{context}\" in {} is current",
         path.display()
     ));
-    progress.say("  orchestrator env      variables for etcdctl");
-    progress.say(if with_node {
+    progress.print("  orchestrator env      variables for etcdctl");
+    progress.print(if with_node {
         "Ctrl-C stops the pods and this process; pressed twice, the pods stay."
     } else {
         "Ctrl-C stops this process."

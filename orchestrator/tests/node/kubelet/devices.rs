@@ -81,7 +81,7 @@ impl Node {
     async fn exec_reader(&self, pod: &Object, id: &str) -> String {
         let shim = Shim::at(self.dir.path().join("pods").join(pod.uid()));
         let command = ["testbox", "cat", "/disk"].map(str::to_owned);
-        let output = shim.exec(id, &command, PATIENCE).await.expect("runs");
+        let output = shim.exec(id, &command, WAIT_TIMEOUT).await.expect("runs");
         String::from_utf8_lossy(&output.text).into_owned()
     }
 
@@ -224,7 +224,7 @@ fn without_bpf_no_container_starts_unfiltered() {
     });
 }
 
-/// The pause process is in no container's cgroup: whoever could trace it would get past the filter.
+/// The pause process is in no container's cgroup: a process that traced it would bypass the filter.
 #[test]
 fn the_pause_process_cannot_be_traced_by_its_own_user() {
     in_private_network(|| async {

@@ -48,7 +48,7 @@ impl Eyes {
 async fn eventually(what: &str, holds: impl Fn() -> bool) {
     let begun = Instant::now();
     while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "{what}");
+        assert!(begun.elapsed() < WAIT_TIMEOUT, "{what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -83,14 +83,14 @@ impl Node {
         let begun = Instant::now();
         loop {
             let events = self.events().await;
-            let said = |event: &Object| {
+            let is_expected = |event: &Object| {
                 (event.text("/reason"), event.text("/message")) == (Some(reason), Some(message))
             };
-            if events.iter().any(said) {
+            if events.iter().any(is_expected) {
                 return;
             }
             let all: Vec<_> = events.iter().map(|event| event.text("/message")).collect();
-            assert!(begun.elapsed() < PATIENCE, "no {reason} {message:?} in {all:#?}");
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "no {reason} {message:?} in {all:#?}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -187,7 +187,7 @@ fn configuration_is_waited_for_shown_and_kept_up_to_date() {
         node.start_kubelet().await;
         eventually("the change is missed", || eyes.read("map/a").as_deref() == Some("3")).await;
 
-        // What is gone stays as it was, and holds nothing else up.
+        // A deleted source leaves its files as they were, and blocks no other volume.
         let (key, options) = (Key::namespaced("default", "login"), DeleteOptions::default());
         node.registry.delete(&actor(), &SECRET, &key, &options).await.expect("may be deleted");
         node.change(&CONFIG_MAP, "map", "/data", json!({"a": "4"})).await;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderValue, RANGE, RETRY_AFTER};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 
-use super::auth::{answer, challenge};
+use super::auth::{authorize, challenge};
 use super::config::{Endpoint, Tls, is_loopback};
 use super::credentials::Credential;
 use crate::content::DOCUMENT_BYTES_MAX;
@@ -26,22 +26,22 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Of an error's text, this much is worth reading.
 const REASON_CHARS_MAX: usize = 300;
 
-/// Why a registry gave nothing.
+/// Why a registry request failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum RegistryError {
-    /// It does not have the image, or says so.
+    /// The registry does not have the image, or claims so.
     #[error("{0}: not found")]
     NotFound(String),
-    /// It wants other credentials, or any.
+    /// Credentials are missing or were refused.
     #[error("pull access denied, repository does not exist or may require authorization: {0}")]
     Denied(String),
-    /// It cannot answer now, and perhaps says for how long.
+    /// The registry is overloaded or failing; with its `Retry-After`, if any.
     #[error("{0}")]
     Busy(String, Option<Duration>),
-    /// It did not answer.
+    /// There was no response.
     #[error("failed to do request: {0}")]
     Unreachable(String),
-    /// It answered what nobody can use.
+    /// The response is invalid.
     #[error("{0}")]
     Unusable(String),
 }
@@ -61,7 +61,7 @@ impl From<reqwest::Error> for RegistryError {
 
 impl RegistryError {
     /// Whether the same request may succeed a little later.
-    pub(in super::super) fn is_passing(&self) -> bool {
+    pub(in super::super) fn is_transient(&self) -> bool {
         matches!(self, Self::Busy(..) | Self::Unreachable(_))
     }
 }
@@ -71,18 +71,18 @@ pub(in super::super) struct Repository {
     http: reqwest::Client,
     endpoint: Endpoint,
     credential: Option<Credential>,
-    /// What the last challenge was answered with.
+    /// The `Authorization` header from the last challenge.
     authorization: Mutex<Option<HeaderValue>>,
 }
 
-/// A manifest or an index.
-pub(in super::super) struct Found {
+/// A fetched document (manifest, index or configuration) with its digest.
+pub(in super::super) struct Fetched {
     pub(in super::super) digest: String,
     pub(in super::super) text: Vec<u8>,
 }
 
 impl Repository {
-    /// Prepares to ask; nothing is sent yet.
+    /// Builds the client; nothing is sent yet.
     pub(in super::super) fn new(
         endpoint: Endpoint,
         credential: Option<Credential>,
@@ -111,7 +111,7 @@ impl Repository {
     }
 
     /// Fetches a manifest or an index by tag or digest.
-    pub(in super::super) async fn manifest(&self, version: &str) -> Result<Found, RegistryError> {
+    pub(in super::super) async fn manifest(&self, version: &str) -> Result<Fetched, RegistryError> {
         let url = self.address("manifests", version);
         let accept = |request: RequestBuilder| request.header(ACCEPT, ACCEPTED);
         let response = self.send(Method::GET, &url, accept).await?;
@@ -119,7 +119,7 @@ impl Repository {
     }
 
     /// Fetches a configuration.
-    pub(in super::super) async fn config(&self, digest: &str) -> Result<Found, RegistryError> {
+    pub(in super::super) async fn config(&self, digest: &str) -> Result<Fetched, RegistryError> {
         let response = self.send(Method::GET, &self.address("blobs", digest), |one| one).await?;
         self.document(response, Some(digest)).await
     }
@@ -128,7 +128,7 @@ impl Repository {
         &self,
         response: Response,
         digest: Option<&str>,
-    ) -> Result<Found, RegistryError> {
+    ) -> Result<Fetched, RegistryError> {
         let limit = usize::try_from(DOCUMENT_BYTES_MAX).unwrap_or(usize::MAX);
         let text = read_body(response, limit).await?;
         let found = digest_of(&text);
@@ -137,13 +137,13 @@ impl Repository {
                 "{} sent content with digest {found} for {digest}",
                 self.endpoint.url
             ))),
-            _ => Ok(Found { digest: found, text }),
+            _ => Ok(Fetched { digest: found, text }),
         }
     }
 
     /// Begins to fetch a layer from the byte `from` on. Returns the response, and the byte that it
-    /// begins with: not every registry can start in the middle. What the registry may not hand out is
-    /// fetched from `elsewhere`, where nobody is told who asks.
+    /// begins with: not every registry can start in the middle. Non-distributable layers are
+    /// fetched from `elsewhere`, without credentials.
     pub(in super::super) async fn layer(
         &self,
         digest: &str,
@@ -161,7 +161,7 @@ impl Repository {
             }
             let other = range(self.http.get(url)).send().await;
             response = match other {
-                Ok(other) => self.judge(other).await,
+                Ok(other) => self.check_status(other).await,
                 Err(error) => Err(error.into()),
             };
         }
@@ -193,21 +193,22 @@ impl Repository {
         };
         let known = self.authorization.lock().expect("no panic holds it").clone();
         let response = attempt(known).await?;
-        // Whoever the registry redirects to may not ask for what is meant for the registry.
+        // A redirect target must not get the registry's credentials by sending a challenge.
         if response.status() != StatusCode::UNAUTHORIZED || !is_origin(response.url(), url) {
-            return self.judge(response).await;
+            return self.check_status(response).await;
         }
         let Some(challenge) = challenge(response.headers()) else {
-            return self.judge(response).await;
+            return self.check_status(response).await;
         };
         let repository = &self.endpoint.repository;
-        let header = answer(&self.http, &challenge, repository, self.credential.as_ref()).await?;
+        let header =
+            authorize(&self.http, &challenge, repository, self.credential.as_ref()).await?;
         *self.authorization.lock().expect("no panic holds it") = Some(header.clone());
-        self.judge(attempt(Some(header)).await?).await
+        self.check_status(attempt(Some(header)).await?).await
     }
 
-    /// Tells a useful response from the kinds of refusal.
-    async fn judge(&self, response: Response) -> Result<Response, RegistryError> {
+    /// Maps an unsuccessful status to its [`RegistryError`].
+    async fn check_status(&self, response: Response) -> Result<Response, RegistryError> {
         let status = response.status();
         if status.is_success() {
             return Ok(response);
@@ -216,29 +217,30 @@ impl Repository {
         let wait = response.headers().get(RETRY_AFTER).and_then(|text| text.to_str().ok());
         let wait = wait.and_then(|text| text.parse().ok()).map(Duration::from_secs);
         let body = read_body(response, 64 << 10).await.unwrap_or_default();
-        let said = format!("{}{url}: {}", host(&self.endpoint.url), reason(status, &body));
+        let message = format!("{}{url}: {}", host(&self.endpoint.url), reason(status, &body));
         Err(match status {
-            StatusCode::NOT_FOUND => RegistryError::NotFound(said),
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => RegistryError::Denied(said),
+            StatusCode::NOT_FOUND => RegistryError::NotFound(message),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => RegistryError::Denied(message),
             StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT => {
-                RegistryError::Busy(said, wait)
+                RegistryError::Busy(message, wait)
             }
-            status if status.is_server_error() => RegistryError::Busy(said, wait),
-            _ => RegistryError::Unusable(said),
+            status if status.is_server_error() => RegistryError::Busy(message, wait),
+            _ => RegistryError::Unusable(message),
         })
     }
 }
 
-/// Whether an answer from `answered` is one of the server that `asked` names.
-fn is_origin(answered: &Url, asked: &str) -> bool {
-    Url::parse(asked).is_ok_and(|asked| asked.origin() == answered.origin())
+/// Whether `responder` has the same origin as the `requested` URL.
+fn is_origin(responder: &Url, requested: &str) -> bool {
+    Url::parse(requested).is_ok_and(|requested| requested.origin() == responder.origin())
 }
 
 fn host(url: &str) -> &str {
     url.split("://").nth(1).and_then(|rest| rest.split('/').next()).unwrap_or(url)
 }
 
-/// A machine that knows no authorities can still do with an endpoint's own, or with none.
+/// Builds the HTTP client. On a machine without system CAs, it falls back to the endpoint's own CA,
+/// or to none.
 fn client(endpoint: &Endpoint) -> Result<reqwest::Client, String> {
     configured(endpoint, true).or_else(|_| configured(endpoint, false))
 }
@@ -298,14 +300,14 @@ pub(super) async fn read_body(
     Ok(body)
 }
 
-/// A refusal in the registry's own words, or what there is of them.
+/// The status, with the registry's error messages if the body has any.
 pub(super) fn reason(status: StatusCode, body: &[u8]) -> String {
     let value: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
     let text = |object: &serde_json::Value, keys: [&str; 2]| {
         let mut texts = keys.iter().filter_map(|key| object[*key].as_str());
         texts.find(|text| !text.is_empty()).unwrap_or_default().to_owned()
     };
-    let said = match value["errors"].as_array() {
+    let message = match value["errors"].as_array() {
         Some(errors) => {
             let messages = errors.iter().map(|error| text(error, ["message", "code"]));
             messages.collect::<Vec<_>>().join("; ")
@@ -313,8 +315,8 @@ pub(super) fn reason(status: StatusCode, body: &[u8]) -> String {
         // Token servers have error formats of their own.
         None => text(&value, ["details", "error"]),
     };
-    let said: String = said.chars().take(REASON_CHARS_MAX).collect();
-    if said.is_empty() { status.to_string() } else { format!("{status}: {said}") }
+    let message: String = message.chars().take(REASON_CHARS_MAX).collect();
+    if message.is_empty() { status.to_string() } else { format!("{status}: {message}") }
 }
 
 #[cfg(test)]
@@ -323,15 +325,19 @@ mod tests {
 
     #[test]
     fn only_the_registry_itself_may_ask_for_credentials() {
-        let asked = "https://reg.example/v2/a/blobs/x";
-        for (answered, is) in [
+        let requested = "https://reg.example/v2/a/blobs/x";
+        for (responder, is) in [
             ("https://reg.example/v2/b/blobs/x", true),
             ("https://reg.example:443/elsewhere", true),
             ("https://reg.example:8443/v2/a/blobs/x", false),
             ("http://reg.example/v2/a/blobs/x", false),
             ("https://storage.example/x", false),
         ] {
-            assert_eq!(is_origin(&Url::parse(answered).expect("a URL"), asked), is, "{answered}");
+            assert_eq!(
+                is_origin(&Url::parse(responder).expect("a URL"), requested),
+                is,
+                "{responder}"
+            );
         }
     }
 

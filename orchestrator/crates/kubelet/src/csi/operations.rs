@@ -1,4 +1,4 @@
-//! What a driver is asked to do with one volume: stage, publish, expand, and the way back.
+//! The CSI node calls for one volume: stage, publish, expand, unpublish and unstage.
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::Secret;
@@ -24,7 +24,7 @@ use registry::token::{BoundObject, DEFAULT_SECONDS, ISSUER, Request};
 
 const RESIZE_STATUS: &str = "/status/allocatedResourceStatuses/storage";
 
-/// No failure: a change of the attachment ends the wait.
+/// The volume is not attached yet. Not a failure: a change of the VolumeAttachment ends the wait.
 #[derive(Debug, thiserror::Error)]
 #[error("waiting for VolumeAttachment {0}")]
 pub(super) struct Unattached(Key);
@@ -38,7 +38,7 @@ pub(super) struct Operation<'a> {
 impl Operation<'_> {
     pub(super) async fn publish(&self, user: &User, mount: &Mount) -> anyhow::Result<Published> {
         let (driver, source) = (self.csi.driver(&self.volume.driver)?, &mount.spec["csi"]);
-        let wishes = self.driver_spec(mount).await?;
+        let driver_spec = self.driver_spec(mount).await?;
         let mut request = rpc::NodePublishVolumeRequest {
             volume_id: self.volume.volume_handle.clone(),
             target_path: for_driver(&target(user)),
@@ -49,37 +49,44 @@ impl Operation<'_> {
             ..Default::default()
         };
         if mount.persistent.is_some() {
-            Box::pin(self.stage(&driver, mount, wishes["attachRequired"] != false, &mut request))
-                .await?;
+            Box::pin(self.stage(
+                &driver,
+                mount,
+                driver_spec["attachRequired"] != false,
+                &mut request,
+            ))
+            .await?;
         }
-        if wishes["podInfoOnMount"] == true {
+        if driver_spec["podInfoOnMount"] == true {
             request.volume_context.extend(pod_info(mount));
         }
-        if let wanted @ [_, ..] = list(&wishes["tokenRequests"]) {
+        if let wanted @ [_, ..] = list(&driver_spec["tokenRequests"]) {
             let tokens = self.tokens(&mount.pod, wanted).await?;
-            let place = if wishes["serviceAccountTokenInSecrets"] == true {
+            let target_map = if driver_spec["serviceAccountTokenInSecrets"] == true {
                 &mut request.secrets
             } else {
                 &mut request.volume_context
             };
-            place.insert("csi.storage.k8s.io/serviceAccount.tokens".into(), tokens.to_string());
+            target_map
+                .insert("csi.storage.k8s.io/serviceAccount.tokens".into(), tokens.to_string());
         }
         self.mount_at(&target(user), driver.call("NodePublishVolume", request)).await?;
         let modes = texts(list(&mount.spec["accessModes"]));
         let exclusive =
             modes.is_empty() || modes.iter().any(|mode| mode.starts_with("ReadWriteOnce"));
-        let chown = match text(&wishes, "fsGroupPolicy") {
+        let chown = match text(&driver_spec, "fsGroupPolicy") {
             _ if mount.read_only || driver.can(rpc::VOLUME_MOUNT_GROUP) => false,
             "None" => false,
             "File" => true,
             _ => exclusive && !text(source, "fsType").is_empty(),
         };
-        let again = (wishes["requiresRepublish"] == true).then(|| Instant::now() + REPUBLISH_EVERY);
+        let again =
+            (driver_spec["requiresRepublish"] == true).then(|| Instant::now() + REPUBLISH_EVERY);
         Ok(Published { path: self.csi.root.0.join(target(user)), chown, again })
     }
 
-    /// Records a mount point for a call that mounts it. What a driver has refused for good, it is
-    /// not asked to undo: it may refuse that too, and the pod would never go.
+    /// Records a mount point, then makes the call that mounts it. After a final error the record is
+    /// erased: the driver might refuse the unmount too, and the pod could never be deleted.
     async fn mount_at(
         &self,
         point: &str,
@@ -89,7 +96,7 @@ impl Operation<'_> {
         self.csi.root.record(point, self.volume)?;
         call.await.inspect_err(|error| {
             if first && rpc::is_final(error) {
-                // If something is there after all, so stays the record.
+                // If the mount point is not empty after all, the record stays.
                 let _ = self.csi.root.erase(point);
             }
         })
@@ -109,7 +116,8 @@ impl Operation<'_> {
         Ok(driver.into_value()["spec"].take())
     }
 
-    /// Brings a persistent volume to the node, and adds to `publish` what follows from that.
+    /// Waits for the attachment of a persistent volume and stages it. Fills in the publish context
+    /// and staging path of `publish`.
     async fn stage(
         &self,
         driver: &Driver,
@@ -120,10 +128,10 @@ impl Operation<'_> {
         let (root, point) = (&self.csi.root, staging(self.volume));
         root.record(&point, self.volume)?;
         if attach {
-            // First, so that what is seen attached stays so.
+            // Mark it in use first, so that it is not detached after it was seen attached.
             let node = self.mark_in_use(true).await?;
             publish.publish_context = self.attachment().await?;
-            // Its controller withdraws a volume here before it has it detached.
+            // The attach/detach controller removes a volume from this list before detaching it.
             let mut attached = node.items("/status/volumesAttached").iter();
             ensure!(
                 attached.any(|one| one["name"] == self.volume.unique_name()),
@@ -152,7 +160,7 @@ impl Operation<'_> {
         staged.context("MountVolume.MountDevice failed")
     }
 
-    /// What the attacher has to tell the node, once it has attached the volume.
+    /// The attachment metadata, once the attacher has attached the volume.
     async fn attachment(&self) -> anyhow::Result<Strings> {
         let key = Key::cluster(self.volume.attachment(&self.csi.node));
         let found = self.api.get(&VOLUME_ATTACHMENT, &key).await?;

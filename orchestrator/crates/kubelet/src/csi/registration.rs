@@ -1,4 +1,5 @@
-//! Drivers come and go with the sockets of their registrars, and are listed in the node's CSINode.
+//! Plugin registration: a driver is registered while its registrar's socket exists, and is listed
+//! in the node's CSINode.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
@@ -73,7 +74,7 @@ impl Csi {
         let driver = Box::pin(self.install(socket, info, api)).await;
         let error = driver.as_ref().err().map(|why| format!("{why:#}")).unwrap_or_default();
         let status = RegistrationStatus { plugin_registered: driver.is_ok(), error };
-        let told =
+        let notified =
             rpc::call(socket, "/pluginregistration.Registration/NotifyRegistrationStatus", status)
                 .await;
         let (driver, mut state) = (driver?, self.state());
@@ -82,12 +83,12 @@ impl Csi {
             self.work.add(Item::Volume(volume.clone()));
         }
         state.drivers.insert(socket.to_owned(), driver);
-        told
+        notified
     }
 
     async fn deregister(&self, socket: &Path, api: &Api) -> anyhow::Result<()> {
         let Some(driver) = self.state().drivers.get(socket).cloned() else { return Ok(()) };
-        Box::pin(self.announce(&driver.name, None, &Strings::new(), api)).await?;
+        Box::pin(self.publish_node_info(&driver.name, None, &Strings::new(), api)).await?;
         self.state().drivers.remove(socket);
         Ok(())
     }
@@ -112,12 +113,12 @@ impl Csi {
         if node.max_volumes_per_node > 0 {
             entry["allocatable"] = json!({"count": node.max_volumes_per_node.min(i32::MAX.into())});
         }
-        self.announce(&driver.name, Some(&entry), &topology, api).await?;
+        self.publish_node_info(&driver.name, Some(&entry), &topology, api).await?;
         Ok(driver)
     }
 
-    /// Writes a driver into the Node and the CSINode, or takes it out.
-    async fn announce(
+    /// Adds a driver to the Node and the CSINode, or removes it if `entry` is `None`.
+    async fn publish_node_info(
         &self,
         name: &str,
         entry: Option<&Value>,
@@ -141,7 +142,7 @@ impl Csi {
             new.set("/spec/drivers", json!([]));
             api.create(&CSI_NODE, new.into_value()).await?;
         }
-        // An entry is immutable: one that differs goes first, in a write of its own.
+        // Entries are immutable: a changed one is first removed, in a separate write.
         for add in [None, entry] {
             let list = |object: &mut Object| {
                 let mut all = object.items("/spec/drivers").to_vec();

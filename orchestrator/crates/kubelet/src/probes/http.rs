@@ -23,9 +23,9 @@ use url::Url;
 use super::{dial, port};
 use pki::unverified;
 
-/// What is read of an answer's body.
+/// At most this much of a response body is read.
 const BODY_BYTES: usize = 10 << 10;
-/// Status codes that send the client elsewhere; the others of their class do not.
+/// The 3xx status codes that are followed as redirects.
 const REDIRECTS: [u16; 5] = [301, 302, 303, 307, 308];
 /// After so many redirects something is wrong.
 const REDIRECTS_MAX: usize = 10;
@@ -37,7 +37,7 @@ pub struct Get {
     headers: HeaderMap,
 }
 
-/// An answer, after all redirects that could be followed.
+/// The response, after all redirects that could be followed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
     /// Its status code.
@@ -46,13 +46,13 @@ pub struct Response {
     pub body: String,
 }
 
-/// Why there is no answer.
+/// Why there is no response.
 #[derive(Debug, thiserror::Error)]
 pub enum GetError {
-    /// Where the connection failed, in Go's words, which people search for.
+    /// The request failed. Worded like Go's error, which people search for.
     #[error("Get \"{url}\": {why}")]
     Failed {
-        /// What was asked.
+        /// The request's URL.
         url: Url,
         /// What went wrong.
         why: String,
@@ -93,7 +93,7 @@ impl Get {
         self
     }
 
-    /// What is asked for.
+    /// The request's URL.
     pub fn url(&self) -> &Url {
         &self.url
     }
@@ -120,18 +120,18 @@ impl Get {
         let port = self.url.port_or_known_default().unwrap_or(80);
         let stream = dial(host, port).await.map_err(failed)?;
         if self.url.scheme() != "https" {
-            return self.talk(stream).await.map_err(failed);
+            return self.round_trip(stream).await.map_err(failed);
         }
         let name =
             ServerName::try_from(host.to_owned()).map_err(|error| failed(error.to_string()))?;
         match TlsConnector::from(unverified::client()).connect(name, stream).await {
-            Ok(stream) => self.talk(stream).await.map_err(failed),
+            Ok(stream) => self.round_trip(stream).await.map_err(failed),
             Err(error) if speaks_no_tls(&error) => Err(GetError::Plain(self.url.clone())),
             Err(error) => Err(failed(error.to_string())),
         }
     }
 
-    async fn talk<S>(&self, stream: S) -> Result<(Response, Option<String>), String>
+    async fn round_trip<S>(&self, stream: S) -> Result<(Response, Option<String>), String>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -152,9 +152,9 @@ impl Get {
             let location = response.headers().get(LOCATION);
             let location = location.and_then(|value| value.to_str().ok()).map(str::to_owned);
             let status = response.status();
-            Ok((Response { status, body: beginning(response.into_body()).await? }, location))
+            Ok((Response { status, body: read_body_prefix(response.into_body()).await? }, location))
         };
-        // The connection moves the bytes; it may be done before the answer is taken from it.
+        // The connection future drives the I/O, and may finish before the response is read.
         match select(std::pin::pin!(exchange), std::pin::pin!(connection)).await {
             Either::Left((outcome, _)) => outcome,
             Either::Right((_, exchange)) => exchange.await,
@@ -166,7 +166,7 @@ fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-async fn beginning(mut body: Incoming) -> Result<String, String> {
+async fn read_body_prefix(mut body: Incoming) -> Result<String, String> {
     let mut bytes = Vec::new();
     while bytes.len() < BODY_BYTES
         && let Some(frame) = body.frame().await
@@ -247,16 +247,16 @@ mod tests {
 
     /// Answers each request with the next of `answers`, and returns what was asked for.
     async fn serve(listener: TcpListener, answers: Vec<String>) -> Vec<String> {
-        let mut asked = Vec::new();
+        let mut requests = Vec::new();
         for answer in answers {
             let (mut stream, _) = listener.accept().await.expect("accepts");
             let mut request = [0_u8; 1024];
             let length = stream.read(&mut request).await.expect("reads");
             let text = String::from_utf8_lossy(&request[..length]).into_owned();
-            asked.push(text.lines().next().unwrap_or_default().to_owned());
+            requests.push(text.lines().next().unwrap_or_default().to_owned());
             stream.write_all(answer.as_bytes()).await.expect("writes");
         }
-        asked
+        requests
     }
 
     async fn play(answers: &[&str]) -> (Result<Response, GetError>, Vec<String>) {
@@ -269,7 +269,7 @@ mod tests {
 
     #[tokio::test]
     async fn redirects_are_followed_on_the_same_host() {
-        let (response, asked) = play(&[
+        let (response, requests) = play(&[
             "HTTP/1.1 302 Found\r\nLocation: /next?a=b\r\nContent-Length: 0\r\n\r\n",
             "HTTP/1.1 301 Moved\r\nLocation: http://127.0.0.1:PORT/last\r\nContent-Length: 0\r\n\r\n",
             "HTTP/1.1 503 Busy\r\nContent-Length: 4\r\n\r\nbusy",
@@ -278,7 +278,7 @@ mod tests {
         let response = response.expect("an answer");
         assert_eq!((response.status.as_u16(), response.body.as_str()), (503, "busy"));
         let wanted = ["GET /start HTTP/1.1", "GET /next?a=b HTTP/1.1", "GET /last HTTP/1.1"];
-        assert_eq!(asked, wanted);
+        assert_eq!(requests, wanted);
     }
 
     #[tokio::test]

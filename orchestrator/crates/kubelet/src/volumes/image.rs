@@ -1,11 +1,12 @@
-//! Volumes that an image declares: directories of the node, each beginning as the image has it.
+//! Volumes that an image declares: directories of the node, initialized with the image's content.
 //!
 //! ```text
 //! pods/<uid>/containers/<id>/volumes/<nth>
 //! ```
 //!
-//! They are writable where the container's root is not, lie on the node's own file system and not on
-//! layers, and go with the container. Where the pod mounts something itself, it wins.
+//! They are writable even if the container's root is not, lie on the node's file system and not on
+//! overlayfs, and are removed with the container. A mount of the pod at the same path takes
+//! precedence.
 
 use std::fs::{FileTimes, Permissions};
 use std::io;
@@ -18,12 +19,12 @@ use nix::sys::stat::Mode;
 use nix::unistd::{chdir, chroot, fchdir};
 
 use super::namespace;
-use super::wanted::absolute;
+use super::volume_mount::absolute;
 use crate::pod::oci::Bind;
 
-/// What an image declares, and where its files are.
+/// The volumes that an image declares, and the layers with their content.
 #[derive(Debug, Clone)]
-pub(crate) struct Declared {
+pub(crate) struct ImageVolumes {
     /// Paths in the container.
     pub(crate) volumes: Vec<String>,
     /// Directory of all layers; `layers` are relative to it.
@@ -33,7 +34,11 @@ pub(crate) struct Declared {
 }
 
 /// Makes the declared volumes that no bind covers, in the container's bundle.
-pub(super) fn make(declared: &Declared, bundle: &Path, binds: &[Bind]) -> io::Result<Vec<Bind>> {
+pub(super) fn make(
+    declared: &ImageVolumes,
+    bundle: &Path,
+    binds: &[Bind],
+) -> io::Result<Vec<Bind>> {
     let targets = declared.volumes.iter().map(|path| absolute(path));
     let free = targets.filter(|target| binds.iter().all(|bind| bind.target != *target));
     let volume = |(nth, target): (usize, String)| {
@@ -46,10 +51,10 @@ pub(super) fn make(declared: &Declared, bundle: &Path, binds: &[Bind]) -> io::Re
     }
     let image = bundle.join("image");
     std::fs::create_dir_all(&image)?;
-    namespace::apart(|| {
+    namespace::in_private_namespace(|| {
         let root = open_image(declared, &image)?;
         made.iter().try_for_each(|volume| {
-            // What an interrupted attempt has left.
+            // Remove the remains of an interrupted attempt.
             let _ = std::fs::remove_dir_all(&volume.source);
             std::fs::create_dir_all(&volume.source)?;
             match resolve(&root, &volume.target) {
@@ -62,8 +67,8 @@ pub(super) fn make(declared: &Declared, bundle: &Path, binds: &[Bind]) -> io::Re
     Ok(made)
 }
 
-/// Shows an image as a volume of the pod whose shim is `shim`. Containers that run keep what the
-/// volume showed when they started.
+/// Mounts an image as a volume of the pod whose shim is `shim`. Running containers keep the content
+/// that the volume had when they started.
 pub(crate) fn mount_image(
     layers_dir: &Path,
     layers: &[String],
@@ -85,7 +90,7 @@ pub(crate) fn mount_image(
 }
 
 /// Where the image's files can be read as one tree, in a mount namespace that ends soon.
-fn open_image(declared: &Declared, at: &Path) -> io::Result<PathBuf> {
+fn open_image(declared: &ImageVolumes, at: &Path) -> io::Result<PathBuf> {
     if let [only] = declared.layers.as_slice() {
         return Ok(declared.layers_dir.join(only));
     }
@@ -118,17 +123,17 @@ fn copy(source: &Path, target: &Path) -> io::Result<()> {
             copy(&from, &to)?;
         } else if kind.is_file() {
             std::fs::copy(&from, &to)?;
-            like(&from, &to)?;
+            copy_metadata(&from, &to)?;
         } else if kind.is_symlink() {
             symlink(std::fs::read_link(&from)?, &to)?;
             let metadata = from.symlink_metadata()?;
             lchown(&to, Some(metadata.uid()), Some(metadata.gid()))?;
         }
     }
-    like(source, target)
+    copy_metadata(source, target)
 }
 
-fn like(source: &Path, target: &Path) -> io::Result<()> {
+fn copy_metadata(source: &Path, target: &Path) -> io::Result<()> {
     let metadata = source.metadata()?;
     let file = std::fs::File::open(target)?;
     std::os::unix::fs::fchown(&file, Some(metadata.uid()), Some(metadata.gid()))?;

@@ -29,7 +29,7 @@ pub(crate) struct Claimed {
     managed: bool,
 }
 
-/// Follows the pod's claims to their volumes, and asks drivers for theirs, all at once.
+/// Resolves the pod's claims to their volumes, and requests all its CSI volumes at once.
 pub(crate) async fn resolve(
     shared: &Shared,
     pod: &Arc<Object>,
@@ -112,7 +112,7 @@ fn existing(path: String) -> HostPathVolumeSource {
     HostPathVolumeSource { path, type_: Some("Directory".into()) }
 }
 
-/// Makes the paths ready, and gives the spec with them in the place of its claims.
+/// Prepares the paths, and returns the spec with `hostPath` volumes in place of its claims.
 pub(crate) fn substitute(
     mut spec: PodSpec,
     all: Vec<Claimed>,
@@ -125,7 +125,7 @@ pub(crate) fn substitute(
             continue;
         };
         volume.host_path = Some(source.clone());
-        if managed && !super::wanted::is_read_only(volume) {
+        if managed && !super::volume_mount::is_read_only(volume) {
             let done = directory(pod_dir, &name);
             apply_fs_group(&spec, Path::new(&source.path), &done)
                 .map_err(|why| failed(why.to_string()))?;
@@ -134,14 +134,15 @@ pub(crate) fn substitute(
     Ok(spec)
 }
 
-/// Once for each pod, which `done` records: what its containers make of the modes afterwards stays.
+/// Applies `fsGroup` once per pod, which `done` records, so that later mode changes by its
+/// containers are kept.
 fn apply_fs_group(spec: &PodSpec, path: &Path, done: &Path) -> io::Result<()> {
     let Some(group) = fs_group(spec).filter(|_| !done.exists()) else { return Ok(()) };
     let policy =
         spec.security_context.as_ref().and_then(|one| one.fs_group_change_policy.as_deref());
     let root = path.metadata()?;
     if policy != Some("OnRootMismatch") || root.gid() != group || root.mode() & 0o2770 != 0o2770 {
-        ownership::give(&path.canonicalize()?, group, Access::ReadWrite)?;
+        ownership::set_group(&path.canonicalize()?, group, Access::ReadWrite)?;
     }
     std::fs::create_dir_all(done)
 }

@@ -1,4 +1,5 @@
-//! The certificates in a pod's volumes: a key made here, a PodCertificateRequest, a signer's answer.
+//! Pod certificates: generates a key, creates a PodCertificateRequest, and reads the signer's
+//! decision.
 
 use k8s_openapi::api::core::v1::PodCertificateProjection;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
@@ -21,8 +22,8 @@ const RETRY_MS: i64 = 10_000;
 #[derive(Default)]
 pub(super) struct Certificates {
     all: Vec<(Credential, State)>,
-    /// Changes with the requests, while one is open.
-    pub(super) answers: Option<watch::Receiver<i64>>,
+    /// Notifies of changes to requests, while one is open.
+    pub(super) request_changes: Option<watch::Receiver<i64>>,
 }
 
 enum State {
@@ -36,7 +37,8 @@ enum State {
 }
 
 impl Worker {
-    /// Asks for what is missing or due. A certificate serves until the next one is issued.
+    /// Requests the certificates that are missing or due. A certificate serves until the next one
+    /// is issued.
     pub(super) async fn renew_certificates(&mut self) -> Vec<Credential> {
         let mut all = std::mem::take(&mut self.certificates).all;
         let parts = self.pod.spec.iter().flat_map(projections);
@@ -47,8 +49,8 @@ impl Worker {
             ));
         }
         for (credential, state) in &mut all {
-            // Before the request is read, so that no answer is missed.
-            let answers = self.shared.config.context.caches.any(&REQUEST).revisions();
+            // Subscribe before reading the request, so that no decision is missed.
+            let request_changes = self.shared.config.context.caches.any(&REQUEST).revisions();
             let due = match (Box::pin(self.advance_certificate(credential, state)).await, &*state) {
                 (Err(error), _) => {
                     if let Err(why) = &mut credential.pem {
@@ -58,7 +60,7 @@ impl Worker {
                 }
                 (_, State::Due(at)) => Some(*at),
                 (_, State::Requested { .. }) => {
-                    self.certificates.answers.get_or_insert(answers);
+                    self.certificates.request_changes.get_or_insert(request_changes);
                     None
                 }
                 (_, State::Refused) => None,
@@ -80,7 +82,7 @@ impl Worker {
             }
             State::Requested { request, private_key } => {
                 match self.shared.registry().find(&REQUEST, request).await? {
-                    Some(request) => answered(&request, private_key, credential),
+                    Some(request) => apply_decision(&request, private_key, credential),
                     None => Some(State::Due(now_ms() + RETRY_MS)),
                 }
             }
@@ -116,8 +118,12 @@ impl Worker {
     }
 }
 
-/// Takes the signer's answer, if there is one.
-fn answered(request: &Object, private_key: &str, credential: &mut Credential) -> Option<State> {
+/// Applies the signer's decision, if there is one, and returns the next state.
+fn apply_decision(
+    request: &Object,
+    private_key: &str,
+    credential: &mut Credential,
+) -> Option<State> {
     let decision = decision(request)?;
     let [verdict, reason, message] =
         ["type", "reason", "message"].map(|field| text(decision, field));

@@ -1,7 +1,8 @@
-//! The image of each container: found on the node, or pulled, in the kubelet's words.
+//! Ensures that each container's image is on the node, pulling it if need be, with upstream's
+//! events and reasons.
 //!
 //! ```text
-//!  is it here? ──yes, and the policy is content──▶ ready
+//!  is it here? ──yes, and the policy allows it──▶ ready
 //!      │ no
 //!  backing off? ──yes──▶ ImagePullBackOff, until the back-off is over
 //!      │ no
@@ -17,10 +18,10 @@ use k8s_openapi::api::core::v1::{
 };
 use tokio::task::JoinSet;
 
-use super::super::pod::plan::{Unhealthy, Wait, newest};
-use super::super::pod::wish::RestartPolicy;
-use super::start::{CREATE_AGAIN_MS, Failure, create_error};
-use super::{Worker, now_ms, off_thread};
+use super::super::pod::desired::RestartPolicy;
+use super::super::pod::plan::{StartFailure, Unhealthy, latest_attempt};
+use super::start::{CREATE_RETRY_MS, StartError, create_error};
+use super::{Worker, now_ms, run_blocking};
 use api::Key;
 use api::kinds::{SECRET, SERVICE_ACCOUNT};
 use client::Severity;
@@ -28,29 +29,30 @@ use images::registry::Keyring;
 use images::{Cause, Image, ImageError, Login, Progress, PullError, Reference};
 use shim::ContainerPhase;
 
-/// A failed pull is tried again after so long, then after twice that, and so on.
+/// The first backoff after a failed pull; it doubles with each failure.
 const BACKOFF_FIRST_MS: i64 = 10_000;
 const BACKOFF_MAX_MS: i64 = 300_000;
-/// How long a failure shows its own name before it shows the waiting after it.
+/// How long `ErrImagePull` is shown before `ImagePullBackOff`.
 const FAILURE_SHOWN_MS: i64 = 2_000;
-/// Looking for an image that may not be pulled is cheap, and somebody may just have imported it.
-const LOOK_AGAIN_MS: i64 = 3_000;
+/// Retry interval under `imagePullPolicy: Never`: the lookup is cheap, and the image may just have
+/// been imported.
+const NEVER_PULL_RETRY_MS: i64 = 3_000;
 
 /// The images of one pod. Its pulls end with it, unless another pod wants the same.
 #[derive(Default)]
 pub(super) struct Images {
-    /// By container: what it can be started with.
+    /// By container: the image for its next start.
     ready: BTreeMap<String, (Reference, Image)>,
-    /// By container and volume: what its `image` volumes show at its next start.
+    /// By container and volume: the images of its `image` volumes for its next start.
     pub(super) volumes: BTreeMap<String, BTreeMap<String, Image>>,
-    pulls: JoinSet<Pulled>,
-    /// By container: pulls that ended and were not looked at yet.
-    ended: BTreeMap<String, Pulled>,
+    pulls: JoinSet<PullResult>,
+    /// By container: finished pulls that are not handled yet.
+    ended: BTreeMap<String, PullResult>,
     /// By image.
     backoffs: BTreeMap<String, Backoff>,
 }
 
-struct Pulled {
+struct PullResult {
     container: String,
     image: String,
     outcome: Result<Image, PullError>,
@@ -75,7 +77,7 @@ impl Backoff {
 
 impl Images {
     /// Takes the image that [`Worker::has_image`] found.
-    pub(super) fn take(&mut self, container: &str) -> Result<(Reference, Image), Failure> {
+    pub(super) fn take(&mut self, container: &str) -> Result<(Reference, Image), StartError> {
         self.ready.remove(container).ok_or_else(|| create_error("the image was not looked for"))
     }
 
@@ -94,18 +96,20 @@ impl Images {
 }
 
 impl Worker {
-    /// Running containers whose image is not the one that the pod asks for any more. Only those that
-    /// run again after any end: the pod of another might be over.
+    /// Running containers whose image differs from the spec's. Only those with restart policy
+    /// `Always`: stopping another might finish the pod.
     pub(super) fn outdated(&self) -> impl Iterator<Item = (String, Unhealthy)> + '_ {
-        let sidecars = self.wish.init.iter().filter(|wanted| wanted.sidecar);
-        let lasting = self.wish.main.iter().chain(sidecars);
-        lasting.filter(|wanted| wanted.policy == RestartPolicy::Always).filter_map(move |wanted| {
-            let (id, one) = newest(&self.state, &wanted.name)?;
-            let image = self.container(&wanted.name)?.image.as_deref()?;
-            let outdated = one.phase == ContainerPhase::Running && differ(&one.image, image);
-            let why = || Unhealthy { why: "definition changed".to_owned(), grace_ms: None };
-            outdated.then(|| (id.clone(), why()))
-        })
+        let sidecars = self.desired_pod.init.iter().filter(|desired| desired.sidecar);
+        let lasting = self.desired_pod.main.iter().chain(sidecars);
+        lasting.filter(|desired| desired.policy == RestartPolicy::Always).filter_map(
+            move |desired| {
+                let (id, one) = latest_attempt(&self.state, &desired.name)?;
+                let image = self.container(&desired.name)?.image.as_deref()?;
+                let outdated = one.phase == ContainerPhase::Running && differ(&one.image, image);
+                let why = || Unhealthy { why: "definition changed".to_owned(), grace_ms: None };
+                outdated.then(|| (id.clone(), why()))
+            },
+        )
     }
 
     /// Whether a container's image is here. If not, the container waits: for a pull that is under way,
@@ -113,7 +117,7 @@ impl Worker {
     pub(super) async fn has_image(&mut self, name: &str) -> bool {
         let spec = self.pod.spec.clone().unwrap_or_default();
         let Some(container) = &self.container(name).cloned() else { return false };
-        match Box::pin(self.look_with_volumes(&spec, container)).await {
+        match Box::pin(self.ensure_images(&spec, container)).await {
             Ok(Some(found)) => {
                 self.images.ready.insert(name.to_owned(), found);
                 return true;
@@ -122,27 +126,27 @@ impl Worker {
                 let initializing = spec.init_containers.is_some_and(|all| !all.is_empty());
                 let reason = if initializing { "PodInitializing" } else { "ContainerCreating" };
                 let (failed_ms, until_ms) = (now_ms(), i64::MAX);
-                let wait = Wait { reason, message: String::new(), failed_ms, until_ms };
-                self.memory.waits.insert(name.to_owned(), wait);
+                let wait = StartFailure { reason, message: String::new(), failed_ms, until_ms };
+                self.plan_state.waits.insert(name.to_owned(), wait);
             }
             Err(failure) => {
-                let known = self.memory.waits.get(name);
+                let known = self.plan_state.waits.get(name);
                 if known.is_none_or(|wait| wait.reason != failure.reason) {
                     let text = format!("Error: {}", failure.reason);
-                    self.event_of(name, Severity::Warning, "Failed", text);
+                    self.container_event(name, Severity::Warning, "Failed", text);
                 }
-                self.fail(name, failure.reason, failure.message, failure.again_ms);
+                self.fail(name, failure.reason, failure.message, failure.retry_ms);
             }
         }
         false
     }
 
     /// The images of a container's volumes one after the other, then its own.
-    async fn look_with_volumes(
+    async fn ensure_images(
         &mut self,
         spec: &PodSpec,
         container: &Container,
-    ) -> Result<Option<(Reference, Image)>, Failure> {
+    ) -> Result<Option<(Reference, Image)>, StartError> {
         for volume in spec.volumes.iter().flatten() {
             let mounted =
                 container.volume_mounts.iter().flatten().any(|one| one.name == volume.name);
@@ -152,38 +156,41 @@ impl Worker {
                 .get(&container.name)
                 .is_some_and(|all| all.contains_key(&volume.name));
             let Some(source) = volume.image.clone().filter(|_| mounted && !found) else { continue };
-            let wanted = Container {
+            let desired = Container {
                 image: source.reference,
                 image_pull_policy: source.pull_policy,
                 ..container.clone()
             };
-            let Some((_, image)) = self.look(&wanted).await? else { return Ok(None) };
-            self.images.volumes.entry(wanted.name).or_default().insert(volume.name.clone(), image);
+            let Some((_, image)) = self.ensure_image(&desired).await? else { return Ok(None) };
+            self.images.volumes.entry(desired.name).or_default().insert(volume.name.clone(), image);
         }
-        self.look(container).await
+        self.ensure_image(container).await
     }
 
-    /// The image, nothing if it is being pulled, or why there is none.
-    async fn look(&mut self, container: &Container) -> Result<Option<(Reference, Image)>, Failure> {
+    /// The image; `None` while it is being pulled.
+    async fn ensure_image(
+        &mut self,
+        container: &Container,
+    ) -> Result<Option<(Reference, Image)>, StartError> {
         let text = container.image.as_deref().unwrap_or("");
         let reference = Reference::parse(text).map_err(|error| {
             let message = format!("Failed to apply default image tag \"{text}\": {error}");
-            self.once(&container.name, Severity::Warning, "InspectFailed", &message);
-            Failure { reason: "InvalidImageName", message, again_ms: CREATE_AGAIN_MS }
+            self.event_once(&container.name, Severity::Warning, "InspectFailed", &message);
+            StartError { reason: "InvalidImageName", message, retry_ms: CREATE_RETRY_MS }
         })?;
         let ended = self.images.ended.remove(&container.name);
         if let Some(pulled) = ended.filter(|pulled| pulled.image == text) {
-            return self.conclude(pulled).map(|image| Some((reference, image)));
+            return self.finish_pull(pulled).map(|image| Some((reference, image)));
         }
-        let (store, wanted) = (self.shared.images.clone(), reference.clone());
+        let (store, desired) = (self.shared.images.clone(), reference.clone());
         let find = move || {
-            let found = store.find(&wanted)?;
+            let found = store.find(&desired)?;
             found.iter().for_each(|image| store.touch(image));
             Ok::<_, ImageError>(found)
         };
-        let found = off_thread(find).await.map_err(create_error)?;
+        let found = run_blocking(find).await.map_err(create_error)?;
         let policy = container.image_pull_policy.as_deref();
-        // What came out of a file has no newer version anywhere.
+        // An imported image has no newer version in any registry.
         let usable = found.filter(|image| policy != Some("Always") || !image.is_pulled());
         if let Some(image) = usable
             && self.may_use(&reference, &image).await
@@ -191,7 +198,7 @@ impl Worker {
             let text = format!(
                 "Container image \"{text}\" already present on machine and can be accessed by the pod"
             );
-            self.event_of(&container.name, Severity::Normal, "Pulled", text);
+            self.container_event(&container.name, Severity::Normal, "Pulled", text);
             return Ok(Some((reference, image)));
         }
         if policy == Some("Never") {
@@ -200,52 +207,56 @@ impl Worker {
                  {}",
                 self.shared.import_hint()
             );
-            self.once(&container.name, Severity::Warning, "ErrImageNeverPull", &message);
-            return Err(Failure { reason: "ErrImageNeverPull", message, again_ms: LOOK_AGAIN_MS });
+            self.event_once(&container.name, Severity::Warning, "ErrImageNeverPull", &message);
+            return Err(StartError {
+                reason: "ErrImageNeverPull",
+                message,
+                retry_ms: NEVER_PULL_RETRY_MS,
+            });
         }
         self.pull(container, text, reference).await.map(|()| None)
     }
 
-    /// Begins to pull, unless the last failure is too fresh.
+    /// Starts a pull, unless the image is in backoff.
     async fn pull(
         &mut self,
         container: &Container,
         text: &str,
         reference: Reference,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), StartError> {
         let now = now_ms();
         if let Some(backoff) = self.images.backoffs.get(text).filter(|one| one.until_ms > now) {
-            let said = format!("Back-off pulling image \"{text}\"");
-            let message = format!("{said}: ErrImagePull: {}", backoff.message);
-            let again_ms = backoff.until_ms - now;
-            self.once(&container.name, Severity::Normal, "BackOff", &said);
-            return Err(Failure { reason: "ImagePullBackOff", message, again_ms });
+            let event = format!("Back-off pulling image \"{text}\"");
+            let message = format!("{event}: ErrImagePull: {}", backoff.message);
+            let retry_ms = backoff.until_ms - now;
+            self.event_once(&container.name, Severity::Normal, "BackOff", &event);
+            return Err(StartError { reason: "ImagePullBackOff", message, retry_ms });
         }
-        let said = format!("Pulling image \"{text}\"");
-        self.event_of(&container.name, Severity::Normal, "Pulling", said);
+        let event = format!("Pulling image \"{text}\"");
+        self.container_event(&container.name, Severity::Normal, "Pulling", event);
         let begun = Instant::now();
         let logins = self.logins(&reference).await;
         let pull = self.shared.puller.pull(&reference, logins, Arc::new(Progress::default()));
         let (container, image) = (container.name.clone(), text.to_owned());
         self.images.pulls.spawn(async move {
             let outcome = pull.await;
-            Pulled { container, image, outcome, took: begun.elapsed() }
+            PullResult { container, image, outcome, took: begun.elapsed() }
         });
         Ok(())
     }
 
-    /// Tells how a pull ended.
-    fn conclude(&mut self, pulled: Pulled) -> Result<Image, Failure> {
-        let Pulled { container, image: text, outcome, took } = pulled;
+    /// Handles a finished pull: emits its event and updates the backoff.
+    fn finish_pull(&mut self, pulled: PullResult) -> Result<Image, StartError> {
+        let PullResult { container, image: text, outcome, took } = pulled;
         match outcome {
             Ok(image) => {
                 self.images.backoffs.remove(&text);
                 let (took, size) = (duration(took), image.size);
-                let said = format!(
+                let event = format!(
                     "Successfully pulled image \"{text}\" in {took} ({took} including waiting). Image \
                      size: {size} bytes."
                 );
-                self.event_of(&container, Severity::Normal, "Pulled", said);
+                self.container_event(&container, Severity::Normal, "Pulled", event);
                 Ok(image)
             }
             Err(error) => {
@@ -254,25 +265,26 @@ impl Worker {
                     let hint = self.shared.import_hint();
                     message.push_str(&format!("; an image from a file needs no registry: {hint}"));
                 }
-                let said = format!("Failed to pull image \"{text}\": {message}");
-                self.event_of(&container, Severity::Warning, "Failed", said);
+                let event = format!("Failed to pull image \"{text}\": {message}");
+                self.container_event(&container, Severity::Warning, "Failed", event);
                 let previous = self.images.backoffs.get(&text);
                 let backoff = Backoff::after(previous, now_ms(), message.clone());
                 self.images.backoffs.insert(text, backoff);
-                Err(Failure { reason: "ErrImagePull", message, again_ms: FAILURE_SHOWN_MS })
+                Err(StartError { reason: "ErrImagePull", message, retry_ms: FAILURE_SHOWN_MS })
             }
         }
     }
 
     /// An event that is not repeated while the container waits for the same reason.
-    fn once(&self, container: &str, severity: Severity, reason: &str, message: &str) {
-        let known = self.memory.waits.get(container);
+    fn event_once(&self, container: &str, severity: Severity, reason: &str, message: &str) {
+        let known = self.plan_state.waits.get(container);
         if known.is_none_or(|wait| !wait.message.starts_with(message)) {
-            self.event_of(container, severity, reason, message.to_owned());
+            self.container_event(container, severity, reason, message.to_owned());
         }
     }
 
-    /// Whether the pod could have pulled the image itself: one pod's Secret opens it for no other.
+    /// Whether the pod could have pulled the image itself: an image pulled with one pod's Secret is
+    /// not available to pods without it.
     async fn may_use(&self, reference: &Reference, image: &Image) -> bool {
         if image.private.is_empty() {
             return true;
@@ -281,7 +293,7 @@ impl Worker {
         logins.iter().any(|login| image.private.contains(&login.credential.fingerprint()))
     }
 
-    /// What to show to the registry: the pod's Secrets, then what this node has.
+    /// The registry credentials to try: the pod's pull secrets, then the node's.
     async fn logins(&self, image: &Reference) -> Vec<Login> {
         let mut keyring = Keyring::default();
         let mut missing = Vec::new();
@@ -320,7 +332,7 @@ impl Worker {
             return own;
         }
         let account = spec.and_then(|spec| spec.service_account_name.as_deref());
-        let key = self.beside(account.unwrap_or("default"));
+        let key = self.namespaced_key(account.unwrap_or("default"));
         match self.shared.registry().get(&SERVICE_ACCOUNT, &key).await {
             Ok(object) => {
                 names(object.typed::<ServiceAccount>().ok().and_then(|one| one.image_pull_secrets))
@@ -330,7 +342,7 @@ impl Worker {
     }
 
     async fn add_secret(&self, keyring: &mut Keyring, name: &str) -> Result<(), String> {
-        let object = self.shared.registry().get(&SECRET, &self.beside(name)).await;
+        let object = self.shared.registry().get(&SECRET, &self.namespaced_key(name)).await;
         let object = object.map_err(|error| error.to_string())?;
         let secret: Secret = object.typed().map_err(|error| error.to_string())?;
         let data = secret.data.unwrap_or_default();
@@ -345,8 +357,8 @@ impl Worker {
         }
     }
 
-    /// An object of the pod's namespace.
-    fn beside(&self, name: &str) -> Key {
+    /// The key of an object in the pod's namespace.
+    fn namespaced_key(&self, name: &str) -> Key {
         Key::namespaced(self.key.namespace.as_deref().unwrap_or_default(), name)
     }
 }
@@ -396,7 +408,7 @@ mod tests {
     #[test]
     fn an_image_is_another_one_only_if_its_full_name_is() {
         let digest = format!("a@sha256:{}", "0".repeat(64));
-        for (ran, wished, other) in [
+        for (ran, desired, other) in [
             ("docker.io/library/a:latest", "a", false),
             ("a:1", "docker.io/library/a:1", false),
             (digest.as_str(), digest.as_str(), false),
@@ -404,7 +416,7 @@ mod tests {
             ("a:1", "a:2", true),
             ("a:1", "registry.test/a:1", true),
         ] {
-            assert_eq!(differ(ran, wished), other, "{ran} {wished}");
+            assert_eq!(differ(ran, desired), other, "{ran} {desired}");
         }
     }
 

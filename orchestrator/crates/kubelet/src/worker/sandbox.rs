@@ -1,4 +1,4 @@
-//! A pod's sandbox: made, adopted, lost, released, and what is left of it removed.
+//! The lifecycle of a pod's sandbox: creation, adoption, loss of the shim, release and cleanup.
 
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
@@ -6,28 +6,29 @@ use std::time::{Duration, UNIX_EPOCH};
 use k8s_openapi::api::core::v1::PodSpec;
 
 use super::super::pod::limits::PodLimits;
-use super::super::pod::plan::{SANDBOX, over};
+use super::super::pod::plan::{SANDBOX, is_finished};
 use super::super::{cgroup, volumes};
-use super::{Worker, mark_lost, off_thread};
+use super::{Worker, mark_lost, run_blocking};
 use api::Object;
 use client::Severity;
 use shim::{SANDBOX_FILE, Sandbox};
 
 /// How long processes may take to die of SIGKILL.
-const DEATH: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before a sandbox that failed is tried again.
-const AGAIN_MS: i64 = 5_000;
+const RETRY_MS: i64 = 5_000;
 /// The pod as it was admitted, with the resources that are allocated to it.
 const RECORD_FILE: &str = "pod.json";
 
-/// What a pod's directory says of its pod.
+/// Reads the pod recorded in a pod directory.
 pub(crate) fn read_record(pod_dir: &Path) -> Option<Object> {
     let text = std::fs::read(pod_dir.join(RECORD_FILE)).ok()?;
     Object::from_value(serde_json::from_slice(&text).ok()?)
 }
 
 impl Worker {
-    /// Takes over what a former kubelet left: a living shim, or what a dead one recorded.
+    /// Adopts the pod from an earlier kubelet: its running shim, or the state that a dead one
+    /// recorded.
     pub(super) async fn adopt(&mut self) {
         if !self.dir.exists() {
             return;
@@ -41,21 +42,21 @@ impl Worker {
                 logging::info!(pod = %self.key, "adopted");
                 self.state = state;
                 self.watch = Some(watch);
-                self.sandbox_ms = Some(self.made_ms());
+                self.sandbox_ms = Some(self.created_ms());
                 self.address = self.known_address();
                 self.filter_adopted_devices().await;
                 self.resume_resize();
                 // Drivers go on expanding and republishing. A failure shows when a container starts.
                 let _ = Box::pin(volumes::persistent::resolve(&self.shared, &self.object)).await;
-                // What the pod refers to may have changed while no kubelet ran.
+                // ConfigMaps and Secrets may have changed while no kubelet ran.
                 self.refresh().await;
             }
             None => {
                 self.state = self.shim.recorded_state().unwrap_or_default();
-                self.lost().await;
+                self.handle_shim_loss().await;
             }
         }
-        self.learn();
+        self.sync_derived_state();
     }
 
     fn known_address(&self) -> Option<std::net::Ipv4Addr> {
@@ -65,8 +66,8 @@ impl Worker {
         self.shared.network.address(&self.uid).ok()
     }
 
-    /// When the sandbox was made: its description is written just before.
-    fn made_ms(&self) -> i64 {
+    /// When the sandbox was created: the mtime of its description, which is written just before.
+    fn created_ms(&self) -> i64 {
         let written = std::fs::metadata(self.dir.join(SANDBOX_FILE)).and_then(|it| it.modified());
         let since = written.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         since.and_then(|since| i64::try_from(since.as_millis()).ok()).unwrap_or(0)
@@ -88,41 +89,42 @@ impl Worker {
         name.trim_end_matches(['-', '.']).to_owned()
     }
 
-    /// The shim is dead: what it held is killed and forgotten, what it recorded stays.
-    pub(super) async fn lost(&mut self) {
+    /// Handles the shim's death: kills its containers and marks them lost, but keeps their recorded
+    /// states.
+    pub(super) async fn handle_shim_loss(&mut self) {
         self.watch = None;
         self.sandbox_ms = None;
         mark_lost(&mut self.state);
         let group = self.cgroup.clone();
-        let outcome = off_thread(move || {
-            cgroup::kill_all(&group, DEATH).and_then(|()| cgroup::remove(&group))
+        let outcome = run_blocking(move || {
+            cgroup::kill_all(&group, KILL_TIMEOUT).and_then(|()| cgroup::remove(&group))
         })
         .await;
         if let Err(error) = outcome {
             logging::warn!(pod = %self.key, %error, "orphans of a dead shim are left");
         }
-        // A pod that is over gets no new sandbox, and none that could be released.
-        if self.memory.failed.is_some() || over(&self.wish, &self.state) {
+        // A finished pod gets no new sandbox whose release would free these.
+        if self.plan_state.failed.is_some() || is_finished(&self.desired_pod, &self.state) {
             self.free_address_and_volumes().await;
         }
     }
 
     /// Starts the shim and connects the network.
     pub(super) async fn make_sandbox(&mut self) {
-        if !self.state.containers.is_empty() && !self.memory.waits.contains_key(SANDBOX) {
+        if !self.state.containers.is_empty() && !self.plan_state.waits.contains_key(SANDBOX) {
             let text = "Pod sandbox changed, it will be killed and re-created.".to_owned();
             self.event(Severity::Normal, "SandboxChanged", text);
         }
         match self.try_sandbox().await {
             Ok(()) => {
-                self.memory.waits.remove(SANDBOX);
-                self.sandbox_ms = Some(self.made_ms());
+                self.plan_state.waits.remove(SANDBOX);
+                self.sandbox_ms = Some(self.created_ms());
             }
             Err(message) => {
                 let text = format!("Failed to create pod sandbox: {message}");
                 self.event(Severity::Warning, "FailedCreatePodSandBox", text.clone());
-                self.fail(SANDBOX, "CreatePodSandboxError", text, AGAIN_MS);
-                // Half a sandbox is none.
+                self.fail(SANDBOX, "CreatePodSandboxError", text, RETRY_MS);
+                // Tear down the partly created sandbox.
                 self.end_shim().await;
             }
         }
@@ -171,7 +173,7 @@ impl Worker {
     pub(super) async fn write_record(&self, spec: &PodSpec) -> Result<(), String> {
         let (dir, mut record) = (self.dir.clone(), Object::clone(&self.object));
         record.set("/spec", serde_json::json!(spec));
-        let written = off_thread(move || {
+        let written = run_blocking(move || {
             let fresh = dir.join(RECORD_FILE).with_added_extension("new");
             std::fs::create_dir_all(&dir)?;
             std::fs::write(&fresh, record.as_value().to_string())?;
@@ -180,7 +182,7 @@ impl Worker {
         written.await.map_err(|error| format!("{}: {error}", self.dir.display()))
     }
 
-    /// The files that the pod's containers get, and the cgroup above theirs.
+    /// Writes the pod's `/etc` files and creates its cgroup.
     async fn write_files(
         &self,
         address: Option<std::net::Ipv4Addr>,
@@ -190,7 +192,7 @@ impl Worker {
         let limits = PodLimits::of(&self.pod.spec.clone().unwrap_or_default());
         let address = address
             .map_or_else(|| self.shared.config.node_ip.to_string(), |address| address.to_string());
-        off_thread(move || {
+        run_blocking(move || {
             cgroup::create(&group, &limits).map_err(|error| format!("cgroup {group}: {error}"))?;
             volumes::write_etc(&pod, &dir, &hostname, &address, &dns)
                 .map_err(|error| error.to_string())
@@ -198,7 +200,7 @@ impl Worker {
         .await
     }
 
-    /// Lets go of the shim and the network of a pod that is over; its traces stay for readers.
+    /// Releases the shim, network and CSI volumes of a finished pod; its logs and records stay.
     pub(super) async fn release_sandbox(&mut self) {
         self.end_shim().await;
         self.free_address_and_volumes().await;
@@ -214,8 +216,9 @@ impl Worker {
         }
     }
 
-    /// Lets go of the shim of a pod that stops with its node: it keeps its address for the next start.
-    pub(super) async fn rest(&mut self) {
+    /// Stops the shim of a pod that stops with its node. The pod keeps its address for the next
+    /// start.
+    pub(super) async fn suspend_sandbox(&mut self) {
         self.end_shim().await;
         if !self.host_network()
             && let Err(error) = self.shared.network.disconnect(&self.uid).await
@@ -232,17 +235,17 @@ impl Worker {
         if self.shim.shutdown().await.is_err() && pid > 1 {
             kill_shim(pid, &self.dir);
         }
-        self.lost_quietly().await;
+        self.remove_cgroup().await;
     }
 
-    /// Removes the pod's cgroup once its shim has let go.
-    async fn lost_quietly(&mut self) {
+    /// Kills any remaining processes and removes the pod's cgroup, after its shim has ended.
+    async fn remove_cgroup(&mut self) {
         mark_lost(&mut self.state);
         let group = self.cgroup.clone();
-        let outcome = off_thread(move || {
-            cgroup::kill_all(&group, DEATH)
+        let outcome = run_blocking(move || {
+            cgroup::kill_all(&group, KILL_TIMEOUT)
                 .and_then(|()| cgroup::remove(&group))
-                .and_then(|()| cgroup::weigh_class(&group))
+                .and_then(|()| cgroup::update_qos_weight(&group))
         })
         .await;
         if let Err(error) = outcome {
@@ -250,15 +253,15 @@ impl Worker {
         }
     }
 
-    /// Removes what the pod has on disk.
-    pub(super) async fn remove_traces(&self) -> Result<(), String> {
+    /// Removes the pod's directory and logs.
+    pub(super) async fn remove_files(&self) -> Result<(), String> {
         let dir = self.dir.clone();
         let logs = self.shared.log_dir(&self.key, &self.uid);
-        off_thread(move || super::disk::remove_all(&[dir, logs])).await
+        run_blocking(move || super::disk::remove_all(&[dir, logs])).await
     }
 }
 
-/// Kills a shim by number, if that number still is this pod's shim.
+/// Kills a shim by pid, if that pid still belongs to this pod's shim.
 pub(crate) fn kill_shim(pid: i32, pod_dir: &Path) {
     let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let ours =
