@@ -281,20 +281,37 @@ fn modules_of_the_store_use_only_lower_layers() {
         let module = path.iter().nth(2).expect("below src").to_string_lossy().replace(".rs", "");
         let own = layer(&module).unwrap_or_else(|| panic!("{module} is missing from STORE_LAYERS"));
         let lines = code(&text).map(|(_, line)| line.split("//").next().unwrap_or(line));
-        for path_after in lines.collect::<String>().split("crate::").skip(1) {
-            // `crate::{a, b::c}` names several modules.
-            let group = path_after.strip_prefix('{').and_then(|rest| rest.split(';').next());
-            for used in group.map_or_else(|| vec![path_after], |group| group.split(',').collect()) {
-                let used = used.trim().split(|c: char| !c.is_alphanumeric()).next().unwrap_or("");
-                arrows.extend(layer(used));
-                if layer(used).is_some_and(|other| other < own) {
-                    offences.push(format!("{} uses {used}", path.display()));
-                }
+        for used in lines.collect::<String>().split("crate::").skip(1).flat_map(first_segments) {
+            arrows.extend(layer(used));
+            if layer(used).is_some_and(|other| other < own) {
+                offences.push(format!("{} uses {used}", path.display()));
             }
         }
     }
     some("import", arrows);
     none("a module uses only its own layer and lower ones", offences);
+}
+
+/// `a` of a text that begins `a::b`, and `a` and `c` of one that begins `{a::{b, d}, c}`.
+fn first_segments(path: &str) -> Vec<&str> {
+    let mut starts = vec![if path.starts_with('{') { 1 } else { 0 }];
+    let mut depth = 0;
+    for (at, c) in path.char_indices() {
+        depth += i32::from(c == '{') - i32::from(c == '}');
+        match (depth, c) {
+            (0, _) => break,
+            (1, ',') => starts.push(at + 1),
+            _ => {}
+        }
+    }
+    let word = |at: usize| path[at..].trim_start().split(|c: char| !c.is_alphanumeric()).next();
+    starts.into_iter().filter_map(word).collect()
+}
+
+#[test]
+fn a_grouped_import_names_each_of_its_modules() {
+    assert_eq!(first_segments("a::{b, c};"), ["a"]);
+    assert_eq!(first_segments("{a::{b, d}, c}; e, f"), ["a", "c"]);
 }
 
 const STATUS_CONSTRUCTORS: &str = "new with_details with_metadata ok cancelled unknown \

@@ -49,6 +49,12 @@ macro_rules! debug {
     };
 }
 
+/// The former and the present target of modules that have moved.
+const MOVED_TARGETS: &[(&str, &str)] = &[
+    ("orchestrator::kubelet::source", "orchestrator::client::node_pods"),
+    ("orchestrator::kubelet::worker::telling", "orchestrator::kubelet::worker::status"),
+];
+
 /// The log starts anew at this size; the one before is kept as `….1`.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
@@ -89,9 +95,25 @@ pub fn filter(level: &str) -> anyhow::Result<EnvFilter> {
         );
     }
     // Consensus tells each of its steps at `info`, which nobody reads unless it was asked for.
+    let level = &with_moved_targets(level);
     let quieted = format!("openraft=warn,{level}");
     let level = if level.contains("openraft") { level } else { &quieted };
     EnvFilter::try_new(level).with_context(|| format!("--log-level {level:?}"))
+}
+
+/// Adds, for each directive that selected a module at its former path, one for its present path.
+fn with_moved_targets(level: &str) -> String {
+    let mut directives = Vec::new();
+    for (target, verbosity) in level.split(',').filter_map(|part| part.trim().split_once('=')) {
+        for (former, present) in MOVED_TARGETS {
+            if former.starts_with(target) && !present.starts_with(target) {
+                directives.push(format!("{present}={verbosity}"));
+            }
+        }
+    }
+    // Last, so that a directive for the present path wins.
+    directives.push(level.to_owned());
+    directives.join(",")
 }
 
 /// A file that is set aside and begun anew when it has grown enough.
@@ -160,6 +182,13 @@ mod tests {
         tracing::debug!(target: "orchestrator::proxy", "not selected");
         let log = fs::read_to_string(&path).expect("there");
         assert!(log.ends_with("DEBUG orchestrator::logging::tests: selected answer=42\n"), "{log}");
+    }
+
+    #[test]
+    fn a_module_that_has_moved_is_selected_by_its_former_path() {
+        let both = "orchestrator::client::node_pods=debug,info,orchestrator::kubelet=debug";
+        assert_eq!(with_moved_targets("info,orchestrator::kubelet=debug"), both);
+        assert_eq!(with_moved_targets("orchestrator=debug"), "orchestrator=debug");
     }
 
     #[test]
