@@ -18,7 +18,7 @@ use orchestrator::api::{Key, Kind, Object, kinds};
 use orchestrator::client::election::Election;
 use orchestrator::client::view::Pod;
 use orchestrator::client::{Api, Cache, Context, Controller, Error, Next, Work, controller};
-use orchestrator::controllers::Patience;
+use orchestrator::controllers::GracePeriods;
 use orchestrator::etcd::{Range, Store, Txn};
 use orchestrator::registry::{
     Actor, Config, DeleteOptions, ListOptions, Part, Propagation, Registry, WriteOptions, claim,
@@ -29,7 +29,7 @@ use orchestrator::{controllers, scheduler};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Annotation of a pod whose program ends by itself.
 const EXIT_CODE: &str = "test/exit-code";
 
@@ -41,8 +41,8 @@ struct Cluster {
     _data: tempfile::TempDir,
 }
 
-/// Starts pods that are bound to any node, and ends those that are told to end. Programs that end by
-/// themselves say in an annotation with which code.
+/// A fake kubelet for all nodes: starts bound pods and removes terminating pods. A pod with the
+/// [`EXIT_CODE`] annotation exits with that code.
 struct Kubelet {
     pods: Cache<Pod>,
 }
@@ -99,10 +99,10 @@ fn address(uid: &str) -> String {
 
 impl Cluster {
     async fn start(nodes: usize) -> Self {
-        Self::start_with(nodes, Patience::default()).await
+        Self::start_with(nodes, GracePeriods::default()).await
     }
 
-    async fn start_with(nodes: usize, patience: Patience) -> Self {
+    async fn start_with(nodes: usize, grace_periods: GracePeriods) -> Self {
         let data = tempfile::tempdir().expect("a directory for the data");
         let config = store::config::Config::new("test", data.path().join("store"));
         let store = store::Node::start(config).await.expect("the store starts");
@@ -138,7 +138,7 @@ impl Cluster {
         cluster.tasks.spawn(
             "controllers",
             &root,
-            controllers::run_with(context.clone(), config, patience),
+            controllers::run_with(context.clone(), config, grace_periods),
         );
         cluster
     }
@@ -214,9 +214,9 @@ impl Cluster {
             if right(&all) {
                 return;
             }
-            if start.elapsed() > PATIENCE {
+            if start.elapsed() > TIMEOUT {
                 let all: Vec<_> = all.iter().map(Object::as_value).collect();
-                panic!("not within {PATIENCE:?}: {what}; there is {}", json!(all));
+                panic!("not within {TIMEOUT:?}: {what}; there is {}", json!(all));
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -241,7 +241,7 @@ impl Cluster {
             if right(&one) {
                 return;
             }
-            assert!(start.elapsed() < PATIENCE, "not in time: {what}; it is {}", one.as_value());
+            assert!(start.elapsed() < TIMEOUT, "not in time: {what}; it is {}", one.as_value());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -410,12 +410,12 @@ async fn a_namespace_has_its_defaults_and_goes_with_all_it_holds() {
     };
     let start = Instant::now();
     while team(&POD).await < 2 {
-        assert!(start.elapsed() < PATIENCE, "the pods of the namespace are made");
+        assert!(start.elapsed() < TIMEOUT, "the pods of the namespace are made");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     cluster.delete(&NAMESPACE, &Key::cluster("team"), Propagation::Background).await;
     while cluster.get(&NAMESPACE, &Key::cluster("team")).await.is_some() {
-        assert!(start.elapsed() < 2 * PATIENCE, "the namespace ends");
+        assert!(start.elapsed() < 2 * TIMEOUT, "the namespace ends");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     for kind in [&POD, &REPLICA_SET, &DEPLOYMENT, &SERVICE_ACCOUNT, &EVENT] {
@@ -424,7 +424,7 @@ async fn a_namespace_has_its_defaults_and_goes_with_all_it_holds() {
     cluster.stop().await;
 }
 
-/// A kind that comes while the cluster runs.
+/// A kind that is registered while the cluster runs.
 struct Horses;
 
 impl Strategy for Horses {
@@ -450,7 +450,7 @@ async fn objects_of_a_kind_that_came_later_own_and_end_as_any() {
     let gone = async |kind: &'static Kind, key: Key| {
         let start = Instant::now();
         while cluster.get(kind, &key).await.is_some() {
-            assert!(start.elapsed() < PATIENCE, "{key} ends");
+            assert!(start.elapsed() < TIMEOUT, "{key} ends");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -491,7 +491,7 @@ async fn what_cannot_be_read_is_counted_told_of_and_goes_with_its_namespace() {
     cluster.until_one("three pods run", &DEPLOYMENT, &web, |one| running(one) == Some(3)).await;
     let pods = cluster.registry.list(&POD, Some("team"), &ListOptions::default()).await;
     assert_eq!(pods.expect("the list is read").items.len(), 3, "the malformed pod counts");
-    let told = Instant::now();
+    let first_poll = Instant::now();
     loop {
         let events = cluster.registry.list(&EVENT, Some("team"), &ListOptions::default()).await;
         let events = events.expect("the list is read").items;
@@ -499,14 +499,14 @@ async fn what_cannot_be_read_is_counted_told_of_and_goes_with_its_namespace() {
         if events.iter().filter(malformed).count() == 2 {
             break;
         }
-        assert!(told.elapsed() < PATIENCE, "an event tells of each malformed object");
+        assert!(first_poll.elapsed() < TIMEOUT, "an event tells of each malformed object");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 
     cluster.delete(&NAMESPACE, &Key::cluster("team"), Propagation::Background).await;
     let start = Instant::now();
     while cluster.get(&NAMESPACE, &Key::cluster("team")).await.is_some() {
-        assert!(start.elapsed() < PATIENCE, "the namespace ends");
+        assert!(start.elapsed() < TIMEOUT, "the namespace ends");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let left = Range { keys_only: true, ..Range::prefix("/registry/".to_owned()) };
@@ -528,7 +528,7 @@ async fn a_pod_without_a_place_says_why_and_gets_the_first_that_comes() {
             }),
         )
         .await;
-    let says = |pods: &[Object], text: &str| {
+    let has_message = |pods: &[Object], text: &str| {
         pods.iter().any(|pod| {
             pod.condition("PodScheduled").is_some_and(|one| {
                 one["reason"] == "Unschedulable" && one["message"].as_str() == Some(text)
@@ -536,7 +536,9 @@ async fn a_pod_without_a_place_says_why_and_gets_the_first_that_comes() {
         })
     };
     cluster
-        .until("the pod says why", &POD, |pods| says(pods, "no nodes available to schedule pods"))
+        .until("the pod says why", &POD, |pods| {
+            has_message(pods, "no nodes available to schedule pods")
+        })
         .await;
     cluster
         .until("an event says why", &EVENT, |events| {
@@ -577,8 +579,9 @@ async fn pods_leave_a_node_they_do_not_endure() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_node_is_out_until_it_speaks_again() {
-    let patience = Patience { silent_node: Duration::from_millis(400), ..Patience::default() };
-    let cluster = Cluster::start_with(1, patience).await;
+    let grace_periods =
+        GracePeriods { silent_node: Duration::from_millis(400), ..GracePeriods::default() };
+    let cluster = Cluster::start_with(1, grace_periods).await;
     cluster.create(&DEPLOYMENT, deployment(1, "a:1")).await;
     let n0 = Key::cluster("n0");
     let taints = |node: &Object| -> Vec<String> {
@@ -598,20 +601,20 @@ async fn a_silent_node_is_out_until_it_speaks_again() {
         .await;
     let lease = json!({"metadata": {"name": "n0", "namespace": "kube-node-lease"}});
     cluster.create(&LEASE, lease).await;
-    let speak = async {
+    let heartbeat = async {
         for second in 0.. {
             let at = format!("2026-01-01T00:{:02}:{:02}.000000Z", second / 60, second % 60);
             let lease = Key::namespaced("kube-node-lease", "n0");
             let renew = |lease: &mut Object| lease.set("/spec/renewTime", at.as_str());
             cluster.modify(&LEASE, &lease, Part::Main, renew).await;
             let ready = json!({"type": "Ready", "status": "True"});
-            let says = |node: &mut Object| node.set_condition(ready.clone());
-            cluster.modify(&NODE, &n0, Part::Status, says).await;
+            let report = |node: &mut Object| node.set_condition(ready.clone());
+            cluster.modify(&NODE, &n0, Part::Status, report).await;
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     tokio::select! {
-        () = speak => {}
+        () = heartbeat => {}
         () = cluster.until_node("it is back", &n0, |node| taints(node).is_empty()) => {}
     }
     cluster.stop().await;
@@ -619,8 +622,9 @@ async fn a_silent_node_is_out_until_it_speaks_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pods_of_a_node_that_is_gone_are_forgotten() {
-    let patience = Patience { missing_node: Duration::from_millis(100), ..Patience::default() };
-    let cluster = Cluster::start_with(2, patience).await;
+    let grace_periods =
+        GracePeriods { missing_node: Duration::from_millis(100), ..GracePeriods::default() };
+    let cluster = Cluster::start_with(2, grace_periods).await;
     cluster.create(&DEPLOYMENT, deployment(4, "a:1")).await;
     cluster.rolled_out(4).await;
     cluster.delete(&NODE, &Key::cluster("n0"), Propagation::Background).await;
@@ -749,12 +753,12 @@ async fn a_definition_takes_its_objects_along() {
     cluster.delete(&CUSTOM_RESOURCE_DEFINITION, &key, Propagation::Background).await;
     let start = Instant::now();
     while cluster.get(&CUSTOM_RESOURCE_DEFINITION, &key).await.is_some() {
-        assert!(start.elapsed() < PATIENCE, "the definition stays");
+        assert!(start.elapsed() < TIMEOUT, "the definition stays");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let left = cluster.registry.list(cats, None, &ListOptions::default()).await;
     assert!(left.expect("the list is read").items.is_empty());
-    let end = tokio::time::timeout(PATIENCE, seen.wait_for(i64::MAX)).await;
+    let end = tokio::time::timeout(TIMEOUT, seen.wait_for(i64::MAX)).await;
     end.expect("the cache of a kind that is gone holds up nobody");
     assert!(seen.keys().is_empty());
     cluster.stop().await;

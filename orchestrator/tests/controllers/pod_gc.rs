@@ -1,4 +1,4 @@
-//! Pods that go without their kubelet's or their owner's doing.
+//! Tests of pod deletion by the pod garbage collector and by taint eviction.
 
 use super::*;
 
@@ -30,8 +30,9 @@ async fn a_toleration_ends_although_its_taint_has_no_time() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_status_report_is_a_heartbeat() {
-    let patience = Patience { silent_node: Duration::from_millis(400), ..Patience::default() };
-    let (cluster, n0) = (Cluster::start_with(1, patience).await, Key::cluster("n0"));
+    let grace_periods =
+        GracePeriods { silent_node: Duration::from_millis(400), ..GracePeriods::default() };
+    let (cluster, n0) = (Cluster::start_with(1, grace_periods).await, Key::cluster("n0"));
     let silent =
         |node: &Object| node.condition("Ready").is_some_and(|it| it["status"] == "Unknown");
     cluster.until_node("it is silent", &n0, silent).await;
@@ -40,7 +41,7 @@ async fn a_status_report_is_a_heartbeat() {
     let reported = Instant::now();
     cluster.modify(&NODE, &n0, Part::Status, |node| node.set_condition(ready.clone())).await;
     cluster.until_node("it is silent again", &n0, silent).await;
-    assert!(reported.elapsed() >= patience.silent_node);
+    assert!(reported.elapsed() >= grace_periods.silent_node);
     cluster.stop().await;
 }
 

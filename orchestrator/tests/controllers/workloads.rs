@@ -51,8 +51,8 @@ fn bare_pod(name: &str, mut spec: Value) -> Value {
 }
 
 async fn until_event(cluster: &Cluster, text: &str) {
-    let says = |event: &Object| event.text("/message").is_some_and(|all| all.contains(text));
-    cluster.until(text, &EVENT, |events| events.iter().any(says)).await;
+    let has_message = |event: &Object| event.text("/message").is_some_and(|all| all.contains(text));
+    cluster.until(text, &EVENT, |events| events.iter().any(has_message)).await;
 }
 
 fn update(object: &mut Object) {

@@ -1,4 +1,5 @@
-//! ClusterRoles with an `aggregationRule`: their rules are those of the roles that they select.
+//! ClusterRole aggregation: a role with an `aggregationRule` gets the rules of the roles it
+//! selects.
 
 use std::sync::Arc;
 
@@ -9,12 +10,12 @@ use client::view::rbac::ClusterRole;
 use client::{Api, Cache, Context, Controller, Error, Next, Work};
 use registry::Part;
 
-/// See the module's text. Any role may feed any other, so there is one key for all.
-pub(super) struct Aggregation {
+/// Aggregates ClusterRoles. Any role may feed any other, so all share one queue key.
+pub(super) struct AggregationController {
     roles: Cache<ClusterRole>,
 }
 
-impl Aggregation {
+impl AggregationController {
     pub(super) fn new(context: &Context) -> (Self, Work<()>) {
         let (work, roles) = (Work::default(), context.caches.get::<ClusterRole>());
         let queue = work.clone();
@@ -23,7 +24,7 @@ impl Aggregation {
     }
 }
 
-impl Controller for Aggregation {
+impl Controller for AggregationController {
     type Key = ();
     const NAME: &'static str = "clusterrole-aggregation-controller";
 
@@ -45,8 +46,8 @@ impl Controller for Aggregation {
     }
 }
 
-/// The rules that a role should have, if they are others than it has. Their order is no reason to
-/// write: roles that select each other would never agree on one.
+/// The desired rules of a role, if they differ from its current rules. Order is ignored: roles that
+/// select each other would never agree on it.
 fn plan<'a>(role: &ClusterRole, all: &'a [Arc<ClusterRole>]) -> Option<Vec<&'a Rule>> {
     let mut rules = Vec::new();
     for selector in &role.aggregation_rule.as_ref()?.cluster_role_selectors {

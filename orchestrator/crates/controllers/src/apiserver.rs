@@ -1,6 +1,6 @@
-//! A client of the API server, for what is not in the store: metrics and aggregated groups.
+//! An API server client for data that is not in the store: metrics and aggregated groups.
 //!
-//! It asks as a service account of `kube-system`, the one that upstream's controller uses.
+//! It authenticates as the `kube-system` service account that upstream's controller uses.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -20,10 +20,10 @@ use pki::bundle;
 use registry::token::{DEFAULT_SECONDS, ISSUER, Request};
 
 const HOST: &str = "kubernetes.default.svc";
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-const ANSWER_BYTES_MAX: usize = 32 << 20;
-/// Address and token are used for so long.
-const SESSION: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_BYTES_MAX: usize = 32 << 20;
+/// How long the server's address and the token are reused.
+const SESSION_LIFETIME: Duration = Duration::from_secs(60);
 
 pub(super) struct Client {
     config: Config,
@@ -44,9 +44,9 @@ impl Client {
         Self { config, account, session: Mutex::default() }
     }
 
-    /// Asks for these segments below `/apis`. Empty parameters are left out. The error of a
-    /// refusal is a [`Status`], and the answer to a deletion is null.
-    pub(super) async fn ask(
+    /// Sends a request for `path` below `/apis`, without empty query parameters. An error response
+    /// becomes a [`Status`]; a successful DELETE returns null.
+    pub(super) async fn request(
         &self,
         api: &Api,
         method: Method,
@@ -67,12 +67,12 @@ impl Client {
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await? {
             body.extend_from_slice(&chunk);
-            anyhow::ensure!(body.len() <= ANSWER_BYTES_MAX, "the answer is too large");
+            anyhow::ensure!(body.len() <= RESPONSE_BYTES_MAX, "the answer is too large");
         }
         let status = response.status();
         let message = match serde_json::from_slice::<Value>(&body) {
             _ if status.is_success() && method == Method::DELETE => return Ok(Value::Null),
-            answer if status.is_success() => return Ok(answer?),
+            parsed if status.is_success() => return Ok(parsed?),
             Ok(refusal) => format!("{:.1024}", text(&refusal, "message")),
             Err(_) => format!("the server answered {status}"),
         };
@@ -81,17 +81,17 @@ impl Client {
 
     async fn session(&self, api: &Api) -> anyhow::Result<Session> {
         let mut session = self.session.lock().await;
-        if let Some(open) = session.as_ref().filter(|one| one.opened.elapsed() < SESSION) {
+        if let Some(open) = session.as_ref().filter(|one| one.opened.elapsed() < SESSION_LIFETIME) {
             return Ok(open.clone());
         }
         let registry = &api.context().registry;
-        let addresses = locate(api).await?;
+        let addresses = server_addresses(api).await?;
         let http = reqwest::Client::builder()
             .tls_backend_preconfigured(bundle::client(self.config.root_ca.as_bytes())?)
             .resolve_to_addrs(HOST, &addresses)
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy()
-            .timeout(ANSWER_WITHIN)
+            .timeout(REQUEST_TIMEOUT)
             .build()?;
         let key = Key::namespaced("kube-system", self.account);
         let account = match api.get(&SERVICE_ACCOUNT, &key).await? {
@@ -112,9 +112,9 @@ impl Client {
     }
 }
 
-/// Where the Service `kubernetes` leads, and the same port of loopback: an API server that listens only
-/// there cannot be an endpoint.
-async fn locate(api: &Api) -> anyhow::Result<Vec<SocketAddr>> {
+/// The endpoint of the Service `kubernetes`, and the same port on loopback: an API server that
+/// listens only on loopback cannot be an endpoint.
+async fn server_addresses(api: &Api) -> anyhow::Result<Vec<SocketAddr>> {
     let key = Key::namespaced("default", "kubernetes");
     let slice = api.get(&ENDPOINT_SLICE, &key).await?;
     let port = match &slice {

@@ -1,5 +1,5 @@
-//! CertificateSigningRequests: those of nodes are approved where a role allows it, approved ones
-//! are signed if they name one of the cluster's three signers, and old ones are deleted.
+//! Approves, signs and cleans up CertificateSigningRequests. A node's request is approved if RBAC
+//! allows it; an approved request is signed if it names one of the cluster's three signers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,35 +24,38 @@ use pki::Signer;
 use registry::{Actor, Part};
 
 const LIFE_MAX_SECONDS: i64 = 365 * 24 * 3600;
-/// How long a request stays once it is decided, and how long undecided.
-const KEPT_DECIDED: SignedDuration = SignedDuration::from_hours(1);
-const KEPT_PENDING: SignedDuration = SignedDuration::from_hours(24);
-/// When a node's request is looked at again for which no role was found.
+/// How long a finished request is kept, and how long a pending one.
+const DECIDED_RETENTION: SignedDuration = SignedDuration::from_hours(1);
+const PENDING_RETENTION: SignedDuration = SignedDuration::from_hours(24);
+/// The delay before a node's request that RBAC did not allow is checked again.
 const RECHECK: Duration = Duration::from_secs(10);
 
-/// See the module's text.
-pub(super) struct Certificates {
+/// The CSR approver, signer and cleaner in one controller.
+pub(super) struct CertificateController {
     requests: Arc<dyn AnyCache>,
     rbac: Rbac,
     signer: Option<Signer>,
 }
 
-impl Certificates {
+impl CertificateController {
     pub(super) fn new(context: &Context, signer: Option<Signer>) -> (Self, Work<Key>) {
         let (work, requests) = (Work::default(), context.caches.any(&CSR));
-        super::follow(&*requests, &work);
+        super::enqueue_changes(&*requests, &work);
         (Self { requests, rbac: Rbac::new(context), signer }, work)
     }
 
-    /// Why a node's request is approved, if it is.
+    /// The approval message, if RBAC allows the node's request.
     fn approval(&self, object: &Object, request: &Request) -> Option<String> {
         let user = object.text("/spec/username").unwrap_or_default().to_owned();
-        let asker = Actor { user, groups: texts(object.items("/spec/groups")), ..Actor::default() };
-        let renewal = (asker.user == request.common_name).then_some(("selfnodeclient", "self "));
+        let requester =
+            Actor { user, groups: texts(object.items("/spec/groups")), ..Actor::default() };
+        let renewal =
+            (requester.user == request.common_name).then_some(("selfnodeclient", "self "));
         let (_, whose) =
             renewal.into_iter().chain([("nodeclient", "")]).find(|(subresource, _)| {
-                let wanted = Attributes { subresource, ..Attributes::on("create", &CSR, "", "") };
-                self.rbac.decide(&asker, &wanted).allowed
+                let attributes =
+                    Attributes { subresource, ..Attributes::on("create", &CSR, "", "") };
+                self.rbac.decide(&requester, &attributes).allowed
             })?;
         Some(format!("Auto approving {whose}kubelet client certificate after SubjectAccessReview."))
     }
@@ -65,7 +68,7 @@ impl Certificates {
     }
 }
 
-impl Controller for Certificates {
+impl Controller for CertificateController {
     type Key = Key;
     const NAME: &'static str = "certificate-controller";
 
@@ -75,7 +78,7 @@ impl Controller for Certificates {
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let Some(mut object) = api.get(&CSR, key).await? else { return Ok(Next::Await) };
-        if is_old(&object, api.now()) {
+        if is_expired(&object, api.now()) {
             return api.delete(&CSR, key, &exactly(object.uid())).await.map(|()| Next::Await);
         }
         let ours =
@@ -84,7 +87,7 @@ impl Controller for Certificates {
             return Ok(Next::Await);
         }
         let approved = object.condition("Approved").is_some();
-        match checked(&object) {
+        match validate(&object) {
             Ok(request) if approved => {
                 let certificate = self.sign(&object, &request).map_err(Status::internal)?;
                 object.set("/status/certificate", bytes::encode(certificate.as_bytes()));
@@ -101,7 +104,7 @@ impl Controller for Certificates {
             }
             _ => return Ok(Next::Await),
         }
-        // With the revision that was read, so that nothing is written over another request.
+        // Write with the resourceVersion that was read, so that no other request is overwritten.
         let replace = |stored: &mut Object| {
             stored.clone_from(&object);
             Ok(())
@@ -116,24 +119,24 @@ fn condition(kind: &str, reason: &str, message: String) -> Value {
     json!({"type": kind, "status": "True", "reason": reason, "message": message})
 }
 
-/// The condition with which a request has ended.
+/// The final condition of a request: denied, failed, or approved and issued.
 fn decision(object: &Object) -> Option<&Value> {
     let signed = object.condition("Approved").filter(|_| !issued(object).is_empty());
     object.condition("Denied").or_else(|| object.condition("Failed")).or(signed)
 }
 
-fn is_old(object: &Object, now: Timestamp) -> bool {
+fn is_expired(object: &Object, now: Timestamp) -> bool {
     let updated = |condition: &Value| condition["lastUpdateTime"].as_str().and_then(time::parse);
     let (since, kept) = match (decision(object), object.condition("Approved")) {
-        (Some(decided), _) => (updated(decided), KEPT_DECIDED),
-        (None, Some(approved)) => (updated(approved), KEPT_PENDING),
-        (None, None) => (object.creation_timestamp(), KEPT_PENDING),
+        (Some(decided), _) => (updated(decided), DECIDED_RETENTION),
+        (None, Some(approved)) => (updated(approved), PENDING_RETENTION),
+        (None, None) => (object.creation_timestamp(), PENDING_RETENTION),
     };
     since.is_some_and(|since| now.duration_since(since) > kept)
 }
 
-/// The request, if its signer issues such certificates.
-fn checked(object: &Object) -> Result<Request, String> {
+/// Parses the request and checks it against the rules of its signer.
+fn validate(object: &Object) -> Result<Request, String> {
     let (request, mut usages) = (parse(object)?, texts(object.items("/spec/usages")));
     let serves = signer(object) == NODE_SERVER_SIGNER;
     let purpose = if serves { "server auth" } else { "client auth" };
@@ -172,7 +175,7 @@ mod tests {
     #[test]
     fn a_signer_has_a_day_from_the_approval() {
         let hour = |nth| Timestamp::UNIX_EPOCH + SignedDuration::from_hours(nth);
-        let first_old = |request: &Object| (0..99).find(|nth| is_old(request, hour(*nth)));
+        let first_old = |request: &Object| (0..99).find(|nth| is_expired(request, hour(*nth)));
         let mut request = Object::new(&CSR, &Key::cluster("a"));
         request.set("/metadata/creationTimestamp", time::seconds(hour(0)));
         assert_eq!(first_old(&request), Some(25));

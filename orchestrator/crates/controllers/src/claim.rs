@@ -1,8 +1,8 @@
-//! Which objects belong to an owner that finds its own by a label selector.
+//! Adoption and release of objects by label selector, like upstream's `ControllerRefManager`.
 //!
-//! An object with a managing owner belongs to that owner alone. The owner *adopts* what it selects
-//! and nobody manages, and *releases* what it manages but no longer selects, so that a person can
-//! take a pod out of a set by changing a label. Nothing that is being deleted changes hands.
+//! An object with a controller reference belongs to that owner alone. An owner *adopts* the orphans
+//! that its selector matches, and *releases* its objects that no longer match, so that a user can
+//! take a pod out of a set by changing a label. A terminating object never changes its owner.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,31 +14,36 @@ use client::view::{Index, Meta, ObjectRef, View};
 use client::{Api, Cache, Error};
 use registry::Part;
 
-/// The objects around an owner, sorted by what is to be done with them.
+/// An owner's candidate objects, grouped by the action they need.
 #[derive(Debug)]
 pub(super) struct Claim<T> {
-    /// Its own.
+    /// Objects that the owner controls and keeps.
     pub(super) owned: Vec<Arc<T>>,
-    /// To become its own.
+    /// Orphans to adopt.
     pub(super) adopt: Vec<Arc<T>>,
-    /// No longer its own.
+    /// Objects that no longer match the selector.
     pub(super) release: Vec<Arc<T>>,
-    /// Finalizer of what is its own, so that nothing is gone before the owner has seen it.
+    /// Added on adoption and removed on release, so that no object vanishes before the owner sees
+    /// it.
     pub(super) finalizer: Option<&'static str>,
 }
 
-/// What may belong to an owner: what it manages, and what nobody does in its namespace.
+/// The objects that name the owner, and those without a controller in its namespace.
 pub(super) fn candidates<T: View>(cache: &Cache<T>, owner: &Meta) -> Vec<Arc<T>> {
     let mut all = cache.by(Index::Owner, &owner.uid);
     all.extend(cache.by(Index::Unmanaged, &owner.namespace));
-    // An object may name the owner without being managed by it, and so be in both.
+    // An object with a non-controller reference to the owner is in both lists.
     let mut seen = BTreeSet::new();
     all.retain(|object| seen.insert(object.meta().uid.clone()));
     all
 }
 
-/// Sorts the objects around an owner. Pure.
-pub(super) fn sort<T: View>(owner: &Meta, selector: &LabelSelector, all: Vec<Arc<T>>) -> Claim<T> {
+/// Decides which candidates the owner keeps, adopts and releases. Pure.
+pub(super) fn classify<T: View>(
+    owner: &Meta,
+    selector: &LabelSelector,
+    all: Vec<Arc<T>>,
+) -> Claim<T> {
     let mut claim =
         Claim { owned: Vec::new(), adopt: Vec::new(), release: Vec::new(), finalizer: None };
     // A copy in another namespace may still name the owner.
@@ -57,10 +62,10 @@ pub(super) fn sort<T: View>(owner: &Meta, selector: &LabelSelector, all: Vec<Arc
     claim
 }
 
-/// Carries adoption and release out; answers the owner's objects. The owner itself is read once
-/// more before it adopts: one that is deleted meanwhile must not gain what its deletion would then
-/// take along, nor replace what it has orphaned.
-pub(super) async fn carry_out<T: View>(
+/// Adopts and releases, and returns the owner's objects. The owner is read from the store before it
+/// adopts: if it was deleted meanwhile, it must neither adopt objects that would then be garbage
+/// collected, nor replace the objects it has orphaned.
+pub(super) async fn execute<T: View>(
     claim: Claim<T>,
     owner: &ObjectRef,
     kind: &Kind,
@@ -154,7 +159,7 @@ mod tests {
             object("theirs", "web", Some("them"), false),
             object("stranger", "db", None, false),
         ];
-        let claim = sort(&owner, &selector, all);
+        let claim = classify(&owner, &selector, all);
         let names =
             |list: &[Arc<Bare>]| list.iter().map(|one| one.meta.name.clone()).collect::<Vec<_>>();
         assert_eq!(names(&claim.owned), ["mine", "dying-relabelled"]);

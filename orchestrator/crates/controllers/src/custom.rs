@@ -1,4 +1,5 @@
-//! Removes the objects of a custom resource whose definition is being deleted, then lets it go.
+//! The CustomResourceDefinition finalizer: deletes the custom resources of a terminating
+//! definition, then removes its finalizer.
 
 use std::sync::Arc;
 
@@ -9,13 +10,13 @@ use client::condition::{Condition, set_condition};
 use client::{AnyCache, Api, Context, Controller, Error, Every, Next, Work};
 use registry::Part;
 
-/// See the module's text.
-pub(super) struct Customs {
+/// Finalizes terminating CustomResourceDefinitions.
+pub(super) struct CrdFinalizer {
     definitions: Arc<dyn AnyCache>,
     objects: Arc<Every>,
 }
 
-impl Customs {
+impl CrdFinalizer {
     pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
         let work: Work<Key> = Work::default();
         let definitions = context.caches.any(&CUSTOM_RESOURCE_DEFINITION);
@@ -25,12 +26,12 @@ impl Customs {
                 queue.add(meta.key());
             }
         }));
-        let (queue, known) = (work.clone(), Arc::clone(&definitions));
+        let (queue, cached) = (work.clone(), Arc::clone(&definitions));
         let is_custom = |kind: &Kind| kind.strategy().openapi().is_some();
         let objects = Every::follow(context, is_custom, move |_, kind, _, new| {
-            // A definition is called like its resource.
+            // A definition is named `<plural>.<group>`, like its resource.
             let key = Key::cluster(kind.resource());
-            if new.is_none() && known.meta(&key).is_some_and(|one| one.is_deleting()) {
+            if new.is_none() && cached.meta(&key).is_some_and(|one| one.is_deleting()) {
                 queue.add(key);
             }
         });
@@ -38,7 +39,7 @@ impl Customs {
     }
 }
 
-impl Controller for Customs {
+impl Controller for CrdFinalizer {
     type Key = Key;
     const NAME: &'static str = "customresourcedefinition-controller";
 
@@ -52,31 +53,36 @@ impl Controller for Customs {
             return Ok(Next::Await);
         }
         let kinds = self.objects.kinds();
-        // What was never served has no objects.
+        // A definition that was never served has no objects.
         if let Some((kind, cache)) = kinds.iter().find(|(kind, _)| kind.resource() == key.name) {
             cache.wait_for(definition.revision).await;
             let left = cache.keys();
             if !left.is_empty() {
                 let outcome = super::namespace::delete_each(kind, &**cache, &left, api).await;
-                explain(key, outcome.as_ref().err(), api).await?;
+                set_terminating_condition(key, outcome.as_ref().err(), api).await?;
                 return outcome.map(|()| Next::Await);
             }
         }
-        super::garbage::take_off(&CUSTOM_RESOURCE_DEFINITION, &definition, FINALIZER, api).await?;
+        super::garbage::remove_finalizer(&CUSTOM_RESOURCE_DEFINITION, &definition, FINALIZER, api)
+            .await?;
         Ok(Next::Await)
     }
 }
 
-/// Says on a definition why it is still there.
-async fn explain(key: &Key, failure: Option<&Error>, api: &Api) -> Result<(), Error> {
+/// Reports the progress of the cleanup in the definition's `Terminating` condition.
+async fn set_terminating_condition(
+    key: &Key,
+    failure: Option<&Error>,
+    api: &Api,
+) -> Result<(), Error> {
     let (reason, message) = match failure {
         Some(error) => ("InstanceDeletionFailed", format!("could not issue all deletes: {error}")),
         None => ("InstanceDeletionInProgress", "CustomResource deletion is in progress".into()),
     };
-    let what = Condition { kind: "Terminating", status: "True", reason, message: &message };
+    let condition = Condition { kind: "Terminating", status: "True", reason, message: &message };
     let set = |definition: &mut Object| {
         if definition.is_deleting() {
-            set_condition(definition, what, api.now());
+            set_condition(definition, condition, api.now());
         }
         Ok(())
     };

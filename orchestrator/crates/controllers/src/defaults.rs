@@ -1,5 +1,5 @@
-//! What every namespace has: the ServiceAccount `default` and the ConfigMap `kube-root-ca.crt`.
-//! Removed or edited, they come back; a namespace that ends gets nothing new.
+//! Keeps the ServiceAccount `default` and the ConfigMap `kube-root-ca.crt` in every namespace. They
+//! are restored if deleted or edited, except in a terminating namespace.
 
 use serde_json::json;
 
@@ -12,23 +12,23 @@ use registry::Part;
 const ACCOUNT: &str = "default";
 const ROOT_CA: &str = "kube-root-ca.crt";
 
-/// See the module's text.
-pub(super) struct Defaults {
+/// Upstream's service account controller and root CA publisher in one.
+pub(super) struct NamespaceDefaultsController {
     namespaces: Cache<Namespace>,
     root_ca: String,
 }
 
-impl Defaults {
+impl NamespaceDefaultsController {
     pub(super) fn new(context: &Context, root_ca: String) -> (Self, Work<Key>) {
         let work = Work::default();
         let namespaces: Cache<Namespace> = context.caches.get();
-        namespaces.subscribe(super::work_of(&work));
+        namespaces.subscribe(super::enqueue_object(&work));
         let watched: [(&'static Kind, &str); 2] =
             [(&SERVICE_ACCOUNT, ACCOUNT), (&CONFIG_MAP, ROOT_CA)];
         for (kind, name) in watched {
             let queue = work.clone();
             context.caches.any(kind).subscribe_meta(Box::new(move |old, _new| {
-                // Its making needs no look: only we make it.
+                // Ignore creations: only this controller creates these objects.
                 if let Some(meta) = old.filter(|meta: &&Meta| meta.name == name) {
                     queue.add(Key::cluster(&meta.namespace));
                 }
@@ -38,7 +38,7 @@ impl Defaults {
     }
 }
 
-impl Controller for Defaults {
+impl Controller for NamespaceDefaultsController {
     type Key = Key;
     const NAME: &'static str = "namespace-defaults-controller";
 
@@ -65,7 +65,7 @@ async fn ensure_account(key: &Key, api: &Api) -> Result<(), Error> {
     Ok(())
 }
 
-impl Defaults {
+impl NamespaceDefaultsController {
     async fn publish_root_ca(&self, key: &Key, api: &Api) -> Result<(), Error> {
         let fill = |map: &mut Object| {
             map.set("/data", json!({"ca.crt": self.root_ca}));

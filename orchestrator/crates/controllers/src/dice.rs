@@ -1,6 +1,6 @@
-//! Numbers for tests that look random and are the same in each run.
+//! Deterministic pseudo-random numbers for tests.
 
-/// See the module's text.
+/// A seeded linear congruential generator.
 pub(super) struct Dice(u64);
 
 impl Dice {
@@ -8,7 +8,7 @@ impl Dice {
         Self(seed)
     }
 
-    /// A number below that of the sides.
+    /// A number in `0..sides`.
     pub(super) fn roll(&mut self, sides: usize) -> usize {
         const FACTOR: u64 = 6_364_136_223_846_793_005;
         self.0 = self.0.wrapping_mul(FACTOR).wrapping_add(1_442_695_040_888_963_407);

@@ -1,5 +1,5 @@
-//! The status of PodDisruptionBudgets: how many of their pods may be evicted now. And the
-//! `DisruptionTarget` condition of pods that were not deleted after all.
+//! The disruption controller: computes how many evictions each PodDisruptionBudget allows, and
+//! resets the `DisruptionTarget` condition of pods that were not deleted after all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
-use super::{count, work_of};
+use super::{count, enqueue_object};
 use api::kinds::{DEPLOYMENT, REPLICA_SET};
 use api::{Key, Object, time};
 use client::condition::{Condition, set_budget_condition, set_pod_condition};
@@ -16,26 +16,26 @@ use client::view::{ObjectRef, Pod, PodDisruptionBudget, Share};
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
 use registry::Part;
 
-/// A pod that is still there so long after its eviction was granted will stay.
+/// A pod that is not deleted this long after its eviction was granted is assumed to stay.
 const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
-/// How soon a budget is looked at again that waits for that, or cannot be computed.
+/// The requeue delay of a budget that has disrupted pods or cannot be computed.
 const RECHECK: Duration = Duration::from_secs(10);
 const UNMANAGED: &str = "Pods selected by this PodDisruptionBudget were found to be unmanaged. As a \
     result, the status of the PDB cannot be calculated correctly, which may result in undefined \
     behavior. To account for these pods please set \".spec.minAvailable\" field of the PDB to an \
     integer value.";
 
-/// See the module's text.
-pub(super) struct Disruptions {
+/// Reconciles the status of PodDisruptionBudgets.
+pub(super) struct DisruptionController {
     budgets: Cache<PodDisruptionBudget>,
     pods: Cache<Pod>,
 }
 
-impl Disruptions {
+impl DisruptionController {
     pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
         let (work, this) =
             (Work::default(), Self { budgets: context.caches.get(), pods: context.caches.get() });
-        this.budgets.subscribe(work_of(&work));
+        this.budgets.subscribe(enqueue_object(&work));
         let (queue, budgets) = (work.clone(), this.budgets.clone());
         this.pods.subscribe(move |change| {
             for budget in budgets.in_namespace(&change.latest().meta.namespace) {
@@ -48,7 +48,7 @@ impl Disruptions {
     }
 }
 
-impl Controller for Disruptions {
+impl Controller for DisruptionController {
     type Key = Key;
     const NAME: &'static str = "disruption-controller";
 
@@ -61,29 +61,29 @@ impl Controller for Disruptions {
         self.pods.wait_for(budget.meta.revision).await;
         let mut pods = self.pods.in_namespace(&budget.meta.namespace);
         pods.retain(|pod| budget.selects(&pod.meta));
-        let say = |severity, reason: &str, message: &str| {
+        let event = |severity, reason: &str, message: &str| {
             api.report(&ObjectRef::to(&*budget), severity, reason, message.to_owned());
         };
         if pods.is_empty() {
-            say(Severity::Normal, "NoPods", "No matching pods found");
+            event(Severity::Normal, "NoPods", "No matching pods found");
         }
         let expected = match (&budget.spec.max_unavailable, &budget.spec.min_available) {
             (None, None) => Ok(0),
             (None, Some(Share::Count(_))) => Ok(count(pods.len())),
             _ => {
                 if pods.iter().any(|pod| pod.meta.controller().is_none()) {
-                    say(Severity::Warning, "UnmanagedPods", UNMANAGED);
+                    event(Severity::Warning, "UnmanagedPods", UNMANAGED);
                 }
-                replicas(&pods, api).await.map_err(|error| error.to_string())
+                expected_scale(&pods, api).await.map_err(|error| error.to_string())
             }
         };
         if let Err(why) = &expected {
             let message = format!("Failed to calculate the number of expected pods: {why}");
-            say(Severity::Warning, "CalculateExpectedPodCountFailed", &message);
+            event(Severity::Warning, "CalculateExpectedPodCountFailed", &message);
         }
         let now = api.now();
         let write = |stored: &mut Object| match &expected {
-            Ok(expected) => report(stored, &budget, &pods, *expected, now),
+            Ok(expected) => fill_status(stored, &budget, &pods, *expected, now),
             Err(why) => set_budget_condition(stored, Err(why), now),
         };
         api.update(&*budget, Part::Status, write).await?;
@@ -92,38 +92,39 @@ impl Controller for Disruptions {
     }
 }
 
-/// How many pods the controllers of these want together. A ReplicaSet counts as its Deployment.
-async fn replicas(pods: &[Arc<Pod>], api: &Api) -> Result<i64, Error> {
+/// The summed desired replicas of the pods' controllers. A ReplicaSet counts as its Deployment.
+async fn expected_scale(pods: &[Arc<Pod>], api: &Api) -> Result<i64, Error> {
     let kinds = api.context().registry.catalog().now();
-    let (mut seen, mut wanted) = (BTreeSet::new(), BTreeMap::new());
+    let (mut seen, mut scales) = (BTreeSet::new(), BTreeMap::new());
     for pod in pods {
         let Some(owner) = pod.meta.controller().filter(|owner| seen.insert(&owner.uid)) else {
             continue;
         };
         let unknown =
             || Error::Malformed(format!("found no controllers for pod {:?}", pod.meta.name));
-        let beside = |name: &str| Key::namespaced(&pod.meta.namespace, name);
+        let sibling_key = |name: &str| Key::namespaced(&pod.meta.namespace, name);
         let kind = kinds.of(&owner.api_version, &owner.kind).ok_or_else(unknown)?;
         if kind.subresource("scale").is_none() {
             let why = format!("{} does not implement the scale subresource", kind.resource());
             return Err(Error::Malformed(why));
         }
-        let found = api.get(kind, &beside(&owner.name)).await?;
+        let found = api.get(kind, &sibling_key(&owner.name)).await?;
         let mut found = found.filter(|found| found.uid() == owner.uid).ok_or_else(unknown)?;
         if let Some(above) = found
             .controller()
             .filter(|above| kind == &*REPLICA_SET && above.kind == DEPLOYMENT.kind)
         {
-            let deployment = api.get(&DEPLOYMENT, &beside(above.name)).await?;
+            let deployment = api.get(&DEPLOYMENT, &sibling_key(above.name)).await?;
             found = deployment.filter(|one| one.uid() == above.uid).ok_or_else(unknown)?;
         }
-        wanted.insert(found.uid().to_owned(), found.int(kind.strategy().replicas().0).unwrap_or(0));
+        scales.insert(found.uid().to_owned(), found.int(kind.strategy().replicas().0).unwrap_or(0));
     }
-    Ok(wanted.values().sum())
+    Ok(scales.values().sum())
 }
 
-/// The policy. A pod whose eviction is granted counts as gone before it is seen to go.
-fn report(
+/// Computes the budget's status. A pod whose eviction was granted no longer counts as healthy, even
+/// before its deletion is observed.
+fn fill_status(
     stored: &mut Object,
     budget: &PodDisruptionBudget,
     pods: &[Arc<Pod>],
@@ -131,8 +132,10 @@ fn report(
     now: Timestamp,
 ) {
     let desired = match (&budget.spec.max_unavailable, &budget.spec.min_available) {
-        (Some(away), _) => (expected - away.of(expected, true)).max(0),
-        (None, there) => there.as_ref().map_or(0, |there| there.of(expected, true)),
+        (Some(max_unavailable), _) => (expected - max_unavailable.of(expected, true)).max(0),
+        (None, min_available) => {
+            min_available.as_ref().map_or(0, |min_available| min_available.of(expected, true))
+        }
     };
     let recent =
         |at: &&String| time::parse(at).is_some_and(|at| now.duration_since(at) < DELETION_TIMEOUT);
@@ -160,9 +163,9 @@ fn report(
 
 /// Resets the condition of a pod whose disruptor died before it could delete it. A Job's failure
 /// policy would otherwise take the pod's own failure for a disruption.
-pub(super) struct StaleTargets(Cache<Pod>);
+pub(super) struct StaleDisruptionController(Cache<Pod>);
 
-impl StaleTargets {
+impl StaleDisruptionController {
     pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
         let (work, this) = (Work::default(), Self(context.caches.get()));
         let queue = work.clone();
@@ -182,9 +185,9 @@ fn targeted_at(pod: &Pod) -> Option<Timestamp> {
     awaits_deletion.then(|| target.transition.unwrap_or_default())
 }
 
-impl Controller for StaleTargets {
+impl Controller for StaleDisruptionController {
     type Key = Key;
-    const NAME: &'static str = Disruptions::NAME;
+    const NAME: &'static str = DisruptionController::NAME;
 
     fn keys(&self) -> Vec<Key> {
         let all = self.0.list().into_iter();
@@ -245,10 +248,9 @@ mod tests {
                     }
                     3 if pods.len() < 5 => pods.push(pod(step)),
                     4 => read = Some((stored.typed().expect("a budget"), pods.clone())),
-                    5 => read
-                        .take()
-                        .into_iter()
-                        .for_each(|(budget, pods)| report(&mut stored, &budget, &pods, 5, now)),
+                    5 => read.take().into_iter().for_each(|(budget, pods)| {
+                        fill_status(&mut stored, &budget, &pods, 5, now)
+                    }),
                     _ => {}
                 }
                 let staying = pods.iter().filter(|pod| !granted.contains(&pod.meta.name));

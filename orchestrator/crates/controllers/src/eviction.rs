@@ -1,8 +1,8 @@
-//! Takes pods off nodes whose taints they do not tolerate.
+//! The taint eviction controller: deletes pods from nodes with untolerated `NoExecute` taints.
 //!
-//! A `NoExecute` taint removes the pods that do not tolerate it: at once, or when the
-//! `tolerationSeconds` of the first matching toleration is over, counted from when pod and taint met.
-//! A taint that goes before that takes the threat with it.
+//! A pod without a matching toleration is evicted at once. Otherwise it is evicted after the
+//! `tolerationSeconds` of the first match, counted from when the taint was added or the pod was
+//! scheduled, whichever is later. Removing the taint before then cancels the eviction.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,24 +10,25 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use super::work_of;
+use super::enqueue_object;
 use api::Key;
 use client::condition::Condition;
 use client::view::{Effect, Index, Node, ObjectRef, Pod, Taint};
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
 
-/// See the module's text.
-pub(super) struct Evictions {
+/// Evicts pods for `NoExecute` taints.
+pub(super) struct TaintEvictionController {
     pods: Cache<Pod>,
-    /// The `NoExecute` taints by node. One without a time, as kubectl sets it, has that of its first sight.
+    /// The `NoExecute` taints by node. A taint without `timeAdded`, as kubectl writes it, gets the
+    /// time when it was first seen.
     taints: Arc<Mutex<BTreeMap<String, Vec<Taint>>>>,
 }
 
-impl Evictions {
+impl TaintEvictionController {
     pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
         let work = Work::default();
         let this = Self { pods: context.caches.get(), taints: Arc::default() };
-        this.pods.subscribe(work_of(&work));
+        this.pods.subscribe(enqueue_object(&work));
         let (queue, pods, taints) = (work.clone(), this.pods.clone(), Arc::clone(&this.taints));
         context.caches.get::<Node>().subscribe(move |change| {
             let mut taints = taints.lock().unwrap_or_else(PoisonError::into_inner);
@@ -36,7 +37,7 @@ impl Evictions {
                 .new
                 .iter()
                 .flat_map(|node| &node.spec.taints)
-                .filter(hard)
+                .filter(is_no_execute)
                 .cloned()
                 .collect();
             for taint in &mut new {
@@ -56,11 +57,11 @@ impl Evictions {
     }
 }
 
-fn hard(taint: &&Taint) -> bool {
+fn is_no_execute(taint: &&Taint) -> bool {
     taint.effect == Effect::NoExecute
 }
 
-impl Controller for Evictions {
+impl Controller for TaintEvictionController {
     type Key = Key;
     const NAME: &'static str = "taint-eviction-controller";
 
@@ -72,14 +73,14 @@ impl Controller for Evictions {
         let Some(pod) = self.pods.get(key).filter(|pod| !pod.node.is_empty()) else {
             return Ok(Next::Await);
         };
-        // Nobody knows what a malformed pod endures.
+        // The tolerations of a malformed pod are unknown.
         if pod.meta.is_deleting() || pod.meta.malformed.is_some() {
             return Ok(Next::Await);
         }
         let now = api.now();
         let taints =
             self.taints.lock().unwrap_or_else(PoisonError::into_inner).get(&pod.node).cloned();
-        match endures_until(&pod, &taints.unwrap_or_default(), now) {
+        match tolerated_until(&pod, &taints.unwrap_or_default(), now) {
             None => Ok(Next::Await),
             Some(until) if until > now => {
                 let left = u64::try_from(until.as_second() - now.as_second()).unwrap_or(0);
@@ -102,8 +103,8 @@ impl Controller for Evictions {
     }
 }
 
-/// Until when a pod endures a node's taints; `None` is for ever.
-fn endures_until(pod: &Pod, taints: &[Taint], now: Timestamp) -> Option<Timestamp> {
+/// Until when a pod tolerates a node's taints; `None` means for ever.
+fn tolerated_until(pod: &Pod, taints: &[Taint], now: Timestamp) -> Option<Timestamp> {
     let bound = pod.condition("PodScheduled").and_then(|one| one.transition).or(pod.meta.created);
     let until = |taint: &Taint| {
         let since = taint.time_added.max(bound).unwrap_or(now);
@@ -116,7 +117,7 @@ fn endures_until(pod: &Pod, taints: &[Taint], now: Timestamp) -> Option<Timestam
                 .unwrap_or(Timestamp::MAX),
         )
     };
-    taints.iter().filter(hard).filter_map(until).min()
+    taints.iter().filter(is_no_execute).filter_map(until).min()
 }
 
 #[cfg(test)]
@@ -135,7 +136,7 @@ mod tests {
         ]))
         .expect("valid taints");
         let now = Timestamp::from_second(150).expect("a valid time");
-        endures_until(&pod, &taints, now).map(Timestamp::as_second)
+        tolerated_until(&pod, &taints, now).map(Timestamp::as_second)
     }
 
     #[test]

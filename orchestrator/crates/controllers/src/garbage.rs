@@ -1,8 +1,9 @@
-//! Removes objects whose owners are gone, and sees owners' deletions through.
+//! The garbage collector: deletes objects whose owners are gone, and completes foreground and
+//! orphaning deletions.
 //!
-//! Ownership is by uid: an owner is *absent* when no object has its uid, even if another took its
-//! name. Nothing is removed on the word of a cache alone: an owner that no cache knows is read once
-//! more from the store.
+//! Ownership is by UID: an owner is *absent* when no object has its UID, even if another object
+//! took its name. A cache miss alone never causes a deletion: the owner is first looked up in the
+//! store.
 //!
 //! ```text
 //! an object with owners          all absent                 → delete it
@@ -13,8 +14,8 @@
 //!                                  the finalizer off
 //! ```
 //!
-//! Objects that own each other in a circle would wait for each other for ever. One that waits only
-//! for such as wait for it stops waiting.
+//! Ownership cycles would block foreground deletion for ever. To break them, an object stops
+//! waiting when all its blocking dependents are in turn waiting for it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,44 +31,46 @@ use client::view::{Meta, ObjectRef, Owner};
 use client::{AnyCache, Api, Context, Controller, Error, Every, Next, Severity, Work};
 use registry::{Part, Propagation};
 
-/// Finalizers by which a deletion asks for something to be done about what the object owns.
+/// The finalizers of the propagation policies `Foreground` and `Orphan`.
 const FOREGROUND: &str = "foregroundDeletion";
 const ORPHAN: &str = "orphan";
-/// The cache of a kind that has just been removed never catches up.
+/// Bounds the wait for caches: that of a kind that was just removed never catches up.
 const CACHES_WAIT: Duration = Duration::from_secs(5);
-/// Deleted owners that are remembered.
+/// How many deleted owners are remembered.
 const DELETED_MAX: usize = 4096;
 
-/// See the module's text.
-pub(super) struct Garbage {
+/// Follows owner references across all kinds.
+pub(super) struct GarbageCollector {
     kinds: Arc<Every>,
-    /// Uids of custom objects that left dependents. Once their definition is gone too, the store
-    /// cannot be asked for them.
+    /// The UIDs of deleted custom resources that left dependents. Once their definition is gone
+    /// too, they cannot be looked up in the store.
     deleted: Arc<Mutex<VecDeque<String>>>,
 }
 
 /// An object by its kind and its name.
 type Node = (Kind, Key);
 
-impl Garbage {
+impl GarbageCollector {
     pub(super) fn new(context: &Context) -> (Self, Work<Node>) {
         let work: Work<Node> = Work::default();
         let deleted = Arc::<Mutex<VecDeque<String>>>::default();
         let (queue, seen, registry) =
             (work.clone(), Arc::clone(&deleted), context.registry.clone());
-        // What ends by itself owns nothing and is owned by nothing.
+        // Kinds that expire by themselves have neither owners nor dependents.
         let collected = |kind: &Kind| !kind.strategy().expires();
         let kinds = Every::follow(context, collected, move |every, kind, old, new| {
             if let Some(meta) = new
-                && (!meta.owners.is_empty() || asks_for_work(meta))
+                && (!meta.owners.is_empty() || has_gc_finalizer(meta))
             {
                 queue.add((kind.clone(), meta.key()));
             }
-            if let Some(meta) = new.filter(|new| is_waiting(new) && !old.is_some_and(is_waiting)) {
+            if let Some(meta) = new.filter(|new| {
+                is_deleting_dependents(new) && !old.is_some_and(is_deleting_dependents)
+            }) {
                 let owned = dependents(&every.kinds(), &meta.uid);
                 owned.into_iter().for_each(|(kind, meta)| queue.add((kind, meta.key())));
             }
-            // Whatever the gone object owned, and whatever waited for it to go.
+            // Enqueue the dependents of a deleted object, and the owners that it blocked.
             let Some(old) = old else { return };
             let all = every.kinds();
             if new.is_none_or(|new| new.uid != old.uid) {
@@ -84,7 +87,7 @@ impl Garbage {
             }
             if new.is_none_or(|new| new.uid != old.uid || new.owners != old.owners) {
                 for owner in old.owners.iter().filter(|owner| owner.block_owner_deletion) {
-                    if let Some((kind, _)) = place_of(&all, owner) {
+                    if let Some((kind, _)) = owner_kind(&all, owner) {
                         queue.add((kind.clone(), key_of(kind, owner, old)));
                     }
                 }
@@ -94,13 +97,13 @@ impl Garbage {
     }
 }
 
-/// Its deletion waits for this controller.
-fn asks_for_work(meta: &Meta) -> bool {
+/// Whether the object is terminating and waits for the garbage collector.
+fn has_gc_finalizer(meta: &Meta) -> bool {
     meta.is_deleting() && (meta.has_finalizer(FOREGROUND) || meta.has_finalizer(ORPHAN))
 }
 
-/// It is being deleted in the foreground.
-fn is_waiting(meta: &Meta) -> bool {
+/// Whether the object is being deleted in the foreground.
+fn is_deleting_dependents(meta: &Meta) -> bool {
     meta.is_deleting() && meta.has_finalizer(FOREGROUND)
 }
 
@@ -113,7 +116,7 @@ fn dependents(kinds: &PerKind, uid: &str) -> Vec<(Kind, Meta)> {
 }
 
 /// The kind of an owner, whatever version its reference names.
-fn place_of<'a>(kinds: &'a PerKind, owner: &Owner) -> Option<(&'a Kind, &'a Arc<dyn AnyCache>)> {
+fn owner_kind<'a>(kinds: &'a PerKind, owner: &Owner) -> Option<(&'a Kind, &'a Arc<dyn AnyCache>)> {
     let group = owner.api_version.rsplit_once('/').map_or("", |(group, _)| group);
     kinds.iter().find(|(kind, _)| kind.kind == owner.kind && kind.group == group)
 }
@@ -127,7 +130,7 @@ fn key_of(kind: &Kind, owner: &Owner, meta: &Meta) -> Key {
     }
 }
 
-impl Controller for Garbage {
+impl Controller for GarbageCollector {
     type Key = Node;
     const NAME: &'static str = "generic-garbage-collector";
 
@@ -135,7 +138,9 @@ impl Controller for Garbage {
         let mut nodes = Vec::new();
         for (kind, cache) in self.kinds.kinds().iter() {
             let concerned = |key: &Key| {
-                cache.meta(key).is_some_and(|meta| !meta.owners.is_empty() || asks_for_work(&meta))
+                cache
+                    .meta(key)
+                    .is_some_and(|meta| !meta.owners.is_empty() || has_gc_finalizer(&meta))
             };
             nodes.extend(cache.keys().into_iter().filter(concerned).map(|key| (kind.clone(), key)));
         }
@@ -150,7 +155,7 @@ impl Controller for Garbage {
         else {
             return Ok(Next::Await);
         };
-        if asks_for_work(&meta) {
+        if has_gc_finalizer(&meta) {
             // A dependent that its cache does not show yet would be collected instead of orphaned.
             let fresh = join_all(all.values().map(|cache| cache.wait_for(meta.revision)));
             if tokio::time::timeout(CACHES_WAIT, fresh).await.is_err() {
@@ -172,43 +177,46 @@ impl Controller for Garbage {
     }
 }
 
-/// What is known of an owner.
+/// The state of the owner that a reference names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
-    /// It is there.
+enum OwnerState {
+    /// The owner exists.
     Present,
-    /// It is there, and being deleted in the foreground.
-    Waiting,
-    /// It is gone.
+    /// The owner is being deleted in the foreground.
+    WaitingForDependents,
+    /// The owner is gone.
     Absent,
 }
 
-/// What becomes of an object with owners.
+/// The action for an object with owner references.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum Action {
     Keep,
     /// Drop the references to these uids.
     Drop(Vec<String>),
     Delete(Option<Propagation>),
 }
 
-/// The policy. `has_dependents` is whether the object itself owns something.
-fn judge(meta: &Meta, owners: &[(String, State)], has_dependents: bool) -> Verdict {
-    let with = |state: State| {
+/// Decides by the states of the owners. `has_dependents` is whether the object is an owner itself.
+fn decide(meta: &Meta, owners: &[(String, OwnerState)], has_dependents: bool) -> Action {
+    let with = |state: OwnerState| {
         let those = owners.iter().filter(move |(_, one)| *one == state);
         those.map(|(uid, _)| uid.clone()).collect::<Vec<_>>()
     };
-    let (present, waiting, absent) =
-        (with(State::Present), with(State::Waiting), with(State::Absent));
+    let (present, waiting, absent) = (
+        with(OwnerState::Present),
+        with(OwnerState::WaitingForDependents),
+        with(OwnerState::Absent),
+    );
     if !present.is_empty() {
         let lost: Vec<String> = absent.into_iter().chain(waiting).collect();
-        return if lost.is_empty() { Verdict::Keep } else { Verdict::Drop(lost) };
+        return if lost.is_empty() { Action::Keep } else { Action::Drop(lost) };
     }
     if !waiting.is_empty() && has_dependents {
         // The owner waits for the whole tree below it.
-        return Verdict::Delete(Some(Propagation::Foreground));
+        return Action::Delete(Some(Propagation::Foreground));
     }
-    Verdict::Delete(if meta.has_finalizer(ORPHAN) {
+    Action::Delete(if meta.has_finalizer(ORPHAN) {
         Some(Propagation::Orphan)
     } else if meta.has_finalizer(FOREGROUND) {
         Some(Propagation::Foreground)
@@ -217,8 +225,8 @@ fn judge(meta: &Meta, owners: &[(String, State)], has_dependents: bool) -> Verdi
     })
 }
 
-impl Garbage {
-    /// Removes an object without owners, or its references to absent ones.
+impl GarbageCollector {
+    /// Deletes an object whose owners are all gone, or drops its dangling references.
     async fn collect(&self, kind: &Kind, meta: &Meta, api: &Api) -> Result<(), Error> {
         let mut owners = Vec::new();
         for owner in &meta.owners {
@@ -226,13 +234,13 @@ impl Garbage {
             owners.push((owner.uid.clone(), self.state(owner, meta, api).await?));
         }
         let has_dependents = !dependents(&self.kinds.kinds(), &meta.uid).is_empty();
-        match judge(meta, &owners, has_dependents) {
-            Verdict::Keep => Ok(()),
-            Verdict::Drop(lost) => drop_owners(kind, meta, &lost, api).await,
-            Verdict::Delete(propagation) => {
+        match decide(meta, &owners, has_dependents) {
+            Action::Keep => Ok(()),
+            Action::Drop(lost) => drop_owners(kind, meta, &lost, api).await,
+            Action::Delete(propagation) => {
                 let mut options = exactly(&meta.uid);
                 options.propagation = propagation;
-                // If anybody changed it since, its owners may have changed.
+                // An update since the cached version may have changed the owners.
                 options.preconditions.resource_version = Some(meta.revision.to_string());
                 api.delete(kind, &meta.key(), &options).await
             }
@@ -242,7 +250,7 @@ impl Garbage {
     /// An owner in another namespace counts as absent, which would otherwise go unexplained.
     fn warn_of_namespace(&self, kind: &Kind, meta: &Meta, owner: &Owner, api: &Api) {
         let (all, namespace) = (self.kinds.kinds(), &meta.namespace);
-        let Some((_, cache)) = place_of(&all, owner) else { return };
+        let Some((_, cache)) = owner_kind(&all, owner) else { return };
         if cache.namespace_of(&owner.uid).is_some_and(|own| !own.is_empty() && own != *namespace) {
             let Owner { api_version, name, uid, .. } = owner;
             let message = format!(
@@ -260,51 +268,60 @@ impl Garbage {
         }
     }
 
-    async fn state(&self, owner: &Owner, meta: &Meta, api: &Api) -> Result<State, Error> {
+    async fn state(&self, owner: &Owner, meta: &Meta, api: &Api) -> Result<OwnerState, Error> {
         let all = self.kinds.kinds();
-        let Some((kind, cache)) = place_of(&all, owner) else {
-            // Kinds that are not served here are somebody else's to collect.
+        let Some((kind, cache)) = owner_kind(&all, owner) else {
+            // An owner of an unserved kind counts as present, unless its deletion was observed.
             let deleted = self.deleted.lock().unwrap_or_else(PoisonError::into_inner);
-            return Ok(if deleted.contains(&owner.uid) { State::Absent } else { State::Present });
+            return Ok(if deleted.contains(&owner.uid) {
+                OwnerState::Absent
+            } else {
+                OwnerState::Present
+            });
         };
         if kind.namespaced && meta.namespace.is_empty() {
-            // A reference that Kubernetes' rules do not allow; acting on it could only do harm.
-            return Ok(State::Present);
+            // A cluster-scoped object cannot have a namespaced owner: never act on such a
+            // reference.
+            return Ok(OwnerState::Present);
         }
         let key = key_of(kind, owner, meta);
         let waits = |deleting: bool, foreground: bool| {
-            if deleting && foreground { State::Waiting } else { State::Present }
+            if deleting && foreground {
+                OwnerState::WaitingForDependents
+            } else {
+                OwnerState::Present
+            }
         };
-        if let Some(known) = cache.meta(&key).filter(|known| known.uid == owner.uid) {
-            return Ok(waits(known.is_deleting(), known.has_finalizer(FOREGROUND)));
+        if let Some(cached) = cache.meta(&key).filter(|cached| cached.uid == owner.uid) {
+            return Ok(waits(cached.is_deleting(), cached.has_finalizer(FOREGROUND)));
         }
         let live = api.get(kind, &key).await?;
         Ok(match live.filter(|live| live.uid() == owner.uid) {
             Some(live) => waits(live.is_deleting(), live.has_finalizer(FOREGROUND)),
-            None => State::Absent,
+            None => OwnerState::Absent,
         })
     }
 
-    /// Frees what the object owns, then the object.
+    /// Removes the object's reference from its dependents, then its `orphan` finalizer.
     async fn orphan(&self, kind: &Kind, meta: &Meta, api: &Api) -> Result<(), Error> {
         for (of, owned) in dependents(&self.kinds.kinds(), &meta.uid) {
             drop_owners(&of, &owned, std::slice::from_ref(&meta.uid), api).await?;
         }
-        take_off(kind, meta, ORPHAN, api).await
+        remove_finalizer(kind, meta, ORPHAN, api).await
     }
 
-    /// Lets the object go when nothing that blocks it is left.
+    /// Removes the `foregroundDeletion` finalizer once no dependent blocks the deletion.
     async fn foreground(&self, kind: &Kind, meta: &Meta, api: &Api) -> Result<(), Error> {
         let all = self.kinds.kinds();
         let blockers_of = |one: &Meta| blockers(&one.uid, dependents(&all, &one.uid));
         if blockers_of(meta).iter().all(|one| waits_for(one, &meta.uid, &blockers_of)) {
-            return take_off(kind, meta, FOREGROUND, api).await;
+            return remove_finalizer(kind, meta, FOREGROUND, api).await;
         }
         Ok(())
     }
 }
 
-/// Those of an object's dependents that its deletion in the foreground waits for.
+/// The dependents whose reference to `uid` has `blockOwnerDeletion`.
 fn blockers(uid: &str, dependents: Vec<(Kind, Meta)>) -> Vec<Meta> {
     let blocks = |meta: &Meta| {
         meta.owners.iter().any(|owner| owner.uid == uid && owner.block_owner_deletion)
@@ -312,12 +329,12 @@ fn blockers(uid: &str, dependents: Vec<(Kind, Meta)>) -> Vec<Meta> {
     dependents.into_iter().map(|(_, meta)| meta).filter(blocks).collect()
 }
 
-/// Whether an object waits, itself or by others, for the one with `uid`.
+/// Whether the foreground deletion of `one` waits, directly or transitively, for the object `uid`.
 fn waits_for(one: &Meta, uid: &str, blockers_of: &dyn Fn(&Meta) -> Vec<Meta>) -> bool {
     let mut seen = BTreeSet::from([one.uid.clone()]);
     let mut left = vec![one.clone()];
     while let Some(one) = left.pop() {
-        if !is_waiting(&one) {
+        if !is_deleting_dependents(&one) {
             continue;
         }
         for next in blockers_of(&one) {
@@ -348,11 +365,11 @@ async fn drop_owners(kind: &Kind, meta: &Meta, uids: &[String], api: &Api) -> Re
         }
         Ok(())
     };
-    tolerant(api.modify(kind, &meta.key(), Part::Main, change).await)
+    ignore_not_found(api.modify(kind, &meta.key(), Part::Main, change).await)
 }
 
-/// Takes a finalizer off an object.
-pub(super) async fn take_off(
+/// Removes a finalizer, unless the object was deleted or replaced.
+pub(super) async fn remove_finalizer(
     kind: &Kind,
     meta: &Meta,
     finalizer: &str,
@@ -364,11 +381,11 @@ pub(super) async fn take_off(
         }
         Ok(())
     };
-    tolerant(api.modify(kind, &meta.key(), Part::Main, change).await)
+    ignore_not_found(api.modify(kind, &meta.key(), Part::Main, change).await)
 }
 
-/// An object that went meanwhile needs nothing any more.
-fn tolerant(done: Result<Object, Error>) -> Result<(), Error> {
+/// Treats `NotFound` as success: a deleted object needs no update.
+fn ignore_not_found(done: Result<Object, Error>) -> Result<(), Error> {
     match done {
         Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
         done => done.map(drop),
@@ -379,36 +396,39 @@ fn tolerant(done: Result<Object, Error>) -> Result<(), Error> {
 mod tests {
     use super::*;
 
-    fn verdict(owners: &[(&str, State)], finalizers: &[&str], has_dependents: bool) -> Verdict {
+    fn verdict(owners: &[(&str, OwnerState)], finalizers: &[&str], has_dependents: bool) -> Action {
         let meta = Meta {
             finalizers: finalizers.iter().map(|&one| one.to_owned()).collect(),
             ..Meta::default()
         };
         let owners: Vec<_> =
             owners.iter().map(|(uid, state)| ((*uid).to_owned(), *state)).collect();
-        judge(&meta, &owners, has_dependents)
+        decide(&meta, &owners, has_dependents)
     }
 
     #[test]
     fn one_present_owner_keeps_an_object() {
-        use State::{Absent, Present, Waiting};
-        assert_eq!(verdict(&[("a", Present)], &[], true), Verdict::Keep);
+        use OwnerState::{Absent, Present, WaitingForDependents};
+        assert_eq!(verdict(&[("a", Present)], &[], true), Action::Keep);
         assert_eq!(
-            verdict(&[("a", Present), ("b", Absent), ("c", Waiting)], &[], false),
-            Verdict::Drop(vec!["b".into(), "c".into()]),
+            verdict(&[("a", Present), ("b", Absent), ("c", WaitingForDependents)], &[], false),
+            Action::Drop(vec!["b".into(), "c".into()]),
         );
     }
 
     #[test]
     fn without_owners_it_goes_the_way_it_was_asked_to() {
+        use OwnerState::{Absent, WaitingForDependents};
         use Propagation::{Background, Foreground, Orphan};
-        use State::{Absent, Waiting};
-        let deletes = |how| Verdict::Delete(Some(how));
+        let deletes = |how| Action::Delete(Some(how));
         assert_eq!(verdict(&[("a", Absent)], &[], true), deletes(Background));
         assert_eq!(verdict(&[("a", Absent)], &[ORPHAN], false), deletes(Orphan));
         assert_eq!(verdict(&[("a", Absent)], &[FOREGROUND], false), deletes(Foreground));
-        assert_eq!(verdict(&[("a", Waiting)], &[], false), deletes(Background));
-        assert_eq!(verdict(&[("a", Waiting), ("b", Absent)], &[], true), deletes(Foreground));
+        assert_eq!(verdict(&[("a", WaitingForDependents)], &[], false), deletes(Background));
+        assert_eq!(
+            verdict(&[("a", WaitingForDependents), ("b", Absent)], &[], true),
+            deletes(Foreground)
+        );
     }
 
     #[test]

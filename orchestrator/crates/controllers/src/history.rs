@@ -1,8 +1,8 @@
-//! The templates that a StatefulSet or DaemonSet has had, each in a ControllerRevision.
+//! The revision history of StatefulSets and DaemonSets: one ControllerRevision per pod template.
 //!
-//! The one with the highest number is the present. When an older template comes back, so does its
-//! revision, under a new number. The data is a patch that brings the template back to its owner, which
-//! is what `kubectl rollout undo` does.
+//! The revision with the highest number is the current one. Returning to an older template reuses
+//! its revision under a new number. A revision's data is a patch that restores the template in its
+//! owner; `kubectl rollout undo` applies it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,29 +17,29 @@ use client::view::{ControllerRevision, Meta, ObjectRef};
 use client::{Api, Cache, Error};
 use registry::Part;
 
-/// The hash in the name leaves so much room.
+/// The longest name prefix that leaves room for the hash.
 const PREFIX_BYTES_MAX: usize = 223;
 
-/// Whose templates, and what the present one is.
-pub(super) struct Owner<'a> {
+/// The owner of a revision history, with its current template.
+pub(super) struct RevisionOwner<'a> {
     pub(super) meta: &'a Meta,
     pub(super) owner: &'a ObjectRef,
     pub(super) selector: &'a LabelSelector,
     pub(super) template: &'a Value,
-    /// How often a name was taken.
+    /// The owner's `status.collisionCount`.
     pub(super) collisions: i64,
-    /// Label of a revision with its hash.
+    /// The label that holds a revision's hash.
     pub(super) hash_label: &'static str,
 }
 
-/// What is to be done so that the present template has the highest number.
+/// The write that gives the current template the highest revision number.
 #[derive(Debug)]
 enum Step {
-    /// It has.
-    Stands,
-    /// It was there before.
+    /// No write is needed.
+    UpToDate,
+    /// An older revision has the template and gets this number.
     Renumber(Arc<ControllerRevision>, i64),
-    /// It is new.
+    /// The template needs a new revision with this number.
     Create(i64),
 }
 
@@ -47,13 +47,13 @@ fn step(revisions: &[Arc<ControllerRevision>], present: &Value) -> Step {
     let next = revisions.last().map_or(1, |last| last.revision + 1);
     let same = revisions.iter().rev().find(|one| template::same(&template_of(one), present));
     match same {
-        Some(one) if one.revision + 1 == next => Step::Stands,
+        Some(one) if one.revision + 1 == next => Step::UpToDate,
         Some(one) => Step::Renumber(Arc::clone(one), next),
         None => Step::Create(next),
     }
 }
 
-/// The template that a revision brings back.
+/// The pod template stored in a revision.
 pub(super) fn template_of(revision: &ControllerRevision) -> Value {
     let mut template = revision.data.pointer("/spec/template").cloned().unwrap_or_default();
     if let Some(fields) = template.as_object_mut() {
@@ -62,8 +62,8 @@ pub(super) fn template_of(revision: &ControllerRevision) -> Value {
     template
 }
 
-/// Those that nobody needs any more: the oldest of what is not in use, beyond a limit.
-pub(super) fn outlived(
+/// The oldest unused revisions beyond the history limit.
+pub(super) fn expired(
     revisions: &[Arc<ControllerRevision>],
     in_use: impl Fn(&ControllerRevision) -> bool,
     limit: i64,
@@ -74,21 +74,21 @@ pub(super) fn outlived(
     idle
 }
 
-impl Owner<'_> {
-    /// The revisions so far and that of the present template, in the order of their numbers.
+impl RevisionOwner<'_> {
+    /// Ensures that the current template has the newest revision, and returns all, oldest first.
     pub(super) async fn revisions(
         &self,
         cache: &Cache<ControllerRevision>,
         api: &Api,
     ) -> Result<Vec<Arc<ControllerRevision>>, Error> {
         let all = claim::candidates(cache, self.meta);
-        let claim = claim::sort(self.meta, self.selector, all);
-        let mut all = claim::carry_out(claim, self.owner, &CONTROLLER_REVISION, api).await?;
+        let claim = claim::classify(self.meta, self.selector, all);
+        let mut all = claim::execute(claim, self.owner, &CONTROLLER_REVISION, api).await?;
         let order =
             |one: &Arc<ControllerRevision>| (one.revision, one.meta.created, one.meta.name.clone());
         all.sort_by_cached_key(order);
         let present = match step(&all, self.template) {
-            Step::Stands => return Ok(all),
+            Step::UpToDate => return Ok(all),
             Step::Renumber(old, number) => {
                 all.retain(|one| !Arc::ptr_eq(one, &old));
                 let renumber = |object: &mut Object| {
@@ -114,7 +114,7 @@ impl Owner<'_> {
             Err(Error::Refused(status)) if status.is_already_exists() => {
                 let key = Key::namespaced(&self.meta.namespace, name);
                 let taken = api.get(&CONTROLLER_REVISION, &key).await?;
-                // If it is our own, the cache was late and the next run sees it.
+                // If the revision is ours, the cache is stale and the next reconcile sees it.
                 let ours = |taken: &Object| {
                     let same = taken.typed().is_ok_and(|one: ControllerRevision| {
                         template::same(&template_of(&one), self.template)
@@ -157,7 +157,7 @@ impl Owner<'_> {
 }
 
 /// Deletes revisions.
-pub(super) async fn forget(revisions: &[Arc<ControllerRevision>], api: &Api) -> Result<(), Error> {
+pub(super) async fn delete(revisions: &[Arc<ControllerRevision>], api: &Api) -> Result<(), Error> {
     for one in revisions {
         api.delete(&CONTROLLER_REVISION, &one.meta.key(), &exactly(&one.meta.uid)).await?;
     }
@@ -185,7 +185,7 @@ mod tests {
     fn a_template_that_comes_back_is_the_latest_again() {
         let all = [revision(1, "a"), revision(2, "b"), revision(4, "c")];
         assert!(matches!(step(&[], &template("a")), Step::Create(1)));
-        assert!(matches!(step(&all, &template("c")), Step::Stands));
+        assert!(matches!(step(&all, &template("c")), Step::UpToDate));
         assert!(matches!(step(&all, &template("a")), Step::Renumber(one, 5) if one.revision == 1));
         assert!(matches!(step(&all, &template("d")), Step::Create(5)));
     }
@@ -194,7 +194,7 @@ mod tests {
     fn the_oldest_idle_ones_are_forgotten() {
         let all: Vec<_> = (1..=5).map(|nth| revision(nth, &format!("v{nth}"))).collect();
         let numbers = |limit: i64| {
-            let gone = outlived(&all, |one| matches!(one.revision, 1 | 5), limit);
+            let gone = expired(&all, |one| matches!(one.revision, 1 | 5), limit);
             gone.iter().map(|one| one.revision).collect::<Vec<_>>()
         };
         assert_eq!(numbers(1), [2, 3]);

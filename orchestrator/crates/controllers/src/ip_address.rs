@@ -17,19 +17,19 @@ const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 const MANAGER: &str = "ipallocator.k8s.io";
 const DEFAULT_RANGE: &str = "kubernetes";
 
-/// Its keys are addresses, and the name of the default range.
-pub(super) struct IpAddresses {
+/// Reconciles IPAddresses. The queue keys are addresses, and the name of the default ServiceCIDR.
+pub(super) struct IpAddressController {
     services: Cache<Service>,
     addresses: Arc<dyn AnyCache>,
     ranges: Arc<dyn AnyCache>,
 }
 
-impl IpAddresses {
+impl IpAddressController {
     pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
         let (caches, work) = (&context.caches, Work::default());
         let (addresses, ranges) = (caches.any(&IP_ADDRESS), caches.any(&SERVICE_CIDR));
-        super::follow(&*addresses, &work);
-        super::follow(&*ranges, &work);
+        super::enqueue_changes(&*addresses, &work);
+        super::enqueue_changes(&*ranges, &work);
         let (services, queue) = (caches.get::<Service>(), work.clone());
         services.subscribe(move |change| {
             for service in change.sides() {
@@ -40,7 +40,7 @@ impl IpAddresses {
     }
 }
 
-impl Controller for IpAddresses {
+impl Controller for IpAddressController {
     type Key = Key;
     const NAME: &'static str = "ipallocator-repair-controller";
 

@@ -1,10 +1,11 @@
-//! The controllers: each brings one part of the cluster to what its objects ask for.
+//! The controllers of kube-controller-manager: each drives part of the cluster to its desired
+//! state.
 //!
-//! One file (or folder) per controller, all of one shape: a struct with the caches it reads, `new`
-//! which connects changes in those caches to keys in its queue, `reconcile` which reads, plans and
-//! acts, and a pure `plan` that holds the policy. The loop they run in is `client/controller.rs`.
+//! Each controller has a file or folder, and all have one shape: a struct with the caches it reads;
+//! `new`, which maps cache changes to work queue keys; `reconcile`, which reads, plans and writes;
+//! and a pure `plan` with the policy. They run in the loop of [`mod@client::controller`].
 //!
-//! | controller | keeps |
+//! | controller | reconciles |
 //! |---|---|
 //! | [`deployment`] | ReplicaSets of a Deployment, rolling from one template to the next |
 //! | [`replicaset`] | pods of a ReplicaSet or ReplicationController |
@@ -16,18 +17,18 @@
 //! | [`autoscaler`] | the replicas of a workload, by its metrics |
 //! | [`endpointslice`] | the addresses behind each Service |
 //! | [`ip_address`] | an IPAddress for each Service |
-//! | [`namespace`] | an ending namespace's content going, and what every namespace has |
-//! | [`custom`] | objects of a custom resource going with its definition |
-//! | [`tokens`] | the tokens in Secrets of service accounts; expired bootstrap tokens going |
-//! | [`aggregation`] | the rules of ClusterRoles that are made of others |
+//! | [`namespace`] | terminating namespaces: deletes their content |
+//! | [`custom`] | terminating CustomResourceDefinitions: deletes their objects |
+//! | [`tokens`] | service account token Secrets; deletes expired bootstrap tokens |
+//! | [`aggregation`] | the rules of aggregated ClusterRoles |
 //! | [`certificates`] | signing requests approved, signed and deleted |
-//! | [`disruption`] | how many pods each PodDisruptionBudget lets go |
-//! | [`quota`] | what is used of each ResourceQuota |
-//! | [`garbage`] | objects going with their owners |
+//! | [`disruption`] | the allowed disruptions of each PodDisruptionBudget |
+//! | [`quota`] | the usage of each ResourceQuota |
+//! | [`garbage`] | owner references: deletes objects whose owners are gone |
 //! | [`node`] | taints and conditions of nodes, by their heartbeat |
-//! | [`eviction`] | pods off nodes that they do not tolerate |
-//! | [`pod_gc`] | pods going that no kubelet will remove |
-//! | [`pod_certificates`] | old PodCertificateRequests going |
+//! | [`eviction`] | `NoExecute` taints: evicts pods that do not tolerate them |
+//! | [`pod_gc`] | pods that no kubelet will delete |
+//! | [`pod_certificates`] | PodCertificateRequests: deletes old ones |
 //! | [`policy_status`] | type errors in the status of admission policies |
 //! | [`migration`] | objects stored in today's version, when a StorageVersionMigration asks |
 
@@ -64,6 +65,7 @@ mod template;
 mod volume;
 mod tokens;
 mod zones;
+mod deprecated;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,27 +80,31 @@ use client::{AnyCache, Change, Context, Controller, Error, Work, controller};
 use pki::Signer;
 use pki::jwt::SigningKeys;
 
-/// What the controllers must be told.
+#[expect(deprecated, reason = "keeps the released path")]
+pub use crate::deprecated::Patience;
+
+/// The keys and certificates that the controllers need.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The cluster's authority, as PEM text, for the ConfigMap `kube-root-ca.crt` of each namespace.
+    /// The cluster's CA certificate as PEM, for the ConfigMap `kube-root-ca.crt` of each namespace.
     pub root_ca: String,
-    /// What signs the tokens of service accounts.
+    /// The keys that sign service account tokens.
     pub token_keys: SigningKeys,
-    /// What signs certificates; none where the authority's key is elsewhere.
+    /// Signs certificates; `None` if this process does not have the CA's key.
     pub signer: Option<Signer>,
 }
 
-/// How long silence is borne before it has consequences.
+/// How long the controllers wait before they act on an unresponsive or missing node.
 #[derive(Debug, Clone, Copy)]
-pub struct Patience {
-    /// A node whose Lease is not renewed for so long counts as unreachable.
+pub struct GracePeriods {
+    /// A node whose Lease is not renewed for this long counts as unreachable (upstream's
+    /// `--node-monitor-grace-period`).
     pub silent_node: Duration,
-    /// Pods of a node that does not exist are forgotten after so long.
+    /// The pods of a node that does not exist are deleted after this long.
     pub missing_node: Duration,
 }
 
-impl Default for Patience {
+impl Default for GracePeriods {
     fn default() -> Self {
         Self { silent_node: Duration::from_secs(50), missing_node: Duration::from_secs(40) }
     }
@@ -106,47 +112,53 @@ impl Default for Patience {
 
 /// Runs all controllers until the context's token ends.
 pub async fn run(context: Context, config: Config) -> Result<(), Error> {
-    Box::pin(run_with(context, config, Patience::default())).await
+    Box::pin(run_with(context, config, GracePeriods::default())).await
 }
 
-/// [`run`] with other deadlines than the usual.
-pub async fn run_with(context: Context, config: Config, patience: Patience) -> Result<(), Error> {
+/// [`run`] with custom grace periods.
+pub async fn run_with(
+    context: Context,
+    config: Config,
+    grace_periods: GracePeriods,
+) -> Result<(), Error> {
     let root_ca = config.root_ca.clone();
-    let Patience { silent_node, missing_node } = patience;
-    // Followed from now on, so that a process that does not lead yet is warm when it does.
+    let GracePeriods { silent_node, missing_node } = grace_periods;
+    // The caches start now, so that they are warm when this process becomes the leader.
     let all: [Arc<dyn Drive>; _] = [
-        ready(&context, deployment::Deployments::new),
-        ready(&context, replicaset::Replicas::<ReplicaSet>::new),
-        ready(&context, replicaset::Replicas::<ReplicationController>::new),
-        ready(&context, statefulset::StatefulSets::new),
-        ready(&context, volume::claims::Claims::new),
-        ready(&context, volume::volumes::Volumes::new),
-        ready(&context, volume::attach::Attachments::new),
-        ready(&context, volume::ephemeral::Ephemeral::new),
-        ready(&context, daemonset::DaemonSets::new),
-        ready(&context, cronjob::CronJobs::new),
-        ready(&context, job::Jobs::new),
-        ready(&context, |context| autoscaler::Autoscalers::new(context, config.clone())),
-        ready(&context, job::orphans::Orphans::new),
-        ready(&context, endpointslice::EndpointSlices::new),
-        ready(&context, ip_address::IpAddresses::new),
-        ready(&context, |context| namespace::Namespaces::new(context, config.clone())),
-        ready(&context, |context| defaults::Defaults::new(context, root_ca)),
-        ready(&context, |context| tokens::Tokens::new(context, config.clone())),
-        ready(&context, aggregation::Aggregation::new),
-        ready(&context, |context| certificates::Certificates::new(context, config.signer.clone())),
-        ready(&context, disruption::Disruptions::new),
-        ready(&context, disruption::StaleTargets::new),
-        ready(&context, endpointslice::legacy::Endpoints::new),
-        ready(&context, quota::Quotas::new),
-        ready(&context, garbage::Garbage::new),
-        ready(&context, custom::Customs::new),
-        ready(&context, |context| node::Nodes::new(context, silent_node)),
-        ready(&context, eviction::Evictions::new),
-        ready(&context, |context| pod_gc::PodGc::new(context, missing_node)),
-        ready(&context, pod_certificates::Cleaner::new),
-        ready(&context, policy_status::PolicyStatus::new),
-        ready(&context, migration::Migrations::new),
+        runner(&context, deployment::DeploymentController::new),
+        runner(&context, replicaset::ReplicaSetController::<ReplicaSet>::new),
+        runner(&context, replicaset::ReplicaSetController::<ReplicationController>::new),
+        runner(&context, statefulset::StatefulSetController::new),
+        runner(&context, volume::claims::ClaimController::new),
+        runner(&context, volume::volumes::VolumeController::new),
+        runner(&context, volume::attach::AttachDetachController::new),
+        runner(&context, volume::ephemeral::EphemeralVolumeController::new),
+        runner(&context, daemonset::DaemonSetController::new),
+        runner(&context, cronjob::CronJobController::new),
+        runner(&context, job::JobController::new),
+        runner(&context, |context| autoscaler::AutoscalerController::new(context, config.clone())),
+        runner(&context, job::orphans::OrphanPodController::new),
+        runner(&context, endpointslice::EndpointSliceController::new),
+        runner(&context, ip_address::IpAddressController::new),
+        runner(&context, |context| namespace::NamespaceController::new(context, config.clone())),
+        runner(&context, |context| defaults::NamespaceDefaultsController::new(context, root_ca)),
+        runner(&context, |context| tokens::TokensController::new(context, config.clone())),
+        runner(&context, aggregation::AggregationController::new),
+        runner(&context, |context| {
+            certificates::CertificateController::new(context, config.signer.clone())
+        }),
+        runner(&context, disruption::DisruptionController::new),
+        runner(&context, disruption::StaleDisruptionController::new),
+        runner(&context, endpointslice::legacy::EndpointsController::new),
+        runner(&context, quota::ResourceQuotaController::new),
+        runner(&context, garbage::GarbageCollector::new),
+        runner(&context, custom::CrdFinalizer::new),
+        runner(&context, |context| node::NodeLifecycleController::new(context, silent_node)),
+        runner(&context, eviction::TaintEvictionController::new),
+        runner(&context, |context| pod_gc::PodGc::new(context, missing_node)),
+        runner(&context, pod_certificates::Cleaner::new),
+        runner(&context, policy_status::PolicyStatusController::new),
+        runner(&context, migration::MigrationController::new),
     ];
     let work = |term: CancellationToken| {
         let mut running = JoinSet::new();
@@ -161,33 +173,33 @@ pub async fn run_with(context: Context, config: Config, patience: Patience) -> R
     context.lead("controllers", work).await
 }
 
-/// A controller that is ready to run, its queue, and the surroundings that are its own.
-struct Ready<C: Controller> {
+/// A controller with its work queue and its own context.
+struct Runner<C: Controller> {
     context: Context,
     controller: C,
     work: Work<C::Key>,
 }
 
-/// What the list of controllers knows of each.
+/// A [`Runner`] of any controller type.
 trait Drive: Send + Sync {
     /// Runs until `term` ends.
     fn drive(self: Arc<Self>, term: CancellationToken) -> BoxFuture<'static, ()>;
 }
 
-fn ready<C: Controller>(
+fn runner<C: Controller>(
     context: &Context,
     new: impl FnOnce(&Context) -> (C, Work<C::Key>),
 ) -> Arc<dyn Drive> {
     let context = context.separate();
     let (controller, work) = new(&context);
-    Arc::new(Ready { context, controller, work })
+    Arc::new(Runner { context, controller, work })
 }
 
-impl<C: Controller> Drive for Ready<C> {
+impl<C: Controller> Drive for Runner<C> {
     fn drive(self: Arc<Self>, term: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            // A picture that is not complete would show owners and pods as missing. Only the kinds
-            // that this controller reads matter to it.
+            // An unsynced cache would show owners and pods as missing. Wait only for the caches
+            // that this controller reads.
             if term.run_until_cancelled(self.context.caches.synced()).await.is_some() {
                 let api = self.context.api(C::NAME);
                 controller::run(&self.controller, &self.work, &api, term).await;
@@ -196,23 +208,23 @@ impl<C: Controller> Drive for Ready<C> {
     }
 }
 
-/// A subscriber that puts each changed object's own key into the queue.
-fn work_of<T: View>(work: &Work<Key>) -> impl Fn(&Change<'_, T>) + Send + Sync + 'static {
+/// An event handler that enqueues the key of each changed object.
+fn enqueue_object<T: View>(work: &Work<Key>) -> impl Fn(&Change<'_, T>) + Send + Sync + 'static {
     let work = work.clone();
     move |change| work.add(change.key.clone())
 }
 
-/// Puts the key of each object that changes into the queue.
-fn follow(cache: &dyn AnyCache, work: &Work<Key>) {
+/// Enqueues the key of each object that changes in an untyped cache.
+fn enqueue_changes(cache: &dyn AnyCache, work: &Work<Key>) {
     let work = work.clone();
     cache.subscribe_meta(Box::new(move |old, new| {
         new.or(old).into_iter().for_each(|meta| work.add(meta.key()));
     }));
 }
 
-/// A subscriber that puts the managing owner of each changed object into the queue, if it is of this
-/// kind. Of an object that nobody manages, `selected_by` tells who may want it.
-fn managed_by<T: View>(
+/// An event handler that enqueues the controller of each changed object, if it is of `kind`. For an
+/// orphan it enqueues the owners that may adopt it, as listed by `selected_by`.
+fn enqueue_owner<T: View>(
     work: &Work<Key>,
     kind: &'static Kind,
     selected_by: impl Fn(&T) -> Vec<Key> + Send + Sync + 'static,

@@ -20,18 +20,18 @@ use registry::{Actor, Part, WriteOptions};
 const DISCOVERY: SignedDuration = SignedDuration::from_mins(1);
 const RECHECK: Duration = Duration::from_secs(5);
 
-/// See the module's text.
-pub(super) struct Migrations(Arc<dyn AnyCache>);
+/// Reconciles StorageVersionMigrations.
+pub(super) struct MigrationController(Arc<dyn AnyCache>);
 
-impl Migrations {
+impl MigrationController {
     pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
         let (work, migrations) = (Work::default(), context.caches.any(&MIGRATION));
-        super::follow(&*migrations, &work);
+        super::enqueue_changes(&*migrations, &work);
         (Self(migrations), work)
     }
 }
 
-impl Controller for Migrations {
+impl Controller for MigrationController {
     type Key = Key;
     const NAME: &'static str = "storage-version-migrator-controller";
 
@@ -93,7 +93,7 @@ impl Controller for Migrations {
 async fn migrate(kind: &Kind, api: &Api) -> Result<(), Error> {
     let (Context { registry, caches, .. }, name) = (api.context(), Key::cluster(kind.resource()));
     let definition = api.get(&DEFINITION, &name).await?;
-    let (cache, actor) = (caches.any(kind), Actor::component(Migrations::NAME));
+    let (cache, actor) = (caches.any(kind), Actor::component(MigrationController::NAME));
     let fresh = tokio::time::timeout(RECHECK, cache.wait_for(registry.newest_revision().await?));
     fresh.await.map_err(|_| Status::unavailable("the objects have not been read yet"))?;
     for key in cache.keys() {
@@ -102,7 +102,7 @@ async fn migrate(kind: &Kind, api: &Api) -> Result<(), Error> {
             .update(&actor, kind, &key, Part::Main, object, &WriteOptions::default())
             .await
         {
-            // Whoever wrote in between has migrated it.
+            // After a conflict, the other write has already migrated the object.
             Err(status) if !status.is_conflict() && !status.is_not_found() => {
                 return Err(status.into());
             }

@@ -1,13 +1,13 @@
-//! Knows which nodes are alive, and says so by conditions and taints.
+//! The node lifecycle controller: monitors node heartbeats, and sets conditions and taints.
 //!
-//! A kubelet renews a Lease every few seconds. A node that has neither done so nor reported its
-//! status for 50 s is *silent*: its conditions become Unknown and its pods not ready, since nobody
-//! vouches for them. Silence is measured from when this process saw the last heartbeat, never by
-//! comparing two machines' clocks, and nobody is silent before this process has watched for 50 s.
+//! A kubelet renews its Lease every few seconds. After 50 s without a renewal or a status update,
+//! the node's conditions become Unknown and its pods not ready. The time is measured from when this
+//! process saw the last heartbeat, never by comparing two machines' clocks, so no node times out
+//! before this process has watched it for 50 s.
 //!
-//! Conditions are repeated as taints, by which the scheduler keeps away and `eviction.rs` removes
-//! pods: `not-ready` and `unreachable` (`NoSchedule` and `NoExecute`), pressure, cordon
-//! (`NoSchedule`). How fast `NoExecute` is set depends on the other nodes (`zones.rs`).
+//! Conditions are mirrored as taints, which the scheduler and `eviction.rs` act on: `not-ready` and
+//! `unreachable` (`NoSchedule` and `NoExecute`), pressure and cordon (`NoSchedule`). `NoExecute`
+//! taints are rate limited by the health of the zone (`zones.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,8 +27,8 @@ use registry::Part;
 
 /// Namespace of the nodes' Leases.
 const LEASES: &str = "kube-node-lease";
-/// Conditions that only a kubelet can vouch for.
-const VOUCHED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
+/// Conditions that only the kubelet reports; they become Unknown without heartbeats.
+const KUBELET_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const CORDON: &str = "node.kubernetes.io/unschedulable";
@@ -40,48 +40,49 @@ const PRESSURES: [(&str, &str); 4] = [
     ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
 ];
 
-/// When each node was last heard of, by this process's clock.
-type Heard = Arc<Mutex<BTreeMap<String, Instant>>>;
+/// The time of each node's last heartbeat, by this process's clock.
+type Heartbeats = Arc<Mutex<BTreeMap<String, Instant>>>;
 
-/// See the module's text.
-pub(super) struct Nodes {
+/// Reconciles the conditions and taints of nodes.
+pub(super) struct NodeLifecycleController {
     nodes: Cache<Node>,
     pods: Cache<Pod>,
-    heard: Heard,
+    heartbeats: Heartbeats,
     zones: Arc<Mutex<Zones>>,
-    /// Silence after which a node counts as unreachable.
+    /// The time without a heartbeat after which a node counts as unreachable.
     grace: Duration,
 }
 
-impl Nodes {
+impl NodeLifecycleController {
     pub(super) fn new(context: &Context, grace: Duration) -> (Self, Work<Key>) {
         let work = Work::default();
         let this = Self {
             nodes: context.caches.get(),
             pods: context.caches.get(),
-            heard: Heard::default(),
+            heartbeats: Heartbeats::default(),
             zones: Arc::default(),
             grace,
         };
-        let (queue, heard) = (work.clone(), Arc::clone(&this.heard));
+        let (queue, heartbeats) = (work.clone(), Arc::clone(&this.heartbeats));
         let zones = Arc::clone(&this.zones);
         this.nodes.subscribe(move |change| {
             let (old, new) = (change.old.map(AsRef::as_ref), change.new.map(AsRef::as_ref));
             zones.lock().unwrap_or_else(PoisonError::into_inner).replace(old, new);
-            let mut heard = heard.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut heartbeats = heartbeats.lock().unwrap_or_else(PoisonError::into_inner);
             let beat = |node: &Node| node.condition("Ready").and_then(|ready| ready.update);
             match new {
                 Some(_) if old.map(beat) == new.map(beat) => {}
                 Some(_) => {
-                    heard.insert(change.key.name.clone(), Instant::now());
+                    heartbeats.insert(change.key.name.clone(), Instant::now());
                 }
                 None => {
-                    heard.remove(&change.key.name);
+                    heartbeats.remove(&change.key.name);
                 }
             }
             queue.add(change.key.clone());
         });
-        let (queue, heard, nodes) = (work.clone(), Arc::clone(&this.heard), this.nodes.clone());
+        let (queue, heartbeats, nodes) =
+            (work.clone(), Arc::clone(&this.heartbeats), this.nodes.clone());
         let leases: Cache<Lease> = context.caches.get();
         leases.subscribe(move |change| {
             let Some(lease) = change.new.filter(|lease| lease.meta.namespace == LEASES) else {
@@ -92,11 +93,11 @@ impl Nodes {
                 return;
             }
             if let Some(at) =
-                heard.lock().unwrap_or_else(PoisonError::into_inner).get_mut(&lease.meta.name)
+                heartbeats.lock().unwrap_or_else(PoisonError::into_inner).get_mut(&lease.meta.name)
             {
                 *at = Instant::now();
             }
-            // A renewal is only news about a node that was thought dead.
+            // A renewal needs a reconcile only if the node's readiness is Unknown.
             let key = Key::cluster(&lease.meta.name);
             if nodes.get(&key).is_some_and(|node| readiness(&node) == Readiness::Unknown) {
                 queue.add(key);
@@ -106,7 +107,7 @@ impl Nodes {
     }
 }
 
-impl Controller for Nodes {
+impl Controller for NodeLifecycleController {
     type Key = Key;
     const NAME: &'static str = "node-controller";
 
@@ -116,21 +117,21 @@ impl Controller for Nodes {
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let Some(node) = self.nodes.subject(key) else { return Ok(Next::Await) };
-        let heard = {
-            let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-            heard.get(&key.name).copied()
+        let heartbeats = {
+            let heartbeats = self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner);
+            heartbeats.get(&key.name).copied()
         };
-        let left = heard.map_or(self.grace, |at| self.grace.saturating_sub(at.elapsed()));
+        let left = heartbeats.map_or(self.grace, |at| self.grace.saturating_sub(at.elapsed()));
         if left.is_zero() && readiness(&node) != Readiness::Unknown {
-            self.declare_silent(&node, api).await?;
+            self.mark_unknown(&node, api).await?;
             // The write comes back as a change of the node, which then gets its taints.
             return Ok(Next::Await);
         }
-        // A kubelet that is alive vouches for its pods itself, ready node or not.
+        // A live kubelet reports its pods' readiness itself, even if the node is not ready.
         if readiness(&node) == Readiness::Unknown {
-            self.mark_pods(&node, api).await?;
+            self.mark_pods_not_ready(&node, api).await?;
         }
-        let is_down = matches!(readiness(&node), Readiness::No | Readiness::Unknown);
+        let is_down = matches!(readiness(&node), Readiness::NotReady | Readiness::Unknown);
         let evicts = is_down && self.evicts(&node);
         let next = if is_down { next(left).sooner(Next::After(INTERVAL)) } else { next(left) };
         let now = time::seconds(api.now());
@@ -157,48 +158,48 @@ impl Controller for Nodes {
     }
 }
 
-/// The next look at a node that may fall silent.
+/// Requeues a node for when its grace period ends.
 fn next(left: Duration) -> Next {
     if left.is_zero() { Next::Await } else { Next::After(left + Duration::from_millis(1)) }
 }
 
-/// What a node says of itself.
+/// The status of a node's `Ready` condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Readiness {
-    Yes,
-    No,
+    Ready,
+    NotReady,
     Unknown,
-    /// It has not said anything yet.
-    Unsaid,
+    /// The node has no `Ready` condition yet.
+    Unreported,
 }
 
 fn readiness(node: &Node) -> Readiness {
     match node.condition("Ready").map(|one| one.status.as_str()) {
-        Some("True") => Readiness::Yes,
-        Some("False") => Readiness::No,
+        Some("True") => Readiness::Ready,
+        Some("False") => Readiness::NotReady,
         Some(_) => Readiness::Unknown,
-        None => Readiness::Unsaid,
+        None => Readiness::Unreported,
     }
 }
 
-/// The taints a node is to have, if they are not those it has. Taints that are not ours to set stay.
+/// A node's desired taints, if they differ from `present`. Taints of other writers are kept.
 fn taints(node: &Node, evicts: bool, present: &[Value], now: &str) -> Option<Vec<Value>> {
     use Effect::{NoExecute, NoSchedule};
-    let mut wanted: Vec<(&str, Effect)> = Vec::new();
+    let mut desired: Vec<(&str, Effect)> = Vec::new();
     match readiness(node) {
-        Readiness::Yes => {}
-        Readiness::No => wanted.extend([(NOT_READY, NoSchedule), (NOT_READY, NoExecute)]),
-        Readiness::Unknown => wanted.extend([(UNREACHABLE, NoSchedule), (UNREACHABLE, NoExecute)]),
-        Readiness::Unsaid => wanted.push((NOT_READY, NoSchedule)),
+        Readiness::Ready => {}
+        Readiness::NotReady => desired.extend([(NOT_READY, NoSchedule), (NOT_READY, NoExecute)]),
+        Readiness::Unknown => desired.extend([(UNREACHABLE, NoSchedule), (UNREACHABLE, NoExecute)]),
+        Readiness::Unreported => desired.push((NOT_READY, NoSchedule)),
     }
-    wanted.retain(|(_, effect)| evicts || *effect != NoExecute);
+    desired.retain(|(_, effect)| evicts || *effect != NoExecute);
     for (condition, key) in PRESSURES {
         if node.condition(condition).is_some_and(|one| one.status == "True") {
-            wanted.push((key, NoSchedule));
+            desired.push((key, NoSchedule));
         }
     }
     if node.spec.unschedulable {
-        wanted.push((CORDON, NoSchedule));
+        desired.push((CORDON, NoSchedule));
     }
     let text = |taint: &Value, field: &str| taint[field].as_str().unwrap_or_default().to_owned();
     let mut new: Vec<Value> = Vec::new();
@@ -210,11 +211,11 @@ fn taints(node: &Node, evicts: bool, present: &[Value], now: &str) -> Option<Vec
             _ if effect != NoSchedule.text() => false,
             key => key == CORDON || PRESSURES.iter().any(|(_, one)| *one == key),
         };
-        let at = wanted.iter().position(|(one, how)| *one == key && how.text() == effect);
+        let at = desired.iter().position(|(one, how)| *one == key && how.text() == effect);
         match at {
-            // It keeps its own time.
+            // An existing taint keeps its `timeAdded`.
             Some(at) => {
-                wanted.remove(at);
+                desired.remove(at);
                 new.push(taint.clone());
             }
             None if ours => {}
@@ -222,18 +223,18 @@ fn taints(node: &Node, evicts: bool, present: &[Value], now: &str) -> Option<Vec
         }
     }
     let kept_all = new.len() == present.len();
-    if kept_all && wanted.is_empty() {
+    if kept_all && desired.is_empty() {
         return None;
     }
     new.extend(
-        wanted
+        desired
             .into_iter()
             .map(|(key, effect)| json!({"key": key, "effect": effect.text(), "timeAdded": now})),
     );
     Some(new)
 }
 
-impl Nodes {
+impl NodeLifecycleController {
     fn evicts(&self, node: &Node) -> bool {
         let is_ours = |taint: &Taint| {
             taint.effect == Effect::NoExecute
@@ -243,13 +244,13 @@ impl Nodes {
         zones.evicts(node, node.spec.taints.iter().any(is_ours), Instant::now().into_std())
     }
 
-    async fn declare_silent(&self, node: &Node, api: &Api) -> Result<(), Error> {
+    async fn mark_unknown(&self, node: &Node, api: &Api) -> Result<(), Error> {
         let now = api.now();
         let change = |object: &mut Object| {
             if object.uid() != node.meta.uid {
                 return Ok(());
             }
-            for kind in VOUCHED {
+            for kind in KUBELET_CONDITIONS {
                 let (reason, message) = if object.condition(kind).is_some() {
                     ("NodeStatusUnknown", "Kubelet stopped posting node status.")
                 } else {
@@ -265,22 +266,22 @@ impl Nodes {
         Ok(())
     }
 
-    /// Takes the pods of a silent node out of service.
-    async fn mark_pods(&self, node: &Node, api: &Api) -> Result<(), Error> {
+    /// Marks the pods of an unreachable node as not ready.
+    async fn mark_pods_not_ready(&self, node: &Node, api: &Api) -> Result<(), Error> {
         let pods = self.pods.by(Index::Node, &node.meta.name);
         let ready = pods.iter().filter(|pod| pod.is_ready());
         let now = api.now();
         let marks = ready.map(|pod| async move {
-            let what =
+            let condition =
                 Condition { kind: "Ready", status: "False", reason: "NodeNotReady", message: "" };
             let change = |object: &mut Object| {
                 if object.uid() == pod.meta.uid {
-                    set_condition(object, what, now);
+                    set_condition(object, condition, now);
                 }
                 Ok(())
             };
             let about = ObjectRef::to(&**pod);
-            api.report(&about, Severity::Warning, what.reason, "Node is not ready".to_owned());
+            api.report(&about, Severity::Warning, condition.reason, "Node is not ready".to_owned());
             match api.modify(&POD, &pod.meta.key(), Part::Status, change).await {
                 Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
                 done => done.map(drop),
@@ -305,7 +306,7 @@ mod tests {
         .expect("a valid node")
     }
 
-    fn told(node: &Node, present: &[Value]) -> Option<Vec<String>> {
+    fn taint_lines(node: &Node, present: &[Value]) -> Option<Vec<String>> {
         let line = |one: &Value| {
             format!("{} {} {}", one["key"], one["effect"], one["timeAdded"]).replace('"', "")
         };
@@ -315,7 +316,7 @@ mod tests {
     #[test]
     fn conditions_become_taints_and_go_with_them() {
         let own = json!({"key": "team", "effect": "NoSchedule"});
-        let lost = told(&node(Some("Unknown"), false), std::slice::from_ref(&own));
+        let lost = taint_lines(&node(Some("Unknown"), false), std::slice::from_ref(&own));
         assert_eq!(
             lost.expect("a silent node is tainted"),
             [
@@ -329,24 +330,24 @@ mod tests {
             json!({"key": UNREACHABLE, "effect": "NoSchedule", "timeAdded": "before"}),
             json!({"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": "before"}),
         ];
-        assert_eq!(told(&node(Some("Unknown"), false), &tainted), None, "no second write");
+        assert_eq!(taint_lines(&node(Some("Unknown"), false), &tainted), None, "no second write");
         assert_eq!(
-            told(&node(Some("True"), false), &tainted),
+            taint_lines(&node(Some("True"), false), &tainted),
             Some(vec!["team NoSchedule null".into()])
         );
-        assert_eq!(told(&node(Some("True"), false), &tainted[..1]), None);
+        assert_eq!(taint_lines(&node(Some("True"), false), &tainted[..1]), None);
         let by_hand = json!({"key": CORDON, "effect": "NoExecute"});
-        assert_eq!(told(&node(Some("True"), false), &[by_hand]), None);
+        assert_eq!(taint_lines(&node(Some("True"), false), &[by_hand]), None);
     }
 
     #[test]
     fn a_new_node_and_a_cordoned_one_take_no_pods() {
         assert_eq!(
-            told(&node(None, false), &[]).expect("a new node is tainted"),
+            taint_lines(&node(None, false), &[]).expect("a new node is tainted"),
             ["node.kubernetes.io/not-ready NoSchedule now"],
         );
         assert_eq!(
-            told(&node(Some("True"), true), &[]).expect("a cordoned node is tainted"),
+            taint_lines(&node(Some("True"), true), &[]).expect("a cordoned node is tainted"),
             ["node.kubernetes.io/unschedulable NoSchedule now"],
         );
     }

@@ -1,4 +1,5 @@
-//! Deletes PodCertificateRequests after a quarter of an hour: the kubelet has its answer, or asks again.
+//! Deletes PodCertificateRequests after 15 minutes: by then the kubelet has its certificate, or
+//! makes a new request.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use client::{AnyCache, Api, Context, Controller, Error, Next, Work};
 
 const KEPT: SignedDuration = SignedDuration::from_mins(15);
 
-/// See the module's text. The periodic resync is all that it needs.
+/// Deletes old PodCertificateRequests. It needs no event handler: the periodic resync is enough.
 pub(super) struct Cleaner(Arc<dyn AnyCache>);
 
 impl Cleaner {

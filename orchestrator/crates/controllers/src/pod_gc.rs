@@ -1,4 +1,4 @@
-//! Removes the pods that no kubelet will remove.
+//! The pod garbage collector (PodGC): deletes the pods that no kubelet will delete.
 //!
 //! | pod | when |
 //! |---|---|
@@ -6,7 +6,8 @@
 //! | terminating, on no node or on one that is not ready and tainted `out-of-service` | at once |
 //! | terminated | the oldest, when there are more than 12,500 |
 //!
-//! Each is marked Failed first: a Job counts its pod, and lets it go, only when it has ended.
+//! Each pod is marked Failed first: a Job counts a pod and removes its finalizer only once it has
+//! finished.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,9 +26,9 @@ use registry::Part;
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 const TERMINATED_MAX: usize = 12_500;
 /// Pods that end within this time are counted together.
-const GATHER: Duration = Duration::from_secs(20);
+const BATCH_PERIOD: Duration = Duration::from_secs(20);
 
-/// What a run looks at.
+/// A work queue key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Task {
     Node(String),
@@ -35,11 +36,11 @@ pub(super) enum Task {
     Terminated,
 }
 
-/// See the module's text.
+/// Deletes orphaned, stuck and surplus terminated pods.
 pub(super) struct PodGc {
     pods: Cache<Pod>,
     nodes: Cache<Node>,
-    /// Since when a node with pods is missing.
+    /// When each node that still has pods was first found missing.
     missing: Mutex<BTreeMap<String, Instant>>,
     quarantine: Duration,
 }
@@ -53,7 +54,7 @@ impl PodGc {
         this.pods.subscribe(move |change| {
             task(change.latest()).into_iter().for_each(|task| queue.add(task));
             if change.new.is_some_and(|pod| pod.is_terminal()) {
-                queue.add_after(Task::Terminated, GATHER);
+                queue.add_after(Task::Terminated, BATCH_PERIOD);
             }
         });
         let queue = work.clone();
@@ -115,7 +116,7 @@ impl Controller for PodGc {
 
 fn task(pod: &Pod) -> Option<Task> {
     match pod.node.as_str() {
-        // Its node may be what could not be read.
+        // A malformed pod may have a node name that could not be parsed.
         "" => (pod.meta.is_deleting() && pod.meta.malformed.is_none())
             .then(|| Task::Unscheduled(pod.meta.key())),
         node => Some(Task::Node(node.to_owned())),
@@ -127,7 +128,7 @@ fn is_out_of_service(node: &Node) -> bool {
         && node.spec.taints.iter().any(|taint| taint.key == OUT_OF_SERVICE)
 }
 
-/// The terminated pods but for the youngest `kept`.
+/// The terminated pods, except for the newest `kept`.
 fn surplus(mut pods: Vec<Arc<Pod>>, kept: usize) -> Vec<Arc<Pod>> {
     pods.retain(|pod| pod.is_terminal() && !pod.meta.is_deleting());
     pods.sort_by_key(|pod| pod.meta.created);
@@ -135,7 +136,7 @@ fn surplus(mut pods: Vec<Arc<Pod>>, kept: usize) -> Vec<Arc<Pod>> {
     pods
 }
 
-/// A pod that is refused does not hold up the others.
+/// Deletes pods. A failure for one pod does not block the others.
 async fn remove(pods: Vec<Arc<Pod>>, why: Option<Condition<'_>>, api: &Api) -> Result<(), Error> {
     let mut outcome = Ok(());
     for pod in pods {

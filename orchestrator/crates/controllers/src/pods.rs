@@ -1,4 +1,4 @@
-//! Pods made from a template and taken away again: what the controllers of workloads share.
+//! Pod creation and deletion for the workload controllers, like upstream's `PodControl`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,22 +14,22 @@ use client::api::exactly;
 use client::view::{ObjectRef, Pod};
 use client::{Api, Error, Severity};
 
-/// Pods made or removed in one run.
-pub(super) const BURST: usize = 500;
+/// The most pods that one reconcile creates or deletes.
+pub(super) const BURST_REPLICAS: usize = 500;
 /// A pod that its node rejects at once is not replaced in a tight loop.
-pub(super) const LIFE_MIN: Duration = Duration::from_secs(1);
-/// Annotation by which a user says which pods are dear.
+pub(super) const POD_LIFETIME_MIN: Duration = Duration::from_secs(1);
+/// The annotation by which a user ranks pods for scale-down: lower costs go first.
 pub(super) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
-/// A write that failed, and under which word it is shown.
+/// A failed pod creation or deletion, with the reason for its event and condition.
 #[derive(Debug)]
-pub(super) struct Trouble {
+pub(super) struct PodControlError {
     pub(super) reason: &'static str,
     pub(super) error: Error,
 }
 
-/// A pod of an owner as its template has it. The server chooses the end of its name.
-pub(super) fn of_template(template: &Value, owner: &ObjectRef) -> Value {
+/// A pod built from an owner's template. The server generates the suffix of its name.
+pub(super) fn from_template(template: &Value, owner: &ObjectRef) -> Value {
     let mut metadata = json!({
         "generateName": format!("{}-", owner.key.name),
         "namespace": owner.key.namespace,
@@ -44,9 +44,9 @@ pub(super) fn of_template(template: &Value, owner: &ObjectRef) -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template["spec"]})
 }
 
-/// Does something so many times in batches of 1, 2, 4 … and stops behind the first batch with a
-/// failure: a template that no pod can be made from fails once and not five hundred times. Answers how
-/// often it was done.
+/// Calls `act` `count` times in batches of 1, 2, 4 …, and stops after the first batch with a
+/// failure: an invalid template then fails once instead of 500 times. Returns the number of
+/// successes.
 pub(super) async fn slow_start<E, F: Future<Output = Result<(), E>>>(
     count: usize,
     act: impl Fn(usize) -> F,
@@ -66,18 +66,18 @@ pub(super) async fn slow_start<E, F: Future<Output = Result<(), E>>>(
     (done, None)
 }
 
-/// Creates so many pods. Answers how many were made.
+/// Creates `count` pods with slow start. Returns how many were created.
 pub(super) async fn create(
     owner: &ObjectRef,
     count: usize,
     pod: impl Fn(usize) -> Value + Send + Sync,
     api: &Api,
-) -> (usize, Option<Trouble>) {
+) -> (usize, Option<PodControlError>) {
     slow_start(count, |nth| create_one(owner, pod(nth), api)).await
 }
 
-/// Creates one pod, and tells.
-async fn create_one(owner: &ObjectRef, pod: Value, api: &Api) -> Result<(), Trouble> {
+/// Creates one pod and records an event.
+async fn create_one(owner: &ObjectRef, pod: Value, api: &Api) -> Result<(), PodControlError> {
     match api.create(&POD, pod).await {
         Ok(pod) => {
             let message = format!("Created pod: {}", pod.name());
@@ -87,18 +87,22 @@ async fn create_one(owner: &ObjectRef, pod: Value, api: &Api) -> Result<(), Trou
         Err(error) => {
             let message = format!("Error creating: {error}");
             api.report(owner, Severity::Warning, "FailedCreate", message);
-            Err(Trouble { reason: "FailedCreate", error })
+            Err(PodControlError { reason: "FailedCreate", error })
         }
     }
 }
 
-/// Deletes pods, and tells. Answers the first failure.
-pub(super) async fn delete(pods: &[Arc<Pod>], owner: &ObjectRef, api: &Api) -> Option<Trouble> {
+/// Deletes pods and records events. Returns the first failure.
+pub(super) async fn delete(
+    pods: &[Arc<Pod>],
+    owner: &ObjectRef,
+    api: &Api,
+) -> Option<PodControlError> {
     let all = join_all(pods.iter().map(|pod| delete_one(pod, owner, api))).await;
     all.into_iter().find_map(Result::err)
 }
 
-async fn delete_one(pod: &Pod, owner: &ObjectRef, api: &Api) -> Result<(), Trouble> {
+async fn delete_one(pod: &Pod, owner: &ObjectRef, api: &Api) -> Result<(), PodControlError> {
     match api.delete(&POD, &pod.meta.key(), &exactly(&pod.meta.uid)).await {
         Ok(()) => {
             let message = format!("Deleted pod: {}", pod.meta.name);
@@ -108,7 +112,7 @@ async fn delete_one(pod: &Pod, owner: &ObjectRef, api: &Api) -> Result<(), Troub
         Err(error) => {
             let message = format!("Error deleting: {error}");
             api.report(owner, Severity::Warning, "FailedDelete", message);
-            Err(Trouble { reason: "FailedDelete", error })
+            Err(PodControlError { reason: "FailedDelete", error })
         }
     }
 }
@@ -123,14 +127,21 @@ pub(super) fn available_in(pod: &Pod, min_ready_seconds: i64, now: Timestamp) ->
     u64::try_from(left).ok().filter(|left| *left > 0).map(Duration::from_secs)
 }
 
-/// Whether a pod has ended and is too young to be replaced.
-pub(super) fn ended_at_once(pod: &Pod, now: Timestamp) -> bool {
+/// Whether a pod has terminated and is too young to be replaced yet.
+pub(super) fn terminated_early(pod: &Pod, now: Timestamp) -> bool {
     pod.is_terminal()
-        && pod.meta.created.is_some_and(|at| now.duration_since(at).unsigned_abs() < LIFE_MIN)
+        && pod
+            .meta
+            .created
+            .is_some_and(|at| now.duration_since(at).unsigned_abs() < POD_LIFETIME_MIN)
 }
 
-/// The pods to remove: those of least [`rank`]. `related` pods crowd a node as well.
-pub(super) fn doomed(live: &[&Arc<Pod>], related: &[Arc<Pod>], surplus: usize) -> Vec<Arc<Pod>> {
+/// The `surplus` pods of lowest [`deletion_rank`]. `related` pods count towards the pods per node.
+pub(super) fn pods_to_delete(
+    live: &[&Arc<Pod>],
+    related: &[Arc<Pod>],
+    surplus: usize,
+) -> Vec<Arc<Pod>> {
     if surplus == 0 {
         return Vec::new();
     }
@@ -139,14 +150,14 @@ pub(super) fn doomed(live: &[&Arc<Pod>], related: &[Arc<Pod>], surplus: usize) -
         *per_node.entry(&pod.node).or_insert(0) += 1;
     }
     let mut order: Vec<&Arc<Pod>> = live.to_vec();
-    order.sort_by_cached_key(|pod| rank(pod, per_node[pod.node.as_str()]));
+    order.sort_by_cached_key(|pod| deletion_rank(pod, per_node[pod.node.as_str()]));
     order.into_iter().take(surplus).cloned().collect()
 }
 
-/// What is lost with a pod, from least to most. In turn: a place on a node, progress towards
-/// running, readiness, the user's own word, spread over nodes, time being ready, calm (few
-/// restarts), age, and the name so that the order is total.
-fn rank(pod: &Pod, on_its_node: i64) -> impl Ord + use<> {
+/// The sort key for scale-down. Deleted first are, in order of precedence: unscheduled pods, pods
+/// in an earlier phase, unready pods, lower deletion costs, pods on fuller nodes, pods ready for a
+/// shorter time, pods with more restarts, and newer pods. The name makes the order total.
+fn deletion_rank(pod: &Pod, on_its_node: i64) -> impl Ord + use<> {
     let phase = match pod.phase.as_str() {
         "Running" => 2,
         "Unknown" => 1,

@@ -1,4 +1,4 @@
-//! Says in the status of each ValidatingAdmissionPolicy which of its expressions are ill typed.
+//! Type-checks the expressions of each ValidatingAdmissionPolicy, and reports errors in its status.
 
 use std::sync::Arc;
 
@@ -8,18 +8,18 @@ use api::{Key, Object};
 use client::{AnyCache, Api, Context, Controller, Error, Next, Work};
 use registry::Part;
 
-/// See the module's text.
-pub(super) struct PolicyStatus(Arc<dyn AnyCache>);
+/// Writes `status.typeChecking` of ValidatingAdmissionPolicies.
+pub(super) struct PolicyStatusController(Arc<dyn AnyCache>);
 
-impl PolicyStatus {
+impl PolicyStatusController {
     pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
         let (work, policies) = (Work::default(), context.caches.any(&VALIDATING_ADMISSION_POLICY));
-        super::follow(&*policies, &work);
+        super::enqueue_changes(&*policies, &work);
         (Self(policies), work)
     }
 }
 
-impl Controller for PolicyStatus {
+impl Controller for PolicyStatusController {
     type Key = Key;
     const NAME: &'static str = "validatingadmissionpolicy-status";
 

@@ -1,4 +1,5 @@
-//! The status of ResourceQuotas. It is a report: they are enforced in `registry/quota.rs`.
+//! Computes the status of ResourceQuotas. It is only a report: the `registry` crate enforces
+//! quotas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,20 +13,20 @@ use client::{AnyCache, Api, Context, Controller, Error, Every, Next, Work};
 use registry::Part;
 
 /// Changes within this time are counted together.
-const GATHER: Duration = Duration::from_millis(200);
+const BATCH_PERIOD: Duration = Duration::from_millis(200);
 
-/// See the module's text.
-pub(super) struct Quotas {
+/// Reconciles the used amounts of ResourceQuotas.
+pub(super) struct ResourceQuotaController {
     quotas: Arc<dyn AnyCache>,
     objects: Arc<Every>,
 }
 
-impl Quotas {
+impl ResourceQuotaController {
     pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
         let (work, quotas) = (Work::default(), context.caches.any(&RESOURCE_QUOTA));
         let (queue, all) = (work.clone(), Arc::clone(&quotas));
         let recount = move |namespace: &str| {
-            all.keys_in(namespace).into_iter().for_each(|key| queue.add_after(key, GATHER));
+            all.keys_in(namespace).into_iter().for_each(|key| queue.add_after(key, BATCH_PERIOD));
         };
         let of_pods = recount.clone();
         context.caches.get::<Pod>().subscribe(move |change| {
@@ -46,7 +47,7 @@ impl Quotas {
     }
 }
 
-impl Controller for Quotas {
+impl Controller for ResourceQuotaController {
     type Key = Key;
     const NAME: &'static str = "resourcequota-controller";
 

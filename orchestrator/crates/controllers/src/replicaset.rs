@@ -1,9 +1,9 @@
-//! Keeps as many live pods as each ReplicaSet asks for, and each ReplicationController, which differs
-//! in its selector only.
+//! The ReplicaSet controller: keeps the desired number of active pods. It also serves
+//! ReplicationControllers, which differ only in their selector.
 //!
-//! A pod counts while it is neither ended nor on its way out. Too few: the missing ones are created.
-//! Too many: those go whose loss is least. A run looks at the picture after its own last writes (the
-//! revision barrier), so it never makes up for the same gap twice.
+//! A pod is active while it is neither terminal nor terminating. Missing pods are created, and the
+//! least valuable surplus pods deleted. A reconcile starts only when the caches show its own last
+//! writes, so it never creates a pod twice: this revision barrier replaces upstream's expectations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +11,11 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::pods::{self, BURST, LIFE_MIN, Trouble, available_in, doomed, ended_at_once};
-use super::{claim, count, managed_by, work_of};
+use super::pods::{
+    self, BURST_REPLICAS, POD_LIFETIME_MIN, PodControlError, available_in, pods_to_delete,
+    terminated_early,
+};
+use super::{claim, count, enqueue_object, enqueue_owner};
 use api::kinds::{POD, REPLICA_SET};
 use api::{Key, Object, time};
 use client::view::{
@@ -21,12 +24,12 @@ use client::view::{
 use client::{Api, Cache, Context, Controller, Error, Next, Work};
 use registry::Part;
 
-/// A kind that asks for a number of pods.
+/// A ReplicaSet or a ReplicationController.
 pub(super) trait Replicated: Typed {
     /// Name of its controller in logs and events.
     const CONTROLLER: &'static str;
 
-    /// What it asks for.
+    /// The object viewed as a ReplicaSet.
     fn set(&self) -> &ReplicaSet;
 }
 
@@ -46,19 +49,19 @@ impl Replicated for ReplicationController {
     }
 }
 
-/// See the module's text.
-pub(super) struct Replicas<T> {
+/// Reconciles ReplicaSets or ReplicationControllers.
+pub(super) struct ReplicaSetController<T> {
     sets: Cache<T>,
     pods: Cache<Pod>,
 }
 
-impl<T: Replicated> Replicas<T> {
+impl<T: Replicated> ReplicaSetController<T> {
     pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
         let work = Work::default();
         let this = Self { sets: context.caches.get::<T>(), pods: context.caches.get() };
-        this.sets.subscribe(work_of(&work));
+        this.sets.subscribe(enqueue_object(&work));
         let sets = this.sets.clone();
-        this.pods.subscribe(managed_by(&work, T::kind(), move |pod: &Pod| {
+        this.pods.subscribe(enqueue_owner(&work, T::kind(), move |pod: &Pod| {
             let selects = |one: &Arc<T>| one.set().spec.selector.matches_map(&pod.meta.labels);
             let all = sets.in_namespace(&pod.meta.namespace).into_iter().filter(selects);
             all.map(|set| set.meta().key()).collect()
@@ -75,7 +78,7 @@ impl<T: Replicated> Replicas<T> {
     }
 }
 
-impl<T: Replicated> Controller for Replicas<T> {
+impl<T: Replicated> Controller for ReplicaSetController<T> {
     type Key = Key;
     const NAME: &'static str = T::CONTROLLER;
 
@@ -87,36 +90,37 @@ impl<T: Replicated> Controller for Replicas<T> {
         let Some(object) = self.sets.subject(key) else { return Ok(Next::Await) };
         let (owner, set) = (ObjectRef::to(&*object), object.set());
         let all = claim::candidates(&self.pods, &set.meta);
-        let mut claim = claim::sort(&set.meta, &set.spec.selector, all);
+        let mut claim = claim::classify(&set.meta, &set.spec.selector, all);
         claim.adopt.retain(|pod| pod.is_active());
-        let owned = claim::carry_out(claim, &owner, &POD, api).await?;
+        let owned = claim::execute(claim, &owner, &POD, api).await?;
         let plan = plan(set, &owned, &self.related(set), api.now());
-        let pod = |_| pods::of_template(&set.spec.template, &owner);
-        let (_, trouble) = pods::create(&owner, plan.create, pod, api).await;
-        let trouble = trouble.or(pods::delete(&plan.delete, &owner, api).await);
-        write_status(set, &owner, plan.status, trouble.as_ref(), api).await?;
-        match trouble {
-            Some(Trouble { error, .. }) => Err(error),
+        let pod = |_| pods::from_template(&set.spec.template, &owner);
+        let (_, pod_error) = pods::create(&owner, plan.create, pod, api).await;
+        let pod_error = pod_error.or(pods::delete(&plan.delete, &owner, api).await);
+        write_status(set, &owner, plan.status, pod_error.as_ref(), api).await?;
+        match pod_error {
+            Some(PodControlError { error, .. }) => Err(error),
             None => Ok(plan.next.map_or(Next::Await, Next::After)),
         }
     }
 }
 
-/// What one run does.
+/// The actions of one reconcile.
 #[derive(Debug)]
 struct Plan {
     create: usize,
     delete: Vec<Arc<Pod>>,
     status: ReplicaSetStatus,
-    /// When to look again although nothing changes.
+    /// The requeue delay, if any.
     next: Option<Duration>,
 }
 
-/// The policy. `pods` are the set's own.
+/// Plans one reconcile. `pods` are the set's own.
 fn plan(set: &ReplicaSet, pods: &[Arc<Pod>], related: &[Arc<Pod>], now: Timestamp) -> Plan {
     let live: Vec<&Arc<Pod>> = pods.iter().filter(|pod| pod.is_active()).collect();
-    let wanted = usize::try_from(set.spec.replicas).unwrap_or(0);
-    let (missing, surplus) = (wanted.saturating_sub(live.len()), live.len().saturating_sub(wanted));
+    let desired = usize::try_from(set.spec.replicas).unwrap_or(0);
+    let (missing, surplus) =
+        (desired.saturating_sub(live.len()), live.len().saturating_sub(desired));
     let ending = pods.iter().filter(|pod| pod.meta.is_deleting() && !pod.is_terminal());
     let mut status = ReplicaSetStatus {
         replicas: count(live.len()),
@@ -126,8 +130,8 @@ fn plan(set: &ReplicaSet, pods: &[Arc<Pod>], related: &[Arc<Pod>], now: Timestam
         ..ReplicaSetStatus::default()
     };
     let labels = set.spec.template.pointer("/metadata/labels").and_then(Value::as_object);
-    let rejected = pods.iter().filter(|pod| ended_at_once(pod, now)).count();
-    let mut next = (rejected > 0).then_some(LIFE_MIN);
+    let rejected = pods.iter().filter(|pod| terminated_early(pod, now)).count();
+    let mut next = (rejected > 0).then_some(POD_LIFETIME_MIN);
     for pod in &live {
         let has = |(name, value): (&String, &Value)| {
             pod.meta.labels.get(name).map(String::as_str) == value.as_str()
@@ -141,10 +145,14 @@ fn plan(set: &ReplicaSet, pods: &[Arc<Pod>], related: &[Arc<Pod>], now: Timestam
             }
         }
     }
-    let busy = set.meta.is_deleting();
+    let is_deleting = set.meta.is_deleting();
     Plan {
-        create: if busy { 0 } else { missing.saturating_sub(rejected).min(BURST) },
-        delete: if busy { Vec::new() } else { doomed(&live, related, surplus.min(BURST)) },
+        create: if is_deleting { 0 } else { missing.saturating_sub(rejected).min(BURST_REPLICAS) },
+        delete: if is_deleting {
+            Vec::new()
+        } else {
+            pods_to_delete(&live, related, surplus.min(BURST_REPLICAS))
+        },
         status,
         next,
     }
@@ -154,11 +162,11 @@ async fn write_status(
     set: &ReplicaSet,
     owner: &ObjectRef,
     status: ReplicaSetStatus,
-    trouble: Option<&Trouble>,
+    pod_error: Option<&PodControlError>,
     api: &Api,
 ) -> Result<(), Error> {
     let failing = status.conditions.iter().any(|one| one.kind == "ReplicaFailure");
-    if status == set.status && failing == trouble.is_some() {
+    if status == set.status && failing == pod_error.is_some() {
         return Ok(());
     }
     let now = time::seconds(api.now());
@@ -180,8 +188,8 @@ async fn write_status(
         }
         object.set("/status/replicas", status.replicas);
         object.set("/status/observedGeneration", status.observed_generation);
-        match trouble {
-            Some(Trouble { reason, error }) if !failing => object.set_condition(json!({
+        match pod_error {
+            Some(PodControlError { reason, error }) if !failing => object.set_condition(json!({
                 "type": "ReplicaFailure", "status": "True", "lastTransitionTime": now,
                 "reason": reason, "message": error.to_string(),
             })),
@@ -300,7 +308,7 @@ mod tests {
     #[test]
     fn a_pod_is_the_template_with_an_owner() {
         let set = set(1);
-        let pod = pods::of_template(&set.spec.template, &ObjectRef::to(&set));
+        let pod = pods::from_template(&set.spec.template, &ObjectRef::to(&set));
         assert_eq!(pod["metadata"]["generateName"], "web-");
         assert_eq!(pod["metadata"]["labels"]["tier"], "front");
         assert_eq!(pod["metadata"]["ownerReferences"][0]["apiVersion"], "apps/v1");
@@ -314,8 +322,8 @@ mod tests {
             json!({"metadata": {"creationTimestamp": created}, "status": {"phase": "Failed"}});
         let pods = [pod("rejected", facts)];
         let early = plan(&set(1), &pods, &[], at(created));
-        assert_eq!((early.create, early.next), (0, Some(LIFE_MIN)));
-        assert_eq!(plan(&set(1), &pods, &[], at(created) + LIFE_MIN).create, 1);
+        assert_eq!((early.create, early.next), (0, Some(POD_LIFETIME_MIN)));
+        assert_eq!(plan(&set(1), &pods, &[], at(created) + POD_LIFETIME_MIN).create, 1);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Pod templates: when two are the same, and the hash that names one.
+//! Compares and hashes pod templates.
 //!
 //! The ReplicaSet of a template is `<deployment>-<hash>`, and all its pods carry the hash as a
 //! label, so that the sets of one Deployment never select each other's pods. ControllerRevisions are
@@ -15,8 +15,8 @@ use registry::Part;
 /// The label that keeps the pods of two templates apart.
 pub(super) const HASH_LABEL: &str = "pod-template-hash";
 
-/// Whether two templates make the same pods. The hash label does not count, nor how a value is
-/// spelled, nor a default that one of them was stored without: another version may have written it.
+/// Whether two templates are semantically equal. Ignores the hash label, the spelling of values,
+/// and defaults that one template lacks because another version stored it.
 pub(super) fn same(one: &Value, other: &Value) -> bool {
     let (one, other) = (complete(one), complete(other));
     schema::same("io.k8s.api.core.v1.PodTemplateSpec", Some(&one), Some(&other))
@@ -35,7 +35,7 @@ fn complete(template: &Value) -> Value {
     template
 }
 
-/// The hash of a template. `collisions` makes another one when the first is taken.
+/// The hash of a template. A different `collisions` count gives a different hash.
 pub(super) fn hash(template: &Value, collisions: i64) -> String {
     let mut text = canonical(template).to_string();
     if collisions > 0 {
@@ -45,17 +45,17 @@ pub(super) fn hash(template: &Value, collisions: i64) -> String {
     let hash = text
         .bytes()
         .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
-    readable(hash)
+    safe_encode(hash)
 }
 
 /// Digits as letters without vowels, so that no hash spells a word.
-fn readable(hash: u32) -> String {
+fn safe_encode(hash: u32) -> String {
     const LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
     let digits = hash.to_string();
     digits.bytes().map(|digit| char::from(LETTERS[usize::from(digit) % LETTERS.len()])).collect()
 }
 
-/// Counts on an owner that the name of a hash was taken by something else, so that the next is another.
+/// Raises the owner's `status.collisionCount` after a name collision, which changes the next hash.
 pub(super) async fn count_collision(owner: &ObjectRef, seen: i64, api: &Api) -> Result<(), Error> {
     let count = |object: &mut Object| {
         if object.uid() == owner.uid && object.int("/status/collisionCount").unwrap_or(0) == seen {
@@ -71,32 +71,31 @@ fn canonical(template: &Value) -> Value {
     if let Some(labels) = template.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
         labels.remove(HASH_LABEL);
     }
-    tidy(&template).unwrap_or(Value::Null)
+    normalize(&template).unwrap_or(Value::Null)
 }
 
-/// The value with sorted keys and without what says nothing. An empty object stays when it is a
-/// list's item or says something by being there (`emptyDir: {}`), so only `null` and the metadata's
-/// own empties go.
-fn tidy(value: &Value) -> Option<Value> {
+/// Sorts keys, and drops nulls and empty metadata, labels and annotations. Other empty objects
+/// stay, because they carry meaning (`emptyDir: {}`).
+fn normalize(value: &Value) -> Option<Value> {
     match value {
         Value::Null => None,
         Value::Object(fields) => {
             let mut sorted: Vec<(&String, &Value)> = fields.iter().collect();
             sorted.sort_by_key(|(name, _)| *name);
-            let mut tidied = Map::new();
+            let mut normalized = Map::new();
             for (name, value) in sorted {
                 let idle = name == "metadata" || name == "labels" || name == "annotations";
-                match tidy(value) {
+                match normalize(value) {
                     Some(Value::Object(empty)) if empty.is_empty() && idle => {}
                     Some(value) => {
-                        tidied.insert(name.clone(), value);
+                        normalized.insert(name.clone(), value);
                     }
                     None => {}
                 }
             }
-            Some(Value::Object(tidied))
+            Some(Value::Object(normalized))
         }
-        Value::Array(items) => Some(items.iter().filter_map(tidy).collect()),
+        Value::Array(items) => Some(items.iter().filter_map(normalize).collect()),
         plain => Some(plain.clone()),
     }
 }

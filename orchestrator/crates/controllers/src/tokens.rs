@@ -12,7 +12,7 @@ use client::api::exactly;
 use client::{AnyCache, Api, Context, Controller, Error, Next, Work};
 use registry::{Part, token};
 
-/// What a run looks at.
+/// A work queue key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Task {
     Secret(Key),
@@ -20,13 +20,13 @@ pub(super) enum Task {
     Deleted(Key, String, String),
 }
 
-/// See the module's text.
-pub(super) struct Tokens {
+/// The service account token controller and the bootstrap token cleaner in one.
+pub(super) struct TokensController {
     secrets: Arc<dyn AnyCache>,
     config: Config,
 }
 
-impl Tokens {
+impl TokensController {
     pub(super) fn new(context: &Context, config: Config) -> (Self, Work<Task>) {
         let (work, secrets) = (Work::default(), context.caches.any(&SECRET));
         let queue = work.clone();
@@ -49,7 +49,7 @@ impl Tokens {
     }
 }
 
-impl Controller for Tokens {
+impl Controller for TokensController {
     type Key = Task;
     const NAME: &'static str = "tokens-controller";
 
@@ -66,7 +66,7 @@ impl Controller for Tokens {
     }
 }
 
-impl Tokens {
+impl TokensController {
     async fn fill(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         if self.secrets.meta(key).is_none_or(|meta| meta.annotation(ACCOUNT_NAME).is_none()) {
             return Ok(Next::Await);
@@ -118,7 +118,7 @@ async fn unlist(secret: &Key, name: &str, uid: &str, api: &Api) -> Result<Next, 
     }
 }
 
-/// Deletes a bootstrap token whose expiration is past, or is no time.
+/// Deletes a bootstrap token whose expiration has passed or cannot be parsed.
 async fn expire(key: &Key, api: &Api) -> Result<Next, Error> {
     if key.namespace.as_deref() != Some("kube-system") || !key.name.starts_with("bootstrap-token-")
     {

@@ -1,6 +1,7 @@
-//! How fast the nodes of a zone are given up. *Pure.*
+//! Rate limits node evictions by the health of each zone. *Pure.*
 //!
-//! Many nodes that fail together are more likely cut off than dead, and their pods have nowhere to go.
+//! Many nodes that fail together are more likely partitioned than dead, and their pods have nowhere
+//! to go.
 //!
 //! | nodes that are not ready | `NoExecute` taints in the zone |
 //! |---|---|
@@ -13,13 +14,13 @@ use std::time::{Duration, Instant};
 
 use client::view::Node;
 
-/// Between two taints in a healthy zone.
+/// The time between two `NoExecute` taints in a healthy zone.
 pub(super) const INTERVAL: Duration = Duration::from_secs(10);
 const REDUCED_INTERVAL: Duration = Duration::from_secs(100);
 const SMALL_ZONE: i64 = 50;
 const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
 
-/// By region and name.
+/// Node counts by region and zone name.
 #[derive(Default)]
 pub(super) struct Zones(BTreeMap<[String; 2], Zone>);
 
@@ -32,7 +33,7 @@ struct Zone {
 }
 
 impl Zones {
-    /// Counts a node as it is now, and no more as it was.
+    /// Updates the counts for a node that changed from `old` to `new`.
     pub(super) fn replace(&mut self, old: Option<&Node>, new: Option<&Node>) {
         for (node, sign) in old.map(|old| (old, -1)).into_iter().chain(new.map(|new| (new, 1))) {
             let zone = self.0.entry(zone_of(node)).or_default();
@@ -45,7 +46,7 @@ impl Zones {
         self.0.retain(|_, zone| zone.ready + zone.unready + zone.excluded > 0);
     }
 
-    /// Whether a node that is not ready has its `NoExecute` taint from now on.
+    /// Whether an unready node should have its `NoExecute` taint now.
     pub(super) fn evicts(&mut self, node: &Node, is_tainted: bool, now: Instant) -> bool {
         if self.0.values().all(|zone| zone.ready == 0) {
             return false;

@@ -1,4 +1,4 @@
-//! From the replicas that the metrics ask for to those that are set: stabilization windows, rate
+//! Turns the recommended replica count into the desired count: stabilization windows, scaling
 //! policies, bounds. *Pure.* Times are milliseconds of a monotonic clock.
 
 use std::collections::VecDeque;
@@ -11,36 +11,36 @@ use api::validate::error::{list, text};
 
 const DOWN_WINDOW_S: i64 = 300;
 const TOLERANCE_MILLI: i64 = 100;
-/// More than the longest window, an hour, holds at one entry for each period.
+/// Enough for the longest window, an hour, at one entry per sync period.
 const ENTRIES_MAX: usize = 512;
 
 /// The reason and the message of a condition.
-pub(super) type Why = (&'static str, &'static str);
+pub(super) type ConditionReason = (&'static str, &'static str);
 
-const READY: Why = ("ReadyForNewScale", "recommended size matches current size");
-const UP_STABILIZED: Why = (
+const READY: ConditionReason = ("ReadyForNewScale", "recommended size matches current size");
+const UP_STABILIZED: ConditionReason = (
     "ScaleUpStabilized",
     "recent recommendations were lower than current one, applying the lowest recent recommendation",
 );
-const DOWN_STABILIZED: Why = (
+const DOWN_STABILIZED: ConditionReason = (
     "ScaleDownStabilized",
     "recent recommendations were higher than current one, applying the highest recent \
      recommendation",
 );
-pub(super) const WITHIN_RANGE: Why =
+pub(super) const WITHIN_RANGE: ConditionReason =
     ("DesiredWithinRange", "the desired count is within the acceptable range");
-const UP_LIMIT: Why =
+const UP_LIMIT: ConditionReason =
     ("ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate");
-const DOWN_LIMIT: Why = (
+const DOWN_LIMIT: ConditionReason = (
     "ScaleDownLimit",
     "the desired replica count is decreasing faster than the maximum scale rate",
 );
-const TOO_MANY: Why =
+const TOO_MANY: ConditionReason =
     ("TooManyReplicas", "the desired replica count is more than the maximum replica count");
-const TOO_FEW: Why =
+const TOO_FEW: ConditionReason =
     ("TooFewReplicas", "the desired replica count is less than the minimum replica count");
 
-/// Numbers with their times.
+/// Timestamped values, newest first.
 #[derive(Default)]
 struct Series(VecDeque<(i64, i64)>);
 
@@ -58,20 +58,20 @@ impl Series {
     }
 }
 
-/// What one autoscaler has recommended and done.
+/// The past recommendations and scale events of one autoscaler.
 #[derive(Default)]
 pub(super) struct History {
     recommendations: Series,
     changes: Series,
 }
 
-/// The least and the most replicas of an autoscaler's spec.
+/// `minReplicas` and `maxReplicas` of an autoscaler's spec.
 pub(super) fn bounds(spec: &Value) -> (i64, i64) {
     (spec["minReplicas"].as_i64().unwrap_or(1), spec["maxReplicas"].as_i64().unwrap_or(1))
 }
 
-/// The ratios of usage to target that change nothing.
-pub(super) fn tolerated(spec: &Value) -> RangeInclusive<f64> {
+/// The range of usage-to-target ratios that causes no scaling.
+pub(super) fn tolerance(spec: &Value) -> RangeInclusive<f64> {
     let of = |side: &str| {
         milli(&spec["behavior"][side]["tolerance"]).unwrap_or(TOLERANCE_MILLI) as f64 / 1e3
     };
@@ -83,15 +83,15 @@ impl History {
         self.changes.push(now, by);
     }
 
-    /// Follows a recommendation only as far as all within the window agree.
+    /// Applies the stabilization windows: scales only as far as all recommendations in them agree.
     pub(super) fn stabilize(
         &mut self,
         spec: &Value,
         current: i64,
-        wanted: i64,
+        recommended: i64,
         now: i64,
-    ) -> (i64, Why) {
-        // So a controller that has just started does not scale down at once.
+    ) -> (i64, ConditionReason) {
+        // Keeps a controller that has just started from scaling down at once.
         if self.recommendations.0.is_empty() {
             self.recommendations.push(now, current);
         }
@@ -99,20 +99,26 @@ impl History {
             let seconds = spec["behavior"][side]["stabilizationWindowSeconds"].as_i64();
             self.recommendations.within(seconds.unwrap_or(default), now)
         };
-        let lowest = recent("scaleUp", 0).fold(wanted, i64::min);
-        let highest = recent("scaleDown", DOWN_WINDOW_S).fold(wanted, i64::max);
-        self.recommendations.push(now, wanted);
+        let lowest = recent("scaleUp", 0).fold(recommended, i64::min);
+        let highest = recent("scaleDown", DOWN_WINDOW_S).fold(recommended, i64::max);
+        self.recommendations.push(now, recommended);
         let stable =
             if spec["behavior"].is_null() { highest } else { current.clamp(lowest, highest) };
-        match stable.cmp(&wanted) {
+        match stable.cmp(&recommended) {
             std::cmp::Ordering::Less => (stable, UP_STABILIZED),
             std::cmp::Ordering::Equal => (stable, READY),
             std::cmp::Ordering::Greater => (stable, DOWN_STABILIZED),
         }
     }
 
-    /// Keeps a change within the rates and the bounds.
-    pub(super) fn limit(&self, spec: &Value, current: i64, wanted: i64, now: i64) -> (i64, Why) {
+    /// Limits a change by the scaling policies and by `minReplicas` and `maxReplicas`.
+    pub(super) fn limit(
+        &self,
+        spec: &Value,
+        current: i64,
+        recommended: i64,
+        now: i64,
+    ) -> (i64, ConditionReason) {
         let (min, max) = bounds(spec);
         let (floor, ceiling) = match spec.get("behavior") {
             None => (0, (current * 2).max(4)),
@@ -123,14 +129,14 @@ impl History {
         };
         let most = if ceiling < max { (ceiling.max(min), UP_LIMIT) } else { (max, TOO_MANY) };
         let least = if floor > min { (floor, DOWN_LIMIT) } else { (min, TOO_FEW) };
-        match wanted {
-            _ if wanted > most.0 => most,
-            _ if wanted < least.0 => least,
-            _ => (wanted, WITHIN_RANGE),
+        match recommended {
+            _ if recommended > most.0 => most,
+            _ if recommended < least.0 => least,
+            _ => (recommended, WITHIN_RANGE),
         }
     }
 
-    /// By how many replicas the rules still let it move in the direction of `sign`.
+    /// How many more replicas the policies allow to add (`sign` 1) or remove (`sign` -1).
     fn allowance(&self, rules: &Value, sign: i64, current: i64, now: i64) -> i64 {
         let allowed = list(&rules["policies"]).iter().map(|policy| {
             let number = |field: &str| policy[field].as_i64().unwrap_or(0);

@@ -1,11 +1,11 @@
-//! The five types of metrics: where each is read, and what it proposes.
+//! The five metric source types: how each is fetched, and the replica count it proposes.
 
 use anyhow::{Context as _, ensure};
 use http::Method;
 use jiff::SignedDuration;
 use serde_json::{Value, json};
 
-use super::replicas::{Goal, Reading, Readings, Workload, milli};
+use super::replicas::{MetricTarget, PodMetric, PodMetrics, Workload, milli};
 use crate::apiserver::Client;
 use api::quantity::Format;
 use api::selector::LabelSelector;
@@ -13,26 +13,26 @@ use api::validate::error::{list, text};
 use api::{Quantity, time};
 use client::Api;
 
-/// What one metric says.
+/// The replica count that one metric proposes.
 pub(super) struct Proposal {
     pub(super) replicas: i64,
-    /// The metric, as messages name it.
+    /// The metric's name in events and conditions.
     pub(super) name: String,
     /// Its entry of `currentMetrics`.
     pub(super) status: Value,
 }
 
 /// Reads the metrics of one workload.
-pub(super) struct Meter<'a> {
+pub(super) struct MetricsClient<'a> {
     pub(super) client: &'a Client,
     pub(super) api: &'a Api,
     pub(super) namespace: &'a str,
-    /// Selects its pods.
+    /// The label selector of the workload's pods.
     pub(super) selector: &'a str,
     pub(super) workload: Workload,
 }
 
-impl Meter<'_> {
+impl MetricsClient<'_> {
     pub(super) async fn propose(&self, metric: &Value) -> anyhow::Result<Proposal> {
         let (field, mut proposal) = match text(metric, "type") {
             "Resource" => ("resource", self.resource(&metric["resource"]).await?),
@@ -56,8 +56,8 @@ impl Meter<'_> {
             (text(source, "name"), text(source, "container"), &source["target"]);
         let percent = target["averageUtilization"].as_i64().unwrap_or(100);
         let (goal, measure) = match milli(&target["averageValue"]) {
-            Some(value) => (Goal::Average(value), "usage"),
-            None => (Goal::Utilization { percent, resource, container }, "utilization"),
+            Some(value) => (MetricTarget::Average(value), "usage"),
+            None => (MetricTarget::Utilization { percent, resource, container }, "utilization"),
         };
         let path = ["metrics.k8s.io", "v1beta1", "namespaces", self.namespace, "pods"];
         let items = self.items("resource", &path, &[("labelSelector", self.selector)]).await;
@@ -66,7 +66,10 @@ impl Meter<'_> {
         };
         let [replicas, average, level] = items
             .with_context(|| format!("unable to get metrics for resource {resource}"))
-            .and_then(|items| self.workload.by_pods(&items.iter().filter_map(read).collect(), goal))
+            .and_then(|items| {
+                self.workload
+                    .replicas_for_pod_metric(&items.iter().filter_map(read).collect(), goal)
+            })
             .with_context(|| format!("failed to get {resource} {measure}"))?;
         let average = match resource {
             "memory" => Quantity::from_units(average / 1000).to_text(Format::Binary),
@@ -74,7 +77,7 @@ impl Meter<'_> {
         };
         let (mut name, mut status) =
             (format!("{resource} resource"), json!({"averageValue": average}));
-        if let Goal::Utilization { .. } = goal {
+        if let MetricTarget::Utilization { .. } = goal {
             let whose = if container.is_empty() { "" } else { " container" };
             name = format!("{resource}{whose} resource utilization (percentage of request)");
             status["averageUtilization"] = level.min(i32::MAX.into()).into();
@@ -87,12 +90,13 @@ impl Meter<'_> {
         let items = self.custom(source, &["pods", "*"], self.selector).await;
         let items = items.with_context(|| format!("unable to get metric {name}"))?;
         let read = |one: &Value| {
-            let reading = Reading { value: milli(&one["value"])?, cpu_since: None };
+            let reading = PodMetric { value: milli(&one["value"])?, cpu_since: None };
             Some((text(&one["describedObject"], "name").to_owned(), reading))
         };
-        let readings: Readings = items.iter().filter_map(read).collect();
+        let readings: PodMetrics = items.iter().filter_map(read).collect();
         let goal = milli(&source["target"]["averageValue"]).context("no average value is set")?;
-        let [replicas, average, _] = self.workload.by_pods(&readings, Goal::Average(goal))?;
+        let [replicas, average, _] =
+            self.workload.replicas_for_pod_metric(&readings, MetricTarget::Average(goal))?;
         Ok(Proposal {
             replicas,
             name: format!("pods metric {name}"),
@@ -104,7 +108,7 @@ impl Meter<'_> {
         let (name, described) = (text(&source["metric"], "name"), &source["describedObject"]);
         let (kind, object) = (super::kind_of(self.api, described)?, text(described, "name"));
         let items = match kind.resource().as_str() {
-            // Always the autoscaler's own.
+            // The namespace is always the autoscaler's own.
             "namespaces" => self.custom(source, &["metrics"], "").await,
             resource => self.custom(source, &[resource, object], "").await,
         };
@@ -112,8 +116,13 @@ impl Meter<'_> {
         let items = items.with_context(|| {
             format!("unable to get metric {name} on {kind} {namespace}/{object}")
         })?;
-        let shared = source["target"]["type"] == "AverageValue";
-        self.by_total(format!("{kind} metric {name}"), &items, &source["target"], shared)
+        let is_average = source["target"]["type"] == "AverageValue";
+        self.propose_from_total(
+            format!("{kind} metric {name}"),
+            &items,
+            &source["target"],
+            is_average,
+        )
     }
 
     async fn external(&self, source: &Value) -> anyhow::Result<Proposal> {
@@ -124,30 +133,30 @@ impl Meter<'_> {
         let items = items.with_context(|| {
             format!("unable to get external metric {namespace}/{name}/{labels}")
         })?;
-        let shared = source["target"].get("averageValue").is_some();
-        self.by_total(
+        let is_average = source["target"].get("averageValue").is_some();
+        self.propose_from_total(
             format!("external metric {name}({labels})"),
             &items,
             &source["target"],
-            shared,
+            is_average,
         )
     }
 
-    fn by_total(
+    fn propose_from_total(
         &self,
         name: String,
         items: &[Value],
         target: &Value,
-        shared: bool,
+        is_average: bool,
     ) -> anyhow::Result<Proposal> {
         let total = sum(items.iter().map(|one| &one["value"])).context("a metric has no value")?;
-        let field = if shared { "averageValue" } else { "value" };
+        let field = if is_average { "averageValue" } else { "value" };
         let target = milli(&target[field])
             .context("neither a value target nor an average value target was set")?;
-        let (replicas, value) = if shared {
-            self.workload.by_share(total, target)
+        let (replicas, value) = if is_average {
+            self.workload.replicas_for_average_value(total, target)
         } else {
-            (self.workload.by_value(total, target)?, total)
+            (self.workload.replicas_for_value(total, target)?, total)
         };
         Ok(Proposal { replicas, name, status: json!({field: show(value)}) })
     }
@@ -159,7 +168,7 @@ impl Meter<'_> {
         selector: &str,
     ) -> anyhow::Result<Vec<Value>> {
         const GROUP: &str = "custom.metrics.k8s.io";
-        let group = Box::pin(self.client.ask(self.api, Method::GET, &[GROUP], &[])).await;
+        let group = Box::pin(self.client.request(self.api, Method::GET, &[GROUP], &[])).await;
         let group = group.context("no custom metrics API (custom.metrics.k8s.io) registered")?;
         let root =
             [GROUP, text(&group["preferredVersion"], "version"), "namespaces", self.namespace];
@@ -178,27 +187,27 @@ impl Meter<'_> {
         path: &[&str],
         query: &[(&str, &str)],
     ) -> anyhow::Result<Vec<Value>> {
-        let answer = Box::pin(self.client.ask(self.api, Method::GET, path, query)).await;
-        let answer =
-            answer.with_context(|| format!("unable to fetch metrics from {which} metrics API"))?;
-        let items = list(&answer["items"]);
+        let response = Box::pin(self.client.request(self.api, Method::GET, path, query)).await;
+        let response = response
+            .with_context(|| format!("unable to fetch metrics from {which} metrics API"))?;
+        let items = list(&response["items"]);
         ensure!(!items.is_empty(), "no metrics returned from {which} metrics API");
         Ok(items.to_vec())
     }
 }
 
-/// From a `PodMetrics`: the usage of one container, or of all if it is empty.
-fn reading(pod: &Value, resource: &str, container: &str) -> Option<Reading> {
+/// The usage of `container` in a `PodMetrics`, or of all containers if the name is empty.
+fn reading(pod: &Value, resource: &str, container: &str) -> Option<PodMetric> {
     let counted = list(&pod["containers"])
         .iter()
         .filter(|one| container.is_empty() || one["name"] == container);
     let value = sum(counted.map(|one| &one["usage"][resource]))?;
     let window: SignedDuration = text(pod, "window").parse().unwrap_or_default();
     let since = time::parse(text(pod, "timestamp"))?.checked_sub(window).ok();
-    Some(Reading { value, cpu_since: since.filter(|_| resource == "cpu") })
+    Some(PodMetric { value, cpu_since: since.filter(|_| resource == "cpu") })
 }
 
-/// `None` unless there are some and all are quantities.
+/// The sum in thousandths; `None` if there are no values or one is not a quantity.
 fn sum<'a>(quantities: impl Iterator<Item = &'a Value>) -> Option<i64> {
     quantities.map(milli).reduce(|sum, one| Some(sum?.saturating_add(one?)))?
 }

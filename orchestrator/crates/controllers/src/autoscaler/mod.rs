@@ -1,5 +1,6 @@
-//! HorizontalPodAutoscalers: every 15 seconds each metric proposes a number of replicas
-//! ([`metrics`], [`replicas`]), and the largest, damped by [`behavior`], goes into the target's scale.
+//! The HorizontalPodAutoscaler controller. Every 15 seconds each metric proposes a replica count
+//! ([`metrics`], [`replicas`]). The largest is stabilized and limited ([`behavior`]), then written
+//! to the target's `scale` subresource.
 
 mod behavior;
 mod metrics;
@@ -15,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use self::behavior::{History, WITHIN_RANGE};
-use self::metrics::{Meter, Proposal};
+use self::metrics::{MetricsClient, Proposal};
 use self::replicas::Workload;
 use super::apiserver::Client;
 use super::{Config, set_counts};
@@ -33,42 +34,45 @@ const ABLE: &str = "AbleToScale";
 const ACTIVE: &str = "ScalingActive";
 const AT_ZERO: &str = "ScaledToZero";
 
-/// See the module's text.
-pub(super) struct Autoscalers {
+/// Reconciles HorizontalPodAutoscalers.
+pub(super) struct AutoscalerController {
     autoscalers: Arc<dyn AnyCache>,
     pods: Cache<Pod>,
     client: Client,
     started: Instant,
-    known: Mutex<BTreeMap<Key, Known>>,
+    states: Mutex<BTreeMap<Key, AutoscalerState>>,
 }
 
 #[derive(Default)]
-struct Known {
+struct AutoscalerState {
     uid: String,
     history: History,
     selector: Option<LabelSelector>,
 }
 
-impl Autoscalers {
+impl AutoscalerController {
     pub(super) fn new(context: &Context, config: Config) -> (Self, Work<Key>) {
         let (work, autoscalers) = (Work::default(), context.caches.any(&AUTOSCALER));
         let queue = work.clone();
-        // Not for a change of the status, which each run makes.
+        // Ignore status updates: every reconcile makes one.
         autoscalers.subscribe_meta(Box::new(move |old, new| {
             if old.map(|meta| meta.generation) != new.map(|meta| meta.generation) {
                 new.or(old).into_iter().for_each(|meta| queue.add(meta.key()));
             }
         }));
         let (pods, client) = (context.caches.get(), Client::new(config, Self::NAME));
-        (Self { autoscalers, pods, client, started: Instant::now(), known: Mutex::default() }, work)
+        (
+            Self { autoscalers, pods, client, started: Instant::now(), states: Mutex::default() },
+            work,
+        )
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<Key, Known>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn states(&self) -> MutexGuard<'_, BTreeMap<Key, AutoscalerState>> {
+        self.states.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Controller for Autoscalers {
+impl Controller for AutoscalerController {
     type Key = Key;
     const NAME: &'static str = "horizontal-pod-autoscaler";
 
@@ -78,11 +82,15 @@ impl Controller for Autoscalers {
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let Some(object) = api.get(&AUTOSCALER, key).await? else {
-            self.known().remove(key);
+            self.states().remove(key);
             return Ok(Next::Await);
         };
-        let mut run =
-            Run { all: self, api, spec: &object.as_value()["spec"], next: object.clone() };
+        let mut run = Reconciliation {
+            controller: self,
+            api,
+            spec: &object.as_value()["spec"],
+            next: object.clone(),
+        };
         Box::pin(run.scale()).await?;
         let write = |stored: &mut Object| {
             if stored.uid() == object.uid() {
@@ -108,16 +116,16 @@ fn kind_of(api: &Api, reference: &Value) -> Result<Kind, Status> {
     })
 }
 
-/// One look at one autoscaler.
-struct Run<'a> {
-    all: &'a Autoscalers,
+/// One reconcile of one autoscaler.
+struct Reconciliation<'a> {
+    controller: &'a AutoscalerController,
     api: &'a Api,
     spec: &'a Value,
-    /// The autoscaler with the status that it is to have.
+    /// The autoscaler with its new status.
     next: Object,
 }
 
-impl Run<'_> {
+impl Reconciliation<'_> {
     async fn scale(&mut self) -> Result<(), Error> {
         let (kind, scale) = match self.target().await {
             Ok(found) => found,
@@ -126,11 +134,11 @@ impl Run<'_> {
                 let message = format!(
                     "the HPA controller was unable to get the target's current scale: {why}"
                 );
-                self.set(ABLE, false, ("FailedGetScale", &message));
+                self.set_condition(ABLE, false, ("FailedGetScale", &message));
                 return Ok(());
             }
         };
-        self.set(
+        self.set_condition(
             ABLE,
             true,
             ("SucceededGetScale", "the HPA controller was able to get the target's current scale"),
@@ -140,10 +148,10 @@ impl Run<'_> {
         set_counts(&mut self.next, &[("currentReplicas", current)]);
         self.next.set("/status/observedGeneration", self.next.generation());
         self.next.set("/status/currentMetrics", Value::Null);
-        // Whoever else has scaled it to zero has switched the autoscaler off.
+        // Autoscaling is disabled if the target was scaled to zero by anyone but this autoscaler.
         let idle = self.next.condition(AT_ZERO).is_some_and(|one| one["status"] == "True");
         let (desired, why) = if current == 0 && !idle {
-            self.set(
+            self.set_condition(
                 ACTIVE,
                 false,
                 (
@@ -157,10 +165,10 @@ impl Run<'_> {
         } else if current < min {
             (min, "Current number of replicas below Spec.MinReplicas".to_owned())
         } else {
-            let Some(proposal) = Box::pin(self.measure(&scale, current)).await? else {
+            let Some(proposal) = Box::pin(self.compute_replicas(&scale, current)).await? else {
                 return Ok(());
             };
-            self.damp(current, &proposal)
+            self.normalize(current, &proposal)
         };
         if desired == current
             || Box::pin(self.rescale(&kind, &scale.key(), (current, desired), &why)).await
@@ -179,24 +187,24 @@ impl Run<'_> {
         Ok((kind, scale))
     }
 
-    /// The pods of the target, unless it has no selector or another autoscaler has them too.
+    /// The target's pods. Fails if it has no selector or another autoscaler selects them too.
     fn select(&self, text: &str) -> Result<Vec<Arc<Pod>>, (&'static str, String)> {
         if text.is_empty() {
             return Err(("InvalidSelector", "the HPA target's scale is missing a selector".into()));
         }
         let selector =
             LabelSelector::parse(text).map_err(|why| ("InvalidSelector", why.message))?;
-        let mut pods = self.all.pods.in_namespace(self.next.namespace().unwrap_or_default());
+        let mut pods = self.controller.pods.in_namespace(self.next.namespace().unwrap_or_default());
         pods.retain(|pod| selector.matches_map(&pod.meta.labels));
-        self.remember(|known, _| known.selector = Some(selector));
+        self.with_state(|state, _| state.selector = Some(selector));
         let selects =
             |one: &LabelSelector| pods.iter().any(|pod| one.matches_map(&pod.meta.labels));
-        let known = self.all.known();
-        let rivals = known.iter().filter(|(key, one)| {
+        let states = self.controller.states();
+        let overlapping = states.iter().filter(|(key, one)| {
             key.namespace.as_deref() == self.next.namespace()
                 && one.selector.as_ref().is_some_and(selects)
         });
-        if let [(one, _), (other, _)] = rivals.take(2).collect::<Vec<_>>()[..] {
+        if let [(one, _), (other, _)] = overlapping.take(2).collect::<Vec<_>>()[..] {
             let how = format!("controlled by more than one HPA (e.g. [{one} {other}])");
             return Err(("AmbiguousSelector", format!("pods by selector {text} are {how}")));
         }
@@ -204,10 +212,14 @@ impl Run<'_> {
     }
 
     /// The largest proposal. While a metric cannot be read, the others may only scale up.
-    async fn measure(&mut self, scale: &Object, current: i64) -> Result<Option<Proposal>, Error> {
+    async fn compute_replicas(
+        &mut self,
+        scale: &Object,
+        current: i64,
+    ) -> Result<Option<Proposal>, Error> {
         let (api, selector) = (self.api, scale.text("/status/selector").unwrap_or_default());
         let selected = self.select(selector).map_err(|(reason, message)| {
-            self.set(ACTIVE, false, (reason, &message));
+            self.set_condition(ACTIVE, false, (reason, &message));
             self.report(Severity::Warning, reason, message);
         });
         let (Ok(selected), mut pods) = (selected, Vec::new()) else { return Ok(None) };
@@ -219,11 +231,11 @@ impl Run<'_> {
             current,
             observed,
             pods,
-            tolerated: behavior::tolerated(self.spec),
+            tolerance: behavior::tolerance(self.spec),
             now: api.now(),
         };
-        let meter = Meter {
-            client: &self.all.client,
+        let metrics_client = MetricsClient {
+            client: &self.controller.client,
             api,
             namespace: scale.namespace().unwrap_or_default(),
             selector,
@@ -231,7 +243,7 @@ impl Run<'_> {
         };
         let (mut statuses, mut proposals, mut failure) = (Vec::new(), Vec::new(), None);
         for metric in self.next.items("/spec/metrics") {
-            match meter.propose(metric).await {
+            match metrics_client.propose(metric).await {
                 Ok(proposal) => {
                     statuses.push(proposal.status.clone());
                     proposals.push(proposal);
@@ -252,11 +264,11 @@ impl Run<'_> {
         if let Some(Proposal { name, .. }) = &largest {
             let message =
                 format!("the HPA was able to successfully calculate a replica count from {name}");
-            self.set(ACTIVE, true, ("ValidMetricFound", &message));
+            self.set_condition(ACTIVE, true, ("ValidMetricFound", &message));
         } else if let Some((reason, why)) = failure {
             let message = format!("{invalid}, first error is: {why:#}");
             self.report(Severity::Warning, "FailedComputeMetricsReplicas", message);
-            self.set(
+            self.set_condition(
                 ACTIVE,
                 false,
                 (&reason, &format!("the HPA was unable to compute the replica count: {why:#}")),
@@ -265,14 +277,15 @@ impl Run<'_> {
         Ok(largest)
     }
 
-    fn damp(&mut self, current: i64, proposal: &Proposal) -> (i64, String) {
-        let (stabilized, (desired, limited)) = self.remember(|Known { history, .. }, now| {
-            let (stable, why) =
-                history.stabilize(self.spec, current, proposal.replicas.max(0), now);
-            (why, history.limit(self.spec, current, stable, now))
-        });
-        self.set(ABLE, true, stabilized);
-        self.set("ScalingLimited", limited != WITHIN_RANGE, limited);
+    fn normalize(&mut self, current: i64, proposal: &Proposal) -> (i64, String) {
+        let (stabilized, (desired, limited)) =
+            self.with_state(|AutoscalerState { history, .. }, now| {
+                let (stable, why) =
+                    history.stabilize(self.spec, current, proposal.replicas.max(0), now);
+                (why, history.limit(self.spec, current, stable, now))
+            });
+        self.set_condition(ABLE, true, stabilized);
+        self.set_condition("ScalingLimited", limited != WITHIN_RANGE, limited);
         let why = if desired > current {
             format!("{} above target", proposal.name)
         } else {
@@ -281,7 +294,7 @@ impl Run<'_> {
         (desired, why)
     }
 
-    /// Tells whether the scale was written.
+    /// Returns whether the scale was written.
     async fn rescale(
         &mut self,
         kind: &Kind,
@@ -298,33 +311,34 @@ impl Run<'_> {
             self.report(Severity::Warning, "FailedRescale", format!("{event}; error: {error}"));
             let message =
                 format!("the HPA controller was unable to update the target scale: {error}");
-            self.set(ABLE, false, ("FailedUpdateScale", &message));
+            self.set_condition(ABLE, false, ("FailedUpdateScale", &message));
             return false;
         }
         self.report(Severity::Normal, "SuccessfulRescale", event);
-        self.remember(|known, now| known.history.record_change(desired - current, now));
+        self.with_state(|state, now| state.history.record_change(desired - current, now));
         let message =
             format!("the HPA controller was able to update the target scale to {desired}");
-        self.set(ABLE, true, ("SucceededRescale", &message));
+        self.set_condition(ABLE, true, ("SucceededRescale", &message));
         let zero = match desired {
             0 => (AT_ZERO, "the HPA controller scaled the workload to zero"),
             _ => ("NotScaledToZero", "the HPA controller did not scale the workload to zero"),
         };
-        self.set(AT_ZERO, desired == 0, zero);
+        self.set_condition(AT_ZERO, desired == 0, zero);
         self.next.set("/status/lastScaleTime", time::seconds(self.api.now()));
         true
     }
 
-    fn remember<T>(&self, work: impl FnOnce(&mut Known, i64) -> T) -> T {
-        let mut all = self.all.known();
-        let known = all.entry(self.next.key()).or_default();
-        if known.uid != self.next.uid() {
-            *known = Known { uid: self.next.uid().to_owned(), ..Known::default() };
+    fn with_state<T>(&self, work: impl FnOnce(&mut AutoscalerState, i64) -> T) -> T {
+        let mut all = self.controller.states();
+        let state = all.entry(self.next.key()).or_default();
+        if state.uid != self.next.uid() {
+            *state =
+                AutoscalerState { uid: self.next.uid().to_owned(), ..AutoscalerState::default() };
         }
-        work(known, self.all.started.elapsed().as_millis().try_into().unwrap_or(i64::MAX))
+        work(state, self.controller.started.elapsed().as_millis().try_into().unwrap_or(i64::MAX))
     }
 
-    fn set(&mut self, kind: &str, holds: bool, (reason, message): (&str, &str)) {
+    fn set_condition(&mut self, kind: &str, holds: bool, (reason, message): (&str, &str)) {
         let status = if holds { "True" } else { "False" };
         set_condition(&mut self.next, Condition { kind, status, reason, message }, self.api.now());
     }

@@ -1,4 +1,4 @@
-//! How many replicas one metric asks for. *Pure.* Values are in thousandths.
+//! The replica calculator: how many replicas one metric needs. *Pure.* Values are in thousandths.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -12,39 +12,39 @@ use api::resources::PodResources;
 use api::validate::error::text;
 use api::{Object, Quantity, time};
 
-/// For so long after its start, what a pod burns before it is ready does not count.
+/// For this long after a pod starts, its CPU usage from before it was ready is ignored.
 const CPU_INITIALIZATION: SignedDuration = SignedDuration::from_mins(5);
-/// A pod that is unready since so soon after its start has never been ready.
+/// A pod that turned unready this soon after its start counts as never having been ready.
 const INITIAL_READINESS: SignedDuration = SignedDuration::from_secs(30);
 const NO_PODS: &str = "no pods returned by selector while calculating replica count";
 
-/// What is scaled.
+/// The scale target and its pods.
 pub(super) struct Workload {
     /// `spec.replicas` of its scale.
     pub(super) current: i64,
     /// `status.replicas`.
     pub(super) observed: i64,
     pub(super) pods: Vec<Object>,
-    /// Ratios of usage to target that change nothing.
-    pub(super) tolerated: RangeInclusive<f64>,
+    /// The range of usage-to-target ratios that causes no scaling.
+    pub(super) tolerance: RangeInclusive<f64>,
     pub(super) now: Timestamp,
 }
 
 /// A metric of one pod.
-pub(super) struct Reading {
+pub(super) struct PodMetric {
     pub(super) value: i64,
-    /// When its measurement began, if it is the use of processors.
+    /// The start of the sample window; set for CPU metrics only.
     pub(super) cpu_since: Option<Timestamp>,
 }
 
-/// By the name of the pod.
-pub(super) type Readings = BTreeMap<String, Reading>;
+/// Metrics by pod name.
+pub(super) type PodMetrics = BTreeMap<String, PodMetric>;
 
-/// What a metric of pods should be.
+/// The target of a per-pod metric.
 #[derive(Clone, Copy)]
-pub(super) enum Goal<'a> {
+pub(super) enum MetricTarget<'a> {
     Average(i64),
-    /// Of the requests of one container, or of all if it is empty.
+    /// A percentage of the requests of `container`, or of all containers if the name is empty.
     Utilization {
         percent: i64,
         resource: &'a str,
@@ -52,8 +52,8 @@ pub(super) enum Goal<'a> {
     },
 }
 
-/// Values and requests of some pods. Without requests, each pod counts as asking for 100, which
-/// makes a percentage an average.
+/// The summed values and requests of a group of pods. For an average-value target each pod counts
+/// as requesting 100, so that the percentage equals the average.
 #[derive(Default, Clone, Copy)]
 struct Sum {
     pods: i64,
@@ -76,9 +76,13 @@ impl Sum {
 }
 
 impl Workload {
-    /// The replicas, the average value and the level that is compared with the goal. Pods without a
-    /// reading, and those that are not ready, are assumed to speak against the change.
-    pub(super) fn by_pods(&self, readings: &Readings, goal: Goal<'_>) -> anyhow::Result<[i64; 3]> {
+    /// Returns the replica count, the average value, and the level that is compared with the
+    /// target. Unready pods and pods without a metric are given values that dampen the change.
+    pub(super) fn replicas_for_pod_metric(
+        &self,
+        readings: &PodMetrics,
+        goal: MetricTarget<'_>,
+    ) -> anyhow::Result<[i64; 3]> {
         let [ready, unready, missing] = self.group(readings, goal)?;
         ensure!(
             ready.pods > 0,
@@ -86,8 +90,8 @@ impl Workload {
         );
         ensure!(ready.requests > 0, "no metrics returned matched known pods");
         let (target, busy) = match goal {
-            Goal::Average(value) => (value, value),
-            Goal::Utilization { percent, .. } => (percent, percent.max(100)),
+            MetricTarget::Average(value) => (value, value),
+            MetricTarget::Utilization { percent, .. } => (percent, percent.max(100)),
         };
         let direction = ready.percent().cmp(&target);
         let all = match direction {
@@ -101,12 +105,12 @@ impl Workload {
         let replicas = ceil(ratio * all.pods as f64);
         let reversed =
             all.percent().cmp(&target) != direction || replicas.cmp(&self.current) != direction;
-        let stays = self.tolerated.contains(&ratio) || (all.pods > ready.pods && reversed);
+        let stays = self.tolerance.contains(&ratio) || (all.pods > ready.pods && reversed);
         let average = (ready.value / i128::from(ready.pods)).try_into().unwrap_or(i64::MAX);
         Ok([if stays { self.current } else { replicas }, average, ready.percent()])
     }
 
-    fn group(&self, readings: &Readings, goal: Goal<'_>) -> anyhow::Result<[Sum; 3]> {
+    fn group(&self, readings: &PodMetrics, goal: MetricTarget<'_>) -> anyhow::Result<[Sum; 3]> {
         ensure!(!self.pods.is_empty(), NO_PODS);
         let [mut ready, mut unready, mut missing] = [Sum::default(); 3];
         for pod in self.pods.iter().filter(|pod| !pod.is_deleting()) {
@@ -114,7 +118,7 @@ impl Workload {
                 (Some("Failed"), _) => continue,
                 (Some("Pending"), _) => (&mut unready, 0),
                 (_, None) => (&mut missing, 0),
-                (_, Some(Reading { cpu_since: Some(since), .. }))
+                (_, Some(PodMetric { cpu_since: Some(since), .. }))
                     if self.is_starting(pod, *since).unwrap_or(true) =>
                 {
                     (&mut unready, 0)
@@ -122,8 +126,10 @@ impl Workload {
                 (_, Some(reading)) => (&mut ready, reading.value),
             };
             let requests = match goal {
-                Goal::Average(_) => 100,
-                Goal::Utilization { resource, container, .. } => request(pod, resource, container)?,
+                MetricTarget::Average(_) => 100,
+                MetricTarget::Utilization { resource, container, .. } => {
+                    request(pod, resource, container)?
+                }
             };
             *group = group.plus(Sum { pods: 1, value: value.into(), requests: requests.into() });
         }
@@ -142,13 +148,14 @@ impl Workload {
         })
     }
 
-    /// For one value of the whole workload that falls as ready pods are added.
-    pub(super) fn by_value(&self, value: i64, target: i64) -> anyhow::Result<i64> {
+    /// The replica count for a `Value` target: a workload-wide value that falls as ready pods are
+    /// added.
+    pub(super) fn replicas_for_value(&self, value: i64, target: i64) -> anyhow::Result<i64> {
         let ratio = value as f64 / target as f64;
         if self.current == 0 {
             return Ok(ceil(ratio));
         }
-        if self.tolerated.contains(&ratio) {
+        if self.tolerance.contains(&ratio) {
             return Ok(self.current);
         }
         ensure!(!self.pods.is_empty(), "unable to calculate ready pods: {NO_PODS}");
@@ -159,10 +166,10 @@ impl Workload {
         Ok(ceil(ratio * count(self.pods.iter().filter(is_ready).count()) as f64))
     }
 
-    /// For one value that the pods share: the replicas, and the present share of each.
-    pub(super) fn by_share(&self, value: i64, target: i64) -> (i64, i64) {
+    /// The replica count for an `AverageValue` target, and the current value per pod.
+    pub(super) fn replicas_for_average_value(&self, value: i64, target: i64) -> (i64, i64) {
         let needed = value as f64 / target as f64;
-        let stays = self.tolerated.contains(&(needed / self.observed as f64));
+        let stays = self.tolerance.contains(&(needed / self.observed as f64));
         (
             if stays { self.observed } else { ceil(needed) },
             ceil(value as f64 / self.observed.max(1) as f64),

@@ -1,16 +1,16 @@
-//! The arithmetic of autoscaling, by tables.
+//! Table tests of the autoscaler's arithmetic.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::behavior::{History, tolerated};
-use super::replicas::{Goal, Reading, Readings, Workload};
+use super::behavior::{History, tolerance};
+use super::replicas::{MetricTarget, PodMetric, PodMetrics, Workload};
 use api::Object;
 
-/// Pods that request one processor each. A word is the usage of a ready pod, `!` before it marks
-/// one that is not ready, and `?` is one without a reading.
-fn workload(words: &str) -> (Workload, Readings) {
-    let (now, mut pods, mut readings) = (Timestamp::UNIX_EPOCH, Vec::new(), Readings::new());
+/// Pods that request one CPU each. Each word is a pod's usage; a leading `!` marks an unready pod,
+/// and `?` is a pod without a metric.
+fn workload(words: &str) -> (Workload, PodMetrics) {
+    let (now, mut pods, mut readings) = (Timestamp::UNIX_EPOCH, Vec::new(), PodMetrics::new());
     for (nth, word) in words.split_whitespace().enumerate() {
         let (ready, at) = (if word.starts_with('!') { "False" } else { "True" }, now.to_string());
         pods.extend(Object::from_value(json!({
@@ -22,12 +22,12 @@ fn workload(words: &str) -> (Workload, Readings) {
             },
         })));
         if let Ok(value) = word.trim_start_matches('!').parse() {
-            readings.insert(nth.to_string(), Reading { value, cpu_since: Some(now) });
+            readings.insert(nth.to_string(), PodMetric { value, cpu_since: Some(now) });
         }
     }
     let current = crate::count(pods.len());
     (
-        Workload { current, observed: current, pods, tolerated: tolerated(&Value::Null), now },
+        Workload { current, observed: current, pods, tolerance: tolerance(&Value::Null), now },
         readings,
     )
 }
@@ -46,13 +46,20 @@ fn pods_that_say_nothing_speak_against_a_change() {
         ("100 ? ?", 20, 3),
     ] {
         let (workload, readings) = workload(pods);
-        let goal = Goal::Utilization { percent, resource: "cpu", container: "" };
-        assert_eq!(workload.by_pods(&readings, goal).expect(pods)[0], expected, "{pods}");
+        let goal = MetricTarget::Utilization { percent, resource: "cpu", container: "" };
+        assert_eq!(
+            workload.replicas_for_pod_metric(&readings, goal).expect(pods)[0],
+            expected,
+            "{pods}"
+        );
     }
     let (workload, readings) = workload("100 100 100 ?");
-    assert_eq!(workload.by_pods(&readings, Goal::Average(400)).expect("has pods"), [2, 100, 100]);
-    let goal = Goal::Utilization { percent: 1, resource: "memory", container: "" };
-    let refusal = workload.by_pods(&readings, goal).expect_err("none is requested");
+    assert_eq!(
+        workload.replicas_for_pod_metric(&readings, MetricTarget::Average(400)).expect("has pods"),
+        [2, 100, 100]
+    );
+    let goal = MetricTarget::Utilization { percent: 1, resource: "memory", container: "" };
+    let refusal = workload.replicas_for_pod_metric(&readings, goal).expect_err("none is requested");
     assert_eq!(refusal.to_string(), "missing request for memory in container c of Pod 0");
 }
 
@@ -61,23 +68,27 @@ fn a_value_of_the_whole_counts_ready_pods_and_wakes_from_zero() {
     let (three, none) = (workload("1 1 !1").0, workload("").0);
     assert_eq!(
         [
-            three.by_value(200, 100).ok(),
-            three.by_value(105, 100).ok(),
-            none.by_value(250, 100).ok()
+            three.replicas_for_value(200, 100).ok(),
+            three.replicas_for_value(105, 100).ok(),
+            none.replicas_for_value(250, 100).ok()
         ],
         [4, 3, 3].map(Some)
     );
     assert_eq!(
-        [three.by_share(450, 100), three.by_share(315, 100), none.by_share(0, 100)],
+        [
+            three.replicas_for_average_value(450, 100),
+            three.replicas_for_average_value(315, 100),
+            none.replicas_for_average_value(0, 100)
+        ],
         [(5, 150), (3, 105), (0, 0)]
     );
 }
 
-/// The replicas after each of some recommendations, a minute apart.
-fn follow(spec: &Value, mut current: i64, wanted: &[i64]) -> Vec<i64> {
+/// The replica count after each recommendation; they are a minute apart.
+fn follow(spec: &Value, mut current: i64, recommended: &[i64]) -> Vec<i64> {
     let mut history = History::default();
-    let steps = (0..).step_by(60_000).zip(wanted).map(|(now, wanted)| {
-        let (stable, _) = history.stabilize(spec, current, *wanted, now);
+    let steps = (0..).step_by(60_000).zip(recommended).map(|(now, recommended)| {
+        let (stable, _) = history.stabilize(spec, current, *recommended, now);
         let (next, _) = history.limit(spec, current, stable, now);
         history.record_change(next - current, now);
         current = next;

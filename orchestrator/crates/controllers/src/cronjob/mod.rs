@@ -1,6 +1,6 @@
-//! Makes a Job whenever a CronJob is due, and takes the oldest away.
+//! The CronJob controller: creates a Job at each scheduled time and deletes old Jobs.
 //!
-//! The name of a Job tells the minute it was due, so that none is made twice. [`plan`] holds the
+//! A Job's name contains its scheduled minute, so no Job is created twice. [`plan`] holds the
 //! policy.
 
 mod plan;
@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use self::plan::{Edit, Plan, zone};
-use super::{managed_by, work_of};
+use self::plan::{Plan, ScheduleEdit, zone};
+use super::{enqueue_object, enqueue_owner};
 use api::kinds::{CRON_JOB, JOB};
 use api::lifecycle::Propagation;
 use api::{Key, Object, time};
@@ -23,17 +23,17 @@ use client::view::{CronJob, CronJobStatus, Index, Job, ObjectRef, Reference};
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
 use registry::Part;
 
-/// Annotation of a Job with the time it was due, on its own clock.
-const DUE: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+/// A Job's annotation with its scheduled time, in the CronJob's time zone.
+const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
-/// See the module's text.
-pub(super) struct CronJobs {
+/// Reconciles CronJobs.
+pub(super) struct CronJobController {
     crons: Cache<CronJob>,
     jobs: Cache<Job>,
-    edits: Mutex<BTreeMap<Key, Edit>>,
+    edits: Mutex<BTreeMap<Key, ScheduleEdit>>,
 }
 
-impl CronJobs {
+impl CronJobController {
     pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
         let work = Work::default();
         let this = Self {
@@ -41,18 +41,18 @@ impl CronJobs {
             jobs: context.caches.get(),
             edits: Mutex::default(),
         };
-        this.crons.subscribe(work_of(&work));
-        this.jobs.subscribe(managed_by(&work, &CRON_JOB, |_| Vec::new()));
+        this.crons.subscribe(enqueue_object(&work));
+        this.jobs.subscribe(enqueue_owner(&work, &CRON_JOB, |_| Vec::new()));
         (this, work)
     }
 
-    fn edits(&self) -> MutexGuard<'_, BTreeMap<Key, Edit>> {
+    fn edits(&self) -> MutexGuard<'_, BTreeMap<Key, ScheduleEdit>> {
         self.edits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Jobs that the status names and that are gone. The store is asked, because a cache may be late
-    /// and a run is not to begin beside another.
-    async fn gone(
+    /// The UIDs in `status.active` whose Jobs no longer exist. Reads the store, because a stale
+    /// cache could let a Job start while another still runs.
+    async fn missing_jobs(
         &self,
         cron: &CronJob,
         jobs: &[Arc<Job>],
@@ -70,7 +70,7 @@ impl CronJobs {
     }
 }
 
-impl Controller for CronJobs {
+impl Controller for CronJobController {
     type Key = Key;
     const NAME: &'static str = "cronjob-controller";
 
@@ -85,7 +85,7 @@ impl Controller for CronJobs {
         };
         let mut jobs = self.jobs.by(Index::Owner, &cron.meta.uid);
         jobs.retain(|job| job.meta.is_controlled_by(&cron.meta.uid));
-        let gone = self.gone(&cron, &jobs, api).await?;
+        let gone = self.missing_jobs(&cron, &jobs, api).await?;
         let plan = plan::plan(
             &cron,
             &jobs,
@@ -94,31 +94,31 @@ impl Controller for CronJobs {
             api.now(),
         );
         let next = plan.next.map_or(Next::Await, Next::After);
-        Act { cron: &cron, owner: &ObjectRef::to(&*cron), api }.carry_out(plan).await?;
+        Executor { cron: &cron, owner: &ObjectRef::to(&*cron), api }.execute(plan).await?;
         Ok(next)
     }
 }
 
-/// Carries a plan out.
-struct Act<'a> {
+/// Performs the writes of a plan.
+struct Executor<'a> {
     cron: &'a CronJob,
     owner: &'a ObjectRef,
     api: &'a Api,
 }
 
-impl Act<'_> {
-    async fn carry_out(&self, plan: Plan) -> Result<(), Error> {
-        let Plan { mut status, replace, delete, create, news, .. } = plan;
-        for (severity, reason, message) in news {
+impl Executor<'_> {
+    async fn execute(&self, plan: Plan) -> Result<(), Error> {
+        let Plan { mut status, replace, delete, create, events, .. } = plan;
+        for (severity, reason, message) in events {
             self.api.report(self.owner, severity, reason, message);
         }
         self.delete(&replace).await?;
-        // An old Job that cannot be deleted holds up no new one.
+        // A failure to delete an old Job does not block the new Job.
         let mut done = self.delete(&delete).await;
         if let Some(due) = create {
             done = self.create(due, &mut status).await.and(done);
         }
-        self.write(&status).await?;
+        self.write_status(&status).await?;
         done
     }
 
@@ -150,7 +150,8 @@ impl Act<'_> {
                 status.last_schedule_time = Some(due);
                 Ok(())
             }
-            // Somebody else's, or the cache was late and the next run sees it.
+            // Another owner has the name, or the cache is stale and the next reconcile sees the
+            // Job.
             Err(Error::Refused(status)) if status.is_already_exists() => Err(status.into()),
             Err(error) => {
                 let message = format!("Error creating job: {error}");
@@ -160,7 +161,7 @@ impl Act<'_> {
         }
     }
 
-    async fn write(&self, status: &CronJobStatus) -> Result<(), Error> {
+    async fn write_status(&self, status: &CronJobStatus) -> Result<(), Error> {
         if *status == self.cron.status {
             return Ok(());
         }
@@ -200,7 +201,7 @@ fn fill_status(object: &mut Object, status: &CronJobStatus) {
     }
 }
 
-/// The Job that is due at a time, as JSON.
+/// The Job for a scheduled time, as JSON.
 fn job_for(cron: &CronJob, owner: &ObjectRef, due: Timestamp) -> Value {
     let template = &cron.spec.job_template;
     let mut annotations = template.pointer("/metadata/annotations").cloned().unwrap_or_default();
@@ -208,7 +209,7 @@ fn job_for(cron: &CronJob, owner: &ObjectRef, due: Timestamp) -> Value {
         annotations = json!({});
     }
     let local = due.to_zoned_datetime(zone(cron).unwrap_or(jiff::tz::TimeZone::UTC));
-    annotations[DUE] = match local.offset().is_zero() {
+    annotations[SCHEDULED_TIMESTAMP] = match local.offset().is_zero() {
         true => time::seconds(due).into(),
         false => local.strftime("%Y-%m-%dT%H:%M:%S%:z").to_string().into(),
     };

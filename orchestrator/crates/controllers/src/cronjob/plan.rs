@@ -1,4 +1,4 @@
-//! What a CronJob needs next, without I/O.
+//! Plans one reconcile of a CronJob, without I/O.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,36 +11,36 @@ use api::schedule::{self, Schedule};
 use client::Severity;
 use client::view::{CronJob, CronJobStatus, Job, Reference};
 
-/// So many missed runs are a sign of a wrong clock or of a controller that was away for long.
+/// More missed schedules than this suggest clock skew or a long controller outage.
 const MISSED_MANY: i64 = 100;
-/// Clocks differ a little.
+/// Added to the requeue delay to allow for clock skew.
 const SKEW: SignedDuration = SignedDuration::from_millis(100);
 
-/// What one run does, in this order.
+/// The actions of one reconcile, in the order they are performed.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// What people want to hear of.
-    pub(super) news: Vec<(Severity, &'static str, String)>,
-    /// Active Jobs that must go before the next begins.
+    /// Events to record.
+    pub(super) events: Vec<(Severity, &'static str, String)>,
+    /// Active Jobs to delete under the concurrency policy `Replace`.
     pub(super) replace: Vec<Arc<Job>>,
     /// Jobs beyond the history limits.
     pub(super) delete: Vec<Arc<Job>>,
-    /// When the Job was due that begins now.
+    /// The scheduled time of the Job to create.
     pub(super) create: Option<Timestamp>,
-    /// What the CronJob says of itself before that.
+    /// The new status, not yet counting the Job to create.
     pub(super) status: CronJobStatus,
-    /// When the next one is due.
+    /// The delay until the next scheduled time.
     pub(super) next: Option<Duration>,
 }
 
 /// When the schedule of a CronJob was last edited. A new schedule does not apply to the past.
 #[derive(Debug, Default)]
-pub(super) struct Edit {
+pub(super) struct ScheduleEdit {
     seen: Option<(String, Option<String>)>,
     at: Option<Timestamp>,
 }
 
-impl Edit {
+impl ScheduleEdit {
     fn observe(&mut self, cron: &CronJob, now: Timestamp) {
         let before = self.seen.replace((cron.spec.schedule.clone(), cron.spec.time_zone.clone()));
         if before.is_some() && before != self.seen {
@@ -54,39 +54,39 @@ pub(super) fn zone(cron: &CronJob) -> Result<TimeZone, String> {
     schedule::zone(cron.spec.time_zone.as_deref().unwrap_or(""))
 }
 
-/// The name of the Job that is due at a time.
+/// The name of the Job for a scheduled time.
 pub(super) fn job_name(cron: &CronJob, due: Timestamp) -> String {
     format!("{}-{}", cron.meta.name, due.as_second() / 60)
 }
 
-/// The policy. `jobs` are the CronJob's own, `gone` are uids of Jobs that are no more.
+/// Plans one reconcile. `jobs` are the CronJob's own; `gone` holds the UIDs of deleted Jobs.
 pub(super) fn plan(
     cron: &CronJob,
     jobs: &[Arc<Job>],
     gone: &BTreeSet<String>,
-    edit: &mut Edit,
+    edit: &mut ScheduleEdit,
     now: Timestamp,
 ) -> Plan {
     edit.observe(cron, now);
     let last = cron.status.last_schedule_time.or(cron.meta.created).max(edit.at).unwrap_or(now);
     let mut plan = Plan { status: cron.status.clone(), ..Plan::default() };
-    plan.review(jobs, gone);
+    plan.sync_active_jobs(jobs, gone);
     let complete = |job: &&Arc<Job>| job.condition("Complete").is_some();
     let failed = |job: &&Arc<Job>| job.condition("Failed").is_some();
-    plan.clean(jobs.iter().filter(complete), cron.spec.successful_jobs_history_limit);
-    plan.clean(jobs.iter().filter(failed), cron.spec.failed_jobs_history_limit);
+    plan.prune_history(jobs.iter().filter(complete), cron.spec.successful_jobs_history_limit);
+    plan.prune_history(jobs.iter().filter(failed), cron.spec.failed_jobs_history_limit);
     if !cron.meta.is_deleting() && !cron.spec.suspend {
         match schedule(cron) {
-            Ok(schedule) => plan.look(cron, &schedule, jobs, last, now),
+            Ok(schedule) => plan.schedule_next_run(cron, &schedule, jobs, last, now),
             Err((reason, message)) => plan.warn(reason, message),
         }
     }
     let known = |uid: &String| {
         plan.status.active.iter().chain(&cron.status.active).any(|one| one.uid == *uid)
     };
-    let strange = jobs.iter().filter(|job| job.end().is_none() && !known(&job.meta.uid));
-    let strange: Vec<_> = strange.map(|job| job.meta.name.clone()).collect();
-    for name in strange {
+    let unexpected = jobs.iter().filter(|job| job.end().is_none() && !known(&job.meta.uid));
+    let unexpected: Vec<_> = unexpected.map(|job| job.meta.name.clone()).collect();
+    for name in unexpected {
         let message = format!("Saw a job that the controller did not create or forgot: {name}");
         plan.warn("UnexpectedJob", message);
     }
@@ -104,25 +104,25 @@ fn schedule(cron: &CronJob) -> Result<Schedule, (&'static str, String)> {
 
 impl Plan {
     fn warn(&mut self, reason: &'static str, message: String) {
-        self.news.push((Severity::Warning, reason, message));
+        self.events.push((Severity::Warning, reason, message));
     }
 
-    fn tell(&mut self, reason: &'static str, message: String) {
-        self.news.push((Severity::Normal, reason, message));
+    fn info(&mut self, reason: &'static str, message: String) {
+        self.events.push((Severity::Normal, reason, message));
     }
 
     /// Brings the list of active Jobs up to date.
-    fn review(&mut self, jobs: &[Arc<Job>], gone: &BTreeSet<String>) {
+    fn sync_active_jobs(&mut self, jobs: &[Arc<Job>], gone: &BTreeSet<String>) {
         for one in std::mem::take(&mut self.status.active) {
             let ended = jobs.iter().find(|job| job.meta.uid == one.uid).and_then(|job| job.end());
             match ended {
                 Some(end) => {
                     let Reference { name, .. } = one;
                     let message = format!("Saw completed job: {name}, condition: {}", end.kind);
-                    self.tell("SawCompletedJob", message);
+                    self.info("SawCompletedJob", message);
                 }
                 None if gone.contains(&one.uid) => {
-                    self.tell("MissingJob", format!("Active job went missing: {}", one.name));
+                    self.info("MissingJob", format!("Active job went missing: {}", one.name));
                 }
                 None => self.status.active.push(one),
             }
@@ -132,8 +132,12 @@ impl Plan {
         self.status.last_successful_time = self.status.last_successful_time.max(last);
     }
 
-    /// Takes the oldest away, beyond a limit.
-    fn clean<'a>(&mut self, ended: impl Iterator<Item = &'a Arc<Job>>, limit: Option<usize>) {
+    /// Deletes the oldest finished Jobs beyond a history limit.
+    fn prune_history<'a>(
+        &mut self,
+        ended: impl Iterator<Item = &'a Arc<Job>>,
+        limit: Option<usize>,
+    ) {
         let Some(limit) = limit else { return };
         let mut ended: Vec<&Arc<Job>> = ended.filter(|job| !job.meta.is_deleting()).collect();
         let start = |job: &Job| (job.status.start_time.is_none(), job.status.start_time);
@@ -142,8 +146,8 @@ impl Plan {
         self.delete.extend(ended.into_iter().cloned());
     }
 
-    /// Finds out whether a Job has become due after `last`.
-    fn look(
+    /// Plans a Job if a scheduled time has passed since `last`.
+    fn schedule_next_run(
         &mut self,
         cron: &CronJob,
         schedule: &Schedule,
@@ -153,10 +157,10 @@ impl Plan {
     ) {
         self.next = next(schedule, last, now);
         let late = cron.spec.starting_deadline_seconds.map(SignedDuration::from_secs);
-        // What is older can no longer begin.
+        // Schedules older than the starting deadline are skipped.
         let since =
             late.and_then(|late| now.checked_sub(late).ok()).map_or(last, |at| last.max(at));
-        let due = match Due::of(schedule, since, now) {
+        let due = match MissedSchedules::of(schedule, since, now) {
             Ok(due) => due,
             Err(why) => {
                 let text = &cron.spec.schedule;
@@ -179,7 +183,7 @@ impl Plan {
         if cron.status.last_schedule_time == Some(at) || active.iter().any(|one| one.name == name) {
             return;
         }
-        // It was made, and the controller died before it could say so.
+        // The controller created the Job and crashed before it updated the status.
         if let Some(job) = jobs.iter().find(|job| job.meta.name == name) {
             if job.end().is_none() {
                 let (uid, resource_version) = (job.meta.uid.clone(), job.meta.revision.to_string());
@@ -192,7 +196,7 @@ impl Plan {
             "Forbid" if !active.is_empty() => {
                 let message = "Not starting job because prior execution is running and concurrency \
                                policy is Forbid";
-                return self.tell("JobAlreadyActive", message.to_owned());
+                return self.info("JobAlreadyActive", message.to_owned());
             }
             "Replace" => {
                 let replaced = std::mem::take(active);
@@ -205,15 +209,15 @@ impl Plan {
     }
 }
 
-/// The runs that were due between two moments.
-struct Due {
-    /// The last of them.
+/// The scheduled times within an interval.
+struct MissedSchedules {
+    /// The most recent scheduled time.
     last: Option<Timestamp>,
-    /// About how many there were.
+    /// An estimate of their number.
     missed: i64,
 }
 
-impl Due {
+impl MissedSchedules {
     fn of(schedule: &Schedule, since: Timestamp, now: Timestamp) -> Result<Self, String> {
         let never = || "time difference between two schedules is less than 1 second".to_owned();
         let first = schedule.next(since).ok_or_else(never)?;
@@ -224,7 +228,7 @@ impl Due {
         if now < second {
             return Ok(Self { last: Some(first), missed: 0 });
         }
-        // There may be very many, so that most are jumped over as if they were all as far apart.
+        // There may be very many: skip most of them by assuming a constant interval.
         let apart = second.as_second() - first.as_second();
         let missed = (now.as_second() - first.as_second()) / apart + 1;
         let from = first + SignedDuration::from_secs(apart * (missed - 2));
@@ -235,9 +239,9 @@ impl Due {
 
 /// How long until the next run is due.
 fn next(schedule: &Schedule, since: Timestamp, now: Timestamp) -> Option<Duration> {
-    let last = match Due::of(schedule, since, now) {
-        Ok(Due { last: Some(last), .. }) => last,
-        Ok(Due { missed: 0, .. }) => since,
+    let last = match MissedSchedules::of(schedule, since, now) {
+        Ok(MissedSchedules { last: Some(last), .. }) => last,
+        Ok(MissedSchedules { missed: 0, .. }) => since,
         _ => now,
     };
     let wait = (schedule.next(last)? + SKEW).duration_since(now);

@@ -1,4 +1,4 @@
-//! CronJobs played against a clock and Jobs that begin and end.
+//! Tests of CronJob planning against a simulated clock and Jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,8 +6,8 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-use super::plan::{self, Edit, Plan};
-use super::{DUE, fill_status, job_for};
+use super::plan::{self, Plan, ScheduleEdit};
+use super::{SCHEDULED_TIMESTAMP, fill_status, job_for};
 use api::{Object, time};
 use client::view::{CronJob, Job, ObjectRef, Reference};
 
@@ -15,7 +15,7 @@ use client::view::{CronJob, Job, ObjectRef, Reference};
 struct World {
     cron: Value,
     jobs: BTreeMap<String, Value>,
-    edit: Edit,
+    edit: ScheduleEdit,
     now: Timestamp,
     log: Vec<&'static str>,
 }
@@ -31,7 +31,7 @@ impl World {
         });
         let cron = json!({"metadata": metadata, "spec": spec, "status": {}});
         let now = "2026-01-01T00:01:00Z".parse().expect("a valid time");
-        Self { cron, jobs: BTreeMap::new(), edit: Edit::default(), now, log: Vec::new() }
+        Self { cron, jobs: BTreeMap::new(), edit: ScheduleEdit::default(), now, log: Vec::new() }
     }
 
     fn cron(&self) -> CronJob {
@@ -48,10 +48,10 @@ impl World {
         plan::plan(&cron, &jobs, &gone, &mut self.edit, self.now)
     }
 
-    /// One run, which may be cut off before the status is written; tells which Job began.
-    fn run(&mut self, told: bool) -> Option<String> {
-        let Plan { mut status, create, replace, delete, news, .. } = self.plan();
-        self.log.extend(news.iter().map(|(_, reason, _)| *reason));
+    /// One reconcile, optionally interrupted before the status write. Returns the created Job.
+    fn run(&mut self, writes_status: bool) -> Option<String> {
+        let Plan { mut status, create, replace, delete, events, .. } = self.plan();
+        self.log.extend(events.iter().map(|(_, reason, _)| *reason));
         for job in replace.iter().chain(&delete) {
             self.jobs.remove(&job.meta.name);
         }
@@ -67,7 +67,7 @@ impl World {
             status.last_schedule_time = Some(due);
             name
         });
-        if told {
+        if writes_status {
             let mut object = Object::from_value(self.cron.clone()).expect("an object");
             fill_status(&mut object, &status);
             self.cron = object.into_value();
@@ -182,7 +182,7 @@ fn strange_zones_and_jobs_are_told() {
     world.sleep();
     let name = world.run(true).expect("twenty past midnight in Greenwich");
     let annotations = &world.jobs[&name]["metadata"]["annotations"];
-    assert_eq!(annotations[DUE], "2026-01-01T05:50:00+05:30");
+    assert_eq!(annotations[SCHEDULED_TIMESTAMP], "2026-01-01T05:50:00+05:30");
     assert_eq!(world.log, ["UnknownTimeZone", "UnexpectedJob"]);
     world.jobs.remove(&name);
     world.run(true);

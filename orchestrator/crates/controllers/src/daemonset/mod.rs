@@ -1,7 +1,7 @@
-//! Keeps a pod of each DaemonSet on every node that fits.
+//! The DaemonSet controller: runs one pod of each DaemonSet on every eligible node.
 //!
-//! The pods are placed by the scheduler like all others; each names its node by affinity. [`plan`]
-//! holds the policy, [`failures`] keeps pods that fail at once from being replaced at once.
+//! The scheduler binds these pods like any other; node affinity pins each to its node. [`plan`]
+//! holds the policy, and [`failures`] the backoff for pods that keep failing.
 
 mod failures;
 mod plan;
@@ -12,9 +12,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use serde_json::{Value, json};
 
-use self::failures::Failures;
-use self::plan::{Plan, Sight};
-use super::{claim, history, managed_by, pods, set_counts, work_of};
+use self::failures::FailedPodBackoff;
+use self::plan::{Plan, Planner};
+use super::{claim, enqueue_object, enqueue_owner, history, pods, set_counts};
 use api::kinds::{DAEMON_SET, POD};
 use api::{Key, Object, object};
 use client::view::{
@@ -25,11 +25,11 @@ use registry::Part;
 
 /// Label of pods and ControllerRevisions with the hash of the template.
 const HASH_LABEL: &str = "controller-revision-hash";
-/// The number of the template, as pods say it for clients that do not know hashes.
+/// The pod label with the template's generation, for clients that predate the hash label.
 const GENERATION_LABEL: &str = "pod-template-generation";
 const GENERATION: &str = "deprecated.daemonset.template.generation";
-/// Taints of nodes in trouble, which drive no daemon away.
-const ENDURED: [(&str, &str); 6] = [
+/// Node condition taints that every daemon pod tolerates.
+const DAEMON_TOLERATIONS: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", "NoExecute"),
     ("node.kubernetes.io/unreachable", "NoExecute"),
     ("node.kubernetes.io/disk-pressure", "NoSchedule"),
@@ -37,19 +37,20 @@ const ENDURED: [(&str, &str); 6] = [
     ("node.kubernetes.io/pid-pressure", "NoSchedule"),
     ("node.kubernetes.io/unschedulable", "NoSchedule"),
 ];
-/// Endured too by a pod that uses the node's own network.
-const NO_NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
+/// Also tolerated by a pod with `hostNetwork`.
+const HOST_NETWORK_TOLERATION: (&str, &str) =
+    ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
-/// See the module's text.
-pub(super) struct DaemonSets {
+/// Reconciles DaemonSets.
+pub(super) struct DaemonSetController {
     sets: Cache<DaemonSet>,
     revisions: Cache<ControllerRevision>,
     nodes: Cache<Node>,
     pods: Cache<Pod>,
-    failures: Mutex<Failures>,
+    failures: Mutex<FailedPodBackoff>,
 }
 
-impl DaemonSets {
+impl DaemonSetController {
     pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
         let work = Work::default();
         let this = Self {
@@ -59,10 +60,10 @@ impl DaemonSets {
             pods: context.caches.get(),
             failures: Mutex::default(),
         };
-        this.sets.subscribe(work_of(&work));
-        this.revisions.subscribe(managed_by(&work, &DAEMON_SET, |_| Vec::new()));
+        this.sets.subscribe(enqueue_object(&work));
+        this.revisions.subscribe(enqueue_owner(&work, &DAEMON_SET, |_| Vec::new()));
         let sets = this.sets.clone();
-        this.pods.subscribe(managed_by(&work, &DAEMON_SET, move |pod: &Pod| {
+        this.pods.subscribe(enqueue_owner(&work, &DAEMON_SET, move |pod: &Pod| {
             let selects = |set: &Arc<DaemonSet>| set.spec.selector.matches_map(&pod.meta.labels);
             let all = sets.in_namespace(&pod.meta.namespace).into_iter().filter(selects);
             all.map(|set| set.meta.key()).collect()
@@ -78,7 +79,7 @@ impl DaemonSets {
     }
 }
 
-impl Controller for DaemonSets {
+impl Controller for DaemonSetController {
     type Key = Key;
     const NAME: &'static str = "daemonset-controller";
 
@@ -95,11 +96,11 @@ impl Controller for DaemonSets {
             api.report(&owner, Severity::Warning, "SelectingAll", message.to_owned());
             return Ok(Next::Await);
         }
-        // Of one that is deleted, nobody knows which pods and revisions are still there.
+        // Skip a terminating set: which of its pods and revisions still exist is unknown.
         if set.meta.is_deleting() {
             return Ok(Next::Await);
         }
-        let revisions = history::Owner {
+        let revisions = history::RevisionOwner {
             meta: &set.meta,
             owner: &owner,
             selector: &set.spec.selector,
@@ -112,16 +113,16 @@ impl Controller for DaemonSets {
         let present = revisions.last().and_then(|last| hash(last)).unwrap_or_default();
 
         let all = claim::candidates(&self.pods, &set.meta);
-        let claim = claim::sort(&set.meta, &set.spec.selector, all);
-        let pods = claim::carry_out(claim, &owner, &POD, api).await?;
+        let claim = claim::classify(&set.meta, &set.spec.selector, all);
+        let pods = claim::execute(claim, &owner, &POD, api).await?;
         let template = template_for(&set, &present);
         let (nodes, now) = (self.nodes.list(), api.now());
         let plan = {
             let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-            Sight::new(&set, &present, &template, &nodes, &pods, now).plan(&failures)
+            Planner::new(&set, &present, &template, &nodes, &pods, now).plan(&failures)
         };
         let next = plan.next.map_or(Next::Await, Next::After);
-        self.carry_out(plan, &set, &template, &owner, api).await?;
+        self.execute(plan, &set, &template, &owner, api).await?;
 
         let used = |one: &ControllerRevision| {
             let hash = hash(one);
@@ -129,13 +130,13 @@ impl Controller for DaemonSets {
                 || pods.iter().any(|pod| pod.meta.labels.get(HASH_LABEL) == hash.as_ref())
         };
         let limit = set.spec.revision_history_limit;
-        history::forget(&history::outlived(&revisions, used, limit), api).await?;
+        history::delete(&history::expired(&revisions, used, limit), api).await?;
         Ok(next)
     }
 }
 
-impl DaemonSets {
-    async fn carry_out(
+impl DaemonSetController {
+    async fn execute(
         &self,
         plan: Plan,
         set: &DaemonSet,
@@ -147,7 +148,7 @@ impl DaemonSets {
             let (node, failed) = (pod.target_node().unwrap_or(""), pod.phase == "Failed");
             let (severity, reason, word, what) = if failed {
                 let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-                failures.count(&set.meta, node, api.now());
+                failures.record(&set.meta, node, api.now());
                 (Severity::Warning, "FailedDaemonPod", "failed", "kill")
             } else {
                 (Severity::Normal, "SucceededDaemonPod", "succeeded", "delete")
@@ -158,8 +159,8 @@ impl DaemonSets {
             api.report(owner, severity, reason, message);
         }
         let pod = |nth: usize| pod_for(template, owner, &plan.create[nth]);
-        let (_, trouble) = pods::create(owner, plan.create.len(), pod, api).await;
-        let trouble = trouble.or(pods::delete(&plan.delete, owner, api).await);
+        let (_, pod_error) = pods::create(owner, plan.create.len(), pod, api).await;
+        let pod_error = pod_error.or(pods::delete(&plan.delete, owner, api).await);
         if plan.status != set.status {
             let change = |object: &mut Object| {
                 if object.uid() == set.meta.uid {
@@ -172,7 +173,7 @@ impl DaemonSets {
                 done => drop(done?),
             }
         }
-        trouble.map_or(Ok(()), |trouble| Err(trouble.error))
+        pod_error.map_or(Ok(()), |pod_error| Err(pod_error.error))
     }
 }
 
@@ -194,7 +195,7 @@ fn fill_status(object: &mut Object, status: &DaemonSetStatus) {
     set_counts(object, &counts);
 }
 
-/// The template of the pods: that of the set, with the taints that every daemon endures.
+/// The set's pod template, plus revision labels and the tolerations of every daemon pod.
 fn template_for(set: &DaemonSet, hash: &str) -> Value {
     let mut template = set.spec.template.clone();
     let generation = set.meta.annotation(GENERATION);
@@ -206,13 +207,15 @@ fn template_for(set: &DaemonSet, hash: &str) -> Value {
     let on_host = template.pointer("/spec/hostNetwork") == Some(&Value::Bool(true));
     let given = template.pointer("/spec/tolerations").and_then(Value::as_array);
     let mut tolerations = given.cloned().unwrap_or_default();
-    for (key, effect) in ENDURED.into_iter().chain(on_host.then_some(NO_NETWORK)) {
+    for (key, effect) in
+        DAEMON_TOLERATIONS.into_iter().chain(on_host.then_some(HOST_NETWORK_TOLERATION))
+    {
         let new = json!({"key": key, "operator": "Exists", "effect": effect});
         let same = |one: &&mut Value| {
             ["key", "operator", "effect"].iter().all(|field| one[*field] == new[*field])
         };
         match tolerations.iter_mut().find(same) {
-            // Not for some time, but for ever.
+            // Drops `tolerationSeconds`: a daemon tolerates the taint for ever.
             Some(old) => *old = new,
             None => tolerations.push(new),
         }
@@ -223,7 +226,7 @@ fn template_for(set: &DaemonSet, hash: &str) -> Value {
 
 /// The pod for a node, as JSON.
 fn pod_for(template: &Value, owner: &ObjectRef, node: &str) -> Value {
-    let mut pod = pods::of_template(template, owner);
+    let mut pod = pods::from_template(template, owner);
     let field = json!({"key": NAME_FIELD, "operator": "In", "values": [node]});
     object::set(
         &mut pod,

@@ -1,7 +1,7 @@
-//! What a DaemonSet needs next, without I/O.
+//! Plans one reconcile of a DaemonSet, without I/O.
 //!
-//! First each node gets what it lacks and loses what it has too much of. When all have their pod, pods
-//! of old templates make room for the present one, in one of two ways:
+//! First, missing pods are created and surplus pods deleted on each node. Once every node has its
+//! pod, a rolling update replaces the pods of old templates in one of two ways:
 //!
 //! ```text
 //! maxUnavailable   the old pod goes   ──▶ the node lacks one ──▶ a new one comes
@@ -15,63 +15,66 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::super::pods::{BURST, available_in};
+use super::super::pods::{BURST_REPLICAS, available_in};
 use super::HASH_LABEL;
-use super::failures::Failures;
+use super::failures::FailedPodBackoff;
 use client::view::{DaemonSet, DaemonSetStatus, Effect, Node, Pod, Taint};
 
 type MaybePod<'a> = Option<&'a Arc<Pod>>;
 
-/// What one run does.
+/// The actions of one reconcile.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// Nodes that get a pod.
+    /// Nodes to create a pod on.
     pub(super) create: Vec<String>,
-    /// Pods that go.
+    /// Pods to delete.
     pub(super) delete: Vec<Arc<Pod>>,
-    /// Those of them that had ended by themselves.
+    /// The pods in `delete` that have failed or succeeded.
     pub(super) ended: Vec<Arc<Pod>>,
-    /// What the set says of itself.
+    /// The new status.
     pub(super) status: DaemonSetStatus,
-    /// When to look again although nothing changes.
+    /// The requeue delay, if any.
     pub(super) next: Option<Duration>,
 }
 
-/// Whether a node fits a pod.
+/// Whether a daemon pod should run on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Fit {
-    /// It gets one.
-    starts: bool,
-    /// It keeps the one that it has.
-    stays: bool,
+    /// A pod may be created there.
+    should_run: bool,
+    /// An existing pod may stay there.
+    should_continue_running: bool,
 }
 
-/// A set, its nodes and its pods at one moment.
-pub(super) struct Sight<'a> {
+/// Plans from a snapshot of a DaemonSet, the nodes and the set's pods.
+pub(super) struct Planner<'a> {
     set: &'a DaemonSet,
     hash: &'a str,
     nodes: BTreeMap<&'a str, Fit>,
-    /// Pods by their nodes, in the order in which they stay.
+    /// Pods by node; the pod to keep comes first.
     pods: BTreeMap<&'a str, Vec<&'a Arc<Pod>>>,
     now: Timestamp,
 }
 
-/// Whether a node fits a pod of the template.
+/// Checks a pod of the template against a node's name, labels and taints.
 fn fit(model: &Pod, node: &Node) -> Fit {
     let other = !model.node.is_empty() && model.node != node.meta.name;
     if other || !model.selects_node(&node.meta.name, &node.meta.labels) {
-        return Fit { starts: false, stays: false };
+        return Fit { should_run: false, should_continue_running: false };
     }
-    let endured = |taint: &Taint| model.tolerations.iter().any(|one| one.tolerates(taint));
-    let repels = |effects: &[Effect]| {
+    let tolerated = |taint: &Taint| model.tolerations.iter().any(|one| one.tolerates(taint));
+    let has_untolerated = |effects: &[Effect]| {
         let mut taints = node.spec.taints.iter();
-        taints.any(|taint| effects.contains(&taint.effect) && !endured(taint))
+        taints.any(|taint| effects.contains(&taint.effect) && !tolerated(taint))
     };
-    let stays = !repels(&[Effect::NoExecute]);
-    Fit { starts: stays && !repels(&[Effect::NoSchedule]), stays }
+    let should_continue_running = !has_untolerated(&[Effect::NoExecute]);
+    Fit {
+        should_run: should_continue_running && !has_untolerated(&[Effect::NoSchedule]),
+        should_continue_running,
+    }
 }
 
-impl<'a> Sight<'a> {
+impl<'a> Planner<'a> {
     pub(super) fn new(
         set: &'a DaemonSet,
         hash: &'a str,
@@ -95,24 +98,28 @@ impl<'a> Sight<'a> {
         Self { set, hash, nodes: nodes.collect(), pods, now }
     }
 
-    /// The policy.
-    pub(super) fn plan(&self, failures: &Failures) -> Plan {
+    /// Plans one reconcile.
+    pub(super) fn plan(&self, failures: &FailedPodBackoff) -> Plan {
         let mut plan = Plan::default();
         self.status(&mut plan);
         for (node, fit) in &self.nodes {
-            self.tend(node, *fit, failures, &mut plan);
+            self.sync_node(node, *fit, failures, &mut plan);
         }
-        // Nobody else removes a pod that waits for a node that is gone.
+        // No other controller deletes an unscheduled pod whose target node is gone.
         let gone = self.pods.iter().filter(|(node, _)| !self.nodes.contains_key(*node));
         let waiting = gone.flat_map(|(_, pods)| pods).filter(|pod| pod.node.is_empty());
         plan.delete
             .extend(waiting.filter(|pod| !pod.meta.is_deleting()).map(|pod| Arc::clone(pod)));
         let rolls = self.set.spec.update_strategy.kind != "OnDelete";
         if plan.create.is_empty() && plan.delete.is_empty() && rolls {
-            if self.surge(1) == 0 { self.replace(&mut plan) } else { self.add(&mut plan) }
+            if self.surge(1) == 0 {
+                self.roll_without_surge(&mut plan)
+            } else {
+                self.roll_with_surge(&mut plan)
+            }
         }
-        plan.create.truncate(BURST);
-        plan.delete.truncate(BURST);
+        plan.create.truncate(BURST_REPLICAS);
+        plan.delete.truncate(BURST_REPLICAS);
         plan
     }
 
@@ -124,11 +131,11 @@ impl<'a> Sight<'a> {
         pod.is_ready() && available_in(pod, self.set.spec.min_ready_seconds, self.now).is_none()
     }
 
-    fn is_present(&self, pod: &Pod) -> bool {
+    fn is_updated(&self, pod: &Pod) -> bool {
         pod.meta.labels.get(HASH_LABEL).is_some_and(|hash| hash == self.hash)
     }
 
-    /// Pods that may be added before old ones go.
+    /// `maxSurge` as a number of pods.
     fn surge(&self, nodes: i64) -> i64 {
         let strategy = &self.set.spec.update_strategy;
         let most = strategy.rolling_update.max_surge.as_ref();
@@ -141,14 +148,14 @@ impl<'a> Sight<'a> {
         status.collision_count = self.set.status.collision_count;
         for (node, fit) in &self.nodes {
             let first = self.pods(node).first();
-            if !fit.starts {
+            if !fit.should_run {
                 status.number_misscheduled += i64::from(first.is_some());
                 continue;
             }
             status.desired_number_scheduled += 1;
             let Some(pod) = first else { continue };
             status.current_number_scheduled += 1;
-            status.updated_number_scheduled += i64::from(self.is_present(pod));
+            status.updated_number_scheduled += i64::from(self.is_updated(pod));
             status.number_ready += i64::from(pod.is_ready());
             status.number_available += i64::from(self.is_available(pod));
         }
@@ -158,20 +165,20 @@ impl<'a> Sight<'a> {
         plan.next = ready.filter_map(|pod| available_in(pod, least, self.now)).min();
     }
 
-    /// Gives a node what it lacks and takes what it has too much of.
-    fn tend(&self, node: &str, fit: Fit, failures: &Failures, plan: &mut Plan) {
+    /// Creates a node's missing pod and deletes its surplus pods.
+    fn sync_node(&self, node: &str, fit: Fit, failures: &FailedPodBackoff, plan: &mut Plan) {
         let pods = self.pods(node);
         if pods.is_empty() {
-            plan.create.extend(fit.starts.then(|| node.to_owned()));
+            plan.create.extend(fit.should_run.then(|| node.to_owned()));
             return;
         }
         let live = pods.iter().copied().filter(|pod| !pod.meta.is_deleting());
-        if !fit.stays {
+        if !fit.should_continue_running {
             plan.delete.extend(live.cloned());
             return;
         }
         let (ended, running): (Vec<_>, Vec<_>) = live.partition(|pod| pod.is_terminal());
-        let wait = failures.left(&self.set.meta, node, self.now);
+        let wait = failures.remaining(&self.set.meta, node, self.now);
         for pod in ended {
             if let Some(wait) = wait.filter(|_| pod.phase == "Failed") {
                 plan.next = Some(plan.next.map_or(wait, |next| next.min(wait)));
@@ -183,17 +190,17 @@ impl<'a> Sight<'a> {
         if self.surge(1) == 0 {
             plan.delete.extend(running.into_iter().skip(1).cloned());
         } else if running.is_empty() {
-            plan.create.extend((fit.starts && wait.is_none()).then(|| node.to_owned()));
+            plan.create.extend((fit.should_run && wait.is_none()).then(|| node.to_owned()));
         } else {
-            self.tend_two(&running, plan);
+            self.sync_surging_node(&running, plan);
         }
     }
 
-    /// While pods surge, a node may have a new one that is not available yet beside an old one that
-    /// still is ready.
-    fn tend_two(&self, running: &[&Arc<Pod>], plan: &mut Plan) {
+    /// During a surge a node may run two pods: a new pod that is not yet available, and an old pod
+    /// that is still ready.
+    fn sync_surging_node(&self, running: &[&Arc<Pod>], plan: &mut Plan) {
         let all = running.iter().copied();
-        let (new, old): (Vec<_>, Vec<_>) = all.partition(|pod| self.is_present(pod));
+        let (new, old): (Vec<_>, Vec<_>) = all.partition(|pod| self.is_updated(pod));
         plan.delete.extend(new.iter().skip(1).chain(old.iter().skip(1)).copied().cloned());
         if let (Some(new), Some(old)) = (new.first(), old.first())
             && (!old.is_ready() || self.is_available(new))
@@ -202,28 +209,30 @@ impl<'a> Sight<'a> {
         }
     }
 
-    /// The pod of the present template on a node and that of an older one; nothing if there are more.
+    /// A node's updated pod and its old pod; `None` if it has several of either.
     fn pair(&self, node: &str) -> Option<(MaybePod<'a>, MaybePod<'a>)> {
         let live = self.pods(node).iter().copied().filter(|pod| !pod.meta.is_deleting());
-        let (new, old): (Vec<_>, Vec<_>) = live.partition(|pod| self.is_present(pod));
+        let (new, old): (Vec<_>, Vec<_>) = live.partition(|pod| self.is_updated(pod));
         (new.len() <= 1 && old.len() <= 1).then(|| (new.first().copied(), old.first().copied()))
     }
 
     /// Nodes that have a pod or should.
-    fn involved(&self) -> impl Iterator<Item = &'a str> {
-        let wanting =
-            self.nodes.iter().filter(|(node, fit)| fit.starts && !self.pods.contains_key(*node));
+    fn relevant_nodes(&self) -> impl Iterator<Item = &'a str> {
+        let wanting = self
+            .nodes
+            .iter()
+            .filter(|(node, fit)| fit.should_run && !self.pods.contains_key(*node));
         self.pods.keys().copied().chain(wanting.map(|(node, _)| *node))
     }
 
-    /// Takes old pods away, as many as may be missing. Those that are not available are missed by
-    /// nobody.
-    fn replace(&self, plan: &mut Plan) {
-        let wanted = plan.status.desired_number_scheduled;
+    /// Deletes old pods within `maxUnavailable`. Old pods that are already unavailable are deleted
+    /// regardless.
+    fn roll_without_surge(&self, plan: &mut Plan) {
+        let desired = plan.status.desired_number_scheduled;
         let most = self.set.spec.update_strategy.rolling_update.max_unavailable.as_ref();
-        let most = most.map_or(1, |most| most.of(wanted, true)).max(1);
+        let most = most.map_or(1, |most| most.of(desired, true)).max(1);
         let (mut unavailable, mut candidates) = (0, Vec::new());
-        for node in self.involved() {
+        for node in self.relevant_nodes() {
             match self.pair(node) {
                 Some((None, Some(old))) if self.is_available(old) => candidates.push(old),
                 Some((None, Some(old))) => {
@@ -238,30 +247,30 @@ impl<'a> Sight<'a> {
         plan.delete.extend(candidates.into_iter().take(room).cloned());
     }
 
-    /// Adds new pods beside old ones, and takes those away whose successor is available.
-    fn add(&self, plan: &mut Plan) {
+    /// Creates new pods beside old pods, and deletes an old pod once its replacement is available.
+    fn roll_with_surge(&self, plan: &mut Plan) {
         let (mut surging, mut available) = (0, 0);
-        let (mut candidates, mut strays) = (Vec::new(), Vec::new());
-        for node in self.involved() {
+        let (mut candidates, mut misscheduled) = (Vec::new(), Vec::new());
+        for node in self.relevant_nodes() {
             let Some((new, old)) = self.pair(node) else {
                 surging += 1;
                 continue;
             };
             available += i64::from(old.or(new).is_some_and(|pod| self.is_available(pod)));
             let Some(old) = old else { continue };
-            let fits = self.nodes.get(node).is_some_and(|fit| fit.starts);
+            let fits = self.nodes.get(node).is_some_and(|fit| fit.should_run);
             match (new, self.is_available(old)) {
                 (Some(new), _) if self.is_available(new) => plan.delete.push(Arc::clone(old)),
                 (Some(_), _) => surging += 1,
                 (None, false) if fits => plan.create.push(node.to_owned()),
                 (None, false) => plan.delete.push(Arc::clone(old)),
                 (None, true) if fits => candidates.push(node.to_owned()),
-                (None, true) => strays.push(old),
+                (None, true) => misscheduled.push(old),
             }
         }
-        // Pods that would not be placed there today stay until others stand in for them.
+        // A misscheduled pod stays until enough other pods are available.
         let spare = usize::try_from(available - plan.status.desired_number_scheduled).unwrap_or(0);
-        plan.delete.extend(strays.into_iter().take(spare).cloned());
+        plan.delete.extend(misscheduled.into_iter().take(spare).cloned());
         let most = self.surge(plan.status.desired_number_scheduled);
         let room = usize::try_from(most - surging).unwrap_or(0);
         plan.create.extend(candidates.into_iter().take(room));

@@ -1,4 +1,4 @@
-//! DaemonSets played against a model of nodes and of pods that start, are ready and stop.
+//! Tests of DaemonSet planning against simulated nodes and pods.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,8 +7,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::failures::Failures;
-use super::plan::{Plan, Sight};
+use super::failures::FailedPodBackoff;
+use super::plan::{Plan, Planner};
 use super::{HASH_LABEL, pod_for, template_for};
 use client::view::{DaemonSet, Node, ObjectRef, Pod};
 
@@ -18,7 +18,7 @@ struct World {
     hash: String,
     nodes: BTreeMap<String, Value>,
     pods: BTreeMap<String, Value>,
-    failures: Failures,
+    failures: FailedPodBackoff,
     born: usize,
     second: i64,
 }
@@ -35,7 +35,7 @@ impl World {
             hash: "h1".into(),
             nodes: (1..=nodes).map(node).collect(),
             pods: BTreeMap::new(),
-            failures: Failures::default(),
+            failures: FailedPodBackoff::default(),
             born: 0,
             second: 1000,
         }
@@ -58,7 +58,7 @@ impl World {
         let nodes: Vec<Arc<Node>> =
             nodes.map(|one| Arc::new(serde_json::from_value(one).expect("a valid node"))).collect();
         let pods: Vec<Arc<Pod>> = self.views();
-        Sight::new(&set, &self.hash, &template, &nodes, &pods, self.now()).plan(&self.failures)
+        Planner::new(&set, &self.hash, &template, &nodes, &pods, self.now()).plan(&self.failures)
     }
 
     fn views(&self) -> Vec<Arc<Pod>> {
@@ -66,13 +66,13 @@ impl World {
         pods.map(|one| Arc::new(serde_json::from_value(one).expect("a valid pod"))).collect()
     }
 
-    /// One run; tells what it did.
+    /// One reconcile. Returns the nodes that got a pod, and the deleted pods.
     fn run(&mut self) -> (Vec<String>, Vec<String>) {
         let (plan, now) = (self.plan(), self.now());
         let set: DaemonSet = serde_json::from_value(self.set.clone()).expect("a valid set");
         let template = template_for(&set, &self.hash);
         for pod in plan.ended.iter().filter(|pod| pod.phase == "Failed") {
-            self.failures.count(&set.meta, pod.target_node().expect("it has a node"), now);
+            self.failures.record(&set.meta, pod.target_node().expect("it has a node"), now);
         }
         for node in &plan.create {
             let mut pod = pod_for(&template, &ObjectRef::to(&set), node);
@@ -91,7 +91,7 @@ impl World {
         (plan.create, deleted)
     }
 
-    /// Pods that are told to stop are gone.
+    /// Removes the terminating pods.
     fn stop(&mut self) {
         self.pods.retain(|_, pod| pod["metadata"]["deletionTimestamp"].is_null());
     }

@@ -1,7 +1,8 @@
-//! Rolls Deployments out: one ReplicaSet per pod template, pods moved from the old to the new.
+//! The Deployment controller: keeps one ReplicaSet per pod template, and scales the new one up and
+//! the old ones down.
 //!
-//! [`rollout`] holds the policy, [`status`] what a Deployment says of itself, [`template`] when two
-//! templates are the same. This file reads the caches and carries the plan out.
+//! [`rollout`] holds the policy, [`status`] computes the status, and [`template`] compares
+//! templates. This file reads the caches and executes the plan.
 
 mod rollout;
 mod status;
@@ -12,9 +13,9 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use self::rollout::{NewSet, Plan, Set};
+use self::rollout::{NewSet, Plan, PlannedSet};
 use super::template::{self, HASH_LABEL};
-use super::{claim, managed_by, set_counts, work_of};
+use super::{claim, enqueue_object, enqueue_owner, set_counts};
 use api::kinds::{DEPLOYMENT, REPLICA_SET};
 use api::{Key, Object};
 use client::api::exactly;
@@ -22,14 +23,14 @@ use client::view::{Deployment, DeploymentStatus, Index, ObjectRef, Pod, ReplicaS
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
 use registry::Part;
 
-/// See the module's text.
-pub(super) struct Deployments {
+/// Reconciles Deployments.
+pub(super) struct DeploymentController {
     deployments: Cache<Deployment>,
     sets: Cache<ReplicaSet>,
     pods: Cache<Pod>,
 }
 
-impl Deployments {
+impl DeploymentController {
     pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
         let work = Work::default();
         let this = Self {
@@ -37,14 +38,14 @@ impl Deployments {
             sets: context.caches.get(),
             pods: context.caches.get(),
         };
-        this.deployments.subscribe(work_of(&work));
+        this.deployments.subscribe(enqueue_object(&work));
         let deployments = this.deployments.clone();
-        this.sets.subscribe(managed_by(&work, &DEPLOYMENT, move |set: &ReplicaSet| {
+        this.sets.subscribe(enqueue_owner(&work, &DEPLOYMENT, move |set: &ReplicaSet| {
             let selects = |one: &Arc<Deployment>| one.spec.selector.matches_map(&set.meta.labels);
             let all = deployments.in_namespace(&set.meta.namespace).into_iter().filter(selects);
             all.map(|one| one.meta.key()).collect()
         }));
-        // `Recreate` waits for the last old pod, which no ReplicaSet's status tells.
+        // `Recreate` waits until the last old pod is gone, which no ReplicaSet status shows.
         let (queue, sets) = (work.clone(), this.sets.clone());
         this.pods.subscribe(move |change| {
             let Some(pod) = change.old.filter(|_| change.new.is_none()) else { return };
@@ -60,7 +61,7 @@ impl Deployments {
         (this, work)
     }
 
-    /// Whether pods of other templates than the present still run or stop.
+    /// Whether pods of old templates are still running or terminating.
     fn old_pods(&self, deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> bool {
         let present =
             |set: &ReplicaSet| template::same(&set.spec.template, &deployment.spec.template);
@@ -69,7 +70,7 @@ impl Deployments {
     }
 }
 
-impl Controller for Deployments {
+impl Controller for DeploymentController {
     type Key = Key;
     const NAME: &'static str = "deployment-controller";
 
@@ -87,37 +88,38 @@ impl Controller for Deployments {
             return Ok(Next::Await);
         }
         let all = claim::candidates(&self.sets, &deployment.meta);
-        let claim = claim::sort(&deployment.meta, &deployment.spec.selector, all);
-        let sets = claim::carry_out(claim, &owner, &REPLICA_SET, api).await?;
+        let claim = claim::classify(&deployment.meta, &deployment.spec.selector, all);
+        let sets = claim::execute(claim, &owner, &REPLICA_SET, api).await?;
         let plan = rollout::plan(&deployment, &sets, self.old_pods(&deployment, &sets));
-        let act = Act { deployment: &deployment, owner: &owner, api };
-        act.sets(&plan).await?;
+        let executor = Executor { deployment: &deployment, owner: &owner, api };
+        executor.sets(&plan).await?;
         let (status, wake) = status::status(&deployment, &plan, api.now());
-        act.status(&status).await?;
+        executor.status(&status).await?;
         Ok(wake.map_or(Next::Await, Next::After))
     }
 }
 
-/// Carries a plan out.
-struct Act<'a> {
+/// Performs the writes of a plan.
+struct Executor<'a> {
     deployment: &'a Deployment,
     owner: &'a ObjectRef,
     api: &'a Api,
 }
 
-impl Act<'_> {
+impl Executor<'_> {
     async fn sets(&self, plan: &Plan) -> Result<(), Error> {
         if let Some(create) = &plan.create {
             self.create(create).await?;
         }
         for set in plan.new.iter().chain(&plan.old) {
             let newest = plan.new.as_ref().is_some_and(|new| std::ptr::eq(new, set));
-            let patient = set.set.spec.min_ready_seconds != self.deployment.spec.min_ready_seconds;
-            if set.is_changed() || (newest && patient) {
+            let min_ready_changed =
+                set.set.spec.min_ready_seconds != self.deployment.spec.min_ready_seconds;
+            if set.is_changed() || (newest && min_ready_changed) {
                 self.change(set, newest).await?;
             }
         }
-        for set in &plan.forget {
+        for set in &plan.cleanup {
             let options = exactly(&set.meta.uid);
             self.api.delete(&REPLICA_SET, &set.meta.key(), &options).await?;
         }
@@ -129,7 +131,7 @@ impl Act<'_> {
                 }
                 Ok(())
             };
-            // By way of the status, because it is no change of what is wished for.
+            // Written through the status subresource, because the desired state does not change.
             self.api.modify(&DEPLOYMENT, &self.owner.key, Part::Status, note).await?;
         }
         Ok(())
@@ -141,12 +143,12 @@ impl Act<'_> {
         match self.api.create(&REPLICA_SET, set).await {
             Ok(_) => {
                 if new.replicas > 0 {
-                    self.say_scaled(name, 0, new.replicas);
+                    self.report_scaled(name, 0, new.replicas);
                 }
                 Ok(())
             }
             Err(Error::Refused(status)) if status.is_already_exists() => {
-                self.step_aside(name).await?;
+                self.handle_name_collision(name).await?;
                 Err(status.into())
             }
             Err(error) => {
@@ -163,9 +165,9 @@ impl Act<'_> {
         }
     }
 
-    /// Someone has our name. If it is another template's set, the hash must change; if it is our
-    /// own, the cache was late and the next run sees it.
-    async fn step_aside(&self, name: &str) -> Result<(), Error> {
+    /// The new ReplicaSet's name is taken. If by another template or owner, raises `collisionCount`
+    /// to change the hash. Otherwise the cache is stale, and the next reconcile sees the set.
+    async fn handle_name_collision(&self, name: &str) -> Result<(), Error> {
         let key = Key::namespaced(&self.deployment.meta.namespace, name);
         let Some(taken) = self.api.get(&REPLICA_SET, &key).await? else { return Ok(()) };
         let ours = taken.controller().is_some_and(|owner| owner.uid == self.owner.uid);
@@ -177,7 +179,7 @@ impl Act<'_> {
         template::count_collision(self.owner, seen, self.api).await
     }
 
-    async fn change(&self, set: &Set, newest: bool) -> Result<(), Error> {
+    async fn change(&self, set: &PlannedSet, newest: bool) -> Result<(), Error> {
         let meta = &set.set.meta;
         let change = |object: &mut Object| {
             if object.uid() != meta.uid {
@@ -196,12 +198,12 @@ impl Act<'_> {
         };
         self.api.modify(&REPLICA_SET, &meta.key(), Part::Main, change).await?;
         if set.is_scaled() {
-            self.say_scaled(&meta.name, set.set.spec.replicas, set.replicas);
+            self.report_scaled(&meta.name, set.set.spec.replicas, set.replicas);
         }
         Ok(())
     }
 
-    fn say_scaled(&self, name: &str, from: i64, to: i64) {
+    fn report_scaled(&self, name: &str, from: i64, to: i64) {
         let way = if to > from { "up" } else { "down" };
         let message = format!("Scaled {way} replica set {name} from {from} to {to}");
         self.api.report(self.owner, Severity::Normal, "ScalingReplicaSet", message);
@@ -226,7 +228,7 @@ impl Act<'_> {
                 ],
             );
             object.set("/status/observedGeneration", status.observed_generation);
-            // Others' conditions may be newer than the cache.
+            // Keep the stored conditions of other writers: they may be newer than the cache.
             let own = status.conditions.iter().filter(|one| status::is_own(&one.kind));
             let mut conditions = object.items("/status/conditions").to_vec();
             conditions.retain(|one| !one["type"].as_str().is_some_and(status::is_own));
@@ -242,7 +244,7 @@ impl Act<'_> {
     }
 }
 
-/// The ReplicaSet of the present template.
+/// The ReplicaSet for the current template, as JSON.
 fn set_for(deployment: &Deployment, owner: &ObjectRef, new: &NewSet) -> Value {
     let mut template = deployment.spec.template.clone();
     api::object::set(

@@ -1,5 +1,5 @@
-//! The policy of a Deployment, without I/O: from the Deployment and its ReplicaSets to what one run
-//! does. The rules are Kubernetes' own, so that people's and tools' expectations hold.
+//! Plans one reconcile of a Deployment from its ReplicaSets, without I/O. The rules are those of
+//! Kubernetes, which users and tools rely on.
 //!
 //! ```text
 //! paused ─────────────▶ scale only
@@ -7,11 +7,11 @@
 //! Recreate ───────────▶ old sets to 0 ─▶ their pods gone ─▶ new set up
 //! RollingUpdate ──────▶ new set up within maxSurge ─▶ unhealthy old pods, then old pods down
 //!                       within maxUnavailable
-//! complete ───────────▶ forget old sets beyond revisionHistoryLimit
+//! complete ───────────▶ delete old sets beyond revisionHistoryLimit
 //! ```
 //!
-//! One run takes one step. Each step changes a ReplicaSet, whose pods then change its status, which
-//! wakes the Deployment for the next step.
+//! Each reconcile takes one step. The step changes a ReplicaSet, whose status then changes, which
+//! enqueues the Deployment for the next step.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,35 +20,35 @@ use super::template;
 use api::validate::names::SUBDOMAIN_MAX;
 use client::view::{Deployment, ReplicaSet, Share};
 
-/// The Deployment's revision that a set was last; rises with each roll-out and rollback.
+/// The latest revision of a ReplicaSet; each rollout and rollback takes the next number.
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
-/// Earlier revisions of a set that came back by a rollback.
+/// The earlier revisions of a ReplicaSet that a rollback reused.
 const HISTORY: &str = "deployment.kubernetes.io/revision-history";
 const HISTORY_BYTES_MAX: usize = 2000;
 /// `spec.replicas` of the Deployment when the set was last scaled.
-const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
-/// The same plus the surge.
-const MOST: &str = "deployment.kubernetes.io/max-replicas";
-/// What kubectl notes for its own use on the object it was given.
+const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
+/// The desired replicas plus `maxSurge`.
+const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
+/// Written by `kubectl apply`; not copied to ReplicaSets.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// A set and what becomes of it in this run.
+/// A ReplicaSet and the changes planned for it.
 #[derive(Debug, Clone)]
-pub(super) struct Set {
-    /// The set as it is.
+pub(super) struct PlannedSet {
+    /// The ReplicaSet as cached.
     pub(super) set: Arc<ReplicaSet>,
-    /// Pods it is to have.
+    /// The desired `spec.replicas`.
     pub(super) replicas: i64,
-    /// Annotations it is to have; others stay as they are.
+    /// Annotations to set; others are left unchanged.
     pub(super) annotations: BTreeMap<String, String>,
 }
 
-impl Set {
+impl PlannedSet {
     fn new(set: Arc<ReplicaSet>) -> Self {
         Self { replicas: set.spec.replicas, set, annotations: BTreeMap::new() }
     }
 
-    /// Something is to be written.
+    /// Whether the ReplicaSet needs an update.
     pub(super) fn is_changed(&self) -> bool {
         self.is_scaled()
             || self
@@ -57,12 +57,12 @@ impl Set {
                 .any(|(name, text)| self.set.meta.annotation(name) != Some(text))
     }
 
-    /// Its number of pods changes.
+    /// Whether `spec.replicas` changes.
     pub(super) fn is_scaled(&self) -> bool {
         self.replicas != self.set.spec.replicas
     }
 
-    /// The status may still count pods that the set has been told to remove.
+    /// Capped by the spec: the status may still count pods that are being scaled down.
     fn available(&self) -> i64 {
         self.set.status.available_replicas.min(self.set.spec.replicas)
     }
@@ -72,18 +72,18 @@ impl Set {
     }
 }
 
-/// What one run does.
+/// The actions of one reconcile.
 #[derive(Debug)]
 pub(super) struct Plan {
-    /// The set of the present template, if there is one.
-    pub(super) new: Option<Set>,
+    /// The ReplicaSet of the current template, if it exists.
+    pub(super) new: Option<PlannedSet>,
     /// A set to create.
     pub(super) create: Option<NewSet>,
-    /// The others, oldest first.
-    pub(super) old: Vec<Set>,
-    /// Sets to forget.
-    pub(super) forget: Vec<Arc<ReplicaSet>>,
-    /// The revision the Deployment is to carry.
+    /// The ReplicaSets of old templates, oldest first.
+    pub(super) old: Vec<PlannedSet>,
+    /// ReplicaSets to delete, beyond `revisionHistoryLimit`.
+    pub(super) cleanup: Vec<Arc<ReplicaSet>>,
+    /// The Deployment's new revision annotation.
     pub(super) revision: Option<String>,
 }
 
@@ -93,7 +93,7 @@ pub(super) struct NewSet {
     pub(super) name: String,
     /// The template's hash.
     pub(super) hash: String,
-    /// Pods it begins with.
+    /// The initial `spec.replicas`.
     pub(super) replicas: i64,
     /// Its annotations.
     pub(super) annotations: BTreeMap<String, String>,
@@ -119,26 +119,26 @@ impl Bounds {
         };
         let surge = share(&strategy.rolling_update.max_surge, true);
         let unavailable = share(&strategy.rolling_update.max_unavailable, false).min(replicas);
-        // With neither, nothing could ever move.
+        // With both at zero, the rollout could never progress.
         if surge == 0 && unavailable == 0 {
             return Self { surge: 0, unavailable: 1 };
         }
         Self { surge, unavailable }
     }
 
-    /// Pods that may be missing.
+    /// `maxUnavailable` as a number of pods.
     pub(super) fn unavailable(self) -> i64 {
         self.unavailable
     }
 
-    /// Pods there may be.
-    fn most(self, deployment: &Deployment) -> i64 {
+    /// The desired replicas plus `maxSurge`.
+    fn max_replicas(self, deployment: &Deployment) -> i64 {
         deployment.spec.replicas.saturating_add(self.surge)
     }
 }
 
-/// The policy. `sets` are the Deployment's own; `old_pods` tells whether pods of other templates
-/// still run.
+/// Plans one reconcile. `sets` are the Deployment's own; `old_pods` is whether pods of old
+/// templates still run.
 pub(super) fn plan(deployment: &Deployment, sets: &[Arc<ReplicaSet>], old_pods: bool) -> Plan {
     let mut plan = sorted(deployment, sets);
     if deployment.meta.is_deleting() {
@@ -148,54 +148,57 @@ pub(super) fn plan(deployment: &Deployment, sets: &[Arc<ReplicaSet>], old_pods: 
     let desired = Some(deployment.spec.replicas);
     let mut all = plan.old.iter().chain(&plan.new);
     let rescaled = all.any(|set| {
-        set.set.spec.replicas > 0 && set.number(DESIRED).is_some_and(|was| Some(was) != desired)
+        set.set.spec.replicas > 0
+            && set.number(DESIRED_REPLICAS).is_some_and(|was| Some(was) != desired)
     });
     if deployment.spec.paused || rescaled {
         annotate_new(&mut plan, deployment);
         scale(&mut plan, deployment, bounds);
         if deployment.spec.paused {
-            forget(&mut plan, deployment);
+            cleanup(&mut plan, deployment);
         }
-        note_bounds(&mut plan, deployment, bounds);
+        annotate_replicas(&mut plan, deployment, bounds);
         return plan;
     }
     match deployment.spec.strategy.kind.as_str() {
         "Recreate" => recreate(&mut plan, deployment, bounds, old_pods),
         _ => roll(&mut plan, deployment, bounds),
     }
-    note_bounds(&mut plan, deployment, bounds);
+    annotate_replicas(&mut plan, deployment, bounds);
     if is_complete(&plan, deployment) {
-        forget(&mut plan, deployment);
+        cleanup(&mut plan, deployment);
     }
     plan
 }
 
-/// Finds the set of the present template: the oldest, if there should be several.
+/// Separates the new ReplicaSet from the old. If several match the template, the oldest is the new
+/// one.
 fn sorted(deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> Plan {
-    let mut sets: Vec<Set> = sets.iter().cloned().map(Set::new).collect();
+    let mut sets: Vec<PlannedSet> = sets.iter().cloned().map(PlannedSet::new).collect();
     sets.sort_by(|one, other| {
-        let age = |set: &Set| (set.set.meta.created, set.set.meta.name.clone());
+        let age = |set: &PlannedSet| (set.set.meta.created, set.set.meta.name.clone());
         age(one).cmp(&age(other))
     });
-    let present = |set: &Set| template::same(&set.set.spec.template, &deployment.spec.template);
+    let present =
+        |set: &PlannedSet| template::same(&set.set.spec.template, &deployment.spec.template);
     let new = sets.iter().position(present).map(|at| sets.remove(at));
-    Plan { new, create: None, old: sets, forget: Vec::new(), revision: None }
+    Plan { new, create: None, old: sets, cleanup: Vec::new(), revision: None }
 }
 
-fn rolls_up_to(plan: &Plan, deployment: &Deployment, bounds: Bounds) -> i64 {
+fn new_set_replicas(plan: &Plan, deployment: &Deployment, bounds: Bounds) -> i64 {
     let present = plan.new.as_ref().map_or(0, |new| new.replicas);
     if deployment.spec.strategy.kind == "Recreate" {
         return deployment.spec.replicas;
     }
     let pods: i64 = plan.old.iter().chain(&plan.new).map(|set| set.replicas).sum();
-    let room = (bounds.most(deployment) - pods).max(0);
+    let room = (bounds.max_replicas(deployment) - pods).max(0);
     present + room.min(deployment.spec.replicas - present).max(0)
 }
 
 /// One step of a rolling update.
 fn roll(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
     let wanted = deployment.spec.replicas;
-    let up_to = rolls_up_to(plan, deployment, bounds);
+    let up_to = new_set_replicas(plan, deployment, bounds);
     ensure_new(plan, deployment, up_to);
     let Some(new) = &mut plan.new else { return };
     if new.replicas != wanted {
@@ -204,12 +207,12 @@ fn roll(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
             return;
         }
     }
-    shrink_old(plan, deployment, bounds);
+    scale_down_old(plan, deployment, bounds);
 }
 
-/// Takes old pods down as far as `maxUnavailable` allows: those that do not work first, since
-/// nothing is lost with them.
-fn shrink_old(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
+/// Scales old ReplicaSets down as far as `maxUnavailable` allows. Unhealthy replicas go first,
+/// since that costs no availability.
+fn scale_down_old(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
     let Some(new) = &plan.new else { return };
     let old_pods: i64 = plan.old.iter().map(|set| set.replicas).sum();
     let least = deployment.spec.replicas - bounds.unavailable;
@@ -225,7 +228,7 @@ fn shrink_old(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
         set.replicas -= down;
         left -= down;
     }
-    let available: i64 = plan.old.iter().map(Set::available).sum::<i64>() + new.available();
+    let available: i64 = plan.old.iter().map(PlannedSet::available).sum::<i64>() + new.available();
     let mut left = available - least;
     for set in &mut plan.old {
         if left <= 0 {
@@ -237,28 +240,28 @@ fn shrink_old(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
     }
 }
 
-/// One step of stop all, then start all.
+/// One step of the `Recreate` strategy: stop all old pods, then start the new pods.
 fn recreate(plan: &mut Plan, deployment: &Deployment, bounds: Bounds, old_pods: bool) {
     annotate_new(plan, deployment);
     if plan.old.iter().any(|set| set.replicas > 0) {
         plan.old.iter_mut().for_each(|set| set.replicas = 0);
         return;
     }
-    // A set that has not seen its zero yet may be creating pods.
+    // A ReplicaSet whose scale-down has not been observed yet may still be creating pods.
     let busy = |set: &ReplicaSet| {
         set.status.replicas > 0 || set.status.observed_generation < set.meta.generation
     };
     if old_pods || plan.old.iter().any(|old| busy(&old.set)) {
         return;
     }
-    let up_to = rolls_up_to(plan, deployment, bounds);
+    let up_to = new_set_replicas(plan, deployment, bounds);
     ensure_new(plan, deployment, up_to);
     if let Some(new) = &mut plan.new {
         new.replicas = deployment.spec.replicas;
     }
 }
 
-/// Makes the set of the present template, or brings its revision up to date.
+/// Creates the ReplicaSet of the current template, or updates its revision.
 fn ensure_new(plan: &mut Plan, deployment: &Deployment, replicas: i64) {
     if plan.new.is_some() {
         annotate_new(plan, deployment);
@@ -304,20 +307,20 @@ fn annotate_new(plan: &mut Plan, deployment: &Deployment) {
         new.annotations.get(REVISION).cloned().or_else(|| was.map(|was| was.to_string()));
 }
 
-/// The Deployment's annotations that its sets repeat.
+/// The Deployment's annotations that are copied to its ReplicaSets.
 fn copied(deployment: &Deployment) -> BTreeMap<String, String> {
-    let own = [LAST_APPLIED, REVISION, HISTORY, DESIRED, MOST];
+    let own = [LAST_APPLIED, REVISION, HISTORY, DESIRED_REPLICAS, MAX_REPLICAS];
     let all = deployment.meta.annotations.iter();
     all.filter(|(name, _)| !own.contains(&name.as_str()))
         .map(|(name, text)| (name.clone(), text.clone()))
         .collect()
 }
 
-/// Notes on every set with pods what the Deployment wanted, to recognise a change of it.
-fn note_bounds(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
+/// Records the desired and maximum replicas on each active ReplicaSet, to detect later scaling.
+fn annotate_replicas(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
     let notes = [
-        (DESIRED.to_owned(), deployment.spec.replicas.to_string()),
-        (MOST.to_owned(), bounds.most(deployment).to_string()),
+        (DESIRED_REPLICAS.to_owned(), deployment.spec.replicas.to_string()),
+        (MAX_REPLICAS.to_owned(), bounds.max_replicas(deployment).to_string()),
     ];
     let noted = plan.old.iter_mut().filter(|set| set.replicas > 0 || set.is_scaled());
     noted.chain(&mut plan.new).for_each(|set| set.annotations.extend(notes.clone()));
@@ -326,36 +329,38 @@ fn note_bounds(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
     }
 }
 
-/// A new number of replicas, outside a roll-out or in its midst.
+/// Handles a change of `spec.replicas`, during a rollout or outside of one.
 fn scale(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
     let wanted = deployment.spec.replicas;
-    let mut sets: Vec<&mut Set> = plan.old.iter_mut().chain(&mut plan.new).collect();
+    let mut sets: Vec<&mut PlannedSet> = plan.old.iter_mut().chain(&mut plan.new).collect();
     let active: Vec<usize> = (0..sets.len()).filter(|&at| sets[at].replicas > 0).collect();
     if let [] | [_] = active.as_slice() {
-        // One set has all pods; if none has any, the new one, else the latest, gets them.
+        // The only active set is scaled; if none is active, the new set, else the latest.
         if let Some(at) = active.first().copied().or_else(|| sets.len().checked_sub(1)) {
             sets[at].replicas = wanted;
         }
         return;
     }
     let saturated = plan.new.as_ref().is_some_and(|new| {
-        new.replicas == wanted && new.number(DESIRED) == Some(wanted) && new.available() == wanted
+        new.replicas == wanted
+            && new.number(DESIRED_REPLICAS) == Some(wanted)
+            && new.available() == wanted
     });
     if saturated {
         plan.old.iter_mut().for_each(|set| set.replicas = 0);
         return;
     }
     if deployment.spec.strategy.kind != "Recreate" {
-        let mut active: Vec<&mut Set> =
+        let mut active: Vec<&mut PlannedSet> =
             plan.old.iter_mut().chain(&mut plan.new).filter(|set| set.replicas > 0).collect();
-        in_proportion(&mut active, deployment, bounds);
+        scale_proportionally(&mut active, deployment, bounds);
     }
 }
 
-/// Spreads a change over the active sets in proportion to their size; what rounding leaves over
-/// goes to the largest.
-fn in_proportion(active: &mut [&mut Set], deployment: &Deployment, bounds: Bounds) {
-    let allowed = if deployment.spec.replicas > 0 { bounds.most(deployment) } else { 0 };
+/// Proportional scaling: spreads a change over the active sets by their size. The rounding
+/// remainder goes to the largest.
+fn scale_proportionally(active: &mut [&mut PlannedSet], deployment: &Deployment, bounds: Bounds) {
+    let allowed = if deployment.spec.replicas > 0 { bounds.max_replicas(deployment) } else { 0 };
     let pods: i64 = active.iter().map(|set| set.replicas).sum();
     let to_add = allowed - pods;
     // Largest first; of equal ones the newer grows first and the older shrinks first.
@@ -377,20 +382,21 @@ fn in_proportion(active: &mut [&mut Set], deployment: &Deployment, bounds: Bound
     }
 }
 
-fn fraction(set: &Set, deployment: &Deployment, bounds: Bounds) -> i64 {
+fn fraction(set: &PlannedSet, deployment: &Deployment, bounds: Bounds) -> i64 {
     if deployment.spec.replicas == 0 {
         return -set.replicas;
     }
-    let before = set.number(MOST).filter(|most| *most > 0).unwrap_or(deployment.status.replicas);
+    let before =
+        set.number(MAX_REPLICAS).filter(|most| *most > 0).unwrap_or(deployment.status.replicas);
     if before <= 0 {
         return 0;
     }
     // Rounded to the nearest, half up.
-    let scaled = (2 * set.replicas * bounds.most(deployment) + before) / (2 * before);
+    let scaled = (2 * set.replicas * bounds.max_replicas(deployment) + before) / (2 * before);
     scaled - set.replicas
 }
 
-/// All pods are of the present template and available.
+/// Whether all pods are updated and available.
 pub(super) fn is_complete(plan: &Plan, deployment: &Deployment) -> bool {
     let wanted = deployment.spec.replicas;
     let pods: i64 = plan.old.iter().chain(&plan.new).map(|set| set.set.status.replicas).sum();
@@ -400,19 +406,20 @@ pub(super) fn is_complete(plan: &Plan, deployment: &Deployment) -> bool {
         })
 }
 
-/// Forgets the oldest revisions beyond the limit, of those that have no pods.
-fn forget(plan: &mut Plan, deployment: &Deployment) {
+/// Deletes the oldest ReplicaSets beyond `revisionHistoryLimit`, unless they have pods.
+fn cleanup(plan: &mut Plan, deployment: &Deployment) {
     let Some(limit) = deployment.spec.revision_history_limit else { return };
-    let mut alive: Vec<&Set> = plan.old.iter().filter(|set| !set.set.meta.is_deleting()).collect();
+    let mut alive: Vec<&PlannedSet> =
+        plan.old.iter().filter(|set| !set.set.meta.is_deleting()).collect();
     let surplus = alive.len().saturating_sub(limit);
     alive.sort_by_key(|set| set.number(REVISION).unwrap_or(0));
-    let unused = |set: &&&Set| {
+    let unused = |set: &&&PlannedSet| {
         let ReplicaSet { meta, spec, status } = &*set.set;
         set.replicas == 0
             && spec.replicas == 0
             && status.replicas == 0
             && status.observed_generation >= meta.generation
     };
-    plan.forget =
+    plan.cleanup =
         alive.iter().take(surplus).filter(unused).map(|set| Arc::clone(&set.set)).collect();
 }

@@ -1,5 +1,6 @@
-//! What a Deployment says of itself, without I/O. `kubectl rollout status` and
-//! `kubectl wait --for=condition=Available` live on these words, so they are Kubernetes' own.
+//! Computes a Deployment's status, without I/O. `kubectl rollout status` and
+//! `kubectl wait --for=condition=Available` depend on the conditions, so their texts are
+//! upstream's.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 pub(super) const CREATE_ERROR: &str = "ReplicaSetCreateError";
 const PAUSED: &str = "DeploymentPaused";
 
-/// The status after a run, and when the progress deadline falls due.
+/// The new status, and the delay until the progress deadline.
 pub(super) fn status(
     deployment: &Deployment,
     plan: &Plan,
@@ -39,13 +40,13 @@ pub(super) fn status(
         None => status.conditions.retain(|one| one.kind != FAILURE),
     }
     let wake = deadline(deployment, &status.conditions).and_then(|at| {
-        // A second more, because times are cut to seconds.
+        // One second more, because stored times are truncated to seconds.
         u64::try_from(at - now.as_second() + 1).ok().map(Duration::from_secs)
     });
     (status, wake.filter(|wait| !wait.is_zero()))
 }
 
-/// The status when the new ReplicaSet was refused.
+/// The status after the new ReplicaSet could not be created.
 pub(super) fn refused(
     deployment: &Deployment,
     message: String,
@@ -58,23 +59,23 @@ pub(super) fn refused(
     status
 }
 
-/// The largest number stands for none.
+/// `i32::MAX` means no deadline.
 fn has_deadline(deployment: &Deployment) -> bool {
     deployment.spec.progress_deadline_seconds.is_some_and(|seconds| seconds < i64::from(i32::MAX))
 }
 
 fn counts(deployment: &Deployment, plan: &Plan) -> DeploymentStatus {
     let all = || plan.old.iter().chain(&plan.new);
-    let sum = |number: fn(&super::rollout::Set) -> i64| all().map(number).sum::<i64>();
+    let sum = |number: fn(&super::rollout::PlannedSet) -> i64| all().map(number).sum::<i64>();
     let available = sum(|set| set.set.status.available_replicas);
     let created = plan.create.as_ref().map_or(0, |create| create.replicas);
-    let wanted = sum(|set| set.replicas) + created;
+    let desired = sum(|set| set.replicas) + created;
     DeploymentStatus {
         replicas: sum(|set| set.set.status.replicas),
         updated_replicas: plan.new.as_ref().map_or(0, |new| new.set.status.replicas),
         ready_replicas: sum(|set| set.set.status.ready_replicas),
         available_replicas: available,
-        unavailable_replicas: (wanted - available).max(0),
+        unavailable_replicas: (desired - available).max(0),
         terminating_replicas: sum(|set| set.set.status.terminating_replicas),
         observed_generation: deployment.meta.generation,
         collision_count: deployment.status.collision_count,
@@ -141,10 +142,10 @@ fn progress(deployment: &Deployment, plan: &Plan, status: &mut DeploymentStatus,
     if status.updated_replicas == status.replicas && reason == DONE {
         return;
     }
-    let wanted = deployment.spec.replicas;
-    let complete = status.updated_replicas == wanted
-        && status.replicas == wanted
-        && status.available_replicas == wanted;
+    let desired = deployment.spec.replicas;
+    let complete = status.updated_replicas == desired
+        && status.replicas == desired
+        && status.available_replicas == desired;
     let moved = status.updated_replicas > was.updated_replicas
         || status.replicas - status.updated_replicas < was.replicas - was.updated_replicas
         || status.ready_replicas > was.ready_replicas
@@ -161,7 +162,7 @@ fn progress(deployment: &Deployment, plan: &Plan, status: &mut DeploymentStatus,
     }
 }
 
-/// The second at which a roll-out in progress will have taken too long.
+/// The progress deadline of an unfinished rollout, in Unix seconds.
 fn deadline(deployment: &Deployment, conditions: &[Condition]) -> Option<i64> {
     let seconds = deployment.spec.progress_deadline_seconds?;
     let current = find(conditions)?;
@@ -185,7 +186,7 @@ fn condition(kind: &str, status: &str, reason: &str, message: String) -> Conditi
     }
 }
 
-/// Sets a condition unless it says the same already.
+/// Sets a condition, unless its status and reason are unchanged.
 fn set(conditions: &mut Vec<Condition>, mut new: Condition, now: Timestamp) {
     // Stored times have whole seconds.
     let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
@@ -203,7 +204,7 @@ fn set(conditions: &mut Vec<Condition>, mut new: Condition, now: Timestamp) {
     }
 }
 
-/// Says that the roll-out goes on, and starts its deadline anew.
+/// Sets `Progressing` with a new update time, which restarts the progress deadline.
 fn replace(conditions: &mut Vec<Condition>, reason: &str, message: String, now: Timestamp) {
     let transition = find(conditions).filter(|one| one.is_true()).and_then(|one| one.transition);
     conditions.retain(|one| one.kind != PROGRESSING);

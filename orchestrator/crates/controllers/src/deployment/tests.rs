@@ -57,15 +57,15 @@ impl World {
         set.spec.template["spec"]["containers"][0]["image"].as_str().unwrap_or("?").to_owned()
     }
 
-    /// One run of the controller; tells whether it did anything.
+    /// One reconcile. Returns whether it changed anything.
     fn run(&mut self, old_pods: bool) -> bool {
         let plan = rollout::plan(&self.deployment, &self.sets, old_pods);
         let moved = self.apply(&plan);
         let now = Timestamp::from_second(self.second).expect("a valid time");
         let (status, _) = status::status(&self.deployment, &plan, now);
-        let told = status != self.deployment.status;
+        let status_changed = status != self.deployment.status;
         self.deployment.status = status;
-        moved || told
+        moved || status_changed
     }
 
     fn apply(&mut self, plan: &Plan) -> bool {
@@ -92,7 +92,7 @@ impl World {
             self.sets[at] = Arc::new(set);
             moved = true;
         }
-        for gone in &plan.forget {
+        for gone in &plan.cleanup {
             self.log.push(format!("forget {}", Self::image(gone)));
             self.sets.retain(|set| set.meta.name != gone.meta.name);
             moved = true;
@@ -103,8 +103,8 @@ impl World {
         moved
     }
 
-    /// Lets the sets' pods follow: surplus pods go at once, one missing pod of each set is born, one
-    /// born pod becomes available. Tells whether anything moved.
+    /// Advances each ReplicaSet one step: surplus pods go at once, one missing pod is created, and
+    /// one pod becomes available. Returns whether anything changed.
     fn pods(&mut self, healthy: &dyn Fn(&ReplicaSet) -> bool) -> bool {
         self.second += 1;
         let mut moved = false;
@@ -133,8 +133,8 @@ impl World {
     fn settle_with(&mut self, most: i64, least: i64, healthy: &dyn Fn(&ReplicaSet) -> bool) {
         for _ in 0..200 {
             let ran = self.run(false);
-            let wanted: i64 = self.sets.iter().map(|set| set.spec.replicas).sum();
-            assert!(wanted <= most, "{wanted} pods of at most {most}: {:?}", self.log);
+            let desired: i64 = self.sets.iter().map(|set| set.spec.replicas).sum();
+            assert!(desired <= most, "{desired} pods of at most {most}: {:?}", self.log);
             let moved = self.pods(healthy);
             let available: i64 = self.sets.iter().map(|set| set.status.available_replicas).sum();
             assert!(available >= least, "{available} available of {least}: {:?}", self.log);

@@ -1,5 +1,5 @@
-//! Endpoints, the older form of slices, in both directions: a Service with a selector gets them
-//! from its pods; for one without, those that its user wrote are mirrored into slices.
+//! The Endpoints controller and the EndpointSlice mirroring controller. A Service with a selector
+//! gets Endpoints from its pods; without a selector, its user's Endpoints are mirrored into slices.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use serde_json::{Value, json};
 
 use super::{
-    Action, Content, EndpointSlices, MANAGED_BY_LABEL, carry_out, create, grouped, holds, labels,
-    report, selects,
+    Action, DesiredSlice, EndpointSliceController, MANAGED_BY_LABEL, create, execute, grouped,
+    is_up_to_date, labels, report, selects,
 };
 use api::kinds::ENDPOINTS;
 use api::kinds::endpoints::SKIP_MIRROR;
@@ -19,27 +19,28 @@ use client::view::{Index, Pod, SERVICE_NAME_LABEL, Service};
 use client::{AnyCache, Api, Context, Controller, Error, Next, Work};
 use registry::Part;
 
-/// Addresses in one object, and of one subset in its slice.
+/// The most addresses in an Endpoints object, and in the slice that mirrors one subset.
 const ADDRESSES_MAX: usize = 1000;
 const OWNER_LABEL: &str = "endpoints.kubernetes.io/managed-by";
 const OVER_CAPACITY: &str = "/metadata/annotations/endpoints.kubernetes.io~1over-capacity";
 const MIRROR: &str = "endpointslicemirroring-controller.k8s.io";
-/// Marks Endpoints that serve as a lock.
+/// Marks Endpoints that serve as a leader election lock.
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 
-/// See the module's text.
-pub(crate) struct Endpoints {
-    caches: EndpointSlices,
+/// Writes and mirrors the Endpoints of each Service.
+pub(crate) struct EndpointsController {
+    caches: EndpointSliceController,
     endpoints: Arc<dyn AnyCache>,
-    /// The uids of Endpoints whose Service was seen to go. They go too, whoever wrote them.
+    /// The UIDs of Endpoints whose Service was deleted. They are deleted too, even if a user wrote
+    /// them.
     orphans: Arc<Mutex<BTreeMap<Key, String>>>,
 }
 
-impl Endpoints {
+impl EndpointsController {
     pub(crate) fn new(context: &Context) -> (Self, Work<Key>) {
         let ((caches, work), endpoints) =
-            (EndpointSlices::new(context), context.caches.any(&ENDPOINTS));
-        crate::follow(&*endpoints, &work);
+            (EndpointSliceController::new(context), context.caches.any(&ENDPOINTS));
+        crate::enqueue_changes(&*endpoints, &work);
         let orphans = Arc::<Mutex<BTreeMap<_, _>>>::default();
         let (seen, present, queue) = (Arc::clone(&orphans), Arc::clone(&endpoints), work.clone());
         caches.services.subscribe(move |change| {
@@ -79,7 +80,7 @@ impl Endpoints {
         })
     }
 
-    /// Makes the mirrored slices of a name those of `source`, or removes them.
+    /// Makes the mirrored slices of `key` match `source`, or deletes them if it is `None`.
     async fn mirror(
         &self,
         key: &Key,
@@ -90,12 +91,12 @@ impl Endpoints {
         slices
             .retain(|slice| slice.meta.labels.get(MANAGED_BY_LABEL).is_some_and(|by| by == MIRROR));
         if let Some((service, endpoints)) = source {
-            let mut wanted = mirrored(&endpoints);
-            wanted.retain(|content| {
-                let same = slices.iter().position(|slice| holds(slice, content));
+            let mut desired = mirrored(&endpoints);
+            desired.retain(|content| {
+                let same = slices.iter().position(|slice| is_up_to_date(slice, content));
                 same.map(|nth| slices.swap_remove(nth)).is_none()
             });
-            for content in wanted {
+            for content in desired {
                 let action = match slices
                     .iter()
                     .position(|slice| slice.address_type == content.address_type)
@@ -107,17 +108,17 @@ impl Endpoints {
                         Action::Create(slice)
                     }
                 };
-                carry_out(action, api).await?;
+                execute(action, api).await?;
             }
         }
         for slice in slices {
-            carry_out(Action::Delete(slice), api).await?;
+            execute(Action::Delete(slice), api).await?;
         }
         Ok(())
     }
 }
 
-impl Controller for Endpoints {
+impl Controller for EndpointsController {
     type Key = Key;
     const NAME: &'static str = "endpoint-controller";
 
@@ -150,7 +151,7 @@ impl Controller for Endpoints {
     }
 }
 
-/// Adds what both forms say alike of an address.
+/// Copies the address fields that Endpoints and EndpointSlices have in common.
 fn with_target(mut to: Value, from: &Value) -> Value {
     for field in ["hostname", "nodeName", "targetRef"] {
         if let Some(value) = from.get(field) {
@@ -163,7 +164,7 @@ fn with_target(mut to: Value, from: &Value) -> Value {
 fn fill(endpoints: &mut Object, service: &Service, pods: &[Arc<Pod>]) {
     let mut labels = labels(service);
     labels.retain(|key, _| key != SERVICE_NAME_LABEL && key != MANAGED_BY_LABEL);
-    labels.insert(OWNER_LABEL.to_owned(), Endpoints::NAME.to_owned());
+    labels.insert(OWNER_LABEL.to_owned(), EndpointsController::NAME.to_owned());
     endpoints.set("/metadata/labels", json!(labels));
     endpoints.remove("/subsets");
     endpoints.remove(OVER_CAPACITY);
@@ -187,14 +188,14 @@ fn fill(endpoints: &mut Object, service: &Service, pods: &[Arc<Pod>]) {
             continue;
         }
         for port in list(&ports).iter().filter_map(Value::as_object) {
-            let said = port.clone().into_iter().filter(|(_, value)| value != "");
-            subset.entry("ports").or_default().push(said.collect());
+            let non_empty = port.clone().into_iter().filter(|(_, value)| value != "");
+            subset.entry("ports").or_default().push(non_empty.collect());
         }
         endpoints.add_item("/subsets", &json!(subset));
     }
 }
 
-fn mirrored(endpoints: &Object) -> Vec<Content> {
+fn mirrored(endpoints: &Object) -> Vec<DesiredSlice> {
     if endpoints.label(SKIP_MIRROR) == Some("true") || endpoints.annotation(LEADER).is_some() {
         return Vec::new();
     }
@@ -217,7 +218,7 @@ fn mirrored(endpoints: &Object) -> Vec<Content> {
             let endpoint = json!({"addresses": [one["ip"]], "conditions": {"ready": ready}});
             families.entry(family).or_default().push(with_target(endpoint, one));
         }
-        contents.extend(families.into_iter().map(|(address_type, endpoints)| Content {
+        contents.extend(families.into_iter().map(|(address_type, endpoints)| DesiredSlice {
             address_type,
             labels: labels.clone(),
             endpoints,

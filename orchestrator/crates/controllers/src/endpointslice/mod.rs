@@ -1,12 +1,12 @@
-//! Keeps the addresses behind each Service, for whoever routes to it.
+//! The EndpointSlice controller: publishes the pod addresses behind each Service.
 //!
-//! Pods that a Service selects and that have an address become endpoints: *serving* while they are
-//! ready, *terminating* while they are on their way out, and *ready* only when serving and not
-//! terminating, so that a pod that is told to stop gets no new connections from the very write that
-//! tells it. Pods whose named ports resolve differently share a slice with their like; a slice holds
-//! at most a hundred endpoints and keeps those it has, so that one change writes one slice.
+//! Each selected pod with an IP becomes an endpoint. It is *serving* while the pod is ready,
+//! *terminating* once the pod is deleted, and *ready* when serving and not terminating. So the
+//! write that deletes a pod also stops new connections to it. Pods are grouped into slices by how
+//! their named ports resolve. A slice holds at most 100 endpoints and keeps the endpoints it has,
+//! so one pod change writes one slice.
 //!
-//! A Service without a selector is its user's own business, and so are slices managed by others.
+//! Services without a selector, and slices of other managers, are left alone.
 
 pub(super) mod legacy;
 
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
-use super::work_of;
+use super::enqueue_object;
 use api::kinds::ENDPOINT_SLICE;
 use api::selector::map_matches;
 use api::{Key, Object};
@@ -27,20 +27,20 @@ use client::view::{
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
 use registry::Part;
 
-/// Endpoints of one slice, as upstream.
+/// The most endpoints in one slice, as upstream.
 const SLICE_MAX: usize = 100;
 const MANAGED_BY_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
 const MANAGER: &str = "endpointslice-controller.k8s.io";
 const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 
-/// See the module's text.
-pub(super) struct EndpointSlices {
+/// Reconciles the EndpointSlices of each Service.
+pub(super) struct EndpointSliceController {
     services: Cache<Service>,
     pods: Cache<Pod>,
     slices: Cache<EndpointSlice>,
 }
 
-impl EndpointSlices {
+impl EndpointSliceController {
     pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
         let work = Work::default();
         let this = Self {
@@ -48,7 +48,7 @@ impl EndpointSlices {
             pods: context.caches.get(),
             slices: context.caches.get(),
         };
-        this.services.subscribe(work_of(&work));
+        this.services.subscribe(enqueue_object(&work));
         let (queue, services) = (work.clone(), this.services.clone());
         this.pods.subscribe(move |change| {
             for service in services.in_namespace(&change.latest().meta.namespace) {
@@ -75,7 +75,7 @@ fn selects(service: &Service, pod: &Pod) -> bool {
     !labels.is_empty() && map_matches(labels, &pod.meta.labels)
 }
 
-impl Controller for EndpointSlices {
+impl Controller for EndpointSliceController {
     type Key = Key;
     const NAME: &'static str = "endpointslice-controller";
 
@@ -92,7 +92,7 @@ impl Controller for EndpointSlices {
         pods.retain(|pod| selects(&service, pod));
         let slices = self.slices.by(Index::Service, &key.to_string());
         let actions = plan(&service, &pods, &slices);
-        let writes = actions.into_iter().map(|action| carry_out(action, api));
+        let writes = actions.into_iter().map(|action| execute(action, api));
         try_join_all(writes).await.inspect_err(|error| {
             report(
                 &service,
@@ -106,7 +106,7 @@ impl Controller for EndpointSlices {
     }
 }
 
-/// Tells of a failed write, unless the next run will mend it.
+/// Records an event for a failed write, unless it is a routine error that a retry resolves.
 fn report(service: &Service, reason: &str, what: &str, error: &Error, api: &Api) {
     if !error.is_routine() {
         let message = format!("{what} {}: {error}", service.meta.key());
@@ -114,9 +114,9 @@ fn report(service: &Service, reason: &str, what: &str, error: &Error, api: &Api)
     }
 }
 
-/// What a slice is to hold.
+/// The desired content of a slice.
 #[derive(Debug, Clone, PartialEq)]
-struct Content {
+struct DesiredSlice {
     address_type: &'static str,
     labels: BTreeMap<String, String>,
     endpoints: Vec<Value>,
@@ -127,33 +127,33 @@ struct Content {
 #[derive(Debug)]
 enum Action {
     Create(Value),
-    Change(Arc<EndpointSlice>, Content),
+    Change(Arc<EndpointSlice>, DesiredSlice),
     Delete(Arc<EndpointSlice>),
 }
 
-/// The policy. `pods` are the selected ones, `slices` those that name the Service.
+/// Plans the writes. `pods` are the selected pods, `slices` those labelled with the Service's name.
 fn plan(service: &Service, pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice>]) -> Vec<Action> {
     let families = &service.spec.ip_families;
     let mut actions = Vec::new();
     for family in ["IPv4", "IPv6"] {
-        let wanted =
+        let desired =
             families.iter().any(|one| one == family) || (families.is_empty() && family == "IPv4");
         let own = slices.iter().filter(|slice| {
             slice.address_type == family
                 && !slice.meta.is_deleting()
                 && slice.meta.labels.get(MANAGED_BY_LABEL).is_some_and(|name| name == MANAGER)
         });
-        // Those of an earlier Service of the name would not go with this one.
+        // Slices of an earlier Service of the same name would not be deleted with this Service.
         let (own, stale): (Vec<_>, Vec<_>) =
-            own.partition(|slice| wanted && slice.meta.is_controlled_by(&service.meta.uid));
-        if wanted {
+            own.partition(|slice| desired && slice.meta.is_controlled_by(&service.meta.uid));
+        if desired {
             plan_family(service, family, pods, own, &mut actions);
         }
         if !service.meta.is_deleting() {
             actions.extend(stale.into_iter().cloned().map(Action::Delete));
         }
     }
-    // A finalizer may hold the Service for long: its slices stay true, but none comes back.
+    // A finalizer may keep a terminating Service for long: update its slices, but create none.
     actions.retain(|action| !(service.meta.is_deleting() && matches!(action, Action::Create(_))));
     actions
 }
@@ -167,7 +167,7 @@ fn plan_family(
 ) {
     let mut groups = grouped(service, family, pods);
     if groups.is_empty() {
-        // One empty slice says that somebody looked and found nothing.
+        // An empty placeholder slice shows that the Service was reconciled and has no endpoints.
         groups.insert(String::new(), (json!([]), BTreeMap::new()));
     }
     let labels = labels(service);
@@ -185,7 +185,7 @@ fn plan_family(
         let filled = fill(&present, endpoints);
         let mut present = present.into_iter();
         for endpoints in filled {
-            let content = Content {
+            let content = DesiredSlice {
                 address_type: family,
                 labels: labels.clone(),
                 endpoints,
@@ -193,7 +193,7 @@ fn plan_family(
             };
             match present.next().or_else(|| spare.pop_front()) {
                 None => actions.push(Action::Create(create(service, &content))),
-                Some(slice) if holds(slice, &content) => {}
+                Some(slice) if is_up_to_date(slice, &content) => {}
                 Some(slice) => actions.push(Action::Change(Arc::clone(slice), content)),
             }
         }
@@ -202,10 +202,11 @@ fn plan_family(
     actions.extend(spare.into_iter().cloned().map(Action::Delete));
 }
 
-/// By address and pod: pods in the host's network share an address, and an old pod may still show one.
+/// Keyed by address and pod: host-network pods share an address, and an old pod may still report an
+/// address that was reused.
 type Endpoints = BTreeMap<(String, String), Value>;
 
-/// The endpoints of one address family, apart by the ports they resolve to.
+/// The endpoints of one address family, grouped by their resolved ports.
 fn grouped(
     service: &Service,
     family: &str,
@@ -223,8 +224,8 @@ fn grouped(
     groups
 }
 
-/// Spreads endpoints over slices. Each slice keeps what it has; free places are filled from the
-/// first slice on.
+/// Distributes endpoints over slices. Each slice keeps its endpoints; new endpoints fill the free
+/// capacity from the first slice on.
 fn fill(present: &[&Arc<EndpointSlice>], mut endpoints: Endpoints) -> Vec<Vec<Value>> {
     let mut slices: Vec<Vec<Value>> = Vec::new();
     for slice in present {
@@ -247,7 +248,7 @@ fn fill(present: &[&Arc<EndpointSlice>], mut endpoints: Endpoints) -> Vec<Vec<Va
         slices.push(next);
     }
     let any = slices.iter().any(|slice| !slice.is_empty());
-    // Empty slices go, but for one if all are empty.
+    // Drop trailing empty slices, but keep one placeholder if all are empty.
     if any {
         while slices.last().is_some_and(Vec::is_empty) {
             slices.pop();
@@ -258,7 +259,7 @@ fn fill(present: &[&Arc<EndpointSlice>], mut endpoints: Endpoints) -> Vec<Vec<Va
     slices
 }
 
-/// A port of the Service as this pod has it.
+/// Resolves a Service port's `targetPort` for one pod.
 fn resolve(port: &ServicePort, pod: &Pod) -> Option<Value> {
     let protocol = if port.protocol.is_empty() { "TCP" } else { &port.protocol };
     let number = match &port.target_port {
@@ -307,14 +308,14 @@ fn labels(service: &Service) -> BTreeMap<String, String> {
     labels
 }
 
-/// Whether a slice holds it already. Fields the registry adds by default are not held against it.
-fn holds(slice: &EndpointSlice, content: &Content) -> bool {
+/// Whether a slice already has the desired content. Fields that the registry defaults are ignored.
+fn is_up_to_date(slice: &EndpointSlice, content: &DesiredSlice) -> bool {
     slice.meta.labels == content.labels
         && slice.endpoints == content.endpoints
         && content.ports == Value::from(slice.ports.clone())
 }
 
-fn create(service: &Service, content: &Content) -> Value {
+fn create(service: &Service, content: &DesiredSlice) -> Value {
     json!({
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",
@@ -330,7 +331,7 @@ fn create(service: &Service, content: &Content) -> Value {
     })
 }
 
-async fn carry_out(action: Action, api: &Api) -> Result<(), Error> {
+async fn execute(action: Action, api: &Api) -> Result<(), Error> {
     match action {
         Action::Create(value) => api.create(&ENDPOINT_SLICE, value).await.map(drop),
         Action::Delete(slice) => {
@@ -416,10 +417,10 @@ mod tests {
         ];
         let slices = settle(&pods, Vec::new());
         assert_eq!(slices.len(), 1);
-        let told: Vec<Value> =
+        let conditions: Vec<Value> =
             slices[0].endpoints.iter().map(|one| one["conditions"].clone()).collect();
         assert_eq!(
-            told,
+            conditions,
             [
                 json!({"ready": true, "serving": true, "terminating": false}),
                 json!({"ready": false, "serving": true, "terminating": true}),

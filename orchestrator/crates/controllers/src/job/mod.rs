@@ -1,8 +1,8 @@
-//! Runs the pods of each Job until enough of them have succeeded.
+//! The Job controller: runs the pods of each Job until enough of them have succeeded.
 //!
-//! [`plan`] holds the policy and tells how pods are counted, [`policy`] what their end means, and
-//! [`backoff`] how long to wait after failures. [`orphans`] lets go of pods that no Job counts any
-//! more. This file reads the caches and carries the plan out.
+//! [`plan`] holds the policy and explains how pods are counted, [`policy`] evaluates failure and
+//! success policies, and [`backoff`] delays retries. [`orphans`] removes the finalizer from pods
+//! that no Job tracks. This file reads the caches and executes the plan.
 
 mod backoff;
 pub(super) mod orphans;
@@ -20,8 +20,8 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use self::backoff::Backoff;
-use self::plan::{New, Plan};
-use super::{claim, managed_by, pods, set_counts, work_of};
+use self::plan::{NewPod, Plan};
+use super::{claim, enqueue_object, enqueue_owner, pods, set_counts};
 use api::kinds::{JOB, POD};
 use api::lifecycle::Propagation;
 use api::{Key, Object, object, time};
@@ -30,27 +30,27 @@ use client::view::{Condition, Job, JobStatus, ObjectRef, Pod};
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
 use registry::Part;
 
-/// Holds a pod until its end is counted.
+/// Keeps a finished pod until the Job's status counts it.
 const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 /// Annotation and label with the index of a pod.
 const INDEX: &str = "batch.kubernetes.io/job-completion-index";
-/// Annotations with the failures of an index before a pod: those that counted, and the others.
+/// Annotations with the earlier failures of a pod's index: counted, and ignored.
 const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 const IGNORED_FAILURES: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
-/// Variable by which programs know their index.
+/// The environment variable with the completion index.
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
-/// The server adds five letters to make a label of 63.
+/// The server appends five characters to `generateName`, and a label has at most 63.
 const PREFIX_BYTES_MAX: usize = 58;
 
-/// See the module's text.
-pub(super) struct Jobs {
+/// Reconciles Jobs, and deletes finished Jobs after their TTL.
+pub(super) struct JobController {
     jobs: Cache<Job>,
     pods: Cache<Pod>,
-    /// Of the Jobs that have not ended, with their uids.
+    /// The UID and the backoff of each unfinished Job.
     backoffs: Mutex<BTreeMap<Key, (String, Backoff)>>,
 }
 
-impl Jobs {
+impl JobController {
     pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
         let work = Work::default();
         let this = Self {
@@ -58,9 +58,9 @@ impl Jobs {
             pods: context.caches.get(),
             backoffs: Mutex::default(),
         };
-        this.jobs.subscribe(work_of(&work));
+        this.jobs.subscribe(enqueue_object(&work));
         let jobs = this.jobs.clone();
-        this.pods.subscribe(managed_by(&work, &JOB, move |pod: &Pod| {
+        this.pods.subscribe(enqueue_owner(&work, &JOB, move |pod: &Pod| {
             let selects = |job: &Arc<Job>| job.spec.selector.matches_map(&pod.meta.labels);
             let all = jobs.in_namespace(&pod.meta.namespace).into_iter().filter(selects);
             all.map(|job| job.meta.key()).collect()
@@ -73,7 +73,7 @@ impl Jobs {
     }
 }
 
-impl Controller for Jobs {
+impl Controller for JobController {
     type Key = Key;
     const NAME: &'static str = "job-controller";
 
@@ -82,35 +82,35 @@ impl Controller for Jobs {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let known = self.backoffs().remove(key);
+        let previous = self.backoffs().remove(key);
         let Some(job) = self.jobs.subject(key) else { return Ok(Next::Await) };
         if let Some(end) = job.end() {
-            return forget(&job, end, api).await;
+            return delete_after_ttl(&job, end, api).await;
         }
         if job.is_managed_elsewhere() {
             return Ok(Next::Await);
         }
         let owner = ObjectRef::to(&*job);
         let all = claim::candidates(&self.pods, &job.meta);
-        let mut claim = claim::sort(&job.meta, &job.spec.selector, all);
+        let mut claim = claim::classify(&job.meta, &job.spec.selector, all);
         claim.finalizer = Some(FINALIZER);
         let adopts = !claim.adopt.is_empty();
-        let pods = claim::carry_out(claim, &owner, &POD, api).await?;
+        let pods = claim::execute(claim, &owner, &POD, api).await?;
         if adopts {
-            // They are held from now on, which only the next picture shows.
+            // Only the next reconcile sees the finalizers of the adopted pods.
             return Ok(Next::Await);
         }
-        let (_, mut backoff) = known.filter(|(uid, _)| *uid == job.meta.uid).unwrap_or_default();
+        let (_, mut backoff) = previous.filter(|(uid, _)| *uid == job.meta.uid).unwrap_or_default();
         let plan = plan::plan(&job, &pods, &mut backoff, api.now());
         self.backoffs().insert(key.clone(), (job.meta.uid.clone(), backoff));
         let next = plan.next.map_or(Next::Await, Next::After);
-        Act { job: &job, owner: &owner, api }.carry_out(plan).await?;
+        Executor { job: &job, owner: &owner, api }.execute(plan).await?;
         Ok(next)
     }
 }
 
-/// Deletes a Job whose time after its end is over.
-async fn forget(job: &Job, end: &Condition, api: &Api) -> Result<Next, Error> {
+/// Deletes a finished Job once `ttlSecondsAfterFinished` has passed.
+async fn delete_after_ttl(job: &Job, end: &Condition, api: &Api) -> Result<Next, Error> {
     let Some(life) = job.spec.ttl_seconds_after_finished else { return Ok(Next::Await) };
     if job.meta.is_deleting() {
         return Ok(Next::Await);
@@ -124,46 +124,46 @@ async fn forget(job: &Job, end: &Condition, api: &Api) -> Result<Next, Error> {
     }
     let mut options = exactly(&job.meta.uid);
     options.propagation = Some(Propagation::Foreground);
-    // Its time may just have been changed.
+    // The TTL may just have been changed.
     options.preconditions.resource_version = Some(job.meta.revision.to_string());
     api.delete(&JOB, &job.meta.key(), &options).await?;
     Ok(Next::Await)
 }
 
-/// Carries a plan out.
-struct Act<'a> {
+/// Performs the writes of a plan.
+struct Executor<'a> {
     job: &'a Job,
     owner: &'a ObjectRef,
     api: &'a Api,
 }
 
-impl Act<'_> {
-    async fn carry_out(&self, mut plan: Plan) -> Result<(), Error> {
+impl Executor<'_> {
+    async fn execute(&self, mut plan: Plan) -> Result<(), Error> {
         let Self { job, owner, api } = *self;
-        // What still runs must not be counted as ended.
-        if let Some(trouble) = pods::delete(&plan.stop, owner, api).await {
-            return Err(trouble.error);
+        // Return early on failure: a pod that still runs must not be counted as finished.
+        if let Some(pod_error) = pods::delete(&plan.stop, owner, api).await {
+            return Err(pod_error.error);
         }
         release(&plan.surplus, api).await?;
-        if let Some(trouble) = pods::delete(&plan.surplus, owner, api).await {
-            return Err(trouble.error);
+        if let Some(pod_error) = pods::delete(&plan.surplus, owner, api).await {
+            return Err(pod_error.error);
         }
         let pod = |nth: usize| pod_for(job, owner, plan.create[nth]);
-        let (made, trouble) = pods::create(owner, plan.create.len(), pod, api).await;
+        let (made, pod_error) = pods::create(owner, plan.create.len(), pod, api).await;
         plan.status.active -= super::count(plan.create.len() - made);
         if plan.status != job.status {
             // Counters that were raised from an outdated status would lose or repeat pods.
             api.update(job, Part::Status, |stored| fill_status(stored, &plan.status)).await?;
-            for (severity, reason, message) in news(job, &plan.status) {
+            for (severity, reason, message) in events(job, &plan.status) {
                 api.report(owner, severity, &reason, message);
             }
         }
         release(&plan.release, api).await?;
-        trouble.map_or(Ok(()), |trouble| Err(trouble.error))
+        pod_error.map_or(Ok(()), |pod_error| Err(pod_error.error))
     }
 }
 
-/// Lets go of pods.
+/// Removes the tracking finalizer from pods.
 async fn release(pods: &[Arc<Pod>], api: &Api) -> Result<(), Error> {
     let one = |pod: &Arc<Pod>| {
         let (key, uid) = (pod.meta.key(), pod.meta.uid.clone());
@@ -183,30 +183,30 @@ async fn release(pods: &[Arc<Pod>], api: &Api) -> Result<(), Error> {
     try_join_all(pods.iter().map(one)).await.map(drop)
 }
 
-/// What a new status tells that people want to hear of.
-fn news(job: &Job, status: &JobStatus) -> Vec<(Severity, String, String)> {
-    let mut news = Vec::new();
-    let mut say = |severity, reason: &str, message: &str| {
-        news.push((severity, reason.to_owned(), message.to_owned()));
+/// The events for the conditions that change with a new status.
+fn events(job: &Job, status: &JobStatus) -> Vec<(Severity, String, String)> {
+    let mut events = Vec::new();
+    let mut event = |severity, reason: &str, message: &str| {
+        events.push((severity, reason.to_owned(), message.to_owned()));
     };
     for now in &status.conditions {
         let before = job.condition(&now.kind).is_some();
         match (now.kind.as_str(), now.is_true()) {
             (_, is) if is == before => {}
-            ("Suspended", true) => say(Severity::Normal, "Suspended", "Job suspended"),
-            ("Suspended", false) => say(Severity::Normal, "Resumed", "Job resumed"),
-            ("Failed", _) => say(Severity::Warning, &now.reason, &now.message),
+            ("Suspended", true) => event(Severity::Normal, "Suspended", "Job suspended"),
+            ("Suspended", false) => event(Severity::Normal, "Resumed", "Job resumed"),
+            ("Failed", _) => event(Severity::Warning, &now.reason, &now.message),
             ("Complete", _) => {
-                if job.spec.completions.is_some_and(|wanted| status.succeeded > wanted) {
+                if job.spec.completions.is_some_and(|desired| status.succeeded > desired) {
                     let message = "Too many succeeded pods running after completion count reached";
-                    say(Severity::Warning, "TooManySucceededPods", message);
+                    event(Severity::Warning, "TooManySucceededPods", message);
                 }
-                say(Severity::Normal, "Completed", "Job completed");
+                event(Severity::Normal, "Completed", "Job completed");
             }
             _ => {}
         }
     }
-    news
+    events
 }
 
 fn fill_status(object: &mut Object, status: &JobStatus) {
@@ -256,8 +256,8 @@ fn condition(condition: &Condition) -> Value {
 }
 
 /// A pod of the Job, as JSON.
-fn pod_for(job: &Job, owner: &ObjectRef, new: New) -> Value {
-    let mut pod = pods::of_template(&job.spec.template, owner);
+fn pod_for(job: &Job, owner: &ObjectRef, new: NewPod) -> Value {
+    let mut pod = pods::from_template(&job.spec.template, owner);
     let mut finalizers = pod["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
     if !finalizers.iter().any(|one| one == FINALIZER) {
         finalizers.push(FINALIZER.into());
@@ -282,12 +282,12 @@ fn pod_for(job: &Job, owner: &ObjectRef, new: New) -> Value {
             note("annotations", IGNORED_FAILURES, ignored);
         }
     }
-    tell_index(&mut pod);
+    add_index_env(&mut pod);
     pod
 }
 
-/// Tells the containers their index, unless the template says something else under that name.
-fn tell_index(pod: &mut Value) {
+/// Adds `JOB_COMPLETION_INDEX` to each container that does not define it.
+fn add_index_env(pod: &mut Value) {
     let source = json!({"fieldRef": {"fieldPath": format!("metadata.labels['{INDEX}']")}});
     let variable = json!({"name": INDEX_VARIABLE, "valueFrom": source});
     for list in ["initContainers", "containers"] {

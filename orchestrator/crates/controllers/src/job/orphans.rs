@@ -1,4 +1,5 @@
-//! Lets go of pods that wait to be counted by a Job that is gone, has ended, or is not theirs.
+//! Removes the tracking finalizer from pods whose Job is gone, has finished, or no longer owns
+//! them.
 
 use std::sync::Arc;
 
@@ -8,19 +9,19 @@ use api::kinds::JOB;
 use client::view::{Index, Job, Pod};
 use client::{Api, Cache, Context, Controller, Error, Next, Work};
 
-/// See the module's text.
-pub(in super::super) struct Orphans {
+/// Releases pods that no Job will count.
+pub(in super::super) struct OrphanPodController {
     jobs: Cache<Job>,
     pods: Cache<Pod>,
 }
 
-impl Orphans {
+impl OrphanPodController {
     pub(in super::super) fn new(context: &Context) -> (Self, Work<Key>) {
         let work = Work::default();
         let this = Self { jobs: context.caches.get(), pods: context.caches.get() };
         let (queue, jobs) = (work.clone(), this.jobs.clone());
         this.pods.subscribe(move |change| {
-            if change.new.is_some_and(|pod| waits_in_vain(&jobs, pod)) {
+            if change.new.is_some_and(|pod| is_orphaned(&jobs, pod)) {
                 queue.add(change.key.clone());
             }
         });
@@ -36,7 +37,7 @@ impl Orphans {
     }
 }
 
-fn waits_in_vain(jobs: &Cache<Job>, pod: &Pod) -> bool {
+fn is_orphaned(jobs: &Cache<Job>, pod: &Pod) -> bool {
     let counts = |name: &str, uid: &str| {
         let job = jobs.get(&Key::namespaced(&pod.meta.namespace, name));
         job.filter(|job| job.meta.uid == uid)
@@ -47,24 +48,24 @@ fn waits_in_vain(jobs: &Cache<Job>, pod: &Pod) -> bool {
             Some(owner) if owner.kind == JOB.kind && owner.api_version == JOB.api_version() => {
                 !counts(&owner.name, &owner.uid)
             }
-            // Somebody else's pods are somebody else's to count.
+            // The pods of other controllers are theirs to count.
             Some(_) => false,
             None => true,
         }
 }
 
-impl Controller for Orphans {
+impl Controller for OrphanPodController {
     type Key = Key;
     const NAME: &'static str = "job-orphan-controller";
 
     fn keys(&self) -> Vec<Key> {
         let all = self.pods.list().into_iter();
-        all.filter(|pod| waits_in_vain(&self.jobs, pod)).map(|pod| pod.meta.key()).collect()
+        all.filter(|pod| is_orphaned(&self.jobs, pod)).map(|pod| pod.meta.key()).collect()
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let pod: Option<Arc<Pod>> = self.pods.get(key);
-        if let Some(pod) = pod.filter(|pod| waits_in_vain(&self.jobs, pod)) {
+        if let Some(pod) = pod.filter(|pod| is_orphaned(&self.jobs, pod)) {
             release(&[pod], api).await?;
         }
         Ok(Next::Await)

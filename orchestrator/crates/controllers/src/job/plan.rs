@@ -1,4 +1,4 @@
-//! What a Job needs next, without I/O.
+//! Plans one reconcile of a Job, without I/O.
 //!
 //! Every pod carries a finalizer until it is counted, so that none can vanish before. Counting takes
 //! two writes, between which a crash may fall at any moment:
@@ -8,8 +8,8 @@
 //!              (or its index is completed)                                  and the uid goes
 //! ```
 //!
-//! In the same way the end of a Job is first announced (`SuccessCriteriaMet`, `FailureTarget`), and
-//! stands as `Complete` or `Failed` once nothing of it runs and all is counted.
+//! A Job also finishes in two steps: it first gets `SuccessCriteriaMet` or `FailureTarget`, and
+//! then `Complete` or `Failed` once no pod runs and all pods are counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,95 +18,99 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::super::count;
-use super::super::pods::{BURST, doomed};
+use super::super::pods::{BURST_REPLICAS, pods_to_delete};
 use super::backoff::{self, Backoff};
-use super::policy::{self, Failure};
+use super::policy::{self, FailureAction};
 use super::{FAILURES, FINALIZER, IGNORED_FAILURES, INDEX};
 use api::indexes::Indexes;
 use client::view::{Condition, Job, JobStatus, Pod, Uncounted};
 
-/// Ended pods whose uids the status holds at most, so that it stays small.
+/// The most UIDs in `uncountedTerminatedPods`, to keep the status small.
 const UNCOUNTED_MAX: usize = 500;
 
-/// What one run does, in this order.
+/// The actions of one reconcile, in the order they are performed.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// Pods that stop because the Job has ended.
+    /// Active pods to delete because the Job has finished.
     pub(super) stop: Vec<Arc<Pod>>,
-    /// Pods that go because they are too many. They count neither as success nor as failure.
+    /// Surplus pods to delete. They count neither as succeeded nor as failed.
     pub(super) surplus: Vec<Arc<Pod>>,
-    /// Pods that are missing.
-    pub(super) create: Vec<New>,
-    /// What the Job says of itself.
+    /// Pods to create.
+    pub(super) create: Vec<NewPod>,
+    /// The new status.
     pub(super) status: JobStatus,
-    /// Pods that need not be held any more once the status is written.
+    /// Pods whose finalizer is removed once the status is written.
     pub(super) release: Vec<Arc<Pod>>,
-    /// When to look again although nothing changes.
+    /// The requeue delay, if any.
     pub(super) next: Option<Duration>,
 }
 
 /// A pod to create.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct New {
+pub(super) struct NewPod {
     /// Its index, if the Job is indexed.
     pub(super) index: Option<i64>,
-    /// Failures of the index that counted, and of those that did not.
+    /// The earlier failures of the index: counted, and ignored.
     pub(super) failures: (i64, i64),
 }
 
 /// How a Job ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct End {
+struct Outcome {
     success: bool,
     reason: String,
     message: String,
 }
 
-impl End {
+impl Outcome {
     fn new(success: bool, reason: &str, message: &str) -> Self {
         Self { success, reason: reason.to_owned(), message: message.to_owned() }
     }
 }
 
-/// The policy. `pods` are the Job's own.
+/// Plans one reconcile. `pods` are the Job's own.
 pub(super) fn plan(job: &Job, pods: &[Arc<Pod>], backoff: &mut Backoff, now: Timestamp) -> Plan {
-    let tally = Tally::of(job, pods);
-    tally.ended().for_each(|pod| backoff.record(pod));
-    let mut plan = Plan { status: tally.status.clone(), ..Plan::default() };
+    let pod_counts = PodCounts::of(job, pods);
+    pod_counts.ended().for_each(|pod| backoff.record(pod));
+    let mut plan = Plan { status: pod_counts.status.clone(), ..Plan::default() };
     if plan.status.start_time.is_none() && !job.spec.suspend {
         plan.status.start_time = Some(now);
     }
-    let mut end = tally.end(&plan.status, now);
+    let mut end = pod_counts.end(&plan.status, now);
     let managed = end.is_none() && !job.meta.is_deleting();
     if end.is_some() {
-        plan.stop = tally.active.iter().copied().cloned().collect();
+        plan.stop = pod_counts.active.iter().copied().cloned().collect();
     } else {
-        plan.next = tally.deadline_in(&plan.status, now);
+        plan.next = pod_counts.deadline_in(&plan.status, now);
         if managed {
-            tally.fill(&mut plan, backoff, now);
+            pod_counts.manage_pods(&mut plan, backoff, now);
         }
     }
     let gone = || plan.stop.iter().chain(&plan.surplus);
-    let (left, ready) = (tally.active.len() - gone().count(), gone().filter(|pod| pod.is_ready()));
+    let (left, ready) =
+        (pod_counts.active.len() - gone().count(), gone().filter(|pod| pod.is_ready()));
     plan.status.active = count(left + plan.create.len());
     plan.status.ready =
-        count(tally.active.iter().filter(|pod| pod.is_ready()).count() - ready.count());
-    plan.status.terminating = tally.terminating + count(gone().count());
-    if end.is_none() && left == 0 && tally.is_complete() {
-        end =
-            Some(End::new(true, "CompletionsReached", "Reached expected number of succeeded pods"));
+        count(pod_counts.active.iter().filter(|pod| pod.is_ready()).count() - ready.count());
+    plan.status.terminating = pod_counts.terminating + count(gone().count());
+    if end.is_none() && left == 0 && pod_counts.is_complete() {
+        end = Some(Outcome::new(
+            true,
+            "CompletionsReached",
+            "Reached expected number of succeeded pods",
+        ));
     } else if managed {
-        tell_suspension(job, &mut plan.status, now);
+        sync_suspended_condition(job, &mut plan.status, now);
     }
-    tally.note(&mut plan, end.as_ref());
+    pod_counts.track_finished_pods(&mut plan, end.as_ref());
     if let Some(end) = &end {
-        conclude(&mut plan, end, now);
+        set_final_conditions(&mut plan, end, now);
     }
     plan
 }
 
-/// Announces the end, and says that it is there when nothing is left to do.
-fn conclude(plan: &mut Plan, end: &End, now: Timestamp) {
+/// Sets the interim condition, and the terminal condition once all pods are stopped and counted.
+fn set_final_conditions(plan: &mut Plan, end: &Outcome, now: Timestamp) {
     let status = &mut plan.status;
     let [announced, done] =
         if end.success { ["SuccessCriteriaMet", "Complete"] } else { ["FailureTarget", "Failed"] };
@@ -146,8 +150,8 @@ fn set(
     }
 }
 
-/// A Job is active from its start or from its last resumption.
-fn tell_suspension(job: &Job, status: &mut JobStatus, now: Timestamp) {
+/// Updates the `Suspended` condition. Resuming a Job resets its start time.
+fn sync_suspended_condition(job: &Job, status: &mut JobStatus, now: Timestamp) {
     let suspended = is_true(status, "Suspended");
     if job.spec.suspend && !suspended {
         set(status, "Suspended", true, ("JobSuspended", "Job suspended"), now);
@@ -158,24 +162,24 @@ fn tell_suspension(job: &Job, status: &mut JobStatus, now: Timestamp) {
     }
 }
 
-/// What has become of a Job's pods so far.
-struct Tally<'a> {
+/// A Job's pods, counted by state.
+struct PodCounts<'a> {
     job: &'a Job,
     pods: &'a [Arc<Pod>],
     active: Vec<&'a Arc<Pod>>,
     terminating: i64,
-    /// The status with the counters of all pods that are no longer held.
+    /// The status, whose counters include all pods that have lost their finalizer.
     status: JobStatus,
-    /// Successes and failures, those included that are not in the counters yet.
+    /// Succeeded and failed pods, including those not yet in the status counters.
     succeeded: i64,
     failed: i64,
     /// Indexes that succeeded and that failed.
     completed: Indexes,
-    broken: Indexes,
+    failed_indexes: Indexes,
 }
 
-/// Held until it is counted.
-fn is_held(pod: &Pod) -> bool {
+/// Whether the pod still has the finalizer that keeps it until it is counted.
+fn has_tracking_finalizer(pod: &Pod) -> bool {
     pod.meta.has_finalizer(FINALIZER)
 }
 
@@ -184,11 +188,11 @@ fn number(pod: &Pod, annotation: &str) -> i64 {
     text.parse::<i32>().ok().filter(|number| *number >= 0).map_or(0, i64::from)
 }
 
-impl<'a> Tally<'a> {
+impl<'a> PodCounts<'a> {
     fn of(job: &'a Job, pods: &'a [Arc<Pod>]) -> Self {
         let active = pods.iter().filter(|pod| pod.is_active()).collect();
         let terminating = pods.iter().filter(|pod| !pod.is_terminal() && pod.meta.is_deleting());
-        let mut tally = Self {
+        let mut pod_counts = Self {
             job,
             pods,
             active,
@@ -197,16 +201,16 @@ impl<'a> Tally<'a> {
             succeeded: 0,
             failed: 0,
             completed: Indexes::default(),
-            broken: Indexes::default(),
+            failed_indexes: Indexes::default(),
         };
-        tally.raise_counters();
-        tally.sum_up();
-        tally
+        pod_counts.flush_uncounted();
+        pod_counts.sum_up();
+        pod_counts
     }
 
-    /// Pods that have been let go are counted for good.
-    fn raise_counters(&mut self) {
-        let held = self.pods.iter().filter(|pod| is_held(pod));
+    /// Moves pods that have lost their finalizer from `uncountedTerminatedPods` to the counters.
+    fn flush_uncounted(&mut self) {
+        let held = self.pods.iter().filter(|pod| has_tracking_finalizer(pod));
         let held: BTreeSet<&str> = held.map(|pod| pod.meta.uid.as_str()).collect();
         let status = &mut self.status;
         for (list, counter) in [
@@ -225,8 +229,9 @@ impl<'a> Tally<'a> {
         let new = |pod: &Pod| {
             !waiting.failed.iter().chain(&waiting.succeeded).any(|uid| *uid == pod.meta.uid)
         };
-        let held = || self.pods.iter().filter(|pod| is_held(pod) && self.is_countable(pod));
-        let counts = |pod: &Pod| policy::judge(self.job, pod) != Failure::Ignore;
+        let held =
+            || self.pods.iter().filter(|pod| has_tracking_finalizer(pod) && self.is_countable(pod));
+        let counts = |pod: &Pod| policy::failure_action(self.job, pod) != FailureAction::Ignore;
         let failed = held().filter(|pod| self.has_failed(pod) && new(pod) && counts(pod)).count();
         let succeeded = held().filter(|pod| pod.phase == "Succeeded" && new(pod)).count();
         let sums = [
@@ -244,7 +249,7 @@ impl<'a> Tally<'a> {
             let (succeeded, lost) =
                 (&self.status.completed_indexes, Indexes::below(failed, completions));
             let completed = with(succeeded, &|pod| pod.phase == "Succeeded", &lost);
-            self.broken = with(failed, &|pod| self.breaks_its_index(pod), &completed);
+            self.failed_indexes = with(failed, &|pod| self.fails_its_index(pod), &completed);
             self.completed = completed;
         }
         [self.succeeded, self.failed] = sums;
@@ -253,7 +258,7 @@ impl<'a> Tally<'a> {
         }
     }
 
-    /// The index of a pod, if the Job still has it.
+    /// A pod's completion index, if it is below `spec.completions`.
     fn index(&self, pod: &Pod) -> Option<i64> {
         let index: i64 = pod.meta.annotation(INDEX)?.parse().ok()?;
         (0..self.job.spec.completions?).contains(&index).then_some(index)
@@ -263,24 +268,24 @@ impl<'a> Tally<'a> {
         !self.job.is_indexed() || self.index(pod).is_some()
     }
 
-    /// Whether pods are replaced only after they have ended.
-    fn is_patient(&self) -> bool {
+    /// Whether `podReplacementPolicy` is `Failed`: terminating pods are not replaced yet.
+    fn replaces_only_failed(&self) -> bool {
         self.job.spec.pod_replacement_policy == "Failed"
     }
 
-    /// A pod that is deleted counts as failed, because some never get to say so.
+    /// A deleted pod counts as failed, because it may never reach a terminal phase.
     fn has_failed(&self, pod: &Pod) -> bool {
         let deleted = pod.meta.is_deleting() && pod.phase != "Succeeded";
-        pod.phase == "Failed" || (deleted && !self.is_patient())
+        pod.phase == "Failed" || (deleted && !self.replaces_only_failed())
     }
 
-    fn breaks_its_index(&self, pod: &Pod) -> bool {
+    fn fails_its_index(&self, pod: &Pod) -> bool {
         let Some(limit) = self.job.spec.backoff_limit_per_index else { return false };
         self.has_failed(pod)
-            && match policy::judge(self.job, pod) {
-                Failure::FailIndex => true,
-                Failure::Ignore => false,
-                Failure::Count | Failure::FailJob(_) => number(pod, FAILURES) >= limit,
+            && match policy::failure_action(self.job, pod) {
+                FailureAction::FailIndex => true,
+                FailureAction::Ignore => false,
+                FailureAction::Count | FailureAction::FailJob(_) => number(pod, FAILURES) >= limit,
             }
     }
 
@@ -291,48 +296,49 @@ impl<'a> Tally<'a> {
         }
     }
 
-    /// How the Job ends, if that is decided before all its work is done.
-    fn end(&self, status: &JobStatus, now: Timestamp) -> Option<End> {
+    /// The Job's outcome, if it is decided before all completions are reached.
+    fn end(&self, status: &JobStatus, now: Timestamp) -> Option<Outcome> {
         let spec = &self.job.spec;
         for (announced, success) in [("SuccessCriteriaMet", true), ("FailureTarget", false)] {
-            if let Some(said) = self.job.condition(announced) {
-                return Some(End::new(success, &said.reason, &said.message));
+            if let Some(interim) = self.job.condition(announced) {
+                return Some(Outcome::new(success, &interim.reason, &interim.message));
             }
         }
-        let fatal =
-            self.pods.iter().filter(|pod| self.has_failed(pod)).find_map(
-                |pod| match policy::judge(self.job, pod) {
-                    Failure::FailJob(why) => Some(why),
-                    _ => None,
-                },
-            );
+        let fatal = self.pods.iter().filter(|pod| self.has_failed(pod)).find_map(|pod| {
+            match policy::failure_action(self.job, pod) {
+                FailureAction::FailJob(why) => Some(why),
+                _ => None,
+            }
+        });
         if let Some(why) = fatal {
-            return Some(End::new(false, "PodFailurePolicy", &why));
+            return Some(Outcome::new(false, "PodFailurePolicy", &why));
         }
         if self.failed > spec.backoff_limit || self.restarts_too_often() {
             let why = "Job has reached the specified backoff limit";
-            return Some(End::new(false, "BackoffLimitExceeded", why));
+            return Some(Outcome::new(false, "BackoffLimitExceeded", why));
         }
         if spec.active_deadline_seconds.is_some()
             && !spec.suspend
             && self.deadline_in(status, now).is_none()
         {
             let why = "Job was active longer than specified deadline";
-            return Some(End::new(false, "DeadlineExceeded", why));
+            return Some(Outcome::new(false, "DeadlineExceeded", why));
         }
-        let broken = self.broken.count();
-        if spec.max_failed_indexes.is_some_and(|most| broken > most) {
+        let failed_indexes = self.failed_indexes.count();
+        if spec.max_failed_indexes.is_some_and(|most| failed_indexes > most) {
             let why = "Job has exceeded the specified maximal number of failed indexes";
-            return Some(End::new(false, "MaxFailedIndexesExceeded", why));
+            return Some(Outcome::new(false, "MaxFailedIndexesExceeded", why));
         }
-        if broken > 0 && spec.completions.is_some_and(|all| broken + self.succeeded >= all) {
-            return Some(End::new(false, "FailedIndexes", "Job has failed indexes"));
+        if failed_indexes > 0
+            && spec.completions.is_some_and(|all| failed_indexes + self.succeeded >= all)
+        {
+            return Some(Outcome::new(false, "FailedIndexes", "Job has failed indexes"));
         }
-        let early = policy::early_success(self.job, &self.completed)?;
-        Some(End::new(true, "SuccessPolicy", &early))
+        let early = policy::match_success_policy(self.job, &self.completed)?;
+        Some(Outcome::new(true, "SuccessPolicy", &early))
     }
 
-    /// Containers that are started again in their pod fail as well.
+    /// With `restartPolicy: OnFailure`, container restarts count against the backoff limit.
     fn restarts_too_often(&self) -> bool {
         let policy = self.job.spec.template.pointer("/spec/restartPolicy");
         let going =
@@ -342,30 +348,30 @@ impl<'a> Tally<'a> {
             && restarts >= self.job.spec.backoff_limit.max(1)
     }
 
-    /// How long the Job may still be active, if that is bounded.
+    /// The time left until `activeDeadlineSeconds`, if that applies and has not passed.
     fn deadline_in(&self, status: &JobStatus, now: Timestamp) -> Option<Duration> {
         let seconds = self.job.spec.active_deadline_seconds.filter(|_| !self.job.spec.suspend)?;
         let end = status.start_time?.as_second().saturating_add(seconds);
         u64::try_from(end - now.as_second()).ok().filter(|left| *left > 0).map(Duration::from_secs)
     }
 
-    /// Removes what is too much or creates what is missing, never both in one run.
-    fn fill(&self, plan: &mut Plan, backoff: &Backoff, now: Timestamp) {
+    /// Deletes surplus pods or creates missing pods, never both in one reconcile.
+    fn manage_pods(&self, plan: &mut Plan, backoff: &Backoff, now: Timestamp) {
         let spec = &self.job.spec;
         let active = count(self.active.len());
-        let wanted = match spec.completions {
+        let desired = match spec.completions {
             _ if spec.suspend => 0,
             Some(completions) => (completions - self.succeeded).clamp(0, spec.parallelism),
-            // After the first success whatever runs may end, and nothing new begins.
+            // After the first success, running pods may finish but no new pod starts.
             None if self.succeeded > 0 => active,
             None => spec.parallelism,
         };
-        plan.surplus = self.surplus(usize::try_from(active - wanted).unwrap_or(0));
+        plan.surplus = self.surplus(usize::try_from(active - desired).unwrap_or(0));
         if !plan.surplus.is_empty() {
             return;
         }
-        let stopping = if self.is_patient() { self.terminating } else { 0 };
-        let missing = usize::try_from(wanted - active - stopping).unwrap_or(0).min(BURST);
+        let stopping = if self.replaces_only_failed() { self.terminating } else { 0 };
+        let missing = usize::try_from(desired - active - stopping).unwrap_or(0).min(BURST_REPLICAS);
         if missing == 0 {
             return;
         }
@@ -373,7 +379,7 @@ impl<'a> Tally<'a> {
         if spec.backoff_limit_per_index.is_some() {
             plan.create = self.new_by_index(missing, now, &mut wait);
         } else {
-            wait = backoff.left(now);
+            wait = backoff.remaining(now);
             if wait.is_none() {
                 plan.create = self.new_pods(missing);
             }
@@ -386,13 +392,12 @@ impl<'a> Tally<'a> {
     fn ended(&self) -> impl Iterator<Item = &Arc<Pod>> {
         self.pods.iter().filter(|pod| {
             (pod.phase == "Succeeded" || self.has_failed(pod))
-                && (is_held(pod) || !pod.meta.is_deleting())
+                && (has_tracking_finalizer(pod) || !pod.meta.is_deleting())
                 && self.is_countable(pod)
         })
     }
 
-    /// Active pods to remove: those whose index is not wanted or has another pod, and as many more as
-    /// it takes.
+    /// Active pods to delete: those with an invalid or duplicate index, and more up to `at_least`.
     fn surplus(&self, at_least: usize) -> Vec<Arc<Pod>> {
         let (mut gone, mut left) = (Vec::new(), self.active.clone());
         if self.job.is_indexed() {
@@ -402,76 +407,79 @@ impl<'a> Tally<'a> {
             }
             for (index, pods) in by_index {
                 let spare = pods.len() - usize::from(index.is_some());
-                let spare = doomed(&pods, &[], spare);
+                let spare = pods_to_delete(&pods, &[], spare);
                 left.extend(
                     pods.into_iter().filter(|pod| !spare.iter().any(|one| Arc::ptr_eq(one, pod))),
                 );
                 gone.extend(spare);
             }
         }
-        gone.extend(doomed(&left, &[], at_least.saturating_sub(gone.len())));
+        gone.extend(pods_to_delete(&left, &[], at_least.saturating_sub(gone.len())));
         if !self.job.spec.suspend {
-            gone.truncate(BURST);
+            gone.truncate(BURST_REPLICAS);
         }
         gone
     }
 
-    fn new_pods(&self, missing: usize) -> Vec<New> {
+    fn new_pods(&self, missing: usize) -> Vec<NewPod> {
         if !self.job.is_indexed() {
-            return vec![New::default(); missing];
+            return vec![NewPod::default(); missing];
         }
         self.open_indexes(missing)
-            .map(|index| New { index: Some(index), ..New::default() })
+            .map(|index| NewPod { index: Some(index), ..NewPod::default() })
             .collect()
     }
 
     /// The first indexes that neither have ended nor have a pod.
     fn open_indexes(&self, most: usize) -> impl Iterator<Item = i64> {
         let stopping =
-            |pod: &Pod| pod.meta.is_deleting() && !pod.is_terminal() && self.is_patient();
+            |pod: &Pod| pod.meta.is_deleting() && !pod.is_terminal() && self.replaces_only_failed();
         let busy = self.pods.iter().filter(|pod| pod.is_active() || stopping(pod));
         let busy: Indexes = busy.filter_map(|pod| self.index(pod)).collect();
-        let taken = self.completed.or(&self.broken).or(&busy);
+        let taken = self.completed.or(&self.failed_indexes).or(&busy);
         let open: Vec<i64> =
             taken.missing(self.job.spec.completions.unwrap_or(0)).take(most).collect();
         open.into_iter()
     }
 
-    /// Each index waits for itself. `wait` is told when all do.
+    /// Plans pods with a backoff per index. Sets `wait` if every open index is backing off.
     fn new_by_index(
         &self,
         missing: usize,
         now: Timestamp,
         wait: &mut Option<Duration>,
-    ) -> Vec<New> {
+    ) -> Vec<NewPod> {
         let last = self.last_failures();
         let (mut create, mut waits) = (Vec::new(), Vec::new());
         for index in self.open_indexes(missing) {
             let before = last.get(&index);
             let failures = before.map_or((0, 0), |pod| {
-                let ignored = i64::from(policy::judge(self.job, pod) == Failure::Ignore);
+                let ignored =
+                    i64::from(policy::failure_action(self.job, pod) == FailureAction::Ignore);
                 (number(pod, FAILURES) + 1 - ignored, number(pod, IGNORED_FAILURES) + ignored)
             });
-            let ended = before.map_or(now, |pod| backoff::ended_at(pod));
-            match backoff::left(failures.0 + failures.1, ended, now) {
+            let ended = before.map_or(now, |pod| backoff::finished_at(pod));
+            match backoff::remaining(failures.0 + failures.1, ended, now) {
                 Some(left) => waits.push(left),
-                None => create.push(New { index: Some(index), failures }),
+                None => create.push(NewPod { index: Some(index), failures }),
             }
         }
         *wait = waits.into_iter().min().filter(|_| create.is_empty());
         create
     }
 
-    /// The last failed pod of each index that is open. It remembers how often the index has failed,
-    /// and is held until its successor does.
+    /// The last failed pod of each open index. Its annotations hold the index's failure count, so
+    /// it keeps its finalizer until a replacement carries the count on.
     fn last_failures(&self) -> BTreeMap<i64, &'a Arc<Pod>> {
         let active: Indexes = self.active.iter().filter_map(|pod| self.index(pod)).collect();
-        let closed = self.completed.or(&self.broken).or(&active);
+        let closed = self.completed.or(&self.failed_indexes).or(&active);
         let mut last: BTreeMap<i64, &Arc<Pod>> = BTreeMap::new();
         let rank = |pod: &Pod| {
-            (number(pod, FAILURES) + number(pod, IGNORED_FAILURES), backoff::ended_at(pod))
+            (number(pod, FAILURES) + number(pod, IGNORED_FAILURES), backoff::finished_at(pod))
         };
-        for pod in self.pods.iter().filter(|pod| is_held(pod) && self.has_failed(pod)) {
+        for pod in
+            self.pods.iter().filter(|pod| has_tracking_finalizer(pod) && self.has_failed(pod))
+        {
             let Some(index) = self.index(pod).filter(|index| !closed.contains(*index)) else {
                 continue;
             };
@@ -483,12 +491,14 @@ impl<'a> Tally<'a> {
         last
     }
 
-    /// Notes ended pods in the status, to be let go when it is written.
-    fn note(&self, plan: &mut Plan, end: Option<&End>) {
+    /// Records finished pods in the status, and plans to remove their finalizers after it is
+    /// written.
+    fn track_finished_pods(&self, plan: &mut Plan, end: Option<&Outcome>) {
         let by_index = self.job.spec.backoff_limit_per_index.is_some();
         let waiting = if by_index { self.last_failures() } else { BTreeMap::new() };
         let failing = end.is_some_and(|end| !end.success);
-        let mut held: Vec<&Arc<Pod>> = self.pods.iter().filter(|pod| is_held(pod)).collect();
+        let mut held: Vec<&Arc<Pod>> =
+            self.pods.iter().filter(|pod| has_tracking_finalizer(pod)).collect();
         held.sort_by_key(|pod| self.index(pod));
         let Uncounted { succeeded, failed } = &mut plan.status.uncounted;
         for pod in held {
@@ -513,14 +523,16 @@ impl<'a> Tally<'a> {
             }
             if pod.phase == "Succeeded" {
                 succeeded.extend((!self.job.is_indexed()).then(|| uid.clone()));
-            } else if (has_failed || failing) && policy::judge(self.job, pod) != Failure::Ignore {
+            } else if (has_failed || failing)
+                && policy::failure_action(self.job, pod) != FailureAction::Ignore
+            {
                 failed.push(uid.clone());
             }
         }
         if self.job.is_indexed() {
             plan.status.succeeded = self.succeeded;
             plan.status.completed_indexes = self.completed.to_string();
-            plan.status.failed_indexes = by_index.then(|| self.broken.to_string());
+            plan.status.failed_indexes = by_index.then(|| self.failed_indexes.to_string());
         }
     }
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::super::dice::Dice;
 use super::backoff::Backoff;
 use super::plan::{self, Plan};
-use super::{FINALIZER, INDEX, fill_status, news, pod_for};
+use super::{FINALIZER, INDEX, events, fill_status, pod_for};
 use api::Object;
 use api::time;
 use client::view::{Job, ObjectRef, Pod};
@@ -62,7 +62,8 @@ impl World {
         plan::plan(&job, &pods, &mut self.backoff, now)
     }
 
-    /// One run, of which only the first `writes` take place. Tells whether there were any.
+    /// One reconcile that crashes when it reaches write number `writes`. Returns whether it had
+    /// work.
     fn run(&mut self, writes: usize) -> bool {
         let (plan, job) = (self.plan(), self.job());
         let mut left = writes;
@@ -88,18 +89,19 @@ impl World {
             pod["status"] = json!({"phase": "Running"});
             self.pods.insert(name, pod);
         }
-        let told = plan.status != job.status;
-        if told && may() {
+        let status_changed = plan.status != job.status;
+        if status_changed && may() {
             let mut object = Object::from_value(self.job.clone()).expect("an object");
             fill_status(&mut object, &plan.status);
             self.job = object.as_value().clone();
-            let news = news(&job, &plan.status).into_iter();
-            self.log.extend(news.map(|(_, reason, message)| format!("{reason}: {message}")));
+            let events = events(&job, &plan.status).into_iter();
+            self.log.extend(events.map(|(_, reason, message)| format!("{reason}: {message}")));
         }
         for pod in plan.release.iter().filter(|_| may()) {
             self.release(&pod.meta.name);
         }
-        told || !(plan.stop.is_empty() && plan.surplus.is_empty() && plan.create.is_empty())
+        status_changed
+            || !(plan.stop.is_empty() && plan.surplus.is_empty() && plan.create.is_empty())
             || !plan.release.is_empty()
     }
 
@@ -122,7 +124,7 @@ impl World {
         pod["status"] = json!({"phase": phase, "containerStatuses": statuses});
     }
 
-    /// Pods that are told to stop do; those that nobody holds are gone.
+    /// Stops terminating pods, and removes those without a finalizer.
     fn stop_pods(&mut self) {
         self.pods.retain(|_, pod| {
             let deleted = pod["metadata"]["deletionTimestamp"].is_string();

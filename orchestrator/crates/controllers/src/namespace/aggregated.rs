@@ -1,7 +1,7 @@
-//! Empties a namespace of the objects that extension API servers keep.
+//! Deletes a namespace's objects in aggregated API servers.
 //!
-//! A server that does not answer holds every ending namespace, as in Kubernetes: its objects would
-//! otherwise turn up in the next namespace of that name.
+//! An unavailable server blocks the deletion of every namespace, as in Kubernetes: its objects
+//! would otherwise reappear in the next namespace of that name.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use http::Method;
 use serde_json::Value;
 
-use super::remains::Remains;
+use super::remains::RemainingContent;
 use crate::apiserver::Client;
 use api::kinds::{API_SERVICE, api_service};
 use api::validate::error::{list, text};
@@ -19,32 +19,32 @@ use client::view::Meta;
 use client::{Api, Error, Next};
 use registry::ListOptions;
 
-/// How long extension servers get to learn that a namespace ends, as upstream. They are not watched,
-/// so one that holds a namespace is also asked again after this time.
+/// The time that extension servers get to observe a terminating namespace, as upstream. They are
+/// not watched, so this is also the polling interval for a server that still has content.
 const GRACE: Duration = Duration::from_secs(5);
-/// Objects of one resource that a run deletes one by one, and counts.
+/// How many objects of one resource a reconcile counts, and deletes one by one.
 const PAGE: [(&str, &str); 1] = [("limit", "500")];
 const IN_BACKGROUND: [(&str, &str); 1] = [("propagationPolicy", "Background")];
 
-/// Deletes what the aggregated groups have in a namespace, and adds what is left to `remains`. The
-/// namespace must stay for as long as this asks for another run.
-pub(super) async fn empty(
+/// Deletes a namespace's content in the aggregated groups, and adds what is left to `remains`. The
+/// namespace must not be finalized while this returns a requeue.
+pub(super) async fn delete_content(
     client: &Client,
     api: &Api,
     namespace: &Meta,
-    remains: &mut Remains,
+    remains: &mut RemainingContent,
 ) -> Result<Next, Error> {
     let registry = &api.context().registry;
     let mut services = registry.list(&API_SERVICE, None, &ListOptions::default()).await?.items;
     services.retain(api_service::is_remote);
-    // The versions of a group show the same objects: the preferred one is asked.
+    // All versions of a group serve the same objects: use the preferred version.
     services.sort_by_key(|one| Reverse(one.int("/spec/versionPriority")));
     let is_early = namespace.deleted.is_some_and(|at| at > api.now() - GRACE);
     let mut seen = BTreeSet::new();
     for service in &services {
         let spec = &service.as_value()["spec"];
         let (group, version) = (text(spec, "group"), text(spec, "version"));
-        let found = match client.ask(api, Method::GET, &[group, version], &[]).await {
+        let found = match client.request(api, Method::GET, &[group, version], &[]).await {
             Ok(found) => found,
             Err(why) => {
                 remains.undiscovered.push(format!("{group}/{version}: {why:#}"));
@@ -73,7 +73,7 @@ pub(super) async fn empty(
     Ok(if holds { Next::After(GRACE) } else { Next::Await })
 }
 
-/// Whether an entry of discovery is that of objects which go with their namespace.
+/// Whether a discovered resource is namespaced and can be deleted.
 fn is_content(resource: &Value) -> bool {
     let is_subresource = text(resource, "name").contains('/');
     resource["namespaced"] == true && !is_subresource && allows(resource, "delete")
@@ -83,7 +83,7 @@ fn allows(resource: &Value, verb: &str) -> bool {
     list(&resource["verbs"]).iter().any(|one| one == verb)
 }
 
-/// Deletes a collection, at once or object by object, and answers the list of what is left.
+/// Deletes a collection, at once or object by object, and returns the list of remaining objects.
 async fn delete_all(
     client: &Client,
     api: &Api,
@@ -91,7 +91,7 @@ async fn delete_all(
     resource: &Value,
 ) -> anyhow::Result<Value> {
     // `None` where the server has no such verb or no such object.
-    let ask = async |verb: &str, name: Option<&str>| {
+    let send = async |verb: &str, name: Option<&str>| {
         if !allows(resource, verb) {
             return Ok(None);
         }
@@ -99,15 +99,15 @@ async fn delete_all(
             if verb == "list" { (Method::GET, PAGE) } else { (Method::DELETE, IN_BACKGROUND) };
         let path: Vec<&str> = path.iter().copied().chain(name).collect();
         let is_absent = |status: &Status| [404, 405].contains(&status.code);
-        match client.ask(api, method, &path, &query).await {
+        match client.request(api, method, &path, &query).await {
             Err(why) if why.downcast_ref().is_some_and(is_absent) => Ok(None),
-            answer => answer.map(Some),
+            result => result.map(Some),
         }
     };
-    if ask("deletecollection", None).await?.is_none() {
-        for one in list(&ask("list", None).await?.unwrap_or_default()["items"]) {
-            ask("delete", Some(text(&one["metadata"], "name"))).await?;
+    if send("deletecollection", None).await?.is_none() {
+        for one in list(&send("list", None).await?.unwrap_or_default()["items"]) {
+            send("delete", Some(text(&one["metadata"], "name"))).await?;
         }
     }
-    Ok(ask("list", None).await?.unwrap_or_default())
+    Ok(send("list", None).await?.unwrap_or_default())
 }

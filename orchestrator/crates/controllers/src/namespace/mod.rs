@@ -1,16 +1,16 @@
-//! Empties a namespace that is being deleted, then lets it go.
+//! The namespace controller: deletes the content of a terminating namespace, then finalizes it.
 //!
-//! Pods go first, because they use the rest: only when the last is gone, everything else is deleted.
-//! Whatever still holds on (a pod's grace, somebody's finalizer) is waited for; its removal wakes
-//! the namespace. When nothing is left, the finalizer `kubernetes` is taken off `spec.finalizers`,
-//! and the registry removes the namespace. The objects of [`aggregated`] groups count too.
+//! Pods are deleted first, because they use the other objects; the rest follows once the last pod
+//! is gone. The controller waits for grace periods and finalizers, and each deletion requeues the
+//! namespace. When it is empty, including the [`aggregated`] groups, the finalizer `kubernetes` is
+//! removed from `spec.finalizers`, and the registry deletes the namespace.
 
 mod aggregated;
 mod remains;
 
 use std::sync::Arc;
 
-use self::remains::Remains;
+use self::remains::RemainingContent;
 use super::Config;
 use super::apiserver::Client;
 use api::kinds::{EVENT, NAMESPACE, POD};
@@ -23,31 +23,32 @@ use registry::{DeleteOptions, ListOptions, Part, Propagation};
 /// The finalizer that stands for the removal of the content.
 const FINALIZER: &str = "kubernetes";
 
-/// See the module's text.
-pub(super) struct Namespaces {
+/// Reconciles terminating namespaces.
+pub(super) struct NamespaceController {
     namespaces: Cache<Namespace>,
     content: Arc<Every>,
     client: Client,
 }
 
-impl Namespaces {
+impl NamespaceController {
     pub(super) fn new(context: &Context, config: Config) -> (Self, Work<Key>) {
         let work = Work::default();
         let namespaces: Cache<Namespace> = context.caches.get();
         let queue = work.clone();
         namespaces.subscribe(move |change| {
-            // Not for a new status: an error whose words differ each time would never let it rest.
+            // Ignore status updates: an error message that differs each time would cause a hot
+            // loop.
             let [old, new] = [change.old, change.new]
-                .map(|side| side.filter(|one| awaits_emptying(one)).map(|one| &one.meta.uid));
+                .map(|side| side.filter(|one| needs_finalization(one)).map(|one| &one.meta.uid));
             if old != new {
                 queue.add(change.key.clone());
             }
         });
-        let (queue, known) = (work.clone(), namespaces.clone());
+        let (queue, cached) = (work.clone(), namespaces.clone());
         let content = Every::follow(context, is_content, move |_, _, old, new| {
             let Some(meta) = new.or(old) else { return };
             let key = Key::cluster(&meta.namespace);
-            if known.get(&key).is_some_and(|one| one.meta.is_deleting()) {
+            if cached.get(&key).is_some_and(|one| one.meta.is_deleting()) {
                 queue.add(key);
             }
         });
@@ -55,18 +56,18 @@ impl Namespaces {
     }
 }
 
-/// Its deletion waits for this controller.
-fn awaits_emptying(namespace: &Namespace) -> bool {
+/// Whether the namespace is terminating and waits for this controller.
+fn needs_finalization(namespace: &Namespace) -> bool {
     namespace.meta.is_deleting() && namespace.spec.finalizers.iter().any(|one| one == FINALIZER)
 }
 
-/// Kinds whose objects are a namespace's content. Events are left to their own end: they are many
-/// and nobody waits for them, so they are deleted at the end and not watched.
+/// Whether a kind counts as namespace content. Events do not: they are many and block nothing, so
+/// they are not watched and are deleted last.
 fn is_content(kind: &Kind) -> bool {
     kind.namespaced && !kind.strategy().expires()
 }
 
-impl Controller for Namespaces {
+impl Controller for NamespaceController {
     type Key = Key;
     const NAME: &'static str = "namespace-controller";
 
@@ -75,19 +76,19 @@ impl Controller for Namespaces {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let Some(namespace) = self.namespaces.get(key).filter(|one| awaits_emptying(one)) else {
+        let Some(namespace) = self.namespaces.get(key).filter(|one| needs_finalization(one)) else {
             return Ok(Next::Await);
         };
-        // An extension server may take so long that somebody lets the namespace go and makes it anew.
+        // While an extension server is slow, the namespace may be finalized by hand and recreated.
         tokio::select! {
             biased;
             () = self.gone(&namespace) => Ok(Next::Await),
-            next = self.empty(&namespace, api) => next,
+            next = self.delete_content(&namespace, api) => next,
         }
     }
 }
 
-impl Namespaces {
+impl NamespaceController {
     async fn gone(&self, namespace: &Namespace) {
         let (key, mut steps) = (namespace.meta.key(), self.namespaces.revisions());
         while self.namespaces.get(&key).is_some_and(|now| now.meta.uid == namespace.meta.uid) {
@@ -95,15 +96,15 @@ impl Namespaces {
         }
     }
 
-    async fn empty(&self, namespace: &Namespace, api: &Api) -> Result<Next, Error> {
-        // The registry admits nothing new to a namespace that ends, as a compare in the same
-        // transaction. What was admitted before is in the caches once they reach its revision.
+    async fn delete_content(&self, namespace: &Namespace, api: &Api) -> Result<Next, Error> {
+        // The registry admits no new object to a terminating namespace, by a compare in the same
+        // transaction. So caches that have reached the namespace's revision hold all its content.
         let (name, content) = (&namespace.meta.name, self.content.kinds());
         for cache in content.values() {
             cache.wait_for(namespace.meta.revision).await;
         }
         let has_pods = content.get(&*POD).is_some_and(|pods| !pods.keys_in(name).is_empty());
-        let (mut remains, mut outcome) = (Remains::default(), Ok(()));
+        let (mut remains, mut outcome) = (RemainingContent::default(), Ok(()));
         for (kind, cache) in content.iter() {
             let keys = cache.keys_in(name);
             for meta in keys.iter().filter_map(|key| cache.meta(key)) {
@@ -119,19 +120,20 @@ impl Namespaces {
         let next = if has_pods {
             Next::Await
         } else {
-            Box::pin(aggregated::empty(&self.client, api, &namespace.meta, &mut remains)).await?
+            Box::pin(aggregated::delete_content(&self.client, api, &namespace.meta, &mut remains))
+                .await?
         };
-        explain(namespace, &remains, api).await?;
+        update_conditions(namespace, &remains, api).await?;
         if has_pods || !remains.is_empty() || next != Next::Await {
             return outcome.map(|()| next);
         }
         api.delete_all(&EVENT, name, &options(), &ListOptions::default()).await?;
-        finish(namespace, api).await.map(|()| Next::Await)
+        finalize(namespace, api).await.map(|()| Next::Await)
     }
 }
 
-/// Takes the finalizer off.
-async fn finish(namespace: &Namespace, api: &Api) -> Result<(), Error> {
+/// Removes the `kubernetes` finalizer.
+async fn finalize(namespace: &Namespace, api: &Api) -> Result<(), Error> {
     let release = |object: &mut Object| {
         let mut all = object.items("/spec/finalizers").to_vec();
         all.retain(|one| one != FINALIZER);
@@ -140,18 +142,22 @@ async fn finish(namespace: &Namespace, api: &Api) -> Result<(), Error> {
     change(namespace, Part::Finalize, release, api).await
 }
 
-/// Says on the namespace what still holds it.
-async fn explain(namespace: &Namespace, remains: &Remains, api: &Api) -> Result<(), Error> {
+/// Reports in the namespace's conditions what still blocks its deletion.
+async fn update_conditions(
+    namespace: &Namespace,
+    remains: &RemainingContent,
+    api: &Api,
+) -> Result<(), Error> {
     let (texts, now) = (remains.conditions(), api.now());
-    let tell = |object: &mut Object| {
+    let set_conditions = |object: &mut Object| {
         for (kind, status, reason, message) in &texts {
             set_condition(object, Condition { kind, status, reason, message }, now);
         }
     };
-    change(namespace, Part::Status, tell, api).await
+    change(namespace, Part::Status, set_conditions, api).await
 }
 
-/// Changes a namespace, unless it is gone or another has its name.
+/// Updates a namespace, unless it was deleted or recreated.
 async fn change(
     namespace: &Namespace,
     part: Part,
@@ -173,13 +179,13 @@ async fn change(
 fn options() -> DeleteOptions {
     DeleteOptions {
         propagation: Some(Propagation::Background),
-        // What nobody can read must not outlive its namespace or definition.
+        // An unreadable object must not outlive its namespace or definition.
         ignore_read_error: true,
         ..DeleteOptions::default()
     }
 }
 
-/// Deletes the objects that are not being deleted already. One that is denied holds up no other.
+/// Deletes the objects that are not terminating yet. A denied deletion does not block the others.
 pub(super) async fn delete_each(
     kind: &Kind,
     cache: &dyn AnyCache,

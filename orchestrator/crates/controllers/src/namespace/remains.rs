@@ -1,23 +1,24 @@
-//! What holds an ending namespace, and the conditions that say so in upstream's words.
+//! The content that blocks a terminating namespace, and the conditions that report it as upstream
+//! does.
 
 use std::collections::BTreeMap;
 
 /// Type, status, reason and message.
-pub(super) type Text = (&'static str, &'static str, &'static str, String);
+pub(super) type ConditionFields = (&'static str, &'static str, &'static str, String);
 
 #[derive(Debug, Default)]
-pub(super) struct Remains {
+pub(super) struct RemainingContent {
     /// Objects by `plural.group`.
     objects: BTreeMap<String, usize>,
     /// Objects by each of their finalizers.
     finalizers: BTreeMap<String, usize>,
     /// Why a resource could not be emptied.
     pub(super) failures: Vec<String>,
-    /// Why a version of a group did not tell its resources.
+    /// The discovery errors of group versions.
     pub(super) undiscovered: Vec<String>,
 }
 
-impl Remains {
+impl RemainingContent {
     /// Counts one object.
     pub(super) fn count(&mut self, plural: &str, group: &str, finalizers: Vec<String>) {
         *self.objects.entry(format!("{plural}.{group}")).or_default() += 1;
@@ -30,10 +31,15 @@ impl Remains {
         self.objects.is_empty() && self.failures.is_empty() && self.undiscovered.is_empty()
     }
 
-    pub(super) fn conditions(&self) -> [Text; 5] {
-        let fine =
-            |kind, reason, message: &str| -> Text { (kind, "False", reason, message.to_owned()) };
-        let unless = |fine: Text, reason, head: &str, mut items: Vec<String>| -> Text {
+    pub(super) fn conditions(&self) -> [ConditionFields; 5] {
+        let fine = |kind, reason, message: &str| -> ConditionFields {
+            (kind, "False", reason, message.to_owned())
+        };
+        let unless = |fine: ConditionFields,
+                      reason,
+                      head: &str,
+                      mut items: Vec<String>|
+         -> ConditionFields {
             items.sort();
             let message = format!("{head}: {}", items.join(", "));
             if items.is_empty() { fine } else { (fine.0, "True", reason, message) }

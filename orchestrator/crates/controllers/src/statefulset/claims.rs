@@ -1,20 +1,20 @@
-//! The disks of a StatefulSet: a PersistentVolumeClaim for each pod and template, which stays when its
-//! pod goes, so that the next of the same name finds its data.
+//! A StatefulSet's PersistentVolumeClaims: one per pod and claim template. A claim outlives its
+//! pod, so that the replacement of the same name finds its data.
 //!
-//! Whoever wants them to go says so by a retention policy. The garbage collector then takes them along
-//! with their owner:
+//! A retention policy of `Delete` gives the claims an owner, with which the garbage collector
+//! deletes them:
 //!
 //! | policy | owner |
 //! |---|---|
 //! | `whenDeleted: Delete` | the set |
-//! | `whenScaled: Delete` | the pod, once it is beyond the wanted number |
+//! | `whenScaled: Delete` | the pod, once it is outside the desired replicas |
 
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
-use super::plan::{is_wanted, ordinal};
+use super::plan::{is_in_range, ordinal};
 use api::kinds::{PERSISTENT_VOLUME_CLAIM, POD, STATEFUL_SET};
 use api::{Key, Kind, Object};
 use client::view::{Meta, ObjectRef, Owner, PersistentVolumeClaim, Pod, StatefulSet};
@@ -26,18 +26,18 @@ pub(super) fn name(template: &str, pod: &str) -> String {
     format!("{template}-{pod}")
 }
 
-/// The names of the templates.
+/// The volume claim templates, with their names.
 pub(super) fn templates(set: &StatefulSet) -> impl Iterator<Item = (&str, &Value)> {
     let all = set.spec.volume_claim_templates.iter();
     all.filter_map(|one| Some((one.pointer("/metadata/name")?.as_str()?, one)))
 }
 
-/// Which of set and pod should own a claim. Nothing if they do, or if it is not theirs to say.
+/// Whether the StatefulSet or the pod should own a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Owners {
     set: bool,
     pod: bool,
-    /// Somebody else manages the claim, so that neither may.
+    /// The claim has another controller, so neither may own it.
     conflict: bool,
 }
 
@@ -51,15 +51,15 @@ fn owners(claim: &Meta, set: &StatefulSet, pod: &Meta) -> Option<Owners> {
     if all().filter(of_set).any(|one| one.uid != set.meta.uid)
         || all().filter(of_pod).any(|one| one.uid != pod.uid)
     {
-        // It belongs to an older one, with which it goes.
+        // The claim belongs to an earlier set or pod of that name, and is deleted with it.
         return None;
     }
     let policy = &set.spec.persistent_volume_claim_retention_policy;
     let (deleted, scaled) = (policy.when_deleted == "Delete", policy.when_scaled == "Delete");
-    let beyond = !is_wanted(set, pod);
+    let beyond = !is_in_range(set, pod);
     let others = all().any(|one| one.controller && !of_set(&one) && !of_pod(&one));
     let conflict = others && (deleted || scaled);
-    let wish = Owners {
+    let desired = Owners {
         set: deleted && !(scaled && beyond) && !conflict,
         pod: scaled && beyond && !conflict,
         conflict,
@@ -67,10 +67,10 @@ fn owners(claim: &Meta, set: &StatefulSet, pod: &Meta) -> Option<Owners> {
     let has =
         Owners { set: all().any(|one| of_set(&one)), pod: all().any(|one| of_pod(&one)), conflict };
     let half = all().any(|one| !one.controller && (of_set(&one) || of_pod(&one)));
-    (has != wish || half).then_some(wish)
+    (has != desired || half).then_some(desired)
 }
 
-/// Sees to the claims of a set.
+/// Creates a StatefulSet's claims and maintains their owner references.
 pub(super) struct Claims<'a> {
     pub(super) set: &'a StatefulSet,
     pub(super) owner: &'a ObjectRef,
@@ -83,10 +83,11 @@ impl Claims<'_> {
         self.cache.get(&Key::namespaced(&self.set.meta.namespace, name))
     }
 
-    /// Gives the claims of some pods their owners, and makes those that waiting pods lack.
-    pub(super) async fn tend(&self, pods: &[Arc<Pod>]) -> Result<(), Error> {
+    /// Updates the owners of the pods' claims, and creates the missing claims of pending pods.
+    pub(super) async fn sync(&self, pods: &[Arc<Pod>]) -> Result<(), Error> {
         for pod in pods.iter().filter(|pod| ordinal(self.set, &pod.meta).is_some()) {
-            if pod.phase == "Pending" && !pod.meta.is_deleting() && is_wanted(self.set, &pod.meta) {
+            if pod.phase == "Pending" && !pod.meta.is_deleting() && is_in_range(self.set, &pod.meta)
+            {
                 self.create(&pod.meta.name).await?;
             }
             for (template, _) in templates(self.set) {
@@ -137,8 +138,8 @@ impl Claims<'_> {
         templates(self.set).filter_map(move |(template, _)| self.get(&name(template, pod)))
     }
 
-    /// Whether a new pod must wait until the disks of its predecessor are gone.
-    pub(super) fn are_going(&self, pod: &str) -> bool {
+    /// Whether a new pod must wait for the claims that its predecessor owned to be deleted.
+    pub(super) fn are_stale(&self, pod: &str) -> bool {
         let of_pod = |one: &Owner| one.kind == POD.kind && one.name == pod;
         self.of(pod).any(|claim| claim.meta.owners.iter().any(of_pod))
     }
@@ -238,15 +239,15 @@ mod tests {
             (go, go, 1, (false, true)),
         ] {
             let set = set(deleted, scaled);
-            let wish = owners(&claim(&[]), &set, &pod(ordinal));
-            let wish = wish.map_or((false, false), |wish| (wish.set, wish.pod));
-            assert_eq!(wish, owner, "{deleted} {scaled} {ordinal}");
+            let desired = owners(&claim(&[]), &set, &pod(ordinal));
+            let desired = desired.map_or((false, false), |desired| (desired.set, desired.pod));
+            assert_eq!(desired, owner, "{deleted} {scaled} {ordinal}");
         }
         let owned = claim(&[("StatefulSet", "db", "s", true)]);
         assert_eq!(owners(&owned, &set(go, keep), &pod(0)), None, "it is as it should be");
-        assert!(owners(&owned, &set(keep, keep), &pod(0)).is_some_and(|wish| !wish.set));
+        assert!(owners(&owned, &set(keep, keep), &pod(0)).is_some_and(|desired| !desired.set));
         let half = claim(&[("StatefulSet", "db", "s", false)]);
-        assert!(owners(&half, &set(go, keep), &pod(0)).is_some_and(|wish| wish.set));
+        assert!(owners(&half, &set(go, keep), &pod(0)).is_some_and(|desired| desired.set));
     }
 
     #[test]
@@ -256,8 +257,8 @@ mod tests {
         let theirs = claim(&[("Backup", "b", "b", true)]);
         assert_eq!(owners(&theirs, &set("Delete", "Retain"), &pod(0)), None);
         let both = claim(&[("Backup", "b", "b", true), ("StatefulSet", "db", "s", true)]);
-        let wish = owners(&both, &set("Delete", "Retain"), &pod(0)).expect("one is too many");
-        assert!(wish.conflict && !wish.set && !wish.pod);
+        let desired = owners(&both, &set("Delete", "Retain"), &pod(0)).expect("one is too many");
+        assert!(desired.conflict && !desired.set && !desired.pod);
     }
 
     #[test]

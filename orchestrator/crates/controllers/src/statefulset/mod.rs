@@ -1,7 +1,7 @@
-//! Keeps the pods of each StatefulSet: `web-0`, `web-1` and so on, each with its own name for life.
+//! The StatefulSet controller: keeps pods with stable names, `web-0`, `web-1` and so on.
 //!
-//! A pod is replaced by one of the same name, so that there are never two of them: the store has room
-//! for one. [`plan`] holds the policy, [`claims`] sees to the disks.
+//! A pod's replacement has the same name, so the store cannot hold both at once. [`plan`] holds the
+//! policy, and [`claims`] manages the PersistentVolumeClaims.
 
 mod claims;
 mod plan;
@@ -14,8 +14,8 @@ use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
 use self::claims::Claims;
-use self::plan::{New, Plan, Revisions};
-use super::{claim, history, managed_by, pods, set_counts, work_of};
+use self::plan::{NewPod, Plan, Revisions};
+use super::{claim, enqueue_object, enqueue_owner, history, pods, set_counts};
 use api::kinds::{POD, STATEFUL_SET};
 use api::{Key, Object, object};
 use client::api::exactly;
@@ -33,15 +33,15 @@ const REVISION_LABEL: &str = "controller-revision-hash";
 const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 const INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
-/// See the module's text.
-pub(super) struct StatefulSets {
+/// Reconciles StatefulSets.
+pub(super) struct StatefulSetController {
     sets: Cache<StatefulSet>,
     revisions: Cache<ControllerRevision>,
     pods: Cache<Pod>,
     claims: Cache<PersistentVolumeClaim>,
 }
 
-impl StatefulSets {
+impl StatefulSetController {
     pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
         let work = Work::default();
         let this = Self {
@@ -50,15 +50,15 @@ impl StatefulSets {
             pods: context.caches.get(),
             claims: context.caches.get(),
         };
-        this.sets.subscribe(work_of(&work));
-        this.revisions.subscribe(managed_by(&work, &STATEFUL_SET, |_| Vec::new()));
+        this.sets.subscribe(enqueue_object(&work));
+        this.revisions.subscribe(enqueue_owner(&work, &STATEFUL_SET, |_| Vec::new()));
         let sets = this.sets.clone();
-        this.pods.subscribe(managed_by(&work, &STATEFUL_SET, move |pod: &Pod| {
+        this.pods.subscribe(enqueue_owner(&work, &STATEFUL_SET, move |pod: &Pod| {
             let selects = |set: &Arc<StatefulSet>| set.spec.selector.matches_map(&pod.meta.labels);
             let all = sets.in_namespace(&pod.meta.namespace).into_iter().filter(selects);
             all.map(|set| set.meta.key()).collect()
         }));
-        // A new pod may wait for the disks of its predecessor to go.
+        // A new pod may be waiting for the deletion of its predecessor's claims.
         let (queue, sets) = (work.clone(), this.sets.clone());
         this.claims.subscribe(move |change| {
             if change.new.is_none() {
@@ -71,7 +71,7 @@ impl StatefulSets {
     }
 }
 
-impl Controller for StatefulSets {
+impl Controller for StatefulSetController {
     type Key = Key;
     const NAME: &'static str = "statefulset-controller";
 
@@ -83,7 +83,7 @@ impl Controller for StatefulSets {
         let set = self.sets.subject(key);
         let Some(set) = set.filter(|set| !set.meta.is_deleting()) else { return Ok(Next::Await) };
         let owner = ObjectRef::to(&*set);
-        let revisions = history::Owner {
+        let revisions = history::RevisionOwner {
             meta: &set.meta,
             owner: &owner,
             selector: &set.spec.selector,
@@ -97,29 +97,29 @@ impl Controller for StatefulSets {
         let current = current.unwrap_or(update);
 
         let mut all = claim::candidates(&self.pods, &set.meta);
-        // Names decide: nobody else's pod becomes a member by its labels.
+        // Membership is by name: matching labels alone do not make a pod a member.
         all.retain(|pod| plan::ordinal(&set, &pod.meta).is_some());
-        let claim = claim::sort(&set.meta, &set.spec.selector, all);
-        let pods = claim::carry_out(claim, &owner, &POD, api).await?;
+        let claim = claim::classify(&set.meta, &set.spec.selector, all);
+        let pods = claim::execute(claim, &owner, &POD, api).await?;
         let names = Revisions { current: &current.meta.name, update: &update.meta.name };
         let plan = plan::plan(&set, names, &pods, api.now());
         let next = plan.next.map_or(Next::Await, Next::After);
         let claims = Claims { set: &set, owner: &owner, cache: &self.claims, api };
-        claims.tend(&pods).await?;
-        Act { set: &set, owner: &owner, current, update, claims, api }.carry_out(plan).await?;
+        claims.sync(&pods).await?;
+        Executor { set: &set, owner: &owner, current, update, claims, api }.execute(plan).await?;
 
         let used = |one: &ControllerRevision| {
             [names.current, names.update].contains(&one.meta.name.as_str())
                 || pods.iter().any(|pod| plan::revision(pod) == one.meta.name)
         };
         let limit = set.spec.revision_history_limit;
-        history::forget(&history::outlived(&revisions, used, limit), api).await?;
+        history::delete(&history::expired(&revisions, used, limit), api).await?;
         Ok(next)
     }
 }
 
-/// Carries a plan out.
-struct Act<'a> {
+/// Performs the writes of a plan.
+struct Executor<'a> {
     set: &'a StatefulSet,
     owner: &'a ObjectRef,
     current: &'a ControllerRevision,
@@ -128,27 +128,27 @@ struct Act<'a> {
     api: &'a Api,
 }
 
-impl Act<'_> {
-    async fn carry_out(&self, plan: Plan) -> Result<(), Error> {
+impl Executor<'_> {
+    async fn execute(&self, plan: Plan) -> Result<(), Error> {
         let done = self.change_pods(&plan).await;
-        self.write(&plan.status).await?;
+        self.write_status(&plan.status).await?;
         done
     }
 
     async fn change_pods(&self, plan: &Plan) -> Result<(), Error> {
         try_join_all(plan.delete.iter().map(|pod| self.delete(pod))).await?;
         try_join_all(plan.label.iter().map(|pod| self.label(pod))).await?;
-        let (_, trouble) =
+        let (_, pod_error) =
             pods::slow_start(plan.create.len(), |nth| self.create(plan.create[nth])).await;
-        trouble.map_or(Ok(()), Err)
+        pod_error.map_or(Ok(()), Err)
     }
 
     async fn delete(&self, pod: &Pod) -> Result<(), Error> {
         let deleted = self.api.delete(&POD, &pod.meta.key(), &exactly(&pod.meta.uid)).await;
-        self.tell("Delete", &pod.meta.name, deleted)
+        self.report("Delete", &pod.meta.name, deleted)
     }
 
-    /// Puts the name of a pod on it that was adopted.
+    /// Sets the identity labels, name and index, on an adopted pod.
     async fn label(&self, pod: &Pod) -> Result<(), Error> {
         let ordinal = plan::ordinal(self.set, &pod.meta).unwrap_or_default().to_string();
         let change = |object: &mut Object| {
@@ -159,29 +159,29 @@ impl Act<'_> {
             Ok(())
         };
         let updated = self.api.modify(&POD, &pod.meta.key(), Part::Main, change).await;
-        self.tell("Update", &pod.meta.name, updated.map(drop))
+        self.report("Update", &pod.meta.name, updated.map(drop))
     }
 
-    async fn create(&self, new: New) -> Result<(), Error> {
+    async fn create(&self, new: NewPod) -> Result<(), Error> {
         let revision = if new.is_updated { self.update } else { self.current };
         let pod = pod_for(self.set, self.owner, revision, new.ordinal);
         let name = pod["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-        if self.claims.are_going(&name) {
+        if self.claims.are_stale(&name) {
             return Ok(());
         }
         if let Some(claim) = self.claims.of(&name).find(|claim| claim.meta.is_deleting()) {
             let why = format!("pvc {} is being deleted", claim.meta.name);
-            return self.tell("Create", &name, Err(Error::Malformed(why)));
+            return self.report("Create", &name, Err(Error::Malformed(why)));
         }
         self.claims.create(&name).await?;
         match self.api.create(&POD, pod).await {
-            // The cache was late, or somebody else has taken the name.
+            // The cache is stale, or another owner's pod has the name.
             Err(Error::Refused(status)) if status.is_already_exists() => Err(status.into()),
-            made => self.tell("Create", &name, made.map(drop)),
+            made => self.report("Create", &name, made.map(drop)),
         }
     }
 
-    fn tell(&self, verb: &str, pod: &str, done: Result<(), Error>) -> Result<(), Error> {
+    fn report(&self, verb: &str, pod: &str, done: Result<(), Error>) -> Result<(), Error> {
         let set = &self.owner.key.name;
         let (severity, reason, message) = match &done {
             Ok(()) => {
@@ -198,7 +198,7 @@ impl Act<'_> {
         done
     }
 
-    async fn write(&self, status: &StatefulSetStatus) -> Result<(), Error> {
+    async fn write_status(&self, status: &StatefulSetStatus) -> Result<(), Error> {
         if *status == self.set.status {
             return Ok(());
         }
@@ -237,7 +237,7 @@ fn pod_for(
     revision: &ControllerRevision,
     ordinal: i64,
 ) -> Value {
-    let mut pod = pods::of_template(&history::template_of(revision), owner);
+    let mut pod = pods::from_template(&history::template_of(revision), owner);
     let name = format!("{}-{ordinal}", set.meta.name);
     for (pointer, text) in [
         ("/metadata/name".to_owned(), name.clone()),

@@ -1,9 +1,8 @@
-//! What a StatefulSet needs next, without I/O.
+//! Plans one reconcile of a StatefulSet, without I/O.
 //!
-//! In order, which is the usual way, a run goes through the pods from the first to the last and stops
-//! at the first that is missing or not available: it does one thing and waits for what becomes of it.
-//! Pods beyond the wanted number go from the last to the first, and so do pods of an old template.
-//! In parallel nobody waits for anybody.
+//! With `OrderedReady`, the default, a reconcile walks the ordinals upwards and stops at the first
+//! pod that is missing or unavailable: it makes one change and waits for the result. Scale-down and
+//! rolling updates go from the highest ordinal down. With `Parallel`, no pod waits for another.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,65 +12,65 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::super::count;
-use super::super::pods::{BURST, LIFE_MIN, available_in, ended_at_once};
+use super::super::pods::{BURST_REPLICAS, POD_LIFETIME_MIN, available_in, terminated_early};
 use super::{NAME_LABEL, REVISION_LABEL};
 use client::view::{Meta, Pod, StatefulSet, StatefulSetStatus};
 
-/// What one run does.
+/// The actions of one reconcile.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// Pods that are missing.
-    pub(super) create: Vec<New>,
-    /// Pods that go.
+    /// Pods to create.
+    pub(super) create: Vec<NewPod>,
+    /// Pods to delete.
     pub(super) delete: Vec<Arc<Pod>>,
-    /// Pods that do not say their name.
+    /// Pods that lack their identity labels.
     pub(super) label: Vec<Arc<Pod>>,
-    /// What the set says of itself.
+    /// The new status.
     pub(super) status: StatefulSetStatus,
-    /// When to look again although nothing changes.
+    /// The requeue delay, if any.
     pub(super) next: Option<Duration>,
 }
 
 /// A pod to create.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct New {
-    /// Which one.
+pub(super) struct NewPod {
+    /// The pod's ordinal.
     pub(super) ordinal: i64,
-    /// It is of the newest template.
+    /// Whether it uses the update revision rather than the current revision.
     pub(super) is_updated: bool,
 }
 
-/// Names of the templates between which an update moves the pods.
+/// The names of the current revision and the update revision.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Revisions<'a> {
     pub(super) current: &'a str,
     pub(super) update: &'a str,
 }
 
-/// Which one of the set's pods it is, by its name.
+/// A pod's ordinal, parsed from its name; `None` if it is not a member of the set.
 pub(super) fn ordinal(set: &StatefulSet, pod: &Meta) -> Option<i64> {
     let digits = pod.name.strip_prefix(&set.meta.name)?.strip_prefix('-')?;
     let number: u32 = digits.parse().ok()?;
     (number.to_string() == digits).then(|| i64::from(number))
 }
 
-/// The first ordinal of the wanted pods and that after the last.
+/// The ordinals of the desired replicas.
 fn range(set: &StatefulSet) -> Range<i64> {
     let start = set.spec.ordinals.start;
     start..start + set.spec.replicas
 }
 
-/// Whether a pod is one of the wanted number.
-pub(super) fn is_wanted(set: &StatefulSet, pod: &Meta) -> bool {
+/// Whether a pod's ordinal is among the desired replicas.
+pub(super) fn is_in_range(set: &StatefulSet, pod: &Meta) -> bool {
     ordinal(set, pod).is_some_and(|ordinal| range(set).contains(&ordinal))
 }
 
-/// The name of the template that a pod was made from.
+/// The name of the ControllerRevision that a pod was created from.
 pub(super) fn revision(pod: &Pod) -> &str {
     pod.meta.labels.get(REVISION_LABEL).map_or("", String::as_str)
 }
 
-/// The policy. `pods` are the set's own.
+/// Plans one reconcile. `pods` are the set's own.
 pub(super) fn plan(
     set: &StatefulSet,
     revisions: Revisions<'_>,
@@ -90,22 +89,22 @@ pub(super) fn plan(
     let mut plan = Plan { status: members.status(), ..Plan::default() };
     let ready = pods.iter().filter(|pod| pod.is_ready());
     plan.next = ready.filter_map(|pod| available_in(pod, set.spec.min_ready_seconds, now)).min();
-    let settled = members.fill(&mut plan) && members.shrink(&mut plan);
+    let settled = members.scale_up(&mut plan) && members.scale_down(&mut plan);
     if settled && set.spec.update_strategy.kind != "OnDelete" {
         members.update(&mut plan);
     }
     members.complete(&mut plan.status);
-    plan.create.truncate(BURST);
-    plan.delete.truncate(BURST);
+    plan.create.truncate(BURST_REPLICAS);
+    plan.delete.truncate(BURST_REPLICAS);
     plan
 }
 
 struct Members<'a> {
     set: &'a StatefulSet,
     revisions: Revisions<'a>,
-    /// The wanted ones.
+    /// The ordinals of the desired replicas.
     range: Range<i64>,
-    /// One after the other.
+    /// Whether the pod management policy is `OrderedReady`.
     ordered: bool,
     pods: BTreeMap<i64, &'a Arc<Pod>>,
     now: Timestamp,
@@ -121,8 +120,8 @@ impl<'a> Members<'a> {
         Self::is_ready(pod) && available_in(pod, least, self.now).is_none()
     }
 
-    /// Available and to stay.
-    fn is_well(&self, pod: &Pod) -> bool {
+    /// Available and not terminating.
+    fn is_healthy(&self, pod: &Pod) -> bool {
         self.is_available(pod) && !pod.meta.is_deleting()
     }
 
@@ -146,16 +145,16 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// When all pods are of the newest template, it is the current one.
+    /// Completes a rolling update: once all pods are updated, the update revision becomes current.
     fn complete(&self, status: &mut StatefulSetStatus) {
-        let wanted = self.set.spec.replicas;
-        if [status.updated_replicas, status.ready_replicas, status.replicas] == [wanted; 3] {
+        let desired = self.set.spec.replicas;
+        if [status.updated_replicas, status.ready_replicas, status.replicas] == [desired; 3] {
             status.current_replicas = status.updated_replicas;
             status.current_revision.clone_from(&status.update_revision);
         }
     }
 
-    /// Whether a pod made now is of the newest template: not below the partition of an update.
+    /// Whether a new pod uses the update revision: its ordinal is not below the partition.
     fn is_updated(&self, ordinal: i64) -> bool {
         let strategy = &self.set.spec.update_strategy;
         let kept = match strategy.rolling_update.partition {
@@ -166,24 +165,25 @@ impl<'a> Members<'a> {
         ordinal >= self.range.start + kept
     }
 
-    /// Sees to the wanted pods from the first to the last; tells whether the run may go on.
-    fn fill(&self, plan: &mut Plan) -> bool {
+    /// Creates missing pods and deletes finished pods, in ascending order. Returns whether the
+    /// reconcile may continue.
+    fn scale_up(&self, plan: &mut Plan) -> bool {
         for ordinal in self.range.clone() {
-            if plan.create.len() >= BURST {
+            if plan.create.len() >= BURST_REPLICAS {
                 return false;
             }
             let Some(pod) = self.pods.get(&ordinal) else {
-                plan.create.push(New { ordinal, is_updated: self.is_updated(ordinal) });
+                plan.create.push(NewPod { ordinal, is_updated: self.is_updated(ordinal) });
                 if self.ordered {
                     return false;
                 }
                 continue;
             };
             if pod.is_terminal() {
-                if ended_at_once(pod, self.now) {
-                    plan.next = plan.next.into_iter().chain([LIFE_MIN]).min();
+                if terminated_early(pod, self.now) {
+                    plan.next = plan.next.into_iter().chain([POD_LIFETIME_MIN]).min();
                 } else {
-                    // Its successor comes when the name is free.
+                    // The replacement is created once the name is free.
                     plan.delete.extend((!pod.meta.is_deleting()).then(|| Arc::clone(pod)));
                 }
                 if self.ordered {
@@ -191,7 +191,7 @@ impl<'a> Members<'a> {
                 }
                 continue;
             }
-            if self.ordered && !self.is_well(pod) {
+            if self.ordered && !self.is_healthy(pod) {
                 return false;
             }
             if pod.meta.labels.get(NAME_LABEL) != Some(&pod.meta.name) {
@@ -201,14 +201,17 @@ impl<'a> Members<'a> {
         true
     }
 
-    /// Takes away what is beyond the wanted number, from the last on; tells whether the run may go on.
-    fn shrink(&self, plan: &mut Plan) -> bool {
-        let beyond = || self.pods.iter().filter(|(ordinal, _)| !self.range.contains(ordinal));
-        // One that is not well may go, but only the first: the others might be its only peers.
-        let sick = beyond().map(|(_, pod)| *pod).find(|pod| !self.is_well(pod));
-        for (_, pod) in beyond().rev() {
+    /// Deletes the pods outside the desired range, in descending order. Returns whether the
+    /// reconcile may continue.
+    fn scale_down(&self, plan: &mut Plan) -> bool {
+        let condemned = || self.pods.iter().filter(|(ordinal, _)| !self.range.contains(ordinal));
+        // Only the lowest unhealthy pod may be deleted: the others might be its only peers.
+        let first_unhealthy = condemned().map(|(_, pod)| *pod).find(|pod| !self.is_healthy(pod));
+        for (_, pod) in condemned().rev() {
             if self.ordered {
-                let may = self.is_well(pod) || sick.is_some_and(|sick| Arc::ptr_eq(sick, pod));
+                let may = self.is_healthy(pod)
+                    || first_unhealthy
+                        .is_some_and(|first_unhealthy| Arc::ptr_eq(first_unhealthy, pod));
                 if may && !pod.meta.is_deleting() {
                     plan.delete.push(Arc::clone(pod));
                 }
@@ -219,14 +222,15 @@ impl<'a> Members<'a> {
         true
     }
 
-    /// Takes pods of an old template away, from the last on, as many as may be missing.
+    /// Deletes pods of old revisions in descending order, within `maxUnavailable`.
     fn update(&self, plan: &mut Plan) {
         let rolling = &self.set.spec.update_strategy.rolling_update;
-        let wanted = self.set.spec.replicas;
-        let most = rolling.max_unavailable.as_ref().map_or(1, |most| most.of(wanted, false)).max(1);
+        let desired = self.set.spec.replicas;
+        let most =
+            rolling.max_unavailable.as_ref().map_or(1, |most| most.of(desired, false)).max(1);
         let slots = || self.range.clone().rev().map(|ordinal| self.pods.get(&ordinal));
-        let well = |pod: &Arc<Pod>| self.is_well(pod);
-        let missing = slots().filter(|pod| !pod.is_some_and(|pod| well(pod))).count();
+        let healthy = |pod: &Arc<Pod>| self.is_healthy(pod);
+        let missing = slots().filter(|pod| !pod.is_some_and(|pod| healthy(pod))).count();
         let from = self.range.start + rolling.partition.unwrap_or(0);
         let old = || {
             let above = self.pods.range(from.min(self.range.end)..self.range.end).rev();
@@ -235,13 +239,13 @@ impl<'a> Members<'a> {
         };
         let mut gone: Vec<Arc<Pod>> = Vec::new();
         if !self.ordered {
-            // Those that serve nobody are missed by nobody.
-            gone.extend(old().filter(|pod| !well(pod)).cloned());
+            // Deleting an unhealthy pod costs no availability.
+            gone.extend(old().filter(|pod| !healthy(pod)).cloned());
         }
         let room = usize::try_from(most - count(missing)).unwrap_or(0);
-        let next = old().filter(|pod| self.ordered || well(pod));
+        let next = old().filter(|pod| self.ordered || healthy(pod));
         gone.extend(next.take(room).cloned());
-        // One that has ended is on its way already.
+        // The deletion of a finished pod is already planned.
         gone.retain(|pod| !plan.delete.iter().any(|one| Arc::ptr_eq(one, pod)));
         let of_current = gone.iter().filter(|pod| revision(pod) == self.revisions.current);
         plan.status.current_replicas -= count(of_current.count());

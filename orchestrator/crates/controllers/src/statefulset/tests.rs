@@ -54,7 +54,7 @@ impl World {
         plan::plan(&set, Revisions { current, update: &self.update }, &pods, self.now())
     }
 
-    /// One run; tells which pods came and went.
+    /// One reconcile. Returns the created and the deleted pods.
     fn run(&mut self) -> (Vec<String>, Vec<String>) {
         let (plan, set) = (self.plan(), self.set());
         let mut created = Vec::new();
@@ -251,8 +251,8 @@ fn each_claim_is_a_volume_of_the_pod() {
     assert_eq!(pod["spec"]["volumes"], json!([data, {"name": "tmp", "emptyDir": {}}]));
 }
 
-/// Goal: whatever happens to pods and to what is asked, no ordinal gets a second pod
-/// ([`World::run`] checks it), pods come in order if they are to, and in the end all are there.
+/// Goal: whatever happens to the pods and the spec, no ordinal gets a second pod ([`World::run`]
+/// checks it), `OrderedReady` creates pods in order, and all pods exist in the end.
 #[test]
 fn each_ordinal_has_one_pod_whatever_happens() {
     for seed in 0..200 {
@@ -277,12 +277,12 @@ fn each_ordinal_has_one_pod_whatever_happens() {
                 }
                 _ => {}
             }
-            let well = |pod: &Value| {
+            let healthy = |pod: &Value| {
                 pod["metadata"]["deletionTimestamp"].is_null()
                     && pod["status"]["conditions"][0]["status"] == "True"
             };
             let before: Vec<(String, bool)> =
-                world.pods.iter().map(|(name, pod)| (name.clone(), well(pod))).collect();
+                world.pods.iter().map(|(name, pod)| (name.clone(), healthy(pod))).collect();
             let status = world.set["status"].clone();
             let (created, deleted) = world.run();
             if dice.roll(4) == 0 {
@@ -295,13 +295,16 @@ fn each_ordinal_has_one_pod_whatever_happens() {
             assert!(created.len() + deleted.len() <= 1, "seed {seed}: one after the other");
             for name in &created {
                 let lower = before.iter().filter(|(other, _)| other < name);
-                assert!(lower.clone().all(|(_, well)| *well), "seed {seed}: {name}, {before:?}");
+                assert!(
+                    lower.clone().all(|(_, healthy)| *healthy),
+                    "seed {seed}: {name}, {before:?}"
+                );
             }
         }
         world.stop();
         world.start_all();
         world.settle();
-        let wanted = usize::try_from(world.set().spec.replicas).expect("a small number");
-        assert_eq!(world.revisions(), vec![world.update.as_str(); wanted], "seed {seed}");
+        let desired = usize::try_from(world.set().spec.replicas).expect("a small number");
+        assert_eq!(world.revisions(), vec![world.update.as_str(); desired], "seed {seed}");
     }
 }

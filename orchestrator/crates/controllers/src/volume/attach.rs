@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::work_of;
+use crate::enqueue_object;
 use api::kinds::{CSI_DRIVER, NODE, VOLUME_ATTACHMENT};
 use api::{Key, Object};
 use client::api::exactly;
@@ -19,18 +19,18 @@ use client::view::{
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
 use registry::Part;
 
-/// How soon a volume is looked at again that waits to be unmounted.
+/// The requeue delay of a volume that waits to be unmounted.
 const RECHECK: Duration = Duration::from_secs(1);
 
-/// Its keys are those of PersistentVolumes.
-pub(crate) struct Attachments {
+/// Reconciles VolumeAttachments. The queue keys are PersistentVolumes.
+pub(crate) struct AttachDetachController {
     volumes: Cache<PersistentVolume>,
     claims: Cache<PersistentVolumeClaim>,
     attachments: Cache<VolumeAttachment>,
     pods: Cache<Pod>,
 }
 
-impl Attachments {
+impl AttachDetachController {
     pub(crate) fn new(Context { caches, .. }: &Context) -> (Self, Work<Key>) {
         let this = Self {
             volumes: caches.get(),
@@ -39,7 +39,7 @@ impl Attachments {
             pods: caches.get(),
         };
         let work = Work::default();
-        this.volumes.subscribe(work_of(&work));
+        this.volumes.subscribe(enqueue_object(&work));
         let queue = work.clone();
         this.attachments.subscribe(move |change| {
             change.latest().volume().into_iter().for_each(|name| queue.add(Key::cluster(name)))
@@ -83,7 +83,7 @@ impl Attachments {
     }
 }
 
-impl Controller for Attachments {
+impl Controller for AttachDetachController {
     type Key = Key;
     const NAME: &'static str = "attachdetach-controller";
 
@@ -97,15 +97,15 @@ impl Controller for Attachments {
         self.claims.wait_for(volume.meta.revision).await;
         let driver = api.get(&CSI_DRIVER, &Key::cluster(&csi.driver)).await?;
         let required = driver.is_none_or(|driver| driver.flag("/spec/attachRequired"));
-        let mut wanted = if required { self.users(&volume) } else { BTreeMap::new() };
+        let mut desired = if required { self.users(&volume) } else { BTreeMap::new() };
         let (mut present, mut next) = (self.attachments.list(), Next::Await);
         present.retain(|one| one.volume() == Some(&key.name));
         for one in &present {
-            let needed = wanted.remove(one.node()).is_some();
-            next = next.sooner(Box::pin(settle(one, csi, needed, api)).await?);
+            let needed = desired.remove(one.node()).is_some();
+            next = next.sooner(Box::pin(sync_attachment(one, csi, needed, api)).await?);
         }
         let exclusive = !volume.spec.access_modes.iter().any(|mode| mode.ends_with("Many"));
-        for (nth, (node, pod)) in wanted.into_iter().enumerate() {
+        for (nth, (node, pod)) in desired.into_iter().enumerate() {
             if exclusive && present.len() + nth > 0 {
                 let why = "Volume is already exclusively attached to one node, waiting on detach \
                            before it can be attached to another node";
@@ -122,8 +122,9 @@ impl Controller for Attachments {
     }
 }
 
-/// Shows an attachment in the status of its node, and deletes one that is neither needed nor mounted.
-async fn settle(
+/// Updates the node's `volumesAttached`, and deletes an attachment that is neither needed nor
+/// mounted.
+async fn sync_attachment(
     one: &VolumeAttachment,
     csi: &CsiVolume,
     needed: bool,

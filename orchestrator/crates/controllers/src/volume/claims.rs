@@ -1,4 +1,5 @@
-//! Finds each claim a volume or a provisioner, and keeps it while a pod uses it.
+//! Binds each PersistentVolumeClaim or hands it to a provisioner, and protects it while a pod uses
+//! it.
 
 use std::sync::Arc;
 
@@ -6,7 +7,7 @@ use serde_json::json;
 
 use super::plan::{self, ClaimStep};
 use super::protect;
-use crate::work_of;
+use crate::enqueue_object;
 use api::kinds::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, CLAIM_PROTECTION};
 use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 use api::{Key, Object, Quantity};
@@ -15,21 +16,21 @@ use client::view::{Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Po
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
 use registry::Part;
 
-/// The annotations by which provisioners know their claims.
+/// The annotations that assign a claim to an external provisioner.
 const PROVISIONER: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
-/// On a volume whose file system has not grown with it yet.
+/// Set on an expanded volume whose file system has not been resized yet.
 const PRE_RESIZE: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 
-/// See the module's text.
-pub(crate) struct Claims {
+/// The claim half of the PersistentVolume controller, with PVC protection.
+pub(crate) struct ClaimController {
     claims: Cache<PersistentVolumeClaim>,
     volumes: Cache<PersistentVolume>,
     classes: Cache<StorageClass>,
     pods: Cache<Pod>,
 }
 
-impl Claims {
+impl ClaimController {
     pub(crate) fn new(context: &Context) -> (Self, Work<Key>) {
         let (work, caches) = (Work::default(), &context.caches);
         let this = Self {
@@ -38,7 +39,7 @@ impl Claims {
             classes: caches.get(),
             pods: caches.get(),
         };
-        this.claims.subscribe(work_of(&work));
+        this.claims.subscribe(enqueue_object(&work));
         let (queue, claims) = (work.clone(), this.claims.clone());
         let wake_unbound = move || {
             let unbound = claims.list().into_iter().filter(|claim| claim.status.phase != "Bound");
@@ -66,7 +67,7 @@ impl Claims {
         (this, work)
     }
 
-    /// Whether a pod on a node has it.
+    /// Whether a scheduled pod uses the claim.
     async fn in_use(&self, claim: &PersistentVolumeClaim) -> Result<bool, Error> {
         self.pods.wait_for(claim.meta.revision).await;
         // A pod that is deleted in the foreground waits for the claims that it owns.
@@ -78,7 +79,7 @@ impl Claims {
         Ok(self.users(claim).iter().any(|pod| !pod.node.is_empty() && !has_stopped(pod)))
     }
 
-    /// The pods that refer to it, but for those whose ephemeral volume only has its name.
+    /// The pods that use a claim, except those whose ephemeral volume merely has the same name.
     fn users(&self, PersistentVolumeClaim { meta, .. }: &PersistentVolumeClaim) -> Vec<Arc<Pod>> {
         let mut pods = self.pods.by(Index::Claim, &meta.key().to_string());
         pods.retain(|pod| {
@@ -90,7 +91,7 @@ impl Claims {
     }
 }
 
-impl Controller for Claims {
+impl Controller for ClaimController {
     type Key = Key;
     const NAME: &'static str = "persistentvolume-controller";
 
@@ -106,7 +107,8 @@ impl Controller for Claims {
         {
             return Ok(Next::Await);
         }
-        // What was made before the claim must not be taken for missing.
+        // A volume or class created before the claim must not look missing because of a stale
+        // cache.
         tokio::join!(
             self.volumes.wait_for(claim.meta.revision),
             self.classes.wait_for(claim.meta.revision)
@@ -116,16 +118,17 @@ impl Controller for Claims {
         users.retain(|pod| !pod.is_terminal());
         if claim.spec.volume_name.is_empty() && !claim.is_bound() {
             let volumes = self.volumes.list();
-            take(plan::search(&claim, class.as_deref(), &volumes), &claim, &users, api).await?;
+            execute(plan::unbound_claim(&claim, class.as_deref(), &volumes), &claim, &users, api)
+                .await?;
         } else {
             let volume = self.volumes.get(&Key::cluster(&claim.spec.volume_name));
-            take(plan::named(&claim, volume.as_deref()), &claim, &users, api).await?;
+            execute(plan::bound_claim(&claim, volume.as_deref()), &claim, &users, api).await?;
         }
         Ok(Next::Await)
     }
 }
 
-async fn take(
+async fn execute(
     step: ClaimStep<'_>,
     claim: &PersistentVolumeClaim,
     users: &[Arc<Pod>],
@@ -136,7 +139,7 @@ async fn take(
     };
     match step {
         ClaimStep::Bind(volume) => bind(claim, volume, !users.is_empty(), api).await?,
-        ClaimStep::Consumer => {
+        ClaimStep::WaitForConsumer => {
             let waiting = users.iter().filter(|pod| pod.node.is_empty());
             let names: Vec<_> = waiting.map(|pod| pod.meta.name.as_str()).collect();
             if names.is_empty() {
@@ -158,10 +161,10 @@ async fn take(
             report(Severity::Warning, reason, message);
         }
         ClaimStep::Provision(provisioner) => {
-            let ask = |stored: &mut Object| {
+            let annotate = |stored: &mut Object| {
                 PROVISIONER.iter().for_each(|key| stored.set_annotation(key, provisioner))
             };
-            api.update(claim, Part::Main, ask).await?;
+            api.update(claim, Part::Main, annotate).await?;
             let message = format!(
                 "Waiting for a volume to be created either by the external provisioner '{provisioner}' \
                  or manually by the system administrator. If volume creation is delayed, please verify \
@@ -184,7 +187,7 @@ async fn take(
     Ok(())
 }
 
-/// Each write to the claim brings the run that makes the next.
+/// Takes the next step of a binding. Each write to the claim triggers the reconcile for the next.
 async fn bind(
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
@@ -210,14 +213,15 @@ async fn bind(
         false => ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC"),
     };
     let (unused, seen) = (Condition { kind: "Unused", status, reason, message }, &claim.status);
-    let is_told = seen.conditions.iter().any(|it| it.kind == unused.kind && it.status == status);
-    if is_told && seen.phase == "Bound" && seen.access_modes == volume.spec.access_modes {
+    let is_reported =
+        seen.conditions.iter().any(|it| it.kind == unused.kind && it.status == status);
+    if is_reported && seen.phase == "Bound" && seen.access_modes == volume.spec.access_modes {
         return Ok(());
     }
-    let tell = |stored: &mut Object| {
+    let set_status = |stored: &mut Object| {
         stored.set("/status/accessModes", volume.spec.access_modes.clone());
         set_condition(stored, unused, api.now());
-        // From the binding on, the rest is the resizer's.
+        // Once the claim is bound, these fields belong to the resizer.
         if seen.phase != "Bound" {
             stored.set("/status/phase", "Bound");
             stored.set("/status/capacity", volume.spec.capacity.clone());
@@ -231,5 +235,5 @@ async fn bind(
             }
         }
     };
-    api.update(claim, Part::Status, tell).await
+    api.update(claim, Part::Status, set_status).await
 }

@@ -7,13 +7,13 @@ use api::kinds::PERSISTENT_VOLUME_CLAIM;
 use client::view::{Index, ObjectRef, PersistentVolumeClaim, Pod};
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
 
-/// See the module's text.
-pub(crate) struct Ephemeral {
+/// Creates the claims of generic ephemeral volumes.
+pub(crate) struct EphemeralVolumeController {
     pods: Cache<Pod>,
     claims: Cache<PersistentVolumeClaim>,
 }
 
-impl Ephemeral {
+impl EphemeralVolumeController {
     pub(crate) fn new(context: &Context) -> (Self, Work<Key>) {
         let work = Work::default();
         let this = Self { pods: context.caches.get(), claims: context.caches.get() };
@@ -35,7 +35,7 @@ impl Ephemeral {
     }
 }
 
-impl Controller for Ephemeral {
+impl Controller for EphemeralVolumeController {
     type Key = Key;
     const NAME: &'static str = "ephemeral-volume-controller";
 

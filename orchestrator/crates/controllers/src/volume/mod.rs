@@ -1,8 +1,9 @@
 //! Binds claims to volumes, protects both while they are in use, and releases volumes.
 //!
-//! A binding is two pointers, written in this order: the volume's `claimRef`, whose compare-and-swap
-//! decides between rivals, then the claim's `volumeName`. Every state in between is completed or undone
-//! by the next run. Volumes are made and destroyed by provisioners, which act on annotations and phases.
+//! A binding is two references, written in this order: the volume's `claimRef`, whose
+//! compare-and-swap decides between competing claims, then the claim's `volumeName`. The next
+//! reconcile completes or undoes any state in between. Provisioners create and delete volumes,
+//! driven by annotations and phases.
 
 pub(super) mod attach;
 pub(super) mod claims;
@@ -15,8 +16,8 @@ use client::view::Typed;
 use client::{Api, Error};
 use registry::Part;
 
-/// Keeps a protection finalizer on an object until it is being deleted and not `in_use`. Tells whether
-/// the object was changed.
+/// Keeps a protection finalizer on an object until it is terminating and not `in_use`. Returns
+/// whether the object was changed.
 async fn protect<T: Typed>(
     api: &Api,
     object: &T,

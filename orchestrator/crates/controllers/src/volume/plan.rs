@@ -6,24 +6,24 @@ use api::kinds::storage::PROVISIONED_BY;
 use client::Severity::{self, Normal, Warning};
 use client::view::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 
-/// What a claim needs.
+/// The next step for a claim.
 #[derive(Debug)]
 pub(super) enum ClaimStep<'a> {
-    /// Complete the binding, as far as it is not.
+    /// Complete the binding to this volume.
     Bind(&'a PersistentVolume),
-    /// Ask this provisioner.
+    /// Hand the claim to this provisioner.
     Provision(&'a str),
-    /// Give it the default class, if there is one by now.
+    /// Assign the default StorageClass, if one exists by now.
     DefaultClass,
-    /// Leave the choice to the scheduler.
-    Consumer,
-    /// With an event's reason and message.
+    /// Leave the choice to the scheduler (`WaitForFirstConsumer`).
+    WaitForConsumer,
+    /// Stay pending, and record an event with this reason and message.
     Wait(Severity, &'static str, String),
     Lost(&'static str, &'static str),
 }
 
 /// For a claim that names no volume.
-pub(super) fn search<'a>(
+pub(super) fn unbound_claim<'a>(
     claim: &PersistentVolumeClaim,
     class: Option<&'a StorageClass>,
     volumes: &'a [Arc<PersistentVolume>],
@@ -35,7 +35,7 @@ pub(super) fn search<'a>(
         return ClaimStep::Bind(volume);
     }
     match (class, claim.class()) {
-        (Some(_), _) if delayed && claim.selected_node().is_none() => ClaimStep::Consumer,
+        (Some(_), _) if delayed && claim.selected_node().is_none() => ClaimStep::WaitForConsumer,
         (Some(class), _) if class.provisioner.starts_with("kubernetes.io/") => {
             let message = format!("no volume plugin matched name: {}", class.provisioner);
             ClaimStep::Wait(Warning, "ProvisioningFailed", message)
@@ -50,7 +50,7 @@ pub(super) fn search<'a>(
 }
 
 /// For a claim that names a volume or has been bound.
-pub(super) fn named<'a>(
+pub(super) fn bound_claim<'a>(
     claim: &PersistentVolumeClaim,
     volume: Option<&'a PersistentVolume>,
 ) -> ClaimStep<'a> {
@@ -76,19 +76,19 @@ pub(super) fn named<'a>(
     }
 }
 
-/// What a volume needs.
+/// The next step for a volume.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum VolumeStep {
     Phase(&'static str),
-    /// It cannot be reclaimed as its policy says: an event's reason and message.
+    /// The reclaim policy cannot be applied; holds an event's reason and message.
     Fail(&'static str, &'static str),
-    /// Its claim has taken another volume.
+    /// Its claim is bound to another volume.
     Unbind,
-    /// Its claim is about to take it, or one of the two cannot be read.
+    /// The binding is in progress, or the volume or its claim is malformed.
     Wait,
 }
 
-/// `claim` is the one that has the name in the volume's `claimRef` now.
+/// The next step for a volume. `claim` is the claim that now has the name in its `claimRef`.
 pub(super) fn volume(
     volume: &PersistentVolume,
     claim: Option<&PersistentVolumeClaim>,
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_claim_takes_what_is_reserved_for_it_or_the_smallest_that_suits() {
-        let taken = |volumes: &[_]| match search(&claim(json!({})), None, volumes) {
+        let taken = |volumes: &[_]| match unbound_claim(&claim(json!({})), None, volumes) {
             ClaimStep::Bind(volume) => Some(volume.meta.name.clone()),
             _ => None,
         };
@@ -165,7 +165,7 @@ mod tests {
         assert_eq!(taken(&volumes).as_deref(), Some("9Gi"));
         let greedy = claim(json!({"volumeName": "4Gi"}));
         assert!(matches!(
-            named(&greedy, Some(&volumes[3])),
+            bound_claim(&greedy, Some(&volumes[3])),
             ClaimStep::Wait(Warning, "FailedBinding", _)
         ));
     }

@@ -1,8 +1,8 @@
-//! Keeps each volume's phase true, and keeps the volume while it is bound.
+//! Updates the phase of each PersistentVolume, and protects the volume while it is bound.
 
 use super::plan::{self, VolumeStep};
 use super::protect;
-use crate::work_of;
+use crate::enqueue_object;
 use api::kinds::storage::{BOUND_BY_CONTROLLER, VOLUME_PROTECTION};
 use api::object::escape;
 use api::{Key, Object, time};
@@ -10,17 +10,17 @@ use client::view::{Index, ObjectRef, PersistentVolume, PersistentVolumeClaim};
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
 use registry::Part;
 
-/// See the module's text.
-pub(crate) struct Volumes {
+/// The volume half of the PersistentVolume controller, with PV protection.
+pub(crate) struct VolumeController {
     volumes: Cache<PersistentVolume>,
     claims: Cache<PersistentVolumeClaim>,
 }
 
-impl Volumes {
+impl VolumeController {
     pub(crate) fn new(context: &Context) -> (Self, Work<Key>) {
         let work = Work::default();
         let this = Self { volumes: context.caches.get(), claims: context.caches.get() };
-        this.volumes.subscribe(work_of(&work));
+        this.volumes.subscribe(enqueue_object(&work));
         let (queue, volumes) = (work.clone(), this.volumes.clone());
         this.claims.subscribe(move |change| {
             volumes
@@ -32,7 +32,7 @@ impl Volumes {
     }
 }
 
-impl Controller for Volumes {
+impl Controller for VolumeController {
     type Key = Key;
     const NAME: &'static str = "persistentvolume-controller";
 
@@ -63,7 +63,7 @@ impl Controller for Volumes {
     }
 }
 
-/// A reservation that a user has made stays.
+/// Undoes a binding. A volume that a user pre-bound keeps its `claimRef`, without the UID.
 fn unbind(volume: &mut Object) {
     let ours = volume.remove(&format!("/metadata/annotations/{}", escape(BOUND_BY_CONTROLLER)));
     volume.remove(if ours.is_some() { "/spec/claimRef" } else { "/spec/claimRef/uid" });
