@@ -10,16 +10,16 @@ use super::decide::Reason;
 use super::snapshot::Snapshot;
 use client::view::{Pod, PodTerm};
 
-/// What another pod's required affinity to the new one adds to the score of its domain.
+/// The score that a domain gains when a pod in it has a required affinity to the incoming pod.
 const REQUIRED_WEIGHT: i64 = 1;
 
 type Labels = BTreeMap<String, String>;
-/// A label and its value.
+/// A topology key and its value.
 type Domain<'a> = (&'a str, &'a str);
 
-/// What the placed pods mean for a new one.
+/// The topology domains that attract or repel an incoming pod.
 #[derive(Default)]
-pub(super) struct Affinities<'a> {
+pub(super) struct InterPodAffinity<'a> {
     required: &'a [PodTerm],
     /// The pod satisfies its own terms, so it may be the first of its group.
     selects_itself: bool,
@@ -29,7 +29,7 @@ pub(super) struct Affinities<'a> {
     scores: BTreeMap<Domain<'a>, i64>,
 }
 
-impl<'a> Affinities<'a> {
+impl<'a> InterPodAffinity<'a> {
     pub(super) fn new(snapshot: &'a Snapshot, pod: &'a Pod) -> Self {
         let required = &pod.affinity.pod_affinity.required[..];
         let attracts = |other| required.iter().all(|term| selects(snapshot, term, pod, other));
@@ -84,7 +84,8 @@ impl<'a> Affinities<'a> {
         }
     }
 
-    /// The sum of the weights that speak for such a node, less those against it.
+    /// A node's score: the weights of the matching affinity terms minus those of anti-affinity
+    /// terms.
     pub(super) fn score(&self, labels: &Labels) -> i64 {
         if self.scores.is_empty() {
             return 0;

@@ -1,15 +1,15 @@
-//! Where a pod goes, or why it cannot go anywhere. Pure: the same pod and snapshot give the same
-//! answer, whatever the order in which nodes were learnt.
+//! The scheduling algorithm: picks a pod's node, or explains why none fits. Pure: the same pod and
+//! snapshot give the same result, in whatever order the nodes were added.
 //!
-//! *Filters* take out the nodes that cannot run the pod, in upstream's order, so that a node is
-//! counted under the same reason as there. *Scores* rank the rest: each part gives 0 to 100 and has
-//! upstream's weight.
+//! *Filters* remove the nodes that cannot run the pod. They run in upstream's order, so a node is
+//! rejected for the same reason as there. *Scores* rank the feasible nodes: each gives 0 to 100 and
+//! has upstream's weight.
 //!
-//! | part | weight | likes |
+//! | score | weight | prefers |
 //! |---|---|---|
-//! | least allocated | 1 | what stays free |
+//! | least allocated | 1 | more free cpu and memory |
 //! | balanced | 1 | cpu and memory used more alike with the pod than without |
-//! | taints | 3 | few `PreferNoSchedule` taints the pod does not endure |
+//! | taints | 3 | few `PreferNoSchedule` taints that are not tolerated |
 //! | node affinity | 2 | the pod's preferred terms |
 //! | spread | 2 | its soft spread constraints; without any constraint, few pods of its owner |
 //! | pod affinity | 2 | preferred terms of the pod and of those around it |
@@ -19,54 +19,58 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::affinity::Affinities;
-use super::pending::Change;
-use super::snapshot::{HostPort, Requests, Snapshot, Traits, scored};
-use super::spread::Spreading;
+use super::affinity::InterPodAffinity;
+use super::pending::ClusterEvent;
+use super::snapshot::{HostPort, NodeAttributes, Requests, Snapshot, non_zero_requests};
+use super::spread::TopologySpread;
 use super::volumes::Claims;
 use api::resources::scalar;
 use client::view::{Effect, Pod, Taint};
 
+pub use crate::deprecated::Waiting;
+#[expect(deprecated, reason = "keeps the released path")]
+pub use crate::deprecated::decide;
+
 const WEIGHT_TAINTS: i64 = 3;
 const WEIGHT_AFFINITY: i64 = 2;
 const WEIGHT_SPREAD: i64 = 2;
-/// The most one part gives.
+/// The highest value of one score, upstream's `MaxNodeScore`.
 const FULL: i64 = 100;
 
 /// Why a node cannot run a pod.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
-    /// It is cordoned.
+    /// The node is cordoned.
     Unschedulable,
-    /// It has a taint the pod does not endure.
+    /// The node has an untolerated taint.
     Taint,
-    /// Node selector or required affinity.
+    /// The node does not match the node selector or the required node affinity.
     Affinity,
     /// A host port is taken.
     Ports,
-    /// It runs as many pods as it may.
+    /// The node has reached its pod limit.
     TooManyPods,
-    /// It has too little of a resource.
+    /// The node has too little of this resource.
     Insufficient(String),
-    /// Another pod has a `ReadWriteOncePod` claim of the pod.
+    /// Another pod uses one of the pod's `ReadWriteOncePod` claims.
     ClaimInUse,
-    /// It cannot mount a bound volume.
+    /// The node does not match the node affinity of a bound volume.
     VolumeAffinity,
-    /// No volume can be bound or made there.
+    /// No volume can be bound or provisioned for the node.
     NoVolume,
-    /// It lacks the topology key of a spread constraint.
+    /// The node lacks the topology key of a spread constraint.
     SpreadLabel,
-    /// Its domain would get too many of these pods.
+    /// The pod would exceed `maxSkew` in the node's domain.
     Spread,
-    /// The pods that the pod needs are not near it.
+    /// The node does not satisfy the pod's required pod affinity.
     PodAffinity,
-    /// A pod that the pod avoids is near it.
+    /// The node violates the pod's required anti-affinity.
     PodAntiAffinity,
-    /// A pod near it avoids the pod.
+    /// The pod would violate the required anti-affinity of an existing pod.
     ExistingAntiAffinity,
-    /// It has no pod of lower priority to preempt.
+    /// The node has no pod of lower priority to preempt.
     NoVictims,
-    /// It could not run the pod if it were empty.
+    /// Preemption cannot help: the pod would not fit even on the empty node.
     Unresolvable,
 }
 
@@ -112,32 +116,32 @@ impl fmt::Display for Reason {
     }
 }
 
-/// Why a pod must wait.
+/// Why a pod stays pending.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Waiting {
-    /// No node can run it.
+pub enum PendingReason {
+    /// No node passes the filters, upstream's `FitError`.
     Nodes {
         /// How many nodes there are.
         nodes: usize,
         /// How many nodes each reason rules out.
         reasons: BTreeMap<Reason, usize>,
     },
-    /// A claim of it is of no use on any node.
+    /// One of the pod's claims is unusable on every node.
     Claim {
         /// How many nodes there are.
         nodes: usize,
-        /// What is wrong.
+        /// The problem with the claim.
         why: String,
     },
-    /// It has a node, for which its claims are being bound.
+    /// A node is chosen, and the pod's claims are being bound.
     Volumes,
-    /// Its gates are not lifted.
+    /// The pod has scheduling gates.
     Gated,
-    /// Part of it cannot be read, so nobody knows what it asks for.
+    /// The pod cannot be parsed completely, so its requirements are unknown.
     Malformed(String),
 }
 
-impl fmt::Display for Waiting {
+impl fmt::Display for PendingReason {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nodes { nodes: 0, .. } => {
@@ -161,20 +165,20 @@ impl fmt::Display for Waiting {
     }
 }
 
-impl Waiting {
-    /// Whether such a change could change the answer.
-    pub fn is_helped_by(&self, change: Change) -> bool {
+impl PendingReason {
+    /// Whether the event could make the pod schedulable, like upstream's queueing hints.
+    pub fn may_be_resolved_by(&self, event: ClusterEvent) -> bool {
         match self {
             Self::Gated | Self::Malformed(_) => false,
-            _ if change == Change::Nodes => true,
-            Self::Claim { .. } | Self::Volumes => change == Change::Storage,
-            Self::Nodes { reasons, .. } => reasons.keys().any(|one| one.is_helped_by(change)),
+            _ if event == ClusterEvent::Nodes => true,
+            Self::Claim { .. } | Self::Volumes => event == ClusterEvent::Storage,
+            Self::Nodes { reasons, .. } => reasons.keys().any(|one| one.may_be_resolved_by(event)),
         }
     }
 }
 
 impl Reason {
-    fn is_helped_by(&self, change: Change) -> bool {
+    fn may_be_resolved_by(&self, event: ClusterEvent) -> bool {
         match self {
             Self::Unschedulable
             | Self::NoVictims
@@ -183,107 +187,111 @@ impl Reason {
             | Self::Affinity
             | Self::SpreadLabel => false,
             Self::Ports | Self::TooManyPods | Self::Insufficient(_) | Self::ClaimInUse => {
-                change == Change::Room
+                event == ClusterEvent::Room
             }
-            Self::VolumeAffinity | Self::NoVolume => change == Change::Storage,
+            Self::VolumeAffinity | Self::NoVolume => event == ClusterEvent::Storage,
             Self::Spread
             | Self::PodAffinity
             | Self::PodAntiAffinity
-            | Self::ExistingAntiAffinity => matches!(change, Change::Room | Change::Pods),
+            | Self::ExistingAntiAffinity => {
+                matches!(event, ClusterEvent::Room | ClusterEvent::Pods)
+            }
         }
     }
 }
 
-/// A pod and what it asks of a node, worked out once for all nodes.
-struct Ask<'a> {
+/// A pod and its requirements, computed once per scheduling cycle for all nodes.
+struct CycleState<'a> {
     pod: &'a Pod,
     requests: Requests,
     ports: Vec<HostPort>,
     claims: Claims<'a>,
-    spreading: Spreading<'a>,
-    affinities: Affinities<'a>,
+    topology_spread: TopologySpread<'a>,
+    affinities: InterPodAffinity<'a>,
 }
 
-impl<'a> Ask<'a> {
-    fn new(snapshot: &'a Snapshot, pod: &'a Pod) -> Result<Self, Waiting> {
+impl<'a> CycleState<'a> {
+    fn new(snapshot: &'a Snapshot, pod: &'a Pod) -> Result<Self, PendingReason> {
         if let Some(why) = &pod.meta.malformed {
-            return Err(Waiting::Malformed(why.clone()));
+            return Err(PendingReason::Malformed(why.clone()));
         }
         if !pod.gates.is_empty() {
-            return Err(Waiting::Gated);
+            return Err(PendingReason::Gated);
         }
-        let unusable = |why| Waiting::Claim { nodes: snapshot.nodes().count(), why };
+        let unusable = |why| PendingReason::Claim { nodes: snapshot.nodes().count(), why };
         Ok(Self {
             pod,
             requests: Requests::from(&pod.requests),
             ports: HostPort::of_pod(pod),
             claims: Claims::new(snapshot, pod).map_err(unusable)?,
-            spreading: Spreading::new(snapshot, pod, "DoNotSchedule"),
-            affinities: Affinities::new(snapshot, pod),
+            topology_spread: TopologySpread::new(snapshot, pod, "DoNotSchedule"),
+            affinities: InterPodAffinity::new(snapshot, pod),
         })
     }
 }
 
-/// The node for `pod`, by its slot.
-pub fn decide(snapshot: &Snapshot, pod: &Pod) -> Result<usize, Waiting> {
-    let ask = Ask::new(snapshot, pod)?;
+/// Filters and scores the nodes, and returns the slot of the best node for `pod`.
+pub fn schedule_pod(snapshot: &Snapshot, pod: &Pod) -> Result<usize, PendingReason> {
+    let cycle = CycleState::new(snapshot, pod)?;
     let mut feasible = Vec::new();
     let mut reasons = BTreeMap::new();
     let mut nodes = 0;
     for slot in snapshot.nodes() {
         nodes += 1;
-        let against = filter(snapshot, slot, &ask);
-        feasible.extend(against.is_empty().then_some(slot));
-        against.into_iter().for_each(|reason| *reasons.entry(reason).or_insert(0) += 1);
+        let failures = filter(snapshot, slot, &cycle);
+        feasible.extend(failures.is_empty().then_some(slot));
+        failures.into_iter().for_each(|reason| *reasons.entry(reason).or_insert(0) += 1);
     }
-    // Pods were preempted for that room.
+    // Prefer the nominated node: pods were preempted there to make room.
     let nominated = feasible.iter().copied().find(|slot| snapshot.names[*slot] == pod.nominated);
-    nominated.or_else(|| best(snapshot, &ask, &feasible)).ok_or(Waiting::Nodes { nodes, reasons })
+    nominated
+        .or_else(|| select_host(snapshot, &cycle, &feasible))
+        .ok_or(PendingReason::Nodes { nodes, reasons })
 }
 
 /// Why one node cannot run the pod; empty if it can.
-pub(super) fn obstacles(snapshot: &Snapshot, slot: usize, pod: &Pod) -> Vec<Reason> {
-    Ask::new(snapshot, pod)
-        .map_or_else(|_| vec![Reason::Unresolvable], |ask| filter(snapshot, slot, &ask))
+pub(super) fn run_filters(snapshot: &Snapshot, slot: usize, pod: &Pod) -> Vec<Reason> {
+    CycleState::new(snapshot, pod)
+        .map_or_else(|_| vec![Reason::Unresolvable], |cycle| filter(snapshot, slot, &cycle))
 }
 
-/// The nodes on which other pods are what is in the way.
-pub(super) fn resolvable(snapshot: &Snapshot, pod: &Pod) -> Vec<usize> {
-    let Ok(ask) = Ask::new(snapshot, pod) else { return Vec::new() };
+/// The nodes on which removing other pods could make the pod fit.
+pub(super) fn preemption_candidates(snapshot: &Snapshot, pod: &Pod) -> Vec<usize> {
+    let Ok(cycle) = CycleState::new(snapshot, pod) else { return Vec::new() };
     let resolves = |slot: &usize| {
-        filter(snapshot, *slot, &ask).iter().all(|reason| match reason {
+        filter(snapshot, *slot, &cycle).iter().all(|reason| match reason {
             Reason::Insufficient(name) => {
                 scalar(&pod.requests, name) <= snapshot.capacity(*slot, name)
             }
             Reason::PodAffinity => false,
-            _ => reason.is_helped_by(Change::Room),
+            _ => reason.may_be_resolved_by(ClusterEvent::Room),
         })
     };
     snapshot.nodes().filter(resolves).collect()
 }
 
-fn filter(snapshot: &Snapshot, slot: usize, ask: &Ask<'_>) -> Vec<Reason> {
-    let verdict = fits_traits(snapshot, slot, ask.pod).or_else(|| {
+fn filter(snapshot: &Snapshot, slot: usize, cycle: &CycleState<'_>) -> Vec<Reason> {
+    let verdict = filter_attributes(snapshot, slot, cycle.pod).or_else(|| {
         let taken = |port: &HostPort| snapshot.ports[slot].iter().any(|one| one.conflicts(port));
-        ask.ports.iter().any(taken).then_some(Reason::Ports)
+        cycle.ports.iter().any(taken).then_some(Reason::Ports)
     });
-    let mut against: Vec<Reason> = match verdict {
+    let mut failures: Vec<Reason> = match verdict {
         Some(reason) => vec![reason],
-        None => lacking(snapshot, slot, &ask.requests),
+        None => insufficient_resources(snapshot, slot, &cycle.requests),
     };
-    if against.is_empty() {
+    if failures.is_empty() {
         let labels = &snapshot.traits[slot].labels;
-        let reason = ask.claims.bindings(&snapshot.names[slot], labels).err();
-        against.extend(
+        let reason = cycle.claims.bindings(&snapshot.names[slot], labels).err();
+        failures.extend(
             reason
-                .or_else(|| ask.spreading.filter(labels))
-                .or_else(|| ask.affinities.filter(labels)),
+                .or_else(|| cycle.topology_spread.filter(labels))
+                .or_else(|| cycle.affinities.filter(labels)),
         );
     }
-    against
+    failures
 }
 
-fn fits_traits(snapshot: &Snapshot, slot: usize, pod: &Pod) -> Option<Reason> {
+fn filter_attributes(snapshot: &Snapshot, slot: usize, pod: &Pod) -> Option<Reason> {
     let traits = &snapshot.traits[slot];
     let tolerated = |taint: &Taint| pod.tolerations.iter().any(|one| one.tolerates(taint));
     if traits.unschedulable {
@@ -303,67 +311,70 @@ fn fits_traits(snapshot: &Snapshot, slot: usize, pod: &Pod) -> Option<Reason> {
 }
 
 /// The first taint that keeps the pod off a node.
-pub(super) fn untolerated<'a>(traits: &'a Traits, pod: &Pod) -> Option<&'a Taint> {
+pub(super) fn untolerated<'a>(traits: &'a NodeAttributes, pod: &Pod) -> Option<&'a Taint> {
     let mut hard = traits.taints.iter().filter(|taint| taint.effect != Effect::PreferNoSchedule);
     hard.find(|taint| !pod.tolerations.iter().any(|one| one.tolerates(taint)))
 }
 
-/// The resources a node has too little of. A pod that asks for none of a resource fits even where
-/// the node is overfull.
-fn lacking(snapshot: &Snapshot, slot: usize, requests: &Requests) -> Vec<Reason> {
+/// The resources a node has too little of. A pod that does not request a resource fits even if the
+/// node has overcommitted it.
+fn insufficient_resources(snapshot: &Snapshot, slot: usize, requests: &Requests) -> Vec<Reason> {
     let mut reasons = Vec::new();
     if snapshot.pods.free(slot) < 1 {
         reasons.push(Reason::TooManyPods);
     }
-    for (name, wanted, free) in [
+    for (name, requested, free) in [
         ("cpu", requests.cpu_milli, snapshot.cpu.free(slot)),
         ("memory", requests.memory, snapshot.memory.free(slot)),
         ("ephemeral-storage", requests.ephemeral, snapshot.ephemeral.free(slot)),
     ] {
-        if wanted > 0 && wanted > free {
+        if requested > 0 && requested > free {
             reasons.push(Reason::Insufficient(name.to_owned()));
         }
     }
-    for (name, &wanted) in &requests.extended {
+    for (name, &requested) in &requests.extended {
         let used = snapshot.extended[slot].get(name).copied().unwrap_or(0);
-        if wanted > 0 && wanted > snapshot.capacity(slot, name) - used {
+        if requested > 0 && requested > snapshot.capacity(slot, name) - used {
             reasons.push(Reason::Insufficient(name.clone()));
         }
     }
     reasons
 }
 
-/// The best of the nodes that can run the pod.
-fn best(snapshot: &Snapshot, ask: &Ask<'_>, feasible: &[usize]) -> Option<usize> {
+/// The feasible node with the highest score.
+fn select_host(snapshot: &Snapshot, cycle: &CycleState<'_>, feasible: &[usize]) -> Option<usize> {
     if let [only] = feasible {
         return Some(*only);
     }
-    let pod = ask.pod;
-    let (cpu, memory) = scored(&ask.requests);
+    let pod = cycle.pod;
+    let (cpu, memory) = non_zero_requests(&cycle.requests);
     let most = |part: &dyn Fn(usize) -> i64| feasible.iter().map(|&slot| part(slot)).max();
-    let taints_most = most(&|slot| soft_taints(snapshot, slot, pod)).unwrap_or(0);
-    let liked_most = most(&|slot| liked(snapshot, slot, pod)).unwrap_or(0);
-    let soft = Spreading::new(snapshot, pod, "ScheduleAnyway");
+    let taints_max = most(&|slot| soft_taints(snapshot, slot, pod)).unwrap_or(0);
+    let node_affinity_max = most(&|slot| node_affinity_score(snapshot, slot, pod)).unwrap_or(0);
+    let soft = TopologySpread::new(snapshot, pod, "ScheduleAnyway");
     let owner = pod.meta.controller().filter(|_| pod.spread.is_empty());
-    let crowding = |slot: usize| match owner {
+    let spread_count = |slot: usize| match owner {
         Some(owner) => Some(snapshot.owners[slot].get(&owner.uid).copied().unwrap_or(0)),
-        None => soft.crowding(&snapshot.traits[slot].labels),
+        None => soft.spread_count(&snapshot.traits[slot].labels),
     };
-    let crowding_most = most(&|slot| crowding(slot).unwrap_or(0)).unwrap_or(0);
-    let company = |slot: usize| ask.affinities.score(&snapshot.traits[slot].labels);
-    let company_least = feasible.iter().map(|&slot| company(slot)).min().unwrap_or(0);
-    let company_range = most(&company).unwrap_or(0) - company_least;
+    let spread_count_max = most(&|slot| spread_count(slot).unwrap_or(0)).unwrap_or(0);
+    let pod_affinity_score = |slot: usize| cycle.affinities.score(&snapshot.traits[slot].labels);
+    let pod_affinity_min = feasible.iter().map(|&slot| pod_affinity_score(slot)).min().unwrap_or(0);
+    let pod_affinity_range = most(&pod_affinity_score).unwrap_or(0) - pod_affinity_min;
     let total = |slot: usize| {
         let used = snapshot.scored[slot];
         let capacity = (snapshot.cpu.capacity[slot], snapshot.memory.capacity[slot]);
         let before = (snapshot.cpu.used[slot], snapshot.memory.used[slot]);
-        let after = (before.0 + ask.requests.cpu_milli, before.1 + ask.requests.memory);
+        let after = (before.0 + cycle.requests.cpu_milli, before.1 + cycle.requests.memory);
         least_allocated((used.0 + cpu, used.1 + memory), capacity)
             + (FULL / 2 + balanced(after, capacity) - balanced(before, capacity)) / 2
-            + WEIGHT_TAINTS * (FULL - share(soft_taints(snapshot, slot, pod), taints_most))
-            + WEIGHT_AFFINITY * share(liked(snapshot, slot, pod), liked_most)
-            + WEIGHT_SPREAD * crowding(slot).map_or(0, |own| FULL - share(own, crowding_most))
-            + WEIGHT_AFFINITY * share(company(slot) - company_least, company_range)
+            + WEIGHT_TAINTS * (FULL - normalize(soft_taints(snapshot, slot, pod), taints_max))
+            + WEIGHT_AFFINITY
+                * normalize(node_affinity_score(snapshot, slot, pod), node_affinity_max)
+            + WEIGHT_SPREAD
+                * spread_count(slot).map_or(0, |own| FULL - normalize(own, spread_count_max))
+            + WEIGHT_AFFINITY
+                * normalize(pod_affinity_score(slot) - pod_affinity_min, pod_affinity_range)
     };
     let rank = |slot: usize| (-total(slot), snapshot.pods.used[slot]);
     let ranked = feasible.iter().map(|&slot| (rank(slot), slot));
@@ -374,8 +385,8 @@ fn best(snapshot: &Snapshot, ask: &Ask<'_>, feasible: &[usize]) -> Option<usize>
         .map(|(_, slot)| slot)
 }
 
-/// `part` of `whole` in hundredths.
-fn share(part: i64, whole: i64) -> i64 {
+/// `part` as a percentage of `whole`.
+fn normalize(part: i64, whole: i64) -> i64 {
     if whole == 0 { 0 } else { part * FULL / whole }
 }
 
@@ -386,24 +397,24 @@ fn soft_taints(snapshot: &Snapshot, slot: usize, pod: &Pod) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 
-fn liked(snapshot: &Snapshot, slot: usize, pod: &Pod) -> i64 {
+fn node_affinity_score(snapshot: &Snapshot, slot: usize, pod: &Pod) -> i64 {
     let terms = pod.affinity.node_affinity.preferred.iter();
     let (name, labels) = (&snapshot.names[slot], &snapshot.traits[slot].labels);
     terms.filter(|term| term.preference.holds(name, labels)).map(|term| term.weight).sum()
 }
 
-/// What would stay free of cpu and memory, in hundredths, on average.
+/// The `LeastAllocated` score: the mean percentage of CPU and memory that would stay free.
 fn least_allocated(used: (i64, i64), capacity: (i64, i64)) -> i64 {
     let part = |used: i64, capacity: i64| {
-        if capacity <= 0 || used > capacity { 0 } else { share(capacity - used, capacity) }
+        if capacity <= 0 || used > capacity { 0 } else { normalize(capacity - used, capacity) }
     };
     i64::midpoint(part(used.0, capacity.0), part(used.1, capacity.1))
 }
 
-/// How alike cpu and memory would be used, in hundredths.
+/// The `BalancedAllocation` score: how evenly CPU and memory would be used, in percent.
 fn balanced(used: (i64, i64), capacity: (i64, i64)) -> i64 {
     let part = |used: i64, capacity: i64| {
-        if capacity <= 0 { FULL } else { share(used, capacity).min(FULL) }
+        if capacity <= 0 { FULL } else { normalize(used, capacity).min(FULL) }
     };
     let apart = (part(used.0, capacity.0) - part(used.1, capacity.1)).abs();
     FULL - apart / 2

@@ -1,19 +1,18 @@
-//! Gives every pod a node.
+//! The scheduler: binds every pending pod to a node.
 //!
 //! ```text
 //!  caches of pods and nodes ──changes──▶ snapshot (what is free) and pending (who waits)
-//!                                             │ decide: one pod, all nodes, no I/O
+//!                                             │ schedule_pod: one pod, all nodes, no I/O
 //!                            ┌────────────────┴───────────────┐
-//!                 bind, many in flight             explain: condition and event
+//!                 bind, many in flight             report: condition and event
 //! ```
 //!
-//! A decided pod is counted on its node at once, by assumption, so that the next decision need not
-//! wait for the store. If the bind fails the assumption is taken back; if it succeeds the cache soon
-//! says the same. The bind itself is a compare-and-swap (a pod is bound once), so a wrong picture
-//! costs a retry and never a pod in two places.
+//! A scheduled pod is *assumed*: it counts on its node at once, so the next cycle need not wait for
+//! the store. If the bind fails, the assumption is undone; otherwise the cache soon confirms it.
+//! The bind is a compare-and-swap, so a stale snapshot costs a retry and never binds a pod twice.
 //!
-//! A pod that fits nowhere may [preempt](preemption) others; one whose claims wait for their first
-//! consumer has its [volumes] bound first. Either way it is decided again when that is done.
+//! A pod that fits nowhere may [preempt](preemption) others. A pod with `WaitForFirstConsumer`
+//! claims has its [volumes] bound first. In both cases it goes through another cycle afterwards.
 
 pub mod decide;
 pub mod pending;
@@ -23,6 +22,7 @@ mod affinity;
 mod spread;
 mod volumes;
 mod preemption;
+mod deprecated;
 #[cfg(test)]
 mod tests;
 
@@ -35,9 +35,9 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use self::decide::Waiting;
-use self::pending::Change as Help;
-use self::state::{Act, State, mirror, wants_node};
+use self::decide::PendingReason;
+use self::pending::ClusterEvent;
+use self::state::{Action, State, mirror, needs_scheduling};
 use self::volumes::Binding;
 use api::Object;
 use api::kinds::storage::SELECTED_NODE;
@@ -47,7 +47,7 @@ use client::view::{ObjectRef, Pod, Typed};
 use client::{Api, Cache, Change, Context, Error, Severity};
 use registry::Part;
 
-/// Binds and explanations on their way to the store.
+/// The most binds and status updates in flight.
 const IN_FLIGHT_MAX: usize = 256;
 const UNSCHEDULABLE: &str = "Unschedulable";
 
@@ -65,13 +65,14 @@ struct Scheduler {
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    // A panic inside is a bug that the log shows; the tables themselves are changed step by step
-    // and are corrected by the next change of the same pod or node.
+    // A panic under the lock is a bug and is logged. The state is updated incrementally, so the
+    // next event for the same pod or node corrects it.
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Scheduler {
-    /// Follows the caches from now on: a scheduler that does not lead yet is warm when it does.
+    /// Subscribes to the caches at once, so that the state is warm when this process becomes
+    /// leader.
     fn new(context: &Context) -> Self {
         let scheduler = Self {
             api: context.api("kube-scheduler"),
@@ -108,16 +109,17 @@ impl Scheduler {
             return Ok(());
         }
         self.recover();
-        let mut acts = FuturesUnordered::new();
+        let mut actions = FuturesUnordered::new();
         loop {
-            while acts.len() < IN_FLIGHT_MAX {
-                let Some((act, pod)) = self.next_act() else { break };
-                acts.push(self.act(act, pod));
-                // Starts it, and takes leave of those that are done.
-                while let Some(Some(())) = acts.next().now_or_never() {}
+            while actions.len() < IN_FLIGHT_MAX {
+                let Some((action, pod)) = self.next_action() else { break };
+                actions.push(self.execute(action, pod));
+                // Starts the new action, and drops the finished actions.
+                while let Some(Some(())) = actions.next().now_or_never() {}
                 tokio::task::yield_now().await;
             }
-            let wake = lock(&self.state).pending.wake_at().filter(|_| acts.len() < IN_FLIGHT_MAX);
+            let wake =
+                lock(&self.state).pending.wake_at().filter(|_| actions.len() < IN_FLIGHT_MAX);
             let alarm = async {
                 match wake {
                     Some(at) => tokio::time::sleep_until(at.into()).await,
@@ -128,16 +130,16 @@ impl Scheduler {
                 () = stop.cancelled() => return Ok(()),
                 () = self.woken.notified() => {}
                 () = alarm => {}
-                Some(()) = acts.next(), if !acts.is_empty() => {}
+                Some(()) = actions.next(), if !actions.is_empty() => {}
             }
         }
     }
 
-    /// Takes back what an earlier term of leadership assumed and did not finish.
+    /// Forgets the pods that were assumed but not bound in an earlier term of leadership.
     fn recover(&self) {
         let mut state = lock(&self.state);
-        // These may wait for victims or volumes whose writes were given up.
-        state.pending.wake(Help::Nodes, Instant::now().into_std());
+        // Pods may be waiting for preemptions or volume bindings whose writes were abandoned.
+        state.pending.requeue_on(ClusterEvent::Nodes, Instant::now().into_std());
         for key in state.pending.recover() {
             if let Some(pod) = self.pods.get(&key).filter(|pod| pod.node.is_empty()) {
                 state.snapshot.remove_pod(&pod.meta.uid);
@@ -145,14 +147,14 @@ impl Scheduler {
         }
     }
 
-    /// Decides the next pod.
-    fn next_act(&self) -> Option<(Act, Arc<Pod>)> {
+    /// Runs a scheduling cycle for the next pod in the queue.
+    fn next_action(&self) -> Option<(Action, Arc<Pod>)> {
         let now = Instant::now().into_std();
         let mut state = lock(&self.state);
         let state = &mut *state;
         loop {
             let key = state.pending.pop(now)?;
-            let Some(pod) = self.pods.get(&key).filter(|pod| wants_node(pod)) else {
+            let Some(pod) = self.pods.get(&key).filter(|pod| needs_scheduling(pod)) else {
                 state.pending.remove(&key);
                 continue;
             };
@@ -160,22 +162,22 @@ impl Scheduler {
         }
     }
 
-    async fn act(&self, act: Act, pod: Arc<Pod>) {
-        let prepared = match act {
-            Act::Bind(node) => return self.bind(&pod, &node).await,
-            // It has said so since its creation.
-            Act::Explain(_, Waiting::Gated) => return,
-            Act::Explain(message, _) => {
-                return self.explain(&pod, UNSCHEDULABLE, message, "").await;
+    async fn execute(&self, action: Action, pod: Arc<Pod>) {
+        let prepared = match action {
+            Action::Bind(node) => return self.bind(&pod, &node).await,
+            // A gated pod has had its `PodScheduled` condition since its creation.
+            Action::ReportFailure(_, PendingReason::Gated) => return,
+            Action::ReportFailure(message, _) => {
+                return self.report_failure(&pod, UNSCHEDULABLE, message, "").await;
             }
-            Act::BindVolumes(node, bindings) => {
+            Action::BindVolumes(node, bindings) => {
                 let bound = Box::pin(self.bind_volumes(&node, &bindings)).await;
                 if let Err(error) = &bound {
-                    self.refused(&pod, r#"PreBind plugin "VolumeBinding""#, error).await;
+                    self.report_write_error(&pod, r#"PreBind plugin "VolumeBinding""#, error).await;
                 }
                 bound
             }
-            Act::Preempt { node, victims, why } => {
+            Action::Preempt { node, victims, why } => {
                 let how = match victims.len() {
                     0 => "not eligible due to a terminating pod on the nominated node.".to_owned(),
                     count => format!(
@@ -183,17 +185,18 @@ impl Scheduler {
                          victims"
                     ),
                 };
-                self.explain(&pod, UNSCHEDULABLE, format!("{why} preemption: {how}"), &node).await;
+                self.report_failure(&pod, UNSCHEDULABLE, format!("{why} preemption: {how}"), &node)
+                    .await;
                 Box::pin(self.preempt(&pod, &node, &victims)).await
             }
         };
         if let Err(error) = prepared {
             logging::debug!(pod = %pod.meta.key(), %error, "its node is not prepared");
-            lock(&self.state).pending.wake(Help::Nodes, Instant::now().into_std());
+            lock(&self.state).pending.requeue_on(ClusterEvent::Nodes, Instant::now().into_std());
         }
     }
 
-    /// Reserves volumes, or asks for new ones; the volume controller completes the bindings.
+    /// Reserves volumes or requests provisioning; the volume controller completes the bindings.
     async fn bind_volumes(&self, node: &str, bindings: &[Binding]) -> Result<(), Error> {
         for (claim, volume) in bindings {
             if let Some(volume) = volume {
@@ -228,37 +231,44 @@ impl Scheduler {
 
     async fn bind(&self, pod: &Pod, node: &str) {
         let key = pod.meta.key();
-        // A bound pod leaves the queue when the cache shows it: by now its name may be another's.
+        // A bound pod is dequeued by its cache event, not here: another pod may have its name by
+        // now.
         let Err(error) = self.api.bind(&key, &pod.meta.uid, node).await else {
             let message = format!("Successfully assigned {key} to {node}");
             return self.api.report(&ObjectRef::to(pod), Severity::Normal, "Scheduled", message);
         };
         logging::debug!(pod = %key, node, %error, "not bound");
-        self.refused(pod, r#"Bind plugin "DefaultBinder""#, &error).await;
+        self.report_write_error(pod, r#"Bind plugin "DefaultBinder""#, &error).await;
         let (mut state, now) = (lock(&self.state), Instant::now().into_std());
         match self.pods.get(&key).filter(|seen| seen.meta.uid == pod.meta.uid) {
-            // It is bound after all, by a write whose answer was lost or by somebody else.
+            // The pod is bound after all: the response was lost, or another client bound it.
             Some(seen) if !seen.node.is_empty() && !seen.is_terminal() => {
-                state.snapshot.place(&seen, &seen.node)
+                state.snapshot.add_pod(&seen, &seen.node)
             }
             _ => _ = state.snapshot.remove_pod(&pod.meta.uid),
         }
-        state.pending.failed(&key, now);
-        state.pending.wake(Help::Room, now);
+        state.pending.add_backoff(&key, now);
+        state.pending.requeue_on(ClusterEvent::Room, now);
         self.woken.notify_one();
     }
 
-    /// Tells of a write that failed for another reason than a lost race.
-    async fn refused(&self, pod: &Pod, step: &str, error: &Error) {
+    /// Reports a failed write on the pod, unless it only lost a race.
+    async fn report_write_error(&self, pod: &Pod, step: &str, error: &Error) {
         if !error.is_routine() {
-            Box::pin(self.explain(pod, "SchedulerError", format!("running {step}: {error}"), ""))
-                .await;
+            Box::pin(self.report_failure(
+                pod,
+                "SchedulerError",
+                format!("running {step}: {error}"),
+                "",
+            ))
+            .await;
         }
     }
 
-    /// Says on the pod and in an event why it waits, and on which node if room is being made for it.
-    async fn explain(&self, pod: &Pod, reason: &str, message: String, nominated: &str) {
-        let says_so = pod.condition("PodScheduled").is_some_and(|one| {
+    /// Records a `FailedScheduling` event, and sets the pod's `PodScheduled` condition and
+    /// nominated node.
+    async fn report_failure(&self, pod: &Pod, reason: &str, message: String, nominated: &str) {
+        let is_reported = pod.condition("PodScheduled").is_some_and(|one| {
             one.status == "False" && one.reason == reason && one.message == message
         });
         self.api.report(
@@ -267,16 +277,17 @@ impl Scheduler {
             "FailedScheduling",
             message.clone(),
         );
-        if says_so && pod.nominated == nominated {
+        if is_reported && pod.nominated == nominated {
             return;
         }
         let now = self.api.now();
-        let what = Condition { kind: "PodScheduled", status: "False", reason, message: &message };
+        let condition =
+            Condition { kind: "PodScheduled", status: "False", reason, message: &message };
         let change = |object: &mut Object| {
             if object.uid() == pod.meta.uid
                 && object.text("/spec/nodeName").is_none_or(str::is_empty)
             {
-                set_pod_condition(object, what, now);
+                set_pod_condition(object, condition, now);
                 match nominated {
                     "" => _ = object.remove("/status/nominatedNodeName"),
                     node => object.set("/status/nominatedNodeName", node),

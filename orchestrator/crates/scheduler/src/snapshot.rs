@@ -7,10 +7,10 @@
 //!   2  –  (n3 is unknown, but two pods say they are on it)
 //! ```
 //!
-//! A pass over thousands of nodes then reads a few arrays of integers from end to end. The table is
-//! kept up to date change by change and never rebuilt. Each placed pod is remembered by its uid
-//! with what it takes, so that placing it again (first by assumption, then as the store confirms
-//! it) or taking it away is exact, in whatever order the news of nodes and pods arrives.
+//! A pass over thousands of nodes then reads a few integer arrays sequentially. The table is
+//! updated incrementally and never rebuilt. Each placed pod is recorded by UID with its requests,
+//! so adding it twice (assumed, then confirmed) or removing it is exact, in whatever order node and
+//! pod events arrive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,21 +21,24 @@ use api::{Key, Quantity};
 pub(super) use client::view::HostPort;
 use client::view::{Node, Pod, PodDisruptionBudget, Taint};
 
-/// What a pod without requests counts as when scores are made: nothing would make an empty
-/// node and a node full of such pods look the same.
+#[expect(deprecated, reason = "keeps the released path")]
+pub use crate::deprecated::{Traits, scored};
+
+/// The requests that scoring assumes for a pod without any. With zero, a node full of such pods
+/// would score like an empty node.
 const SCORED_CPU_MILLI: i64 = 100;
 const SCORED_MEMORY: i64 = 200 << 20;
 /// Resources with a column.
 const COLUMNS: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pods"];
-/// Pods a node takes when it does not say.
+/// The pod limit of a node that reports none.
 const PODS_DEFAULT: i64 = 110;
 
-/// A quantity of every node.
+/// One resource across all nodes, indexed by slot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Column {
-    /// What pods may use.
+    /// The allocatable amount.
     pub capacity: Vec<i64>,
-    /// What pods have been promised.
+    /// The sum of the pods' requests.
     pub used: Vec<i64>,
 }
 
@@ -45,15 +48,15 @@ impl Column {
         self.used.push(0);
     }
 
-    /// What is left on a node.
+    /// The unrequested amount on a node.
     pub fn free(&self, slot: usize) -> i64 {
         self.capacity[slot] - self.used[slot]
     }
 }
 
-/// What of a node is not a number.
+/// The attributes of a node that have no column.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Traits {
+pub struct NodeAttributes {
     /// Labels.
     pub labels: BTreeMap<String, String>,
     /// Taints.
@@ -64,7 +67,7 @@ pub struct Traits {
     pub extended: BTreeMap<String, i64>,
 }
 
-/// What a pod asks of a node, in the units of the columns.
+/// A pod's resource requests, in the units of the columns.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Requests {
     /// Thousandths of a core.
@@ -95,7 +98,7 @@ fn extended(amounts: &Amounts) -> BTreeMap<String, i64> {
     rest.map(|(name, amount)| (name.clone(), amount.units())).collect()
 }
 
-/// What a placed pod takes, and where.
+/// A bound or assumed pod, with its node and the resources it takes.
 #[derive(Debug, Clone)]
 struct Placed {
     pod: Arc<Pod>,
@@ -106,7 +109,7 @@ struct Placed {
     owner: Option<String>,
 }
 
-/// See the module's text.
+/// The nodes and the pods placed on them, as columns indexed by node slot.
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
     /// Names by slot.
@@ -121,15 +124,15 @@ pub struct Snapshot {
     pub ephemeral: Column,
     /// Pods.
     pub pods: Column,
-    /// Used cpu and memory for scores, where asking for nothing counts as something.
+    /// The requested CPU and memory for scoring; see [`non_zero_requests`].
     pub scored: Vec<(i64, i64)>,
-    /// Everything that is not a number.
-    pub traits: Vec<Traits>,
+    /// Labels, taints and the other attributes without a column.
+    pub traits: Vec<NodeAttributes>,
     /// Used resources without a column.
     pub extended: Vec<BTreeMap<String, i64>>,
     /// Host ports in use; a port is in use once only, since a second pod is refused.
     pub ports: Vec<Vec<HostPort>>,
-    /// Pods by the uid of their managing owner.
+    /// Pod counts by the UID of their controller.
     pub owners: Vec<BTreeMap<String, i64>>,
     /// Pods by their uid.
     pub residents: Vec<BTreeMap<String, Arc<Pod>>>,
@@ -137,7 +140,7 @@ pub struct Snapshot {
     pub(super) namespaces: BTreeMap<String, BTreeMap<String, String>>,
     pub(super) storage: Storage,
     pub(super) budgets: BTreeMap<Key, Arc<PodDisruptionBudget>>,
-    /// Uids of the placed pods that have terms about other pods.
+    /// The UIDs of the placed pods with pod affinity or anti-affinity.
     with_affinity: BTreeSet<String>,
     /// How many placed pods have each priority.
     priorities: BTreeMap<i32, i64>,
@@ -158,7 +161,7 @@ impl Snapshot {
                 column.push();
             }
             self.scored.push((0, 0));
-            self.traits.push(Traits::default());
+            self.traits.push(NodeAttributes::default());
             self.extended.push(BTreeMap::new());
             self.ports.push(Vec::new());
             self.owners.push(BTreeMap::new());
@@ -181,7 +184,7 @@ impl Snapshot {
         self.vacant.push(slot);
     }
 
-    /// Takes a node in, new or changed. Tells whether a waiting pod might now fit.
+    /// Adds or updates a node. Returns whether a pending pod might now fit.
     pub fn set_node(&mut self, node: &Node) -> bool {
         let slot = self.slot(&node.meta.name);
         let status = &node.status;
@@ -193,10 +196,10 @@ impl Snapshot {
             amount("ephemeral-storage").map_or(0, |disk| disk.units()),
             amount("pods").map_or(PODS_DEFAULT, |pods| pods.units()),
         ];
-        let traits = Traits {
+        let traits = NodeAttributes {
             labels: node.meta.labels.clone(),
             taints: node.spec.taints.clone(),
-            // The taints may be what could not be read.
+            // A malformed node may have taints that could not be parsed.
             unschedulable: node.spec.unschedulable || node.meta.malformed.is_some(),
             extended: extended(&status.allocatable),
         };
@@ -226,15 +229,15 @@ impl Snapshot {
         }
     }
 
-    /// Counts a pod on a node, by assumption or because the store says so.
-    pub fn place(&mut self, pod: &Arc<Pod>, node: &str) {
+    /// Counts an assumed or bound pod on a node.
+    pub fn add_pod(&mut self, pod: &Arc<Pod>, node: &str) {
         self.remove_pod(&pod.meta.uid);
         let slot = self.slot(node);
         let requests = Requests::from(&pod.requests);
         let placed = Placed {
             pod: Arc::clone(pod),
             slot,
-            scored: scored(&requests),
+            scored: non_zero_requests(&requests),
             requests,
             ports: HostPort::of_pod(pod),
             owner: pod.meta.controller().map(|owner| owner.uid.clone()),
@@ -248,7 +251,7 @@ impl Snapshot {
         self.placed.insert(pod.meta.uid.clone(), placed);
     }
 
-    /// Takes a pod's share back. Tells whether it had one.
+    /// Releases a pod's resources. Returns whether the pod was counted.
     pub fn remove_pod(&mut self, uid: &str) -> bool {
         let Some(placed) = self.placed.remove(uid) else { return false };
         self.count(&placed, -1);
@@ -296,7 +299,7 @@ impl Snapshot {
         self.placed.values().map(|placed| (placed.slot, &*placed.pod))
     }
 
-    /// Those of them that have terms about other pods.
+    /// The placed pods with pod affinity or anti-affinity.
     pub fn placed_with_affinity(&self) -> impl Iterator<Item = (usize, &Pod)> {
         self.with_affinity
             .iter()
@@ -315,7 +318,7 @@ impl Snapshot {
     }
 }
 
-/// Adds to a sum; one of zero is not kept.
+/// Adds to a sum, and removes the entry if it becomes zero.
 fn add<K: Ord + Clone>(sums: &mut BTreeMap<K, i64>, key: &K, amount: i64) {
     let sum = sums.entry(key.clone()).or_insert(0);
     *sum += amount;
@@ -324,8 +327,8 @@ fn add<K: Ord + Clone>(sums: &mut BTreeMap<K, i64>, key: &K, amount: i64) {
     }
 }
 
-/// What a pod without requests counts as when a node's score is made.
-pub fn scored(requests: &Requests) -> (i64, i64) {
+/// A pod's CPU and memory requests for scoring, with defaults in place of zero.
+pub fn non_zero_requests(requests: &Requests) -> (i64, i64) {
     let or = |amount: i64, least: i64| if amount > 0 { amount } else { least };
     (or(requests.cpu_milli, SCORED_CPU_MILLI), or(requests.memory, SCORED_MEMORY))
 }

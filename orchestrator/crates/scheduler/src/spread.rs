@@ -1,4 +1,4 @@
-//! Topology spread constraints: how many of a pod's kind each domain has. *Pure.*
+//! Topology spread constraints: counts the matching pods in each domain. *Pure.*
 
 use std::collections::BTreeMap;
 
@@ -9,17 +9,17 @@ use api::selector::LabelSelector;
 use client::view::{Pod, Spread};
 
 /// The hard constraints of a pod, or its soft ones.
-pub(super) struct Spreading<'a>(Vec<Counted<'a>>);
+pub(super) struct TopologySpread<'a>(Vec<ConstraintCounts<'a>>);
 
-struct Counted<'a> {
+struct ConstraintCounts<'a> {
     constraint: &'a Spread,
     /// By the value of the topology key.
     counts: BTreeMap<&'a str, i64>,
-    /// The most pods that a domain may have before this one comes.
+    /// The most matching pods that a domain may have and still take the incoming pod.
     allowed: i64,
 }
 
-impl<'a> Spreading<'a> {
+impl<'a> TopologySpread<'a> {
     pub(super) fn new(snapshot: &'a Snapshot, pod: &'a Pod, when_unsatisfiable: &str) -> Self {
         let constraints =
             || pod.spread.iter().filter(|one| one.when_unsatisfiable == when_unsatisfiable);
@@ -48,7 +48,7 @@ impl<'a> Spreading<'a> {
             let least = counts.values().min().filter(|_| counts.len() >= constraint.min_domains);
             let allowed = least.unwrap_or(&0) + constraint.max_skew
                 - i64::from(selects(snapshot, term, pod, pod));
-            Counted { constraint, counts, allowed }
+            ConstraintCounts { constraint, counts, allowed }
         };
         Self(constraints().map(count).collect())
     }
@@ -61,11 +61,11 @@ impl<'a> Spreading<'a> {
         })
     }
 
-    /// How crowded such a node's domains are; `None` if it lacks a topology key. A pod weighs the
-    /// more, the more domains there are.
+    /// The weighted count of matching pods in a node's domains; `None` if it lacks a topology key.
+    /// The weight grows with the number of domains.
     #[expect(clippy::cast_possible_truncation, reason = "a few times a number of pods")]
-    pub(super) fn crowding(&self, labels: &BTreeMap<String, String>) -> Option<i64> {
-        let part = |one: &Counted<'_>| {
+    pub(super) fn spread_count(&self, labels: &BTreeMap<String, String>) -> Option<i64> {
+        let part = |one: &ConstraintCounts<'_>| {
             let weight = ((one.counts.len() + 2) as f64).ln();
             Some(one.count(labels)? as f64 * weight + (one.constraint.max_skew - 1) as f64)
         };
@@ -73,7 +73,7 @@ impl<'a> Spreading<'a> {
     }
 }
 
-impl Counted<'_> {
+impl ConstraintCounts<'_> {
     fn count(&self, labels: &BTreeMap<String, String>) -> Option<i64> {
         let domain = labels.get(&self.constraint.term.topology_key)?;
         Some(self.counts.get(domain.as_str()).copied().unwrap_or(0))

@@ -1,14 +1,14 @@
-//! What the scheduler knows, how changes in the cluster update it, and the next decision. *Pure.*
+//! The scheduler's state, its event handlers, and one scheduling cycle. *Pure.*
 //!
-//! A pod that has its node but must wait there, for victims to stop or for volumes to be bound, is
-//! *nominated*: it is counted on that node for every pod that has no higher priority.
+//! A pod that must wait on its chosen node, for victims to stop or for volumes to be bound, is
+//! *nominated*: it counts on that node for every pod of equal or lower priority.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::decide::{Waiting, decide};
-use super::pending::{Change as Help, Pending};
+use super::decide::{PendingReason, schedule_pod};
+use super::pending::{ClusterEvent, SchedulingQueue};
 use super::preemption::preempt;
 use super::snapshot::Snapshot;
 use super::volumes::{Binding, Claims};
@@ -22,60 +22,64 @@ const NAME: &str = "default-scheduler";
 #[derive(Default)]
 pub(super) struct State {
     pub(super) snapshot: Snapshot,
-    pub(super) pending: Pending,
-    /// With their nodes, by uid.
+    pub(super) pending: SchedulingQueue,
+    /// The nominated pods and their nodes, by UID.
     nominated: BTreeMap<String, (Arc<Pod>, String)>,
 }
 
-/// A decision on its way to the store.
+/// The writes that follow from a scheduling cycle.
 #[derive(Debug)]
-pub(super) enum Act {
+pub(super) enum Action {
     Bind(String),
     BindVolumes(String, Vec<Binding>),
-    Preempt { node: String, victims: Vec<Arc<Pod>>, why: Waiting },
-    Explain(String, Waiting),
+    Preempt { node: String, victims: Vec<Arc<Pod>>, why: PendingReason },
+    ReportFailure(String, PendingReason),
 }
 
 impl State {
-    /// Decides a pod that was taken from the queue, and counts it where it goes.
-    pub(super) fn schedule(&mut self, pod: &Arc<Pod>, now: Instant) -> Act {
+    /// Schedules a pod that was popped from the queue, and assumes it on the chosen node.
+    pub(super) fn schedule(&mut self, pod: &Arc<Pod>, now: Instant) -> Action {
         let was_nominated = self.nominated.remove(&pod.meta.uid).map(|(_, node)| node);
         let outranked =
             || self.nominated.values().filter(|(other, _)| other.priority < pod.priority);
         for one in outranked().map(|(other, _)| other).chain([pod]) {
             self.snapshot.remove_pod(&one.meta.uid);
         }
-        let act = act(&mut self.snapshot, pod, was_nominated.as_ref().unwrap_or(&pod.nominated));
-        outranked().for_each(|(other, node)| self.snapshot.place(other, node));
+        let action = choose_action(
+            &mut self.snapshot,
+            pod,
+            was_nominated.as_ref().unwrap_or(&pod.nominated),
+        );
+        outranked().for_each(|(other, node)| self.snapshot.add_pod(other, node));
 
-        let (node, why) = match &act {
-            Act::Bind(node) => (Some(node), None),
-            Act::BindVolumes(node, _) => (Some(node), Some(Waiting::Volumes)),
-            Act::Preempt { node, why, .. } => (Some(node), Some(why.clone())),
-            Act::Explain(_, why) => (None, Some(why.clone())),
+        let (node, why) = match &action {
+            Action::Bind(node) => (Some(node), None),
+            Action::BindVolumes(node, _) => (Some(node), Some(PendingReason::Volumes)),
+            Action::Preempt { node, why, .. } => (Some(node), Some(why.clone())),
+            Action::ReportFailure(_, why) => (None, Some(why.clone())),
         };
         if was_nominated.is_some_and(|was| Some(&was) != node) {
-            self.pending.wake(Help::Room, now);
+            self.pending.requeue_on(ClusterEvent::Room, now);
         }
         if let Some(node) = node {
-            self.snapshot.place(pod, node);
+            self.snapshot.add_pod(pod, node);
         }
         if let Some(why) = why {
-            self.pending.waits(&pod.meta.key(), why, now);
+            self.pending.add_unschedulable(&pod.meta.key(), why, now);
             self.nominated
                 .extend(node.map(|node| (pod.meta.uid.clone(), (Arc::clone(pod), node.clone()))));
         }
-        act
+        action
     }
 
     pub(super) fn node_changed(&mut self, change: &Change<'_, Node>, now: Instant) {
         match change.new {
             Some(node) if !self.snapshot.set_node(node) => return,
             Some(_) => {}
-            // That may have been the emptiest domain.
+            // Removing the emptiest topology domain may satisfy a spread constraint.
             None => self.snapshot.remove_node(&change.key.name),
         }
-        self.pending.wake(Help::Nodes, now);
+        self.pending.requeue_on(ClusterEvent::Nodes, now);
     }
 
     pub(super) fn namespace_changed(&mut self, change: &Change<'_, Namespace>, now: Instant) {
@@ -84,7 +88,7 @@ impl State {
             Some(namespace) => namespaces.insert(name.clone(), namespace.meta.labels.clone()),
             None => namespaces.remove(name),
         };
-        self.pending.wake(Help::Pods, now);
+        self.pending.requeue_on(ClusterEvent::Pods, now);
     }
 
     /// A claim, a volume or a class has changed; `objects` finds its table.
@@ -95,12 +99,12 @@ impl State {
         now: Instant,
     ) {
         mirror(objects(&mut self.snapshot), change);
-        self.pending.wake(Help::Storage, now);
+        self.pending.requeue_on(ClusterEvent::Storage, now);
     }
 
     pub(super) fn pod_changed(&mut self, change: &Change<'_, Pod>, now: Instant) {
         let counts =
-            |pod: &&Arc<Pod>| wants_node(pod) || !(pod.node.is_empty() || pod.is_terminal());
+            |pod: &&Arc<Pod>| needs_scheduling(pod) || !(pod.node.is_empty() || pod.is_terminal());
         let new = change.new.filter(counts);
         if let Some(old) =
             change.old.filter(|old| new.is_none_or(|new| new.meta.uid != old.meta.uid))
@@ -108,21 +112,21 @@ impl State {
             self.pending.remove(change.key);
             self.nominated.remove(&old.meta.uid);
             if self.snapshot.remove_pod(&old.meta.uid) {
-                self.pending.wake(Help::Room, now);
+                self.pending.requeue_on(ClusterEvent::Room, now);
             }
         }
         let Some(pod) = new else { return };
         if pod.node.is_empty() {
-            if change.old.is_none_or(|old| wishes_differ(old, pod)) {
+            if change.old.is_none_or(|old| scheduling_inputs_differ(old, pod)) {
                 self.pending.add(change.key, pod.priority);
             }
             return;
         }
         self.pending.remove(change.key);
         self.nominated.remove(&pod.meta.uid);
-        self.snapshot.place(pod, &pod.node);
+        self.snapshot.add_pod(pod, &pod.node);
         if change.old.is_some_and(|old| old.requests != pod.requests) {
-            self.pending.wake(Help::Room, now);
+            self.pending.requeue_on(ClusterEvent::Room, now);
         }
         let same = |old: &Arc<Pod>| {
             old.node == pod.node
@@ -130,7 +134,7 @@ impl State {
                 && old.meta.deleted == pod.meta.deleted
         };
         if !change.old.is_some_and(same) {
-            self.pending.wake(Help::Pods, now);
+            self.pending.requeue_on(ClusterEvent::Pods, now);
         }
     }
 }
@@ -143,38 +147,43 @@ pub(super) fn mirror<T>(table: &mut BTreeMap<Key, Arc<T>>, change: &Change<'_, T
     };
 }
 
-fn act(snapshot: &mut Snapshot, pod: &Pod, nominated: &str) -> Act {
-    match decide(snapshot, pod) {
+fn choose_action(snapshot: &mut Snapshot, pod: &Pod, nominated: &str) -> Action {
+    match schedule_pod(snapshot, pod) {
         Ok(slot) => {
             let node = snapshot.names[slot].clone();
             let claims = Claims::new(snapshot, pod).expect("the pod has found a node");
             let bindings =
                 claims.bindings(&node, &snapshot.traits[slot].labels).expect("the node has passed");
-            if bindings.is_empty() { Act::Bind(node) } else { Act::BindVolumes(node, bindings) }
-        }
-        Err(why @ (Waiting::Nodes { nodes: 1.., .. } | Waiting::Claim { nodes: 1.., .. })) => {
-            match preempt(snapshot, pod, nominated) {
-                Ok(found) => Act::Preempt {
-                    node: snapshot.names[found.slot].clone(),
-                    victims: found.victims,
-                    why,
-                },
-                Err(futile) => Act::Explain(format!("{why} preemption: {futile}"), why),
+            if bindings.is_empty() {
+                Action::Bind(node)
+            } else {
+                Action::BindVolumes(node, bindings)
             }
         }
-        Err(why) => Act::Explain(why.to_string(), why),
+        Err(
+            why @ (PendingReason::Nodes { nodes: 1.., .. }
+            | PendingReason::Claim { nodes: 1.., .. }),
+        ) => match preempt(snapshot, pod, nominated) {
+            Ok(found) => Action::Preempt {
+                node: snapshot.names[found.slot].clone(),
+                victims: found.victims,
+                why,
+            },
+            Err(futile) => Action::ReportFailure(format!("{why} preemption: {futile}"), why),
+        },
+        Err(why) => Action::ReportFailure(why.to_string(), why),
     }
 }
 
-/// The pod is ours to place.
-pub(super) fn wants_node(pod: &Pod) -> bool {
+/// Whether the pod is unbound, active and assigned to this scheduler.
+pub(super) fn needs_scheduling(pod: &Pod) -> bool {
     pod.node.is_empty() && pod.is_active() && (pod.scheduler.is_empty() || pod.scheduler == NAME)
 }
 
-/// Something changed that a decision depends on. Status changes, our own among them, do not count.
-fn wishes_differ(old: &Pod, new: &Pod) -> bool {
+/// Whether an update can change the scheduling result. Status updates, including ours, cannot.
+fn scheduling_inputs_differ(old: &Pod, new: &Pod) -> bool {
     old.meta.uid != new.meta.uid
-        || !wants_node(old)
+        || !needs_scheduling(old)
         || old.gates != new.gates
         || old.tolerations != new.tolerations
         || old.node_selector != new.node_selector

@@ -1,5 +1,5 @@
-//! The scheduler's decisions: in words for the cases people meet, and against a naive scheduler
-//! written from the documentation for everything else.
+//! Tests of scheduling: examples for the common cases, and a comparison with a naive scheduler,
+//! written from the documentation, for the rest.
 //!
 //! The naive one keeps nothing: it adds up from lists of nodes and pods each time it is asked. After
 //! any series of changes (nodes come, change and go, pods are placed, moved and removed) both must
@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::decide::{Waiting, decide};
-use super::pending::Change;
+use super::decide::{PendingReason, schedule_pod};
+use super::pending::ClusterEvent;
 use super::snapshot::Snapshot;
 use api::resources::Amounts;
 use client::view::{Effect, Node, Pod};
@@ -35,7 +35,7 @@ fn pod(name: &str, facts: Value) -> Pod {
     serde_json::from_value(value).expect("a valid pod")
 }
 
-fn asks(resources: Value) -> Value {
+fn requesting(resources: Value) -> Value {
     json!({"spec": {"containers": [{"name": "c", "resources": {"requests": resources}}]}})
 }
 
@@ -45,14 +45,14 @@ fn snapshot(nodes: &[Node], placed: &[(&Pod, &str)]) -> Snapshot {
         snapshot.set_node(node);
     }
     for (pod, node) in placed {
-        snapshot.place(&Pod::clone(pod).into(), node);
+        snapshot.add_pod(&Pod::clone(pod).into(), node);
     }
     snapshot
 }
 
-/// The chosen node's name, or the reason in words.
-fn told(snapshot: &Snapshot, pod: &Pod) -> String {
-    match decide(snapshot, pod) {
+/// The chosen node's name, or the failure message.
+fn decision(snapshot: &Snapshot, pod: &Pod) -> String {
+    match schedule_pod(snapshot, pod) {
         Ok(slot) => snapshot.names[slot].clone(),
         Err(waiting) => waiting.to_string(),
     }
@@ -60,7 +60,7 @@ fn told(snapshot: &Snapshot, pod: &Pod) -> String {
 
 #[test]
 fn reasons_are_upstreams_words() {
-    let big = pod("big", asks(json!({"cpu": "8", "memory": "8Gi", "example.com/gpu": "1"})));
+    let big = pod("big", requesting(json!({"cpu": "8", "memory": "8Gi", "example.com/gpu": "1"})));
     let tainted =
         json!({"spec": {"taints": [{"key": "gpu", "value": "yes", "effect": "NoSchedule"}]}});
     let cases = [
@@ -101,7 +101,7 @@ fn reasons_are_upstreams_words() {
         ),
     ];
     for (nodes, pod, expected) in cases {
-        assert_eq!(told(&snapshot(&nodes, &[]), &pod), expected);
+        assert_eq!(decision(&snapshot(&nodes, &[]), &pod), expected);
     }
 }
 
@@ -114,9 +114,9 @@ fn host_ports_are_taken_once_per_node() {
     let nodes = [node("a", json!({}))];
     let first = with_port("first", "10.0.0.1");
     let state = snapshot(&nodes, &[(&first, "a")]);
-    assert_eq!(told(&state, &with_port("other-address", "10.0.0.2")), "a");
+    assert_eq!(decision(&state, &with_port("other-address", "10.0.0.2")), "a");
     assert_eq!(
-        told(&state, &with_port("all-addresses", "")),
+        decision(&state, &with_port("all-addresses", "")),
         "0/1 nodes are available: 1 node(s) didn't have free ports for the requested pod ports.",
     );
 }
@@ -129,9 +129,9 @@ fn siblings_spread_and_equals_go_by_name() {
     let mut order = Vec::new();
     for nth in 0..6 {
         let pod = pod(&format!("p{nth}"), owner.clone());
-        let slot = decide(&state, &pod).expect("there is room");
+        let slot = schedule_pod(&state, &pod).expect("there is room");
         let name = state.names[slot].clone();
-        state.place(&pod.clone().into(), &name);
+        state.add_pod(&pod.clone().into(), &name);
         order.push(name);
     }
     assert_eq!(order, ["a", "b", "c", "a", "b", "c"]);
@@ -143,7 +143,7 @@ fn wishes_outweigh_free_room() {
     let nodes = [labelled, node("b", json!({}))];
     let busy = pod("busy", json!({}));
     let state = snapshot(&nodes, &[(&busy, "a")]);
-    assert_eq!(told(&state, &pod("plain", json!({}))), "b");
+    assert_eq!(decision(&state, &pod("plain", json!({}))), "b");
     let term = json!({"weight": 100, "preference": {"matchExpressions": [
         {"key": "disk", "operator": "In", "values": ["ssd"]}]}});
     let picky = pod(
@@ -151,13 +151,13 @@ fn wishes_outweigh_free_room() {
         json!({"spec": {"affinity": {"nodeAffinity": {
         "preferredDuringSchedulingIgnoredDuringExecution": [term]}}}}),
     );
-    assert_eq!(told(&state, &picky), "a");
+    assert_eq!(decision(&state, &picky), "a");
 }
 
 #[test]
 fn the_nominated_node_outweighs_the_scores() {
     let state = snapshot(&["a", "b"].map(|name| node(name, json!({}))), &[]);
-    assert_eq!(told(&state, &pod("p", json!({"status": {"nominatedNodeName": "b"}}))), "b");
+    assert_eq!(decision(&state, &pod("p", json!({"status": {"nominatedNodeName": "b"}}))), "b");
 }
 
 /// Numbers from a seed.
@@ -206,7 +206,7 @@ fn random_pod(dice: &mut Dice, name: &str) -> Pod {
     if dice.one_in(6) {
         requests["example.com/gpu"] = "1".into();
     }
-    let mut facts = asks(requests);
+    let mut facts = requesting(requests);
     if dice.one_in(5) {
         facts["spec"]["containers"][0]["ports"] =
             json!([{"containerPort": 1, "hostPort": 80 + dice.roll(2)}]);
@@ -250,7 +250,7 @@ impl Naive {
         Self::amount(&node.status.allocatable, resource)
     }
 
-    fn asked(pod: &Pod, resource: &str) -> i64 {
+    fn requested(pod: &Pod, resource: &str) -> i64 {
         Self::amount(&pod.requests, resource)
     }
 
@@ -291,8 +291,8 @@ impl Naive {
             reasons.push("Too many pods".to_owned());
         }
         for resource in ["cpu", "memory", "example.com/gpu"] {
-            let used: i64 = self.on(name).map(|other| Self::asked(other, resource)).sum();
-            let wanted = Self::asked(pod, resource);
+            let used: i64 = self.on(name).map(|other| Self::requested(other, resource)).sum();
+            let wanted = Self::requested(pod, resource);
             if wanted > 0 && used + wanted > Self::allocatable(node, resource) {
                 reasons.push(format!("Insufficient {resource}"));
             }
@@ -308,7 +308,7 @@ impl Naive {
             .into_iter()
             .map(|(resource, least)| {
                 let all = self.on(name).chain([pod]);
-                let used: i64 = all.map(|one| or(Self::asked(one, resource), least)).sum();
+                let used: i64 = all.map(|one| or(Self::requested(one, resource), least)).sum();
                 (used, Self::allocatable(node, resource))
             })
             .collect();
@@ -317,7 +317,8 @@ impl Naive {
         let least = (free(shares[0]) + free(shares[1])) / 2;
         let imbalance = |with: Option<&Pod>| {
             let [cpu, memory] = ["cpu", "memory"].map(|resource| {
-                let used = self.on(name).chain(with).map(|one| Self::asked(one, resource)).sum();
+                let used =
+                    self.on(name).chain(with).map(|one| Self::requested(one, resource)).sum();
                 full((used, Self::allocatable(node, resource)))
             });
             (cpu - memory).abs() / 2
@@ -328,14 +329,20 @@ impl Naive {
         });
         let preferred = &pod.affinity.node_affinity.preferred;
         let ssd = node.meta.labels.get("disk").is_some_and(|disk| disk == "ssd");
-        let liked = preferred.iter().map(|term| if ssd { 0 } else { term.weight }).sum();
+        let node_affinity_score =
+            preferred.iter().map(|term| if ssd { 0 } else { term.weight }).sum();
         let owner = pod.meta.controller().map(|owner| &owner.uid);
         let sibling =
             |other: &&Pod| owner.is_some() && other.meta.controller().map(|one| &one.uid) == owner;
-        (least + balanced, soft.count() as i64, liked, self.on(name).filter(sibling).count() as i64)
+        (
+            least + balanced,
+            soft.count() as i64,
+            node_affinity_score,
+            self.on(name).filter(sibling).count() as i64,
+        )
     }
 
-    fn told(&self, pod: &Pod) -> String {
+    fn decision(&self, pod: &Pod) -> String {
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         let mut feasible = Vec::new();
         for name in self.nodes.keys() {
@@ -348,12 +355,13 @@ impl Naive {
         let parts: Vec<_> = feasible.iter().map(|name| self.parts(name, pod)).collect();
         let most =
             |part: fn(&(i64, i64, i64, i64)) -> i64| parts.iter().map(part).max().unwrap_or(0);
-        let (taints, liked, siblings) = (most(|one| one.1), most(|one| one.2), most(|one| one.3));
+        let (taints, node_affinity_score, siblings) =
+            (most(|one| one.1), most(|one| one.2), most(|one| one.3));
         let share = |part: i64, whole: i64| if whole == 0 { 0 } else { part * 100 / whole };
         let best = feasible.iter().zip(&parts).max_by_key(|(name, part)| {
             let score = part.0
                 + 3 * (100 - share(part.1, taints))
-                + 2 * share(part.2, liked)
+                + 2 * share(part.2, node_affinity_score)
                 + 2 * (100 - share(part.3, siblings));
             let crowd = std::cmp::Reverse(self.on(name).count());
             (score, crowd, std::cmp::Reverse(name.as_str()))
@@ -399,16 +407,16 @@ fn it_decides_as_the_naive_scheduler_does() {
                     let nth = dice.roll(step + 1);
                     let pod = random_pod(&mut dice, &format!("p{nth}"));
                     if pod.containers[0].ports.is_empty() {
-                        state.place(&pod.clone().into(), &name);
+                        state.add_pod(&pod.clone().into(), &name);
                         naive.placed.insert(pod.meta.uid.clone(), (pod, name));
                     }
                 }
                 _ => {
                     let pod = random_pod(&mut dice, &format!("p{step}"));
-                    let answer = told(&state, &pod);
-                    assert_eq!(answer, naive.told(&pod), "seed {seed} step {step}");
+                    let answer = decision(&state, &pod);
+                    assert_eq!(answer, naive.decision(&pod), "seed {seed} step {step}");
                     if naive.nodes.contains_key(&answer) {
-                        state.place(&pod.clone().into(), &answer);
+                        state.add_pod(&pod.clone().into(), &answer);
                         naive.placed.insert(pod.meta.uid.clone(), (pod, answer));
                     }
                 }
@@ -424,11 +432,15 @@ fn it_decides_as_the_naive_scheduler_does() {
 
 #[test]
 fn what_could_help_depends_on_the_reason() {
-    let full =
-        decide(&snapshot(&[node("a", json!({}))], &[]), &pod("p", asks(json!({"cpu": "9"}))));
-    assert!(
-        full.is_err_and(|why| why.is_helped_by(Change::Room) && why.is_helped_by(Change::Nodes))
+    let full = schedule_pod(
+        &snapshot(&[node("a", json!({}))], &[]),
+        &pod("p", requesting(json!({"cpu": "9"}))),
     );
-    let alone = Waiting::Gated;
-    assert!(!alone.is_helped_by(Change::Room) && !alone.is_helped_by(Change::Nodes));
+    assert!(full.is_err_and(|why| why.may_be_resolved_by(ClusterEvent::Room)
+        && why.may_be_resolved_by(ClusterEvent::Nodes)));
+    let alone = PendingReason::Gated;
+    assert!(
+        !alone.may_be_resolved_by(ClusterEvent::Room)
+            && !alone.may_be_resolved_by(ClusterEvent::Nodes)
+    );
 }

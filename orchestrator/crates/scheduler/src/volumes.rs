@@ -1,4 +1,4 @@
-//! Which nodes a pod's claims allow, and what must be bound there first. *Pure.*
+//! Volume binding: which nodes a pod's claims allow, and the bindings needed on each. *Pure.*
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,22 +16,22 @@ pub(super) struct Storage {
     pub(super) classes: BTreeMap<Key, Arc<StorageClass>>,
 }
 
-/// A claim that has waited for its first pod, and the volume that it takes; none means a new one.
+/// A `WaitForFirstConsumer` claim and its chosen volume; `None` means dynamic provisioning.
 pub(super) type Binding = (Arc<PersistentVolumeClaim>, Option<Key>);
 
 /// The claims of one pod.
 pub(super) struct Claims<'a> {
     storage: &'a Storage,
-    /// The volumes of those that are bound.
+    /// The volumes of the bound claims.
     bound: Vec<&'a PersistentVolume>,
-    /// The others, smallest first.
+    /// The claims with delayed binding, smallest first.
     delayed: Vec<(&'a Arc<PersistentVolumeClaim>, &'a StorageClass)>,
-    /// One is `ReadWriteOncePod`, and another pod has it.
+    /// Whether another pod uses one of the `ReadWriteOncePod` claims.
     in_use: bool,
 }
 
 impl<'a> Claims<'a> {
-    /// The error says why no node will do.
+    /// Looks up the pod's claims. The error explains why they rule out every node.
     pub(super) fn new(snapshot: &'a Snapshot, pod: &Pod) -> Result<Self, String> {
         let storage = &snapshot.storage;
         let mut this = Self { storage, bound: Vec::new(), delayed: Vec::new(), in_use: false };

@@ -6,8 +6,8 @@ use std::time::Instant;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{asks, node, pod, snapshot, told};
-use crate::state::{Act, State};
+use super::{decision, node, pod, requesting, snapshot};
+use crate::state::{Action, State};
 use api::Key;
 use client::view::{Node, Pod};
 
@@ -33,29 +33,29 @@ fn affinity_needs_company_unless_the_pod_is_the_first_of_its_kind() {
     let near_db = |app| labelled("p", app, required("podAffinity", term("db")));
     let empty = snapshot(&zones(), &[]);
     assert_eq!(
-        told(&empty, &near_db("web")),
+        decision(&empty, &near_db("web")),
         "0/3 nodes are available: 3 node(s) didn't match pod affinity rules."
     );
-    assert_eq!(told(&empty, &near_db("db")), "a1");
+    assert_eq!(decision(&empty, &near_db("db")), "a1");
     let state = snapshot(&zones(), &[(&labelled("db", "db", json!({})), "b1")]);
-    assert_eq!([told(&state, &near_db("web")), told(&state, &near_db("db"))], ["b1", "b1"]);
+    assert_eq!([decision(&state, &near_db("web")), decision(&state, &near_db("db"))], ["b1", "b1"]);
 }
 
 #[test]
 fn anti_affinity_holds_both_ways_within_its_namespaces() {
     let shy = labelled("shy", "db", required("podAntiAffinity", term("web")));
     let mut web = labelled("web", "web", json!({}));
-    assert_eq!(told(&snapshot(&zones(), &[(&web, "a1")]), &shy), "b1");
-    assert_eq!(told(&snapshot(&zones(), &[(&shy, "a1")]), &web), "b1");
+    assert_eq!(decision(&snapshot(&zones(), &[(&web, "a1")]), &shy), "b1");
+    assert_eq!(decision(&snapshot(&zones(), &[(&shy, "a1")]), &web), "b1");
     web.meta.namespace = "other".into();
-    assert_eq!(told(&snapshot(&zones(), &[(&web, "a1")]), &shy), "a2");
+    assert_eq!(decision(&snapshot(&zones(), &[(&web, "a1")]), &shy), "a2");
     let mut everywhere = term("web");
     everywhere["namespaceSelector"] = json!({});
     let weighted = json!([{"weight": 1, "podAffinityTerm": everywhere}]);
     let rather =
         json!({"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": weighted}});
     let rather = labelled("p", "db", json!({"affinity": rather}));
-    assert_eq!(told(&snapshot(&zones(), &[(&web, "a1")]), &rather), "b1");
+    assert_eq!(decision(&snapshot(&zones(), &[(&web, "a1")]), &rather), "b1");
 }
 
 #[test]
@@ -67,18 +67,18 @@ fn spread_keeps_domains_within_their_skew() {
     };
     let [one, two] = ["one", "two"].map(|name| spread(name, "DoNotSchedule", 1));
     for when in ["DoNotSchedule", "ScheduleAnyway"] {
-        assert_eq!(told(&snapshot(&zones(), &[(&one, "a1")]), &spread("p", when, 1)), "b1");
+        assert_eq!(decision(&snapshot(&zones(), &[(&one, "a1")]), &spread("p", when, 1)), "b1");
     }
     let level = snapshot(&zones(), &[(&one, "a1"), (&two, "b1")]);
-    assert_eq!(told(&level, &spread("p", "DoNotSchedule", 2)), "a2");
+    assert_eq!(decision(&level, &spread("p", "DoNotSchedule", 2)), "a2");
     assert!(
-        told(&level, &spread("p", "DoNotSchedule", 3))
+        decision(&level, &spread("p", "DoNotSchedule", 3))
             .contains("3 node(s) didn't match pod topology")
     );
 }
 
 fn ranked(name: &str, priority: i32) -> Pod {
-    Pod { priority, ..labelled(name, name, asks(json!({"cpu": "1"}))["spec"].take()) }
+    Pod { priority, ..labelled(name, name, requesting(json!({"cpu": "1"}))["spec"].take()) }
 }
 
 fn full_node() -> State {
@@ -96,9 +96,11 @@ fn protect(state: &mut State, app: &str) {
 
 fn outcome(state: &mut State, pod: Pod) -> String {
     match state.schedule(&Arc::new(pod), Instant::now()) {
-        Act::Preempt { victims, .. } => victims.iter().map(|one| one.meta.name.as_str()).collect(),
-        Act::Bind(_) => "binds".to_owned(),
-        Act::Explain(..) | Act::BindVolumes(..) => "waits".to_owned(),
+        Action::Preempt { victims, .. } => {
+            victims.iter().map(|one| one.meta.name.as_str()).collect()
+        }
+        Action::Bind(_) => "binds".to_owned(),
+        Action::ReportFailure(..) | Action::BindVolumes(..) => "waits".to_owned(),
     }
 }
 
@@ -128,7 +130,7 @@ fn the_search_goes_on_until_a_node_breaks_no_budget() {
     for nth in 0..=100 {
         let (name, app) = (nth.to_string(), if nth < 100 { "kept" } else { "free" });
         state.snapshot.set_node(&node(&name, json!({"status": {"allocatable": {"pods": "1"}}})));
-        state.snapshot.place(&labelled(&name, app, json!({})).into(), &name);
+        state.snapshot.add_pod(&labelled(&name, app, json!({})).into(), &name);
     }
     assert_eq!(outcome(&mut state, ranked("p", 9)), "100");
 }
@@ -138,7 +140,7 @@ fn of_equals_the_one_that_started_last_is_the_victim() {
     let mut state = full_node();
     for (name, second) in [("low", 2), ("mid", 1)] {
         let started = Timestamp::from_second(second).ok();
-        state.snapshot.place(&Pod { started, ..ranked(name, 1) }.into(), "a");
+        state.snapshot.add_pod(&Pod { started, ..ranked(name, 1) }.into(), "a");
     }
     assert_eq!(outcome(&mut state, ranked("p", 9)), "low");
 }
@@ -151,21 +153,21 @@ fn a_preemptor_waits_only_for_pods_that_were_preempted() {
             pod("mid", json!({"spec": {"priority": 2}, "status": {"conditions": [condition]}}));
         stopping.meta.deleted = Some(Timestamp::UNIX_EPOCH);
         let mut state = full_node();
-        state.snapshot.place(&stopping.into(), "a");
+        state.snapshot.add_pod(&stopping.into(), "a");
         assert_eq!(outcome(&mut state, Pod { nominated: "a".into(), ..ranked("p", 9) }), victims);
     }
 }
 
 #[test]
 fn a_pending_pod_is_told_why_preemption_does_not_help() {
-    let asking = |cpu: u8, priority| Pod { priority, ..pod("p", asks(json!({"cpu": cpu}))) };
+    let asking = |cpu: u8, priority| Pod { priority, ..pod("p", requesting(json!({"cpu": cpu}))) };
     for (pod, why) in [
         (asking(1, 1), "No preemption victims found for incoming pod"),
         (asking(2, 2), "Insufficient cpu"),
         (asking(3, 9), "Preemption is not helpful for scheduling"),
     ] {
-        let act = full_node().schedule(&pod.into(), Instant::now());
-        let Act::Explain(message, _) = act else { panic!("{act:?}") };
+        let action = full_node().schedule(&pod.into(), Instant::now());
+        let Action::ReportFailure(message, _) = action else { panic!("{action:?}") };
         let none = "0/1 nodes are available: 1";
         assert_eq!(message, format!("{none} Insufficient cpu. preemption: {none} {why}."));
     }
