@@ -1,8 +1,8 @@
-//! The cloud controller: what a cluster needs from the infrastructure around it.
+//! The cloud controller manager: load balancers, node metadata and routes from the infrastructure.
 //!
-//! A [`Provider`] is that infrastructure, after the interface of `k8s.io/cloud-provider`. The
-//! controllers `service`, `node` and `route` call it and write the results into objects. [`Local`] is
-//! the provider of a machine that is in no cloud.
+//! A [`Provider`] is that infrastructure, modelled on the interface of `k8s.io/cloud-provider`. The
+//! controllers `service`, `node` and `route` call it and write the results into objects. [`Local`]
+//! is the provider for a machine outside any cloud.
 
 mod local;
 mod node;
@@ -21,7 +21,7 @@ use client::{Context, Controller, Error, Work, controller};
 pub use local::Local;
 pub use service::withdraw;
 
-/// What a call of a provider returns.
+/// The future that a provider's methods return.
 pub type Call<'a, T> = BoxFuture<'a, io::Result<T>>;
 
 /// The infrastructure of a cluster. Every call is idempotent.
@@ -43,14 +43,14 @@ pub trait Provider: Send + Sync {
     /// The destinations of the cluster's routes.
     fn routes(&self) -> Call<'_, Vec<Cidr>>;
 
-    /// Leads the pod range of a node to that node. Returns false if it needs no route.
+    /// Routes a node's pod range to that node. Returns false if it needs no route.
     fn ensure_route<'a>(&'a self, node: &'a str, pods: Cidr, via: Ipv4Addr) -> Call<'a, bool>;
 
     /// Deletes one of [`Provider::routes`].
     fn delete_route(&self, pods: Cidr) -> Call<'_, ()>;
 }
 
-/// What a provider knows of a machine.
+/// The metadata of a machine.
 #[derive(Debug)]
 pub struct Instance {
     pub provider_id: String,
@@ -64,9 +64,9 @@ pub async fn run(
     provider: Arc<dyn Provider>,
     cluster_cidr: Cidr,
 ) -> Result<(), Error> {
-    let services = service::Services::new(&context, Arc::clone(&provider));
-    let nodes = node::Nodes::new(&context, Arc::clone(&provider));
-    let routes = route::Routes::new(&context, provider, cluster_cidr);
+    let services = service::ServiceController::new(&context, Arc::clone(&provider));
+    let nodes = node::NodeController::new(&context, Arc::clone(&provider));
+    let routes = route::RouteController::new(&context, provider, cluster_cidr);
     if context.token().run_until_cancelled(context.caches.synced()).await.is_some() {
         services.0.restore().await;
         tokio::join!(drive(&context, services), drive(&context, nodes), drive(&context, routes));

@@ -1,8 +1,8 @@
-//! The provider of a machine in no cloud. A load balancer is the Service's ports at the node's own
-//! address, where the Service proxy takes the packets; a route is one in the kernel.
+//! The provider for a machine outside any cloud. A load balancer is the Service's ports at the
+//! node's own address, where the Service proxy takes the packets. Routes are kernel routes.
 //!
-//! Each port is reserved with a socket that is never read. So a Service cannot take the port of a
-//! program or of another cluster, and none of those can take the Service's.
+//! Each port is reserved with a socket that is never read. So a Service cannot take a port from a
+//! program or another cluster, nor lose its port to them.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -21,11 +21,11 @@ const NAME: &str = "orchestrator";
 /// By protocol and number: the Service, and its socket.
 type Ports = BTreeMap<(String, i64), (Key, Option<OwnedFd>)>;
 
-/// See the module's text.
+/// The [`Provider`] that uses this machine's own address and routing table.
 pub struct Local {
     node: String,
     address: IpAddr,
-    /// The metric that this cluster's routes are known by.
+    /// The route metric that identifies this cluster's routes.
     metric: u32,
     ports: Mutex<Ports>,
 }
@@ -49,8 +49,8 @@ impl Local {
         if nodes.iter().all(|node| node.meta.name != self.node) {
             return unavailable(format!("node {} is excluded from load balancers", self.node));
         }
-        let asked = &service.spec.load_balancer_ip;
-        if !asked.is_empty() && asked.parse() != Ok(self.address) {
+        let requested = &service.spec.load_balancer_ip;
+        if !requested.is_empty() && requested.parse() != Ok(self.address) {
             return unavailable(format!("loadBalancerIP can only be {}", self.address));
         }
         let (key, mut ports) = (service.meta.key(), self.ports());
@@ -82,8 +82,8 @@ impl Local {
         })
     }
 
-    /// The cluster's other routes refuse, or lead to the loopback device.
-    fn made(&self, route: &Routed) -> bool {
+    /// Whether this provider added the route. The cluster's other routes reject, or use loopback.
+    fn is_node_route(&self, route: &Routed) -> bool {
         route.metric == self.metric && route.link.as_ref().is_some_and(|link| link != "lo")
     }
 }
@@ -116,7 +116,11 @@ impl Provider for Local {
     fn routes(&self) -> Call<'_, Vec<Cidr>> {
         Box::pin(async {
             let all = pod_network::routed().await.map_err(io::Error::other)?;
-            Ok(all.iter().filter(|route| self.made(route)).map(|route| route.range).collect())
+            Ok(all
+                .iter()
+                .filter(|route| self.is_node_route(route))
+                .map(|route| route.range)
+                .collect())
         })
     }
 
@@ -132,8 +136,9 @@ impl Provider for Local {
 
     fn delete_route(&self, pods: Cidr) -> Call<'_, ()> {
         Box::pin(async move {
-            let removed =
-                pod_network::remove_routes(|route| self.made(route) && route.range == pods);
+            let removed = pod_network::remove_routes(|route| {
+                self.is_node_route(route) && route.range == pods
+            });
             removed.await.map_err(io::Error::other)
         })
     }

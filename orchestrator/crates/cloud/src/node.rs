@@ -1,4 +1,4 @@
-//! Gives a new node what the provider knows of its machine.
+//! The cloud node controller: initializes a new node with its provider ID and instance labels.
 
 use std::sync::Arc;
 
@@ -11,12 +11,12 @@ use registry::Part;
 /// Keeps pods off a node that waits for this controller.
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 
-pub(super) struct Nodes {
+pub(super) struct NodeController {
     provider: Arc<dyn Provider>,
     nodes: Cache<Node>,
 }
 
-impl Nodes {
+impl NodeController {
     pub(super) fn new(context: &Context, provider: Arc<dyn Provider>) -> (Self, Work<Key>) {
         let (this, work) = (Self { provider, nodes: context.caches.get() }, Work::default());
         let queue = work.clone();
@@ -25,7 +25,7 @@ impl Nodes {
     }
 }
 
-impl Controller for Nodes {
+impl Controller for NodeController {
     type Key = Key;
     const NAME: &'static str = "cloud-node-controller";
 

@@ -11,13 +11,13 @@ use client::view::{Node, ObjectRef};
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
 use registry::Part;
 
-pub(super) struct Routes {
+pub(super) struct RouteController {
     provider: Arc<dyn Provider>,
     nodes: Cache<Node>,
     cluster: Cidr,
 }
 
-impl Routes {
+impl RouteController {
     pub(super) fn new(
         context: &Context,
         provider: Arc<dyn Provider>,
@@ -43,7 +43,7 @@ fn route(node: &Node, cluster: Cidr) -> Option<(Cidr, Ipv4Addr)> {
     (cluster.overlaps(pods) && pods.size() < cluster.size()).then_some((pods, via))
 }
 
-impl Controller for Routes {
+impl Controller for RouteController {
     type Key = ();
     const NAME: &'static str = "route-controller";
 

@@ -1,7 +1,7 @@
 //! Keeps a load balancer for each Service of that type, and its address in the Service's status.
 //!
-//! A finalizer marks the Services that are this controller's. One that has a `loadBalancerClass`, or
-//! got its address from somebody else, is left alone.
+//! A finalizer marks the Services that this controller manages. A Service with a
+//! `loadBalancerClass`, or with an address from another controller, is left alone.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -20,10 +20,10 @@ use registry::Part;
 
 const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-/// Nothing tells when a port or an address becomes free.
+/// The polling interval for a port or address in use: no event signals that it became free.
 const RETRY: Duration = Duration::from_secs(2);
 
-pub(super) struct Services {
+pub(super) struct ServiceController {
     provider: Arc<dyn Provider>,
     services: Cache<Service>,
     nodes: Cache<Node>,
@@ -31,7 +31,7 @@ pub(super) struct Services {
     failures: Mutex<BTreeMap<Key, String>>,
 }
 
-impl Services {
+impl ServiceController {
     pub(super) fn new(context: &Context, provider: Arc<dyn Provider>) -> (Self, Work<Key>) {
         let (services, nodes) = (context.caches.get::<Service>(), context.caches.get::<Node>());
         let work = Work::default();
@@ -52,7 +52,7 @@ impl Services {
         let nodes = self.nodes();
         for service in self.services.list() {
             if is_ours(&service) && service.status.address().is_some() {
-                // The controller meets a failure again, and reports it.
+                // After a failure, the reconcile fails again and reports it.
                 let _ = self.provider.ensure_load_balancer(&service, &nodes).await;
             }
         }
@@ -62,8 +62,8 @@ impl Services {
         self.nodes.list().into_iter().filter(is_included).collect()
     }
 
-    /// Returns the failure before this one.
-    fn remember(&self, key: Key, failure: Option<String>) -> Option<String> {
+    /// Records or clears a Service's failure, and returns the previous failure.
+    fn record_failure(&self, key: Key, failure: Option<String>) -> Option<String> {
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         match failure {
             Some(failure) => failures.insert(key, failure),
@@ -75,7 +75,7 @@ impl Services {
         let about = ObjectRef::to(service);
         let ensured = self.provider.ensure_load_balancer(service, &self.nodes()).await;
         let failure = ensured.as_ref().err().map(ToString::to_string);
-        if self.remember(service.meta.key(), failure.clone()) != failure
+        if self.record_failure(service.meta.key(), failure.clone()) != failure
             && let Some(why) = failure
         {
             let why = format!("Error syncing load balancer: failed to ensure load balancer: {why}");
@@ -110,7 +110,7 @@ fn is_included(node: &Arc<Node>) -> bool {
     !node.meta.is_deleting() && node.meta.labels.get(EXCLUDED).is_none_or(|it| it == "false")
 }
 
-/// It lists the ports, so that the proxy forwards none that the provider has not granted.
+/// The load balancer status. It lists the ports, so that the proxy forwards only granted ports.
 fn status(service: &Service, addresses: &[IpAddr]) -> Value {
     let ports =
         service.spec.ports.iter().map(|it| json!({"port": it.port, "protocol": it.protocol}));
@@ -137,9 +137,9 @@ async fn release(service: &Service, api: &Api) -> Result<(), Error> {
     Ok(())
 }
 
-/// Lets go of the Services to which an earlier run gave `address`, or none yet.
+/// Releases the Services to which an earlier run gave `address`, or no address yet.
 pub async fn withdraw(context: &Context, address: IpAddr) -> Result<(), Error> {
-    let (services, api) = (context.caches.get::<Service>(), context.api(Services::NAME));
+    let (services, api) = (context.caches.get::<Service>(), context.api(ServiceController::NAME));
     services.synced().await;
     for service in services.list() {
         if is_ours(&service) && service.status.address().is_none_or(|it| it.parse() == Ok(address))
@@ -150,7 +150,7 @@ pub async fn withdraw(context: &Context, address: IpAddr) -> Result<(), Error> {
     Ok(())
 }
 
-impl Controller for Services {
+impl Controller for ServiceController {
     type Key = Key;
     const NAME: &'static str = "service-controller";
 
@@ -173,7 +173,7 @@ impl Controller for Services {
             }
             unwanted => {
                 self.provider.delete_load_balancer(key).await.map_err(failed)?;
-                self.remember(key.clone(), None);
+                self.record_failure(key.clone(), None);
                 if let Some(service) = unwanted.filter(|service| is_ours(service)) {
                     release(&service, api).await?;
                 }

@@ -1,4 +1,4 @@
-//! Questions about the rest of the world: asked of the node's own resolvers, with a bounded memory.
+//! Forwards queries for names outside the cluster to the node's resolvers, with a bounded cache.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,35 +12,35 @@ use hickory_resolver::proto::op::ResponseCode;
 use hickory_resolver::proto::rr::{Name, Record, RecordType};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Questions that wait for somebody else at the same time; more are refused.
+/// The most forwarded queries in flight; further queries get SERVFAIL.
 const IN_FLIGHT: usize = 1000;
-/// Answers kept, and for how long at most.
-const CACHED: u64 = 10_000;
-const CACHED_FOR: Duration = Duration::from_secs(30);
-/// One attempt; clients give up after five seconds.
+/// The number of cached responses, and their longest TTL.
+const CACHE_SIZE: u64 = 10_000;
+const CACHE_TTL_MAX: Duration = Duration::from_secs(30);
+/// The timeout of one attempt; clients give up after five seconds.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const ATTEMPTS: usize = 1;
-/// How often the node's configuration is looked at: a laptop changes its network.
+/// How often the node's resolver configuration is reread: a laptop changes networks.
 const RECHECK: Duration = Duration::from_secs(5);
 
-/// What others said.
+/// The response of an upstream resolver.
 #[derive(Debug, Default)]
-pub(super) struct Told {
+pub(super) struct UpstreamResponse {
     pub(super) code: ResponseCode,
     pub(super) answers: Vec<Record>,
-    /// Goes with a "no", so that the client may remember it.
+    /// The SOA record of a negative response, which lets the client cache it.
     pub(super) authority: Option<Record>,
 }
 
-/// Asks the node's resolvers.
+/// Forwards queries to the node's resolvers.
 pub(super) struct Forwarder {
-    /// Says which these are now.
+    /// Returns the current addresses of the resolvers.
     servers: Box<dyn Fn() -> Vec<SocketAddr> + Send + Sync>,
     in_flight: Arc<Semaphore>,
     current: Mutex<Option<Current>>,
 }
 
-/// The resolvers as they were when last looked at.
+/// The resolver configuration as last read.
 struct Current {
     servers: Vec<SocketAddr>,
     checked: Instant,
@@ -48,32 +48,37 @@ struct Current {
 }
 
 impl Forwarder {
-    /// `servers` is asked now and then. This very server must not be among them: questions would come
-    /// back here.
+    /// `servers` is called periodically. It must not return this server, or queries would loop.
     pub(super) fn new(servers: impl Fn() -> Vec<SocketAddr> + Send + Sync + 'static) -> Self {
         let in_flight = Arc::new(Semaphore::new(IN_FLIGHT));
         Self { servers: Box::new(servers), in_flight, current: Mutex::default() }
     }
 
-    /// A place for one more question; none when too many wait already.
-    pub(super) fn place(&self) -> Option<OwnedSemaphorePermit> {
+    /// A permit for one more forwarded query; `None` if too many are in flight.
+    pub(super) fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.in_flight).try_acquire_owned().ok()
     }
 
-    /// Asks, for as long as a client would wait.
-    pub(super) async fn ask(&self, name: &Name, kind: RecordType) -> Told {
-        let failed = Told { code: ResponseCode::ServFail, ..Told::default() };
+    /// Resolves a name upstream, within the time that a client would wait.
+    pub(super) async fn lookup(&self, name: &Name, kind: RecordType) -> UpstreamResponse {
+        let failed =
+            UpstreamResponse { code: ResponseCode::ServFail, ..UpstreamResponse::default() };
         let Some(resolver) = self.resolver() else { return failed };
         let mut name = name.clone();
         name.set_fqdn(true);
         match resolver.lookup(name, kind).await {
-            Ok(found) => Told { answers: found.answers().to_vec(), ..Told::default() },
-            Err(NetError::Dns(DnsError::NoRecordsFound(none))) => Told {
+            Ok(found) => UpstreamResponse {
+                answers: found.answers().to_vec(),
+                ..UpstreamResponse::default()
+            },
+            Err(NetError::Dns(DnsError::NoRecordsFound(none))) => UpstreamResponse {
                 code: none.response_code,
                 answers: Vec::new(),
                 authority: none.soa.map(|soa| soa.into_record_of_rdata()),
             },
-            Err(NetError::Dns(DnsError::ResponseCode(code))) => Told { code, ..Told::default() },
+            Err(NetError::Dns(DnsError::ResponseCode(code))) => {
+                UpstreamResponse { code, ..UpstreamResponse::default() }
+            }
             Err(error) => {
                 logging::debug!(%error, "the node's resolvers do not answer");
                 failed
@@ -84,12 +89,12 @@ impl Forwarder {
     /// The node's resolvers as they are now; `None` if there are none.
     fn resolver(&self) -> Option<Arc<TokioResolver>> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = current.as_ref().filter(|known| known.checked.elapsed() < RECHECK) {
-            return known.resolver.clone();
+        if let Some(cached) = current.as_ref().filter(|cached| cached.checked.elapsed() < RECHECK) {
+            return cached.resolver.clone();
         }
         let servers = (self.servers)();
-        let known = current.take().filter(|known| known.servers == servers);
-        let resolver = known.map_or_else(|| build(&servers), |known| known.resolver);
+        let cached = current.take().filter(|cached| cached.servers == servers);
+        let resolver = cached.map_or_else(|| build(&servers), |cached| cached.resolver);
         *current = Some(Current { servers, checked: Instant::now(), resolver: resolver.clone() });
         resolver
     }
@@ -110,12 +115,12 @@ fn build(servers: &[SocketAddr]) -> Option<Arc<TokioResolver>> {
     let mut options = ResolverOpts::default();
     options.timeout = TIMEOUT;
     options.attempts = ATTEMPTS;
-    options.cache_size = CACHED;
-    options.positive_max_ttl = Some(CACHED_FOR);
-    options.negative_max_ttl = Some(CACHED_FOR);
+    options.cache_size = CACHE_SIZE;
+    options.positive_max_ttl = Some(CACHE_TTL_MAX);
+    options.negative_max_ttl = Some(CACHE_TTL_MAX);
     options.max_active_requests = IN_FLIGHT;
     options.preserve_intermediates = true;
-    // What the node calls itself and others in its own file is not for pods.
+    // The node's `/etc/hosts` does not apply to pods.
     options.use_hosts_file = ResolveHosts::Never;
     let built = TokioResolver::builder_with_config(config, provider).with_options(options).build();
     built

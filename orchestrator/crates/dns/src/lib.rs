@@ -1,13 +1,13 @@
-//! Cluster DNS: the names of Services and pods, and everything else by the node's own resolvers.
+//! Cluster DNS: resolves the names of Services and pods, and forwards all other queries.
 //!
 //! ```text
 //! pod ─▶ kube-dns 10.96.0.10:53 ─ nf_tables ─▶ the node's bridge:53 ─▶ server ─▶ reply ─┬▶ zone
 //!                                                                                       └▶ forward
 //! ```
 //!
-//! `zone` knows what the cluster's names stand for, from the `objects` that the caches hold; `reply`
-//! turns one message into its answer, `server` holds the sockets, `forward` asks others, `publish` keeps
-//! the Service by which pods come here. Nothing about a name of the cluster is ever asked elsewhere.
+//! `zone` resolves cluster names from the cached `objects`, `reply` turns a query into a response,
+//! `server` owns the sockets, `forward` queries the node's resolvers, and `publish` maintains the
+//! `kube-dns` Service. Queries for cluster names are never forwarded.
 //!
 //! The server runs beside the kubelet and not in a pod: it is there before the first pod is, and the
 //! same address leads to the next process after a restart.
@@ -37,14 +37,14 @@ use reply::Responder;
 use server::Sockets;
 use zone::Zone;
 
-/// How the name server is started.
+/// The name server's configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// `cluster.local`
     pub domain: String,
     pub cluster_cidr: Cidr,
     pub service_cidr: Cidr,
-    /// The address of the Service.
+    /// The cluster IP of the `kube-dns` Service.
     pub service: Ipv4Addr,
     /// The address of this node that pods reach.
     pub listen: Ipv4Addr,
@@ -59,7 +59,7 @@ pub enum Error {
     Listen(Ipv4Addr, #[source] io::Error),
 }
 
-/// Answers until `stop`.
+/// Serves DNS until `stop`.
 pub async fn run(context: Context, config: Config, stop: CancellationToken) -> Result<(), Error> {
     let domain = Name::from_ascii(format!("{}.", config.domain));
     let domain = domain.map_err(|_| Error::Domain(config.domain.clone()))?;
@@ -71,7 +71,7 @@ pub async fn run(context: Context, config: Config, stop: CancellationToken) -> R
     let responder = Arc::new(Responder {
         zone: Zone::new(domain, [config.cluster_cidr, config.service_cidr], config.service),
         objects: objects.clone(),
-        forwarder: Forwarder::new(move || others(&own)),
+        forwarder: Forwarder::new(move || upstream_servers(&own)),
     });
     tokio::select! {
         () = stop.cancelled() => return Ok(()),
@@ -80,13 +80,13 @@ pub async fn run(context: Context, config: Config, stop: CancellationToken) -> R
     let api = context.api("cluster-dns");
     tokio::select! {
         () = sockets.serve(responder, &stop) => {}
-        () = publish::keep(&api, &objects, config.service, server) => {}
+        () = publish::run(&api, &objects, config.service, server) => {}
     }
     Ok(())
 }
 
-/// The node's resolvers, without this very server.
-fn others(own: &[IpAddr]) -> Vec<SocketAddr> {
+/// The node's resolvers, except this server itself.
+fn upstream_servers(own: &[IpAddr]) -> Vec<SocketAddr> {
     let servers = pod_network::resolv_conf::name_servers().into_iter();
     servers.filter(|server| !own.contains(server)).map(|server| (server, PORT).into()).collect()
 }

@@ -8,7 +8,7 @@ use api::Key;
 use client::view::{EndpointSlice, Index, Namespace, SERVICE_NAME_LABEL, Service, View as _};
 use client::{Cache, Context};
 
-/// The caches that names are made of.
+/// The caches that DNS records are derived from.
 #[derive(Clone)]
 pub(super) struct Caches {
     namespaces: Cache<Namespace>,
@@ -22,7 +22,7 @@ impl Caches {
         Self { namespaces: caches.get(), services: caches.get(), slices: caches.get() }
     }
 
-    /// Returns once everything there is has been seen.
+    /// Returns once all three caches are synced.
     pub(super) async fn synced(&self) {
         self.namespaces.synced().await;
         self.services.synced().await;

@@ -1,7 +1,7 @@
 //! The Service `kube-dns`, by which pods find the name server, and the slice that leads to it.
 //!
-//! A `kube-dns` Service with a selector is somebody's own name server, CoreDNS perhaps: its pods answer
-//! instead of this process.
+//! A `kube-dns` Service with a selector belongs to a user's own name server, such as CoreDNS: its
+//! pods answer instead of this process.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use registry::{DeleteOptions, Part};
 const RETRY: Duration = Duration::from_secs(5);
 
 /// Makes both objects, and makes them again when somebody removes or changes them. Never returns.
-pub(super) async fn keep(api: &Api, objects: &Caches, address: Ipv4Addr, server: SocketAddrV4) {
+pub(super) async fn run(api: &Api, objects: &Caches, address: Ipv4Addr, server: SocketAddrV4) {
     let changed = Arc::new(Notify::new());
     let (service, slice) = (Arc::clone(&changed), Arc::clone(&changed));
     let ours = |name: &str, namespace: &str| name == NAME && namespace == NAMESPACE;
@@ -56,15 +56,15 @@ async fn publish(api: &Api, address: Ipv4Addr, server: SocketAddrV4) -> Result<(
     if selector.is_some_and(|selector| !selector.is_empty()) {
         return api.delete(&kinds::ENDPOINT_SLICE, &key, &DeleteOptions::default()).await;
     }
-    let wanted = slice(server);
+    let desired = slice(server);
     if api.get(&kinds::ENDPOINT_SLICE, &key).await?.is_none() {
-        api.create(&kinds::ENDPOINT_SLICE, wanted).await?;
+        api.create(&kinds::ENDPOINT_SLICE, desired).await?;
         return Ok(());
     }
     let change = |object: &mut api::Object| {
         object.set_label(SERVICE_NAME_LABEL, NAME);
         for field in ["addressType", "endpoints", "ports"] {
-            object.set(&format!("/{field}"), wanted[field].clone());
+            object.set(&format!("/{field}"), desired[field].clone());
         }
         Ok(())
     };

@@ -1,4 +1,4 @@
-//! One message in, one message out.
+//! Turns a DNS query message into its response.
 
 use hickory_resolver::proto::op::{
     Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode,
@@ -10,36 +10,36 @@ use hickory_resolver::proto::serialize::binary::{
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::forward::Forwarder;
-use super::zone::{Answer, Objects, Zone};
+use super::zone::{Lookup, Objects, Zone};
 
-/// The largest datagram that crosses the usual networks in one piece.
+/// The largest UDP payload that common networks carry without fragmentation.
 const DATAGRAM_MAX: u16 = 1232;
-/// What every client takes.
+/// The UDP payload size that every client accepts.
 const DATAGRAM_MIN: u16 = 512;
 
-/// An answer, and how much of it a datagram to this client may hold.
+/// A response, and the client's UDP size limit.
 pub(super) struct Response {
     message: Message,
     limit: u16,
 }
 
-/// What can be said to a message.
+/// The result of reading a query.
 pub(super) enum Reply {
-    /// This.
-    Now(Response),
-    /// Nothing before somebody else was asked.
-    After(Open),
+    /// The response is complete.
+    Ready(Response),
+    /// The query must be forwarded first.
+    Forward(PendingQuery),
 }
 
-/// A question that is not answered yet.
-pub(super) struct Open {
+/// A query that waits to be forwarded.
+pub(super) struct PendingQuery {
     response: Response,
     name: Name,
     kind: RecordType,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-/// Answers questions: those about the cluster itself, others by asking.
+/// Answers queries for cluster names, and forwards the others.
 pub(super) struct Responder<O> {
     pub(super) zone: Zone,
     pub(super) objects: O,
@@ -47,7 +47,7 @@ pub(super) struct Responder<O> {
 }
 
 impl<O: Objects> Responder<O> {
-    /// Reads a message; `None` for what is no question at all.
+    /// Handles a message; `None` if it is not a query.
     pub(super) fn read(&self, bytes: &[u8]) -> Option<Reply> {
         let header = Header::read(&mut BinDecoder::new(bytes)).ok()?;
         if header.metadata.message_type == MessageType::Response {
@@ -56,22 +56,22 @@ impl<O: Objects> Responder<O> {
         let mut message = response(&header.metadata, ResponseCode::FormErr);
         let mut limit = DATAGRAM_MIN;
         let Ok(request) = Message::from_vec(bytes) else {
-            return Some(Reply::Now(Response { message, limit }));
+            return Some(Reply::Ready(Response { message, limit }));
         };
         message.queries.clone_from(&request.queries);
-        if let Some(asked) = &request.edns {
+        if let Some(request_edns) = &request.edns {
             let mut edns = Edns::new();
-            edns.set_max_payload(DATAGRAM_MAX).set_dnssec_ok(asked.flags().dnssec_ok);
+            edns.set_max_payload(DATAGRAM_MAX).set_dnssec_ok(request_edns.flags().dnssec_ok);
             message.edns = Some(edns);
-            limit = asked.max_payload().clamp(DATAGRAM_MIN, DATAGRAM_MAX);
+            limit = request_edns.max_payload().clamp(DATAGRAM_MIN, DATAGRAM_MAX);
         }
-        message.metadata.response_code = refusal(&request);
+        message.metadata.response_code = validate(&request);
         let response = Response { message, limit };
         Some(match &request.queries[..] {
             [query] if response.message.metadata.response_code == ResponseCode::NoError => {
                 self.answer(response, query)
             }
-            _ => Reply::Now(response),
+            _ => Reply::Ready(response),
         })
     }
 
@@ -79,46 +79,46 @@ impl<O: Objects> Responder<O> {
         let message = &mut response.message;
         let kind = query.query_type();
         let answer = self.zone.answer(query.name(), kind, &self.objects);
-        message.metadata.authoritative = answer != Answer::Elsewhere;
+        message.metadata.authoritative = answer != Lookup::Elsewhere;
         let name = match answer {
-            Answer::Records(answers, extra) => {
+            Lookup::Records(answers, extra) => {
                 message.answers = shuffled(answers);
                 message.additionals = extra;
-                return Reply::Now(response);
+                return Reply::Ready(response);
             }
-            Answer::NoData | Answer::NoName => {
-                if answer == Answer::NoName {
+            Lookup::NoData | Lookup::NoName => {
+                if answer == Lookup::NoName {
                     message.metadata.response_code = ResponseCode::NXDomain;
                 }
                 message.authorities = vec![self.zone.authority()];
-                return Reply::Now(response);
+                return Reply::Ready(response);
             }
-            Answer::Alias(aliases, target) => {
+            Lookup::Alias(aliases, target) => {
                 message.answers = aliases;
                 target
             }
-            Answer::Elsewhere => query.name().clone(),
+            Lookup::Elsewhere => query.name().clone(),
         };
-        let Some(place) = self.forwarder.place() else {
+        let Some(permit) = self.forwarder.try_acquire() else {
             message.metadata.response_code = ResponseCode::ServFail;
-            return Reply::Now(response);
+            return Reply::Ready(response);
         };
-        Reply::After(Open { response, name, kind, _place: place })
+        Reply::Forward(PendingQuery { response, name, kind, _permit: permit })
     }
 
-    /// Asks others, and completes the answer with what they say.
-    pub(super) async fn finish(&self, open: Open) -> Response {
-        let Open { mut response, name, kind, .. } = open;
-        let told = self.forwarder.ask(&name, kind).await;
+    /// Forwards the query, and completes the response with the upstream records.
+    pub(super) async fn finish(&self, pending: PendingQuery) -> Response {
+        let PendingQuery { mut response, name, kind, .. } = pending;
+        let upstream = self.forwarder.lookup(&name, kind).await;
         let message = &mut response.message;
-        message.metadata.response_code = told.code;
-        message.answers.extend(told.answers);
-        message.authorities.extend(told.authority);
+        message.metadata.response_code = upstream.code;
+        message.answers.extend(upstream.answers);
+        message.authorities.extend(upstream.authority);
         response
     }
 }
 
-/// Clients take the first address: it is another one each time. Aliases stay before what they lead to.
+/// Shuffles the addresses, since clients take the first. CNAME records stay in front.
 fn shuffled(mut records: Vec<Record>) -> Vec<Record> {
     use rand::seq::SliceRandom as _;
     let first = records.iter().take_while(|one| one.record_type() == RecordType::CNAME).count();
@@ -134,8 +134,8 @@ fn response(request: &Metadata, code: ResponseCode) -> Message {
     message
 }
 
-/// What is not served, by the code that says so.
-fn refusal(request: &Message) -> ResponseCode {
+/// The error code for an unsupported request, or `NoError`.
+fn validate(request: &Message) -> ResponseCode {
     let [query] = &request.queries[..] else { return ResponseCode::FormErr };
     match (request.metadata.op_code, query.query_class(), query.query_type()) {
         _ if request.edns.as_ref().is_some_and(|edns| edns.version() > 0) => ResponseCode::BADVERS,
@@ -147,12 +147,12 @@ fn refusal(request: &Message) -> ResponseCode {
 }
 
 impl Response {
-    /// As it goes into a datagram, cut to what the client takes.
+    /// Encodes the response for UDP, truncated to the client's limit.
     pub(super) fn datagram(&self) -> Vec<u8> {
         encode(&self.message, self.limit)
     }
 
-    /// As it goes into a stream: its length first.
+    /// Encodes the response for TCP, with its length prefix.
     pub(super) fn framed(&self) -> Vec<u8> {
         let bytes = encode(&self.message, u16::MAX);
         let length = u16::try_from(bytes.len()).expect("the encoder was given this limit");

@@ -1,7 +1,7 @@
-//! The sockets: datagrams and streams at one address.
+//! The UDP and TCP listeners, which share one address.
 //!
-//! Questions about the cluster are answered in the order they come; those that others must be asked
-//! wait beside, bounded by the places that the forwarder gives out.
+//! Queries for cluster names are answered in order of arrival. Forwarded queries wait concurrently,
+//! bounded by the forwarder's permits.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -22,9 +22,9 @@ use super::reply::{Reply, Responder};
 
 type Names = Responder<Caches>;
 
-/// Streams open at the same time; further clients wait to be accepted.
+/// The most open TCP connections; further clients wait to be accepted.
 const STREAMS_MAX: usize = 256;
-/// A stream that asks nothing for so long is closed.
+/// A TCP connection without a query for this long is closed.
 const IDLE: Duration = Duration::from_secs(10);
 const BACKLOG: i32 = 128;
 const DATAGRAM_BYTES: usize = 4096;
@@ -36,8 +36,8 @@ pub(super) struct Sockets {
 }
 
 impl Sockets {
-    /// Listens at the address, which no link needs to have yet. Another process may hold the port at
-    /// every address of the node: then a free port does, since clients come by the Service.
+    /// Listens at the address, even if no interface has it yet. If another process holds the port,
+    /// any free port is used, since clients come through the Service.
     pub(super) fn open(address: Ipv4Addr, port: u16) -> io::Result<Self> {
         Self::at(SocketAddrV4::new(address, port)).or_else(|error| match error.kind() {
             io::ErrorKind::AddrInUse => Self::at(SocketAddrV4::new(address, 0)),
@@ -57,7 +57,7 @@ impl Sockets {
         Ok(self.streams.local_addr()?.port())
     }
 
-    /// Answers until `stop`.
+    /// Serves queries until `stop`.
     pub(super) async fn serve(self, responder: Arc<Names>, stop: &CancellationToken) {
         let datagrams = serve_datagrams(Arc::new(self.datagrams), &responder);
         let streams = serve_streams(&self.streams, &responder);
@@ -95,15 +95,15 @@ async fn serve_datagrams(socket: Arc<UdpSocket>, responder: &Arc<Names>) {
             received = socket.recv_from(&mut buffer) => received,
             Some(_) = waiting.join_next(), if !waiting.is_empty() => continue,
         };
-        // An error is that of an earlier answer: its client is gone.
+        // A receive error refers to an earlier response, whose client is gone.
         let Ok((length, client)) = received else { continue };
         match responder.read(&buffer[..length]) {
             None => {}
-            Some(Reply::Now(response)) => send(&socket, &response.datagram(), client).await,
-            Some(Reply::After(open)) => {
+            Some(Reply::Ready(response)) => send(&socket, &response.datagram(), client).await,
+            Some(Reply::Forward(pending)) => {
                 let (socket, responder) = (Arc::clone(&socket), Arc::clone(responder));
                 waiting.spawn(async move {
-                    let response = responder.finish(open).await;
+                    let response = responder.finish(pending).await;
                     send(&socket, &response.datagram(), client).await;
                 });
             }
@@ -111,7 +111,7 @@ async fn serve_datagrams(socket: Arc<UdpSocket>, responder: &Arc<Names>) {
     }
 }
 
-/// A datagram that cannot be sent is one that was lost: the client asks again.
+/// Ignores send errors: like after any lost datagram, the client retries.
 async fn send(socket: &UdpSocket, bytes: &[u8], client: SocketAddr) {
     let _ = socket.send_to(bytes, client).await;
 }
@@ -125,7 +125,7 @@ async fn serve_streams(listener: &TcpListener, responder: &Arc<Names>) {
                     let responder = Arc::clone(responder);
                     streams.spawn(async move { serve_stream(stream, &responder).await });
                 }
-                // No descriptors left, most likely: others will be closed.
+                // Most likely out of file descriptors: wait for connections to close.
                 Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
             },
             Some(_) = streams.join_next(), if !streams.is_empty() => {}
@@ -133,7 +133,7 @@ async fn serve_streams(listener: &TcpListener, responder: &Arc<Names>) {
     }
 }
 
-/// Ends with the client, or by its silence.
+/// Serves one TCP connection until the client closes it or idles.
 async fn serve_stream(mut stream: TcpStream, responder: &Names) -> io::Result<()> {
     loop {
         let request = tokio::time::timeout(IDLE, async {
@@ -144,8 +144,8 @@ async fn serve_stream(mut stream: TcpStream, responder: &Names) -> io::Result<()
         let request = request.await??;
         let response = match responder.read(&request) {
             None => return Ok(()),
-            Some(Reply::Now(response)) => response,
-            Some(Reply::After(open)) => responder.finish(open).await,
+            Some(Reply::Ready(response)) => response,
+            Some(Reply::Forward(pending)) => responder.finish(pending).await,
         };
         tokio::time::timeout(IDLE, stream.write_all(&response.framed())).await??;
     }

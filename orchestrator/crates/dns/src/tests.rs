@@ -1,4 +1,4 @@
-//! The zone by tables, and whole messages: what is asked of which objects, and what is answered.
+//! Table tests of the zone, and tests with whole DNS messages.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,17 +10,17 @@ use serde_json::{Value, json};
 
 use super::forward::Forwarder;
 use super::reply::{Reply, Responder};
-use super::zone::{Answer, Objects, Zone};
+use super::zone::{Lookup, Objects, Zone};
 use client::view::{EndpointSlice, SERVICE_NAME_LABEL, Service};
 
 /// A cluster of a few objects, by namespace and name.
 #[derive(Default)]
-struct Few {
+struct FakeCluster {
     services: BTreeMap<(String, String), Arc<Service>>,
     slices: Vec<(String, String, Arc<EndpointSlice>)>,
 }
 
-impl Few {
+impl FakeCluster {
     fn add_service(&mut self, name: &str, spec: Value) {
         let metadata = json!({"namespace": "default", "name": name});
         let service = json!({"metadata": metadata, "spec": spec});
@@ -38,7 +38,7 @@ impl Few {
     }
 }
 
-impl Objects for Few {
+impl Objects for FakeCluster {
     fn has_namespace(&self, name: &str) -> bool {
         name == "default"
     }
@@ -72,21 +72,21 @@ impl Objects for Few {
     }
 }
 
-fn cluster() -> Few {
-    let mut few = Few::default();
+fn cluster() -> FakeCluster {
+    let mut fake = FakeCluster::default();
     let http = json!({"name": "http", "protocol": "TCP", "port": 80});
-    few.add_service(
+    fake.add_service(
         "web",
         json!({"type": "ClusterIP", "clusterIP": "10.96.7.7", "ports": [http,
         {"name": "dns", "protocol": "UDP", "port": 53}]}),
     );
-    few.add_slice(
+    fake.add_slice(
         "web",
         json!([{"name": "http", "port": 8080}]),
         json!([{"addresses": ["10.244.0.9"]}]),
     );
-    few.add_service("db", json!({"type": "ClusterIP", "clusterIP": "None", "ports": [http]}));
-    few.add_slice(
+    fake.add_service("db", json!({"type": "ClusterIP", "clusterIP": "None", "ports": [http]}));
+    fake.add_slice(
         "db",
         json!([{"name": "http", "protocol": "TCP", "port": 5432}]),
         json!([
@@ -95,20 +95,24 @@ fn cluster() -> Few {
             {"addresses": ["10.244.0.7"], "hostname": "db-2", "conditions": {"ready": false}},
         ]),
     );
-    few.add_service("portless", json!({"type": "ClusterIP", "clusterIP": "None"}));
-    few.add_slice("portless", json!(null), json!([{"addresses": ["10.244.0.5"], "hostname": "a"}]));
-    few.add_service("empty", json!({"type": "ClusterIP", "clusterIP": "None", "ports": [http]}));
-    few.add_service("away", json!({"type": "ExternalName", "externalName": "example.com"}));
-    few.add_service(
+    fake.add_service("portless", json!({"type": "ClusterIP", "clusterIP": "None"}));
+    fake.add_slice(
+        "portless",
+        json!(null),
+        json!([{"addresses": ["10.244.0.5"], "hostname": "a"}]),
+    );
+    fake.add_service("empty", json!({"type": "ClusterIP", "clusterIP": "None", "ports": [http]}));
+    fake.add_service("away", json!({"type": "ExternalName", "externalName": "example.com"}));
+    fake.add_service(
         "alias",
         json!({"type": "ExternalName", "externalName": "web.default.svc.cluster.local"}),
     );
-    few.add_service(
+    fake.add_service(
         "loop",
         json!({"type": "ExternalName", "externalName": "loop.default.svc.cluster.local"}),
     );
-    few.add_service("address", json!({"type": "ExternalName", "externalName": "192.0.2.1"}));
-    few
+    fake.add_service("address", json!({"type": "ExternalName", "externalName": "192.0.2.1"}));
+    fake
 }
 
 fn zone() -> Zone {
@@ -121,8 +125,8 @@ fn zone() -> Zone {
     )
 }
 
-/// `name type: records + further ones`, or the kind of "no".
-fn asked(question: &str) -> String {
+/// Resolves `name type` to `answers + additional records`, or to the kind of negative result.
+fn resolve(question: &str) -> String {
     let (name, kind) = question.split_once(' ').expect("a name and a type");
     let name = Name::from_ascii(name).expect("a name");
     let kind: RecordType = kind.parse().expect("a type");
@@ -133,9 +137,9 @@ fn asked(question: &str) -> String {
         lines.join(", ")
     };
     match zone().answer(&name, kind, &cluster()) {
-        Answer::Records(records, extra) if extra.is_empty() => show(&records),
-        Answer::Records(records, extra) => format!("{} + {}", show(&records), show(&extra)),
-        Answer::Alias(records, target) => format!("{} then {target}", show(&records)),
+        Lookup::Records(records, extra) if extra.is_empty() => show(&records),
+        Lookup::Records(records, extra) => format!("{} + {}", show(&records), show(&extra)),
+        Lookup::Alias(records, target) => format!("{} then {target}", show(&records)),
         other => format!("{other:?}"),
     }
 }
@@ -175,7 +179,7 @@ fn names_stand_for_what_the_specification_says() {
         ("web.default.pod.cluster.local. A", "NoName"),
         ("dns-version.cluster.local. TXT", "TXT 1.1.0"),
     ] {
-        assert_eq!(asked(question), answer, "{question}");
+        assert_eq!(resolve(question), answer, "{question}");
     }
 }
 
@@ -183,14 +187,14 @@ fn names_stand_for_what_the_specification_says() {
 #[test]
 fn parents_exist_without_records() {
     for name in ["", "svc.", "pod.", "default.svc.", "default.pod.", "dns."] {
-        assert_eq!(asked(&format!("{name}cluster.local. A")), "NoData", "{name}");
+        assert_eq!(resolve(&format!("{name}cluster.local. A")), "NoData", "{name}");
     }
-    assert_eq!(asked("other.svc.cluster.local. A"), "NoName");
-    assert_eq!(asked("*.cluster.local. A"), "NoName");
-    assert_eq!(asked("a.b.c.d.e.svc.cluster.local. A"), "NoName");
-    assert_eq!(asked("cluster.local. NS"), "NS ns.dns.cluster.local. + A 10.96.0.10");
-    assert!(asked("cluster.local. SOA").starts_with("SOA ns.dns.cluster.local."));
-    assert_eq!(asked("ns.dns.cluster.local. A"), "A 10.96.0.10");
+    assert_eq!(resolve("other.svc.cluster.local. A"), "NoName");
+    assert_eq!(resolve("*.cluster.local. A"), "NoName");
+    assert_eq!(resolve("a.b.c.d.e.svc.cluster.local. A"), "NoName");
+    assert_eq!(resolve("cluster.local. NS"), "NS ns.dns.cluster.local. + A 10.96.0.10");
+    assert!(resolve("cluster.local. SOA").starts_with("SOA ns.dns.cluster.local."));
+    assert_eq!(resolve("ns.dns.cluster.local. A"), "A 10.96.0.10");
 }
 
 #[test]
@@ -203,9 +207,9 @@ fn external_names_are_aliases() {
         ("alias.default.svc.cluster.local. A", "A 10.96.7.7, CNAME web.default.svc.cluster.local."),
         ("address.default.svc.cluster.local. A", "NoName"),
     ] {
-        assert_eq!(asked(question), answer, "{question}");
+        assert_eq!(resolve(question), answer, "{question}");
     }
-    assert!(asked("loop.default.svc.cluster.local. A").starts_with("CNAME"), "and an end");
+    assert!(resolve("loop.default.svc.cluster.local. A").starts_with("CNAME"), "and an end");
 }
 
 /// Goal: addresses have the names that lead to them, and nothing about the cluster is asked elsewhere.
@@ -224,11 +228,11 @@ fn addresses_have_names() {
         ("example.com. A", "Elsewhere"),
         ("local. A", "Elsewhere"),
     ] {
-        assert_eq!(asked(question), answer, "{question}");
+        assert_eq!(resolve(question), answer, "{question}");
     }
 }
 
-fn responder(objects: Few, servers: Vec<std::net::SocketAddr>) -> Responder<Few> {
+fn responder(objects: FakeCluster, servers: Vec<std::net::SocketAddr>) -> Responder<FakeCluster> {
     Responder { zone: zone(), objects, forwarder: Forwarder::new(move || servers.clone()) }
 }
 
@@ -239,11 +243,11 @@ fn question(name: &str, kind: RecordType) -> Message {
     message
 }
 
-fn now(responder: &Responder<Few>, message: &Message) -> Message {
+fn now(responder: &Responder<FakeCluster>, message: &Message) -> Message {
     let bytes = message.to_vec().expect("a message");
     match responder.read(&bytes).expect("it is answered") {
-        Reply::Now(response) => Message::from_vec(&response.datagram()).expect("readable"),
-        Reply::After(_) => panic!("others are asked"),
+        Reply::Ready(response) => Message::from_vec(&response.datagram()).expect("readable"),
+        Reply::Forward(_) => panic!("others are asked"),
     }
 }
 
@@ -294,12 +298,12 @@ fn odd_messages_have_their_codes() {
 /// Goal: an answer that does not fit says so, and is whole over a stream.
 #[test]
 fn long_answers_are_cut_to_what_the_client_takes() {
-    let mut few = Few::default();
-    few.add_service("many", json!({"type": "ClusterIP", "clusterIP": "None"}));
+    let mut fake = FakeCluster::default();
+    fake.add_service("many", json!({"type": "ClusterIP", "clusterIP": "None"}));
     let endpoints: Vec<Value> =
         (1..=100).map(|last| json!({"addresses": [format!("10.244.0.{last}")]})).collect();
-    few.add_slice("many", json!(null), json!(endpoints));
-    let responder = responder(few, Vec::new());
+    fake.add_slice("many", json!(null), json!(endpoints));
+    let responder = responder(fake, Vec::new());
     let mut message = question("many.default.svc.cluster.local.", RecordType::A);
     let plain = now(&responder, &message);
     assert!(plain.metadata.truncation && plain.answers.len() < 40, "{}", plain.answers.len());
@@ -309,12 +313,12 @@ fn long_answers_are_cut_to_what_the_client_takes() {
         wide.metadata.truncation && wide.answers.len() > plain.answers.len() && wide.edns.is_some()
     );
     let bytes = message.to_vec().expect("a message");
-    let Some(Reply::Now(response)) = responder.read(&bytes) else { panic!("others are asked") };
+    let Some(Reply::Ready(response)) = responder.read(&bytes) else { panic!("others are asked") };
     let whole = Message::from_vec(&response.framed()[2..]).expect("readable");
     assert_eq!((whole.answers.len(), whole.metadata.truncation), (100, false));
 }
 
-/// Goal: other names are asked of the node's resolvers, and an outage there is told as one.
+/// Goal: other names are forwarded to the node's resolvers, and an outage there gives SERVFAIL.
 #[tokio::test]
 async fn other_names_are_asked_of_the_nodes_resolvers() {
     let socket = tokio::net::UdpSocket::bind(("127.0.0.1", 0)).await.expect("a port");
@@ -332,15 +336,17 @@ async fn other_names_are_asked_of_the_nodes_resolvers() {
             socket.send_to(&bytes, client).await.expect("sent");
         }
     };
-    let ask = async {
+    let queries = async {
         for (servers, code) in
             [(vec![upstream], ResponseCode::NoError), (vec![], ResponseCode::ServFail)]
         {
             let responder = responder(cluster(), servers);
             for (name, records) in [("example.com.", 1), ("away.default.svc.cluster.local.", 2)] {
                 let bytes = question(name, RecordType::A).to_vec().expect("a message");
-                let Some(Reply::After(open)) = responder.read(&bytes) else { panic!("{name}") };
-                let answer = responder.finish(open).await.datagram();
+                let Some(Reply::Forward(pending)) = responder.read(&bytes) else {
+                    panic!("{name}")
+                };
+                let answer = responder.finish(pending).await.datagram();
                 let answer = Message::from_vec(&answer).expect("readable");
                 assert_eq!(answer.metadata.response_code, code, "{name}");
                 let failed = usize::from(code != ResponseCode::NoError);
@@ -350,6 +356,6 @@ async fn other_names_are_asked_of_the_nodes_resolvers() {
     };
     tokio::select! {
         () = serve => {}
-        () = ask => {}
+        () = queries => {}
     }
 }

@@ -1,5 +1,4 @@
-//! What the cluster's own names stand for: Kubernetes' DNS specification, version 1.1. No sockets, no
-//! clock.
+//! The cluster's DNS zone, per the Kubernetes DNS specification 1.1. No sockets, no clock.
 //!
 //! | name, below the cluster's domain | stands for |
 //! |---|---|
@@ -8,8 +7,8 @@
 //! | `_port._protocol.service.namespace.svc` | the same addresses, and their port as SRV |
 //! | `10-244-0-7.namespace.pod` | the address that the name says |
 //!
-//! A name that exists without a record of the type asked for is "no data"; it must not be "no such
-//! name", or resolvers would take the denial for the other types too.
+//! A name that exists without a record of the queried type gives NODATA. With NXDOMAIN, resolvers
+//! would assume that the other types are absent too.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -24,13 +23,13 @@ use client::view::{EndpointSlice, Service};
 
 /// How long a client may keep an answer, in seconds: endpoints come and go.
 const TTL: u32 = 5;
-/// The specification's version never changes under a name that says it.
+/// The TTL of the `dns-version` record, which never changes.
 const VERSION_TTL: u32 = 28_800;
 const VERSION: &str = "1.1.0";
-/// External names may lead from one to the next; a longer chain is a loop.
+/// The longest chain of ExternalName Services; a longer chain counts as a loop.
 const ALIASES_MAX: usize = 8;
 
-/// The objects that names are made of.
+/// The objects that DNS records are derived from.
 pub(super) trait Objects {
     fn has_namespace(&self, name: &str) -> bool;
     fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>>;
@@ -41,34 +40,34 @@ pub(super) trait Objects {
     fn slices_at(&self, address: IpAddr) -> Vec<(String, String, Arc<EndpointSlice>)>;
 }
 
-/// What is to be said to a question.
+/// The result of a lookup in the zone.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Answer {
-    /// Records of the name, and others that save the client a question.
+pub(super) enum Lookup {
+    /// The answer records, and the additional records.
     Records(Vec<Record>, Vec<Record>),
     /// The name exists and has no record of this type.
     NoData,
-    /// There is no such name.
+    /// The name does not exist (NXDOMAIN).
     NoName,
-    /// The name stands for one outside the cluster: these records, and whatever that one has.
+    /// CNAME records that lead to this name outside the cluster, which is resolved upstream.
     Alias(Vec<Record>, Name),
     /// Not a name of this cluster.
     Elsewhere,
 }
 
-/// The cluster's names.
+/// The zone of the cluster's domain, and the reverse names of its addresses.
 #[derive(Debug, Clone)]
 pub(super) struct Zone {
     domain: Name,
-    /// The ranges of pods and Services: nobody else can name their addresses.
+    /// The pod and Service ranges, whose reverse lookups are never forwarded.
     ranges: [Cidr; 2],
     /// The name server's own address.
     server: Ipv4Addr,
 }
 
-/// What a name stands for, before the type asked for is looked at.
-enum Found {
-    /// Nothing but names below it.
+/// The data at a name, for all record types.
+enum Entry {
+    /// The name only has names below it.
     Parent,
     Version,
     Targets(Vec<Target>),
@@ -86,15 +85,15 @@ struct Target {
     port: Option<u16>,
 }
 
-/// Which targets of a Service are asked for.
+/// Selects the targets of a Service that a query names.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Pick<'a> {
+enum TargetFilter<'a> {
     All,
     Host(&'a str),
     Port { name: &'a str, protocol: &'a str },
 }
 
-impl Pick<'_> {
+impl TargetFilter<'_> {
     fn has_port(self, name: Option<&str>, protocol: Option<&str>) -> bool {
         let Self::Port { name: wanted, protocol: by } = self else { return true };
         name.unwrap_or_default().eq_ignore_ascii_case(wanted)
@@ -109,42 +108,43 @@ impl Zone {
     }
 
     /// Answers one question.
-    pub(super) fn answer(&self, name: &Name, kind: RecordType, objects: &impl Objects) -> Answer {
+    pub(super) fn answer(&self, name: &Name, kind: RecordType, objects: &impl Objects) -> Lookup {
         if !self.domain.zone_of(name) {
             return self.reverse(name, kind, objects);
         }
         let (mut aliases, mut name) = (Vec::new(), name.clone());
         while aliases.len() < ALIASES_MAX {
             let alias = match self.find(&name, objects) {
-                None if aliases.is_empty() => return Answer::NoName,
+                None if aliases.is_empty() => return Lookup::NoName,
                 None => break,
-                Some(Found::Alias(alias)) => alias,
+                Some(Entry::Alias(alias)) => alias,
                 Some(found) => return self.records(&name, kind, &found, aliases),
             };
-            let Ok(target) = fully_qualified(&alias) else { return Answer::NoName };
+            let Ok(target) = fully_qualified(&alias) else { return Lookup::NoName };
             aliases.push(record(&name, TTL, RData::CNAME(CNAME(target.clone()))));
             match kind {
-                RecordType::CNAME => return Answer::Records(aliases, Vec::new()),
+                RecordType::CNAME => return Lookup::Records(aliases, Vec::new()),
                 RecordType::A | RecordType::AAAA => {}
-                _ => return Answer::NoData,
+                _ => return Lookup::NoData,
             }
             if !self.domain.zone_of(&target) {
-                return Answer::Alias(aliases, target);
+                return Lookup::Alias(aliases, target);
             }
             name = target;
         }
-        // An alias that leads nowhere is an alias without an address.
-        Answer::Records(aliases, Vec::new())
+        // A dangling CNAME is returned without an address.
+        Lookup::Records(aliases, Vec::new())
     }
 
-    /// The record that says who answers for the zone; it goes with every "no".
+    /// The zone's SOA record, which accompanies every negative response.
     pub(super) fn authority(&self) -> Record {
-        let (primary, mail) = (self.below(&["ns", "dns"]), self.below(&["hostmaster"]));
+        let (primary, mail) =
+            (self.name_in_zone(&["ns", "dns"]), self.name_in_zone(&["hostmaster"]));
         let soa = SOA::new(primary, mail, 1, 7200, 1800, 86_400, TTL);
         record(&self.domain, TTL, RData::SOA(soa))
     }
 
-    fn find(&self, name: &Name, objects: &impl Objects) -> Option<Found> {
+    fn find(&self, name: &Name, objects: &impl Objects) -> Option<Entry> {
         let own = name.iter().count() - self.domain.iter().count();
         let labels: Vec<String> = name
             .iter()
@@ -153,21 +153,23 @@ impl Zone {
             .collect();
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
         match labels[..] {
-            [] | ["dns" | "svc" | "pod"] => Some(Found::Parent),
-            ["dns-version"] => Some(Found::Version),
+            [] | ["dns" | "svc" | "pod"] => Some(Entry::Parent),
+            ["dns-version"] => Some(Entry::Version),
             ["ns", "dns"] => {
                 let host = vec!["ns".to_owned(), "dns".to_owned()];
-                Some(Found::Targets(vec![Target { host, address: self.server.into(), port: None }]))
+                Some(Entry::Targets(vec![Target { host, address: self.server.into(), port: None }]))
             }
-            [namespace, "svc" | "pod"] => objects.has_namespace(namespace).then_some(Found::Parent),
+            [namespace, "svc" | "pod"] => objects.has_namespace(namespace).then_some(Entry::Parent),
             [address, namespace, "pod"] => pod(address, namespace, objects),
-            [name, namespace, "svc"] => service(name, namespace, Pick::All, objects),
-            [host, name, namespace, "svc"] => service(name, namespace, Pick::Host(host), objects),
+            [name, namespace, "svc"] => service(name, namespace, TargetFilter::All, objects),
+            [host, name, namespace, "svc"] => {
+                service(name, namespace, TargetFilter::Host(host), objects)
+            }
             [port, protocol, name, namespace, "svc"] => {
                 let (name_of_port, protocol) =
                     (port.strip_prefix('_')?, protocol.strip_prefix('_')?);
-                let pick = Pick::Port { name: name_of_port, protocol };
-                service(name, namespace, pick, objects)
+                let target_filter = TargetFilter::Port { name: name_of_port, protocol };
+                service(name, namespace, target_filter, objects)
             }
             _ => None,
         }
@@ -177,46 +179,47 @@ impl Zone {
         &self,
         name: &Name,
         kind: RecordType,
-        found: &Found,
+        found: &Entry,
         mut before: Vec<Record>,
-    ) -> Answer {
+    ) -> Lookup {
         let mut extra = Vec::new();
         let aliased = !before.is_empty();
         match (found, kind) {
-            (Found::Targets(targets), RecordType::A | RecordType::AAAA) => {
+            (Entry::Targets(targets), RecordType::A | RecordType::AAAA) => {
                 let addresses: BTreeSet<IpAddr> = targets.iter().map(|one| one.address).collect();
                 let data =
                     addresses.into_iter().map(address).filter(|data| data.record_type() == kind);
                 before.extend(data.map(|data| record(name, TTL, data)));
             }
-            (Found::Targets(targets), RecordType::SRV) => {
-                (before, extra) = self.services(name, targets);
+            (Entry::Targets(targets), RecordType::SRV) => {
+                (before, extra) = self.srv_records(name, targets);
             }
-            (Found::Version, RecordType::TXT) => {
+            (Entry::Version, RecordType::TXT) => {
                 let text = TXT::try_from(VERSION.to_owned()).expect("a short text");
                 before.push(record(name, VERSION_TTL, RData::TXT(text)));
             }
-            (Found::Parent, RecordType::SOA) if *name == self.domain => {
+            (Entry::Parent, RecordType::SOA) if *name == self.domain => {
                 before.push(self.authority());
             }
-            (Found::Parent, RecordType::NS) if *name == self.domain => {
-                let server = self.below(&["ns", "dns"]);
+            (Entry::Parent, RecordType::NS) if *name == self.domain => {
+                let server = self.name_in_zone(&["ns", "dns"]);
                 extra.push(record(&server, TTL, address(self.server.into())));
                 before.push(record(name, TTL, RData::NS(NS(server))));
             }
             _ => {}
         }
-        if before.is_empty() && !aliased { Answer::NoData } else { Answer::Records(before, extra) }
+        if before.is_empty() && !aliased { Lookup::NoData } else { Lookup::Records(before, extra) }
     }
 
     /// SRV records of equal weight, and the addresses of the names in them.
-    fn services(&self, name: &Name, targets: &[Target]) -> (Vec<Record>, Vec<Record>) {
+    fn srv_records(&self, name: &Name, targets: &[Target]) -> (Vec<Record>, Vec<Record>) {
         let with_port: BTreeSet<(&Target, u16)> =
             targets.iter().filter_map(|target| Some((target, target.port?))).collect();
         let weight = 100 / u16::try_from(with_port.len().clamp(1, 100)).unwrap_or(100);
         let (mut records, mut addresses) = (Vec::new(), BTreeSet::new());
         for (target, port) in with_port {
-            let host = self.below(&target.host.iter().map(String::as_str).collect::<Vec<_>>());
+            let host =
+                self.name_in_zone(&target.host.iter().map(String::as_str).collect::<Vec<_>>());
             let data = RData::SRV(SRV::new(0, weight, port, host.clone()));
             records.push(record(name, TTL, data));
             addresses.insert((host, target.address));
@@ -225,23 +228,22 @@ impl Zone {
         (records, extra.collect())
     }
 
-    /// Names of addresses. Those that the cluster cannot name are asked for elsewhere, unless they are
-    /// in its own ranges.
-    fn reverse(&self, name: &Name, kind: RecordType, objects: &impl Objects) -> Answer {
-        let Some(address) = reversed(name) else { return Answer::Elsewhere };
+    /// A reverse lookup. An unknown address is forwarded, unless it is in the cluster's ranges.
+    fn reverse(&self, name: &Name, kind: RecordType, objects: &impl Objects) -> Lookup {
+        let Some(address) = reversed(name) else { return Lookup::Elsewhere };
         let names = match objects.service_at(address) {
-            Some((namespace, service)) => vec![self.below(&[&service, &namespace, "svc"])],
+            Some((namespace, service)) => vec![self.name_in_zone(&[&service, &namespace, "svc"])],
             None => self.hosts_at(address, objects),
         };
         let own = |range: &Cidr| matches!(address, IpAddr::V4(address) if range.contains(address));
         match (names.is_empty(), kind) {
-            (true, _) if self.ranges.iter().any(own) => Answer::NoName,
-            (true, _) => Answer::Elsewhere,
+            (true, _) if self.ranges.iter().any(own) => Lookup::NoName,
+            (true, _) => Lookup::Elsewhere,
             (false, RecordType::PTR) => {
                 let data = names.into_iter().map(|host| RData::PTR(PTR(host)));
-                Answer::Records(data.map(|data| record(name, TTL, data)).collect(), Vec::new())
+                Lookup::Records(data.map(|data| record(name, TTL, data)).collect(), Vec::new())
             }
-            (false, _) => Answer::NoData,
+            (false, _) => Lookup::NoData,
         }
     }
 
@@ -249,24 +251,26 @@ impl Zone {
         let mut names = BTreeSet::new();
         for (namespace, service, slice) in objects.slices_at(address) {
             let held = ready(&slice).filter(|(_, at)| *at == address);
-            names.extend(held.map(|(host, _)| self.below(&[&host, &service, &namespace, "svc"])));
+            names.extend(
+                held.map(|(host, _)| self.name_in_zone(&[&host, &service, &namespace, "svc"])),
+            );
         }
         names.into_iter().collect()
     }
 
-    fn below(&self, labels: &[&str]) -> Name {
+    fn name_in_zone(&self, labels: &[&str]) -> Name {
         let name = Name::from_labels(labels.iter().map(|label| label.as_bytes()));
         let name = name.and_then(|name| name.append_domain(&self.domain));
-        // Names of objects are DNS labels, and a chain of them that is too long has no name.
+        // Object names are valid DNS labels, so this fails only if the whole name is too long.
         name.unwrap_or_else(|_| self.domain.clone())
     }
 }
 
-/// The address that a pod's name says; whether a pod has it is not looked at.
-fn pod(text: &str, namespace: &str, objects: &impl Objects) -> Option<Found> {
+/// The address encoded in a pod's DNS name. Does not check that a pod has it.
+fn pod(text: &str, namespace: &str, objects: &impl Objects) -> Option<Entry> {
     let address = parse_dashed(text).filter(|_| objects.has_namespace(namespace))?;
     let host = vec![text.to_owned(), namespace.to_owned(), "pod".to_owned()];
-    Some(Found::Targets(vec![Target { host, address, port: None }]))
+    Some(Entry::Targets(vec![Target { host, address, port: None }]))
 }
 
 fn parse_dashed(text: &str) -> Option<IpAddr> {
@@ -274,29 +278,35 @@ fn parse_dashed(text: &str) -> Option<IpAddr> {
     v4.or_else(|| text.replace('-', ":").parse().ok())
 }
 
-fn service(name: &str, namespace: &str, pick: Pick<'_>, objects: &impl Objects) -> Option<Found> {
+fn service(
+    name: &str,
+    namespace: &str,
+    target_filter: TargetFilter<'_>,
+    objects: &impl Objects,
+) -> Option<Entry> {
     let service = objects.service(namespace, name)?;
     let spec = &service.spec;
     if spec.kind == "ExternalName" {
-        let is_name = pick == Pick::All && spec.external_name.parse::<IpAddr>().is_err();
-        return is_name.then(|| Found::Alias(spec.external_name.clone()));
+        let is_name =
+            target_filter == TargetFilter::All && spec.external_name.parse::<IpAddr>().is_err();
+        return is_name.then(|| Entry::Alias(spec.external_name.clone()));
     }
     let host = [name, namespace, "svc"].map(str::to_owned).to_vec();
     let targets: Vec<Target> = match spec.cluster_ip.parse::<IpAddr>() {
-        Ok(address) if !matches!(pick, Pick::Host(_)) => {
+        Ok(address) if !matches!(target_filter, TargetFilter::Host(_)) => {
             let picked = spec.ports.iter().filter(|port| {
                 let protocol = Some(port.protocol.as_str()).filter(|text| !text.is_empty());
-                pick.has_port(Some(&port.name), protocol)
+                target_filter.has_port(Some(&port.name), protocol)
             });
             let target = |port: i64| Target { host: host.clone(), address, port: number(port) };
             picked.map(|port| target(port.port)).collect()
         }
         _ => {
             let slices = objects.slices(namespace, name);
-            slices.iter().flat_map(|slice| endpoints(slice, pick, &host)).collect()
+            slices.iter().flat_map(|slice| endpoints(slice, target_filter, &host)).collect()
         }
     };
-    (!targets.is_empty()).then_some(Found::Targets(targets))
+    (!targets.is_empty()).then_some(Entry::Targets(targets))
 }
 
 fn number(port: i64) -> Option<u16> {
@@ -304,23 +314,27 @@ fn number(port: i64) -> Option<u16> {
 }
 
 /// The endpoints of a slice that are picked, once for each of their ports.
-fn endpoints(slice: &EndpointSlice, pick: Pick<'_>, service: &[String]) -> Vec<Target> {
+fn endpoints(
+    slice: &EndpointSlice,
+    target_filter: TargetFilter<'_>,
+    service: &[String],
+) -> Vec<Target> {
     let text = |port: &Value, field: &str| port[field].as_str().map(str::to_owned);
     let ports: Vec<Option<u16>> = slice
         .ports
         .iter()
         .filter(|port| {
             let (name, protocol) = (text(port, "name"), text(port, "protocol"));
-            pick.has_port(name.as_deref(), protocol.as_deref())
+            target_filter.has_port(name.as_deref(), protocol.as_deref())
         })
         .map(|port| port["port"].as_i64().and_then(number))
         .collect();
     // A headless Service may have no ports at all; its endpoints have addresses all the same.
-    let portless = slice.ports.is_empty() && !matches!(pick, Pick::Port { .. });
+    let portless = slice.ports.is_empty() && !matches!(target_filter, TargetFilter::Port { .. });
     let ports = if portless { vec![None] } else { ports };
-    let picked = ready(slice).filter(|(host, _)| match pick {
-        Pick::Host(wanted) => host == wanted,
-        Pick::All | Pick::Port { .. } => true,
+    let picked = ready(slice).filter(|(host, _)| match target_filter {
+        TargetFilter::Host(wanted) => host == wanted,
+        TargetFilter::All | TargetFilter::Port { .. } => true,
     });
     picked
         .flat_map(|(host, address)| {
@@ -330,7 +344,7 @@ fn endpoints(slice: &EndpointSlice, pick: Pick<'_>, service: &[String]) -> Vec<T
         .collect()
 }
 
-/// Host name and address of each endpoint that is ready, or does not say.
+/// The host name and address of each endpoint whose `ready` condition is true or absent.
 fn ready(slice: &EndpointSlice) -> impl Iterator<Item = (String, IpAddr)> {
     let ready = slice.endpoints.iter().filter(|one| one["conditions"]["ready"] != false);
     ready.flat_map(|endpoint| {
@@ -344,7 +358,7 @@ fn ready(slice: &EndpointSlice) -> impl Iterator<Item = (String, IpAddr)> {
     })
 }
 
-/// The address whose name a reverse question asks for.
+/// The address in a reverse lookup's name.
 fn reversed(name: &Name) -> Option<IpAddr> {
     let range = name.parse_arpa_name().ok()?;
     (range.prefix_len() == range.max_prefix_len()).then(|| range.addr())

@@ -1,7 +1,7 @@
 //! The annotations of ingress-nginx, read into options. Pure.
 //!
-//! One that is invalid, or unsupported and meant to restrict access, is an error: its Ingress answers
-//! 503 instead of letting everybody in.
+//! An invalid annotation is an error, and so is an unsupported annotation that restricts access:
+//! the Ingress then answers 503 instead of admitting everybody.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -67,7 +67,7 @@ pub(super) struct Affinity {
     pub(super) secure: bool,
 }
 
-/// Which requests a second backend takes from the first.
+/// Selects the requests that go to a canary backend.
 #[derive(Debug, Default)]
 pub(super) struct Canary {
     header: Option<HeaderName>,
@@ -158,7 +158,7 @@ impl Options {
         }
     }
 
-    /// Only what decides which requests an Ingress gets.
+    /// Parses only the options that decide which requests an Ingress matches.
     pub(super) fn matching_only(annotations: &BTreeMap<String, String>) -> Self {
         let read = &mut Reader::new(annotations);
         let regex = read.flag("use-regex", false) != Ok(false);
@@ -256,13 +256,13 @@ impl Canary {
 
     /// The header decides, then the cookie, then the weight.
     pub(super) fn takes(&self, headers: &HeaderMap, random: u32) -> bool {
-        let wish = |text: &str| ["always", "never"].contains(&text).then_some(text == "always");
+        let forced = |text: &str| ["always", "never"].contains(&text).then_some(text == "always");
         let header = self.header.as_ref().and_then(|name| headers.get(name)?.to_str().ok());
         let by_header = header.and_then(|value| match &self.pattern {
             Some(pattern) => pattern.is_match(value).then_some(true),
-            None => wish(value),
+            None => forced(value),
         });
-        let by_cookie = || wish(cookie(headers, self.cookie.as_ref()?)?);
+        let by_cookie = || forced(cookie(headers, self.cookie.as_ref()?)?);
         by_header.or_else(by_cookie).unwrap_or_else(|| random % self.total.max(100) < self.weight)
     }
 }

@@ -19,7 +19,7 @@ pub(super) struct Users(BTreeMap<Vec<u8>, Arc<User>>);
 
 struct User {
     hash: String,
-    /// A quick digest of the password, once it has been seen.
+    /// A fast digest of the password, cached after the first successful check.
     verified: OnceLock<[u8; 32]>,
 }
 

@@ -21,7 +21,7 @@ use super::upstream::{Lease, without_waker};
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Box<dyn std::error::Error + Send + Sync>>>>;
 
-/// How an upload goes, for who waits for the response.
+/// The progress of a request body, shared with the [`Watchdog`].
 struct Upload {
     last_frame: Mutex<Instant>,
     too_large: AtomicBool,
@@ -76,7 +76,7 @@ impl Body for RequestBody {
     }
 }
 
-/// Ends a wait for the backend during which nothing is uploaded either.
+/// Times out a wait for the backend, unless the upload is making progress.
 pub(super) struct Watchdog {
     timeout: Duration,
     upload: Option<Arc<Upload>>,
@@ -105,13 +105,13 @@ impl Watchdog {
         self.upload.as_ref().is_some_and(|upload| upload.too_large.load(Ordering::Relaxed))
     }
 
-    /// Whether the connection has let go of the request's body.
+    /// Whether the connection has dropped the request body.
     fn upload_ended(&self) -> bool {
         self.upload.as_ref().is_none_or(|upload| Arc::strong_count(upload) == 1)
     }
 }
 
-/// A backend's body, or a text of the proxy's own.
+/// A backend's response body, or a text that the proxy generated.
 pub(super) struct ResponseBody {
     download: Option<Box<Download>>,
     text: Option<Bytes>,
@@ -196,7 +196,7 @@ impl Drop for ResponseBody {
             && (download.ended || download.body.is_end_stream())
             && download.watchdog.upload_ended()
         {
-            download.lease.give_back();
+            download.lease.return_to_pool();
         }
     }
 }

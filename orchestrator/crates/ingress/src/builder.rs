@@ -1,5 +1,5 @@
-//! Makes a routing table from the cluster's objects. What did not change is taken over from the last
-//! one: compiled rules, parsed Secrets, and endpoints with their open connections.
+//! Builds a routing table from the cluster's objects. Unchanged parts of the previous table are
+//! reused: compiled rules, parsed Secrets, and endpoints with their open connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -38,7 +38,7 @@ pub(super) struct Builder {
     last: Parts,
 }
 
-/// What one table is made of.
+/// The reusable parts of one table.
 #[derive(Default)]
 struct Parts {
     references: BTreeSet<Reference>,
@@ -66,7 +66,7 @@ impl Builder {
         self.last.references.contains(object)
     }
 
-    /// Of Ingresses that conflict, the earlier one wins.
+    /// Builds a table. If two Ingresses conflict, the earlier one wins.
     pub(super) async fn build(
         &mut self,
         ingresses: &[Arc<Ingress>],
@@ -88,9 +88,9 @@ impl Builder {
     }
 
     fn compile(&self, ingress: &Arc<Ingress>) -> Arc<Compiled> {
-        let known = self.last.compiled.get(&ingress.meta.uid);
-        let known = known.filter(|known| Arc::ptr_eq(&known.source, ingress));
-        known.cloned().unwrap_or_else(|| Arc::new(Compiled::new(Arc::clone(ingress))))
+        let cached = self.last.compiled.get(&ingress.meta.uid);
+        let cached = cached.filter(|cached| Arc::ptr_eq(&cached.source, ingress));
+        cached.cloned().unwrap_or_else(|| Arc::new(Compiled::new(Arc::clone(ingress))))
     }
 
     async fn add_routes(
@@ -153,7 +153,7 @@ impl Builder {
             if hosts.is_empty() {
                 hosts.extend(ingress.rules.iter().map(|rule| &rule.host));
             }
-            hosts.into_iter().for_each(|host| table.secure(host, certificate.clone()));
+            hosts.into_iter().for_each(|host| table.add_tls_host(host, certificate.clone()));
             certificates.extend(certificate);
         }
         // A host that no entry lists takes a certificate that is valid for it.
@@ -161,7 +161,7 @@ impl Builder {
             if !table.has_tls(host, &ingress.source)
                 && let Some(valid) = certificates.iter().find(|one| tls::is_valid_for(one, host))
             {
-                table.secure(host, Some(Arc::clone(valid)));
+                table.add_tls_host(host, Some(Arc::clone(valid)));
             }
         }
         Ok(warnings)
@@ -171,10 +171,11 @@ impl Builder {
         parts.references.insert(Reference::Secret(key.clone()));
         let meta = self.secrets.meta(&key).filter(|meta| meta.malformed.is_none());
         let Some(meta) = meta else { return Ok(None) };
-        let known = parts.secrets.get(&key).or_else(|| self.last.secrets.get(&key));
-        let known = known.filter(|known| known.object.resource_version() >= Some(meta.revision));
-        let secret = match known.cloned() {
-            Some(known) => Some(known),
+        let cached = parts.secrets.get(&key).or_else(|| self.last.secrets.get(&key));
+        let cached =
+            cached.filter(|cached| cached.object.resource_version() >= Some(meta.revision));
+        let secret = match cached.cloned() {
+            Some(cached) => Some(cached),
             None => self.registry.find(&SECRET, &key).await?.map(|object| {
                 Arc::new(Secret { object, certificate: OnceLock::new(), users: Default::default() })
             }),
@@ -206,15 +207,15 @@ impl Builder {
             let slices = self.slices.by(Index::Service, &name.0.to_string());
             let addresses = crate::endpoints::of_tcp_port(&slices, &port.name).into_iter();
             let endpoints = addresses.filter(|address| is_routable(address.ip())).map(|address| {
-                let known = self.last.endpoints.get(&address).cloned();
-                let new = || known.unwrap_or_else(|| Arc::new(Endpoint::new(address)));
+                let cached = self.last.endpoints.get(&address).cloned();
+                let new = || cached.unwrap_or_else(|| Arc::new(Endpoint::new(address)));
                 Arc::clone(parts.endpoints.entry(address).or_insert_with(new))
             });
             let last = self.last.backends.get(name);
             Arc::new(Backend {
                 endpoints: endpoints.collect(),
                 protocol: port.app_protocol.as_deref().and_then(Protocol::parse),
-                turn: last.map(|last| Arc::clone(&last.turn)).unwrap_or_default(),
+                next_index: last.map(|last| Arc::clone(&last.next_index)).unwrap_or_default(),
             })
         });
         Ok(Arc::clone(backend))
@@ -234,7 +235,7 @@ fn not_found<T>() -> Result<T, String> {
 struct Secret {
     object: Object,
     certificate: OnceLock<Result<Arc<CertifiedKey>, String>>,
-    /// As a file, and as a map.
+    /// Parsed as an htpasswd file, and as an `auth-map`.
     users: [OnceLock<Result<Arc<Users>, String>>; 2],
 }
 

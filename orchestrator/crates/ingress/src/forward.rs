@@ -1,4 +1,5 @@
-//! One request: find its route, answer what the annotations answer, pass the rest to a backend.
+//! Handles one request: finds its route, applies redirects, CORS and authentication, and proxies
+//! it.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use super::table::{Route, Table};
 use super::upstream::{Backend, Protocol};
 use super::{headers, lock};
 
-/// Where cert-manager proves a name, before there is a certificate.
+/// The path of ACME HTTP-01 challenges, which cert-manager serves before a certificate exists.
 const ACME: &[u8] = b"/.well-known/acme-challenge/";
 
 type Reply = Response<ResponseBody>;
@@ -112,7 +113,7 @@ fn find(table: &Table, client: &Client, head: &mut Parts) -> Result<Routed, Stat
         Some(to) if !pattern.text.is_empty() && *to != pattern.text => {
             Some(pattern.rewrite(&path.bytes, to).ok_or(BAD)?)
         }
-        _ => path.climbed.then(|| path.encode()),
+        _ => path.has_dot_dot.then(|| path.encode()),
     };
     let target = match rewritten {
         Some(mut made) => {
@@ -182,10 +183,11 @@ async fn proxy(
     let (mut response, nth) = backend.send(request, sticky, protocol, options).await?;
     *response.version_mut() = Version::HTTP_11;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let (_, near) = upgrade.ok_or(StatusCode::BAD_GATEWAY)?;
-        let far = hyper::upgrade::on(&mut response);
-        let far = response.body_mut().upgraded(far).await.ok_or(StatusCode::BAD_GATEWAY)?;
-        *lock(&client.tunnel) = Some((near, far));
+        let (_, client_side) = upgrade.ok_or(StatusCode::BAD_GATEWAY)?;
+        let backend_side = hyper::upgrade::on(&mut response);
+        let backend_side =
+            response.body_mut().upgraded(backend_side).await.ok_or(StatusCode::BAD_GATEWAY)?;
+        *lock(&client.tunnel) = Some((client_side, backend_side));
     } else {
         headers::strip(response.headers_mut(), |_| false);
     }
@@ -244,7 +246,7 @@ fn affinity_cookie(route: &Route, client: &Client, id: &str) -> Option<HeaderVal
     format!("{name}={id}; Path={path}{}{secure}; HttpOnly", affinity.attributes).parse().ok()
 }
 
-/// A response of the proxy's own.
+/// A response that the proxy generates itself.
 fn plain(status: StatusCode) -> Reply {
     let text = (status.as_u16() >= 400).then(|| format!("{status}\n").into());
     let mut response = Response::new(ResponseBody::text(text));

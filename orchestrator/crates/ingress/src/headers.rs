@@ -1,4 +1,4 @@
-//! What a proxy removes from headers and adds to them.
+//! The headers that the proxy removes and adds.
 
 use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -17,35 +17,38 @@ fn items(headers: &HeaderMap, name: HeaderName, separator: u8) -> impl Iterator<
     items.filter_map(|item| str::from_utf8(item.trim_ascii()).ok())
 }
 
-/// The protocol that the client wants to switch to. Never h2c, whose requests would pass no rule.
+/// The protocol that the client wants to upgrade to. Never h2c, whose requests would bypass
+/// routing.
 pub(super) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     let wanted = headers.get(UPGRADE)?;
-    let asked = items(headers, CONNECTION, b',').any(|item| item.eq_ignore_ascii_case("upgrade"));
-    (asked && !wanted.to_str().ok()?.to_ascii_lowercase().contains("h2")).then(|| wanted.clone())
+    let requested =
+        items(headers, CONNECTION, b',').any(|item| item.eq_ignore_ascii_case("upgrade"));
+    (requested && !wanted.to_str().ok()?.to_ascii_lowercase().contains("h2"))
+        .then(|| wanted.clone())
 }
 
 /// Removes the hop-by-hop headers, and those that `also` picks.
 pub(super) fn strip(headers: &mut HeaderMap, also: impl Fn(&str) -> bool) {
-    let mut doomed: Vec<HeaderName> = Vec::new();
+    let mut to_remove: Vec<HeaderName> = Vec::new();
     for name in headers.keys() {
         match name.as_str() {
             "connection" => {
                 let named = items(headers, CONNECTION, b',').filter(|item| *item != "keep-alive");
-                doomed.extend(named.filter_map(|item| item.parse::<HeaderName>().ok()));
+                to_remove.extend(named.filter_map(|item| item.parse::<HeaderName>().ok()));
             }
-            "transfer-encoding" => doomed.push(CONTENT_LENGTH),
+            "transfer-encoding" => to_remove.push(CONTENT_LENGTH),
             "keep-alive" | "proxy-connection" | "te" | "upgrade" => {}
             other if also(other) => {}
             _ => continue,
         }
-        doomed.push(name.clone());
+        to_remove.push(name.clone());
     }
-    for name in doomed {
+    for name in to_remove {
         headers.remove(name);
     }
 }
 
-/// Makes a client's headers those for the backend. What it says of its own origin is not believed.
+/// Rewrites a client's headers for the backend. Its own forwarding headers are not trusted.
 pub(super) fn forward(
     headers: &mut HeaderMap,
     host: HeaderValue,
@@ -54,7 +57,7 @@ pub(super) fn forward(
 ) {
     let trailers = items(headers, TE, b',').any(|item| item == "trailers");
     strip(headers, |name| {
-        // CGI and its heirs read `_` as `-`, and `Proxy` as HTTP_PROXY.
+        // CGI and its successors read `_` as `-`, and `Proxy` as HTTP_PROXY.
         name.starts_with("x-forwarded")
             || name.starts_with("x_forwarded")
             || matches!(name, "x_real_ip" | "x-real_ip" | "x_real-ip")

@@ -41,7 +41,7 @@ use client::{Context, Controller as _, Severity, controller};
 use publish::Publisher;
 use server::{Scheme, Server};
 
-/// Changes that arrive within a pause of these bounds share one new table.
+/// Bounds of the delay between two table builds, which batches the changes in between.
 const BATCH: Duration = Duration::from_millis(20);
 const BATCH_MAX: Duration = Duration::from_millis(200);
 /// Pause before a port in use, or a Secret that could not be read, is tried again.
@@ -58,7 +58,7 @@ pub struct Config {
     pub https_port: u16,
 }
 
-/// Serves until the context stops. `bound` is dropped once existing Ingresses have had their ports.
+/// Serves until the context stops. `bound` is dropped after the first attempt to bind the ports.
 pub async fn run(context: Context, config: Config, bound: oneshot::Sender<()>) -> io::Result<()> {
     let publisher = Publisher::new(&context, config.advertise);
     let mut proxy = Proxy {
@@ -86,7 +86,7 @@ pub async fn withdraw(context: &Context, advertise: IpAddr) -> Result<(), client
     publisher.withdraw(&context.api(Publisher::NAME)).await
 }
 
-/// Keeps routing table and listeners as the objects ask.
+/// Keeps the routing table and the listeners in sync with the objects.
 struct Proxy<'a> {
     context: &'a Context,
     publisher: &'a Publisher,
@@ -96,7 +96,7 @@ struct Proxy<'a> {
     reported: Problems,
 }
 
-/// The objects that changed since the last look. `None` stands for one that always matters.
+/// The objects that changed since the last build. `None` forces a rebuild.
 #[derive(Default)]
 struct Changes {
     objects: Mutex<BTreeSet<Option<Reference>>>,
@@ -161,7 +161,7 @@ impl Proxy<'_> {
         }
         let Config { listen, http_port, https_port, .. } = self.config;
         let ports = [(Scheme::Http, http_port), (Scheme::Https, https_port)];
-        let ports = ports.map(|(scheme, port)| (scheme, port, self.rival(port)));
+        let ports = ports.map(|(scheme, port)| (scheme, port, self.conflicting_service(port)));
         let Some(server) = &mut self.server else { return Ok(true) };
         let (table, mut problems) = match self.builder.build(&ingresses).await {
             Ok(built) => built,
@@ -172,10 +172,10 @@ impl Proxy<'_> {
         };
         server.set_table(table, https_port);
         let mut failures = Vec::new();
-        for (scheme, port, rival) in ports {
-            let failure = if ingresses.is_empty() || rival.is_some() {
+        for (scheme, port, conflicting_service) in ports {
+            let failure = if ingresses.is_empty() || conflicting_service.is_some() {
                 server.close(scheme);
-                rival.map(|service| format!("it is left to Service {service}"))
+                conflicting_service.map(|service| format!("it is left to Service {service}"))
             } else {
                 server.listen(scheme, (listen, port).into()).err().map(|error| error.to_string())
             };
@@ -193,16 +193,17 @@ impl Proxy<'_> {
         Ok(failures.is_empty() || ingresses.is_empty())
     }
 
-    /// The load balancer that has the port, or waits for it beside another ingress controller.
-    fn rival(&self, port: u16) -> Option<Key> {
+    /// The LoadBalancer Service that holds the port, or waits for it while another ingress
+    /// controller is installed.
+    fn conflicting_service(&self, port: u16) -> Option<Key> {
         let (address, yields) = (self.config.advertise.to_string(), self.publisher.has_other());
-        let rival = self.builder.services.list().into_iter().find(|service| {
+        let conflicting_service = self.builder.services.list().into_iter().find(|service| {
             let mut ports = service.spec.ports.iter().filter(|one| one.protocol == "TCP");
             service.wants_load_balancer()
                 && ports.any(|one| one.port == i64::from(port))
                 && service.status.address().map_or(yields, |has| has == address)
         });
-        rival.map(|service| service.meta.key())
+        conflicting_service.map(|service| service.meta.key())
     }
 
     /// Records an event for each problem that is new.

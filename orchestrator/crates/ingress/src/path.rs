@@ -16,36 +16,36 @@ const IN_PATH: &AsciiSet = &{
     set
 };
 
-/// A path that is decoded and has no empty or dot segments: all spellings meet the same rule.
+/// A decoded path without empty or dot segments, so that all spellings match the same rule.
 pub(super) struct Normalized<'a> {
     pub(super) bytes: Cow<'a, [u8]>,
-    /// It had `..`, which a backend might resolve in another way.
-    pub(super) climbed: bool,
+    /// The path had `..`, which a backend might resolve differently.
+    pub(super) has_dot_dot: bool,
 }
 
 impl<'a> Normalized<'a> {
-    /// `None` for what is no path or leaves the root.
+    /// `None` if `raw` is not a path or escapes the root.
     pub(super) fn new(raw: &'a str) -> Option<Self> {
         let decoded: Cow<'a, [u8]> = percent_decode_str(raw).into();
         if !raw.starts_with('/') || decoded.contains(&0) {
             return None;
         }
         if !decoded.windows(2).any(|pair| pair == b"//" || pair == b"/.") {
-            return Some(Self { bytes: decoded, climbed: false });
+            return Some(Self { bytes: decoded, has_dot_dot: false });
         }
-        let (mut bytes, mut climbed, mut directory) = (Vec::new(), false, false);
+        let (mut bytes, mut has_dot_dot, mut directory) = (Vec::new(), false, false);
         for segment in decoded.split(|byte| *byte == b'/') {
             directory = matches!(segment, b"" | b"." | b"..");
             if segment == b".." {
                 bytes.truncate(bytes.iter().rposition(|byte| *byte == b'/')?);
-                climbed = true;
+                has_dot_dot = true;
             } else if !directory {
                 bytes.push(b'/');
                 bytes.extend_from_slice(segment);
             }
         }
         bytes.extend(directory.then_some(b'/'));
-        Some(Self { bytes: bytes.into(), climbed })
+        Some(Self { bytes: bytes.into(), has_dot_dot })
     }
 
     pub(super) fn encode(&self) -> String {
@@ -71,7 +71,7 @@ enum Kind {
 }
 
 impl Pattern {
-    /// That of a default backend: it matches all, and comes last.
+    /// The pattern of a default backend: it matches every path, and is tried last.
     pub(super) fn any() -> Self {
         Self { text: String::new(), kind: Kind::Start }
     }
@@ -91,7 +91,7 @@ impl Pattern {
         Ok(Self { text: if text.is_empty() { "/" } else { text }.to_owned(), kind })
     }
 
-    /// The higher one is tried first; equal ones are the same path.
+    /// Higher values are tried first; equal values mean the same path.
     pub(super) fn precedence(&self) -> (bool, usize, &str) {
         (matches!(self.kind, Kind::Exact), self.text.len(), &self.text)
     }
@@ -108,7 +108,7 @@ impl Pattern {
         }
     }
 
-    /// `target` with the groups that `path` gives it. `None` if they would lead out of the target.
+    /// Substitutes the capture groups of `path` into `target`. `None` if the result contains `..`.
     pub(super) fn rewrite(&self, path: &[u8], target: &str) -> Option<String> {
         let groups = if let Kind::Regex(regex) = &self.kind { regex.captures(path) } else { None };
         let mut parts = target.split('$');

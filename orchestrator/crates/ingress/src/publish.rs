@@ -1,4 +1,4 @@
-//! What the ingress controller writes: its IngressClass, and the addresses of its Ingresses.
+//! Publishes the controller's IngressClass, and the addresses in the status of its Ingresses.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,7 +17,8 @@ use registry::Part;
 
 const CLASS: &str = "orchestrator";
 const CONTROLLER: &str = "orchestrator.local/ingress";
-/// The default mark as this controller last wrote it. One that differs is the user's, and stays.
+/// The default-class annotation as this controller last wrote it. A different value was set by the
+/// user, and is kept.
 const LAST_DEFAULT: &str = "orchestrator.local/last-default";
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,7 +32,8 @@ pub(super) struct Publisher {
     pub(super) classes: Cache<IngressClass>,
     pub(super) work: Work<Item>,
     address: String,
-    /// Whether an Ingress is to have the address. The status of those not listed is left alone.
+    /// Whether each Ingress should have the address. The status of unlisted Ingresses is left
+    /// alone.
     served: Mutex<BTreeMap<Key, bool>>,
 }
 
@@ -72,7 +74,7 @@ impl Publisher {
         self.classes.list().iter().any(|class| !is_ours(class))
     }
 
-    /// Takes all our Ingresses, and whether each can be reached.
+    /// Sets the list of our Ingresses, each with whether it is reachable.
     pub(super) fn set_served(&self, mut now: BTreeMap<Key, bool>) {
         let mut served = lock(&self.served);
         for key in served.keys() {

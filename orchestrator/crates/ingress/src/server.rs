@@ -34,9 +34,9 @@ const BACKLOG: u32 = 4096;
 const STREAMS_MAX: u32 = 128;
 const HEADER_BYTES_MAX: u32 = 64 << 10;
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// A connection without a request for one such period is shut down, and cut after another.
+/// A connection that is idle for one period is shut down gracefully, and closed after a second.
 const IDLE: Duration = Duration::from_secs(60);
-/// The kernel cuts a peer that neither reads nor answers keep-alive probes for so long.
+/// `TCP_USER_TIMEOUT`: the kernel drops a peer that neither reads nor answers keep-alive probes.
 const UNRESPONSIVE_MS: u32 = 120_000;
 const KEEP_ALIVE_S: u32 = 60;
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
@@ -70,7 +70,7 @@ pub(super) struct Client {
     active: AtomicBool,
 }
 
-/// Dropping it ends all connections.
+/// The listeners and their runtime. Dropping the server closes all connections.
 pub(super) struct Server {
     runtime: Option<Runtime>,
     table: watch::Sender<Arc<Table>>,
@@ -144,7 +144,7 @@ impl Drop for Server {
     }
 }
 
-/// A socket with the options of both sides. Accepted ones inherit them.
+/// A socket with the options for client and backend connections. Accepted sockets inherit them.
 pub(super) fn socket(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_nodelay(true)?;
@@ -198,10 +198,11 @@ impl Listener {
             active: AtomicBool::new(false),
         });
         self.serve(stream, &client).await?;
-        let Some((near, far)) = lock(&client.tunnel).take() else { return Ok(()) };
-        let near = near.await.map_err(io::Error::other)?;
-        let (mut near, mut far) = (TokioIo::new(near), TokioIo::new(far));
-        tokio::io::copy_bidirectional(&mut near, &mut far).await.map(drop)
+        let Some((client_side, backend_side)) = lock(&client.tunnel).take() else { return Ok(()) };
+        let client_side = client_side.await.map_err(io::Error::other)?;
+        let (mut client_side, mut backend_side) =
+            (TokioIo::new(client_side), TokioIo::new(backend_side));
+        tokio::io::copy_bidirectional(&mut client_side, &mut backend_side).await.map(drop)
     }
 
     /// Speaks HTTP until the client leaves, idles, or switches protocols.

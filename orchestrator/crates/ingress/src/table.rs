@@ -1,4 +1,4 @@
-//! The routing table: which backend and which certificate a host and a path have. Pure.
+//! The routing table: maps a host and a path to a backend, and a host to a certificate. Pure.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use client::view::Ingress;
 
 /// One path of an Ingress.
 pub(super) struct Rule {
-    /// Empty for all.
+    /// Empty for any host.
     pub(super) host: String,
     pub(super) path: Pattern,
     pub(super) backend: IngressBackend,
@@ -65,7 +65,7 @@ impl Compiled {
     }
 }
 
-/// A rule with all that it refers to.
+/// A rule with its references resolved.
 pub(super) struct Route {
     pub(super) ingress: Arc<Compiled>,
     pub(super) rule: Arc<Rule>,
@@ -74,11 +74,11 @@ pub(super) struct Route {
     pub(super) canary: Option<Box<Self>>,
 }
 
-/// A wildcard host stands in the maps without its `*`.
+/// Routes and certificates by host. A wildcard host is keyed without its `*`.
 #[derive(Default)]
 pub(super) struct Table {
     routes: HashMap<String, Vec<Arc<Route>>>,
-    /// `None` where the default certificate has to do.
+    /// `None` means the default certificate.
     certificates: HashMap<String, Option<Arc<CertifiedKey>>>,
     pub(super) endpoints: Vec<Arc<Endpoint>>,
     pub(super) https_port: u16,
@@ -90,16 +90,16 @@ impl Table {
         let rule = Arc::clone(&route.rule);
         let routes = self.routes.entry(rule.host.trim_start_matches('*').to_owned()).or_default();
         let own = rule.path.precedence();
-        let place = routes.binary_search_by(|other| own.cmp(&other.rule.path.precedence()));
+        let position = routes.binary_search_by(|other| own.cmp(&other.rule.path.precedence()));
         let name = || format!("host {:?} and path {:?}", rule.host, rule.path.text);
-        match (place, route.ingress.options.canary.is_some()) {
+        match (position, route.ingress.options.canary.is_some()) {
             (Err(nth), false) => routes.insert(nth, Arc::new(route)),
             (Err(_), true) => return Err(format!("no other Ingress has {}", name())),
             (Ok(nth), canary) => {
                 let first = Arc::get_mut(&mut routes[nth]).expect("the table is not in use yet");
                 let owner = &first.ingress.source.meta;
-                let beside = owner.namespace == route.ingress.source.meta.namespace;
-                if !canary || !beside || first.canary.is_some() {
+                let same_namespace = owner.namespace == route.ingress.source.meta.namespace;
+                if !canary || !same_namespace || first.canary.is_some() {
                     return Err(format!(
                         "{} is already defined in ingress {}",
                         name(),
@@ -112,8 +112,8 @@ impl Table {
         Ok(())
     }
 
-    /// The first certificate of a host stays.
-    pub(super) fn secure(&mut self, host: &str, certificate: Option<Arc<CertifiedKey>>) {
+    /// Enables TLS for a host. The first certificate given for it wins.
+    pub(super) fn add_tls_host(&mut self, host: &str, certificate: Option<Arc<CertifiedKey>>) {
         let known = self.certificates.entry(host.trim_start_matches('*').to_owned()).or_default();
         *known = known.take().or(certificate);
     }

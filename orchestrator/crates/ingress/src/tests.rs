@@ -110,9 +110,9 @@ fn annotations_change_no_more_than_they_say() {
 #[test]
 fn the_wildcard_certificate_of_another_ingress_redirects_nothing() {
     let (mut table, plain) = (Table::default(), compile(&[], "b.test", "Prefix", "/"));
-    table.secure("*.test", None);
+    table.add_tls_host("*.test", None);
     assert!(!table.has_tls("b.test", &plain.source));
-    table.secure("b.test", None);
+    table.add_tls_host("b.test", None);
     assert!(table.has_tls("b.test", &plain.source));
 }
 
@@ -146,10 +146,10 @@ async fn every_hash_of_htpasswd_is_checked() {
         (&slow, "a:b"),
     ] {
         let users = Users::parse(&format!("ann:{hash}\n")).expect("a known hash");
-        for (user, said) in [("ann", ""), ("ann", password), ("ann", "other"), ("bob", password)] {
-            let value = format!("Basic {}", bytes::encode(format!("{user}:{said}").as_bytes()));
-            let right = (user, said) == ("ann", password);
-            assert_eq!(users.admit(value.parse().ok()).await, right, "{hash} {user} {said}");
+        for (user, given) in [("ann", ""), ("ann", password), ("ann", "other"), ("bob", password)] {
+            let value = format!("Basic {}", bytes::encode(format!("{user}:{given}").as_bytes()));
+            let right = (user, given) == ("ann", password);
+            assert_eq!(users.admit(value.parse().ok()).await, right, "{hash} {user} {given}");
         }
     }
     assert!(Users::parse("ann:plain").is_err());

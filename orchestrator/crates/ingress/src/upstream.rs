@@ -34,7 +34,7 @@ use pki::unverified;
 const ATTEMPTS: usize = 3;
 /// Idle connections to one endpoint.
 const IDLE_MAX: usize = 320;
-/// Calls of [`Endpoint::close_idle`] that an unused connection survives.
+/// How many calls of [`Endpoint::close_idle`] an unused connection survives.
 const SWEEPS_MAX: u8 = 12;
 
 /// TCP, with TLS or without.
@@ -42,7 +42,7 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// What a backend speaks.
+/// The protocol of a backend.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Protocol {
     pub(super) tls: bool,
@@ -68,7 +68,7 @@ impl Protocol {
 pub(super) struct Backend {
     pub(super) endpoints: Vec<Arc<Endpoint>>,
     pub(super) protocol: Option<Protocol>,
-    pub(super) turn: Arc<AtomicUsize>,
+    pub(super) next_index: Arc<AtomicUsize>,
 }
 
 impl Backend {
@@ -81,14 +81,16 @@ impl Backend {
         protocol: Protocol,
         options: &Options,
     ) -> Result<(Response<ResponseBody>, usize), StatusCode> {
-        let mut turn = first.unwrap_or_else(|| self.turn.fetch_add(1, Ordering::Relaxed));
+        let mut next_index =
+            first.unwrap_or_else(|| self.next_index.fetch_add(1, Ordering::Relaxed));
         let mut status = StatusCode::SERVICE_UNAVAILABLE;
         for attempt in 0..ATTEMPTS {
-            let nth = turn.checked_rem(self.endpoints.len()).ok_or(status)?;
+            let nth = next_index.checked_rem(self.endpoints.len()).ok_or(status)?;
             let endpoint = &self.endpoints[nth];
             let idle = if attempt == 0 { endpoint.take_idle(protocol) } else { None };
-            // That a kept connection fails says nothing about its endpoint.
-            turn = nth + usize::from(idle.is_none());
+            // The failure of a pooled connection says nothing about its endpoint: retry the same
+            // one.
+            next_index = nth + usize::from(idle.is_none());
             let connection = match idle {
                 Some(idle) => Ok(Connection::Http1(idle)),
                 None => Box::pin(endpoint.connect(protocol, options.connect_timeout)).await,
@@ -131,7 +133,7 @@ impl Backend {
     }
 }
 
-/// The request once more, if it may be sent twice.
+/// A copy of the request, if it is safe to retry.
 fn copy(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
     (request.method().is_idempotent() && request.body().is_empty()).then(|| {
         let mut copy = Request::new(RequestBody::default());
@@ -143,10 +145,10 @@ fn copy(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
     })
 }
 
-/// An address and the connections to it: those in plain text, and those with TLS.
+/// An address with its connection pools: one for plain text and one for TLS.
 pub(super) struct Endpoint {
     address: SocketAddr,
-    /// Its name in affinity cookies.
+    /// The endpoint's ID in affinity cookies.
     pub(super) id: String,
     idle: [Mutex<Vec<Http1>>; 2],
     shared: [tokio::sync::Mutex<Option<Http2>>; 2],
@@ -160,7 +162,7 @@ impl Endpoint {
         Self { address, id, idle: Default::default(), shared: Default::default() }
     }
 
-    /// Drops the connections that the backend has closed, or that nobody needs.
+    /// Drops the pooled connections that the backend has closed or that have been idle too long.
     pub(super) fn close_idle(&self) {
         for pool in &self.idle {
             lock(pool).retain_mut(|connection| {
@@ -192,8 +194,8 @@ impl Endpoint {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         // Clients that do not read must not use up the window that all streams share.
         builder.initial_stream_window_size(256 << 10).initial_connection_window_size(1 << 30);
-        let shaken = builder.handshake(self.dial(protocol).await?).await;
-        let (sender, driver) = shaken.map_err(io::Error::other)?;
+        let handshake_result = builder.handshake(self.dial(protocol).await?).await;
+        let (sender, driver) = handshake_result.map_err(io::Error::other)?;
         let mut task = JoinSet::new();
         task.spawn(driver);
         Ok(shared.insert(Http2 { sender, _task: Arc::new(task) }).clone())
@@ -206,8 +208,8 @@ impl Endpoint {
         }
         let mut config = unverified::client();
         Arc::make_mut(&mut config).alpn_protocols.extend(protocol.http2.then(|| b"h2".to_vec()));
-        let shaking = TlsConnector::from(config).connect(self.address.ip().into(), stream);
-        Ok(TokioIo::new(Box::new(Box::pin(shaking).await?)))
+        let connecting = TlsConnector::from(config).connect(self.address.ip().into(), stream);
+        Ok(TokioIo::new(Box::new(Box::pin(connecting).await?)))
     }
 }
 
@@ -230,7 +232,7 @@ struct Http2 {
     _task: Arc<JoinSet<hyper::Result<()>>>,
 }
 
-/// For polls whose outcome only this very task can change.
+/// A context without a waker, for polls whose outcome only the current task can change.
 pub(super) fn without_waker() -> Context<'static> {
     Context::from_waker(Waker::noop())
 }
@@ -261,7 +263,7 @@ impl Connection {
     }
 }
 
-/// A connection on which a response arrives.
+/// A connection that is checked out of its pool while a response arrives.
 pub(super) struct Lease {
     endpoint: Arc<Endpoint>,
     connection: Connection,
@@ -276,7 +278,7 @@ impl Lease {
     }
 
     /// Keeps the connection for another request. Both bodies must have ended.
-    pub(super) fn give_back(self) {
+    pub(super) fn return_to_pool(self) {
         if let Connection::Http1(mut connection) = self.connection
             && connection.is_usable()
         {

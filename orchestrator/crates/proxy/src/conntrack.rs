@@ -1,5 +1,5 @@
-//! UDP flows that lead to an endpoint that is gone: found in the kernel's table of connections, and
-//! removed from it, so that the next packet is translated anew.
+//! Deletes the conntrack entries of UDP flows to removed endpoints, so that the next packet is
+//! translated again.
 //!
 //! TCP needs none of this: the peer's silence or reset ends the connection. A UDP client that keeps its
 //! socket would be sent to the dead pod for as long as it sends.
@@ -11,7 +11,7 @@ use std::net::Ipv4Addr;
 use nix::ifaddrs::getifaddrs;
 
 use super::message::{self, GET_CONNECTION, attributes};
-use super::plan::{Back, Flow, Protocol};
+use super::plan::{Backend, Flow, Protocol};
 use super::socket::Socket;
 
 /// Attributes of a connection, as `linux/netfilter/nfnetlink_conntrack.h` numbers them.
@@ -29,19 +29,19 @@ const DESTINATION_PORT: u16 = 3;
 /// Removes the UDP flows that `is_stale` picks; returns how many there were.
 pub(super) fn clean(is_stale: impl Fn(&Flow) -> bool) -> io::Result<usize> {
     let mut socket = Socket::open().map_err(io::Error::other)?;
-    let mut doomed = Vec::new();
+    let mut stale_flows = Vec::new();
     socket.dump(&message::list(GET_CONNECTION), |connection| {
         if read(connection).is_some_and(|flow| is_stale(&flow)) {
-            doomed.push(name_of(connection));
+            stale_flows.push(identity(connection));
         }
     })?;
-    for (nth, name) in (2..).zip(&doomed) {
+    for (nth, name) in (2..).zip(&stale_flows) {
         match socket.commit(&message::delete_connection(nth, name)) {
             Err(error) if !error.is_missing() => return Err(io::Error::other(error)),
             _ => {}
         }
     }
-    Ok(doomed.len())
+    Ok(stale_flows.len())
 }
 
 /// The node's own addresses.
@@ -50,8 +50,8 @@ pub(super) fn local_addresses() -> io::Result<BTreeSet<Ipv4Addr>> {
     Ok(links.filter_map(|link| Some(link.address?.as_sockaddr_in()?.ip())).collect())
 }
 
-/// The attributes by which the kernel finds the connection again, as they came.
-fn name_of(connection: &[u8]) -> Vec<(u16, Vec<u8>)> {
+/// The attributes that identify a conntrack entry, as the kernel sent them.
+fn identity(connection: &[u8]) -> Vec<(u16, Vec<u8>)> {
     let named = attributes(connection).filter(|(kind, _)| [ORIGINAL, ZONE].contains(kind));
     named.map(|(kind, value)| (kind, value.to_vec())).collect()
 }
@@ -59,13 +59,13 @@ fn name_of(connection: &[u8]) -> Vec<(u16, Vec<u8>)> {
 /// `None` for anything but a UDP flow over IPv4.
 fn read(connection: &[u8]) -> Option<Flow> {
     let side = |wanted| attributes(connection).find(|(kind, _)| *kind == wanted);
-    let (_, to) = end(side(ORIGINAL)?.1)?;
-    let (from, _) = end(side(REPLY)?.1)?;
+    let (_, to) = parse_tuple(side(ORIGINAL)?.1)?;
+    let (from, _) = parse_tuple(side(REPLY)?.1)?;
     Some(Flow { to, from })
 }
 
 /// Source and destination of one direction.
-fn end(tuple: &[u8]) -> Option<(Back, Back)> {
+fn parse_tuple(tuple: &[u8]) -> Option<(Backend, Backend)> {
     let inner = |outer, wanted| {
         let (_, run) = attributes(tuple).find(|(kind, _)| *kind == outer)?;
         Some(attributes(run).find(|(kind, _)| *kind == wanted)?.1)
@@ -73,10 +73,10 @@ fn end(tuple: &[u8]) -> Option<(Back, Back)> {
     if inner(PROTOCOL, NUMBER)? != [Protocol::Udp.number()] {
         return None;
     }
-    let back = |address, port| {
+    let backend = |address, port| {
         let address: [u8; 4] = inner(ADDRESSES, address)?.try_into().ok()?;
         let port: [u8; 2] = inner(PROTOCOL, port)?.try_into().ok()?;
-        Some(Back { address: address.into(), port: u16::from_be_bytes(port) })
+        Some(Backend { address: address.into(), port: u16::from_be_bytes(port) })
     };
-    Some((back(SOURCE, SOURCE_PORT)?, back(DESTINATION, DESTINATION_PORT)?))
+    Some((backend(SOURCE, SOURCE_PORT)?, backend(DESTINATION, DESTINATION_PORT)?))
 }

@@ -1,9 +1,9 @@
-//! Notices when somebody else removes our table: `nft flush ruleset`, which is also what a restart of
-//! the nftables service of most distributions does.
+//! Detects when another program deletes our table, as `nft flush ruleset` does, and with it a
+//! restart of the nftables service on most distributions.
 //!
-//! The kernel tells every change of every table to whoever listens. Most of what arrives here is our own
-//! doing and is only skipped; a removal of our table, or more news than the socket could hold, is a
-//! reason to look whether the table is still there.
+//! The kernel multicasts every change of every table. Most notifications are about our own writes
+//! and are skipped. After a deletion of our table, or an overflow of the socket buffer, the caller
+//! must check whether the table still exists.
 
 use std::io;
 
@@ -17,12 +17,12 @@ use super::message::{self, DEL_TABLE, TABLE_NAME};
 const GROUP: u32 = 1 << (7 - 1);
 
 /// Listens for changes in the network namespace of the thread that opened it.
-pub(super) struct Guard {
+pub(super) struct TableMonitor {
     socket: TokioSocket,
     table: String,
 }
 
-impl Guard {
+impl TableMonitor {
     /// Listens from now on. Must be called inside a runtime.
     pub(super) fn open(table: &str) -> io::Result<Self> {
         let mut socket = TokioSocket::new(NETLINK_NETFILTER)?;
@@ -30,14 +30,13 @@ impl Guard {
         Ok(Self { socket, table: table.to_owned() })
     }
 
-    /// Resolves when our table may have been removed. Safe to drop and call again: what was read was
-    /// looked at.
+    /// Resolves when our table may have been deleted. Cancel safe: every message read is examined.
     pub(super) async fn removed(&mut self) -> io::Result<()> {
         loop {
             match self.socket.recv_from_full().await {
                 Ok((datagram, _)) if names_removal(&datagram, &self.table) => return Ok(()),
                 Ok(_) => {}
-                // News were lost, so it is unknown what they were.
+                // Notifications were lost, and a deletion may have been among them.
                 Err(error) if error.raw_os_error() == Some(Errno::ENOBUFS as i32) => return Ok(()),
                 Err(error) => return Err(error),
             }

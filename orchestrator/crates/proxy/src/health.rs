@@ -19,10 +19,10 @@ use tokio::task::JoinSet;
 use api::Key;
 
 const CONNECTIONS_MAX: usize = 64;
-/// For one connection, and between two attempts to listen.
+/// The timeout of a connection, and the delay between attempts to listen.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// By Service.
+/// The health check servers, by Service.
 #[derive(Default)]
 pub(super) struct HealthChecks(BTreeMap<Key, Check>);
 
@@ -33,13 +33,13 @@ struct Check {
 }
 
 impl HealthChecks {
-    /// Takes a Service's port, 0 for none, and its ready endpoints on this node.
+    /// Sets a Service's health check port (0 for none) and its number of ready local endpoints.
     pub(super) fn set(&mut self, service: Key, port: u16, endpoints: usize) {
-        let known = self.0.remove(&service).filter(|check| check.port == port);
+        let existing = self.0.remove(&service).filter(|check| check.port == port);
         if port == 0 {
             return;
         }
-        let check = known.unwrap_or_else(|| {
+        let check = existing.unwrap_or_else(|| {
             let ((endpoints, seen), mut task) = (watch::channel(endpoints), JoinSet::new());
             let service = service.clone();
             task.spawn(async move {
@@ -68,7 +68,7 @@ async fn serve(key: &Key, port: u16, endpoints: &watch::Receiver<usize>) -> std:
             "service": {"namespace": key.namespace, "name": key.name},
             "localEndpoints": count, "serviceProxyHealthy": true,
         });
-        let answer = service_fn(move |_| {
+        let handler = service_fn(move |_| {
             let response = Response::builder()
                 .status(if count == 0 { 503 } else { 200 })
                 .header(header::CONTENT_TYPE, "application/json")
@@ -76,7 +76,7 @@ async fn serve(key: &Key, port: u16, endpoints: &watch::Receiver<usize>) -> std:
             std::future::ready(response.body(Full::<Bytes>::from(body.to_string())))
         });
         let stream = TokioIo::new(stream);
-        let served = http1::Builder::new().keep_alive(false).serve_connection(stream, answer);
+        let served = http1::Builder::new().keep_alive(false).serve_connection(stream, handler);
         connections.spawn(tokio::time::timeout(TIMEOUT, served));
     }
 }

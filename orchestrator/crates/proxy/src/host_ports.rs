@@ -6,19 +6,19 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::Marked;
+use super::DirtySet;
 use super::plan::{Endpoint, Protocol, Service, ServicePort, Slice};
 use api::{Key, Object};
 use client::node_pods;
 use client::view::Pod;
 use etcd::Store;
 
-/// Changes that wait to be read.
+/// The capacity of the channel of pod changes.
 const CHANGES: usize = 64;
-/// What no Service is called.
+/// Distinguishes pods in the dirty set: no Service name has this prefix.
 const PREFIX: &str = "pod:";
 
-/// The pods of this node that have host ports, by the names they are marked with.
+/// This node's pods that have host ports, by their names in the dirty set.
 #[derive(Debug, Clone, Default)]
 pub(super) struct HostPorts {
     ports: Arc<Mutex<BTreeMap<String, (Service, Slice)>>>,
@@ -26,14 +26,15 @@ pub(super) struct HostPorts {
 }
 
 impl HostPorts {
-    /// What the plan takes for a marked name; `None` for a Service.
+    /// A pod's host ports as a Service and a slice. The outer `None` means that `name` is a
+    /// Service.
     pub(super) fn get(&self, name: &str) -> Option<Option<(Service, Slice)>> {
         name.starts_with(PREFIX).then(|| self.lock().get(name).cloned())
     }
 
-    /// Returns once all pods that are there have been seen.
+    /// Returns once the initial list of pods has been processed.
     pub(super) async fn synced(&self) {
-        // It fails only when the sender is gone, which this is.
+        // This fails only if the sender is dropped, and `self` holds it.
         let _ = self.synced.subscribe().wait_for(|synced| *synced).await;
     }
 
@@ -42,15 +43,15 @@ impl HostPorts {
         &self,
         store: Store,
         node: &str,
-        marked: &Marked,
+        dirty: &DirtySet,
         stop: CancellationToken,
     ) {
         let (sender, mut changes) = mpsc::channel(CHANGES);
         let read = async {
             while let Some(change) = changes.recv().await {
                 match change {
-                    node_pods::Change::Now(pod) => self.set(&pod.key(), ports(&pod), marked),
-                    node_pods::Change::Gone(key) => self.set(&key, None, marked),
+                    node_pods::Change::Now(pod) => self.set(&pod.key(), ports(&pod), dirty),
+                    node_pods::Change::Gone(key) => self.set(&key, None, dirty),
                     node_pods::Change::Synced => {
                         self.synced.send_replace(true);
                     }
@@ -60,7 +61,7 @@ impl HostPorts {
         tokio::join!(node_pods::follow(store, node.to_owned(), sender, stop), read);
     }
 
-    fn set(&self, pod: &Key, ports: Option<(Service, Slice)>, marked: &Marked) {
+    fn set(&self, pod: &Key, ports: Option<(Service, Slice)>, dirty: &DirtySet) {
         let name = format!("{PREFIX}{pod}");
         let mut all = self.lock();
         let before = match ports.clone() {
@@ -68,7 +69,7 @@ impl HostPorts {
             None => all.remove(&name),
         };
         if before != ports {
-            marked.add(name);
+            dirty.add(name);
         }
     }
 

@@ -1,24 +1,25 @@
-//! The Service proxy: virtual addresses become pod addresses, in the kernel.
+//! The Service proxy, our kube-proxy: translates Service addresses to pod addresses with nf_tables.
 //!
 //! ```text
 //! Services, slices ── view ──▶ plan ──▶ changes ── ruleset, message ──▶ socket ──▶ nf_tables
 //!  this node's pods ── host_ports ─┘  └▶ flows ── conntrack
 //! ```
 //!
-//! `plan` says which map elements the Services need, `ruleset` and `message` write them as nf_tables
-//! messages, `socket` commits them in one transaction, `routes` leads the Service range to the rules.
-//! `conntrack` ends UDP flows to endpoints that are gone, `neighbours` knows the node ports of other
-//! clusters on this machine, `health` answers load balancers, `policy` enforces NetworkPolicies.
-//! This file only moves data: a change of a Service or of a slice marks the Service, and whatever is
-//! marked is planned anew and written together.
+//! `plan` computes the map elements that the Services need, `ruleset` and `message` encode them as
+//! nf_tables messages, and `socket` commits them in one transaction. `routes` routes the Service
+//! range to the rules, `conntrack` clears stale UDP flows, `neighbours` finds the node ports of
+//! other clusters on this machine, `health` serves health check node ports, and `policy` enforces
+//! NetworkPolicies. This file is the sync loop: a change of a Service or slice marks the Service
+//! dirty, and all dirty Services are planned and written together.
 //!
-//! A starting proxy replaces the whole table, elements included, in one transaction once it knows all
-//! Services: what an earlier process left keeps working until that moment. A proxy that stops leaves the
-//! table behind for the same reason; [`teardown`] is for `down`. A transaction that the kernel refuses
-//! changed nothing, so the answer is always the same: replace the whole table. So it is when somebody
-//! else removed the table, which `guard` notices.
+//! At start, once its caches are synced, the proxy replaces the whole table in one transaction, so
+//! the table of an earlier process keeps working until then. For the same reason a stopping proxy
+//! leaves the table behind; `down` calls [`teardown`]. The proxy also replaces the whole table
+//! after the kernel rejects a transaction (which then changed nothing), and after `guard` sees the
+//! table deleted.
 
 mod conntrack;
+mod deprecated;
 mod guard;
 mod health;
 mod host_ports;
@@ -44,27 +45,29 @@ use api::Cidr;
 use client::view::{EndpointSlice, SERVICE_NAME_LABEL, Service};
 use client::view::{Index, ObjectRef, View as _};
 use client::{Cache, Context, Severity};
-use guard::Guard;
+use guard::TableMonitor;
 use health::HealthChecks;
 use host_ports::HostPorts;
-use message::Finished;
+use message::EncodedBatch;
 use neighbours::Neighbours;
 use plan::{Changes, Element, Plan};
 use ruleset::{Ranges, Writer};
 use socket::Socket;
 
+#[expect(deprecated, reason = "keeps the released path")]
+pub use crate::deprecated::claim;
 pub use socket::Error as KernelError;
 
 const COMPONENT: &str = "orchestrator-proxy";
 /// Marks a Service that another proxy implements.
 const OTHER_PROXY: &str = "service.kubernetes.io/service-proxy-name";
-/// The table of every cluster that an earlier version set up; ours are named after it.
+/// The table that all clusters shared in earlier versions, and the prefix of our table names.
 pub const SHARED_TABLE: &str = "orchestrator";
 
 /// Pause before the table is replaced again after the kernel refused it.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What the proxy needs to know about its node.
+/// The proxy's configuration.
 #[derive(Debug, Clone)]
 pub struct ProxyConfig {
     pub node_name: String,
@@ -72,7 +75,7 @@ pub struct ProxyConfig {
     pub service_cidr: Cidr,
     /// Name of the nf_tables table.
     pub table: String,
-    /// The metric that this node's routes are known by.
+    /// The route metric that identifies this cluster's routes.
     pub metric: u32,
 }
 
@@ -87,32 +90,33 @@ pub enum Error {
     Remove(#[source] KernelError),
 }
 
-/// Keeps the kernel's table as the Services ask, until `stop`.
+/// Keeps the kernel's table in sync with the Services, until `stop`.
 pub async fn run(
     context: Context,
     config: ProxyConfig,
     stop: CancellationToken,
 ) -> Result<(), Error> {
     let ranges = Ranges { cluster: config.cluster_cidr, service: config.service_cidr };
-    claim(ranges.service, config.metric).await.map_err(Error::Route)?;
+    install_service_route(ranges.service, config.metric).await.map_err(Error::Route)?;
     let mut kernel = Kernel::open(&config.table, ranges).map_err(Error::Open)?;
-    let mut guard = Guard::open(&config.table).map_err(|error| Error::Open(error.into()))?;
+    let mut monitor =
+        TableMonitor::open(&config.table).map_err(|error| Error::Open(error.into()))?;
     let store = context.registry.store().clone();
     let node = config.node_name.clone();
     let policies = policy::enforce(&context, policy::table_name(&config.table), ranges.cluster);
-    let mut desired = Desired::new(context.clone(), config);
-    let marked = Marked::default();
+    let mut desired = DesiredState::new(context.clone(), config);
+    let dirty = DirtySet::default();
     let host_ports = desired.host_ports.clone();
-    let pods = host_ports.follow(store, &node, &marked, stop.clone());
+    let pods = host_ports.follow(store, &node, &dirty, stop.clone());
     let services = async {
-        let known = async { tokio::join!(desired.follow(&marked), desired.host_ports.synced()) };
+        let synced = async { tokio::join!(desired.follow(&dirty), desired.host_ports.synced()) };
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            _ = known => {}
+            _ = synced => {}
         }
-        write(&mut desired, &marked, &mut kernel, &mut guard, &stop).await
+        write(&mut desired, &dirty, &mut kernel, &mut monitor, &stop).await
     };
-    // Both end with the stop; a failure need not wait for it.
+    // Services and pods both end on `stop`; a failure returns at once.
     tokio::select! {
         result = services => result,
         Err(error) = policies => Err(Error::Open(error)),
@@ -120,42 +124,42 @@ pub async fn run(
     }
 }
 
-/// Writes whatever is marked, until `stop`.
+/// The sync loop: writes the changes of dirty Services, until `stop`.
 async fn write(
-    desired: &mut Desired,
-    marked: &Marked,
+    desired: &mut DesiredState,
+    dirty: &DirtySet,
     kernel: &mut Kernel,
-    guard: &mut Guard,
+    monitor: &mut TableMonitor,
     stop: &CancellationToken,
 ) -> Result<(), Error> {
     // The first write replaces the table, so that it is there also when there is no Service.
-    let mut whole = true;
+    let mut full_sync = true;
     let mut flows = false;
     loop {
-        let changes = desired.update(marked.take());
-        changes.again.iter().for_each(|name| marked.add(name.clone()));
+        let changes = desired.update(dirty.take());
+        changes.again.iter().for_each(|name| dirty.add(name.clone()));
         flows |= changes.flows;
-        if whole || !changes.is_empty() {
-            whole = !kernel.write(whole, &changes, &desired.plan).await;
+        if full_sync || !changes.is_empty() {
+            full_sync = !kernel.write(full_sync, &changes, &desired.plan).await;
         }
-        if flows && !whole {
-            desired.end_flows().await;
+        if flows && !full_sync {
+            desired.clear_stale_flows().await;
             flows = false;
         }
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            () = marked.wait() => {}
-            () = tokio::time::sleep(RETRY), if whole => {}
-            removed = guard.removed() => {
+            () = dirty.wait() => {}
+            () = tokio::time::sleep(RETRY), if full_sync => {}
+            removed = monitor.removed() => {
                 removed.map_err(|error| Error::Open(error.into()))?;
-                whole = whole || !kernel.holds_table().await;
+                full_sync = full_sync || !kernel.table_exists().await;
             }
         }
     }
 }
 
-/// Leads the Service range to the rules of this node.
-pub async fn claim(service: Cidr, metric: u32) -> io::Result<()> {
+/// Installs the route that sends the Service range through this node's rules.
+pub async fn install_service_route(service: Cidr, metric: u32) -> io::Result<()> {
     routes::install(service, metric).await
 }
 
@@ -169,8 +173,8 @@ pub fn teardown(table: &str) -> Result<(), Error> {
     }
 }
 
-/// What the Services ask for.
-struct Desired {
+/// The desired state of the table, and the caches it is computed from.
+struct DesiredState {
     context: Context,
     config: ProxyConfig,
     services: Cache<Service>,
@@ -180,7 +184,7 @@ struct Desired {
     plan: Arc<Plan>,
 }
 
-impl Desired {
+impl DesiredState {
     fn new(context: Context, config: ProxyConfig) -> Self {
         let services = context.caches.get();
         let slices = context.caches.get();
@@ -196,11 +200,11 @@ impl Desired {
         }
     }
 
-    /// Marks Services from now on; returns once all present ones are known.
-    async fn follow(&self, marked: &Marked) {
-        let services = marked.clone();
+    /// Marks changed Services dirty from now on, and returns once the caches are synced.
+    async fn follow(&self, dirty: &DirtySet) {
+        let services = dirty.clone();
         self.services.subscribe(move |change| services.add(service_name(change.latest())));
-        let slices = marked.clone();
+        let slices = dirty.clone();
         self.slices.subscribe(move |change| {
             // A slice that was moved from one Service to another concerns both.
             change.sides().filter_map(|slice| slice_owner(slice)).for_each(|name| slices.add(name));
@@ -209,9 +213,9 @@ impl Desired {
         self.slices.synced().await;
     }
 
-    /// Plans the marked Services anew. Those that are gone come first: an address that one gives up is
-    /// free for the next.
-    fn update(&mut self, marked: BTreeSet<String>) -> Changes {
+    /// Replans the dirty Services. Deleted Services come first, to free their addresses for the
+    /// others.
+    fn update(&mut self, dirty: BTreeSet<String>) -> Changes {
         let mut changes = Changes::default();
         let (mut there, mut gone) = (Vec::new(), Vec::new());
         let neighbours = Neighbours::of(&self.config.table);
@@ -219,8 +223,8 @@ impl Desired {
             logging::warn!(%error, "cannot see which node ports other clusters forward");
             None
         });
-        for name in marked {
-            let found = self.look(&name);
+        for name in dirty {
+            let found = self.lookup(&name);
             self.report_health(&name, found.as_ref().map_or(&[], |(_, slices)| slices));
             match found {
                 Some((mut service, slices)) => {
@@ -251,10 +255,11 @@ impl Desired {
         self.health.set(key, u16::try_from(port).unwrap_or(0), here.len());
     }
 
-    /// Leaves node ports to the clusters that forward them already, and says so.
+    /// Drops the node ports that another cluster already forwards, and records an event for each.
     fn yield_ports(&self, name: &str, service: &mut plan::Service, others: &mut Neighbours) {
         for port in &mut service.ports {
-            // What is forwarded here already stays, and a port of one address alone is in nobody's way.
+            // Keep ports that we already forward, and ports on a single address, which cannot
+            // conflict.
             let number = port.node_port.filter(|at| {
                 port.node_address.is_none()
                     && !self.plan.forwards(port.protocol, *at)
@@ -272,8 +277,8 @@ impl Desired {
         }
     }
 
-    /// A marked Service or pod as it is now, if it is there.
-    fn look(&self, name: &str) -> Option<(plan::Service, Vec<plan::Slice>)> {
+    /// The current state of a dirty Service or pod; `None` if it is gone.
+    fn lookup(&self, name: &str) -> Option<(plan::Service, Vec<plan::Slice>)> {
         if let Some(pod) = self.host_ports.get(name) {
             return pod.map(|(service, slice)| (service, vec![slice]));
         }
@@ -286,8 +291,8 @@ impl Desired {
         Some((view::service(&service), slices.collect()))
     }
 
-    /// Ends the UDP flows that lead to an endpoint that is gone.
-    async fn end_flows(&self) {
+    /// Deletes the conntrack entries of UDP flows to removed endpoints.
+    async fn clear_stale_flows(&self) {
         let (plan, pods) = (Arc::clone(&self.plan), self.config.cluster_cidr);
         let cleaned = tokio::task::spawn_blocking(move || {
             let local = conntrack::local_addresses()?;
@@ -310,17 +315,17 @@ fn slice_owner(slice: &EndpointSlice) -> Option<String> {
     Some(format!("{}/{service}", slice.meta().namespace))
 }
 
-/// Services that have to be looked at. Bounded by the number of Services: a mark is a set member.
+/// The names of the objects to sync. As a set, it is bounded by the number of objects.
 #[derive(Debug, Clone, Default)]
-struct Marked(Arc<Marks>);
+struct DirtySet(Arc<DirtyState>);
 
 #[derive(Debug, Default)]
-struct Marks {
+struct DirtyState {
     names: Mutex<BTreeSet<String>>,
     added: Notify,
 }
 
-impl Marked {
+impl DirtySet {
     fn add(&self, name: String) {
         self.names().insert(name);
         self.0.added.notify_one();
@@ -350,9 +355,9 @@ impl Kernel {
         Ok(Self { socket: Some(Socket::open()?), writer: Writer::new(table, ranges) })
     }
 
-    /// Writes the changes, or everything; false when the kernel may not hold what it should.
-    async fn write(&mut self, whole: bool, changes: &Changes, plan: &Plan) -> bool {
-        let batch = if whole {
+    /// Writes the changes, or the whole table. Returns false if the kernel may be out of sync.
+    async fn write(&mut self, full_sync: bool, changes: &Changes, plan: &Plan) -> bool {
+        let batch = if full_sync {
             let elements: Vec<Element> = plan.everything();
             logging::info!(elements = elements.len(), "replacing the table of Services");
             self.writer.replace(&elements)
@@ -367,8 +372,8 @@ impl Kernel {
     }
 
     /// Whether the table is still there.
-    async fn holds_table(&mut self) -> bool {
-        let query = self.writer.look();
+    async fn table_exists(&mut self) -> bool {
+        let query = self.writer.query_table();
         let result = commit(&mut self.socket, query).await;
         if let Err(error) = &result {
             logging::warn!(%error, "somebody removed the table of Services");
@@ -377,10 +382,9 @@ impl Kernel {
     }
 }
 
-/// Sends one batch from a thread that may block: it takes up to a tenth of a second for ten thousand
-/// Services at start. A socket that failed is not used again, since a late answer on it would be
-/// taken for the next one's.
-async fn commit(socket: &mut Option<Socket>, batch: Finished) -> Result<(), KernelError> {
+/// Sends one batch from a blocking thread: 10,000 Services take up to 0.1 s at start. A socket that
+/// failed is not reused, since a late response on it would be mistaken for the next batch's.
+async fn commit(socket: &mut Option<Socket>, batch: EncodedBatch) -> Result<(), KernelError> {
     let held = socket.take();
     let sent = tokio::task::spawn_blocking(move || {
         let mut socket = held.map_or_else(Socket::open, Ok)?;

@@ -8,7 +8,7 @@
 
 /// The nf_tables subsystem of nfnetlink.
 const SUBSYSTEM: u16 = 10;
-/// Messages of the subsystem that keeps the table of connections.
+/// Message types of the conntrack subsystem.
 pub(super) const GET_CONNECTION: u16 = (1 << 8) | 1;
 const DELETE_CONNECTION: u16 = (1 << 8) | 2;
 const BATCH_BEGIN: u16 = 0x10;
@@ -38,10 +38,10 @@ pub(super) const FAMILY_IPV4: u8 = 2;
 pub(super) const TABLE_NAME: u16 = 1;
 /// The end of a list.
 pub(super) const DONE: u16 = 3;
-/// The answer that acknowledges or refuses a message.
+/// The message type of an acknowledgement or an error.
 pub(super) const ERROR: u16 = 2;
 
-/// The number the kernel knows an nf_tables message by.
+/// The netlink message type of an nf_tables message.
 pub(super) fn kind(message: u16) -> u16 {
     (SUBSYSTEM << 8) | message
 }
@@ -81,13 +81,13 @@ impl<'a> Batch<'a> {
 
     /// Ends the transaction. Its last message asks for an acknowledgement: it comes after every
     /// error, so that one wait sees them all.
-    pub(super) fn finish(mut self) -> Finished {
+    pub(super) fn finish(mut self) -> EncodedBatch {
         let flags = self.last_start + 6;
         let held = u16::from_ne_bytes([self.bytes[flags], self.bytes[flags + 1]]);
         self.bytes[flags..flags + 2].copy_from_slice(&(held | F_ACK).to_ne_bytes());
         let acknowledged = self.next - 1;
         self.raw(BATCH_END, F_REQUEST, 0, SUBSYSTEM, |_| {});
-        Finished { bytes: self.bytes, first: self.first, acknowledged, next: self.next }
+        EncodedBatch { bytes: self.bytes, first: self.first, acknowledged, next: self.next }
     }
 
     fn raw(
@@ -108,13 +108,13 @@ impl<'a> Batch<'a> {
 
 /// A transaction ready to be sent.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Finished {
+pub(super) struct EncodedBatch {
     pub(super) bytes: Vec<u8>,
-    /// Number of the batch's own begin message: a refusal of the batch as a whole bears it.
+    /// The sequence number of the begin message, which an error about the whole batch carries.
     pub(super) first: u32,
-    /// Number of the message that is acknowledged.
+    /// The sequence number of the message that is acknowledged.
     pub(super) acknowledged: u32,
-    /// First number not used.
+    /// The first unused sequence number.
     pub(super) next: u32,
 }
 
@@ -125,17 +125,17 @@ pub(super) fn query(
     message: u16,
     sequence: u32,
     fill: impl FnOnce(&mut Attributes<'_>),
-) -> Finished {
+) -> EncodedBatch {
     let mut bytes = Vec::new();
     header(&mut bytes, kind(message), F_REQUEST | F_ACK, sequence, FAMILY_IPV4, 0);
     let mut attributes = Attributes(&mut bytes);
     attributes.text(TABLE_NAME, table);
     fill(&mut attributes);
     close_message(&mut bytes, 0);
-    Finished { bytes, first: sequence, acknowledged: sequence, next: sequence + 1 }
+    EncodedBatch { bytes, first: sequence, acknowledged: sequence, next: sequence + 1 }
 }
 
-/// Asks for everything over IPv4 that a message of this number gets.
+/// A dump request for all IPv4 objects of a message type.
 pub(super) fn list(kind: u16) -> Vec<u8> {
     let mut bytes = Vec::new();
     header(&mut bytes, kind, F_REQUEST | F_DUMP, 1, FAMILY_IPV4, 0);
@@ -144,13 +144,13 @@ pub(super) fn list(kind: u16) -> Vec<u8> {
 }
 
 /// Removes the connection that has these attributes.
-pub(super) fn delete_connection(sequence: u32, name: &[(u16, Vec<u8>)]) -> Finished {
+pub(super) fn delete_connection(sequence: u32, name: &[(u16, Vec<u8>)]) -> EncodedBatch {
     let mut bytes = Vec::new();
     header(&mut bytes, DELETE_CONNECTION, F_REQUEST | F_ACK, sequence, FAMILY_IPV4, 0);
     let mut attributes = Attributes(&mut bytes);
     name.iter().for_each(|(kind, value)| attributes.bytes(*kind, value));
     close_message(&mut bytes, 0);
-    Finished { bytes, first: sequence, acknowledged: sequence, next: sequence + 1 }
+    EncodedBatch { bytes, first: sequence, acknowledged: sequence, next: sequence + 1 }
 }
 
 fn header(bytes: &mut Vec<u8>, kind: u16, flags: u16, sequence: u32, family: u8, resource: u16) {

@@ -1,5 +1,5 @@
-//! Node ports that another cluster of this machine forwards already. It keeps them: of two tables at the
-//! same hook the newer one would win, and cut the other cluster's clients off.
+//! Finds the node ports that other clusters on this machine already forward. They keep them: of two
+//! tables at the same hook the newer would win, and cut off the other cluster's clients.
 
 use super::SHARED_TABLE;
 use super::message::{self, GET_TABLE, TABLE_NAME, attributes};
@@ -29,12 +29,12 @@ impl Neighbours {
         Ok((!tables.is_empty()).then_some(Self { socket, tables }))
     }
 
-    /// Whether one of them forwards the port.
+    /// Whether another cluster forwards the port.
     pub(super) fn forward(&mut self, protocol: Protocol, port: u16) -> bool {
         let Self { socket, tables } = self;
         tables.iter().any(|table| {
-            let question = ruleset::look_for_node_port(table, protocol, port);
-            socket.commit(&question).is_ok()
+            let request = ruleset::query_node_port(table, protocol, port);
+            socket.commit(&request).is_ok()
         })
     }
 }

@@ -11,19 +11,20 @@
 //! ep    10.96.7.7 . tcp . 80 . 2    → 10.244.0.6 . 8080
 //! ```
 //!
-//! A node port is a key whose address is 0.0.0.0, in a verdict map of its own without the address: it
-//! stands for every address of the node. A pod's host port is one too, with that pod behind it.
+//! A node port is a key with the address 0.0.0.0, which stands for every address of the node. It
+//! has its own verdict map, keyed without the address. A pod's host port is a node port with that
+//! pod as its only endpoint.
 //!
-//! With session affinity the chain first looks whether it sent this client to an endpoint before, and
-//! whether that one is still there, which one more element per endpoint tells.
+//! With session affinity the chain first looks up the client's previous endpoint. One more element
+//! per endpoint shows whether that endpoint still exists.
 //!
 //! Endpoints keep their numbers as long as they live; a hole is filled by a new endpoint, or by the
 //! last one. So an endpoint that comes, goes or is replaced changes one or two elements, however many
 //! its Service has. A key without endpoints has no element at all: its packets meet the reject rule. They
 //! are dropped where only the traffic policy `Local` leaves none, so that clients try another node.
 //!
-//! An endpoint that is about to stop is chosen only when no ready one is left, and only while it still
-//! says that it serves.
+//! A terminating endpoint is chosen only when no ready endpoint is left, and only while it is
+//! serving.
 //!
 //! The kernel goes on sending a UDP flow where its first packet went, as long as the client sends. So the
 //! plan also knows which flows lead to an endpoint that is gone.
@@ -63,37 +64,37 @@ impl Protocol {
     }
 }
 
-/// What a client connects to.
+/// The address, protocol and port that a client connects to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Front {
+pub(super) struct Frontend {
     /// 0.0.0.0 for a node port.
     pub(super) address: Ipv4Addr,
     pub(super) protocol: Protocol,
     pub(super) port: u16,
 }
 
-/// Where a connection ends.
+/// The address and port of an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Back {
+pub(super) struct Backend {
     pub(super) address: Ipv4Addr,
     pub(super) port: u16,
 }
 
-/// A Service as far as the proxy cares.
+/// The fields of a Service that the proxy uses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Service {
-    /// The virtual addresses; none for headless and external ones.
+    /// The cluster IPs; none for headless and ExternalName Services.
     pub(super) addresses: Vec<Ipv4Addr>,
-    /// Addresses by which clients outside the cluster come.
+    /// The `externalIPs`.
     pub(super) external: Vec<Ipv4Addr>,
-    /// The clients that its load balancer admits; `None` for all.
+    /// The `loadBalancerSourceRanges`; `None` admits all clients.
     pub(super) sources: Option<BTreeSet<Cidr>>,
     pub(super) ports: Vec<ServicePort>,
     /// `internalTrafficPolicy: Local`: only endpoints of this node.
     pub(super) local_only: bool,
     /// `externalTrafficPolicy: Local`: the same for external addresses and node ports.
     pub(super) external_local_only: bool,
-    /// For how many seconds a client is sent to the endpoint it had.
+    /// The timeout of `ClientIP` session affinity, in seconds.
     pub(super) affinity: Option<u32>,
 }
 
@@ -105,13 +106,13 @@ pub(super) struct ServicePort {
     pub(super) port: u16,
     /// The port every node forwards, for Services that have one.
     pub(super) node_port: Option<u16>,
-    /// The only address of the node where it does; `None` for all.
+    /// The only node address that forwards the node port; `None` for all.
     pub(super) node_address: Option<Ipv4Addr>,
     /// The addresses at which a load balancer has this port.
     pub(super) balanced: Vec<Ipv4Addr>,
 }
 
-/// An EndpointSlice as far as the proxy cares.
+/// The fields of an EndpointSlice that the proxy uses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Slice {
     pub(super) ports: Vec<ServicePort>,
@@ -125,27 +126,28 @@ pub(super) struct Endpoint {
     pub(super) ready: bool,
     pub(super) serving: bool,
     pub(super) terminating: bool,
-    /// It runs on this node.
+    /// Whether the endpoint runs on this node.
     pub(super) local: bool,
 }
 
-/// One element to write.
+/// One element of an nf_tables set or map.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Element {
-    /// `front → goto c<count>`, or `n<count>` for a node port.
-    Service { front: Front, count: u32, affinity: Option<u32> },
-    /// `front . index → back`.
-    Endpoint { front: Front, index: u32, back: Back },
-    /// `front . back`: a client that was sent there is sent there again.
-    Sticky { front: Front, back: Back },
-    /// An external address that leads nowhere now, and must not lead away from the cluster.
-    Closed(Front),
+    /// `frontend → goto c<count>`, or `n<count>` for a node port.
+    Service { frontend: Frontend, count: u32, affinity: Option<u32> },
+    /// `frontend . index → backend`.
+    Endpoint { frontend: Frontend, index: u32, backend: Backend },
+    /// `frontend . backend`: a backend that session affinity may keep a client on.
+    Sticky { frontend: Frontend, backend: Backend },
+    /// An external address without endpoints: its packets are rejected, not routed out of the
+    /// cluster.
+    Closed(Frontend),
     /// All endpoints are on other nodes, where the traffic policy does not let packets go.
-    Dropped(Front),
-    /// Only admitted clients get through.
-    Restricted(Front),
-    /// Clients that a restricted front admits.
-    Admitted { front: Front, sources: Cidr },
+    Dropped(Frontend),
+    /// A frontend with source ranges: only admitted clients get through.
+    Restricted(Frontend),
+    /// A source range that a restricted frontend admits.
+    Admitted { frontend: Frontend, sources: Cidr },
     /// A pod that may reach itself through a Service.
     Hairpin(Ipv4Addr),
 }
@@ -156,9 +158,9 @@ pub(super) enum Element {
 pub(super) struct Changes {
     pub(super) remove: Vec<Element>,
     pub(super) add: Vec<Element>,
-    /// UDP flows may lead where they should not.
+    /// Whether conntrack may hold stale UDP flows.
     pub(super) flows: bool,
-    /// Services to plan again: a front that they want is free now.
+    /// Services to replan, because a frontend that they wait for is now free.
     pub(super) again: BTreeSet<String>,
 }
 
@@ -168,7 +170,7 @@ impl Changes {
         self.remove.is_empty() && self.add.is_empty()
     }
 
-    /// Takes over what another Service's update changes.
+    /// Appends the changes of another Service.
     pub(super) fn append(&mut self, mut other: Self) {
         self.remove.append(&mut other.remove);
         self.add.append(&mut other.add);
@@ -180,44 +182,44 @@ impl Changes {
 /// Everything the kernel should hold, by Service.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Plan {
-    /// Which Service owns which fronts, by the Service's name.
-    services: BTreeMap<String, BTreeSet<Front>>,
-    fronts: BTreeMap<Front, Choice>,
-    /// Services that want a front which another one holds.
-    waiting: BTreeMap<Front, BTreeSet<String>>,
-    /// How many fronts lead to an address.
+    /// The frontends that each Service owns, by the Service's name.
+    services: BTreeMap<String, BTreeSet<Frontend>>,
+    frontends: BTreeMap<Frontend, FrontendState>,
+    /// The Services that wait for a frontend that another Service owns.
+    waiting: BTreeMap<Frontend, BTreeSet<String>>,
+    /// How many frontends have a backend at each address.
     hairpins: BTreeMap<Ipv4Addr, usize>,
-    /// Where flows to a UDP front may lead: every endpoint that still serves.
-    flows: BTreeMap<Front, BTreeSet<Back>>,
+    /// The valid backends for existing flows to each UDP frontend: all serving endpoints.
+    flows: BTreeMap<Frontend, BTreeSet<Backend>>,
 }
 
-/// Where connections to a front may go.
+/// The backends and options programmed for a frontend.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Choice {
-    /// In the order of their numbers.
-    backs: Vec<Back>,
+struct FrontendState {
+    /// In the order of their indexes in the `ep` map.
+    backends: Vec<Backend>,
     affinity: Option<u32>,
     refusal: Option<Refusal>,
     sources: Option<BTreeSet<Cidr>>,
 }
 
-/// What a front without endpoints does with packets, if it needs an element for that.
+/// The verdict for a frontend without endpoints, if it needs an element for that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Refusal {
     Reject,
     Drop,
 }
 
-/// The addresses of a UDP flow that the kernel keeps.
+/// The addresses of a UDP conntrack entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Flow {
-    /// What the client sends to.
-    pub(super) to: Back,
-    /// Who answers.
-    pub(super) from: Back,
+    /// The original destination.
+    pub(super) to: Backend,
+    /// The source of replies.
+    pub(super) from: Backend,
 }
 
-impl Front {
+impl Frontend {
     /// Whether it stands for every address of the node.
     pub(super) fn is_node_port(self) -> bool {
         self.address.is_unspecified()
@@ -225,14 +227,14 @@ impl Front {
 }
 
 impl Plan {
-    /// Takes in the present state of one Service, `None` when it is gone.
+    /// Updates one Service, `None` if it was deleted, and returns the element changes.
     pub(super) fn set(
         &mut self,
         name: &str,
         service: Option<&Service>,
         slices: &[Slice],
     ) -> Changes {
-        let wanted = service.map(|service| wanted(service, slices)).unwrap_or_default();
+        let desired = service.map(|service| desired_frontends(service, slices)).unwrap_or_default();
         let affinity = service.and_then(|service| service.affinity);
         let mut changes = Changes::default();
         self.waiting.retain(|_, names| {
@@ -240,28 +242,32 @@ impl Plan {
             !names.is_empty()
         });
         let before = self.services.remove(name).unwrap_or_default();
-        for front in before.iter().filter(|front| !wanted.contains_key(front)) {
-            self.replace(*front, Choice::default(), &mut changes);
-            changes.flows |= self.flows.remove(front).is_some();
-            changes.again.extend(self.waiting.remove(front).unwrap_or_default());
+        for frontend in before.iter().filter(|frontend| !desired.contains_key(frontend)) {
+            self.replace(*frontend, FrontendState::default(), &mut changes);
+            changes.flows |= self.flows.remove(frontend).is_some();
+            changes.again.extend(self.waiting.remove(frontend).unwrap_or_default());
         }
         let mut owned = BTreeSet::new();
-        for (front, Reach { backs, serving, refusal, sources }) in wanted {
-            // Addresses are handed out once; should two Services claim one all the same, the first
-            // keeps it, or the loser's removal would take the winner's elements away.
-            if !before.contains(&front) && self.fronts.contains_key(&front) {
-                self.waiting.entry(front).or_default().insert(name.to_owned());
+        for (frontend, Targets { backends, serving, refusal, sources }) in desired {
+            // Addresses are allocated uniquely. If two Services claim one anyway, the first keeps
+            // it; otherwise deleting the second would remove the first's elements.
+            if !before.contains(&frontend) && self.frontends.contains_key(&frontend) {
+                self.waiting.entry(frontend).or_default().insert(name.to_owned());
                 continue;
             }
-            let held = self.fronts.get(&front).map_or(&[][..], |choice| &choice.backs);
-            let backs = place(held, &backs);
-            self.replace(front, Choice { backs, affinity, refusal, sources }, &mut changes);
-            if front.protocol == Protocol::Udp {
-                let known = self.flows.insert(front, serving).unwrap_or_default();
+            let held = self.frontends.get(&frontend).map_or(&[][..], |choice| &choice.backends);
+            let backends = assign_indexes(held, &backends);
+            self.replace(
+                frontend,
+                FrontendState { backends, affinity, refusal, sources },
+                &mut changes,
+            );
+            if frontend.protocol == Protocol::Udp {
+                let previous = self.flows.insert(frontend, serving).unwrap_or_default();
                 // Before there was an endpoint, a flow led to the node itself.
-                changes.flows |= known.is_empty() || !known.is_subset(&self.flows[&front]);
+                changes.flows |= previous.is_empty() || !previous.is_subset(&self.flows[&frontend]);
             }
-            owned.insert(front);
+            owned.insert(frontend);
         }
         if !owned.is_empty() {
             self.services.insert(name.to_owned(), owned);
@@ -269,11 +275,11 @@ impl Plan {
         changes
     }
 
-    /// Every element, for a kernel that holds none.
+    /// All elements, for a full sync.
     pub(super) fn everything(&self) -> Vec<Element> {
         let mut all = Vec::new();
-        for (front, choice) in &self.fronts {
-            all.extend(elements(*front, choice));
+        for (frontend, choice) in &self.frontends {
+            all.extend(elements(*frontend, choice));
         }
         all.extend(self.hairpins.keys().map(|address| Element::Hairpin(*address)));
         all
@@ -281,20 +287,20 @@ impl Plan {
 
     /// Whether a port of the node leads to endpoints.
     pub(super) fn forwards(&self, protocol: Protocol, port: u16) -> bool {
-        self.fronts.contains_key(&Front { address: Ipv4Addr::UNSPECIFIED, protocol, port })
+        self.frontends.contains_key(&Frontend { address: Ipv4Addr::UNSPECIFIED, protocol, port })
     }
 
-    /// Whether the flow leads to an endpoint that is gone. `is_local` knows the node's addresses, and
-    /// `is_pod` those that only translation leads to.
+    /// Whether the flow leads to a removed endpoint. `is_local` matches the node's addresses, and
+    /// `is_pod` the addresses that only translation leads to.
     pub(super) fn is_stale(
         &self,
         flow: &Flow,
         is_local: impl Fn(Ipv4Addr) -> bool,
         is_pod: impl Fn(Ipv4Addr) -> bool,
     ) -> bool {
-        let front = |address| Front { address, protocol: Protocol::Udp, port: flow.to.port };
-        let at_node = || self.flows.get(&front(Ipv4Addr::UNSPECIFIED));
-        let serving = self.flows.get(&front(flow.to.address));
+        let frontend = |address| Frontend { address, protocol: Protocol::Udp, port: flow.to.port };
+        let at_node = || self.flows.get(&frontend(Ipv4Addr::UNSPECIFIED));
+        let serving = self.flows.get(&frontend(flow.to.address));
         match serving.or_else(|| at_node().filter(|_| is_local(flow.to.address))) {
             Some(serving) => !serving.contains(&flow.from),
             // The Service is gone as a whole.
@@ -302,98 +308,100 @@ impl Plan {
         }
     }
 
-    fn replace(&mut self, front: Front, choice: Choice, changes: &mut Changes) {
-        let before = self.fronts.remove(&front).unwrap_or_default();
+    fn replace(&mut self, frontend: Frontend, choice: FrontendState, changes: &mut Changes) {
+        let before = self.frontends.remove(&frontend).unwrap_or_default();
         if before != choice {
-            let held: BTreeSet<Element> = elements(front, &before).collect();
-            let wanted: BTreeSet<Element> = elements(front, &choice).collect();
-            changes.remove.extend(held.difference(&wanted));
-            changes.add.extend(wanted.difference(&held));
-            self.count_hairpins(&before.backs, &choice.backs, changes);
+            let held: BTreeSet<Element> = elements(frontend, &before).collect();
+            let desired: BTreeSet<Element> = elements(frontend, &choice).collect();
+            changes.remove.extend(held.difference(&desired));
+            changes.add.extend(desired.difference(&held));
+            self.count_hairpins(&before.backends, &choice.backends, changes);
         }
-        if !choice.backs.is_empty() || choice.refusal.is_some() {
-            self.fronts.insert(front, choice);
+        if !choice.backends.is_empty() || choice.refusal.is_some() {
+            self.frontends.insert(frontend, choice);
         }
     }
 
-    fn count_hairpins(&mut self, before: &[Back], after: &[Back], changes: &mut Changes) {
-        for back in after {
-            let uses = self.hairpins.entry(back.address).or_default();
+    fn count_hairpins(&mut self, before: &[Backend], after: &[Backend], changes: &mut Changes) {
+        for backend in after {
+            let uses = self.hairpins.entry(backend.address).or_default();
             *uses += 1;
             if *uses == 1 {
-                changes.add.push(Element::Hairpin(back.address));
+                changes.add.push(Element::Hairpin(backend.address));
             }
         }
-        for back in before {
-            let uses = self.hairpins.get_mut(&back.address).expect("counted when it was placed");
+        for backend in before {
+            let uses = self.hairpins.get_mut(&backend.address).expect("counted when it was placed");
             *uses -= 1;
             if *uses == 0 {
-                self.hairpins.remove(&back.address);
-                changes.remove.push(Element::Hairpin(back.address));
+                self.hairpins.remove(&backend.address);
+                changes.remove.push(Element::Hairpin(backend.address));
             }
         }
     }
 }
 
-/// What the kernel holds for a front; nothing for one without endpoints.
-fn elements(front: Front, choice: &Choice) -> impl Iterator<Item = Element> {
-    let Choice { backs, affinity, refusal, sources } = choice;
-    let count = u32::try_from(backs.len()).expect("a store cannot hold 2^32 endpoints");
-    let head = Element::Service { front, count, affinity: *affinity };
-    let numbered = (0..).zip(backs).map(move |(index, back)| (index, *back));
-    let numbered = numbered.map(move |(index, back)| Element::Endpoint { front, index, back });
-    let sticky = backs.iter().filter(|_| affinity.is_some());
-    let sticky = sticky.map(move |back| Element::Sticky { front, back: *back });
+/// The elements of a frontend.
+fn elements(frontend: Frontend, choice: &FrontendState) -> impl Iterator<Item = Element> {
+    let FrontendState { backends, affinity, refusal, sources } = choice;
+    let count = u32::try_from(backends.len()).expect("a store cannot hold 2^32 endpoints");
+    let head = Element::Service { frontend, count, affinity: *affinity };
+    let numbered = (0..).zip(backends).map(move |(index, backend)| (index, *backend));
+    let numbered =
+        numbered.map(move |(index, backend)| Element::Endpoint { frontend, index, backend });
+    let sticky = backends.iter().filter(|_| affinity.is_some());
+    let sticky = sticky.map(move |backend| Element::Sticky { frontend, backend: *backend });
     let head = match refusal {
-        Some(Refusal::Reject) => Some(Element::Closed(front)),
-        Some(Refusal::Drop) => Some(Element::Dropped(front)),
+        Some(Refusal::Reject) => Some(Element::Closed(frontend)),
+        Some(Refusal::Drop) => Some(Element::Dropped(frontend)),
         None => (count > 0).then_some(head),
     };
-    let restricted = sources.is_some().then_some(Element::Restricted(front));
+    let restricted = sources.is_some().then_some(Element::Restricted(frontend));
     let admitted =
-        sources.iter().flatten().map(move |&sources| Element::Admitted { front, sources });
+        sources.iter().flatten().map(move |&sources| Element::Admitted { frontend, sources });
     head.into_iter().chain(numbered).chain(sticky).chain(restricted).chain(admitted)
 }
 
-/// The endpoints of a front.
+/// The desired endpoints and options of a frontend.
 #[derive(Debug, Clone, Default)]
-struct Reach {
-    /// Those that new connections go to.
-    backs: BTreeSet<Back>,
-    /// Those that may keep the flows they have, whatever the traffic policy says now.
-    serving: BTreeSet<Back>,
+struct Targets {
+    /// The backends for new connections.
+    backends: BTreeSet<Backend>,
+    /// The backends that may keep their existing flows, regardless of the traffic policy.
+    serving: BTreeSet<Backend>,
     refusal: Option<Refusal>,
     sources: Option<BTreeSet<Cidr>>,
 }
 
-/// The fronts of a Service that lead somewhere, and where to; external addresses also when they do not.
-fn wanted(service: &Service, slices: &[Slice]) -> BTreeMap<Front, Reach> {
-    let mut fronts = BTreeMap::new();
+/// The frontends of a Service that need elements: those with endpoints or with a refusal, which
+/// external addresses without endpoints always have.
+fn desired_frontends(service: &Service, slices: &[Slice]) -> BTreeMap<Frontend, Targets> {
+    let mut frontends = BTreeMap::new();
     for port in &service.ports {
-        let inside = choose(service.local_only, slices, port);
-        let outside = choose(service.external_local_only, slices, port);
+        let inside = select_endpoints(service.local_only, slices, port);
+        let outside = select_endpoints(service.external_local_only, slices, port);
         // No other rule keeps packets to an external address from leaving the node.
-        let closed = outside.backs.is_empty().then_some(Refusal::Reject);
-        let external = Reach { refusal: outside.refusal.or(closed), ..outside.clone() };
+        let closed = outside.backends.is_empty().then_some(Refusal::Reject);
+        let external = Targets { refusal: outside.refusal.or(closed), ..outside.clone() };
         let clusters = service.addresses.iter().map(|address| (*address, port.port, &inside));
         let externals = service.external.iter().map(|address| (*address, port.port, &external));
-        let restricted = Reach { sources: service.sources.clone(), ..external.clone() };
+        let restricted = Targets { sources: service.sources.clone(), ..external.clone() };
         let balanced = port.balanced.iter().map(|address| (*address, port.port, &restricted));
         let at = port.node_address.unwrap_or(Ipv4Addr::UNSPECIFIED);
         let nodes = port.node_port.map(|number| (at, number, &outside));
-        for (address, number, reach) in clusters.chain(externals).chain(balanced).chain(nodes) {
-            if !reach.backs.is_empty() || reach.refusal.is_some() {
-                let front = Front { address, protocol: port.protocol, port: number };
-                fronts.insert(front, reach.clone());
+        for (address, number, targets) in clusters.chain(externals).chain(balanced).chain(nodes) {
+            if !targets.backends.is_empty() || targets.refusal.is_some() {
+                let frontend = Frontend { address, protocol: port.protocol, port: number };
+                frontends.insert(frontend, targets.clone());
             }
         }
     }
-    fronts
+    frontends
 }
 
-/// The ready endpoints of a port; if there is none, those that stop but still serve.
-fn choose(local_only: bool, slices: &[Slice], port: &ServicePort) -> Reach {
-    let (mut ready, mut leaving, mut elsewhere) = (BTreeSet::new(), BTreeSet::new(), false);
+/// The ready endpoints of a port; if there are none, the terminating endpoints that still serve.
+fn select_endpoints(local_only: bool, slices: &[Slice], port: &ServicePort) -> Targets {
+    let (mut ready, mut terminating, mut elsewhere) = (BTreeSet::new(), BTreeSet::new(), false);
     let mut serving = BTreeSet::new();
     for slice in slices {
         let matching = slice
@@ -402,37 +410,37 @@ fn choose(local_only: bool, slices: &[Slice], port: &ServicePort) -> Reach {
             .filter(|target| target.name == port.name && target.protocol == port.protocol);
         for target in matching {
             for endpoint in &slice.endpoints {
-                let back = Back { address: endpoint.address, port: target.port };
+                let backend = Backend { address: endpoint.address, port: target.port };
                 if endpoint.ready || endpoint.serving {
-                    serving.insert(back);
+                    serving.insert(backend);
                 }
                 if local_only && !endpoint.local {
                     elsewhere |= endpoint.ready || endpoint.serving && endpoint.terminating;
                     continue;
                 }
                 if endpoint.ready {
-                    ready.insert(back);
+                    ready.insert(backend);
                 } else if endpoint.serving && endpoint.terminating {
-                    leaving.insert(back);
+                    terminating.insert(backend);
                 }
             }
         }
     }
-    let backs = if ready.is_empty() { leaving } else { ready };
-    let refusal = (backs.is_empty() && elsewhere).then_some(Refusal::Drop);
-    Reach { backs, serving, refusal, sources: None }
+    let backends = if ready.is_empty() { terminating } else { ready };
+    let refusal = (backends.is_empty() && elsewhere).then_some(Refusal::Drop);
+    Targets { backends, serving, refusal, sources: None }
 }
 
-/// Gives each wanted endpoint a number, keeping the numbers of those that stay where it can.
-fn place(held: &[Back], wanted: &BTreeSet<Back>) -> Vec<Back> {
-    let staying: BTreeSet<Back> =
-        held.iter().copied().filter(|back| wanted.contains(back)).collect();
-    let mut new = wanted.difference(&staying);
-    let mut slots: Vec<Option<Back>> = held
+/// Assigns each desired backend an index. Existing backends keep theirs where possible.
+fn assign_indexes(held: &[Backend], desired: &BTreeSet<Backend>) -> Vec<Backend> {
+    let staying: BTreeSet<Backend> =
+        held.iter().copied().filter(|backend| desired.contains(backend)).collect();
+    let mut new = desired.difference(&staying);
+    let mut slots: Vec<Option<Backend>> = held
         .iter()
-        .map(|back| if staying.contains(back) { Some(*back) } else { new.next().copied() })
+        .map(|backend| if staying.contains(backend) { Some(*backend) } else { new.next().copied() })
         .collect();
-    slots.extend(new.map(|back| Some(*back)));
+    slots.extend(new.map(|backend| Some(*backend)));
     // The holes left are closed from the end: the last endpoint moves into the first hole.
     while let Some(hole) = slots.iter().position(Option::is_none) {
         match slots.pop().expect("there is a hole, so there is a slot") {
@@ -440,7 +448,7 @@ fn place(held: &[Back], wanted: &BTreeSet<Back>) -> Vec<Back> {
             None => continue,
         }
     }
-    let placed: Vec<Back> = slots.into_iter().flatten().collect();
-    assert_eq!(placed.len(), wanted.len(), "every endpoint has one number");
+    let placed: Vec<Backend> = slots.into_iter().flatten().collect();
+    assert_eq!(placed.len(), desired.len(), "every endpoint has one number");
     placed
 }

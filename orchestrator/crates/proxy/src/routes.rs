@@ -1,10 +1,11 @@
 //! The route to the Service range, by route netlink.
 //!
-//! It leaves by the loopback device. A connect from the node itself needs some route before its packets
-//! exist at all; a node may have no default route, and one that has must not send to its gateway what no
-//! Service takes. Translated packets are routed anew, the rest is rejected before it meets the device.
+//! The route points at the loopback device. A `connect` on the node needs a route before it sends
+//! any packet. The node may have no default route, and if it has, packets that match no Service
+//! must not reach the gateway. Translated packets are routed again; the rest are rejected before
+//! they reach the device.
 //!
-//! Its metric tells which cluster of this machine it belongs to.
+//! The route's metric identifies its cluster on this machine.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -18,7 +19,7 @@ use api::Cidr;
 const PROTOCOL: RouteProtocol = RouteProtocol::Other(201);
 const LOOPBACK_INDEX: u32 = 1;
 
-/// Puts the route in place, whatever an earlier run left.
+/// Adds the route, replacing that of an earlier run.
 pub(super) async fn install(service: Cidr, metric: u32) -> io::Result<()> {
     let route = RouteMessageBuilder::<Ipv4Addr>::new()
         .destination_prefix(service.network(), service.prefix_length())

@@ -4,8 +4,8 @@
 use super::message::{Attributes, Batch, F_APPEND, F_CREATE, FAMILY_IPV4, NEW_RULE};
 use api::Cidr;
 
-// Registers are 32 bits wide here. A key is built in neighbours, its data lands in the next two: first
-// the client, then the front, then a number or an endpoint.
+// Registers are 32 bits wide here. A key is built in consecutive registers (the client, the
+// frontend, then an index or an endpoint), and the looked-up data lands in the next two.
 pub(super) const VERDICT: u32 = 0;
 pub(super) const CLIENT: u32 = 8;
 pub(super) const KEY: u32 = 9;
@@ -37,7 +37,7 @@ pub(super) enum Address {
     Destination = 16,
 }
 
-/// Sends the packet to the address and port in a register and its neighbour.
+/// DNAT to the address in register `endpoint` and the port in the next register.
 pub(super) fn translate(rule: &mut Attributes<'_>, endpoint: u32) {
     expression(rule, "nat", |nat| {
         nat.u32(1, 1); // destination
@@ -47,20 +47,20 @@ pub(super) fn translate(rule: &mut Attributes<'_>, endpoint: u32) {
     });
 }
 
-/// Gives what leaves this node an address that others can answer to.
+/// Masquerades packets that leave by any interface but loopback.
 pub(super) fn masquerade_outside(rule: &mut Attributes<'_>) {
     load_meta(rule, META_OUT_INTERFACE, KEY);
     compare(rule, NOT_EQUAL, &LOOPBACK_INDEX.to_ne_bytes());
     expression(rule, "masq", |_| {});
 }
 
-/// Drops what came by any link but loopback.
+/// Drops packets that arrived on any interface but loopback.
 pub(super) fn drop_from_outside(rule: &mut Attributes<'_>) {
     compare_with_loopback(rule, NOT_EQUAL);
     verdict(rule, DROP, None);
 }
 
-/// Compares the link that the packet came by.
+/// Compares the input interface with loopback.
 pub(super) fn compare_with_loopback(rule: &mut Attributes<'_>, operator: u32) {
     load_meta(rule, META_IN_INTERFACE, KEY);
     compare(rule, operator, &LOOPBACK_INDEX.to_ne_bytes());
@@ -76,13 +76,13 @@ pub(super) fn verdict(rule: &mut Attributes<'_>, code: i32, chain: Option<&str>)
     });
 }
 
-/// Goes on only for packets of a connection that was answered, or about one.
+/// Matches `ct state established,related`.
 pub(super) fn established(rule: &mut Attributes<'_>) {
     connection_state(rule, STATE_ESTABLISHED | STATE_RELATED);
 }
 
-/// Goes on only for packets that open a connection.
-pub(super) fn opening(rule: &mut Attributes<'_>) {
+/// Matches `ct state new`.
+pub(super) fn new_connection(rule: &mut Attributes<'_>) {
     connection_state(rule, STATE_NEW);
 }
 
@@ -95,7 +95,7 @@ fn connection_state(rule: &mut Attributes<'_>, any_of: u32) {
     compare(rule, NOT_EQUAL, &[0; 4]);
 }
 
-/// Goes on only if the register holds one of the two values or one between them.
+/// Matches if the register's value is in `first..=last`.
 pub(super) fn between(rule: &mut Attributes<'_>, register: u32, first: &[u8], last: &[u8]) {
     expression(rule, "range", |range| {
         range.u32(1, register);
@@ -143,9 +143,9 @@ pub(super) fn expression(
     });
 }
 
-/// Loads destination address, protocol and destination port: the key of a front. That of a node port
-/// holds no address.
-pub(super) fn load_front(rule: &mut Attributes<'_>, node_port: bool) {
+/// Loads a frontend's key: destination address, protocol and destination port. For a node port the
+/// address is 0.0.0.0.
+pub(super) fn load_frontend(rule: &mut Attributes<'_>, node_port: bool) {
     if node_port {
         immediate(rule, KEY, |data| data.bytes(1, &[0; 4]));
     } else {
@@ -154,7 +154,7 @@ pub(super) fn load_front(rule: &mut Attributes<'_>, node_port: bool) {
     load_protocol_and_port(rule, KEY + 1);
 }
 
-/// Loads protocol and destination port into a register and its neighbour.
+/// Loads the protocol and the destination port into two consecutive registers.
 pub(super) fn load_protocol_and_port(rule: &mut Attributes<'_>, into: u32) {
     load_meta(rule, META_PROTOCOL, into);
     load_payload(rule, BASE_TRANSPORT, 2, 2, into + 1);
@@ -191,7 +191,7 @@ pub(super) fn lookup(rule: &mut Attributes<'_>, set: &str, key: u32, into: Optio
     });
 }
 
-/// Goes on only for packets to an address of this node.
+/// Matches packets to a local address (`fib daddr type local`).
 pub(super) fn to_this_node(rule: &mut Attributes<'_>) {
     expression(rule, "fib", |fib| {
         fib.u32(1, KEY);
@@ -234,9 +234,9 @@ fn mask(prefix_length: u8) -> [u8; 4] {
     u32::MAX.checked_shl(32 - u32::from(prefix_length)).unwrap_or(0).to_be_bytes()
 }
 
-/// Tells the senders of what `which` matches that nobody is there: TCP by a reset.
+/// Rejects the packets that `which` matches: TCP with a reset, others with ICMP port unreachable.
 pub(super) fn reject(batch: &mut Batch<'_>, chain: &str, which: impl Fn(&mut Attributes<'_>)) {
-    let answer = |rule: &mut Attributes<'_>, kind, code| {
+    let reject_with = |rule: &mut Attributes<'_>, kind, code| {
         expression(rule, "reject", |reject| {
             reject.u32(1, kind);
             reject.u8(2, code);
@@ -246,10 +246,10 @@ pub(super) fn reject(batch: &mut Batch<'_>, chain: &str, which: impl Fn(&mut Att
         which(rule);
         load_meta(rule, META_PROTOCOL, KEY);
         compare(rule, EQUAL, &[6]);
-        answer(rule, 1, 0);
+        reject_with(rule, 1, 0);
     });
     rule(batch, chain, |rule| {
         which(rule);
-        answer(rule, 0, 3);
+        reject_with(rule, 0, 3);
     });
 }

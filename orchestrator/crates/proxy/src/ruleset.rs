@@ -13,7 +13,7 @@
 //!   set hairpin { type ipv4_addr . ipv4_addr }
 //!   set restricted { type ipv4_addr . inet_proto . inet_service }
 //!   set admitted { type ipv4_addr . inet_proto . inet_service . ipv4_addr . ipv4_addr }
-//!   chain sources { for each prefix length: front . the source's range @admitted return; else drop }
+//!   chain sources { for each prefix length: frontend . source range @admitted return; else drop }
 //!   chain c3 { dnat ip to ip daddr . meta l4proto . th dport . numgen random mod 3 map @ep }
 //!   chain n3 { dnat ip to 0.0.0.0 . meta l4proto . th dport . numgen random mod 3 map @ep }
 //!   chain c3-10800 {
@@ -47,28 +47,27 @@
 //! `mark`, the 32-bit type whose listing is unambiguous). Services with session affinity share a chain
 //! with those that have as many endpoints and the same time-out.
 //!
-//! What is still addressed to the Service range after translation has no Service, and is rejected at
-//! once instead of following the default route; so is what an external address without endpoints gets.
-//! Fronts whose endpoints are all out of reach for their traffic policy have the verdict `drop` in `svc`
-//! or `ports`.
-//! A pod that meets itself through a Service must see the
-//! answer come from elsewhere: such packets are masqueraded. So are those of the node's own programs to
-//! a node port at 127.0.0.1, which a pod could not answer; the bridge lets them pass (`route_localnet`),
-//! and the chain `loopback` keeps everybody else out of what listens there.
+//! A packet still addressed to the Service range after translation has no Service, and is rejected
+//! instead of following the default route. So is a packet to an external address without endpoints.
+//! A frontend whose traffic policy excludes all its endpoints has the verdict `drop` in `svc` or
+//! `ports`. Hairpin packets, from a pod to itself through a Service, are masqueraded so that the
+//! reply is translated back. So are local packets to a node port at 127.0.0.1, which a pod could
+//! not answer. The bridge lets them pass (`route_localnet`), and the chain `loopback` keeps other
+//! hosts away from local listeners.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use super::message::{
-    self, Attributes, Batch, DEL_ELEMENT, DEL_TABLE, F_CREATE, Finished, GET_ELEMENT, GET_TABLE,
-    NEW_CHAIN, NEW_ELEMENT, NEW_SET, NEW_TABLE,
+    self, Attributes, Batch, DEL_ELEMENT, DEL_TABLE, EncodedBatch, F_CREATE, GET_ELEMENT,
+    GET_TABLE, NEW_CHAIN, NEW_ELEMENT, NEW_SET, NEW_TABLE,
 };
-use super::plan::{Changes, Element, Front, Protocol};
+use super::plan::{Changes, Element, Frontend, Protocol};
 use super::rules::{
     Address, CLIENT, DATA, DROP, EQUAL, GOTO, JUMP, KEY, NOT_EQUAL, NUMBER, RETURN, VERDICT,
-    compare_address, drop_from_outside, expression, load_address, load_front,
-    load_protocol_and_port, load_source_range, lookup, loopback, masquerade_outside, opening,
-    reject, rule, to_this_node, translate, verdict,
+    compare_address, drop_from_outside, expression, load_address, load_frontend,
+    load_protocol_and_port, load_source_range, lookup, loopback, masquerade_outside,
+    new_connection, reject, rule, to_this_node, translate, verdict,
 };
 use api::Cidr;
 
@@ -87,20 +86,20 @@ const SET_ADMITTED: &str = "admitted";
 const SET_HAIRPIN: &str = "hairpin";
 
 const MAP_FLAG: u32 = 0x8;
-/// Rules add to it, and what they add ends by itself.
-const LEARNED_FLAGS: u32 = 0x10 | 0x20;
-/// Clients remembered at the same time; further ones are spread like those of any Service.
+/// `NFT_SET_TIMEOUT | NFT_SET_EVAL`: rules add elements, and the elements expire.
+const DYNAMIC_FLAGS: u32 = 0x10 | 0x20;
+/// The most clients with session affinity at a time; further clients are balanced without it.
 const CLIENTS_MAX: u32 = 1 << 16;
 const VERDICT_TYPE: u32 = 0xffff_ff00;
 pub(super) const TYPE_ADDRESS: u32 = 7;
 pub(super) const TYPE_PROTOCOL: u32 = 12;
 pub(super) const TYPE_PORT: u32 = 13;
 const TYPE_MARK: u32 = 19;
-/// Bits one component takes in the number of a joined type.
+/// The bits per component in the ID of a concatenated type.
 const TYPE_BITS: u32 = 6;
 
 const UPDATE: u32 = 1;
-const FORGET: u32 = 2;
+const DELETE: u32 = 2;
 
 const HOOK_PREROUTING: u32 = 0;
 pub(super) const HOOK_INPUT: u32 = 1;
@@ -108,32 +107,32 @@ pub(super) const HOOK_FORWARD: u32 = 2;
 const HOOK_OUTPUT: u32 = 3;
 const HOOK_POSTROUTING: u32 = 4;
 
-/// The ranges the rules speak of.
+/// The pod and Service ranges that the rules match.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Ranges {
     pub(super) cluster: Cidr,
     pub(super) service: Cidr,
 }
 
-/// Builds transactions and knows which of the chains that choose exist.
+/// Builds transactions, and tracks which dispatch chains exist.
 #[derive(Debug)]
 pub(super) struct Writer {
     table: String,
     ranges: Ranges,
-    chains: BTreeSet<Choice>,
+    chains: BTreeSet<DispatchChain>,
     sequence: u32,
 }
 
-/// What a chain that chooses an endpoint is made for.
+/// The parameters of a chain that picks an endpoint: `cN` or `nN`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Choice {
+struct DispatchChain {
     node_port: bool,
     count: u32,
     /// In seconds.
     affinity: Option<u32>,
 }
 
-impl Choice {
+impl DispatchChain {
     fn name(self) -> String {
         let kind = if self.node_port { 'n' } else { 'c' };
         let affinity = self.affinity.map(|seconds| format!("-{seconds}")).unwrap_or_default();
@@ -147,7 +146,7 @@ impl Writer {
     }
 
     /// Replaces the table, elements and all, in one step: nothing is ever missing in between.
-    pub(super) fn replace(&mut self, elements: &[Element]) -> Finished {
+    pub(super) fn replace(&mut self, elements: &[Element]) -> EncodedBatch {
         let mut batch = Batch::new(&self.table, self.sequence);
         drop_table(&mut batch);
         batch.push(NEW_TABLE, F_CREATE, |_| {});
@@ -160,15 +159,15 @@ impl Writer {
         finished
     }
 
-    /// Asks whether the table is there.
-    pub(super) fn look(&mut self) -> Finished {
+    /// A request that fails if the table does not exist.
+    pub(super) fn query_table(&mut self) -> EncodedBatch {
         let finished = message::query(&self.table, GET_TABLE, self.sequence, |_| {});
         self.sequence = finished.next;
         finished
     }
 
     /// Writes what changed.
-    pub(super) fn change(&mut self, changes: &Changes) -> Finished {
+    pub(super) fn change(&mut self, changes: &Changes) -> EncodedBatch {
         let mut batch = Batch::new(&self.table, self.sequence);
         push_elements(&mut batch, DEL_ELEMENT, 0, &changes.remove);
         add(&mut batch, &mut self.chains, &changes.add);
@@ -182,12 +181,12 @@ impl Writer {
         for (name, hook) in [("prerouting", HOOK_PREROUTING), ("output", HOOK_OUTPUT)] {
             base_chain(batch, name, "nat", hook, -100);
             rule(batch, name, |rule| {
-                load_front(rule, false);
+                load_frontend(rule, false);
                 lookup(rule, SET_RESTRICTED, KEY, None);
                 verdict(rule, JUMP, Some("sources"));
             });
             rule(batch, name, |rule| {
-                load_front(rule, false);
+                load_frontend(rule, false);
                 lookup(rule, MAP_SERVICES, KEY, Some(VERDICT));
             });
             rule(batch, name, |rule| {
@@ -211,8 +210,8 @@ impl Writer {
         base_chain(batch, "input", "filter", HOOK_INPUT, 0);
         for name in ["forward", "local", "input"] {
             reject(batch, name, |rule| {
-                opening(rule);
-                load_front(rule, false);
+                new_connection(rule);
+                load_frontend(rule, false);
                 lookup(rule, SET_CLOSED, KEY, None);
             });
         }
@@ -244,7 +243,7 @@ fn declare_sources(batch: &mut Batch<'_>) {
     chain(batch, "sources");
     for prefix_length in (0..=32).rev() {
         rule(batch, "sources", |rule| {
-            load_front(rule, false);
+            load_frontend(rule, false);
             load_source_range(rule, prefix_length, NUMBER);
             lookup(rule, SET_ADMITTED, KEY, None);
             verdict(rule, RETURN, None);
@@ -254,12 +253,12 @@ fn declare_sources(batch: &mut Batch<'_>) {
 }
 
 /// Adds elements, and the chains they lead to that are not there yet.
-fn add(batch: &mut Batch<'_>, chains: &mut BTreeSet<Choice>, elements: &[Element]) {
+fn add(batch: &mut Batch<'_>, chains: &mut BTreeSet<DispatchChain>, elements: &[Element]) {
     for element in elements {
-        if let Element::Service { front, count, affinity } = *element {
-            let choice = Choice { node_port: front.is_node_port(), count, affinity };
-            if chains.insert(choice) {
-                declare_choice(batch, choice);
+        if let Element::Service { frontend, count, affinity } = *element {
+            let dispatch = DispatchChain { node_port: frontend.is_node_port(), count, affinity };
+            if chains.insert(dispatch) {
+                declare_dispatch_chain(batch, dispatch);
             }
         }
     }
@@ -267,19 +266,19 @@ fn add(batch: &mut Batch<'_>, chains: &mut BTreeSet<Choice>, elements: &[Element
 }
 
 /// Removes the table, if it is there.
-pub(super) fn remove(table: &str, sequence: u32) -> Finished {
+pub(super) fn remove(table: &str, sequence: u32) -> EncodedBatch {
     let mut batch = Batch::new(table, sequence);
     drop_table(&mut batch);
     batch.finish()
 }
 
-/// Asks for the element of a node port: refused when there is none.
-pub(super) fn look_for_node_port(table: &str, protocol: Protocol, port: u16) -> Finished {
-    let front = Front { address: Ipv4Addr::UNSPECIFIED, protocol, port };
+/// A request for a node port's element, which fails if there is none.
+pub(super) fn query_node_port(table: &str, protocol: Protocol, port: u16) -> EncodedBatch {
+    let frontend = Frontend { address: Ipv4Addr::UNSPECIFIED, protocol, port };
     message::query(table, GET_ELEMENT, 1, |list| {
         list.text(2, MAP_PORTS);
         list.nest(3, |elements| {
-            elements.nest(1, |out| out.nest(1, |out| out.bytes(1, &front_key(front)[4..])));
+            elements.nest(1, |out| out.nest(1, |out| out.bytes(1, &frontend_key(frontend)[4..])));
         });
     })
 }
@@ -291,15 +290,15 @@ pub(super) fn drop_table(batch: &mut Batch<'_>) {
 }
 
 fn declare_sets(batch: &mut Batch<'_>) {
-    let front = [TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT];
+    let frontend = [TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT];
     let drawn = [TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT, TYPE_MARK];
     batch.push(NEW_SET, F_CREATE, |set| {
-        set_head(set, MAP_SERVICES, 1, MAP_FLAG, &front);
+        set_head(set, MAP_SERVICES, 1, MAP_FLAG, &frontend);
         set.u32(6, VERDICT_TYPE);
         set.u32(7, 0);
     });
     batch.push(NEW_SET, F_CREATE, |set| {
-        set_head(set, MAP_PORTS, 4, MAP_FLAG, &front[1..]);
+        set_head(set, MAP_PORTS, 4, MAP_FLAG, &frontend[1..]);
         set.u32(6, VERDICT_TYPE);
         set.u32(7, 0);
     });
@@ -311,13 +310,13 @@ fn declare_sets(batch: &mut Batch<'_>) {
     batch.push(NEW_SET, F_CREATE, |set| {
         set_head(set, SET_HAIRPIN, 3, 0, &[TYPE_ADDRESS, TYPE_ADDRESS]);
     });
-    batch.push(NEW_SET, F_CREATE, |set| set_head(set, SET_CLOSED, 7, 0, &front));
-    batch.push(NEW_SET, F_CREATE, |set| set_head(set, SET_RESTRICTED, 8, 0, &front));
+    batch.push(NEW_SET, F_CREATE, |set| set_head(set, SET_CLOSED, 7, 0, &frontend));
+    batch.push(NEW_SET, F_CREATE, |set| set_head(set, SET_RESTRICTED, 8, 0, &frontend));
     let admitted = [TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT, TYPE_ADDRESS, TYPE_ADDRESS];
     batch.push(NEW_SET, F_CREATE, |set| set_head(set, SET_ADMITTED, 9, 0, &admitted));
     let client = [TYPE_ADDRESS, TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT];
     batch.push(NEW_SET, F_CREATE, |set| {
-        set_head(set, MAP_CLIENTS, 5, MAP_FLAG | LEARNED_FLAGS, &client);
+        set_head(set, MAP_CLIENTS, 5, MAP_FLAG | DYNAMIC_FLAGS, &client);
         set.u32(6, joined(&[TYPE_ADDRESS, TYPE_PORT]));
         set.u32(7, 8);
         set.nest(9, |description| description.u32(1, CLIENTS_MAX));
@@ -338,38 +337,38 @@ fn joined(types: &[u32]) -> u32 {
     types.iter().fold(0, |joined, part| (joined << TYPE_BITS) | part)
 }
 
-/// A chain that draws one of `count` endpoints, or finds the one that the client had.
-fn declare_choice(batch: &mut Batch<'_>, choice: Choice) {
-    let name = choice.name();
+/// Adds a chain that picks a random endpoint, or with session affinity the client's previous one.
+fn declare_dispatch_chain(batch: &mut Batch<'_>, dispatch: DispatchChain) {
+    let name = dispatch.name();
     chain(batch, &name);
-    if let Some(seconds) = choice.affinity {
+    if let Some(seconds) = dispatch.affinity {
         rule(batch, &name, |rule| {
             load_address(rule, Address::Source, CLIENT);
-            load_front(rule, choice.node_port);
+            load_frontend(rule, dispatch.node_port);
             lookup(rule, MAP_CLIENTS, CLIENT, Some(NUMBER));
             lookup(rule, SET_STICKY, KEY, None);
-            learn(rule, UPDATE, NUMBER, seconds);
+            update_affinity(rule, UPDATE, NUMBER, seconds);
             translate(rule, NUMBER);
         });
         rule(batch, &name, |rule| {
             load_address(rule, Address::Source, CLIENT);
-            load_front(rule, choice.node_port);
-            draw(rule, choice.count);
-            // An update would leave the client the endpoint that it had.
-            learn(rule, FORGET, DATA, seconds);
-            learn(rule, UPDATE, DATA, seconds);
+            load_frontend(rule, dispatch.node_port);
+            pick_random_endpoint(rule, dispatch.count);
+            // Delete first: an update alone would keep the client's old endpoint.
+            update_affinity(rule, DELETE, DATA, seconds);
+            update_affinity(rule, UPDATE, DATA, seconds);
             translate(rule, DATA);
         });
     }
     rule(batch, &name, |rule| {
-        load_front(rule, choice.node_port);
-        draw(rule, choice.count);
+        load_frontend(rule, dispatch.node_port);
+        pick_random_endpoint(rule, dispatch.count);
         translate(rule, DATA);
     });
 }
 
 /// Draws a number below `count`, and finds the endpoint with that number.
-fn draw(rule: &mut Attributes<'_>, count: u32) {
+fn pick_random_endpoint(rule: &mut Attributes<'_>, count: u32) {
     expression(rule, "numgen", |numgen| {
         numgen.u32(1, NUMBER);
         numgen.u32(2, count);
@@ -378,9 +377,9 @@ fn draw(rule: &mut Attributes<'_>, count: u32) {
     lookup(rule, MAP_ENDPOINTS, KEY, Some(DATA));
 }
 
-/// Writes down for so long which endpoint this client has, or forgets it. The rule ends here when there
-/// is no room.
-fn learn(rule: &mut Attributes<'_>, operation: u32, endpoint: u32, seconds: u32) {
+/// Records the client's endpoint for `seconds`, or deletes the record. The rule ends here if the
+/// map is full.
+fn update_affinity(rule: &mut Attributes<'_>, operation: u32, endpoint: u32, seconds: u32) {
     expression(rule, "dynset", |update| {
         update.text(1, MAP_CLIENTS);
         update.u32(3, operation);
@@ -397,9 +396,9 @@ pub(super) fn chain(batch: &mut Batch<'_>, name: &str) {
 pub(super) fn base_chain(batch: &mut Batch<'_>, name: &str, kind: &str, hook: u32, priority: i32) {
     batch.push(NEW_CHAIN, F_CREATE, |chain| {
         chain.text(3, name);
-        chain.nest(4, |place| {
-            place.u32(1, hook);
-            place.i32(2, priority);
+        chain.nest(4, |hook_spec| {
+            hook_spec.u32(1, hook);
+            hook_spec.i32(2, priority);
         });
         chain.u32(5, 1); // accept what no rule takes
         chain.text(7, kind);
@@ -435,8 +434,8 @@ fn push_elements(batch: &mut Batch<'_>, message: u16, flags: u16, elements: &[El
 
 fn set_of(element: &Element) -> &'static str {
     match element {
-        Element::Service { front, .. } if front.is_node_port() => MAP_PORTS,
-        Element::Dropped(front) if front.is_node_port() => MAP_PORTS,
+        Element::Service { frontend, .. } if frontend.is_node_port() => MAP_PORTS,
+        Element::Dropped(frontend) if frontend.is_node_port() => MAP_PORTS,
         Element::Service { .. } | Element::Dropped(_) => MAP_SERVICES,
         Element::Endpoint { .. } => MAP_ENDPOINTS,
         Element::Sticky { .. } => SET_STICKY,
@@ -449,30 +448,32 @@ fn set_of(element: &Element) -> &'static str {
 
 fn push_element(out: &mut Attributes<'_>, element: &Element) {
     match *element {
-        Element::Service { front, count, affinity } => {
-            let choice = Choice { node_port: front.is_node_port(), count, affinity };
-            push_verdict(out, front, |verdict| {
+        Element::Service { frontend, count, affinity } => {
+            let dispatch = DispatchChain { node_port: frontend.is_node_port(), count, affinity };
+            push_verdict(out, frontend, |verdict| {
                 verdict.i32(1, GOTO);
-                verdict.text(2, &choice.name());
+                verdict.text(2, &dispatch.name());
             });
         }
-        Element::Dropped(front) => push_verdict(out, front, |verdict| verdict.i32(1, DROP)),
-        Element::Endpoint { front, index, back } => {
-            let mut key = front_key(front).to_vec();
+        Element::Dropped(frontend) => push_verdict(out, frontend, |verdict| verdict.i32(1, DROP)),
+        Element::Endpoint { frontend, index, backend } => {
+            let mut key = frontend_key(frontend).to_vec();
             key.extend_from_slice(&index.to_ne_bytes());
             out.nest(1, |out| out.bytes(1, &key));
-            out.nest(2, |out| out.bytes(1, &address_and_port(back.address, back.port)));
+            out.nest(2, |out| out.bytes(1, &address_and_port(backend.address, backend.port)));
         }
-        Element::Sticky { front, back } => {
-            let key = [&front_key(front)[..], &address_and_port(back.address, back.port)].concat();
+        Element::Sticky { frontend, backend } => {
+            let key =
+                [&frontend_key(frontend)[..], &address_and_port(backend.address, backend.port)]
+                    .concat();
             out.nest(1, |out| out.bytes(1, &key));
         }
-        Element::Admitted { front, sources } => {
+        Element::Admitted { frontend, sources } => {
             let (first, last) = (sources.network().octets(), sources.last().octets());
-            out.nest(1, |out| out.bytes(1, &[&front_key(front)[..], &first, &last].concat()));
+            out.nest(1, |out| out.bytes(1, &[&frontend_key(frontend)[..], &first, &last].concat()));
         }
-        Element::Closed(front) | Element::Restricted(front) => {
-            out.nest(1, |out| out.bytes(1, &front_key(front)))
+        Element::Closed(frontend) | Element::Restricted(frontend) => {
+            out.nest(1, |out| out.bytes(1, &frontend_key(frontend)))
         }
         Element::Hairpin(address) => {
             let key = [address.octets(), address.octets()].concat();
@@ -481,18 +482,22 @@ fn push_element(out: &mut Attributes<'_>, element: &Element) {
     }
 }
 
-fn push_verdict(out: &mut Attributes<'_>, front: Front, verdict: impl FnOnce(&mut Attributes<'_>)) {
-    let key = front_key(front);
-    let key = if front.is_node_port() { &key[4..] } else { &key };
+fn push_verdict(
+    out: &mut Attributes<'_>,
+    frontend: Frontend,
+    verdict: impl FnOnce(&mut Attributes<'_>),
+) {
+    let key = frontend_key(frontend);
+    let key = if frontend.is_node_port() { &key[4..] } else { &key };
     out.nest(1, |out| out.bytes(1, key));
     out.nest(2, |data| data.nest(2, verdict));
 }
 
 /// Each part of a key is padded to four bytes, as it lies in the registers.
-pub(super) fn front_key(front: Front) -> [u8; 12] {
-    let [a, b, c, d] = front.address.octets();
-    let [high, low] = front.port.to_be_bytes();
-    [a, b, c, d, front.protocol.number(), 0, 0, 0, high, low, 0, 0]
+pub(super) fn frontend_key(frontend: Frontend) -> [u8; 12] {
+    let [a, b, c, d] = frontend.address.octets();
+    let [high, low] = frontend.port.to_be_bytes();
+    [a, b, c, d, frontend.protocol.number(), 0, 0, 0, high, low, 0, 0]
 }
 
 fn address_and_port(address: Ipv4Addr, port: u16) -> [u8; 8] {

@@ -1,5 +1,5 @@
-//! The kernel's end of nf_tables and its table of connections: sends a transaction and waits for its
-//! verdict.
+//! The netfilter netlink socket, for nf_tables and conntrack: sends a batch and waits for the
+//! result.
 //!
 //! A socket belongs to the network namespace of the thread that opened it, for good. Calls block, for
 //! well under a millisecond in the ordinary case: the kernel works through the batch inside `send`, and
@@ -15,16 +15,16 @@ use nix::sys::socket::{
 };
 use nix::sys::time::{TimeVal, TimeValLike as _};
 
-use super::message::{self, Finished};
+use super::message::{self, EncodedBatch};
 
 /// A batch is copied into the socket's buffer as a whole; 10 000 Services take 1.1 MB.
 const SEND_BUFFER_MIN: usize = 1 << 20;
 const RECEIVE_BUFFER: usize = 1 << 20;
-/// Longest wait for an answer that the kernel owes us.
-const ANSWER_TIMEOUT_S: i64 = 10;
+/// The longest wait for the kernel's response.
+const RESPONSE_TIMEOUT_S: i64 = 10;
 const DATAGRAM_BYTES: usize = 64 << 10;
 
-/// Why a transaction did not hold.
+/// Why a transaction failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The kernel refused message `nth` of the batch; nothing of the batch was done.
@@ -47,7 +47,7 @@ impl Error {
         matches!(errno, Errno::EPROTONOSUPPORT | Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT)
     }
 
-    /// What was to be changed is not there.
+    /// Whether the object to change does not exist (`ENOENT`).
     pub(super) fn is_missing(&self) -> bool {
         matches!(self, Self::Refused { errno: Errno::ENOENT, .. })
     }
@@ -72,13 +72,13 @@ impl Socket {
         let protocol = SockProtocol::NetlinkNetFilter;
         let fd = socket(family, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?;
         bind(fd.as_raw_fd(), &NetlinkAddr::new(0, 0))?;
-        setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::seconds(ANSWER_TIMEOUT_S))?;
+        setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::seconds(RESPONSE_TIMEOUT_S))?;
         setsockopt(&fd, sockopt::RcvBufForce, &RECEIVE_BUFFER)?;
         Ok(Self { fd, send_buffer: 0 })
     }
 
     /// Commits a batch: all of it, or an error and nothing of it.
-    pub(super) fn commit(&mut self, batch: &Finished) -> Result<(), Error> {
+    pub(super) fn commit(&mut self, batch: &EncodedBatch) -> Result<(), Error> {
         self.reserve(batch.bytes.len())?;
         send(self.fd.as_raw_fd(), &batch.bytes, MsgFlags::empty())?;
         let mut first_error = None;
@@ -95,7 +95,8 @@ impl Socket {
                     let nth = received.sequence - batch.first;
                     first_error = Some(Error::Refused { nth, errno: Errno::from_raw(number) });
                 }
-                // A refusal of the whole batch bears its first number and is the only answer.
+                // An error about the whole batch carries its first sequence number and is the only
+                // reply.
                 if received.sequence == batch.acknowledged || received.sequence == batch.first {
                     return first_error.map_or(Ok(()), Err);
                 }
@@ -103,9 +104,9 @@ impl Socket {
         }
     }
 
-    /// Sends a question that is answered by a list, and hands out the attributes of each item.
-    pub(super) fn dump(&mut self, question: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
-        send(self.fd.as_raw_fd(), question, MsgFlags::empty())?;
+    /// Sends a dump request, and calls `each` with the attributes of every item.
+    pub(super) fn dump(&mut self, request: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
+        send(self.fd.as_raw_fd(), request, MsgFlags::empty())?;
         let mut buffer = vec![0; DATAGRAM_BYTES];
         loop {
             let length = recv(self.fd.as_raw_fd(), &mut buffer, MsgFlags::empty())?;

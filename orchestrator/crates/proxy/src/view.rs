@@ -1,5 +1,5 @@
-//! From stored Services and slices to what the plan takes. Anything that cannot be read counts as not
-//! there: one odd slice must not take the others of its Service down.
+//! Converts Services and EndpointSlices to the plan's input. Unparsable parts are skipped: one bad
+//! slice must not take down the other slices of its Service.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -12,7 +12,7 @@ use client::view::{self as stored_view, EndpointConditions};
 
 /// Kubernetes' default: three hours, in seconds.
 const AFFINITY: u32 = 10_800;
-/// What `loadBalancerSourceRanges` has replaced.
+/// The annotation that preceded `loadBalancerSourceRanges`.
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
 /// The key of a Service known by `namespace/name`.
@@ -23,7 +23,7 @@ pub(super) fn key(name: &str) -> Key {
 
 pub(super) fn service(stored: &stored_view::Service) -> Service {
     let spec = &stored.spec;
-    // Headless Services have no address (`None`), external ones none that is ours to translate.
+    // A headless Service has no cluster IP (`None`), and an ExternalName Service none to translate.
     let external = spec.kind == "ExternalName";
     let address = spec.cluster_ip.parse::<Ipv4Addr>().ok().filter(|_| !external);
     let outside = spec.external_ips.iter();
@@ -54,7 +54,8 @@ pub(super) fn service(stored: &stored_view::Service) -> Service {
     }
 }
 
-/// A load balancer of the mode `Proxy` sends to node ports. One that lists its ports has no others.
+/// The load balancer IPs to translate for a port. Skips `ipMode: Proxy`, which sends to node ports,
+/// and entries whose port list lacks this port.
 fn balanced(service: &stored_view::Service, port: &stored_view::ServicePort) -> Vec<Ipv4Addr> {
     let is_this = |one: &Value| one["port"] == port.port && one["protocol"] == port.protocol;
     let points = service.status.load_balancer["ingress"].as_array().into_iter().flatten();
@@ -92,7 +93,7 @@ fn port(port: &Value) -> Option<ServicePort> {
     })
 }
 
-/// An endpoint has one address of use: the further ones are for other clients by convention.
+/// Reads one endpoint. By convention only its first address is used.
 fn one(endpoint: &Value, node_name: &str) -> Option<Endpoint> {
     let EndpointConditions { ready, serving, terminating } = EndpointConditions::of(endpoint);
     Some(Endpoint {

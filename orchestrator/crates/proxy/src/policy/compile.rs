@@ -14,7 +14,7 @@ use client::view::{NetworkPolicy, PolicyRule};
 
 pub(super) type Labels = BTreeMap<String, String>;
 
-/// What a set holds. Policies that select alike share one.
+/// The definition of an nf_tables set. Policies with equal selectors share a set.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Set {
     /// Addresses of pods in one namespace.
@@ -26,7 +26,7 @@ pub(super) enum Set {
 }
 
 impl Set {
-    /// Whether it holds the address of such a pod.
+    /// Whether the set contains a pod with these labels in the namespace `within`.
     pub(super) fn selects(&self, labels: &Labels, within: &str, namespace_labels: &Labels) -> bool {
         match self {
             Self::Pods { namespace, pods } => namespace == within && pods.matches_map(labels),
@@ -88,7 +88,7 @@ impl Rules {
                     continue;
                 }
                 let mut allowed = Vec::new();
-                // A rule of which a part was lost would allow too much.
+                // Skip the rules of a malformed policy: a partly parsed rule would allow too much.
                 for rule in rules.iter().filter(|_| meta.malformed.is_none()) {
                     let allow = all.allow(subjects, rule, &meta.namespace);
                     if name == "Egress" {
@@ -169,7 +169,8 @@ impl Rules {
         };
         let open = [(Protocol::Udp, "dns"), (Protocol::Tcp, "dns-tcp")].into_iter().filter(is_open);
         let ports: Vec<_> = open.map(|(protocol, _)| Port::NameServer(protocol)).collect();
-        // A block may hold its address, while its socket is at another port than 53.
+        // An `ipBlock` may contain the name server's address, while it listens on a port other than
+        // 53.
         let blocks = allow.peers.iter().filter(|peer| matches!(peer, Peer::Addresses(_)));
         let peers = if selected { vec![Peer::Any] } else { blocks.cloned().collect() };
         let allow = Allow { subjects: allow.subjects, peers, ports };
@@ -177,7 +178,7 @@ impl Rules {
     }
 }
 
-/// What the exceptions leave of a block; nothing of an IPv6 one.
+/// The address ranges of an `ipBlock` minus its exceptions; none for IPv6.
 fn ranges(block: &IPBlock) -> Vec<RangeInclusive<u32>> {
     let holes: Option<Vec<_>> = block.except.iter().flatten().map(|it| Cidr::lenient(it)).collect();
     let Some((whole, mut holes)) = Cidr::lenient(&block.cidr).zip(holes) else { return Vec::new() };

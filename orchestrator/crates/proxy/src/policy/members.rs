@@ -4,30 +4,30 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use super::compile::{Labels, Rules, Set};
-use crate::plan::{Front, Protocol, Slice};
+use crate::plan::{Frontend, Protocol, Slice};
 use client::view::Pod;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Element {
     /// The policies of the pod at this address are in force.
-    Known(Ipv4Addr),
+    Pod(Ipv4Addr),
     Address(usize, Ipv4Addr),
-    Port(usize, Front),
-    NameServer(Front),
+    Port(usize, Frontend),
+    NameServer(Frontend),
 }
 
-/// Elements, and whether each is there now.
+/// The changed elements: true if added, false if removed.
 pub(super) type Changes = BTreeMap<Element, bool>;
 
 #[derive(Debug, Default)]
 pub(super) struct Members {
     by_owner: BTreeMap<String, Vec<Element>>,
-    /// Two pods may show one address for a moment.
+    /// Reference counts: two pods may briefly report the same address.
     counts: BTreeMap<Element, usize>,
 }
 
 impl Members {
-    /// Takes what some owners have now, and returns the net difference.
+    /// Replaces the elements of the given owners, and returns the net changes.
     pub(super) fn update(
         &mut self,
         owners: impl Iterator<Item = (String, Vec<Element>)>,
@@ -62,19 +62,20 @@ impl Members {
     }
 }
 
-/// A pod in the host's network is the node, and one that has ended has given its address back.
+/// A pod's elements. A host-network pod has none, as it counts as the node; nor has a terminated
+/// pod, whose address was released.
 pub(super) fn of_pod(pod: &Pod, namespace: &Labels, rules: &Rules) -> Vec<Element> {
     let address = pod.addresses.iter().find_map(|address| address.parse().ok());
     let Some(address) = address.filter(|_| !pod.host_network && !pod.is_terminal()) else {
         return Vec::new();
     };
-    let mut elements = vec![Element::Known(address)];
+    let mut elements = vec![Element::Pod(address)];
     for (nth, set) in rules.sets.iter().enumerate() {
         if let Set::Port(name) = set {
             elements.extend(pod.ports().filter(|port| port.name == *name).filter_map(|port| {
                 let protocol = Protocol::parse(Some(&port.protocol))?;
                 let port = u16::try_from(port.container_port).ok()?;
-                Some(Element::Port(nth, Front { address, protocol, port }))
+                Some(Element::Port(nth, Frontend { address, protocol, port }))
             }));
         } else if set.selects(&pod.meta.labels, &pod.meta.namespace, namespace) {
             elements.push(Element::Address(nth, address));
@@ -86,7 +87,7 @@ pub(super) fn of_pod(pod: &Pod, namespace: &Labels, rules: &Rules) -> Vec<Elemen
 pub(super) fn of_name_server(slice: &Slice) -> Vec<Element> {
     let sockets = slice.endpoints.iter().flat_map(|endpoint| {
         let address = endpoint.address;
-        slice.ports.iter().map(move |it| Front { address, protocol: it.protocol, port: it.port })
+        slice.ports.iter().map(move |it| Frontend { address, protocol: it.protocol, port: it.port })
     });
     sockets.map(Element::NameServer).collect()
 }

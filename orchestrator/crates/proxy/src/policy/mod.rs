@@ -18,10 +18,10 @@ mod tests;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 
-use super::guard::Guard;
-use super::message::{self, Batch, Finished, GET_TABLE};
+use super::guard::TableMonitor;
+use super::message::{self, Batch, EncodedBatch, GET_TABLE};
 use super::socket::Socket;
-use super::{KernelError, Marked, RETRY, commit, ruleset, view};
+use super::{DirtySet, KernelError, RETRY, commit, ruleset, view};
 use api::cluster_dns;
 use api::{Cidr, Key};
 use client::view::{EndpointSlice, Namespace, NetworkPolicy, Pod};
@@ -29,12 +29,13 @@ use client::{Cache, Context};
 use compile::{Labels, Rules};
 use members::{Element, Members};
 
-/// The mark for a changed policy. A pod's is `namespace/name`.
+/// The dirty-set name for any policy change. A pod's name there is `namespace/name`.
 const POLICIES: &str = "policies";
-/// The mark for the built-in name server.
+/// The dirty-set name of the built-in name server.
 const NAME_SERVER: &str = "dns";
 
-/// The table beside that of Services. It does not begin alike, or it would pass for another cluster's.
+/// The name of the policy table. With the Service table's prefix it would pass for another
+/// cluster's.
 pub(super) fn table_name(services: &str) -> String {
     format!("policy-{services}")
 }
@@ -45,22 +46,22 @@ pub(super) async fn enforce(
     table: String,
     range: Cidr,
 ) -> Result<Infallible, KernelError> {
-    let (policies, marked) = (context.caches.get::<NetworkPolicy>(), Marked::default());
-    let marks = marked.clone();
+    let (policies, dirty) = (context.caches.get::<NetworkPolicy>(), DirtySet::default());
+    let marks = dirty.clone();
     policies.subscribe(move |_| marks.add(POLICIES.to_owned()));
     policies.synced().await;
     let mut kernel = Kernel { table, socket: None, sequence: 1 };
-    if policies.is_empty() && kernel.holds_table().await {
+    if policies.is_empty() && kernel.table_exists().await {
         kernel.write(ruleset::drop_table).await;
     }
     while policies.is_empty() {
-        marked.wait().await;
+        dirty.wait().await;
     }
-    let mut guard = Guard::open(&kernel.table)?;
-    let objects = Objects::follow(context, &marked).await;
+    let mut monitor = TableMonitor::open(&kernel.table)?;
+    let objects = Objects::follow(context, &dirty).await;
     let (mut rules, mut members, mut stale) = (Rules::default(), Members::default(), true);
     loop {
-        let mut marks = marked.take();
+        let mut marks = dirty.take();
         if marks.remove(POLICIES) || stale {
             let now = Rules::compile(&policies.list(), &objects.labels(cluster_dns::NAMESPACE));
             stale |= now != rules;
@@ -79,17 +80,17 @@ pub(super) async fn enforce(
             stale = !kernel.write(|batch| table::change(batch, &changes)).await;
         }
         tokio::select! {
-            () = marked.wait(), if !stale => {}
+            () = dirty.wait(), if !stale => {}
             () = tokio::time::sleep(RETRY), if stale => {}
-            removed = guard.removed() => {
+            removed = monitor.removed() => {
                 removed?;
-                stale |= !rules.is_empty() && !kernel.holds_table().await;
+                stale |= !rules.is_empty() && !kernel.table_exists().await;
             }
         }
     }
 }
 
-/// What sets are filled from.
+/// The caches that the sets are filled from.
 struct Objects {
     pods: Cache<Pod>,
     namespaces: Cache<Namespace>,
@@ -97,12 +98,12 @@ struct Objects {
 }
 
 impl Objects {
-    async fn follow(context: &Context, marked: &Marked) -> Self {
+    async fn follow(context: &Context, dirty: &DirtySet) -> Self {
         let caches = &context.caches;
         let this = Self { pods: caches.get(), namespaces: caches.get(), slices: caches.get() };
-        let marks = marked.clone();
+        let marks = dirty.clone();
         this.pods.subscribe(move |change| marks.add(change.key.to_string()));
-        let (marks, pods) = (marked.clone(), this.pods.clone());
+        let (marks, pods) = (dirty.clone(), this.pods.clone());
         this.namespaces.subscribe(move |change| {
             let pods = pods.in_namespace(&change.key.name);
             pods.iter().for_each(|pod| marks.add(pod.meta.key().to_string()));
@@ -110,7 +111,7 @@ impl Objects {
                 marks.add(POLICIES.to_owned());
             }
         });
-        let marks = marked.clone();
+        let marks = dirty.clone();
         this.slices.subscribe(move |change| {
             if change.key.name == cluster_dns::NAME {
                 marks.add(NAME_SERVER.to_owned());
@@ -162,11 +163,11 @@ impl Kernel {
         sent.inspect_err(|error| logging::error!(%error, "cannot write network policies")).is_ok()
     }
 
-    async fn holds_table(&mut self) -> bool {
+    async fn table_exists(&mut self) -> bool {
         self.send(message::query(&self.table, GET_TABLE, self.sequence, |_| {})).await.is_ok()
     }
 
-    async fn send(&mut self, batch: Finished) -> Result<(), KernelError> {
+    async fn send(&mut self, batch: EncodedBatch) -> Result<(), KernelError> {
         self.sequence = batch.next;
         commit(&mut self.socket, batch).await
     }

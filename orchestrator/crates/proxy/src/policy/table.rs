@@ -30,12 +30,12 @@ use super::members::{Changes, Element};
 use crate::message::{Attributes, Batch, DEL_ELEMENT, F_CREATE, NEW_ELEMENT, NEW_SET, NEW_TABLE};
 use crate::rules::{
     ACCEPT, Address, DROP, EQUAL, GOTO, JUMP, KEY, between, compare, compare_address,
-    compare_with_loopback, established, load_address, load_front, load_protocol_and_port, lookup,
-    rule, verdict,
+    compare_with_loopback, established, load_address, load_frontend, load_protocol_and_port,
+    lookup, rule, verdict,
 };
 use crate::ruleset::{
     CHUNK, HOOK_FORWARD, HOOK_INPUT, TYPE_ADDRESS, TYPE_PORT, TYPE_PROTOCOL, base_chain, chain,
-    drop_table, front_key, set_head,
+    drop_table, frontend_key, set_head,
 };
 use api::Cidr;
 
@@ -64,7 +64,7 @@ pub(super) fn replace(batch: &mut Batch<'_>, rules: &Rules, elements: &Changes, 
     if !rules.egress.isolated.is_empty() {
         direction(batch, "egress", &rules.egress, [Address::Source, Address::Destination], pods);
         base_chain(batch, "egress-input", "filter", HOOK_INPUT, PRIORITY);
-        decide(batch, "egress-input", ACCEPT, |rule| compare_with_loopback(rule, EQUAL));
+        verdict_rule(batch, "egress-input", ACCEPT, |rule| compare_with_loopback(rule, EQUAL));
         rule(batch, "egress-input", |rule| verdict(rule, GOTO, Some("egress")));
     }
 }
@@ -73,10 +73,12 @@ pub(super) fn change(batch: &mut Batch<'_>, changes: &Changes) {
     let mut keys: BTreeMap<(bool, String), Vec<Vec<u8>>> = BTreeMap::new();
     for (element, present) in changes {
         let (set, key) = match *element {
-            Element::Known(address) => (SET_PODS.to_owned(), address.octets().repeat(2)),
+            Element::Pod(address) => (SET_PODS.to_owned(), address.octets().repeat(2)),
             Element::Address(set, address) => (set_name(set), address.octets().to_vec()),
-            Element::Port(set, socket) => (set_name(set), front_key(socket).to_vec()),
-            Element::NameServer(socket) => (SET_NAME_SERVER.to_owned(), front_key(socket).to_vec()),
+            Element::Port(set, socket) => (set_name(set), frontend_key(socket).to_vec()),
+            Element::NameServer(socket) => {
+                (SET_NAME_SERVER.to_owned(), frontend_key(socket).to_vec())
+            }
         };
         keys.entry((*present, set)).or_default().push(key);
     }
@@ -103,13 +105,13 @@ fn direction(
     pods: Cidr,
 ) {
     chain(batch, name);
-    decide(batch, name, ACCEPT, established);
-    decide(batch, name, ACCEPT, |rule| in_set(rule, &[subject, other], SET_PODS));
+    verdict_rule(batch, name, ACCEPT, established);
+    verdict_rule(batch, name, ACCEPT, |rule| in_set(rule, &[subject, other], SET_PODS));
     for (nth, allow) in rules.allowed.iter().enumerate() {
         let ports = format!("{name}-{nth}");
         chain(batch, &ports);
         for port in &allow.ports {
-            decide(batch, &ports, ACCEPT, |rule| match_port(rule, port));
+            verdict_rule(batch, &ports, ACCEPT, |rule| match_port(rule, port));
         }
         for peer in &allow.peers {
             rule(batch, name, |rule| {
@@ -120,13 +122,13 @@ fn direction(
         }
     }
     for set in &rules.isolated {
-        decide(batch, name, DROP, |rule| in_set(rule, &[subject], &set_name(*set)));
+        verdict_rule(batch, name, DROP, |rule| in_set(rule, &[subject], &set_name(*set)));
     }
-    decide(batch, name, ACCEPT, |rule| in_set(rule, &[subject, subject], SET_PODS));
+    verdict_rule(batch, name, ACCEPT, |rule| in_set(rule, &[subject, subject], SET_PODS));
     // A new pod runs a moment before its address is reported. TCP tries again after a second; a lost
     // DNS query would cost five.
-    decide(batch, name, ACCEPT, |rule| to_socket(rule, SET_NAME_SERVER));
-    decide(batch, name, DROP, |rule| compare_address(rule, subject, pods, EQUAL));
+    verdict_rule(batch, name, ACCEPT, |rule| to_socket(rule, SET_NAME_SERVER));
+    verdict_rule(batch, name, DROP, |rule| compare_address(rule, subject, pods, EQUAL));
     let hook = format!("{name}-forward");
     base_chain(batch, &hook, "filter", HOOK_FORWARD, PRIORITY);
     rule(batch, &hook, |rule| verdict(rule, GOTO, Some(name)));
@@ -159,7 +161,12 @@ fn match_port(rule: &mut Attributes<'_>, port: &Port) {
     }
 }
 
-fn decide(batch: &mut Batch<'_>, chain: &str, code: i32, which: impl FnOnce(&mut Attributes<'_>)) {
+fn verdict_rule(
+    batch: &mut Batch<'_>,
+    chain: &str,
+    code: i32,
+    which: impl FnOnce(&mut Attributes<'_>),
+) {
     rule(batch, chain, |rule| {
         which(rule);
         verdict(rule, code, None);
@@ -172,7 +179,7 @@ fn in_set(rule: &mut Attributes<'_>, key: &[Address], set: &str) {
 }
 
 fn to_socket(rule: &mut Attributes<'_>, set: &str) {
-    load_front(rule, false);
+    load_frontend(rule, false);
     lookup(rule, set, KEY, None);
 }
 

@@ -11,7 +11,8 @@ use std::fmt::Write as _;
 use goldenscript::{Argument, Command, Context, Runner};
 
 use super::super::plan::{
-    Back, Changes, Element, Endpoint, Flow, Front, Plan, Protocol, Service, ServicePort, Slice,
+    Backend, Changes, Element, Endpoint, Flow, Frontend, Plan, Protocol, Service, ServicePort,
+    Slice,
 };
 
 #[derive(Default)]
@@ -71,11 +72,11 @@ impl Script {
 
     /// `flow 10.96.0.10/53 10.244.0.5/53`: whether a flow to the first, answered by the second, may stay.
     fn flow(&self, to: &str, rest: &[String]) -> Result<String, Box<dyn Error>> {
-        let back = |text: &str| -> Result<Back, Box<dyn Error>> {
+        let backend = |text: &str| -> Result<Backend, Box<dyn Error>> {
             let (address, port) = text.split_once('/').ok_or("an address and a port")?;
-            Ok(Back { address: address.parse()?, port: port.parse()? })
+            Ok(Backend { address: address.parse()?, port: port.parse()? })
         };
-        let flow = Flow { to: back(to)?, from: back(rest.first().ok_or("who answers?")?)? };
+        let flow = Flow { to: backend(to)?, from: backend(rest.first().ok_or("who answers?")?)? };
         let is_local = |address: std::net::Ipv4Addr| address.octets()[0] == 192;
         let is_pod = |address: std::net::Ipv4Addr| address.octets()[..2] == [10, 244];
         let stale = self.plan.is_stale(&flow, is_local, is_pod);
@@ -96,24 +97,24 @@ impl Script {
 }
 
 fn show(sign: char, element: &Element) -> String {
-    let front = |Front { address, protocol, port }| format!("{address} {protocol:?} {port}");
+    let frontend = |Frontend { address, protocol, port }| format!("{address} {protocol:?} {port}");
     let mut line = format!("{sign} ");
     let _ = match *element {
-        Element::Service { front: at, count, affinity } => {
+        Element::Service { frontend: at, count, affinity } => {
             let affinity = affinity.map(|seconds| format!(" for {seconds} s")).unwrap_or_default();
-            writeln!(line, "svc {} -> c{count}{affinity}", front(at))
+            writeln!(line, "svc {} -> c{count}{affinity}", frontend(at))
         }
-        Element::Endpoint { front: at, index, back: Back { address, port } } => {
-            writeln!(line, "ep {} #{index} -> {address}:{port}", front(at))
+        Element::Endpoint { frontend: at, index, backend: Backend { address, port } } => {
+            writeln!(line, "ep {} #{index} -> {address}:{port}", frontend(at))
         }
-        Element::Sticky { front: at, back: Back { address, port } } => {
-            writeln!(line, "sticky {} {address}:{port}", front(at))
+        Element::Sticky { frontend: at, backend: Backend { address, port } } => {
+            writeln!(line, "sticky {} {address}:{port}", frontend(at))
         }
-        Element::Closed(at) => writeln!(line, "closed {}", front(at)),
-        Element::Dropped(at) => writeln!(line, "dropped {}", front(at)),
-        Element::Restricted(at) => writeln!(line, "restricted {}", front(at)),
-        Element::Admitted { front: at, sources } => {
-            writeln!(line, "admitted {} {sources}", front(at))
+        Element::Closed(at) => writeln!(line, "closed {}", frontend(at)),
+        Element::Dropped(at) => writeln!(line, "dropped {}", frontend(at)),
+        Element::Restricted(at) => writeln!(line, "restricted {}", frontend(at)),
+        Element::Admitted { frontend: at, sources } => {
+            writeln!(line, "admitted {} {sources}", frontend(at))
         }
         Element::Hairpin(address) => writeln!(line, "hairpin {address}"),
     };

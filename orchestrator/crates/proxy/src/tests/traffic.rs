@@ -16,10 +16,10 @@ use nix::errno::Errno;
 use nix::sched::{CloneFlags, unshare};
 
 use super::super::KernelError;
-use super::super::guard::Guard;
+use super::super::guard::TableMonitor;
 use super::super::message::{Batch, DEL_TABLE};
 use super::super::plan::{
-    Changes, Element, Endpoint, Front, Plan, Protocol, Service, ServicePort, Slice,
+    Changes, Element, Endpoint, Frontend, Plan, Protocol, Service, ServicePort, Slice,
 };
 use super::super::ruleset::{self, Ranges, Writer};
 use super::super::socket::Socket;
@@ -75,7 +75,7 @@ impl Pod {
             ready.send(nix::unistd::gettid()).expect("the node waits");
             for (to, answer) in requests {
                 let answer: mpsc::Sender<_> = answer;
-                let _ = answer.send(ask(to));
+                let _ = answer.send(fetch(to));
             }
         });
         let thread_id = started.recv_timeout(WAIT).expect("the pod starts");
@@ -87,7 +87,7 @@ impl Pod {
         Self { address, calls }
     }
 
-    fn ask(&self, to: SocketAddr) -> Result<String, ErrorKind> {
+    fn fetch(&self, to: SocketAddr) -> Result<String, ErrorKind> {
         let (answer, answered) = mpsc::channel();
         self.calls.send((to, answer)).expect("the pod lives");
         answered.recv_timeout(WAIT).expect("the pod answers")
@@ -110,14 +110,14 @@ fn serve(address: Ipv4Addr) {
     });
 }
 
-fn ask(to: SocketAddr) -> Result<String, ErrorKind> {
+fn fetch(to: SocketAddr) -> Result<String, ErrorKind> {
     let mut stream = TcpStream::connect_timeout(&to, WAIT).map_err(|error| error.kind())?;
     let mut text = String::new();
     stream.read_to_string(&mut text).map_err(|error| error.kind())?;
     Ok(text)
 }
 
-fn ask_udp(to: SocketAddr) -> Result<String, ErrorKind> {
+fn fetch_udp(to: SocketAddr) -> Result<String, ErrorKind> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).expect("a port");
     socket.set_read_timeout(Some(WAIT)).expect("a time-out");
     socket.connect(to).map_err(|error| error.kind())?;
@@ -195,8 +195,8 @@ impl Node {
     }
 }
 
-fn answers(mut ask: impl FnMut() -> Result<String, ErrorKind>) -> BTreeSet<String> {
-    (0..40).map(|_| ask().expect("an answer")).collect()
+fn responders(mut fetch: impl FnMut() -> Result<String, ErrorKind>) -> BTreeSet<String> {
+    (0..40).map(|_| fetch().expect("an answer")).collect()
 }
 
 /// Goal: what the plan wants is what packets meet: from the node and from pods, over TCP and UDP, to one
@@ -212,45 +212,57 @@ fn packets_follow_the_elements() {
         let names: BTreeSet<String> = pods.iter().map(|pod| pod.address.to_string()).collect();
         let web = SocketAddr::from((VIP, 80));
 
-        assert_eq!(ask(web), Err(ErrorKind::ConnectionRefused), "no element: rejected on the node");
-        assert_eq!(pods[0].ask(web), Err(ErrorKind::ConnectionRefused), "and for pods");
+        assert_eq!(
+            fetch(web),
+            Err(ErrorKind::ConnectionRefused),
+            "no element: rejected on the node"
+        );
+        assert_eq!(pods[0].fetch(web), Err(ErrorKind::ConnectionRefused), "and for pods");
         // The kernel tells a local UDP sender at once, by the error of a packet that was dropped.
-        assert_eq!(ask_udp(web), Err(ErrorKind::PermissionDenied), "and for UDP");
+        assert_eq!(fetch_udp(web), Err(ErrorKind::PermissionDenied), "and for UDP");
 
         node.set(80, &pods.each_ref());
-        assert_eq!(answers(|| ask(web)), names, "from the node to all three");
-        assert_eq!(answers(|| ask_udp(web)), names, "over UDP too");
-        assert_eq!(answers(|| pods[0].ask(web)), names, "from a pod to all three, itself included");
+        assert_eq!(responders(|| fetch(web)), names, "from the node to all three");
+        assert_eq!(responders(|| fetch_udp(web)), names, "over UDP too");
+        assert_eq!(
+            responders(|| pods[0].fetch(web)),
+            names,
+            "from a pod to all three, itself included"
+        );
 
         let node_port = SocketAddr::from(([10, 244, 0, 1], 30_080));
-        assert_eq!(answers(|| ask(node_port)), names, "through the node's own address");
-        assert_eq!(answers(|| ask_udp(node_port)), names, "over UDP too");
-        assert_eq!(answers(|| pods[0].ask(node_port)), names, "from a pod, itself included");
+        assert_eq!(responders(|| fetch(node_port)), names, "through the node's own address");
+        assert_eq!(responders(|| fetch_udp(node_port)), names, "over UDP too");
+        assert_eq!(responders(|| pods[0].fetch(node_port)), names, "from a pod, itself included");
         let loopback = SocketAddr::from(([127, 0, 0, 1], 30_080));
-        assert_eq!(answers(|| ask(loopback)), names, "on loopback, for the node's own programs");
-        assert_eq!(answers(|| ask_udp(loopback)), names, "over UDP too");
+        assert_eq!(
+            responders(|| fetch(loopback)),
+            names,
+            "on loopback, for the node's own programs"
+        );
+        assert_eq!(responders(|| fetch_udp(loopback)), names, "over UDP too");
 
         node.set(80, &[&pods[1]]);
         assert_eq!(
-            answers(|| ask(web)),
+            responders(|| fetch(web)),
             BTreeSet::from([names.iter().nth(1).expect("three").clone()])
         );
 
         // A replaced endpoint, and a second port of the same address.
         node.set(80, &[&pods[2]]);
         node.set(81, &[&pods[0]]);
-        assert_eq!(ask(web).as_deref(), Ok("10.244.0.7"));
+        assert_eq!(fetch(web).as_deref(), Ok("10.244.0.7"));
         assert_eq!(
-            pods[0].ask(SocketAddr::from((VIP, 81))).as_deref(),
+            pods[0].fetch(SocketAddr::from((VIP, 81))).as_deref(),
             Ok("10.244.0.5"),
             "hairpin"
         );
 
         node.set(80, &[]);
-        assert_eq!(ask(web), Err(ErrorKind::ConnectionRefused), "the last endpoint left");
+        assert_eq!(fetch(web), Err(ErrorKind::ConnectionRefused), "the last endpoint left");
         let dropped = [VIP, Ipv4Addr::UNSPECIFIED].map(|address| {
             let port = if address == VIP { 80 } else { 30_080 };
-            Element::Dropped(Front { address, protocol: Protocol::Tcp, port })
+            Element::Dropped(Frontend { address, protocol: Protocol::Tcp, port })
         });
         node.commit(&Changes { add: dropped.to_vec(), ..Changes::default() });
         for at in [web, node_port] {
@@ -259,9 +271,9 @@ fn packets_follow_the_elements() {
             assert_eq!(error, Err(ErrorKind::TimedOut), "dropped, not refused");
         }
         node.commit(&Changes { remove: dropped.to_vec(), ..Changes::default() });
-        assert_eq!(ask(web), Err(ErrorKind::ConnectionRefused), "refused again");
+        assert_eq!(fetch(web), Err(ErrorKind::ConnectionRefused), "refused again");
         let nobody = SocketAddr::from(([10, 100, 3, 4], 80));
-        assert_eq!(pods[0].ask(nobody), Err(ErrorKind::ConnectionRefused), "no such Service");
+        assert_eq!(pods[0].fetch(nobody), Err(ErrorKind::ConnectionRefused), "no such Service");
     });
 }
 
@@ -286,18 +298,18 @@ fn clients_keep_their_pod_and_come_by_external_addresses() {
         node.set_service(80, &pods.each_ref(), service.clone());
         for at in [VIP, outside] {
             let at = SocketAddr::from((at, 80));
-            let had = answers(|| ask(at));
+            let had = responders(|| fetch(at));
             assert_eq!(had.len(), 1, "always the same one: {had:?}");
             let left: Vec<&Pod> =
                 pods.iter().filter(|pod| !had.contains(&pod.address.to_string())).collect();
             node.set_service(80, &left, service.clone());
-            let has = answers(|| ask(at));
+            let has = responders(|| fetch(at));
             assert!(has.len() == 1 && has != had, "another one, for good: {has:?}");
             node.set_service(80, &pods.each_ref(), service.clone());
-            assert_eq!(answers(|| ask(at)), has, "also when the first is back");
+            assert_eq!(responders(|| fetch(at)), has, "also when the first is back");
         }
         node.set_service(80, &[], service);
-        let outside = ask(SocketAddr::from((outside, 80)));
+        let outside = fetch(SocketAddr::from((outside, 80)));
         assert_eq!(outside, Err(ErrorKind::ConnectionRefused), "nobody is there");
     });
 }
@@ -345,9 +357,9 @@ fn a_table_is_replaced_and_removed_as_a_whole() {
             Node { socket: Socket::open().expect("a socket"), plan: Plan::default(), ..node };
         let empty = again.writer.replace(&[]);
         again.socket.commit(&empty).expect("the kernel takes the table");
-        assert_eq!(ask(SocketAddr::from((VIP, 80))), Err(ErrorKind::ConnectionRefused));
+        assert_eq!(fetch(SocketAddr::from((VIP, 80))), Err(ErrorKind::ConnectionRefused));
         again.set(80, &[&pod]);
-        assert_eq!(ask(SocketAddr::from((VIP, 80))).as_deref(), Ok("10.244.0.5"));
+        assert_eq!(fetch(SocketAddr::from((VIP, 80))).as_deref(), Ok("10.244.0.5"));
 
         again.socket.commit(&ruleset::remove(TABLE, 1000)).expect("the kernel removes the table");
         let mut gone = Batch::new(TABLE, 2000);
@@ -387,11 +399,11 @@ fn pods_leave_by_the_address_of_the_node() {
         ip("link set uplink up");
         attached.send(()).expect("it waits");
         started.recv_timeout(WAIT).expect("it is up");
-        assert_eq!(pod.ask(SocketAddr::from((outside, 8080))).as_deref(), Ok("192.0.2.2"));
+        assert_eq!(pod.fetch(SocketAddr::from((outside, 8080))).as_deref(), Ok("192.0.2.2"));
     });
 }
 
-/// Goal: the guard tells a removal of our table, and nothing else that happens to it.
+/// Goal: the monitor reports the deletion of our table, and no other change.
 #[test]
 fn a_removal_by_somebody_else_is_noticed() {
     if !::tests::root("a_removal_by_somebody_else_is_noticed") {
@@ -401,26 +413,27 @@ fn a_removal_by_somebody_else_is_noticed() {
         let mut node = Node::start();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("a runtime").block_on(async {
-            let mut guard = Guard::open(TABLE).expect("a socket");
-            let noticed = async |guard: &mut Guard, wait| {
-                tokio::time::timeout(wait, guard.removed()).await.is_ok()
+            let mut monitor = TableMonitor::open(TABLE).expect("a socket");
+            let noticed = async |monitor: &mut TableMonitor, wait| {
+                tokio::time::timeout(wait, monitor.removed()).await.is_ok()
             };
             let service = Element::Hairpin(VIP);
             node.commit(&Changes { add: vec![service], ..Changes::default() });
             assert!(
-                !noticed(&mut guard, Duration::from_millis(50)).await,
+                !noticed(&mut monitor, Duration::from_millis(50)).await,
                 "an element is no removal"
             );
-            node.socket.commit(&node.writer.look()).expect("the table is there");
+            node.socket.commit(&node.writer.query_table()).expect("the table is there");
 
             let mut other = Socket::open().expect("a socket");
             other.commit(&ruleset::remove(TABLE, 1)).expect("removed");
-            assert!(noticed(&mut guard, WAIT).await);
-            let error = node.socket.commit(&node.writer.look()).expect_err("the table is gone");
+            assert!(noticed(&mut monitor, WAIT).await);
+            let error =
+                node.socket.commit(&node.writer.query_table()).expect_err("the table is gone");
             assert!(matches!(error, KernelError::Refused { errno: Errno::ENOENT, .. }), "{error}");
             let table = node.writer.replace(&[service]);
             node.socket.commit(&table).expect("it is back");
-            node.socket.commit(&node.writer.look()).expect("the table is there");
+            node.socket.commit(&node.writer.query_table()).expect("the table is there");
         });
     });
 }
@@ -452,6 +465,6 @@ fn ten_thousand_services_are_one_transaction() {
         node.commit(&all);
         let pod = Pod::start(5);
         node.set(80, &[&pod]);
-        assert_eq!(ask(SocketAddr::from((VIP, 80))).as_deref(), Ok("10.244.0.5"));
+        assert_eq!(fetch(SocketAddr::from((VIP, 80))).as_deref(), Ok("10.244.0.5"));
     });
 }
