@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::{EnvFromSource, EnvVar, PodSpec, Volume};
+use serde_json::Value;
 
 /// An object of the pod's namespace, by kind and name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,51 +13,39 @@ pub enum Reference {
     Secret(String),
 }
 
-/// Everything the pod refers to, whether or not it has to exist.
-pub fn references(spec: &PodSpec) -> BTreeSet<Reference> {
+/// Every reference in a pod's spec, optional ones too.
+///
+/// It reads JSON, because a parser of the whole `PodSpec` takes longer to compile than the rest of the
+/// API server, which calls this too.
+pub fn of_spec(spec: &Value) -> BTreeSet<Reference> {
     let mut found = BTreeSet::new();
-    for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
-        of_environment(container.env_from.as_deref(), container.env.as_deref(), &mut found);
+    let mut add = |config_map: &Value, secret: &Value| {
+        let name = |name: &Value| name.as_str().filter(|name| !name.is_empty()).map(str::to_owned);
+        found.extend(name(config_map).map(Reference::ConfigMap));
+        found.extend(name(secret).map(Reference::Secret));
+    };
+    for list in ["containers", "initContainers", "ephemeralContainers"] {
+        for container in items(&spec[list]) {
+            for source in items(&container["envFrom"]) {
+                add(&source["configMapRef"]["name"], &source["secretRef"]["name"]);
+            }
+            for variable in items(&container["env"]) {
+                let source = &variable["valueFrom"];
+                add(&source["configMapKeyRef"]["name"], &source["secretKeyRef"]["name"]);
+            }
+        }
     }
-    for container in spec.ephemeral_containers.iter().flatten() {
-        of_environment(container.env_from.as_deref(), container.env.as_deref(), &mut found);
+    for volume in items(&spec["volumes"]) {
+        add(&volume["configMap"]["name"], &volume["secret"]["secretName"]);
+        for source in items(&volume["projected"]["sources"]) {
+            add(&source["configMap"]["name"], &source["secret"]["name"]);
+        }
     }
-    for volume in spec.volumes.iter().flatten() {
-        of_volume(volume, &mut found);
-    }
-    found.retain(|reference| match reference {
-        Reference::ConfigMap(name) | Reference::Secret(name) => !name.is_empty(),
-    });
     found
 }
 
-fn of_environment(
-    env_from: Option<&[EnvFromSource]>,
-    env: Option<&[EnvVar]>,
-    found: &mut BTreeSet<Reference>,
-) {
-    for source in env_from.into_iter().flatten() {
-        let map = source.config_map_ref.iter().map(|one| Reference::ConfigMap(one.name.clone()));
-        let secret = source.secret_ref.iter().map(|one| Reference::Secret(one.name.clone()));
-        found.extend(map.chain(secret));
-    }
-    for source in env.into_iter().flatten().filter_map(|one| one.value_from.as_ref()) {
-        let map = source.config_map_key_ref.iter();
-        let secret = source.secret_key_ref.iter();
-        found.extend(map.map(|one| Reference::ConfigMap(one.name.clone())));
-        found.extend(secret.map(|one| Reference::Secret(one.name.clone())));
-    }
-}
-
-fn of_volume(volume: &Volume, found: &mut BTreeSet<Reference>) {
-    let parts = volume.projected.iter().flat_map(|one| one.sources.iter().flatten());
-    for part in parts {
-        found.extend(part.config_map.iter().map(|one| Reference::ConfigMap(one.name.clone())));
-        found.extend(part.secret.iter().map(|one| Reference::Secret(one.name.clone())));
-    }
-    found.extend(volume.config_map.iter().map(|one| Reference::ConfigMap(one.name.clone())));
-    let secret = volume.secret.iter().filter_map(|one| one.secret_name.clone());
-    found.extend(secret.map(Reference::Secret));
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 #[cfg(test)]
@@ -84,7 +72,7 @@ mod tests {
                     {"downwardAPI": {}}]}},
                 {"name": "d", "emptyDir": {}}],
         });
-        let found = references(&serde_json::from_value(spec).expect("a spec"));
+        let found = of_spec(&spec);
         let names = ["1", "2", "3", "4", "5"];
         let maps = names.map(|n| Reference::ConfigMap(format!("m{n}")));
         let secrets = names.map(|n| Reference::Secret(format!("s{n}")));

@@ -85,7 +85,8 @@ pub fn typed<T: DeserializeOwned>(
     object.typed().or_else(|error| {
         let mut value = object.as_value().clone();
         match salvage(definition_name, &mut value) {
-            None => serde_json::from_value(value),
+            // By reference, as above: by value, all of `T`'s parser would be compiled a second time.
+            None => T::deserialize(&value),
             Some(_) => Err(error),
         }
     })

@@ -6,8 +6,13 @@ use k8s_openapi::api::core::v1::{
     PodCertificateProjection, PodSpec, ServiceAccountTokenProjection, VolumeProjection,
 };
 
-pub use client::references::{Reference, references};
+pub use client::references::Reference;
 use registry::token::{DEFAULT_SECONDS, ISSUER};
+
+/// Every ConfigMap and Secret that the pod refers to, optional ones too.
+pub fn references(spec: &PodSpec) -> BTreeSet<Reference> {
+    client::references::of_spec(&serde_json::json!(spec))
+}
 
 /// A certificate of the pod.
 #[derive(Debug, Clone, PartialEq)]
