@@ -1,0 +1,12 @@
+//! A program written against a release of this library still compiles.
+//!
+//! `names.txt` uses every released public path, and the fields, variants and methods of every released
+//! type that take no type parameter. A line there is never changed: what is renamed leaves an alias.
+
+#![allow(deprecated, unused, unused_qualifications, reason = "the names are only mentioned")]
+#![allow(clippy::all, reason = "generated from rustdoc's JSON of the releases")]
+
+/// The compiler makes this check.
+fn mentions_every_released_name() {
+    include!("names.txt")
+}
