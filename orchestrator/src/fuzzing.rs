@@ -1,4 +1,4 @@
-//! The decoders of clients' bytes that are private otherwise, for the `fuzz` crate.
+//! Entry points for the `fuzz` crate: the decoders of bytes that clients send.
 
 use serde_json::Value;
 
@@ -25,7 +25,7 @@ pub fn decode_continue(text: &str) -> Option<(i64, String)> {
     ContinueToken::decode(text).ok().map(|token| (token.revision, token.start))
 }
 
-/// What SPDY says that arrives in these pieces: a line for each control frame, data byte and FIN, and
+/// Decodes SPDY that arrives in these pieces: a line for each control frame, data byte and FIN, and
 /// one for the error that ends it.
 pub fn decode_spdy<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<String> {
     let (mut decoder, mut lines) = (Decoder::new(), Vec::new());

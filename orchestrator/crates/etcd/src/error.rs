@@ -1,22 +1,22 @@
 //! What can go wrong between a component and the store.
 //!
-//! The variants are what a caller decides by, not what the wire says: a *refusal* is final and had
-//! no effect, *unavailable* had no effect and may be tried again, and *unknown* may have had one,
-//! so that only a caller who can read the outcome back may go on.
+//! The variants follow the caller's decision, not the gRPC code: *refused* is final and had no
+//! effect, *unavailable* had no effect and may be retried, and *unknown* may have had an effect, so
+//! only a caller that can read the outcome back may continue.
 
 use tonic::Code;
 
 /// Failure of one call to the store.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StoreError {
-    /// History at the asked revision is gone. `oldest` is the first revision still readable, if
-    /// the store told it.
+    /// The requested revision is compacted. `oldest` is the first revision still readable, if the
+    /// store reported it.
     #[error("the asked revision has been compacted")]
     Compacted {
         /// First revision still readable.
         oldest: Option<i64>,
     },
-    /// The asked revision does not exist yet.
+    /// The requested revision does not exist yet.
     #[error("the asked revision is in the future")]
     FutureRevision,
     /// The lease does not exist, or has ended.
@@ -31,17 +31,17 @@ pub enum StoreError {
     /// The credentials do not allow the call.
     #[error("the store denied access: {0}")]
     Denied(String),
-    /// Another final refusal, in the store's words.
+    /// Any other final refusal, with the store's message.
     #[error("the store refused: {0}")]
     Refused(String),
-    /// Not done: the store could not be asked. May be tried again.
+    /// The request did not reach the store. It may be retried.
     #[error("the store is unavailable: {0}")]
     Unavailable(String),
-    /// A write whose answer was lost: it may or may not have been done.
+    /// A write whose response was lost: it may or may not have been applied.
     #[error("the outcome of a write is unknown: {0}")]
     Unknown(String),
-    /// A watcher took what it was told too slowly and was cut off. It may resume behind the last
-    /// revision it took.
+    /// A watcher consumed its events too slowly and was cancelled. It may resume after the last
+    /// revision that it received.
     #[error("the watcher was too slow and has been cut off")]
     Overrun,
     /// Endpoints or certificates that cannot be used.
@@ -49,9 +49,9 @@ pub enum StoreError {
     Config(String),
 }
 
-/// Whether a lost answer leaves doubt.
+/// Whether a call reads or writes: only a write's outcome is unknown when its response is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Effect {
+pub(super) enum CallKind {
     Read,
     Write,
 }
@@ -62,14 +62,14 @@ impl StoreError {
         matches!(self, Self::Unavailable(_))
     }
 
-    /// True when an answer had more bytes than one message may have.
-    pub(super) fn is_long_answer(&self) -> bool {
+    /// True when a response exceeded the gRPC message size limit.
+    pub(super) fn is_response_too_large(&self) -> bool {
         matches!(self, Self::Refused(text) if text.contains("message length too large"))
     }
 
     /// Reads a gRPC status. etcd keeps several meanings under one code, so its texts decide, as
     /// they do in every etcd client.
-    pub(super) fn from_status(status: &tonic::Status, effect: Effect) -> Self {
+    pub(super) fn from_status(status: &tonic::Status, call_kind: CallKind) -> Self {
         let text = status.message();
         if text.contains("required revision has been compacted") {
             return Self::Compacted { oldest: None };
@@ -83,7 +83,7 @@ impl StoreError {
         if text.contains("database space exceeded") {
             return Self::NoSpace;
         }
-        // What is refused by the store's own check, and what does not even get there.
+        // The store's own size check, and gRPC's limit in front of it.
         if text.contains("request is too large")
             || text.contains("received message larger than max")
         {
@@ -99,9 +99,9 @@ impl StoreError {
             | Code::DeadlineExceeded
             | Code::Unknown
             | Code::Internal
-            | Code::Aborted => match effect {
-                Effect::Read => Self::Unavailable(text.to_owned()),
-                Effect::Write => Self::Unknown(text.to_owned()),
+            | Code::Aborted => match call_kind {
+                CallKind::Read => Self::Unavailable(text.to_owned()),
+                CallKind::Write => Self::Unknown(text.to_owned()),
             },
             _ => Self::Refused(text.to_owned()),
         }
@@ -135,17 +135,17 @@ mod tests {
         let compacted =
             tonic::Status::out_of_range("etcdserver: mvcc: required revision has been compacted");
         assert!(matches!(
-            StoreError::from_status(&compacted, Effect::Read),
+            StoreError::from_status(&compacted, CallKind::Read),
             StoreError::Compacted { oldest: None }
         ));
         let full = tonic::Status::resource_exhausted("etcdserver: mvcc: database space exceeded");
-        assert!(matches!(StoreError::from_status(&full, Effect::Write), StoreError::NoSpace));
+        assert!(matches!(StoreError::from_status(&full, CallKind::Write), StoreError::NoSpace));
         for text in
             ["etcdserver: request is too large", "grpc: received message larger than max (3 vs. 2)"]
         {
             let status = tonic::Status::resource_exhausted(text);
             assert!(matches!(
-                StoreError::from_status(&status, Effect::Write),
+                StoreError::from_status(&status, CallKind::Write),
                 StoreError::TooLarge
             ));
         }
@@ -154,16 +154,16 @@ mod tests {
     #[test]
     fn an_answer_may_be_too_long() {
         let text = "Error, decoded message length too large: found 3 bytes, the limit is: 2 bytes";
-        let error = StoreError::from_status(&tonic::Status::out_of_range(text), Effect::Read);
-        assert!(error.is_long_answer());
+        let error = StoreError::from_status(&tonic::Status::out_of_range(text), CallKind::Read);
+        assert!(error.is_response_too_large());
     }
 
     #[test]
     fn only_a_write_can_be_in_doubt() {
         let lost = tonic::Status::unavailable("etcdserver: request timed out");
-        assert!(matches!(StoreError::from_status(&lost, Effect::Write), StoreError::Unknown(_)));
-        assert!(StoreError::from_status(&lost, Effect::Read).is_unavailable());
+        assert!(matches!(StoreError::from_status(&lost, CallKind::Write), StoreError::Unknown(_)));
+        assert!(StoreError::from_status(&lost, CallKind::Read).is_unavailable());
         let refused = tonic::Status::unavailable("etcdserver: no leader");
-        assert!(StoreError::from_status(&refused, Effect::Write).is_unavailable());
+        assert!(StoreError::from_status(&refused, CallKind::Write).is_unavailable());
     }
 }

@@ -1,8 +1,8 @@
-//! Reads of single keys that are asked for at the same moment share one call.
+//! Batches concurrent reads of single keys into one call.
 //!
-//! A call costs both ends several times what the lookup of a key does. Each batch is a read-only
-//! transaction that begins after all its reads were asked for, so each is still linearizable. No read
-//! waits for a timer or for an earlier batch.
+//! A call costs both ends several times as much as the lookup of a key. Each batch is a read-only
+//! transaction that begins after all its reads were requested, so each read is still linearizable.
+//! No read waits for a timer or for an earlier batch.
 
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
@@ -11,33 +11,33 @@ use tonic::transport::Channel;
 
 use super::{Entry, Range, StoreError, Txn, read_only};
 
-/// Keys of one call: so many of the largest values fit one answer.
+/// Keys per call: this many of the largest values fit one response.
 const BATCH_MAX: usize = 32;
 /// Calls in flight, and reads that wait for one.
 const PENDING_MAX: usize = 1024;
 
-type Found = Result<Option<Entry>, StoreError>;
-type Get = (Bytes, oneshot::Sender<Found>);
+type GetResult = Result<Option<Entry>, StoreError>;
+type Get = (Bytes, oneshot::Sender<GetResult>);
 
 /// The queue of reads, and the task that empties it.
 #[derive(Debug)]
-pub(super) struct Gets {
+pub(super) struct GetBatcher {
     queue: mpsc::Sender<Get>,
     _task: JoinSet<()>,
 }
 
-impl Gets {
+impl GetBatcher {
     pub(super) fn start(channel: Channel) -> Self {
         let ((queue, queued), mut task) = (mpsc::channel(PENDING_MAX), JoinSet::new());
         task.spawn(run(channel, queued));
         Self { queue, _task: task }
     }
 
-    pub(super) async fn get(&self, key: Bytes) -> Found {
+    pub(super) async fn get(&self, key: Bytes) -> GetResult {
         let stopped = || StoreError::Unavailable("the client has stopped".into());
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.queue.send((key, reply)).await.map_err(|_| stopped())?;
-        answer.await.map_err(|_| stopped())?
+        response.await.map_err(|_| stopped())?
     }
 }
 
@@ -58,9 +58,9 @@ async fn run(channel: Channel, mut queued: mpsc::Receiver<Get>) {
 
 async fn call(channel: Channel, batch: Vec<Get>) {
     let txn = batch.iter().fold(Txn::new(), |txn, (key, _)| txn.read(&Range::key(key.clone())));
-    let answer = read_only(&channel, &txn).await;
+    let response = read_only(&channel, &txn).await;
     for (nth, (_, reply)) in batch.into_iter().enumerate() {
-        let found = answer.as_ref().map(|answer| answer.entry(nth).cloned());
+        let found = response.as_ref().map(|response| response.entry(nth).cloned());
         // The caller may have given up.
         let _ = reply.send(found.map_err(Clone::clone));
     }

@@ -1,22 +1,23 @@
 //! The store as components see it: etcd's v3 API behind a small typed surface.
 //!
-//! One [`Store`] is a handle on a shared HTTP/2 channel; cloning it is cheap and every clone may
-//! be used at once. Three rules hold for all calls:
+//! One [`Store`] is a handle on a shared HTTP/2 channel; cloning it is cheap and clones may be used
+//! concurrently. Three rules hold for all calls:
 //!
 //! - **Reads are retried, writes never.** A read that found no server is tried again a few times
 //!   with a short pause. A write whose answer is lost returns [`StoreError::Unknown`], because only
 //!   the caller knows how to find out what became of it.
 //! - **Every size and time is bounded**: messages, the wait for an answer, the silence after which
-//!   a connection counts as dead, and what waits for watchers that do not take it.
+//!   a connection counts as dead, and the events buffered for slow watchers.
 //! - **Nothing here knows what the keys mean.** Paths are built in `registry/key.rs`.
 //!
 //! The channel may be a network connection with certificates or an in-process pipe to an embedded
 //! store: [`Store::from_channel`] takes whatever `tonic` can talk through.
 
+mod deprecated;
 mod error;
 mod gets;
 mod txn;
-mod unread;
+mod buffer;
 mod watch;
 
 use std::sync::Arc;
@@ -30,17 +31,20 @@ use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-use self::error::Effect;
+use self::error::CallKind;
 pub use self::error::StoreError;
-pub use self::txn::{Txn, TxnAnswer};
+pub use self::txn::{Txn, TxnResponse};
 pub use self::watch::{EventKind, WatchBatch, WatchEvent, WatchFrom, WatchStream};
+
+#[expect(deprecated, reason = "keeps the former path")]
+pub use crate::deprecated::{RangeAnswer, TxnAnswer};
 
 type WatchClient = pb::watch_client::WatchClient<Channel>;
 
-/// Largest answer accepted: a page of 10 000 objects of 6 kB. Requests are held far below this by
-/// the store itself.
+/// Largest response accepted: a page of 10 000 objects of 6 kB. The store itself limits requests to
+/// far less.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// How long one call may take before its outcome counts as lost.
+/// How long one call may take before its response counts as lost.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection is probed when silent for so long …
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -55,15 +59,15 @@ const READ_PAUSES_MS: [u64; 5] = [20, 80, 200, 400, 800];
 pub struct Entry {
     /// The key.
     pub key: Bytes,
-    /// The value: a slice of the answer it came in, so a long-lived copy keeps that answer alive.
+    /// The value: a slice of the response's buffer, so a long-lived clone keeps that buffer alive.
     pub value: Bytes,
-    /// Revision at which this life of the key began.
+    /// Revision at which the key was last created.
     pub create_revision: i64,
     /// Revision of its last write.
     pub mod_revision: i64,
-    /// Writes in this life.
+    /// Number of writes since the key was created.
     pub version: i64,
-    /// The lease it hangs on; 0 for none.
+    /// The lease that the key is attached to; 0 for none.
     pub lease: i64,
 }
 
@@ -121,16 +125,16 @@ impl Range {
     }
 }
 
-/// What a range read found.
+/// The result of a range read.
 #[derive(Debug, Clone)]
-pub struct RangeAnswer {
+pub struct RangeResponse {
     /// Entries in key order.
     pub entries: Vec<Entry>,
     /// The store's revision when it was read.
     pub revision: i64,
     /// Keys in the range, those beyond the limit included.
     pub count: i64,
-    /// The limit cut the answer short.
+    /// The limit truncated the result.
     pub more: bool,
 }
 
@@ -146,7 +150,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
     Bytes::from_static(&[0])
 }
 
-/// Certificates for a store that asks for them, as PEM text.
+/// TLS settings for a store that requires them, as PEM text.
 #[derive(Clone)]
 pub struct Tls {
     /// The authority that signed the store's certificate.
@@ -166,8 +170,8 @@ impl std::fmt::Debug for Tls {
 #[derive(Debug, Clone)]
 pub struct Store {
     channel: Channel,
-    gets: Arc<gets::Gets>,
-    unread: Arc<unread::Unread>,
+    gets: Arc<gets::GetBatcher>,
+    buffers: Arc<buffer::WatchBuffers>,
 }
 
 impl Store {
@@ -184,9 +188,13 @@ impl Store {
         Ok(Self::from_channel(channel))
     }
 
-    /// A handle on whatever is at the other end of `channel`.
+    /// A handle on the store at the other end of `channel`.
     pub fn from_channel(channel: Channel) -> Self {
-        Self { gets: Arc::new(gets::Gets::start(channel.clone())), channel, unread: Arc::default() }
+        Self {
+            gets: Arc::new(gets::GetBatcher::start(channel.clone())),
+            channel,
+            buffers: Arc::default(),
+        }
     }
 
     fn lease(&self) -> LeaseClient<Channel> {
@@ -199,40 +207,40 @@ impl Store {
     }
 
     /// Reads a range in one consistent view.
-    pub async fn range(&self, range: &Range) -> Result<RangeAnswer, StoreError> {
-        let answer = retry_read(|| {
+    pub async fn range(&self, range: &Range) -> Result<RangeResponse, StoreError> {
+        let response = retry_read(|| {
             let mut kv = kv(&self.channel);
             let request = range.request();
             async move { kv.range(request).await }
         })
         .await?;
-        Ok(RangeAnswer {
-            revision: answer.header.map_or(0, |header| header.revision),
-            entries: answer.kvs.into_iter().map(entry).collect(),
-            count: answer.count,
-            more: answer.more,
+        Ok(RangeResponse {
+            revision: response.header.map_or(0, |header| header.revision),
+            entries: response.kvs.into_iter().map(entry).collect(),
+            count: response.count,
+            more: response.more,
         })
     }
 
-    /// Reads a page of a range. Entries may be so large that as many as asked for do not fit one
-    /// answer: the limit is lowered then until they do.
-    pub async fn page(&self, range: &mut Range) -> Result<RangeAnswer, StoreError> {
+    /// Reads a page of a range. If the requested number of entries exceeds the message size limit,
+    /// `range.limit` is halved until the response fits.
+    pub async fn page(&self, range: &mut Range) -> Result<RangeResponse, StoreError> {
         loop {
             match self.range(range).await {
-                Err(error) if error.is_long_answer() && range.limit > 1 => range.limit /= 2,
+                Err(error) if error.is_response_too_large() && range.limit > 1 => range.limit /= 2,
                 done => return done,
             }
         }
     }
 
     /// Runs a transaction. Repeated on failure only when it cannot write.
-    pub async fn txn(&self, txn: Txn) -> Result<TxnAnswer, StoreError> {
+    pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, StoreError> {
         if txn.is_read_only() {
             return read_only(&self.channel, &txn).await;
         }
         let mut kv = kv(&self.channel);
-        let answer = once(kv.txn(txn.into_request()), Effect::Write).await?;
-        Ok(TxnAnswer::from_wire(answer))
+        let response = once(kv.txn(txn.into_request()), CallKind::Write).await?;
+        Ok(TxnResponse::from_wire(response))
     }
 
     /// Watches a range until the stream is dropped or fails.
@@ -240,48 +248,48 @@ impl Store {
         let client = WatchClient::new(self.channel.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        WatchStream::start(client, from, &self.unread).await
+        WatchStream::start(client, from, &self.buffers).await
     }
 
-    /// Forgets history before `revision`. Asking again for less or the same is no error.
+    /// Compacts history before `revision`. A revision that is already compacted is no error.
     pub async fn compact(&self, revision: i64) -> Result<(), StoreError> {
         let request = pb::CompactionRequest { revision, physical: false };
         let mut kv = kv(&self.channel);
-        match once(kv.compact(request), Effect::Write).await {
+        match once(kv.compact(request), CallKind::Write).await {
             Ok(_) | Err(StoreError::Compacted { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    /// A new lease of at least `ttl` seconds; answers its id.
+    /// Grants a lease of at least `ttl` seconds and returns its id.
     pub async fn lease_grant(&self, ttl: i64) -> Result<i64, StoreError> {
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
         let mut lease = self.lease();
-        Ok(once(lease.lease_grant(request), Effect::Write).await?.id)
+        Ok(once(lease.lease_grant(request), CallKind::Write).await?.id)
     }
 
-    /// Renews a lease once; answers the seconds it now has. A lease that ended is
+    /// Renews a lease once and returns its new TTL in seconds. An expired lease is
     /// [`StoreError::LeaseNotFound`].
     pub async fn lease_keep_alive(&self, id: i64) -> Result<i64, StoreError> {
-        let answer = retry_read(|| {
+        let response = retry_read(|| {
             let mut lease = self.lease();
             async move {
                 let once = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
-                let mut answers = lease.lease_keep_alive(once).await?.into_inner();
-                let first = answers.next().await;
+                let mut responses = lease.lease_keep_alive(once).await?.into_inner();
+                let first = responses.next().await;
                 first
                     .unwrap_or_else(|| Err(tonic::Status::unavailable("no answer")))
                     .map(tonic::Response::new)
             }
         })
         .await?;
-        if answer.ttl > 0 { Ok(answer.ttl) } else { Err(StoreError::LeaseNotFound) }
+        if response.ttl > 0 { Ok(response.ttl) } else { Err(StoreError::LeaseNotFound) }
     }
 
     /// Ends a lease and removes its keys.
     pub async fn lease_revoke(&self, id: i64) -> Result<(), StoreError> {
         let mut lease = self.lease();
-        once(lease.lease_revoke(pb::LeaseRevokeRequest { id }), Effect::Write).await.map(drop)
+        once(lease.lease_revoke(pb::LeaseRevokeRequest { id }), CallKind::Write).await.map(drop)
     }
 
     /// The store's version and size.
@@ -330,37 +338,37 @@ fn kv(channel: &Channel) -> KvClient<Channel> {
 }
 
 /// Runs a transaction that cannot write.
-async fn read_only(channel: &Channel, txn: &Txn) -> Result<TxnAnswer, StoreError> {
-    let answer = retry_read(|| {
+async fn read_only(channel: &Channel, txn: &Txn) -> Result<TxnResponse, StoreError> {
+    let response = retry_read(|| {
         let (mut kv, request) = (kv(channel), txn.clone().into_request());
         async move { kv.txn(request).await }
     });
-    answer.await.map(TxnAnswer::from_wire)
+    response.await.map(TxnResponse::from_wire)
 }
 
 /// One attempt, bounded in time.
 async fn once<T>(
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    effect: Effect,
+    call_kind: CallKind,
 ) -> Result<T, StoreError> {
     match tokio::time::timeout(CALL_TIMEOUT, call).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner()),
-        Ok(Err(status)) => Err(StoreError::from_status(&status, effect)),
+        Ok(Ok(response)) => Ok(response.into_inner()),
+        Ok(Err(status)) => Err(StoreError::from_status(&status, call_kind)),
         Err(_) => {
             let status = tonic::Status::deadline_exceeded("no answer in time");
-            Err(StoreError::from_status(&status, effect))
+            Err(StoreError::from_status(&status, call_kind))
         }
     }
 }
 
-/// Attempts a read until it is answered, refused, or the pauses are used up.
+/// Retries a read until it succeeds, is refused, or the pauses are used up.
 async fn retry_read<T, F, C>(mut call: F) -> Result<T, StoreError>
 where
     F: FnMut() -> C,
     C: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 {
     for pause in READ_PAUSES_MS {
-        match once(call(), Effect::Read).await {
+        match once(call(), CallKind::Read).await {
             Err(error) if error.is_unavailable() => {
                 logging::debug!(%error, "a read from the store is tried again");
                 tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -368,7 +376,7 @@ where
             done => return done,
         }
     }
-    once(call(), Effect::Read).await
+    once(call(), CallKind::Read).await
 }
 
 #[cfg(test)]

@@ -16,14 +16,14 @@ pub struct Txn {
     request: pb::TxnRequest,
 }
 
-/// What a transaction did.
+/// The result of a transaction.
 #[derive(Debug, Clone)]
-pub struct TxnAnswer {
+pub struct TxnResponse {
     /// The compares held and the `then` operations were done.
     pub succeeded: bool,
-    /// The store's revision after it: of its own writes, if it wrote.
+    /// The store's revision after the transaction: that of its own writes, if it wrote.
     pub revision: i64,
-    /// The answers of its reads, in their order.
+    /// The results of its reads, in order.
     pub reads: Vec<Vec<Entry>>,
     /// Keys its deletes removed.
     pub deleted: i64,
@@ -73,7 +73,8 @@ impl Txn {
         self
     }
 
-    /// Holds while the key has been put `version` times in its present life; 0 means never.
+    /// Holds while the key has been put `version` times since its creation; 0 means that it is
+    /// absent.
     #[must_use]
     pub fn when_version(self, key: impl Into<Bytes>, version: i64) -> Self {
         self.compare(key.into(), CompareTarget::Version, TargetUnion::Version(version))
@@ -96,7 +97,7 @@ impl Txn {
         self.put_with_lease(key, value, 0)
     }
 
-    /// Then: writes a key that goes when the lease ends.
+    /// Then: writes a key that is deleted when the lease ends.
     #[must_use]
     pub fn put_with_lease(
         self,
@@ -146,15 +147,15 @@ impl Txn {
     }
 }
 
-impl TxnAnswer {
-    pub(super) fn from_wire(answer: pb::TxnResponse) -> Self {
+impl TxnResponse {
+    pub(super) fn from_wire(wire: pb::TxnResponse) -> Self {
         let mut read = Self {
-            succeeded: answer.succeeded,
-            revision: answer.header.map_or(0, |header| header.revision),
+            succeeded: wire.succeeded,
+            revision: wire.header.map_or(0, |header| header.revision),
             reads: Vec::new(),
             deleted: 0,
         };
-        for response in answer.responses.into_iter().filter_map(|op| op.response) {
+        for response in wire.responses.into_iter().filter_map(|op| op.response) {
             match response {
                 Response::ResponseRange(range) => {
                     read.reads.push(range.kvs.into_iter().map(entry).collect());

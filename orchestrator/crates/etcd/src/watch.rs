@@ -1,10 +1,9 @@
 //! Watching a range of keys.
 //!
-//! Each watch has a stream of its own, which is read as it comes and ends when the [`WatchStream`]
-//! is dropped: a slow watcher holds up nobody but itself (see `unread.rs`). Batches come in revision
-//! order and never split a revision: what the store had to send in fragments is put together here
-//! first. A batch without events is a progress report: everything up to its revision has been
-//! delivered.
+//! Each watch has a gRPC stream of its own, which is read eagerly and ends when the [`WatchStream`]
+//! is dropped: a slow watcher delays only itself (see `buffer.rs`). Batches come in revision order
+//! and never split a revision: fragmented responses are reassembled first. A batch without events
+//! is a progress notification: everything up to its revision has been delivered.
 
 use std::sync::Arc;
 
@@ -17,16 +16,16 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::error::Effect;
-use super::unread::{self, Inbox, Unread};
+use super::buffer::{self, BufferReceiver, WatchBuffers};
+use super::error::CallKind;
 use super::{Entry, StoreError, entry};
 
-/// Requests waiting to be sent on one watch: its creation and progress requests, which are worth
-/// nothing when two already wait.
+/// Requests waiting to be sent on one watch: its creation, and progress requests, of which a third
+/// would add nothing.
 const REQUESTS_WAITING_MAX: usize = 2;
 
 /// Bytes that a watcher is given at once, unless one revision has more.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// What to watch and from where.
 #[derive(Debug, Clone, Default)]
@@ -75,10 +74,10 @@ pub struct WatchBatch {
 /// A running watch.
 #[derive(Debug)]
 pub struct WatchStream {
-    inbox: Inbox,
+    receiver: BufferReceiver,
     requests: mpsc::Sender<pb::WatchRequest>,
     ended: bool,
-    /// Reads from the store; ends with this.
+    /// The task that reads from the store; aborted on drop.
     _reader: JoinSet<()>,
 }
 
@@ -90,7 +89,7 @@ impl WatchStream {
     pub(super) async fn start(
         mut client: super::WatchClient,
         from: WatchFrom,
-        unread: &Arc<Unread>,
+        buffers: &Arc<WatchBuffers>,
     ) -> Result<Self, StoreError> {
         let (requests, waiting) = mpsc::channel(REQUESTS_WAITING_MAX);
         let create = pb::WatchCreateRequest {
@@ -109,15 +108,15 @@ impl WatchStream {
         // A member that lost its leader ends the watch instead of keeping it silent.
         call.metadata_mut()
             .insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
-        let answers = client
+        let responses = client
             .watch(call)
             .await
-            .map_err(|status| StoreError::from_status(&status, Effect::Read))?
+            .map_err(|status| StoreError::from_status(&status, CallKind::Read))?
             .into_inner();
-        let inbox = unread.open();
+        let receiver = buffers.open();
         let mut reader = JoinSet::new();
-        reader.spawn(read(answers, Arc::clone(unread), inbox.watch()));
-        Ok(Self { inbox, requests, ended: false, _reader: reader })
+        reader.spawn(read(responses, Arc::clone(buffers), receiver.watch()));
+        Ok(Self { receiver, requests, ended: false, _reader: reader })
     }
 
     /// Asks for a progress report as soon as everything so far is delivered.
@@ -129,62 +128,66 @@ impl WatchStream {
             .try_send(request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})));
     }
 
-    /// The next batch; `None` after the end. An error is the last item. Safe to drop while it waits.
+    /// The next batch; `None` after the end. An error is the last item. Cancel-safe.
     pub async fn recv(&mut self) -> Option<Result<WatchBatch, StoreError>> {
         if self.ended {
             return None;
         }
-        let told = self.inbox.take().await;
-        self.ended = told.is_err();
-        Some(told)
+        let item = self.receiver.take().await;
+        self.ended = item.is_err();
+        Some(item)
     }
 }
 
-/// Reads a watch as it comes until it ends, or nobody wants it any more.
-async fn read(mut answers: tonic::Streaming<pb::WatchResponse>, unread: Arc<Unread>, watch: u64) {
+/// Reads a watch stream into its buffer until the stream ends or the watcher is gone.
+async fn read(
+    mut responses: tonic::Streaming<pb::WatchResponse>,
+    buffers: Arc<WatchBuffers>,
+    watch: u64,
+) {
     let mut fragments = Vec::new();
     loop {
-        let told = match answers.next().await {
-            Some(Ok(answer)) => accept(&mut fragments, answer).transpose(),
-            Some(Err(status)) => Some(Err(StoreError::from_status(&status, Effect::Read))),
+        let item = match responses.next().await {
+            Some(Ok(response)) => accept(&mut fragments, response).transpose(),
+            Some(Err(status)) => Some(Err(StoreError::from_status(&status, CallKind::Read))),
             None => Some(Err(StoreError::Unavailable("the watch stream ended".into()))),
         };
-        let wanted = match told {
+        let keep_reading = match item {
             None => true,
-            Some(Ok(batch)) => pieces(batch).into_iter().all(|piece| unread.put(watch, Ok(piece))),
-            Some(Err(error)) => unread.put(watch, Err(error)),
+            Some(Ok(batch)) => chunks(batch).into_iter().all(|chunk| buffers.put(watch, Ok(chunk))),
+            Some(Err(error)) => buffers.put(watch, Err(error)),
         };
-        if !wanted {
+        if !keep_reading {
             return;
         }
     }
 }
 
-/// Takes one answer in; gives a batch when one is complete. `fragments` holds the events of answers
-/// whose last part has not come yet.
+/// Processes one response and returns a batch once it is complete. `fragments` holds the events of
+/// a fragmented response whose last part has not arrived.
 fn accept(
     fragments: &mut Vec<WatchEvent>,
-    answer: pb::WatchResponse,
+    response: pb::WatchResponse,
 ) -> Result<Option<WatchBatch>, StoreError> {
-    let revision = answer.header.as_ref().map_or(0, |header| header.revision);
-    if answer.canceled {
-        return Err(if answer.compact_revision > 0 {
-            StoreError::Compacted { oldest: Some(answer.compact_revision) }
+    let revision = response.header.as_ref().map_or(0, |header| header.revision);
+    if response.canceled {
+        return Err(if response.compact_revision > 0 {
+            StoreError::Compacted { oldest: Some(response.compact_revision) }
         } else {
-            let status = tonic::Status::unavailable(answer.cancel_reason);
-            StoreError::from_status(&status, Effect::Read)
+            let status = tonic::Status::unavailable(response.cancel_reason);
+            StoreError::from_status(&status, CallKind::Read)
         });
     }
-    if answer.created {
+    if response.created {
         return Ok(None);
     }
-    fragments.extend(answer.events.into_iter().filter_map(event));
-    if answer.fragment {
+    fragments.extend(response.events.into_iter().filter_map(event));
+    if response.fragment {
         return Ok(None);
     }
     let events = std::mem::take(fragments);
-    // The header tells the store's revision at sending, which may already be ahead of what a
-    // watch that catches up has been given: only the last event vouches for the batch.
+    // The header has the store's revision at sending, which may be ahead of a watch that is still
+    // catching up: only the last event tells how far the batch reaches.
     let revision = events.last().map_or(revision, |last| last.entry.mod_revision);
     Ok(Some(WatchBatch { revision, events }))
 }
@@ -197,29 +200,29 @@ fn event(event: proto::mvccpb::Event) -> Option<WatchEvent> {
     Some(WatchEvent { kind, entry: entry(event.kv?), prev: event.prev_kv.map(entry) })
 }
 
-/// Splits a batch between revisions. What a watcher has taken no longer counts as waiting, however
-/// long it sleeps over it: so it gets little at a time.
-fn pieces(batch: WatchBatch) -> Vec<WatchBatch> {
+/// Splits a batch at revision boundaries. A chunk that the watcher has received no longer counts
+/// against the buffer's bound, however long the watcher holds it, so chunks are small.
+fn chunks(batch: WatchBatch) -> Vec<WatchBatch> {
     if batch.events.is_empty() {
         return vec![batch];
     }
-    let mut pieces: Vec<WatchBatch> = Vec::new();
+    let mut chunks: Vec<WatchBatch> = Vec::new();
     let mut bytes = 0;
     for event in batch.events {
-        let (revision, more) = (event.entry.mod_revision, unread::event_size(&event));
-        match pieces.last_mut() {
-            Some(piece) if piece.revision == revision || bytes + more <= PIECE_BYTES => {
-                piece.revision = revision;
-                piece.events.push(event);
+        let (revision, more) = (event.entry.mod_revision, buffer::event_size(&event));
+        match chunks.last_mut() {
+            Some(chunk) if chunk.revision == revision || bytes + more <= CHUNK_BYTES => {
+                chunk.revision = revision;
+                chunk.events.push(event);
                 bytes += more;
             }
             _ => {
-                pieces.push(WatchBatch { revision, events: vec![event] });
+                chunks.push(WatchBatch { revision, events: vec![event] });
                 bytes = more;
             }
         }
     }
-    pieces
+    chunks
 }
 
 #[cfg(test)]
@@ -240,13 +243,13 @@ mod tests {
             },
             prev: None,
         };
-        let large = PIECE_BYTES / 2 + 1;
+        let large = CHUNK_BYTES / 2 + 1;
         let events =
             vec![event(3, 1), event(4, large), event(5, large), event(5, large), event(7, 1)];
-        let split = pieces(WatchBatch { revision: 7, events });
+        let split = chunks(WatchBatch { revision: 7, events });
         let split: Vec<_> = split.iter().map(|one| (one.revision, one.events.len())).collect();
         assert_eq!(split, [(4, 2), (5, 2), (7, 1)]);
-        let report = pieces(WatchBatch { revision: 9, events: Vec::new() });
+        let report = chunks(WatchBatch { revision: 9, events: Vec::new() });
         assert_eq!((report.len(), report[0].revision), (1, 9));
     }
 }

@@ -25,19 +25,19 @@ pub fn client(pem: &[u8]) -> anyhow::Result<ClientConfig> {
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     Ok(builder
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Bundle { trusted, chains }))
+        .with_custom_certificate_verifier(Arc::new(BundleVerifier { trusted, chains }))
         .with_no_client_auth())
 }
 
-/// As in Go, a certificate of the bundle needs no chain. `openssl req -x509` marks what it makes as
-/// an authority, which webpki refuses of a server.
+/// As in Go, a certificate that is in the bundle itself needs no chain. `openssl req -x509` marks
+/// its certificates as CAs, which webpki rejects for a server.
 #[derive(Debug)]
-struct Bundle {
+struct BundleVerifier {
     trusted: Vec<CertificateDer<'static>>,
     chains: Arc<WebPkiServerVerifier>,
 }
 
-impl ServerCertVerifier for Bundle {
+impl ServerCertVerifier for BundleVerifier {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,

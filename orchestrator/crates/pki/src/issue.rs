@@ -1,4 +1,5 @@
-//! What each certificate says, and whether one on disk still says it. No files, no clock.
+//! The contents of each certificate, and whether the copy on disk is still valid. No files, no
+//! clock.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -44,9 +45,9 @@ pub(super) fn domain(role: Role) -> Domain {
     }
 }
 
-/// What a leaf certificate must say.
+/// The required contents of a leaf certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Spec {
+pub(super) struct CertSpec {
     pub(super) common_name: String,
     pub(super) organisation: Option<&'static str>,
     pub(super) usage: Usage,
@@ -69,14 +70,14 @@ pub enum Stale {
     Unreadable,
     /// It ends soon, or has ended.
     Expiring,
-    /// It lacks a name or address it is now needed for, or speaks for somebody else.
+    /// It lacks a name or address that is now needed, or has another subject.
     Names,
     /// Another authority signed it.
     Authority,
 }
 
 /// The certificate each role needs on a host with these names.
-pub(super) fn spec(role: Role, names: &Names) -> Spec {
+pub(super) fn spec(role: Role, names: &Names) -> CertSpec {
     let node_user = format!("system:node:{}", names.node);
     match role {
         Role::Apiserver => server("kube-apiserver", api_names(names), api_addresses(names)),
@@ -87,7 +88,7 @@ pub(super) fn spec(role: Role, names: &Names) -> Spec {
         Role::Scheduler => client("system:kube-scheduler", None),
         Role::ControllerManager => client("system:kube-controller-manager", None),
         Role::Kubelet => client(&node_user, Some("system:nodes")),
-        Role::KubeletServer => Spec {
+        Role::KubeletServer => CertSpec {
             organisation: Some("system:nodes"),
             ..server(&node_user, host_names(names), host_addresses(names))
         },
@@ -98,8 +99,8 @@ pub(super) fn spec(role: Role, names: &Names) -> Spec {
     }
 }
 
-fn client(common_name: &str, organisation: Option<&'static str>) -> Spec {
-    Spec {
+fn client(common_name: &str, organisation: Option<&'static str>) -> CertSpec {
+    CertSpec {
         common_name: common_name.to_owned(),
         organisation,
         usage: Usage::Client,
@@ -108,9 +109,9 @@ fn client(common_name: &str, organisation: Option<&'static str>) -> Spec {
     }
 }
 
-fn server(common_name: &str, dns: Vec<String>, addresses: Vec<IpAddr>) -> Spec {
+fn server(common_name: &str, dns: Vec<String>, addresses: Vec<IpAddr>) -> CertSpec {
     let common_name = common_name.to_owned();
-    Spec { common_name, organisation: None, usage: Usage::Server, dns, addresses }
+    CertSpec { common_name, organisation: None, usage: Usage::Server, dns, addresses }
 }
 
 fn host_names(names: &Names) -> Vec<String> {
@@ -142,36 +143,36 @@ fn sorted<T: Ord>(mut list: Vec<T>) -> Vec<T> {
     list
 }
 
-/// Whether the pair on disk has to be made again, and why. More names than needed do no harm: an
-/// address that comes and goes must not renew the certificate at every start.
+/// Why the pair on disk must be reissued, if it must. Extra names do no harm: an address that comes
+/// and goes must not renew the certificate at every start.
 pub(super) fn stale(
-    held: &(Option<String>, Option<String>),
-    spec: &Spec,
+    on_disk: &(Option<String>, Option<String>),
+    spec: &CertSpec,
     authority: &Authority,
     now: OffsetDateTime,
 ) -> Option<Stale> {
-    let (Some(cert), Some(key)) = held else { return Some(Stale::Missing) };
-    let Some(facts) = Facts::read(cert) else { return Some(Stale::Unreadable) };
+    let (Some(cert), Some(key)) = on_disk else { return Some(Stale::Missing) };
+    let Some(info) = CertInfo::read(cert) else { return Some(Stale::Unreadable) };
     match KeyPair::from_pem(key) {
-        Ok(key) if key.subject_public_key_info() == facts.public_key => {}
+        Ok(key) if key.subject_public_key_info() == info.public_key => {}
         _ => return Some(Stale::Unreadable),
     }
-    if facts.authority_key.as_ref() != Some(&authority.key_id) {
+    if info.authority_key.as_ref() != Some(&authority.key_id) {
         return Some(Stale::Authority);
     }
-    if facts.not_after - now < RENEW_BEFORE || facts.not_before > now {
+    if info.not_after - now < RENEW_BEFORE || info.not_before > now {
         return Some(Stale::Expiring);
     }
-    let named = facts.common_name == spec.common_name
-        && facts.organisation.as_deref() == spec.organisation
-        && spec.dns.iter().all(|name| facts.dns.contains(name))
-        && spec.addresses.iter().all(|address| facts.addresses.contains(address));
+    let named = info.common_name == spec.common_name
+        && info.organisation.as_deref() == spec.organisation
+        && spec.dns.iter().all(|name| info.dns.contains(name))
+        && spec.addresses.iter().all(|address| info.addresses.contains(address));
     (!named).then_some(Stale::Names)
 }
 
 /// Makes a certificate and its key, both as PEM text.
 pub(super) fn leaf(
-    spec: &Spec,
+    spec: &CertSpec,
     authority: &Authority,
     now: OffsetDateTime,
 ) -> Result<(String, String), rcgen::Error> {
@@ -222,18 +223,18 @@ impl Authority {
         Ok((Self { cert_pem, params, key, key_id }, key_pem))
     }
 
-    /// Reads an authority back; the text says what is wrong with it.
+    /// Parses an authority from its files; the error says what is wrong with them.
     pub(super) fn parse(name: &str, cert_pem: String, key_pem: &str) -> Result<Self, String> {
-        let facts = Facts::read(&cert_pem).ok_or("the certificate cannot be read")?;
+        let info = CertInfo::read(&cert_pem).ok_or("the certificate cannot be read")?;
         let key = KeyPair::from_pem(key_pem).map_err(|_| "the key cannot be read")?;
-        if key.subject_public_key_info() != facts.public_key {
+        if key.subject_public_key_info() != info.public_key {
             return Err("certificate and key do not belong together".into());
         }
         let params = authority_params(name);
-        if facts.common_name != authority_name(name) {
+        if info.common_name != authority_name(name) {
             return Err(format!(
                 "it is named {:?}, not {:?}",
-                facts.common_name,
+                info.common_name,
                 authority_name(name)
             ));
         }
@@ -259,9 +260,9 @@ fn authority_params(name: &str) -> CertificateParams {
     params
 }
 
-/// What a certificate on disk says.
+/// The fields of a parsed certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Facts {
+pub(super) struct CertInfo {
     pub(super) common_name: String,
     pub(super) organisation: Option<String>,
     pub(super) dns: Vec<String>,
@@ -272,12 +273,12 @@ pub(super) struct Facts {
     pub(super) public_key: Vec<u8>,
 }
 
-impl Facts {
+impl CertInfo {
     /// Reads the first certificate of a PEM text.
     pub(super) fn read(pem: &str) -> Option<Self> {
         let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).ok()?;
         let (_, cert) = X509Certificate::from_der(&block.contents).ok()?;
-        let mut facts = Self {
+        let mut info = Self {
             common_name: first_text(cert.subject().iter_common_name())?,
             organisation: first_text(cert.subject().iter_organization()),
             dns: Vec::new(),
@@ -290,15 +291,15 @@ impl Facts {
         for extension in cert.extensions() {
             match extension.parsed_extension() {
                 ParsedExtension::SubjectAlternativeName(names) => {
-                    names.general_names.iter().for_each(|name| facts.add_name(name));
+                    names.general_names.iter().for_each(|name| info.add_name(name));
                 }
                 ParsedExtension::AuthorityKeyIdentifier(id) => {
-                    facts.authority_key = id.key_identifier.as_ref().map(|id| id.0.to_vec());
+                    info.authority_key = id.key_identifier.as_ref().map(|id| id.0.to_vec());
                 }
                 _ => {}
             }
         }
-        Some(facts)
+        Some(info)
     }
 
     fn add_name(&mut self, name: &GeneralName<'_>) {

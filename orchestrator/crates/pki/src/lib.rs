@@ -1,10 +1,11 @@
 //! The cluster's certificates: made on the first start, kept in the data directory, renewed in time.
 //!
-//! Two authorities: one for the Kubernetes API and the nodes, one for the store, so that a kubectl
-//! certificate never opens the store. Below them one certificate for each [`Role`]. `issue` is pure:
-//! what a role's certificate must say, and whether an existing one still says it. This file reads and
-//! writes the files: keys are readable by their owner only, each file is replaced as a whole, and a
-//! lock keeps two starting processes from making two authorities.
+//! Three authorities: one for the Kubernetes API and the nodes, one for the front proxy, and one
+//! for the store, so that a kubectl certificate never opens the store. They sign one certificate
+//! for each [`Role`]. `issue` is pure: it defines each role's certificate and checks an existing
+//! one against that. This file reads and writes the files: keys are readable by their owner only,
+//! each file is replaced atomically, and a lock keeps two starting processes from each making an
+//! authority.
 //!
 //! A leaf is made again when it is about to expire, when it misses a name or address the host now has,
 //! or when its authority changed. An authority is never replaced: a lost or damaged one is an error,
@@ -30,7 +31,7 @@ pub use issue::Stale;
 use jwt::SigningKeys;
 pub use signer::Signer;
 
-/// Who a certificate speaks for. The names are those Kubernetes knows its own parts by.
+/// The identity that a certificate is issued to, named after Kubernetes' components.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     /// The API server towards its clients.
@@ -45,7 +46,7 @@ pub enum Role {
     ControllerManager,
     /// The kubelet of this node towards the API server.
     Kubelet,
-    /// The kubelet of this node towards the API server's calls.
+    /// The serving certificate of this node's kubelet.
     KubeletServer,
     /// The Service proxy.
     Proxy,
@@ -91,7 +92,7 @@ impl Role {
     }
 }
 
-/// What certificates must name: the host as it is now, and the cluster's ranges.
+/// The names and addresses that certificates must cover: the host's current ones and the cluster's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Names {
     /// Name of this machine's node.
@@ -146,17 +147,17 @@ pub enum Error {
 #[derive(Debug, Clone)]
 pub struct Pki {
     dir: PathBuf,
-    /// What was made or renewed by this call, for the progress line.
+    /// The certificates that [`Pki::open`] issued or renewed, for the progress line.
     pub renewed: Vec<(Role, Stale)>,
     /// PEM text of the authority of the Kubernetes API.
     pub ca_pem: String,
     /// PEM text of the store's authority.
     pub store_ca_pem: String,
-    /// PEM text of the authority that extension API servers believe about users.
+    /// PEM text of the authority that extension API servers trust to assert users' identities.
     pub front_proxy_ca_pem: String,
-    /// Bearer token that speaks for the admin.
+    /// The admin's bearer token.
     pub admin_token: String,
-    /// What signs the tokens of service accounts.
+    /// The keys that sign service-account tokens.
     pub token_keys: SigningKeys,
 }
 
@@ -182,9 +183,9 @@ impl Pki {
                 issue::Domain::FrontProxy => &front_proxy,
             };
             let (cert_path, key_path) = pair(dir, role.file());
-            let held = (read_optional(&cert_path)?, read_optional(&key_path)?);
+            let on_disk = (read_optional(&cert_path)?, read_optional(&key_path)?);
             let spec = issue::spec(role, names);
-            let Some(stale) = issue::stale(&held, &spec, authority, now) else { continue };
+            let Some(stale) = issue::stale(&on_disk, &spec, authority, now) else { continue };
             let (cert, key) = issue::leaf(&spec, authority, now)
                 .map_err(|error| Error::Issue { name: role.file(), reason: error.to_string() })?;
             // Key first: a certificate is only ever beside a key at least as new, and a pair that
@@ -215,7 +216,7 @@ impl Pki {
         })
     }
 
-    /// The cluster's authority, to sign for others.
+    /// The cluster's authority, for signing certificate requests.
     pub fn signer(&self) -> Option<Signer> {
         signer(&self.dir)
     }
@@ -226,7 +227,7 @@ impl Pki {
     }
 }
 
-/// The same files in a directory that is not opened; an error when they are not all there.
+/// [`Pki::store_client_files`] without opening the directory; an error if a file is missing.
 pub fn store_client_files(dir: &Path) -> Result<[PathBuf; 3], Error> {
     let files = client_files(dir);
     match files.iter().find(|path| !path.exists()) {
@@ -328,26 +329,32 @@ fn read_required(path: &Path) -> Result<String, Error> {
 
 /// Replaces a file as a whole: readers see the old text or the new one, also after a power cut.
 fn replace(path: &Path, text: &[u8], mode: u32) -> Result<(), Error> {
-    write_whole(path, text, mode).map_err(|source| Error::File { path: path.to_owned(), source })
+    write_atomic(path, text, mode).map_err(|source| Error::File { path: path.to_owned(), source })
 }
 
-/// Writes beside `path` and renames over it, synced. Shared with the kubeconfig.
-pub fn write_whole(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
-    let beside = path.with_extension(format!("new-{}", std::process::id()));
+/// Writes a temporary file next to `path`, syncs it and renames it over `path`.
+pub fn write_atomic(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
+    let temporary = path.with_extension(format!("new-{}", std::process::id()));
     let result = (|| {
         let mut options = fs::OpenOptions::new();
-        let mut file = options.write(true).create(true).truncate(true).mode(mode).open(&beside)?;
+        let mut file =
+            options.write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
         file.write_all(text)?;
         file.sync_all()?;
-        fs::rename(&beside, path)?;
+        fs::rename(&temporary, path)?;
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         fs::File::open(parent.unwrap_or_else(|| Path::new(".")))?.sync_all()
     })();
     if result.is_err() {
-        let _ = fs::remove_file(&beside);
+        let _ = fs::remove_file(&temporary);
     }
     result
 }
+
+#[deprecated(note = "renamed to `write_atomic`")]
+pub fn write_whole(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
+    write_atomic(path, text, mode)
+} // TEMPORARY
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,4 @@
-//! Certificates for the keys of others, signed by the cluster's authority.
+//! Signs certificate requests with the cluster's authority.
 //!
 //! Subject and key are copied from the request byte for byte. `rcgen`, which makes our own
 //! certificates, cannot write a subject with two organisations: a user in two groups.
@@ -65,7 +65,8 @@ impl Signer {
             algorithm.clone(),
             self.subject.clone(),
             sequence(
-                [now - BACKDATE, self.not_after.min(now + Duration::seconds(seconds))].map(moment),
+                [now - BACKDATE, self.not_after.min(now + Duration::seconds(seconds))]
+                    .map(asn1_time),
             ),
             request.subject.clone(),
             request.public_key.clone(),
@@ -116,7 +117,7 @@ fn oid(arcs: &[u64]) -> Vec<u8> {
     construct_der(|to| to.write_oid(&ObjectIdentifier::from_slice(arcs)))
 }
 
-fn moment(at: OffsetDateTime) -> Vec<u8> {
+fn asn1_time(at: OffsetDateTime) -> Vec<u8> {
     construct_der(|to| match UTCTime::from_datetime_opt(at) {
         Some(before_2050) => to.write_utctime(&before_2050),
         None => to.write_generalized_time(&GeneralizedTime::from_datetime(at)),

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use time::Duration;
 
-use super::issue::Facts;
+use super::issue::CertInfo;
 use super::*;
 
 fn now() -> OffsetDateTime {
@@ -20,22 +20,22 @@ fn names() -> Names {
     }
 }
 
-fn facts(pki: &Pki, role: Role) -> Facts {
-    Facts::read(&pki.identity(role).expect("it was made").cert_pem).expect("it is a certificate")
+fn info(pki: &Pki, role: Role) -> CertInfo {
+    CertInfo::read(&pki.identity(role).expect("it was made").cert_pem).expect("it is a certificate")
 }
 
-/// Goal: who each certificate speaks for is what the API server's authorisation is written against.
+/// Goal: each certificate has the subject that the API server's authorization expects.
 #[test]
 fn each_role_speaks_for_its_kubernetes_name() {
     let dir = tempfile::tempdir().expect("a directory");
     let pki = Pki::open(dir.path(), &names(), now()).expect("a first start");
     assert_eq!(pki.renewed.len(), Role::ALL.len());
-    let said = Role::ALL.map(|role| {
-        let facts = facts(&pki, role);
-        format!("{role:?}: {} {}", facts.common_name, facts.organisation.unwrap_or_default())
+    let subjects = Role::ALL.map(|role| {
+        let info = info(&pki, role);
+        format!("{role:?}: {} {}", info.common_name, info.organisation.unwrap_or_default())
     });
     assert_eq!(
-        said,
+        subjects,
         [
             "Apiserver: kube-apiserver ",
             "ApiserverKubeletClient: kube-apiserver-kubelet-client system:masters",
@@ -50,7 +50,7 @@ fn each_role_speaks_for_its_kubernetes_name() {
             "FrontProxyClient: front-proxy-client ",
         ]
     );
-    let api = facts(&pki, Role::Apiserver);
+    let api = info(&pki, Role::Apiserver);
     for name in ["kubernetes", "kubernetes.default.svc.cluster.local", "localhost", "box"] {
         assert!(api.dns.iter().any(|held| held == name), "{name} is missing from {:?}", api.dns);
     }
@@ -107,7 +107,7 @@ fn leaves_are_renewed_for_a_reason() {
     let fourth = Pki::open(dir.path(), &moved, later).expect("a start much later");
     assert_eq!(fourth.renewed, Role::ALL.map(|role| (role, Stale::Expiring)));
     assert_eq!(first.ca_pem, fourth.ca_pem);
-    assert!(facts(&fourth, Role::Admin).not_after > later + Duration::days(300));
+    assert!(info(&fourth, Role::Admin).not_after > later + Duration::days(300));
 }
 
 #[test]

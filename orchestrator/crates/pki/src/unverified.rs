@@ -1,4 +1,5 @@
-//! TLS to servers whose certificates nobody can know: probed containers, proxied pods.
+//! TLS without certificate verification, for probed containers and proxied pods, whose authorities
+//! are unknown.
 
 use std::sync::Arc;
 
@@ -9,21 +10,21 @@ use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 /// A client that accepts every certificate.
 pub fn client() -> Arc<ClientConfig> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let anybody = Arc::new(Anybody(Arc::clone(&provider)));
+    let verifier = Arc::new(AcceptAnyCertificate(Arc::clone(&provider)));
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("the provider knows the default versions")
         .dangerous()
-        .with_custom_certificate_verifier(anybody)
+        .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
     Arc::new(config)
 }
 
 /// Accepts every certificate.
 #[derive(Debug)]
-struct Anybody(Arc<rustls::crypto::CryptoProvider>);
+struct AcceptAnyCertificate(Arc<rustls::crypto::CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

@@ -1,9 +1,9 @@
 //! The sub-protocols `*.channel.k8s.io`: several streams in one WebSocket.
 //!
-//! Every message begins with a byte that names its channel: 0 standard input, 1 output, 2 errors,
-//! 3 how it ended, 4 the terminal's size. In the `base64` forms that byte is a digit and the rest is
-//! base64, for clients that can only handle text. From the fourth version on, the end is told as a
-//! `Status` object, and in the fifth the client can end its input: byte 255, then the channel.
+//! Every message begins with a byte that names its channel: 0 stdin, 1 stdout, 2 stderr, 3 the exit
+//! status, 4 the terminal's size. In the `base64` forms that byte is a digit and the rest is
+//! base64, for clients that can only handle text. From v4 on, the exit status is a `Status` object,
+//! and in v5 the client can close stdin: byte 255, then the channel.
 //!
 //! Pure: messages in, frames out.
 
@@ -19,7 +19,7 @@ const ERROR: u8 = 3;
 const RESIZE: u8 = 4;
 pub(super) const CLOSE: u8 = 255;
 
-/// What a server sends on.
+/// The channels of a program's output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Output {
@@ -27,14 +27,14 @@ pub enum Output {
     Stderr = 2,
 }
 
-/// What a client says.
+/// A message from the client.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Input {
     Stdin(Bytes),
-    /// The input is over.
+    /// The client has closed stdin.
     End,
     Resize(Size),
-    /// Nothing for us.
+    /// A message that is ignored.
     Other,
 }
 
@@ -53,9 +53,9 @@ pub struct Size {
 pub struct Protocol {
     pub name: &'static str,
     base64: bool,
-    /// The end is an object, not a text.
+    /// The exit status is a `Status` object, not text.
     status: bool,
-    /// The client can end its input.
+    /// The client can close stdin.
     close: bool,
 }
 
@@ -63,7 +63,7 @@ const fn protocol(name: &'static str, base64: bool, status: bool, close: bool) -
     Protocol { name, base64, status, close }
 }
 
-/// Every version that is spoken. A client that names none means the first form there was.
+/// The supported versions. A client that names none gets the original protocol.
 pub(crate) const PROTOCOLS: [Protocol; 6] = [
     protocol("v5.channel.k8s.io", false, true, true),
     protocol("v4.channel.k8s.io", false, true, false),
@@ -73,34 +73,34 @@ pub(crate) const PROTOCOLS: [Protocol; 6] = [
     protocol("", false, false, false),
 ];
 
-/// The versions that are spoken over SPDY.
+/// The versions that are supported over SPDY.
 pub const SPDY_PROTOCOLS: [&str; 3] =
     ["v4.channel.k8s.io", "v3.channel.k8s.io", "v2.channel.k8s.io"];
 
 impl Protocol {
-    /// What one of [`SPDY_PROTOCOLS`] is translated into.
+    /// The channel protocol that one of [`SPDY_PROTOCOLS`] is translated into.
     pub fn of_spdy(name: &'static str) -> Self {
         protocol(name, false, name == SPDY_PROTOCOLS[0], true)
     }
 
-    /// Whether a client tells its terminal's size.
+    /// Whether the client sends its terminal's size.
     pub fn resizes(self) -> bool {
         self.name != SPDY_PROTOCOLS[2]
     }
 
-    /// The first of the client's that is spoken here.
-    pub fn negotiate<'a>(asked: impl Iterator<Item = &'a str>) -> Option<Self> {
-        let mut names = asked.peekable();
+    /// The first of the client's protocols that is supported.
+    pub fn negotiate<'a>(requested: impl Iterator<Item = &'a str>) -> Option<Self> {
+        let mut names = requested.peekable();
         if names.peek().is_none() {
             return PROTOCOLS.last().copied();
         }
         names.find_map(|name| PROTOCOLS.into_iter().find(|known| known.name == name))
     }
 
-    /// The same for `port-forward`, which has no fifth version: a client would end its input by a
-    /// signal that means nothing there.
-    pub fn negotiate_ports<'a>(asked: impl Iterator<Item = &'a str>) -> Option<Self> {
-        Self::negotiate(asked.filter(|name| *name != PROTOCOLS[0].name))
+    /// [`Self::negotiate`] for `port-forward`, which has no v5: a client would send the close
+    /// signal, which means nothing there.
+    pub fn negotiate_ports<'a>(requested: impl Iterator<Item = &'a str>) -> Option<Self> {
+        Self::negotiate(requested.filter(|name| *name != PROTOCOLS[0].name))
     }
 
     /// A message with a program's output.
@@ -108,12 +108,12 @@ impl Protocol {
         self.message(channel as u8, bytes)
     }
 
-    /// The first message, which is empty: clients take it for the sign that they are connected.
+    /// The first message, which is empty: clients treat it as the sign that they are connected.
     pub fn begin(self, first: Option<Output>) -> Message {
         self.message(first.map_or(ERROR, |channel| channel as u8), b"")
     }
 
-    /// The last message: how the program ended, or why there was none.
+    /// The last message: the program's exit status, or why it did not run.
     pub fn end(self, end: &End) -> Option<Message> {
         if self.status {
             return Some(self.message(ERROR, end.status().to_string().as_bytes()));
@@ -147,7 +147,7 @@ impl Protocol {
         Some((*channel, bytes.slice(1..)))
     }
 
-    /// Reads what a client sent. What is no frame of this protocol is nothing for us.
+    /// Decodes a client's message. Anything outside this protocol is [`Input::Other`].
     pub fn input(self, message: Message) -> Input {
         match self.split(message) {
             Some((STDIN, bytes)) => Input::Stdin(bytes),
@@ -165,7 +165,7 @@ impl Protocol {
 pub enum End {
     /// With this exit code.
     Exited(i32),
-    /// It never ran, or nobody knows.
+    /// The program never ran, or its exit code is unknown.
     Failed(String),
 }
 
@@ -204,7 +204,8 @@ mod tests {
 
     #[test]
     fn the_clients_first_choice_wins() {
-        let choose = |asked: &[&str]| Protocol::negotiate(asked.iter().copied()).map(|p| p.name);
+        let choose =
+            |requested: &[&str]| Protocol::negotiate(requested.iter().copied()).map(|p| p.name);
         assert_eq!(choose(&["v5.channel.k8s.io"]), Some("v5.channel.k8s.io"));
         assert_eq!(
             choose(&["v9.x", "v4.channel.k8s.io", "channel.k8s.io"]),
@@ -246,20 +247,22 @@ mod tests {
 
     #[test]
     fn the_end_is_told_in_each_versions_way() {
-        let told = |name, end| {
+        let last_message = |name, end| {
             let message = named(name).end(&end)?;
             let text = String::from_utf8(message.into_data().to_vec()).expect("is text");
             Some(text.strip_prefix('\x03').expect("on the error channel").to_owned())
         };
         let v5 = |end| {
-            let text = told("v5.channel.k8s.io", end).expect("the end is always told");
+            let text = last_message("v5.channel.k8s.io", end).expect("the end is always told");
             serde_json::from_str::<Value>(&text).expect("is an object")
         };
         assert_eq!(v5(End::Exited(0))["status"], "Success");
         assert_eq!(v5(End::Exited(7))["details"]["causes"][0]["message"], "7");
         assert_eq!(v5(End::Exited(7))["reason"], "NonZeroExitCode");
         assert_eq!(v5(End::Failed("x".into()))["code"], 500);
-        assert_eq!(told("channel.k8s.io", End::Exited(0)), None);
-        assert!(told("channel.k8s.io", End::Exited(7)).is_some_and(|text| text.ends_with('7')));
+        assert_eq!(last_message("channel.k8s.io", End::Exited(0)), None);
+        assert!(
+            last_message("channel.k8s.io", End::Exited(7)).is_some_and(|text| text.ends_with('7'))
+        );
     }
 }

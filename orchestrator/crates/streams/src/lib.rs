@@ -5,9 +5,10 @@
 //! kubectl ──WebSocket──▶ API server ──the same bytes──▶ kubelet ──pipes──▶ program in a container
 //! ```
 //!
-//! [`channels`] says how several streams share one WebSocket (*pure*); [`upgrade`] makes one out of an
-//! HTTP request. The API server checks who asks and for what, and then only copies bytes; the kubelet
-//! is the other end. [`spdy`] is what `port-forward` speaks, and `exec` before kubectl 1.30.
+//! [`channels`] multiplexes several streams over one WebSocket (*pure*); [`upgrade`] turns an HTTP
+//! request into a WebSocket or SPDY connection. The API server authenticates and authorizes the
+//! request and then only copies bytes; the kubelet is the other end. [`spdy`] is the protocol of
+//! `port-forward`, and of `exec` before kubectl 1.30.
 
 pub mod channels;
 pub mod spdy;

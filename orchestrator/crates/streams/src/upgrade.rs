@@ -1,8 +1,9 @@
-//! Leaving HTTP: what becomes of a connection after its last answer.
+//! HTTP upgrades to WebSocket and SPDY.
 //!
-//! A connection can only be taken over when its answer is out and HTTP is done with it. So the
-//! handler of a request says what shall follow, and the task that serves the connection does it: a
-//! stream lives and ends with its connection, counts as one, and leaves no task behind.
+//! A connection can only be taken over once the response is sent and hyper has released it. So the
+//! request's handler stores the job that is to follow, and the task that serves the connection runs
+//! it: a stream lives and ends with its connection, counts as that connection, and leaves no task
+//! behind.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,23 +28,25 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use super::spdy::{Connection, Transport};
 use api::limits::{LINGER, MESSAGE_BYTES_MAX};
 
-/// The refusal of a WebSocket whose sub-protocols are all unknown.
+/// The error for a WebSocket whose sub-protocols are all unknown.
 pub const NO_PROTOCOL: &str = "none of the sub-protocols asked for is spoken here";
 /// The header by which a protocol on top of SPDY is chosen.
 const SPDY_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
-/// What is read from the connection at once.
+/// Bytes per read from the connection.
 const READ_BUFFER: usize = 32 << 10;
 
 /// A connection that is a WebSocket now.
 pub type WebSocket = WebSocketStream<TokioIo<Upgraded>>;
 
-/// Both directions of a WebSocket, or of what is translated into one.
+/// Both directions of a WebSocket, or of SPDY streams translated into its messages.
 pub struct Messages {
     pub sink: MessageSink,
     pub stream: MessageStream,
 }
 
+/// The sending half of [`Messages`].
 pub type MessageSink = Pin<Box<dyn Sink<Message, Error = Error> + Send>>;
+/// The receiving half of [`Messages`].
 pub type MessageStream = BoxStream<'static, Result<Message, Error>>;
 
 impl From<WebSocket> for Messages {
@@ -55,13 +58,16 @@ impl From<WebSocket> for Messages {
 
 type Job = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// What a connection does once HTTP is over. Whoever serves the connection adds one to each request
-/// and runs it at the end.
+/// Holds the job that takes over a connection after an upgrade. The task that serves the connection
+/// adds a clone to each request's extensions, and runs it when HTTP has ended.
 #[derive(Clone, Default)]
-pub struct Afterwards(Arc<Mutex<Option<Job>>>);
+pub struct UpgradeSlot(Arc<Mutex<Option<Job>>>);
 
-impl Afterwards {
-    /// Does what the last request asked for, if anything.
+#[deprecated(note = "renamed to `UpgradeSlot`")]
+pub type Afterwards = UpgradeSlot; // TEMPORARY
+
+impl UpgradeSlot {
+    /// Runs the job that the last request stored, if any.
     pub async fn run(&self) {
         let job = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(job) = job {
@@ -70,47 +76,50 @@ impl Afterwards {
     }
 }
 
-/// A request that wants its connection to leave HTTP.
+/// A request to upgrade its connection.
 pub struct Upgrade {
     connection: OnUpgrade,
-    afterwards: Afterwards,
-    /// To what: `websocket`, `SPDY/3.1`.
+    upgrade_slot: UpgradeSlot,
+    /// The target protocol: `websocket`, `SPDY/3.1`.
     protocol: HeaderValue,
 }
 
 impl Upgrade {
-    /// Takes the wish out of a request, if it has one.
+    /// Takes the upgrade out of a request, if the request asks for one.
     pub fn take(head: &mut Parts) -> Option<Self> {
         let protocol = head.headers.get(UPGRADE)?.clone();
-        words(&head.headers, CONNECTION).find(|word| word.eq_ignore_ascii_case("upgrade"))?;
+        header_items(&head.headers, CONNECTION)
+            .find(|item| item.eq_ignore_ascii_case("upgrade"))?;
         Some(Self {
             connection: head.extensions.remove::<OnUpgrade>()?,
-            afterwards: head.extensions.remove::<Afterwards>()?,
+            upgrade_slot: head.extensions.remove::<UpgradeSlot>()?,
             protocol,
         })
     }
 
+    /// Whether the target protocol is WebSocket.
     pub fn is_websocket(&self) -> bool {
         self.protocol.as_bytes().eq_ignore_ascii_case(b"websocket")
     }
 
-    /// The headers that ask for this upgrade, and those that agree to it.
+    /// The `Connection` and `Upgrade` headers, for both the request and the response.
     pub fn headers(&self) -> [(HeaderName, HeaderValue); 2] {
         [(CONNECTION, HeaderValue::from_static("Upgrade")), (UPGRADE, self.protocol.clone())]
     }
 
-    fn agreement(&self) -> Response<()> {
+    fn switching_protocols(&self) -> Response<()> {
         let mut response = Response::new(());
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
         response.headers_mut().extend(self.headers());
         response
     }
 
-    /// Agrees to SPDY with the first of the client's protocols that is `spoken`, and runs `session`.
+    /// Accepts SPDY with the first of the client's protocols that is `supported`, and runs
+    /// `session`.
     pub fn accept_spdy<F>(
         self,
         headers: &HeaderMap,
-        spoken: &[&'static str],
+        supported: &[&'static str],
         session: impl FnOnce(&'static str, Connection) -> F + Send + 'static,
     ) -> Result<Response<()>, String>
     where
@@ -122,20 +131,21 @@ impl Upgrade {
                 self.protocol
             ));
         }
-        let offered: Vec<&str> = words(headers, SPDY_PROTOCOL).collect();
-        let Some(&chosen) = offered.iter().find_map(|name| spoken.iter().find(|own| *own == name))
+        let offered: Vec<&str> = header_items(headers, SPDY_PROTOCOL).collect();
+        let Some(&chosen) =
+            offered.iter().find_map(|name| supported.iter().find(|own| *own == name))
         else {
             return Err(format!(
-                "unable to negotiate protocol: client supports {offered:?}, server accepts {spoken:?}"
+                "unable to negotiate protocol: client supports {offered:?}, server accepts {supported:?}"
             ));
         };
-        let mut response = self.agreement();
+        let mut response = self.switching_protocols();
         response.headers_mut().insert(SPDY_PROTOCOL, HeaderValue::from_static(chosen));
         self.then(move |bare| Transport::bare(bare).serve(move |spdy| session(chosen, spdy)));
         Ok(response)
     }
 
-    /// Does `job` with the bare connection once the answer is out.
+    /// Runs `job` on the raw connection once the response is sent.
     pub fn then<F>(self, job: impl FnOnce(TokioIo<Upgraded>) -> F + Send + 'static)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -147,10 +157,10 @@ impl Upgrade {
                 Err(error) => logging::debug!(%error, "a client left before its stream began"),
             }
         });
-        *self.afterwards.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(job);
+        *self.upgrade_slot.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(job);
     }
 
-    /// Agrees to a WebSocket with the sub-protocol `chosen` (empty: none), and does `job` with it.
+    /// Accepts a WebSocket with the sub-protocol `chosen` (empty: none), and runs `job` on it.
     pub fn accept<F>(
         self,
         headers: &HeaderMap,
@@ -164,12 +174,13 @@ impl Upgrade {
         if headers.get(SEC_WEBSOCKET_VERSION).is_none_or(|version| version != "13") {
             return Err("only version 13 of WebSocket is spoken");
         }
-        let proof = HeaderValue::from_str(&derive_accept_key(key.as_bytes()));
-        let mut response = self.agreement();
-        let answer = response.headers_mut();
-        answer.insert(SEC_WEBSOCKET_ACCEPT, proof.expect("base64 fits a header"));
+        let accept_key = HeaderValue::from_str(&derive_accept_key(key.as_bytes()));
+        let mut response = self.switching_protocols();
+        let response_headers = response.headers_mut();
+        response_headers.insert(SEC_WEBSOCKET_ACCEPT, accept_key.expect("base64 fits a header"));
         if !chosen.is_empty() {
-            answer.insert(SEC_WEBSOCKET_PROTOCOL, chosen.try_into().map_err(|_| NO_PROTOCOL)?);
+            response_headers
+                .insert(SEC_WEBSOCKET_PROTOCOL, chosen.try_into().map_err(|_| NO_PROTOCOL)?);
         }
         self.then(move |connection| async move {
             let config = WebSocketConfig::default()
@@ -183,7 +194,7 @@ impl Upgrade {
     }
 }
 
-/// Ends a WebSocket in order, so that nothing on its way is lost.
+/// Closes a WebSocket gracefully, so that no data in flight is lost.
 pub async fn close(mut socket: WebSocket) {
     let closing = async {
         socket.close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() })).await.ok()?;
@@ -195,7 +206,7 @@ pub async fn close(mut socket: WebSocket) {
 
 /// The sub-protocols of WebSocket that a client offers.
 pub fn offered(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    words(headers, SEC_WEBSOCKET_PROTOCOL)
+    header_items(headers, SEC_WEBSOCKET_PROTOCOL)
 }
 
 /// Whether a header is part of the handshake of WebSocket or SPDY.
@@ -203,7 +214,7 @@ pub fn is_handshake(name: &HeaderName) -> bool {
     name.as_str().starts_with("sec-websocket-") || name == SPDY_PROTOCOL
 }
 
-/// Removes the headers that are about one connection, which no proxy passes on.
+/// Removes the hop-by-hop headers, which a proxy must not forward.
 pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     const ALWAYS: [&str; 8] = [
         "connection",
@@ -215,14 +226,14 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
         "transfer-encoding",
         "upgrade",
     ];
-    let named: Vec<String> = words(headers, CONNECTION).map(str::to_owned).collect();
+    let named: Vec<String> = header_items(headers, CONNECTION).map(str::to_owned).collect();
     for name in named.iter().map(String::as_str).chain(ALWAYS) {
         headers.remove(name);
     }
 }
 
 /// The items of a header that is a list.
-fn words(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+fn header_items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
     let lists = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
     lists.flat_map(|list| list.split(',')).map(str::trim)
 }

@@ -1,8 +1,9 @@
 //! Structured tasks: the only place of this program that spawns.
 //!
-//! Every long-lived part runs under one [`Tasks`]. A part that ends with an error, or panics, stops the
-//! whole tree: a cluster without its scheduler looks healthy and is not. Stopping is a token that all
-//! parts watch; [`Tasks::wait`] returns once the last of them is gone, with the first failure.
+//! Every long-lived task runs under one [`Tasks`]. A task that returns an error, or panics, stops
+//! the whole tree: a cluster without its scheduler looks healthy and is not. All tasks watch one
+//! cancellation token; [`Tasks::wait`] returns once the last of them has ended, with the first
+//! failure.
 
 use std::fmt::Display;
 use std::panic::AssertUnwindSafe;
@@ -44,7 +45,7 @@ impl Tasks {
         Self::default()
     }
 
-    /// Tasks that stop with this tree, and can be stopped before it: shutdown goes in stages.
+    /// A subtree that stops with this tree and can also be stopped earlier, for a staged shutdown.
     pub fn stage(&self) -> Self {
         Self {
             tracker: TaskTracker::new(),
@@ -76,7 +77,7 @@ impl Tasks {
         root: &Self,
         part: impl Future<Output = Result<(), E>> + Send + 'static,
     ) {
-        // Boxed, or the task would have room for it twice: as captured and as awaited.
+        // Boxed, or the task's future would hold it twice: as captured and as awaited.
         let (root, part) = (root.clone(), Box::pin(part));
         self.tracker.spawn(async move {
             let failure = match AssertUnwindSafe(part).catch_unwind().await {
@@ -94,7 +95,7 @@ impl Tasks {
         self.token.cancel();
     }
 
-    /// Resolves once somebody asked the tree to stop, be it [`Tasks::stop`] or a failure.
+    /// Resolves once the tree is cancelled, by [`Tasks::stop`] or by a failure.
     pub async fn stopping(&self) {
         self.token.cancelled().await;
     }

@@ -31,7 +31,7 @@ const CANCEL: u32 = 5;
 /// A stream's number within its connection.
 pub type StreamId = u32;
 
-/// What a client sends.
+/// A frame from the client.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Frame {
     /// Header names are in lower case.
@@ -49,7 +49,7 @@ pub enum Frame {
     Ping(u32),
 }
 
-/// What a server sends.
+/// A frame from the server.
 #[derive(Debug)]
 pub enum Reply {
     Accept(StreamId),
@@ -60,7 +60,7 @@ pub enum Reply {
     Ping(u32),
 }
 
-/// The connection cannot go on.
+/// A protocol error, which ends the connection.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed SPDY frame: {0}")]
 pub struct Malformed(&'static str);
@@ -86,10 +86,12 @@ impl Default for Decoder {
 }
 
 impl Decoder {
+    /// A decoder for a new connection.
     pub fn new() -> Self {
         Self { buffer: BytesMut::new(), zlib: Decompress::new(true), data: None }
     }
 
+    /// Appends bytes that were read from the connection.
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }

@@ -1,7 +1,7 @@
 //! The server's side of a SPDY/3.1 connection, bare or tunnelled in a WebSocket.
 //!
-//! Only clients open streams. Kubernetes' clients know no flow control, so a stream that is not read
-//! holds up its connection, and nothing is buffered for it.
+//! Only clients open streams. Kubernetes' clients do not implement flow control, so a stream that
+//! is not read blocks its connection, and nothing is buffered for it.
 
 mod frame;
 pub mod remote_command;
@@ -23,7 +23,7 @@ use super::upgrade::WebSocket;
 
 /// Frames that wait to be written.
 const QUEUED_MAX: usize = 8;
-/// What is read from a bare connection at once.
+/// Bytes per read from a bare connection.
 const READ_BYTES: usize = 32 << 10;
 
 /// The bytes of a connection, both ways.
@@ -43,7 +43,7 @@ impl Transport {
         Self { incoming, outgoing: Box::pin(outgoing) }
     }
 
-    /// The binary messages are one stream of bytes, cut anywhere.
+    /// SPDY inside a WebSocket: the binary messages form one byte stream, split at any point.
     pub fn tunnelled(socket: WebSocket) -> Self {
         let (sink, stream) = socket.split();
         let binary = stream.try_filter(|message| future::ready(message.is_binary()));
@@ -72,7 +72,7 @@ impl Transport {
     }
 }
 
-/// What a session reads from and replies to.
+/// A session's end of the connection: incoming frames and the queue of replies.
 pub struct Connection {
     incoming: BoxStream<'static, io::Result<Bytes>>,
     decoder: Decoder,
@@ -85,7 +85,7 @@ impl Connection {
         loop {
             let decoded = self.decoder.next_frame();
             match decoded.inspect_err(|error| logging::debug!(%error, "closed connection")).ok()? {
-                // Even numbers are the server's, and come back as answers.
+                // Even ids are the server's own pings, echoed by the client.
                 Some(Frame::Ping(number)) if number % 2 == 1 => {
                     self.replies.send(Reply::Ping(number)).await.ok()?;
                 }

@@ -54,7 +54,7 @@ fn replies(streams: &Streams, message: Message) -> Vec<Reply> {
             id.map(|id| Reply::Data(id, bytes.slice(1..))).into_iter().collect()
         }
         Message::Close(_) => streams.iter().flatten().map(|id| Reply::Fin(*id)).collect(),
-        // A sign of life, by which a client that has left is noticed.
+        // A keep-alive, which detects a client that has disconnected.
         Message::Pong(_) => vec![Reply::Ping(2)],
         _ => Vec::new(),
     }

@@ -1,11 +1,10 @@
-//! What was read from the store for watchers that have not taken it yet.
+//! Buffers for watch events that were read from the store and not yet consumed.
 //!
-//! All watches share one connection, and its flow control counts what is unread of all of them
-//! together, as does the store's bound on what it keeps for one client. A watcher that sleeps would
-//! so stop every other call. That is why each watch is read as it comes, and what nobody takes
-//! waits here, within one bound for all. Where it is exceeded, the watcher that has taken nothing
-//! for the longest time is cut off: it loses what waits for it, and has to resume from what it saw
-//! last.
+//! All watches share one connection. Its flow control counts the unread data of all of them
+//! together, and so does the store's bound per client, so one stalled watcher would block every
+//! other call. Each watch stream is therefore read eagerly, and its events wait here, within one
+//! bound for all watches. When the bound is exceeded, the watcher that has been stalled longest is
+//! cancelled: it loses its buffered events and has to resume from the last revision it saw.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -14,23 +13,23 @@ use tokio::sync::Notify;
 
 use super::{Entry, StoreError, WatchBatch, WatchEvent};
 
-/// Bytes that may wait for all watchers together.
+/// Bytes that may be buffered for all watchers together.
 const WAITING_BYTES_MAX: usize = 32 << 20;
-/// What an event costs beside its keys and values.
+/// The overhead of an event beside its keys and values.
 const EVENT_BYTES: usize = 256;
 
 /// The queues of all watches of one store handle.
 #[derive(Debug, Default)]
-pub(super) struct Unread(Mutex<Queues>);
+pub(super) struct WatchBuffers(Mutex<Queues>);
 
 #[derive(Debug, Default)]
 struct Queues {
     by_watch: BTreeMap<u64, Queue>,
-    /// The watches for which something waits, by the turn in which they took something last, or
-    /// in which it began to wait.
+    /// The watches with buffered events, ordered by the tick at which each last consumed a batch,
+    /// or at which its queue became non-empty.
     waiting: BTreeSet<(u64, u64)>,
     bytes: usize,
-    last_turn: u64,
+    last_tick: u64,
     last_watch: u64,
 }
 
@@ -38,26 +37,26 @@ struct Queues {
 struct Queue {
     batches: VecDeque<(WatchBatch, usize)>,
     bytes: usize,
-    turn: u64,
-    /// Why the watch ended; told after all that waits.
+    tick: u64,
+    /// Why the watch ended; delivered after all buffered batches.
     end: Option<StoreError>,
     filled: Arc<Notify>,
 }
 
 impl Queues {
-    fn turn(&mut self) -> u64 {
-        self.last_turn += 1;
-        self.last_turn
+    fn tick(&mut self) -> u64 {
+        self.last_tick += 1;
+        self.last_tick
     }
 
-    /// Cuts off who has taken nothing for the longest time, until the rest fits. A batch that is
+    /// Cancels the watchers that have been stalled longest, until the rest fits. A batch that is
     /// larger than the bound is kept as long as it is the only one.
-    fn fit(&mut self, bytes_max: usize) {
+    fn evict_stalled(&mut self, bytes_max: usize) {
         while self.bytes > bytes_max {
-            let Some((turn, watch)) = self.waiting.pop_first() else { return };
+            let Some((tick, watch)) = self.waiting.pop_first() else { return };
             let queue = self.by_watch.get_mut(&watch).expect("a watch that waits has a queue");
             if self.waiting.is_empty() && queue.batches.len() == 1 {
-                self.waiting.insert((turn, watch));
+                self.waiting.insert((tick, watch));
                 return;
             }
             queue.batches.clear();
@@ -67,40 +66,40 @@ impl Queues {
     }
 }
 
-impl Unread {
+impl WatchBuffers {
     /// The queue of a new watch.
-    pub(super) fn open(self: &Arc<Self>) -> Inbox {
+    pub(super) fn open(self: &Arc<Self>) -> BufferReceiver {
         let mut queues = self.lock();
         queues.last_watch += 1;
         let (watch, queue) = (queues.last_watch, Queue::default());
         let filled = Arc::clone(&queue.filled);
         queues.by_watch.insert(watch, queue);
-        Inbox { watch, filled, all: Arc::clone(self) }
+        BufferReceiver { watch, filled, all: Arc::clone(self) }
     }
 
     fn lock(&self) -> MutexGuard<'_, Queues> {
         self.0.lock().expect("no code panics while it holds the queues")
     }
 
-    /// Adds what a watch was told. False when its watcher is gone or was cut off.
-    pub(super) fn put(&self, watch: u64, told: Result<WatchBatch, StoreError>) -> bool {
-        self.put_within(watch, told, WAITING_BYTES_MAX)
+    /// Buffers a batch or the final error. False when the watcher is gone or was cancelled.
+    pub(super) fn put(&self, watch: u64, item: Result<WatchBatch, StoreError>) -> bool {
+        self.put_within(watch, item, WAITING_BYTES_MAX)
     }
 
     fn put_within(
         &self,
         watch: u64,
-        told: Result<WatchBatch, StoreError>,
+        item: Result<WatchBatch, StoreError>,
         bytes_max: usize,
     ) -> bool {
         let mut queues = self.lock();
-        let turn = queues.turn();
+        let tick = queues.tick();
         let Some(queue) = queues.by_watch.get_mut(&watch).filter(|queue| queue.end.is_none())
         else {
             return false;
         };
         queue.filled.notify_one();
-        let batch = match told {
+        let batch = match item {
             Ok(batch) => batch,
             Err(error) => {
                 queue.end = Some(error);
@@ -111,28 +110,28 @@ impl Unread {
         queue.bytes += bytes;
         queue.batches.push_back((batch, bytes));
         if queue.batches.len() == 1 {
-            queue.turn = turn;
-            queues.waiting.insert((turn, watch));
+            queue.tick = tick;
+            queues.waiting.insert((tick, watch));
         }
         queues.bytes += bytes;
-        queues.fit(bytes_max);
+        queues.evict_stalled(bytes_max);
         queues.by_watch[&watch].end.is_none()
     }
 
-    /// The next of what a watch was told.
+    /// Removes the next batch of a watch, or returns its final error.
     fn take(&self, watch: u64) -> Option<Result<WatchBatch, StoreError>> {
         let mut queues = self.lock();
-        let turn = queues.turn();
+        let tick = queues.tick();
         let queue = queues.by_watch.get_mut(&watch)?;
         let Some((batch, bytes)) = queue.batches.pop_front() else {
             return queue.end.clone().map(Err);
         };
         queue.bytes -= bytes;
-        let (before, more) = (queue.turn, !queue.batches.is_empty());
-        queue.turn = turn;
+        let (before, more) = (queue.tick, !queue.batches.is_empty());
+        queue.tick = tick;
         queues.waiting.remove(&(before, watch));
         if more {
-            queues.waiting.insert((turn, watch));
+            queues.waiting.insert((tick, watch));
         }
         queues.bytes -= bytes;
         Some(Ok(batch))
@@ -141,7 +140,7 @@ impl Unread {
     fn close(&self, watch: u64) {
         let mut queues = self.lock();
         let Some(queue) = queues.by_watch.remove(&watch) else { return };
-        queues.waiting.remove(&(queue.turn, watch));
+        queues.waiting.remove(&(queue.tick, watch));
         queues.bytes -= queue.bytes;
     }
 }
@@ -150,7 +149,7 @@ fn size(batch: &WatchBatch) -> usize {
     EVENT_BYTES + batch.events.iter().map(event_size).sum::<usize>()
 }
 
-/// What an event costs while it waits.
+/// The bytes that a buffered event counts for.
 pub(super) fn event_size(event: &WatchEvent) -> usize {
     let entry = |entry: &Entry| entry.key.len() + entry.value.len();
     EVENT_BYTES + entry(&event.entry) + event.prev.as_ref().map_or(0, entry)
@@ -158,30 +157,30 @@ pub(super) fn event_size(event: &WatchEvent) -> usize {
 
 /// The watcher's end of its queue.
 #[derive(Debug)]
-pub(super) struct Inbox {
+pub(super) struct BufferReceiver {
     watch: u64,
     filled: Arc<Notify>,
-    all: Arc<Unread>,
+    all: Arc<WatchBuffers>,
 }
 
-impl Inbox {
-    /// Names the queue to [`Unread::put`].
+impl BufferReceiver {
+    /// The queue's id for [`WatchBuffers::put`].
     pub(super) fn watch(&self) -> u64 {
         self.watch
     }
 
-    /// What comes next. After an error there is nothing more. Safe to drop while it waits.
+    /// Waits for the next batch. An error is final. Cancel-safe.
     pub(super) async fn take(&self) -> Result<WatchBatch, StoreError> {
         loop {
-            if let Some(told) = self.all.take(self.watch) {
-                return told;
+            if let Some(item) = self.all.take(self.watch) {
+                return item;
             }
             self.filled.notified().await;
         }
     }
 }
 
-impl Drop for Inbox {
+impl Drop for BufferReceiver {
     fn drop(&mut self) {
         self.all.close(self.watch);
     }
@@ -205,10 +204,10 @@ mod tests {
         Ok(WatchBatch { revision, events })
     }
 
-    /// Goal: the watcher that sleeps longest pays for the memory, nobody else.
+    /// Goal: only the watcher that has been stalled longest is cancelled.
     #[test]
     fn only_the_watcher_that_takes_nothing_is_cut_off() {
-        let all = Arc::new(Unread::default());
+        let all = Arc::new(WatchBuffers::default());
         let (sleeper, reader) = (all.open(), all.open());
         let mut kept = true;
         for revision in 1..100 {
@@ -224,7 +223,7 @@ mod tests {
 
     #[test]
     fn a_batch_of_any_size_gets_through() {
-        let all = Arc::new(Unread::default());
+        let all = Arc::new(WatchBuffers::default());
         let watcher = all.open();
         assert!(all.put_within(watcher.watch, batch(1, 5000), 1000));
         assert!(!all.put_within(watcher.watch, batch(2, 5000), 1000), "two of them do not");
@@ -232,7 +231,7 @@ mod tests {
 
     #[test]
     fn the_end_is_told_last() {
-        let all = Arc::new(Unread::default());
+        let all = Arc::new(WatchBuffers::default());
         let watcher = all.open();
         all.put(watcher.watch, batch(1, 1));
         all.put(watcher.watch, Err(StoreError::FutureRevision));
