@@ -1,8 +1,8 @@
 //! How a component writes.
 //!
-//! Every write goes through the [`Registry`](registry::Registry), as everybody's does. What is added here is memory: an
-//! [`Api`] remembers which revision of which kind its writes made, so that the controller loop can
-//! wait until the caches show them (the revision barrier, see `controller.rs`).
+//! Every write goes through the [`Registry`](registry::Registry). An [`Api`] also records, for each
+//! kind, the latest revision that it wrote, so that the controller loop can wait until the caches
+//! have seen those writes (the revision barrier, see `controller.rs`).
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,19 +17,22 @@ use super::view::{ObjectRef, Pod, Typed};
 use api::{Key, Kind, Object, Status};
 use registry::{Actor, DeleteOptions, Deleted, ListOptions, Part, WriteOptions};
 
+#[expect(deprecated, reason = "keeps the former path")]
+pub use crate::deprecated::exactly;
+
 /// Why a run of a controller failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The registry refused a read or a write.
     #[error("{0}")]
     Refused(#[from] Status),
-    /// A stored object is not what it must be.
+    /// A stored object is malformed.
     #[error("{0}")]
     Malformed(String),
 }
 
 impl Error {
-    /// True for what happens in any busy cluster and is gone with the next run.
+    /// True for the races of any busy cluster, such as conflicts, which the next run resolves.
     pub fn is_routine(&self) -> bool {
         match self {
             Self::Refused(status) => {
@@ -44,20 +47,20 @@ impl Error {
     }
 }
 
-/// What one run wrote.
+/// The writes of one run.
 #[derive(Default)]
-struct Written {
+struct Writes {
     revisions: Vec<(Kind, i64)>,
-    /// Kinds of writes whose outcome nobody told.
-    doubtful: BTreeSet<Kind>,
+    /// Kinds with a write whose outcome is unknown.
+    unknown_outcome: BTreeSet<Kind>,
 }
 
-/// A component's writes; see the module's text.
+/// A component's client of the registry, which records its writes for the revision barrier.
 pub struct Api {
     context: Context,
     component: &'static str,
     actor: Actor,
-    written: Mutex<Written>,
+    written: Mutex<Writes>,
 }
 
 impl Api {
@@ -66,12 +69,12 @@ impl Api {
         Self { context, component, actor, written: Mutex::default() }
     }
 
-    /// The same with nothing written yet.
+    /// A copy with no writes recorded.
     pub(super) fn fresh(&self) -> Self {
         Self::new(self.context.clone(), self.component)
     }
 
-    /// What the component was started with.
+    /// The component's context.
     pub fn context(&self) -> &Context {
         &self.context
     }
@@ -81,7 +84,7 @@ impl Api {
         Timestamp::now()
     }
 
-    /// Reports something that happened to an object.
+    /// Records an Event about an object.
     pub fn report(&self, about: &ObjectRef, severity: Severity, reason: &str, message: String) {
         self.context.events.report(self.component, about, severity, reason, message);
     }
@@ -96,8 +99,8 @@ impl Api {
         let object = Object::from_value(object)
             .ok_or_else(|| Error::Malformed("an object to create is not a JSON object".into()))?;
         let options = WriteOptions::default();
-        let made = self.context.registry.create(&self.actor, kind, object, &options).await;
-        self.remember(kind, made)
+        let result = self.context.registry.create(&self.actor, kind, object, &options).await;
+        self.record_write(kind, result)
     }
 
     /// Changes a part of an object. The change may be called several times; one that leaves the
@@ -109,11 +112,12 @@ impl Api {
         part: Part,
         change: impl FnMut(&mut Object) -> Result<(), Status> + Send,
     ) -> Result<Object, Error> {
-        let made = self.context.registry.modify(&self.actor, kind, key, part, change).await;
-        self.remember(kind, made)
+        let result = self.context.registry.modify(&self.actor, kind, key, part, change).await;
+        self.record_write(kind, result)
     }
 
-    /// Changes a part of an object that is still as it was `seen`; otherwise it is a conflict.
+    /// Changes a part of an object if its `resourceVersion` is still that of `seen`; otherwise
+    /// fails with a conflict.
     pub async fn update<T: Typed>(
         &self,
         seen: &T,
@@ -131,7 +135,7 @@ impl Api {
         self.modify(T::kind(), &meta.key(), part, guarded).await.map(drop)
     }
 
-    /// Says on a pod why it must go, then deletes it.
+    /// Sets a condition on a pod that gives the reason for its disruption, then deletes the pod.
     pub async fn disrupt(
         &self,
         pod: &Pod,
@@ -149,7 +153,7 @@ impl Api {
             Err(Error::Refused(status)) if status.is_not_found() => return Ok(()),
             done => done?,
         };
-        let mut options = exactly(&pod.meta.uid);
+        let mut options = uid_precondition(&pod.meta.uid);
         options.grace_period_seconds = grace;
         self.delete(Pod::kind(), &key, &options).await
     }
@@ -162,7 +166,7 @@ impl Api {
         options: &DeleteOptions,
     ) -> Result<(), Error> {
         let deleted = self.context.registry.delete(&self.actor, kind, key, options).await;
-        match self.remember(kind, deleted.map(Deleted::into_object)) {
+        match self.record_write(kind, deleted.map(Deleted::into_object)) {
             Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
             done => done.map(drop),
         }
@@ -181,7 +185,7 @@ impl Api {
         let done =
             registry.delete_collection(&self.actor, kind, namespace, options, which, drop).await;
         if done.is_err() {
-            self.written().doubtful.insert(kind.clone());
+            self.written().unknown_outcome.insert(kind.clone());
         }
         Ok(done.map(drop)?)
     }
@@ -193,12 +197,12 @@ impl Api {
         Ok(bound?)
     }
 
-    fn written(&self) -> MutexGuard<'_, Written> {
+    fn written(&self) -> MutexGuard<'_, Writes> {
         self.written.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn remember(&self, kind: &Kind, made: Result<Object, Status>) -> Result<Object, Error> {
-        match &made {
+    fn record_write(&self, kind: &Kind, result: Result<Object, Status>) -> Result<Object, Error> {
+        match &result {
             Ok(object) => {
                 let revision = object.resource_version().unwrap_or(0);
                 let revisions = &mut self.written().revisions;
@@ -207,33 +211,35 @@ impl Api {
                     None => revisions.push((kind.clone(), revision)),
                 }
             }
-            Err(status) if status.code >= 500 => _ = self.written().doubtful.insert(kind.clone()),
+            Err(status) if status.code >= 500 => {
+                _ = self.written().unknown_outcome.insert(kind.clone())
+            }
             Err(_) => {}
         }
-        Ok(made?)
+        Ok(result?)
     }
 
     /// Returns once the caches of this process show everything written through this `Api`.
-    pub(super) async fn settle(&self) {
-        let Written { revisions, doubtful } = std::mem::take(&mut *self.written());
+    pub(super) async fn wait_for_caches(&self) {
+        let Writes { revisions, unknown_outcome } = std::mem::take(&mut *self.written());
         let caches = &self.context.caches;
         for (kind, revision) in revisions {
             if let Some(cache) = caches.running(&kind) {
                 cache.wait_for(revision).await;
             }
         }
-        if !doubtful.is_empty() {
-            // Whatever became of those writes, it became so before this revision.
+        if !unknown_outcome.is_empty() {
+            // If those writes were applied at all, it was at or before this revision.
             let Ok(newest) = self.context.registry.newest_revision().await else { return };
-            for cache in doubtful.iter().filter_map(|kind| caches.running(kind)) {
+            for cache in unknown_outcome.iter().filter_map(|kind| caches.running(kind)) {
                 cache.wait_for(newest).await;
             }
         }
     }
 }
 
-/// Deletion of exactly the object with `uid`, whatever has its name now.
-pub fn exactly(uid: &str) -> DeleteOptions {
+/// Options that delete only the object with `uid`, not a later one of the same name.
+pub fn uid_precondition(uid: &str) -> DeleteOptions {
     let mut options = DeleteOptions::default();
     options.preconditions.uid = Some(uid.to_owned());
     options

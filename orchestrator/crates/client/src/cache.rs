@@ -1,4 +1,4 @@
-//! A component's picture of one kind of object.
+//! The cache of one kind of object: client-go's indexer with its event handlers.
 //!
 //! A reflector lists the kind at a revision, then follows the watch from the next one. The cache is
 //! therefore always *the state of the store at exactly one revision*, only maybe not the newest:
@@ -12,11 +12,11 @@
 //!
 //! Readers get `Arc`s and never hold a lock while they work. Subscribers are called in the order of
 //! changes with the object before and after; by convention they only put keys into a work queue or
-//! keep a counter, and neither block nor wait. A new subscriber is first told every object present,
-//! so there is no moment from which changes can be missed.
+//! keep a counter, and never block. A new subscriber is first called for every existing object, so
+//! it cannot miss a change.
 //!
-//! A relist (only needed when the wanted history is compacted) is applied as the difference to what
-//! was there, so that subscribers see an ordinary series of changes.
+//! A relist (only needed after the watch's revision is compacted) is applied as the difference to
+//! the previous contents, so that subscribers see an ordinary series of changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -28,8 +28,8 @@ use tokio::sync::{Notify, watch};
 use super::view::{Index, Meta, View};
 use api::Key;
 
-/// How long a waiter trusts one request for a progress report before it asks again: a report asked
-/// for while the watch is being set up is lost.
+/// How long a waiter waits before it repeats its progress request: a request that is made while the
+/// watch is being set up is lost.
 const PROGRESS_RETRY: Duration = Duration::from_millis(100);
 
 /// One change of one object. At least one side is there.
@@ -57,7 +57,7 @@ impl<T> Change<'_, T> {
 
 type Subscriber<T> = Box<dyn Fn(&Change<'_, T>) + Send + Sync>;
 
-/// A shared handle on the picture; see the module's text.
+/// A shared handle on the cached objects of one kind, with their indexes and subscribers.
 pub struct Cache<T> {
     inner: Arc<Inner<T>>,
 }
@@ -72,10 +72,10 @@ struct Inner<T> {
     objects: RwLock<Objects<T>>,
     /// Held while changes are applied, so that a subscriber starts between two of them.
     subscribers: Mutex<Vec<Subscriber<T>>>,
-    /// The revision the picture is of; 0 before the first list.
+    /// The revision that the cache reflects; 0 before the first list.
     revision: watch::Sender<i64>,
-    /// Somebody waits for a revision that no event may ever bring.
-    behind: Notify,
+    /// Signalled when a caller waits for a revision that only a progress notification may bring.
+    progress_requested: Notify,
 }
 
 /// The objects and the indexes over them.
@@ -139,7 +139,7 @@ impl<T: View> Default for Cache<T> {
                 objects: RwLock::new(objects),
                 subscribers: Mutex::default(),
                 revision: watch::Sender::new(0),
-                behind: Notify::new(),
+                progress_requested: Notify::new(),
             }),
         }
     }
@@ -159,8 +159,9 @@ impl<T: View> Cache<T> {
         self.read(|objects| objects.by_key.get(key).cloned())
     }
 
-    /// The object of this name, to do what it asks: none while part of it cannot be read.
-    pub fn subject(&self, key: &Key) -> Option<Arc<T>> {
+    /// The object of this name, unless it is malformed: a controller must not act on a partial
+    /// spec.
+    pub fn get_well_formed(&self, key: &Key) -> Option<Arc<T>> {
         self.get(key).filter(|object| object.meta().malformed.is_none())
     }
 
@@ -206,21 +207,22 @@ impl<T: View> Cache<T> {
         })
     }
 
-    /// The revision the picture is of; 0 before the first list.
+    /// The revision that the cache reflects; 0 before the first list.
     pub fn revision(&self) -> i64 {
         *self.inner.revision.borrow()
     }
 
-    /// Tells of each step that the picture takes, for who does not stay as long as a subscriber.
+    /// A receiver of the cache's revision, for short-lived observers: a subscriber cannot be
+    /// removed.
     pub fn revisions(&self) -> watch::Receiver<i64> {
         self.inner.revision.subscribe()
     }
 
-    /// Returns once the picture shows `revision` or a later one.
+    /// Returns once the cache has reached `revision`.
     pub async fn wait_for(&self, revision: i64) {
         let mut seen = self.inner.revision.subscribe();
         while *seen.borrow_and_update() < revision {
-            self.inner.behind.notify_one();
+            self.inner.progress_requested.notify_one();
             // An error would mean that the sender is gone, but `self` holds it; a time-out means
             // that the request was lost: both ask again.
             let _ = tokio::time::timeout(PROGRESS_RETRY, seen.changed()).await;
@@ -247,12 +249,12 @@ impl<T: View> Cache<T> {
         subscribers.push(Box::new(subscriber));
     }
 
-    /// Waits until somebody is waiting for a revision beyond the picture's.
-    pub(super) async fn behind(&self) {
-        self.inner.behind.notified().await;
+    /// Resolves when a caller waits for a revision beyond the cache's.
+    pub(super) async fn progress_requested(&self) {
+        self.inner.progress_requested.notified().await;
     }
 
-    /// Applies events that bring the picture to `revision`.
+    /// Applies events that bring the cache to `revision`.
     pub(super) fn apply(&self, events: Vec<Event<T>>, revision: i64) {
         let subscribers = lock(&self.inner.subscribers);
         for event in events {
@@ -277,7 +279,8 @@ impl<T: View> Cache<T> {
         });
     }
 
-    /// Makes the picture what a list at `revision` showed, by the changes that lead there.
+    /// Replaces the contents with a list at `revision`, and notifies subscribers of the
+    /// differences.
     pub(super) fn replace(&self, listed: Vec<(Key, Arc<T>)>, revision: i64) {
         let mut events = Vec::new();
         self.read(|objects| {
@@ -320,7 +323,7 @@ pub trait AnyCache: Send + Sync {
     fn revisions(&self) -> watch::Receiver<i64>;
 }
 
-/// What [`AnyCache::subscribe_meta`] calls.
+/// The callback of [`AnyCache::subscribe_meta`].
 pub type MetaSubscriber = Box<dyn Fn(Option<&Meta>, Option<&Meta>) + Send + Sync>;
 
 type BoxFuture<'a> = std::pin::Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
@@ -429,7 +432,7 @@ mod tests {
         let cache: Cache<Object> = Cache::default();
         cache.apply(Vec::new(), 5);
         let reflector = async {
-            cache.behind().await;
+            cache.progress_requested().await;
             cache.apply(Vec::new(), 9);
         };
         tokio::join!(cache.wait_for(9), reflector);

@@ -1,4 +1,4 @@
-//! What a component is started with, and the caches that all components of a process share.
+//! The dependencies of a component, and the caches that all components of a process share.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -18,20 +18,20 @@ use etcd::Store;
 use registry::Registry;
 use tasks::Tasks;
 
-/// The surroundings of a component. Cheap to clone; clones share the caches.
+/// A component's registry, caches and event recorder. Cheap to clone; clones share the caches.
 #[derive(Clone)]
 pub struct Context {
     /// The one way to read and write objects.
     pub registry: Registry,
     /// One cache per kind and process.
     pub caches: Caches,
-    /// Where components report what they did.
+    /// The recorder of Events.
     pub events: Recorder,
     identity: Option<Arc<str>>,
 }
 
 impl Context {
-    /// Surroundings whose background tasks run in `tasks`, and stop `root` if one fails.
+    /// A context whose background tasks run in `tasks`, and stop `root` if one fails.
     pub fn new(registry: Registry, tasks: &Tasks, root: &Tasks) -> Self {
         let events = Recorder::start(registry.clone(), tasks, root);
         let store = registry.store().clone();
@@ -43,15 +43,16 @@ impl Context {
                 root: root.clone(),
                 slots: Mutex::default(),
             }),
-            named: Arc::default(),
+            requested: Arc::default(),
         };
         Self { registry, caches, events, identity: None }
     }
 
-    /// The same for a component of its own, which waits only for the caches that it names.
+    /// A context for another component: it shares the caches, but waits only for those that it
+    /// requests.
     #[must_use]
     pub fn separate(&self) -> Self {
-        let caches = Caches { inner: Arc::clone(&self.caches.inner), named: Arc::default() };
+        let caches = Caches { inner: Arc::clone(&self.caches.inner), requested: Arc::default() };
         Self { caches, ..self.clone() }
     }
 
@@ -65,15 +66,17 @@ impl Context {
         tasks.spawn(name, root, part);
     }
 
-    /// The same for one of several processes with the same components: each component then works
-    /// only while it leads. Without an identity the process is taken to be alone.
+    /// Turns on leader election, for one of several processes with the same components: each
+    /// component then runs only while it is the leader. Without an identity the process is assumed
+    /// to be alone.
     #[must_use]
-    pub fn among_others(mut self, identity: &str) -> Self {
+    pub fn with_leader_election(mut self, identity: &str) -> Self {
         self.identity = Some(identity.into());
         self
     }
 
-    /// Runs a component while this process leads it. The token ends with the lead.
+    /// Runs a component while this process is its leader. The token is cancelled when leadership
+    /// ends.
     pub async fn lead<E, F>(
         &self,
         component: &str,
@@ -100,18 +103,19 @@ impl Context {
         self.caches.inner.tasks.token()
     }
 
-    /// How `component` writes.
+    /// A client through which `component` writes.
     pub fn api(&self, component: &'static str) -> Api {
         Api::new(self.clone(), component)
     }
 }
 
-/// The caches of a process. A kind is listed and watched from the first time somebody asks for it.
+/// The caches of a process, like client-go's shared informer factory. A kind is listed and watched
+/// from the first request for it.
 #[derive(Clone)]
 pub struct Caches {
     inner: Arc<Inner>,
-    /// Those that the component has asked for.
-    named: Arc<Mutex<BTreeMap<String, Arc<dyn AnyCache>>>>,
+    /// The caches that this component has requested.
+    requested: Arc<Mutex<BTreeMap<String, Arc<dyn AnyCache>>>>,
 }
 
 struct Inner {
@@ -119,15 +123,15 @@ struct Inner {
     events: Recorder,
     tasks: Tasks,
     root: Tasks,
-    /// By the place of the kind in the store.
+    /// By the kind's storage prefix.
     slots: Mutex<BTreeMap<String, Slot>>,
 }
 
-/// One cache under both of its faces.
+/// One cache, both as its concrete type and as an [`AnyCache`].
 struct Slot {
     typed: Arc<dyn Any + Send + Sync>,
     any: Arc<dyn AnyCache>,
-    /// Ends the list and watch behind it.
+    /// Stops its reflector.
     stop: CancellationToken,
 }
 
@@ -142,19 +146,19 @@ impl Caches {
 
     /// The cache of any kind, by metadata alone.
     pub fn any(&self, kind: &Kind) -> Arc<dyn AnyCache> {
-        // A kind with a view has one cache for both faces, whoever asks first.
+        // A kind with a view has one cache for typed and untyped access, whichever comes first.
         view::cache(self, kind.stored())
     }
 
-    /// Returns once every kind that the component has asked for so far has been listed.
+    /// Returns once every kind that the component has requested so far has been listed.
     pub async fn synced(&self) {
-        let named = self.named.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        for cache in named.values() {
+        let requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        for cache in requested.values() {
             cache.synced().await;
         }
     }
 
-    /// Lists and watches a kind no more, if this is still its cache.
+    /// Stops a kind's reflector, if `cache` is still the kind's cache.
     pub(super) fn forget(&self, kind: &Kind, cache: &Arc<dyn AnyCache>) {
         let mut slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let is_this = |slot: &Slot| std::ptr::addr_eq(Arc::as_ptr(&slot.any), Arc::as_ptr(cache));
@@ -163,7 +167,7 @@ impl Caches {
         }
     }
 
-    /// The cache of a kind, if anybody in this process has asked for it.
+    /// The cache of a kind, if any component of this process has requested it.
     pub(super) fn running(&self, kind: &Kind) -> Option<Arc<dyn AnyCache>> {
         let slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
         slots.get(&kind.storage).map(|slot| Arc::clone(&slot.any))
@@ -176,9 +180,9 @@ impl Caches {
     fn with_slot<T: View, R>(&self, kind: &Kind, look: impl FnOnce(&Slot) -> R) -> R {
         let mut slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = slots.entry(kind.storage.clone()).or_insert_with(|| self.start::<T>(kind));
-        let mut named = self.named.lock().unwrap_or_else(PoisonError::into_inner);
-        named.insert(kind.storage.clone(), Arc::clone(&slot.any));
-        drop(named);
+        let mut requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
+        requested.insert(kind.storage.clone(), Arc::clone(&slot.any));
+        drop(requested);
         look(slot)
     }
 

@@ -1,15 +1,15 @@
 //! The loop every controller runs in.
 //!
-//! A controller is one function from a key to a better world. It is told nothing about what
-//! changed, may be called at any moment, and must be idempotent: it reads caches, plans, and acts.
-//! Everything else is here:
+//! A controller is one `reconcile` function of a key. It is level-triggered: it does not learn what
+//! changed, may be called at any moment, and must be idempotent. It reads caches, plans, and acts.
+//! This module does the rest:
 //!
-//! - *When*: a change in a cache puts a key into the [`Work`] queue; so does a slow timer for all
+//! - *When*: a change in a cache puts a key into the [`WorkQueue`] queue; so does a resync for all
 //!   keys, so that a missed signal would cost minutes and not for ever.
 //! - *How many at once*: at most `WORKERS` keys, never two runs of one key.
 //! - *Again after failure*: with the back-off of the queue.
 //! - *The revision barrier*: a run is over only when the caches show what the run wrote. The next
-//!   run of the key thus never acts on a picture from before its own last act, which is what
+//!   run of the key thus never acts on a cache from before its own last write, which is what
 //!   Kubernetes keeps expectation counters for.
 //!
 //! One task drives one controller; runs are futures inside it, so that stopping the task stops all.
@@ -29,6 +29,9 @@ use tokio_util::sync::CancellationToken;
 use super::api::{Api, Error};
 use super::queue::{Outcome, Queue};
 
+#[expect(deprecated, reason = "keeps the former path")]
+pub use crate::deprecated::Work;
+
 /// Keys of one controller that run at the same time. Runs mostly wait for the store.
 const WORKERS: usize = 64;
 /// Every key is looked at again after so long, changed or not.
@@ -37,7 +40,7 @@ const RESYNC: Duration = Duration::from_secs(600);
 /// is so far behind has lost its watch, and compare-and-swap still protects every write.
 const BARRIER: Duration = Duration::from_secs(10);
 
-/// What a run wants next.
+/// Whether a key is requeued after a successful run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
     /// Nothing until something changes.
@@ -47,7 +50,7 @@ pub enum Next {
 }
 
 impl Next {
-    /// The earlier of two wishes.
+    /// The earlier of two requeues.
     #[must_use]
     pub fn sooner(self, other: Self) -> Self {
         match (self, other) {
@@ -57,17 +60,17 @@ impl Next {
     }
 }
 
-/// Brings the world closer to what a key asks for.
+/// Reconciles the actual state with the desired state, one key at a time.
 pub trait Controller: Send + Sync + 'static {
-    /// What it is asked to look at: mostly an object's name.
+    /// The unit of work: mostly an object's name.
     type Key: Ord + Clone + Debug + Send + Sync + 'static;
     /// Its name in logs and events.
     const NAME: &'static str;
 
-    /// Every key there is, for the slow timer.
+    /// All keys, for the periodic resync.
     fn keys(&self) -> Vec<Self::Key>;
 
-    /// One run. `api` is how it writes; it keeps the revisions for the barrier.
+    /// One run for `key`. All writes go through `api`, which records them for the revision barrier.
     fn reconcile(
         &self,
         key: &Self::Key,
@@ -75,8 +78,8 @@ pub trait Controller: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Next, Error>> + Send;
 }
 
-/// The shared end of a controller's queue: what subscribers put keys into.
-pub struct Work<K> {
+/// A shared handle on a controller's queue, to which cache subscribers add keys.
+pub struct WorkQueue<K> {
     inner: Arc<Inner<K>>,
 }
 
@@ -85,19 +88,19 @@ struct Inner<K> {
     added: Notify,
 }
 
-impl<K> Clone for Work<K> {
+impl<K> Clone for WorkQueue<K> {
     fn clone(&self) -> Self {
         Self { inner: Arc::clone(&self.inner) }
     }
 }
 
-impl<K: Ord + Clone> Default for Work<K> {
+impl<K: Ord + Clone> Default for WorkQueue<K> {
     fn default() -> Self {
         Self { inner: Arc::new(Inner { queue: Mutex::default(), added: Notify::new() }) }
     }
 }
 
-impl<K: Ord + Clone> Work<K> {
+impl<K: Ord + Clone> WorkQueue<K> {
     fn queue(&self) -> MutexGuard<'_, Queue<K>> {
         // The queue's own assertions are the only panics under this lock; they mean a bug that the
         // log shows, and the sets they guard are still usable.
@@ -120,7 +123,7 @@ impl<K: Ord + Clone> Work<K> {
 /// Runs a controller until `stop`.
 pub async fn run<C: Controller>(
     controller: &C,
-    work: &Work<C::Key>,
+    work: &WorkQueue<C::Key>,
     api: &Api,
     stop: CancellationToken,
 ) {
@@ -133,7 +136,7 @@ pub async fn run<C: Controller>(
             let Some(key) = work.queue().next(Instant::now().into_std()) else { break };
             running.push(attempt(controller, key, api));
         }
-        // A full house is woken by whoever leaves it.
+        // While all workers are busy no timer is needed: the end of a run wakes the loop.
         let wake = work.queue().wake_at().filter(|_| running.len() < WORKERS);
         let alarm = async {
             match wake {
@@ -162,7 +165,7 @@ async fn attempt<C: Controller>(controller: &C, key: C::Key, api: &Api) -> (C::K
     // Boxed: the future of a large controller would otherwise be copied with every move.
     let run = Box::pin(AssertUnwindSafe(controller.reconcile(&key, &api)).catch_unwind());
     let ended = run.await;
-    if tokio::time::timeout(BARRIER, api.settle()).await.is_err() {
+    if tokio::time::timeout(BARRIER, api.wait_for_caches()).await.is_err() {
         logging::warn!(controller = C::NAME, ?key, "the caches do not show the last writes yet");
     }
     let now = Instant::now();

@@ -8,7 +8,7 @@ use api::status::Cause;
 use api::validate::error::{entries, text};
 use api::{Object, Status, time};
 
-/// Evictions that a budget remembers.
+/// The most entries that `disruptedPods` may have before evictions are refused.
 const DISRUPTED_MAX: usize = 2000;
 
 /// A counter in the budget's status; 0 if it is absent.
@@ -17,7 +17,7 @@ pub fn count(budget: &Object, field: &str) -> i64 {
 }
 
 /// Lowers `disruptionsAllowed` and records the pod in `disruptedPods`, or refuses with 429.
-pub fn take(budget: &mut Object, pod: &str, now: Timestamp) -> Result<(), Status> {
+pub fn check_and_decrement(budget: &mut Object, pod: &str, now: Timestamp) -> Result<(), Status> {
     if count(budget, "observedGeneration") < budget.generation() {
         return Err(refusal(budget, "is still being processed by the server.", Some(10)));
     }
@@ -46,6 +46,11 @@ pub fn take(budget: &mut Object, pod: &str, now: Timestamp) -> Result<(), Status
     set_budget_condition(budget, Ok(allowed - 1), now);
     Ok(())
 }
+
+#[deprecated(note = "renamed to `check_and_decrement`")]
+pub fn take(budget: &mut Object, pod: &str, now: Timestamp) -> Result<(), Status> {
+    check_and_decrement(budget, pod, now)
+} // TEMPORARY
 
 fn refusal(budget: &Object, why: &str, retry_after: Option<u32>) -> Status {
     let mut status = Status::too_many_requests(

@@ -1,9 +1,9 @@
-//! One leader among several processes, by a lease of the store.
+//! Leader election among several processes, by a lease of the store.
 //!
-//! Every candidate writes a key below the election's prefix that hangs on its own lease; the key
-//! with the lowest create revision leads. The others watch for that key's end. A candidate that dies
-//! loses its key when its lease ends, so a leader that cannot renew must stop before that: the
-//! lead is given up when two thirds of the lease have passed without a renewal.
+//! Every candidate writes a key below the election's prefix, attached to its own lease; the key
+//! with the lowest create revision is the leader. The others watch for that key's deletion. A
+//! candidate that dies loses its key when its lease expires, so a leader that cannot renew must
+//! stop before that: it resigns when two thirds of the TTL have passed without a renewal.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use etcd::{Range, Store, StoreError, Txn, WatchFrom, prefix_end};
 
-/// Seconds after which a silent candidate is out.
+/// The TTL of a candidate's lease, in seconds.
 const TTL: i64 = 15;
 const RENEW_EVERY: Duration = Duration::from_secs(5);
 const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
@@ -76,7 +76,7 @@ impl Election {
         Ok(())
     }
 
-    /// Enters and waits to lead; answers the lease that the lead hangs on.
+    /// Enters the election and waits to become the leader; returns the leader's lease.
     async fn campaign(&self) -> Result<i64, StoreError> {
         let lease = self.store.lease_grant(TTL).await?;
         let waiting = async {

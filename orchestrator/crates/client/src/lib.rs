@@ -1,16 +1,17 @@
-//! How components reach the store and live by it.
+//! The components' client library, the counterpart of client-go.
 //!
 //! In reading order: typed [`view`]s of objects, the [`cache`] of a kind kept by list and watch,
-//! [`every`] kind at once, the pure work [`queue`], the [`controller`] loop,
-//! the [`api`] by which a component writes and which remembers what it wrote, the recorder of
-//! [`events`], and leader [`election`]. A [`Context`] is what a component is started with.
+//! [`metadata_informers`] for all kinds at once, the pure work [`queue`], the [`controller`] loop,
+//! the [`api`] through which a component writes, the recorder of [`events`], and leader
+//! [`election`]. A component is started with a [`Context`].
 
 pub mod api;
 pub mod cache;
 pub mod condition;
 mod context;
+mod deprecated;
 pub mod disruption;
-pub mod every;
+pub mod metadata_informers;
 pub mod controller;
 pub mod election;
 pub mod events;
@@ -24,6 +25,9 @@ pub mod view;
 pub use self::api::{Api, Error};
 pub use self::cache::{AnyCache, Cache, Change};
 pub use self::context::{Caches, Context};
-pub use self::controller::{Controller, Next, Work};
+pub use self::controller::{Controller, Next, WorkQueue};
 pub use self::events::{Recorder, Severity, Source};
-pub use self::every::Every;
+pub use self::metadata_informers::MetadataInformers;
+
+#[expect(deprecated, reason = "keeps the former path")]
+pub use crate::deprecated::{Every, Work, every};

@@ -1,7 +1,7 @@
-//! The pods bound to one node, followed through the index that is kept for it.
+//! List and watch of the pods bound to one node, through the pods-by-node index.
 //!
-//! List, then watch from there; when the watch is lost, list again. What comes out is whole
-//! pictures of single pods: the latest object, or that it is gone.
+//! When the watch is lost, the pods are listed again. Each change carries the whole state of one
+//! pod: the latest object, or its deletion.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,34 +16,35 @@ use registry::{codec, key};
 
 /// Pods per page of a list.
 const PAGE: i64 = 500;
-/// Pauses after failures in a row: from the first to the last and no longer.
+/// Bounds of the back-off after consecutive failures.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// A change of what this node should run.
+/// A change to the pods that this node should run.
 #[derive(Debug)]
 pub enum Change {
     /// The pod as it is now.
     Now(Arc<Object>),
     /// No pod of that name is bound here any more.
     Gone(Key),
-    /// Everything there is has been told once.
+    /// A list is complete: every existing pod has been delivered.
     Synced,
 }
 
-/// Follows the index until `stop`; failures are waited out.
+/// Follows the index until `stop`, retrying after failures.
 pub async fn follow(
     store: Store,
     node: String,
     changes: mpsc::Sender<Change>,
     stop: CancellationToken,
 ) {
-    let mut source = Source { store, prefix: key::pods_by_node(&node), known: BTreeMap::new() };
+    let mut reflector =
+        NodeReflector { store, prefix: key::pods_by_node(&node), delivered: BTreeMap::new() };
     let mut pause = PAUSE_MIN;
     let run = async {
         loop {
-            match source.turn(&changes, &mut pause).await {
-                // Nobody listens any more.
+            match reflector.list_and_watch(&changes, &mut pause).await {
+                // The receiver is gone.
                 Ok(()) => return,
                 Err(error) => {
                     logging::warn!(%error, "the watch of this node's pods is lost, listing again");
@@ -56,15 +57,15 @@ pub async fn follow(
     stop.run_until_cancelled(run).await;
 }
 
-struct Source {
+struct NodeReflector {
     store: Store,
     prefix: String,
-    /// What was told, so that a new list tells only what is new.
-    known: BTreeMap<Key, i64>,
+    /// The revision delivered for each pod, so that a relist delivers only changes.
+    delivered: BTreeMap<Key, i64>,
 }
 
-impl Source {
-    async fn turn(
+impl NodeReflector {
+    async fn list_and_watch(
         &mut self,
         changes: &mpsc::Sender<Change>,
         pause: &mut Duration,
@@ -88,7 +89,7 @@ impl Source {
                 let change = match event.kind {
                     EventKind::Put => match codec::decode(&event.entry) {
                         Ok(object) => {
-                            self.known.insert(pod, event.entry.mod_revision);
+                            self.delivered.insert(pod, event.entry.mod_revision);
                             Change::Now(Arc::new(object))
                         }
                         Err(error) => {
@@ -97,7 +98,7 @@ impl Source {
                         }
                     },
                     EventKind::Delete => {
-                        self.known.remove(&pod);
+                        self.delivered.remove(&pod);
                         Change::Gone(pod)
                     }
                 };
@@ -109,10 +110,10 @@ impl Source {
         Err(StoreError::Unavailable("the watch ended".to_owned()))
     }
 
-    /// Tells the differences between what is there and what was told; returns the list's revision.
+    /// Delivers the differences between a new list and `delivered`; returns the list's revision.
     async fn list(&mut self, changes: &mpsc::Sender<Change>) -> Result<i64, StoreError> {
         let mut range = Range { limit: PAGE, ..Range::prefix(self.prefix.clone()) };
-        let mut there = BTreeMap::new();
+        let mut listed = BTreeMap::new();
         loop {
             let page = self.store.page(&mut range).await?;
             if range.revision == 0 {
@@ -121,8 +122,8 @@ impl Source {
             let last = page.entries.last().map(|entry| entry.key.clone());
             for entry in page.entries {
                 let Some((_, pod)) = key::parse_pod_by_node(&entry.key) else { continue };
-                there.insert(pod.clone(), entry.mod_revision);
-                if self.known.get(&pod) == Some(&entry.mod_revision) {
+                listed.insert(pod.clone(), entry.mod_revision);
+                if self.delivered.get(&pod) == Some(&entry.mod_revision) {
                     continue;
                 }
                 match codec::decode(&entry) {
@@ -140,10 +141,10 @@ impl Source {
                 _ => break,
             }
         }
-        for gone in self.known.keys().filter(|pod| !there.contains_key(*pod)) {
+        for gone in self.delivered.keys().filter(|pod| !listed.contains_key(*pod)) {
             let _ = changes.send(Change::Gone(gone.clone())).await;
         }
-        self.known = there;
+        self.delivered = listed;
         Ok(range.revision)
     }
 }

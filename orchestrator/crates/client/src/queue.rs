@@ -7,7 +7,7 @@
 //!             add                     next                    done
 //!  (nowhere) ─────▶ ready ───────────────────▶ running ───────────────▶ (nowhere)
 //!      │              ▲                          │  ▲  │
-//!      │ add_at       │ its time has come        │  └──┘ add: `again`, so that it
+//!      │ add_at       │ its time has come        │  └──┘ add: `dirty`, so that it
 //!      └──────────▶ later ◀──────────────────────┘       becomes ready when done
 //!                             failed: back-off
 //! ```
@@ -16,7 +16,7 @@
 //!   back.
 //! - *Exclusive*: equal keys never run at the same time, so a reconcile needs no lock of its own.
 //! - *Lossless*: a change during a run is remembered and causes another run.
-//! - *Patient*: each failure in a row doubles the wait of that key alone.
+//! - *Rate-limited*: each failure in a row doubles the wait of that key alone.
 //!
 //! Memory is bounded by the number of distinct keys, which is the number of objects.
 
@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 /// Wait after the first failure. Small, because most failures are lost compare-and-swap races.
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
-/// No key waits longer than this however often it failed: what repairs itself should show soon.
+/// The longest back-off, however often a key failed: a fault that clears should be noticed soon.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// How a run ended and when the next one is wanted.
@@ -39,7 +39,7 @@ pub enum Outcome {
     Failed(Instant),
 }
 
-/// Keys to run, see the module's text.
+/// A deduplicating work queue with delays and per-key back-off, like client-go's `workqueue`.
 #[derive(Debug)]
 pub struct Queue<K> {
     /// Keys to run now, oldest first; none is in `running`.
@@ -53,7 +53,7 @@ pub struct Queue<K> {
     /// Keys handed out and not yet done.
     running: BTreeSet<K>,
     /// Running keys that were added meanwhile.
-    again: BTreeSet<K>,
+    dirty: BTreeSet<K>,
     /// Failures in a row of keys whose last run failed.
     failures: BTreeMap<K, u32>,
 }
@@ -66,7 +66,7 @@ impl<K> Default for Queue<K> {
             later: BTreeSet::new(),
             due: BTreeMap::new(),
             running: BTreeSet::new(),
-            again: BTreeSet::new(),
+            dirty: BTreeSet::new(),
             failures: BTreeMap::new(),
         }
     }
@@ -76,7 +76,7 @@ impl<K: Ord + Clone> Queue<K> {
     /// Asks for a run of `key` as soon as possible.
     pub fn add(&mut self, key: K) {
         if self.running.contains(&key) {
-            self.again.insert(key);
+            self.dirty.insert(key);
         } else if self.queued.insert(key.clone()) {
             self.ready.push_back(key);
         }
@@ -130,14 +130,14 @@ impl<K: Ord + Clone> Queue<K> {
                 self.add_at(key.clone(), now + wait);
             }
         }
-        if self.again.remove(&key) {
+        if self.dirty.remove(&key) {
             self.add(key);
         }
     }
 
-    /// Every run was given up half-way: what was running is to run again.
+    /// Requeues the keys of all runs in progress, after those runs were abandoned.
     pub fn recover(&mut self) {
-        self.again.clear();
+        self.dirty.clear();
         for key in std::mem::take(&mut self.running) {
             self.add(key);
         }

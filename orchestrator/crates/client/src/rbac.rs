@@ -1,7 +1,7 @@
 //! Role-based access control: the bindings of a user, and the rules that they lead to.
 //!
-//! Bindings are indexed by subject, so that a request costs what its user has, not what the
-//! cluster has.
+//! Bindings are indexed by subject, so the cost of a request depends on its user's bindings, not on
+//! the cluster's.
 
 use std::collections::BTreeSet;
 
@@ -15,11 +15,11 @@ use api::rbac::{Attributes, Rule};
 use api::status::aggregate;
 use registry::Actor;
 
-/// The answer to whether somebody may.
+/// An authorization decision.
 #[derive(Debug, Default)]
 pub struct Decision {
     pub allowed: bool,
-    /// Why, if there is something to say.
+    /// The reason, which may be empty.
     pub reason: String,
 }
 
@@ -34,13 +34,14 @@ pub struct Rbac {
 /// A walk over the roles of one user.
 struct Search<'a, F> {
     user: &'a Actor,
-    /// Whether these are the rules that are looked for.
+    /// The predicate on a role's rules that ends the walk.
     found: F,
     /// Roles that are bound and missing.
     errors: Vec<String>,
 }
 
 impl Rbac {
+    /// Starts the caches of roles and bindings.
     pub fn new(Context { caches, .. }: &Context) -> Self {
         Self {
             roles: caches.get(),
@@ -50,6 +51,7 @@ impl Rbac {
         }
     }
 
+    /// Returns once all four caches have reached `revision`.
     pub async fn wait_for(&self, revision: i64) {
         tokio::join!(
             self.roles.wait_for(revision),
@@ -59,9 +61,10 @@ impl Rbac {
         );
     }
 
-    pub fn decide(&self, user: &Actor, wanted: &Attributes<'_>) -> Decision {
-        let allows = |rules: &[Rule]| rules.iter().any(|rule| rule.allows(wanted));
-        let (allowed, reason) = match self.search(user, wanted.namespace, allows) {
+    /// Whether a role of the user allows the request.
+    pub fn decide(&self, user: &Actor, attributes: &Attributes<'_>) -> Decision {
+        let allows = |rules: &[Rule]| rules.iter().any(|rule| rule.allows(attributes));
+        let (allowed, reason) = match self.search(user, attributes.namespace, allows) {
             Ok(binding) => (true, format!("RBAC: allowed by {binding}")),
             Err(errors) if errors.is_empty() => (false, String::new()),
             Err(errors) => (false, format!("RBAC: {}", aggregate(&errors))),
@@ -69,7 +72,7 @@ impl Rbac {
         Decision { allowed, reason }
     }
 
-    /// All rules of a user in a namespace, and what could not be resolved.
+    /// All rules of a user in a namespace, and the errors from resolving them.
     pub fn rules(&self, user: &Actor, namespace: &str) -> (Vec<Rule>, Vec<String>) {
         let mut all = Vec::new();
         let searched = self.search(user, namespace, |rules| {
@@ -79,7 +82,8 @@ impl Rbac {
         (all, searched.err().unwrap_or_default())
     }
 
-    /// Looks at the rules of the role that a binding in a namespace names, if it exists.
+    /// Calls `look` with the rules of the role that a binding in a namespace refers to, if it
+    /// exists.
     pub fn with_role<T>(
         &self,
         role: &Named,
@@ -87,12 +91,15 @@ impl Rbac {
         look: impl FnOnce(&[Rule]) -> T,
     ) -> Option<T> {
         Some(match role.kind.as_str() {
-            "Role" => look(&self.roles.subject(&Key::namespaced(namespace, &role.name))?.rules),
-            _ => look(&self.cluster_roles.subject(&Key::cluster(&role.name))?.rules),
+            "Role" => {
+                look(&self.roles.get_well_formed(&Key::namespaced(namespace, &role.name))?.rules)
+            }
+            _ => look(&self.cluster_roles.get_well_formed(&Key::cluster(&role.name))?.rules),
         })
     }
 
-    /// The first binding whose rules are `found`, in words; or else the errors on the way.
+    /// A description of the first binding whose rules satisfy `found`, or else the resolution
+    /// errors.
     fn search(
         &self,
         user: &Actor,

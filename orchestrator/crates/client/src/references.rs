@@ -1,4 +1,4 @@
-//! The ConfigMaps and Secrets that a pod refers to: what its kubelet watches, and may read.
+//! The ConfigMaps and Secrets that a pod refers to, which its kubelet watches and may read.
 
 use std::collections::BTreeSet;
 

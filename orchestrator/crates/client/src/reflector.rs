@@ -8,8 +8,9 @@
 //!                             └─ lost, pause ─┘  resumes behind the last applied revision
 //! ```
 //!
-//! Failures of the store are waited out here and never reach readers of the cache: they go on with
-//! an older picture, and the compare-and-swap of every write protects them from what they missed.
+//! Failures of the store are retried here and never reach readers of the cache: they continue with
+//! stale objects, and the compare-and-swap of every write protects them from the changes they
+//! missed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +28,7 @@ use registry::{codec, key};
 
 /// Objects per page of a list.
 const PAGE: i64 = 1000;
-/// Pauses after failures in a row: from the first to the last and no longer.
+/// Bounds of the back-off after consecutive failures.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
@@ -36,13 +37,13 @@ pub(super) struct Reflector<T> {
     pub(super) store: Store,
     pub(super) kind: Kind,
     pub(super) cache: Cache<T>,
-    /// Where it says what it cannot read.
+    /// For Events about malformed objects.
     pub(super) events: Recorder,
 }
 
 impl<T: View> Reflector<T> {
-    /// Runs until `stop`. If the process goes on, which `end` tells, the kind is served no more: its
-    /// objects are out of sight then, and nobody waits for what they might still do.
+    /// Runs until `stop`. If `end` is not cancelled too, the process continues and the kind is no
+    /// longer served: the cache is emptied, and every waiter for a revision is released.
     pub(super) async fn run(
         self,
         stop: CancellationToken,
@@ -114,23 +115,23 @@ impl<T: View> Reflector<T> {
             range_end: prefix_end(prefix.as_bytes()),
             key: prefix.into(),
             start_revision: self.cache.revision() + 1,
-            // The cache itself knows what was there before.
+            // The cache already has the previous value.
             prev_kv: false,
             progress: true,
         };
         let mut changes = self.store.watch(from).await?;
         loop {
             tokio::select! {
-                () = self.cache.behind() => changes.request_progress(),
+                () = self.cache.progress_requested() => changes.request_progress(),
                 batch = changes.recv() => match batch {
-                    Some(batch) => self.take(batch?),
+                    Some(batch) => self.apply_batch(batch?),
                     None => return Err(StoreError::Unavailable("the watch ended".to_owned())),
                 },
             }
         }
     }
 
-    fn take(&self, batch: WatchBatch) {
+    fn apply_batch(&self, batch: WatchBatch) {
         let mut events = Vec::with_capacity(batch.events.len());
         for event in batch.events {
             let entry = event.entry;
@@ -155,17 +156,17 @@ impl<T: View> Reflector<T> {
         let meta = object.meta_mut();
         meta.malformed = unread.or_else(|| meta.malformed.take());
         meta.revision = revision;
-        // The path decides where an object is, whatever its text says.
+        // The key decides an object's name and namespace, whatever its value says.
         meta.name.clone_from(&name.name);
         meta.namespace = name.namespace.clone().unwrap_or_default();
         if let Some(why) = &meta.malformed {
-            self.tell(name, meta, why);
+            self.report_malformed(name, meta, why);
         }
         Arc::new(object)
     }
 
-    /// Says once of an object that it cannot be read whole, and not again with each of its changes.
-    fn tell(&self, name: &Key, meta: &Meta, why: &str) {
+    /// Reports a malformed object once, and not again with each of its changes.
+    fn report_malformed(&self, name: &Key, meta: &Meta, why: &str) {
         let known = self.cache.get(name).filter(|known| known.meta().uid == meta.uid);
         if known.is_some_and(|known| known.meta().malformed.as_deref() == Some(why)) {
             return;

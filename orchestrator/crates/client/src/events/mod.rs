@@ -1,8 +1,8 @@
-//! The recorder: what components report, kept as Event objects.
+//! The event recorder: stores components' reports as Event objects.
 //!
 //! Reporting never waits and never fails: a report goes into a bounded queue, and when the queue is
-//! full it is dropped and counted. One task writes the queue out; which reports become one event is
-//! the correlator's to say.
+//! full it is dropped and counted. One task writes the queue out; the correlator decides which
+//! reports become one event.
 
 mod correlator;
 
@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::view::ObjectRef;
 use api::kinds::EVENT;
 use api::{Object, Status, time};
-use correlator::{Correlator, Entry, Group};
+use correlator::{AggregateKey, CorrelatedEvent, Correlator};
 use registry::{Actor, Part, Registry, WriteOptions};
 use tasks::Tasks;
 
@@ -29,7 +29,7 @@ const WRITES_MAX: usize = 32;
 /// Namespace of events about cluster-wide objects.
 const CLUSTER_NAMESPACE: &str = "default";
 
-/// Whether a report is news or a problem.
+/// The `type` of an Event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// News.
@@ -47,7 +47,7 @@ impl Severity {
     }
 }
 
-/// Who reports, and about which part of the object.
+/// The source of an Event, and the part of the object that it is about.
 #[derive(Debug, Clone, Copy)]
 pub struct Source<'a> {
     /// The component.
@@ -59,14 +59,14 @@ pub struct Source<'a> {
 }
 
 struct Report {
-    group: Group,
+    group: AggregateKey,
     field: String,
     message: String,
     about: ObjectRef,
     at: Timestamp,
 }
 
-/// The reporting end. Cheap to clone.
+/// The handle through which components record Events. Cheap to clone.
 #[derive(Clone)]
 pub struct Recorder {
     queue: mpsc::Sender<Report>,
@@ -102,7 +102,7 @@ impl Recorder {
         reason: &str,
         message: String,
     ) {
-        let group = Group {
+        let group = AggregateKey {
             component: source.component,
             host: source.host.to_owned(),
             kind: about.kind.kind.clone(),
@@ -124,8 +124,8 @@ impl Recorder {
     }
 }
 
-/// Writes reports out until `stop`. A report that cannot be written is dropped: events tell, they do
-/// not decide.
+/// Writes reports out until `stop`. A report that cannot be written is dropped: events are only
+/// informational.
 async fn write_out(
     registry: Registry,
     mut reports: mpsc::Receiver<Report>,
@@ -146,7 +146,7 @@ async fn write_out(
         let mut events = BTreeMap::new();
         for report in batch.drain(..) {
             let Report { group, field, message, at, .. } = &report;
-            if let Some(entry) = correlator.take(group, field, message, *at) {
+            if let Some(entry) = correlator.correlate(group, field, message, *at) {
                 events.insert(entry.name.clone(), (report, entry));
             }
         }
@@ -155,7 +155,7 @@ async fn write_out(
     }
 }
 
-async fn write(registry: &Registry, report: &Report, entry: &Entry) {
+async fn write(registry: &Registry, report: &Report, entry: &CorrelatedEvent) {
     let actor = Actor::system("system:event-recorder");
     let event = event(report, entry);
     if entry.count > 1 {
@@ -167,7 +167,7 @@ async fn write(registry: &Registry, report: &Report, entry: &Entry) {
             Ok(())
         };
         match registry.modify(&actor, &EVENT, &key, Part::Main, count_up).await {
-            // It has been forgotten after its hour, or was never written: make it anew.
+            // The event has expired, or was never written: create it.
             Err(status) if status.is_not_found() => {}
             Err(error) => return logging::debug!(%key, %error, "event dropped"),
             Ok(_) => return,
@@ -179,7 +179,7 @@ async fn write(registry: &Registry, report: &Report, entry: &Entry) {
     }
 }
 
-fn event(report: &Report, entry: &Entry) -> Object {
+fn event(report: &Report, entry: &CorrelatedEvent) -> Object {
     let Report { group, field, about, at, .. } = report;
     let namespace = about.key.namespace.as_deref().unwrap_or(CLUSTER_NAMESPACE);
     let mut involved = json!({

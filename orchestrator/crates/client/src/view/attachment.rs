@@ -6,7 +6,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Meta, View};
 
-/// That a volume is, or shall be, attached to a node.
+/// A VolumeAttachment: the intent to attach a volume to a node, and the result.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct VolumeAttachment {
@@ -48,7 +48,7 @@ pub struct CsiVolume {
 }
 
 impl CsiVolume {
-    /// An inline volume, whose id is the node's to make.
+    /// An inline volume, whose handle the node derives from the pod's uid and the volume's name.
     pub fn inline(driver: &str, pod_uid: &str, name: &str) -> Self {
         Self {
             driver: driver.to_owned(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::{Meta, Share, View, or_default};
+use super::{IntOrPercent, Meta, View, or_default};
 use api::selector::LabelSelector;
 
 /// How many of some pods may be away at once.
@@ -13,26 +13,26 @@ pub struct PodDisruptionBudget {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// What it asks for.
+    /// The desired state.
     #[serde(default, deserialize_with = "or_default")]
     pub spec: BudgetSpec,
-    /// What is left of it.
+    /// The observed state.
     #[serde(default, deserialize_with = "or_default")]
     pub status: BudgetStatus,
 }
 
-/// What a budget asks for.
+/// The spec of a budget.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BudgetSpec {
     /// Pods that must stay.
-    pub min_available: Option<Share>,
+    pub min_available: Option<IntOrPercent>,
     /// Or pods that may be away.
-    pub max_unavailable: Option<Share>,
+    pub max_unavailable: Option<IntOrPercent>,
     selector: Option<LabelSelector>,
 }
 
-/// What is left of a budget.
+/// The status of a budget.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BudgetStatus {

@@ -37,7 +37,7 @@ pub struct Namespace {
     pub spec: NamespaceSpec,
 }
 
-/// What a namespace waits for before it goes.
+/// The finalizers that block a namespace's removal.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct NamespaceSpec {
     /// `kubernetes` stands for the removal of its content.
@@ -61,10 +61,10 @@ pub struct Service {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// What is asked.
+    /// The desired state.
     #[serde(default, deserialize_with = "or_default")]
     pub spec: ServiceSpec,
-    /// What was given to it.
+    /// The observed state.
     #[serde(default, deserialize_with = "or_default")]
     pub status: ServiceStatus,
 }
@@ -93,11 +93,11 @@ impl ServiceStatus {
     }
 }
 
-/// What is asked of a Service.
+/// The spec of a Service.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ServiceSpec {
-    /// Labels of the pods behind it; without any, somebody else keeps its endpoints.
+    /// Labels of its pods; if empty, the endpoints are managed externally.
     #[serde(deserialize_with = "or_default")]
     pub selector: BTreeMap<String, String>,
     /// Its ports.
@@ -127,7 +127,7 @@ pub struct ServiceSpec {
     /// Further addresses whose packets reach the nodes.
     #[serde(rename = "externalIPs", deserialize_with = "or_default")]
     pub external_ips: Vec<String>,
-    /// Who makes its load balancer, if not the cloud provider.
+    /// The implementation of its load balancer, if that is not the cloud provider.
     pub load_balancer_class: Option<String>,
     /// The address that its load balancer is to have.
     #[serde(rename = "loadBalancerIP", deserialize_with = "or_default")]
@@ -138,7 +138,7 @@ pub struct ServiceSpec {
     /// Clients that a load balancer's address admits; all if there is none.
     #[serde(deserialize_with = "or_default")]
     pub load_balancer_source_ranges: Vec<String>,
-    /// `Local` to send what comes from outside only to pods of the node it came to.
+    /// `Local` to send external traffic only to pods of the node that received it.
     #[serde(deserialize_with = "or_default")]
     pub external_traffic_policy: String,
     /// `Local` to send only to pods of the sender's node.
@@ -160,7 +160,7 @@ pub struct ServicePort {
     pub protocol: String,
     /// Port of the pods; the Service's own where absent.
     pub target_port: Option<TargetPort>,
-    /// What is spoken there.
+    /// The application protocol.
     pub app_protocol: Option<String>,
     /// The port every node forwards; 0 for none.
     #[serde(deserialize_with = "or_default")]
@@ -255,7 +255,7 @@ impl View for EndpointSlice {
     }
 }
 
-/// A Lease: somebody's sign of life.
+/// A Lease: its holder's heartbeat.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct Lease {
     /// Metadata.

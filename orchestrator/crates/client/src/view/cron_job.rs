@@ -12,23 +12,23 @@ pub struct CronJob {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// What is asked.
+    /// The desired state.
     #[serde(default)]
     pub spec: CronJobSpec,
-    /// What is.
+    /// The observed state.
     #[serde(default, deserialize_with = "or_default")]
     pub status: CronJobStatus,
 }
 
-/// What is asked of a CronJob.
+/// The spec of a CronJob.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CronJobSpec {
     /// When it is due.
     pub schedule: String,
-    /// Whose times these are.
+    /// The time zone of the schedule.
     pub time_zone: Option<String>,
-    /// A Job begins so late at most.
+    /// How late a Job may still be started.
     pub starting_deadline_seconds: Option<i64>,
     /// What becomes of a Job that still runs when the next is due: `Allow`, `Forbid`, `Replace`.
     #[serde(deserialize_with = "or_default")]
@@ -44,7 +44,7 @@ pub struct CronJobSpec {
     pub failed_jobs_history_limit: Option<usize>,
 }
 
-/// What a CronJob has.
+/// The status of a CronJob.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CronJobStatus {
@@ -59,7 +59,7 @@ pub struct CronJobStatus {
     pub last_successful_time: Option<Timestamp>,
 }
 
-/// A pointer to a Job.
+/// A reference to a Job.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Reference {

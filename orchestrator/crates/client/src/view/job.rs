@@ -13,33 +13,33 @@ pub struct Job {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// What is asked.
+    /// The desired state.
     #[serde(default)]
     pub spec: JobSpec,
-    /// What is.
+    /// The observed state.
     #[serde(default, deserialize_with = "or_default")]
     pub status: JobStatus,
 }
 
-/// What is asked of a Job.
+/// The spec of a Job.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JobSpec {
     /// Pods that run at the same time.
     pub parallelism: i64,
-    /// Successes wanted; without a number one is enough, and whatever runs then may end.
+    /// Successes required. If absent, one is enough, and the pods that are running then may finish.
     pub completions: Option<i64>,
     /// The Job fails when it has been active for so long.
     pub active_deadline_seconds: Option<i64>,
-    /// Failures that are borne.
+    /// Failures that are tolerated.
     pub backoff_limit: i64,
-    /// Failures that are borne of each index.
+    /// Failures that are tolerated for each index.
     pub backoff_limit_per_index: Option<i64>,
-    /// Failed indexes that are borne.
+    /// Failed indexes that are tolerated.
     pub max_failed_indexes: Option<i64>,
     /// It is deleted so long after its end.
     pub ttl_seconds_after_finished: Option<i64>,
-    /// `Indexed` when each success is one of a certain index.
+    /// `Indexed` when each pod has a completion index.
     #[serde(deserialize_with = "or_default")]
     pub completion_mode: String,
     /// No pod runs while set.
@@ -52,11 +52,11 @@ pub struct JobSpec {
     pub pod_failure_policy: Option<FailurePolicy>,
     /// When an indexed Job has succeeded early.
     pub success_policy: Option<SuccessPolicy>,
-    /// Who looks after it, when it is not the cluster.
+    /// The controller that manages it, if that is not the built-in one.
     pub managed_by: Option<String>,
-    /// Which pods are its own.
+    /// Selects its pods.
     pub selector: LabelSelector,
-    /// What a pod of it looks like.
+    /// The pod template.
     pub template: Value,
 }
 
@@ -82,7 +82,7 @@ impl Default for JobSpec {
     }
 }
 
-/// What the failure of a pod means: the first rule that fits says it.
+/// How a pod's failure is handled: the first matching rule decides.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct FailurePolicy {
     /// The rules.
@@ -90,17 +90,17 @@ pub struct FailurePolicy {
     pub rules: Vec<FailureRule>,
 }
 
-/// A rule fits by exit codes or by conditions.
+/// A rule that matches by exit codes or by conditions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FailureRule {
     /// `FailJob`, `FailIndex`, `Ignore` or `Count`.
     pub action: String,
-    /// Fits a pod with a container that ended so.
+    /// Matches a pod with a container that exited with such a code.
     pub on_exit_codes: Option<ExitCodes>,
-    /// Fits a pod that has one of these conditions.
+    /// Matches a pod that has one of these conditions.
     #[serde(deserialize_with = "or_default")]
-    pub on_pod_conditions: Vec<Pattern>,
+    pub on_pod_conditions: Vec<PodConditionPattern>,
 }
 
 /// Codes that containers end with.
@@ -119,7 +119,7 @@ pub struct ExitCodes {
 /// A condition of a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub struct Pattern {
+pub struct PodConditionPattern {
     /// Which condition.
     #[serde(rename = "type")]
     pub kind: String,
@@ -145,7 +145,7 @@ pub struct SuccessRule {
     pub succeeded_count: Option<i64>,
 }
 
-/// What a Job has.
+/// The status of a Job.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JobStatus {
@@ -158,13 +158,13 @@ pub struct JobStatus {
     /// When it was complete.
     #[serde(deserialize_with = "time")]
     pub completion_time: Option<Timestamp>,
-    /// Pods that have not ended and are not told to.
+    /// Pods that have not ended and are not being deleted.
     #[serde(deserialize_with = "or_default")]
     pub active: i64,
     /// Ready pods among them.
     #[serde(deserialize_with = "or_default")]
     pub ready: i64,
-    /// Pods on their way out.
+    /// Terminating pods.
     #[serde(deserialize_with = "or_default")]
     pub terminating: i64,
     /// Pods that succeeded.
@@ -196,7 +196,7 @@ pub struct Uncounted {
 }
 
 impl Job {
-    /// Each success is one of a certain index.
+    /// Whether each pod has a completion index.
     pub fn is_indexed(&self) -> bool {
         self.spec.completion_mode == "Indexed"
     }
@@ -211,7 +211,7 @@ impl Job {
         self.condition("Complete").or_else(|| self.condition("Failed"))
     }
 
-    /// Somebody else than the cluster looks after it.
+    /// Whether an external controller manages it.
     pub fn is_managed_elsewhere(&self) -> bool {
         self.spec.managed_by.as_deref().is_some_and(|who| who != "kubernetes.io/job-controller")
     }

@@ -1,4 +1,4 @@
-//! What every object has: identity, labels, owners, life.
+//! `ObjectMeta`, owner references and object references.
 
 use std::collections::BTreeMap;
 
@@ -32,10 +32,10 @@ pub struct Meta {
     /// Annotations.
     #[serde(default, deserialize_with = "or_default")]
     pub annotations: BTreeMap<String, String>,
-    /// Objects whose end is this one's end.
+    /// Its owners: it is garbage-collected when they are gone.
     #[serde(rename = "ownerReferences", default, deserialize_with = "or_default")]
-    pub owners: Vec<Owner>,
-    /// What must be done before it may go.
+    pub owners: Vec<OwnerReference>,
+    /// Finalizers, which block its removal.
     #[serde(default, deserialize_with = "or_default")]
     pub finalizers: Vec<String>,
     /// When it was created.
@@ -44,14 +44,14 @@ pub struct Meta {
     /// When its deletion was asked for, plus grace.
     #[serde(rename = "deletionTimestamp", default, deserialize_with = "time")]
     pub deleted: Option<Timestamp>,
-    /// The grace in seconds that is part of it.
+    /// The grace period in seconds, which `deleted` includes.
     #[serde(rename = "deletionGracePeriodSeconds", default, deserialize_with = "or_default")]
     pub grace: i64,
     /// Store revision of its last write; not part of the stored text.
     #[serde(skip)]
     pub revision: i64,
-    /// Set when part of the stored text cannot be read: why. What can be read is there, so that an
-    /// owner still finds the object and it can be deleted; nobody may act on what it asks for.
+    /// Why part of the stored text cannot be read, if so. The readable part is filled in, so that
+    /// an owner still finds the object and it can be deleted; no component may act on its spec.
     #[serde(skip)]
     pub malformed: Option<String>,
 }
@@ -59,7 +59,7 @@ pub struct Meta {
 /// An owner reference.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Owner {
+pub struct OwnerReference {
     /// Group and version of the owner's kind.
     #[serde(default)]
     pub api_version: String,
@@ -91,7 +91,7 @@ impl Meta {
     }
 
     /// The owner that manages the object.
-    pub fn controller(&self) -> Option<&Owner> {
+    pub fn controller(&self) -> Option<&OwnerReference> {
         self.owners.iter().find(|owner| owner.controller)
     }
 
@@ -116,7 +116,7 @@ impl Meta {
     }
 }
 
-/// A pointer to an object, for owner references and events.
+/// A reference to an object, for owner references and events.
 #[derive(Debug, Clone)]
 pub struct ObjectRef {
     /// Its kind.
@@ -130,7 +130,7 @@ pub struct ObjectRef {
 }
 
 impl ObjectRef {
-    /// A pointer to this object.
+    /// A reference to this object.
     pub fn to<T: Typed>(object: &T) -> Self {
         let meta = object.meta();
         Self {

@@ -1,8 +1,8 @@
 //! Typed views of stored objects: what controllers read.
 //!
-//! A view is a small struct with just the fields some component decides by, parsed once from the
-//! stored JSON and shared by `Arc`. Views are read only. A write never goes through one: it edits
-//! the stored JSON in the registry, so that a field nobody here knows is never lost.
+//! A view is a small struct with just the fields that some component needs, parsed once from the
+//! stored JSON and shared by `Arc`. Views are read-only. A write edits the stored JSON in the
+//! registry instead, so that fields unknown to the view are never lost.
 //!
 //! Parsing is lenient where Kubernetes is: unknown fields are skipped and `null` means absent. Of an
 //! object with a type error the rest is read, and [`Meta::malformed`] says so.
@@ -35,22 +35,22 @@ pub use self::host_port::HostPort;
 pub use self::job::{
     FailurePolicy, FailureRule, Job, JobSpec, JobStatus, SuccessPolicy, SuccessRule, Uncounted,
 };
-pub use self::meta::{Meta, ObjectRef, Owner};
+pub use self::meta::{Meta, ObjectRef, OwnerReference};
 pub use self::networking::{Ingress, IngressClass, NetworkPolicy, PolicyRule};
 pub use self::node::{Effect, Node, Taint};
 pub use self::pod::{
-    Affinity, Container, ContainerPort, Exit, NAME_FIELD, NodeAffinity, NodeTerm, Pod,
-    PreferredTerm, Toleration,
+    Affinity, Container, ContainerPort, Exit, NAME_FIELD, NodeAffinity, NodeSelectorTerm, Pod,
+    PreferredSchedulingTerm, Toleration,
 };
 pub use self::sets::{
     ControllerRevision, DaemonSet, DaemonSetStatus, StatefulSet, StatefulSetStatus,
 };
 pub use self::storage::{ClaimUse, PersistentVolume, PersistentVolumeClaim, StorageClass};
-pub use self::topology::{PodTerm, Spread};
+pub use self::topology::{PodAffinityTerm, TopologySpreadConstraint};
 pub use self::trust_bundle::ClusterTrustBundle;
 pub use self::workload::{
-    Condition, Deployment, DeploymentStatus, ReplicaSet, ReplicaSetStatus, ReplicationController,
-    Share, Strategy,
+    Condition, Deployment, DeploymentStatus, IntOrPercent, ReplicaSet, ReplicaSetStatus,
+    ReplicationController, Strategy,
 };
 
 use std::sync::Arc;
@@ -62,6 +62,9 @@ use serde_json::{Value, json};
 use super::{AnyCache, Caches};
 use api::kinds::{self, Kind};
 use api::schema;
+
+#[expect(deprecated, reason = "keeps the former path")]
+pub use crate::deprecated::{NodeTerm, Owner, PodTerm, PreferredTerm, Share, Spread};
 
 /// A secondary way to find objects in a cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,24 +83,24 @@ pub enum Index {
     Address,
     /// Pods and volumes by `namespace/name` of their claims.
     Claim,
-    /// Bindings of roles by who has them.
+    /// Role bindings by their subjects.
     Subject,
 }
 
 /// An object as a component reads it.
 pub trait View: Default + DeserializeOwned + Send + Sync + 'static {
-    /// What all objects have.
+    /// The object's metadata.
     fn meta(&self) -> &Meta;
 
-    /// To set what is not part of the stored text.
+    /// For the reflector, which sets the fields that are not stored.
     fn meta_mut(&mut self) -> &mut Meta;
 
     /// Values this object is found by, beyond its uid and its owners'.
     fn index(&self, _add: &mut dyn FnMut(Index, &str)) {}
 }
 
-/// Reads a stored object. One that cannot be read whole is there nevertheless: nobody who counts
-/// objects may take it for missing.
+/// Parses a stored object. A malformed object is still returned, so that a controller that counts
+/// objects does not take it for missing.
 pub(super) fn read<T: View>(kind: &Kind, stored: &[u8]) -> T {
     match serde_json::from_slice(stored) {
         Ok(object) => object,

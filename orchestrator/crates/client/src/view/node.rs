@@ -13,7 +13,7 @@ pub struct Node {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// What is asked of it.
+    /// The desired state.
     #[serde(default, deserialize_with = "or_default")]
     pub spec: NodeSpec,
     /// What it reports.
@@ -21,7 +21,7 @@ pub struct Node {
     pub status: NodeStatus,
 }
 
-/// What is asked of a node.
+/// The spec of a node.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct NodeSpec {
     /// Takes no new pods.
@@ -47,7 +47,7 @@ pub struct NodeStatus {
     /// What pods may use.
     #[serde(default, deserialize_with = "or_default")]
     pub allocatable: Amounts,
-    /// What the machine has; stands in for what pods may use where that is not reported.
+    /// The machine's resources; used where `allocatable` is not reported.
     #[serde(default, deserialize_with = "or_default")]
     pub capacity: Amounts,
     /// Conditions.
@@ -55,7 +55,7 @@ pub struct NodeStatus {
     pub conditions: Vec<Condition>,
 }
 
-/// A taint: pods that do not endure it stay away.
+/// A taint: it repels pods that do not tolerate it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Taint {
@@ -71,7 +71,7 @@ pub struct Taint {
     pub time_added: Option<jiff::Timestamp>,
 }
 
-/// What a taint does to pods that do not endure it.
+/// The effect of a taint on pods that do not tolerate it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub enum Effect {
     /// Not placed there.
@@ -84,7 +84,7 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// The API's word.
+    /// Its name in the API.
     pub fn text(self) -> &'static str {
         match self {
             Self::NoSchedule => "NoSchedule",
@@ -113,7 +113,7 @@ impl Node {
 }
 
 impl Toleration {
-    /// Whether it endures `taint`.
+    /// Whether it tolerates `taint`.
     pub fn tolerates(&self, taint: &Taint) -> bool {
         (self.effect.is_empty() || self.effect == taint.effect.text())
             && (self.key.is_empty() || self.key == taint.key)

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde::Deserialize;
 
 use super::storage::{ClaimUse, RawVolume};
-use super::topology::{PodAffinity, Spread};
+use super::topology::{PodAffinity, TopologySpreadConstraint};
 use super::workload::Condition;
 use super::{Index, Meta, View, or_default, time};
 use api::resources::{self, Amounts, Granted, PodResources, Resources};
@@ -29,21 +29,21 @@ pub struct Pod {
     pub priority: i32,
     /// Labels its node must have.
     pub node_selector: BTreeMap<String, String>,
-    /// Further wishes about its place.
+    /// Node affinity, pod affinity and pod anti-affinity.
     pub affinity: Affinity,
-    /// Taints it endures.
+    /// Taints it tolerates.
     pub tolerations: Vec<Toleration>,
     /// Gates that must be lifted before it may be placed.
     pub gates: Vec<String>,
     /// Topology spread constraints.
-    pub spread: Vec<Spread>,
+    pub spread: Vec<TopologySpreadConstraint>,
     /// Pods of lower priority may be deleted to make room for it.
     pub preempts: bool,
-    /// The node on which that was done.
+    /// The node nominated for it by preemption.
     pub nominated: String,
     /// Its volumes that are claims.
     pub claims: Vec<ClaimUse>,
-    /// What it asks of its node.
+    /// Its effective resource requests.
     pub requests: Amounts,
     /// Its ordinary containers.
     pub containers: Vec<Container>,
@@ -134,7 +134,7 @@ pub struct Toleration {
     /// The effect; empty tolerates all.
     #[serde(default, deserialize_with = "or_default")]
     pub effect: String,
-    /// For how long a `NoExecute` taint is endured; for ever if absent.
+    /// For how long a `NoExecute` taint is tolerated; for ever if absent.
     #[serde(default)]
     pub toleration_seconds: Option<i64>,
 }
@@ -163,29 +163,29 @@ pub struct NodeAffinity {
         default,
         deserialize_with = "or_default"
     )]
-    pub required: Option<Required>,
+    pub required: Option<NodeSelector>,
     /// Terms that raise a node's score.
     #[serde(
         rename = "preferredDuringSchedulingIgnoredDuringExecution",
         default,
         deserialize_with = "or_default"
     )]
-    pub preferred: Vec<PreferredTerm>,
+    pub preferred: Vec<PreferredSchedulingTerm>,
 }
 
-/// Alternatives, one of which must hold.
+/// Alternative terms, one of which must match.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Required {
+pub struct NodeSelector {
     /// The alternatives. None at all matches no node.
     #[serde(default, deserialize_with = "or_default")]
-    pub node_selector_terms: Vec<NodeTerm>,
+    pub node_selector_terms: Vec<NodeSelectorTerm>,
 }
 
 /// Requirements on a node that must all hold. A term without any matches nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct NodeTerm {
+pub struct NodeSelectorTerm {
     /// On its labels.
     #[serde(default, deserialize_with = "or_default")]
     pub match_expressions: Vec<Requirement>,
@@ -194,7 +194,7 @@ pub struct NodeTerm {
     pub match_fields: Vec<Requirement>,
 }
 
-impl NodeTerm {
+impl NodeSelectorTerm {
     /// Whether a node satisfies it. A term that asks nothing matches nothing, as in Kubernetes.
     pub fn holds(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         let Self { match_expressions: expressions, match_fields: fields } = self;
@@ -206,16 +206,16 @@ impl NodeTerm {
 
 /// A term with a weight.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-pub struct PreferredTerm {
+pub struct PreferredSchedulingTerm {
     /// 1 to 100.
     #[serde(default)]
     pub weight: i64,
     /// The term.
     #[serde(default)]
-    pub preference: NodeTerm,
+    pub preference: NodeSelectorTerm,
 }
 
-impl Required {
+impl NodeSelector {
     /// Whether a node satisfies one of the terms.
     pub fn holds(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         self.node_selector_terms.iter().any(|term| term.holds(name, labels))
@@ -246,7 +246,8 @@ impl Pod {
                 .is_none_or(|required| required.holds(name, labels))
     }
 
-    /// The node that it is on or that alone it wants, as the pods of a DaemonSet do.
+    /// The node that it is bound to, or the only node that its affinity allows, as for a
+    /// DaemonSet's pod.
     pub fn target_node(&self) -> Option<&str> {
         if !self.node.is_empty() {
             return Some(&self.node);
@@ -265,7 +266,7 @@ impl Pod {
         matches!(self.phase.as_str(), "Succeeded" | "Failed")
     }
 
-    /// Neither ended nor on its way out.
+    /// Neither ended nor terminating.
     pub fn is_active(&self) -> bool {
         !self.is_terminal() && !self.meta.is_deleting()
     }
@@ -333,7 +334,7 @@ struct RawSpec {
     #[serde(deserialize_with = "or_default")]
     scheduling_gates: Vec<RawGate>,
     #[serde(deserialize_with = "or_default")]
-    topology_spread_constraints: Vec<Spread>,
+    topology_spread_constraints: Vec<TopologySpreadConstraint>,
     #[serde(deserialize_with = "or_default")]
     preemption_policy: String,
     #[serde(deserialize_with = "or_default")]

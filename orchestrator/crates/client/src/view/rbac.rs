@@ -25,11 +25,11 @@ pub struct Rules<const CLUSTER: bool> {
     /// What it allows.
     #[serde(default, deserialize_with = "or_default")]
     pub rules: Vec<Rule>,
-    /// Where a controller takes its rules from.
+    /// The selectors from which a controller aggregates its rules.
     pub aggregation_rule: Option<Aggregation>,
 }
 
-/// Which ClusterRoles another is the sum of.
+/// Selects the ClusterRoles whose rules are aggregated.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Aggregation {
@@ -57,7 +57,7 @@ pub struct Binding<const CLUSTER: bool> {
     pub meta: Meta,
     /// The role.
     pub role_ref: Named,
-    /// Who has it.
+    /// The users, groups and service accounts that get the role.
     #[serde(default, deserialize_with = "or_default")]
     pub subjects: Vec<Named>,
 }
@@ -106,7 +106,7 @@ impl<const CLUSTER: bool> View for Binding<CLUSTER> {
     }
 
     fn index(&self, add: &mut dyn FnMut(Index, &str)) {
-        // What cannot be read whole grants nothing.
+        // A malformed binding grants nothing.
         for subject in self.subjects.iter().filter(|_| self.meta.malformed.is_none()) {
             add(Index::Subject, &self.index_of(subject));
         }

@@ -13,26 +13,26 @@ pub struct StatefulSet {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// What is asked.
+    /// The desired state.
     #[serde(default)]
     pub spec: StatefulSetSpec,
-    /// What is.
+    /// The observed state.
     #[serde(default, deserialize_with = "or_default")]
     pub status: StatefulSetStatus,
 }
 
-/// What is asked of a StatefulSet.
+/// The spec of a StatefulSet.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StatefulSetSpec {
-    /// Pods wanted.
+    /// The desired number of pods.
     pub replicas: i64,
     /// A pod counts as available when it has been ready for so long.
     #[serde(deserialize_with = "or_default")]
     pub min_ready_seconds: i64,
-    /// Which pods are its own.
+    /// Selects its pods.
     pub selector: LabelSelector,
-    /// What a pod of it looks like.
+    /// The pod template.
     pub template: Value,
     /// The headless Service under which its pods have names.
     #[serde(deserialize_with = "or_default")]
@@ -46,23 +46,23 @@ pub struct StatefulSetSpec {
     /// Where its pods are counted from.
     #[serde(deserialize_with = "or_default")]
     pub ordinals: Ordinals,
-    /// Disks that each pod has of its own.
+    /// Templates of the claims that each pod gets.
     #[serde(deserialize_with = "or_default")]
     pub volume_claim_templates: Vec<Value>,
-    /// What becomes of them.
+    /// Whether those claims are deleted with their pods.
     #[serde(deserialize_with = "or_default")]
-    pub persistent_volume_claim_retention_policy: Retention,
+    pub persistent_volume_claim_retention_policy: ClaimRetentionPolicy,
     /// Templates to keep beside those in use; all if negative.
     pub revision_history_limit: i64,
 }
 
-/// What becomes of the disks of pods that are gone: `Retain` or `Delete`.
+/// What happens to the claims of removed pods: `Retain` or `Delete`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Retention {
-    /// With the set.
+pub struct ClaimRetentionPolicy {
+    /// When the StatefulSet is deleted.
     pub when_deleted: String,
-    /// With a smaller number of pods.
+    /// When it is scaled down.
     pub when_scaled: String,
 }
 
@@ -86,13 +86,13 @@ impl Default for StatefulSetSpec {
             update_strategy: Strategy::default(),
             ordinals: Ordinals::default(),
             volume_claim_templates: Vec::new(),
-            persistent_volume_claim_retention_policy: Retention::default(),
+            persistent_volume_claim_retention_policy: ClaimRetentionPolicy::default(),
             revision_history_limit: 10,
         }
     }
 }
 
-/// What a StatefulSet has.
+/// The status of a StatefulSet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StatefulSetStatus {
@@ -133,24 +133,24 @@ pub struct DaemonSet {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// What is asked.
+    /// The desired state.
     #[serde(default)]
     pub spec: DaemonSetSpec,
-    /// What is.
+    /// The observed state.
     #[serde(default, deserialize_with = "or_default")]
     pub status: DaemonSetStatus,
 }
 
-/// What is asked of a DaemonSet.
+/// The spec of a DaemonSet.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DaemonSetSpec {
     /// A pod counts as available when it has been ready for so long.
     #[serde(deserialize_with = "or_default")]
     pub min_ready_seconds: i64,
-    /// Which pods are its own.
+    /// Selects its pods.
     pub selector: LabelSelector,
-    /// What a pod of it looks like.
+    /// The pod template.
     pub template: Value,
     /// How pods are replaced.
     #[serde(deserialize_with = "or_default")]
@@ -171,7 +171,7 @@ impl Default for DaemonSetSpec {
     }
 }
 
-/// What a DaemonSet has.
+/// The status of a DaemonSet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DaemonSetStatus {

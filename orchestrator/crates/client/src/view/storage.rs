@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::pod::Required;
+use super::pod::NodeSelector;
 use super::{Index, Meta, View, or_default};
 use api::kinds::PERSISTENT_VOLUME;
 use api::kinds::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, CLASS_ANNOTATION, SELECTED_NODE};
@@ -20,7 +20,7 @@ pub struct PersistentVolumeClaim {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// What it asks for.
+    /// The desired state.
     #[serde(default, deserialize_with = "or_default")]
     pub spec: ClaimSpec,
     /// `Pending`, `Bound` or `Lost`.
@@ -28,7 +28,7 @@ pub struct PersistentVolumeClaim {
     pub status: StorageStatus,
 }
 
-/// What a claim asks for.
+/// The spec of a claim.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClaimSpec {
@@ -52,9 +52,9 @@ pub struct ClaimSpec {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StorageStatus {
-    /// Where it stands.
+    /// Its phase.
     pub phase: String,
-    /// What a bound claim has got.
+    /// The actual capacity of a bound claim.
     pub capacity: Amounts,
     /// How a bound claim can be mounted.
     pub access_modes: Vec<String>,
@@ -101,7 +101,7 @@ pub struct VolumeSpec {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 struct VolumeAffinity {
-    required: Option<Required>,
+    required: Option<NodeSelector>,
 }
 
 /// A volume's reference to its claim.
@@ -121,9 +121,9 @@ pub struct StorageClass {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// Who makes them.
+    /// The provisioner that makes them.
     pub provisioner: String,
-    /// What the provisioner is told.
+    /// Parameters for the provisioner.
     pub parameters: BTreeMap<String, String>,
     /// The reclaim policy that they get.
     pub reclaim_policy: String,
@@ -179,11 +179,13 @@ impl PersistentVolumeClaim {
         &self,
         volumes: impl IntoIterator<Item = &'a Arc<PersistentVolume>>,
     ) -> Option<&'a Arc<PersistentVolume>> {
-        volumes.into_iter().find(|volume| volume.is_for(self) && volume.unfit(self).is_none())
+        volumes
+            .into_iter()
+            .find(|volume| volume.is_for(self) && volume.hard_mismatch(self).is_none())
     }
 
     /// The smallest available volume that satisfies it.
-    pub fn best<'a>(
+    pub fn best_match<'a>(
         &self,
         volumes: impl IntoIterator<Item = &'a Arc<PersistentVolume>>,
     ) -> Option<&'a Arc<PersistentVolume>> {
@@ -209,8 +211,9 @@ impl PersistentVolumeClaim {
         })
     }
 
-    /// Binds a stored volume to this claim. The store's compare-and-swap decides between rivals.
-    pub fn take(&self, volume: &mut Object) -> Result<(), Status> {
+    /// Binds a stored volume to this claim. The store's compare-and-swap decides between racing
+    /// claims.
+    pub fn bind_volume(&self, volume: &mut Object) -> Result<(), Status> {
         let seen: PersistentVolume = volume.typed().map_err(Status::internal)?;
         match &seen.spec.claim_ref {
             None => volume.set_annotation(BOUND_BY_CONTROLLER, "yes"),
@@ -249,7 +252,7 @@ impl PersistentVolume {
     }
 
     /// Whether a node can mount it.
-    pub fn reaches(&self, node: &str, labels: &BTreeMap<String, String>) -> bool {
+    pub fn is_accessible_from(&self, node: &str, labels: &BTreeMap<String, String>) -> bool {
         self.spec.node_affinity.required.as_ref().is_none_or(|one| one.holds(node, labels))
     }
 
@@ -257,11 +260,11 @@ impl PersistentVolume {
     pub fn mismatch(&self, claim: &PersistentVolumeClaim) -> Option<&'static str> {
         let class = self.meta.annotation(CLASS_ANNOTATION).unwrap_or(&self.spec.storage_class_name);
         let differs = class != claim.class().unwrap_or_default();
-        self.unfit(claim).or_else(|| differs.then_some("storageClassName does not match"))
+        self.hard_mismatch(claim).or_else(|| differs.then_some("storageClassName does not match"))
     }
 
-    /// What not even a reservation overrides.
-    fn unfit(&self, claim: &PersistentVolumeClaim) -> Option<&'static str> {
+    /// A mismatch that rules the volume out even when it is reserved for the claim.
+    fn hard_mismatch(&self, claim: &PersistentVolumeClaim) -> Option<&'static str> {
         let (has, wants) = (&self.spec, &claim.spec);
         let faults = [
             (self.meta.is_deleting(), "the volume is marked for deletion"),
@@ -309,7 +312,8 @@ pub struct ClaimUse {
 }
 
 impl ClaimUse {
-    /// Refuses a claim that only has the name which an ephemeral volume's would have.
+    /// Refuses a claim that has the name of an ephemeral volume's claim but is not owned by the
+    /// pod.
     pub fn check_owner(&self, pod: &Meta, claim: &Meta) -> Result<(), String> {
         if self.template.is_none() || claim.is_controlled_by(&pod.uid) {
             return Ok(());

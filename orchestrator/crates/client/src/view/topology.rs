@@ -1,4 +1,4 @@
-//! What a pod asks of the pods around it: affinity, anti-affinity and topology spread.
+//! Inter-pod affinity, anti-affinity and topology spread constraints.
 
 use serde::Deserialize;
 
@@ -14,19 +14,19 @@ pub struct PodAffinity {
         rename = "requiredDuringSchedulingIgnoredDuringExecution",
         deserialize_with = "or_default"
     )]
-    pub required: Vec<PodTerm>,
+    pub required: Vec<PodAffinityTerm>,
     /// Terms that change a node's score.
     #[serde(
         rename = "preferredDuringSchedulingIgnoredDuringExecution",
         deserialize_with = "or_default"
     )]
-    pub preferred: Vec<WeightedPodTerm>,
+    pub preferred: Vec<WeightedPodAffinityTerm>,
 }
 
-/// Some pods, and the node label that says what "near them" means.
+/// Selects pods, and names the node label that defines their topology domain.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct PodTerm {
+pub struct PodAffinityTerm {
     /// Without one, no pod is selected.
     pub label_selector: Option<LabelSelector>,
     /// Labels that they must share with the pod that has the term.
@@ -44,20 +44,20 @@ pub struct PodTerm {
 /// A term with a weight.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct WeightedPodTerm {
+pub struct WeightedPodAffinityTerm {
     /// 1 to 100.
     pub weight: i64,
     /// The term.
-    pub pod_affinity_term: PodTerm,
+    pub pod_affinity_term: PodAffinityTerm,
 }
 
 /// A topology spread constraint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Spread {
+pub struct TopologySpreadConstraint {
     /// The pods that are counted, and the domains.
     #[serde(flatten)]
-    pub term: PodTerm,
+    pub term: PodAffinityTerm,
     /// How many more pods a domain may have than the emptiest.
     pub max_skew: i64,
     /// With fewer domains than this, the emptiest counts as having none.

@@ -21,10 +21,10 @@ pub struct Condition {
     /// `True`, `False` or `Unknown`.
     #[serde(default)]
     pub status: String,
-    /// One word why.
+    /// The reason, in one CamelCase word.
     #[serde(default, deserialize_with = "or_default")]
     pub reason: String,
-    /// A sentence why.
+    /// The reason, as a sentence.
     #[serde(default, deserialize_with = "or_default")]
     pub message: String,
     /// When `status` last changed.
@@ -49,26 +49,26 @@ pub struct ReplicaSet {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// What is asked.
+    /// The desired state.
     #[serde(default)]
     pub spec: ReplicaSetSpec,
-    /// What is.
+    /// The observed state.
     #[serde(default, deserialize_with = "or_default")]
     pub status: ReplicaSetStatus,
 }
 
-/// What is asked of a ReplicaSet.
+/// The spec of a ReplicaSet.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ReplicaSetSpec {
-    /// Pods wanted.
+    /// The desired number of pods.
     pub replicas: i64,
     /// A pod counts as available when it has been ready for so long.
     #[serde(deserialize_with = "or_default")]
     pub min_ready_seconds: i64,
-    /// Which pods are its own.
+    /// Selects its pods.
     pub selector: LabelSelector,
-    /// What a pod of it looks like.
+    /// The pod template.
     pub template: Value,
 }
 
@@ -83,7 +83,7 @@ impl Default for ReplicaSetSpec {
     }
 }
 
-/// What a ReplicaSet has.
+/// The status of a ReplicaSet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ReplicaSetStatus {
@@ -99,7 +99,7 @@ pub struct ReplicaSetStatus {
     /// Pods ready for long enough.
     #[serde(deserialize_with = "or_default")]
     pub available_replicas: i64,
-    /// Pods on their way out.
+    /// Terminating pods.
     #[serde(deserialize_with = "or_default")]
     pub terminating_replicas: i64,
     /// The generation this status is about.
@@ -150,26 +150,26 @@ pub struct Deployment {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// What is asked.
+    /// The desired state.
     #[serde(default)]
     pub spec: DeploymentSpec,
-    /// What is.
+    /// The observed state.
     #[serde(default, deserialize_with = "or_default")]
     pub status: DeploymentStatus,
 }
 
-/// What is asked of a Deployment.
+/// The spec of a Deployment.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DeploymentSpec {
-    /// Pods wanted.
+    /// The desired number of pods.
     pub replicas: i64,
     /// As for a ReplicaSet.
     #[serde(deserialize_with = "or_default")]
     pub min_ready_seconds: i64,
     /// Which pods and ReplicaSets are its own.
     pub selector: LabelSelector,
-    /// What a pod of it looks like.
+    /// The pod template.
     pub template: Value,
     /// How pods are replaced.
     #[serde(deserialize_with = "or_default")]
@@ -210,30 +210,30 @@ pub struct Strategy {
     pub rolling_update: RollingUpdate,
 }
 
-/// Bounds of a rolling update. What an absent one means is the kind's to say.
+/// Bounds of a rolling update. The default of an absent bound depends on the kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RollingUpdate {
-    /// Pods above the wanted number.
-    pub max_surge: Option<Share>,
-    /// Pods below the wanted number.
-    pub max_unavailable: Option<Share>,
+    /// Pods above the desired number.
+    pub max_surge: Option<IntOrPercent>,
+    /// Pods below the desired number.
+    pub max_unavailable: Option<IntOrPercent>,
     /// Pods of a StatefulSet with a smaller ordinal keep the old template.
     pub partition: Option<i64>,
 }
 
-/// A number, or a percentage as text.
+/// An `IntOrString` that is a number or a percentage.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(untagged)]
-pub enum Share {
+pub enum IntOrPercent {
     /// So many.
     Count(i64),
     /// `25%`.
     Percent(String),
 }
 
-impl Share {
-    /// How many that are of a whole.
+impl IntOrPercent {
+    /// The absolute number, with a percentage taken of `whole`.
     pub fn of(&self, whole: i64, round_up: bool) -> i64 {
         match self {
             Self::Count(count) => (*count).max(0),
@@ -246,7 +246,7 @@ impl Share {
     }
 }
 
-/// What a Deployment has.
+/// The status of a Deployment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DeploymentStatus {
@@ -265,7 +265,7 @@ pub struct DeploymentStatus {
     /// Pods missing.
     #[serde(deserialize_with = "or_default")]
     pub unavailable_replicas: i64,
-    /// Pods on their way out.
+    /// Terminating pods.
     #[serde(deserialize_with = "or_default")]
     pub terminating_replicas: i64,
     /// The generation this status is about.

@@ -1,0 +1,90 @@
+//! Metadata-only caches for all served kinds, as kinds are added and removed.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+
+use super::cache::AnyCache;
+use super::context::Context;
+use super::view::Meta;
+use api::Kind;
+
+/// A snapshot of the cache of each kind. Clones are cheap.
+pub type PerKind = Arc<BTreeMap<Kind, Arc<dyn AnyCache>>>;
+
+/// Called with the metadata of an object before and after a change. The kind is as it was first
+/// served: a writer must take the current version and schema from [`MetadataInformers::kinds`].
+type Changed = Box<dyn Fn(&MetadataInformers, &Kind, Option<&Meta>, Option<&Meta>) + Send + Sync>;
+
+/// Keeps a cache for each selected kind of the catalog, and calls one handler for all their
+/// changes.
+pub struct MetadataInformers {
+    context: Context,
+    filter: fn(&Kind) -> bool,
+    changed: Changed,
+    kinds: RwLock<PerKind>,
+}
+
+impl MetadataInformers {
+    /// Follows the objects of all kinds that `filter` selects, now and later. `changed` must be
+    /// quick.
+    pub fn follow(
+        context: &Context,
+        filter: fn(&Kind) -> bool,
+        changed: impl Fn(&Self, &Kind, Option<&Meta>, Option<&Meta>) + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        let (changed, kinds) = (Box::new(changed), RwLock::default());
+        let informers = Arc::new(Self { context: context.clone(), filter, changed, kinds });
+        let mut served = context.registry.catalog().follow();
+        informers.sync_kinds();
+        let (weak, stop) = (Arc::downgrade(&informers), context.token());
+        context.spawn("kinds", async move {
+            while stop
+                .run_until_cancelled(served.changed())
+                .await
+                .is_some_and(|result| result.is_ok())
+            {
+                match weak.upgrade() {
+                    Some(informers) => informers.sync_kinds(),
+                    None => stop.cancelled().await,
+                }
+            }
+            Ok::<(), Infallible>(())
+        });
+        informers
+    }
+
+    /// The current kinds and their caches.
+    pub fn kinds(&self) -> PerKind {
+        self.kinds.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Starts caches for new kinds and stops those of removed kinds. A kind keeps its cache when
+    /// its storage version changes.
+    fn sync_kinds(self: &Arc<Self>) {
+        // Caches are shared: an instance with an older catalog must not stop a cache that another
+        // has just started.
+        static SYNC_LOCK: Mutex<()> = Mutex::new(());
+        let _guard = SYNC_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let (caches, before) = (&self.context.caches, self.kinds());
+        let served = self.context.registry.catalog().now();
+        let stored = served.iter().filter(|kind| kind.stored() == *kind && (self.filter)(kind));
+        let now: PerKind = Arc::new(stored.map(|kind| (kind.clone(), caches.any(kind))).collect());
+        *self.kinds.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&now);
+        for (kind, cache) in now.iter().filter(|(_, cache)| !holds(&before, cache)) {
+            let (informers, kind): (Weak<Self>, Kind) = (Arc::downgrade(self), kind.clone());
+            cache.subscribe_meta(Box::new(move |old, new| {
+                if let Some(informers) = informers.upgrade() {
+                    (informers.changed)(&informers, &kind, old, new);
+                }
+            }));
+        }
+        for (kind, cache) in before.iter().filter(|(_, cache)| !holds(&now, cache)) {
+            caches.forget(kind, cache);
+        }
+    }
+}
+
+fn holds(kinds: &PerKind, cache: &Arc<dyn AnyCache>) -> bool {
+    kinds.values().any(|one| Arc::ptr_eq(one, cache))
+}
