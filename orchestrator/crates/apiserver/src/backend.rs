@@ -1,8 +1,8 @@
 //! One HTTP/1.1 request to a server behind the API server: a kubelet, a pod, a Service.
 //!
-//! The connection is driven by the body that is read from it, or by the client's own connection after
-//! an upgrade, so it ends with the client's interest and leaves no task behind. No redirect is
-//! followed: nothing a backend says can make this server dial somewhere else.
+//! The connection is driven by the reader of the response body, or by the client's own connection
+//! after an upgrade, so it ends when the client leaves and leaves no task behind. No redirect is
+//! followed: a backend cannot make this server dial another address.
 
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -23,22 +23,22 @@ use tokio_rustls::TlsConnector;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::dispatch::Server;
-use super::pools::Share;
+use super::pools::Permit;
 use super::respond::{self, Body};
 use api::limits::LINGER;
 use api::{Object, Status};
 use streams::upgrade::Upgrade;
 
 /// How long a backend may take to accept a connection, and a kubelet to answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a backend may take to close a stream that its client has left.
-const CLOSE_WITHIN: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Where kubelets listen unless their Node says otherwise.
 const KUBELET_PORT: u16 = 10250;
-/// How much of a kubelet's refusal is repeated.
+/// The most bytes of a kubelet's error that are passed on.
 const REFUSAL_MAX: usize = 16 * 1024;
 
-/// What has to be polled for anything to move.
+/// hyper's connection future, which must be polled for any I/O to happen.
 type Connection = Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>;
 
 /// Where a request goes.
@@ -47,7 +47,7 @@ pub(super) struct Backend {
     pub(super) tls: Option<TlsConnector>,
 }
 
-/// A response, with its connection unless HTTP is over there.
+/// A response, with its connection unless that was upgraded or closed.
 pub(super) struct Exchange {
     response: Response<Incoming>,
     connection: Option<Connection>,
@@ -70,11 +70,11 @@ impl Backend {
         let host = self.address.to_string().try_into()?;
         request.headers_mut().entry(HOST).or_insert(host);
         let stream =
-            tokio::time::timeout(ANSWER_WITHIN, TcpStream::connect(self.address)).await??;
+            tokio::time::timeout(RESPONSE_TIMEOUT, TcpStream::connect(self.address)).await??;
         stream.set_nodelay(true)?;
         let Some(tls) = &self.tls else { return Ok(Exchange::over(stream, request).await?) };
         let handshake = Box::pin(tls.connect(self.address.ip().into(), stream));
-        let stream = tokio::time::timeout(ANSWER_WITHIN, handshake).await??;
+        let stream = tokio::time::timeout(RESPONSE_TIMEOUT, handshake).await??;
         Ok(Box::pin(Exchange::over(stream, request)).await?)
     }
 }
@@ -82,22 +82,22 @@ impl Backend {
 /// The node's address: an internal IP before any other.
 fn address(node: &Object) -> Option<&str> {
     let addresses = node.items("/status/addresses");
-    let of = |wanted: &str| addresses.iter().find(|one| one["type"] == wanted);
+    let of = |address_type: &str| addresses.iter().find(|one| one["type"] == address_type);
     of("InternalIP").or_else(|| of("ExternalIP"))?.get("address")?.as_str()
 }
 
-/// Asks a node's kubelet. Any other status than `expected` is a refusal.
-pub(super) async fn ask_kubelet(
+/// Sends a GET to a node's kubelet. Any status other than `expected` is an error.
+pub(super) async fn call_kubelet(
     server: &Server,
     node: &Object,
     path: &str,
     headers: HeaderMap,
     expected: StatusCode,
 ) -> Result<Exchange, Status> {
-    let mut request = Request::get(path).body(respond::whole("")).map_err(Status::internal)?;
+    let mut request = Request::get(path).body(respond::full("")).map_err(Status::internal)?;
     *request.headers_mut() = headers;
     let (kubelet, name) = (Backend::kubelet(server, node)?, node.name());
-    let exchange = tokio::time::timeout(ANSWER_WITHIN, kubelet.send(request))
+    let exchange = tokio::time::timeout(RESPONSE_TIMEOUT, kubelet.send(request))
         .await
         .map_err(|_| Status::internal(format!("the kubelet of node {name:?} does not answer")))?
         .map_err(|why| {
@@ -133,7 +133,7 @@ impl Exchange {
             response = sending.as_mut() => return Ok(Self { response: response?, connection: Some(connection) }),
             _ = &mut connection => {}
         }
-        // The backend has upgraded or hung up. What it said before that still counts.
+        // The backend has upgraded or hung up. A response that it sent before is still valid.
         drop(connection);
         Ok(Self { response: sending.await?, connection: None })
     }
@@ -144,7 +144,7 @@ impl Exchange {
         self,
         server: &Server,
         upgrade: Option<Upgrade>,
-        slot: Option<Share>,
+        slot: Option<Permit>,
     ) -> Response<Body> {
         let Self { mut response, connection } = self;
         let stop = server.stop.clone();
@@ -166,7 +166,7 @@ impl Exchange {
             stop.run_until_cancelled(session).await;
             drop(slot);
         });
-        response.map(|_| respond::whole(""))
+        response.map(|_| respond::full(""))
     }
 }
 
@@ -177,13 +177,13 @@ async fn splice(client: impl AsyncRead + AsyncWrite, backend: impl AsyncRead + A
     let (up, down) = (copy(from_client, to_backend), copy(from_backend, to_client));
     tokio::pin!(up, down);
     tokio::select! {
-        () = &mut up => drop(tokio::time::timeout(CLOSE_WITHIN, down).await),
+        () = &mut up => drop(tokio::time::timeout(CLOSE_TIMEOUT, down).await),
         () = &mut down => drop(tokio::time::timeout(LINGER, up).await),
     }
 }
 
 async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
-    // Whoever left is missed by the other end, too.
+    // However the copy ends, the shutdown passes that on to the other end.
     let _ = tokio::io::copy(&mut from, &mut to).await;
     let _ = to.shutdown().await;
 }
@@ -193,7 +193,7 @@ struct Relay {
     connection: Option<Connection>,
     body: Incoming,
     stop: Pin<Box<WaitForCancellationFutureOwned>>,
-    _slot: Option<Share>,
+    _slot: Option<Permit>,
 }
 
 impl http_body::Body for Relay {
@@ -210,7 +210,7 @@ impl http_body::Body for Relay {
         if let Some(connection) = self.connection.as_mut()
             && connection.as_mut().poll(context).is_ready()
         {
-            // What went wrong on the wire shows in the body, too.
+            // A connection error also surfaces in the body.
             self.connection = None;
         }
         Pin::new(&mut self.body).poll_frame(context).map_err(std::io::Error::other)

@@ -1,5 +1,5 @@
-//! Whom a bearer token stands for: one of the server's own list, a bootstrap token, an ID token of
-//! an OpenID provider, or a service account's.
+//! Authentication by bearer token: a static token, a bootstrap token, an OIDC ID token, or a
+//! service account's token.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,19 +21,19 @@ use registry::token::{ISSUER, Rejection, common_audiences};
 use registry::{Actor, Registry};
 use streams::upgrade;
 
-/// How long a good token is believed without another look at the store, and how many are.
-const REMEMBERED_FOR: Duration = Duration::from_secs(1);
-const REMEMBERED_MAX: usize = 1024;
+/// The TTL and the size of the cache of valid tokens.
+const CACHE_TTL: Duration = Duration::from_secs(1);
+const CACHE_ENTRIES_MAX: usize = 1024;
 
-/// The SHA-256 of a token: looking a guess up by it leaks nothing about its neighbours.
+/// The SHA-256 of a token. Lookups by digest leak nothing about similar tokens through timing.
 type Digest = [u8; 32];
 
-/// A bearer token that stands for a user until it is taken from the list.
+/// A bearer token from the server's configuration.
 #[derive(Clone)]
 pub struct StaticToken {
     /// The secret text.
     pub token: String,
-    /// Whom it stands for.
+    /// The user that it authenticates.
     pub user: Actor,
 }
 
@@ -44,28 +44,29 @@ impl std::fmt::Debug for StaticToken {
     }
 }
 
-/// The tokens that this server believes.
-pub(crate) struct Bearers {
+/// Authenticates bearer tokens of all four types.
+pub(crate) struct TokenAuthenticator {
     pub(crate) keys: SigningKeys,
     registry: Registry,
-    listed: BTreeMap<Digest, Actor>,
+    static_tokens: BTreeMap<Digest, Actor>,
     oidc: Option<Oidc>,
     recent: Mutex<BTreeMap<Digest, (Instant, Actor)>>,
 }
 
-impl Bearers {
+impl TokenAuthenticator {
     pub(crate) fn new(
         registry: Registry,
         keys: SigningKeys,
-        listed: Vec<StaticToken>,
+        static_tokens: Vec<StaticToken>,
         oidc: Option<Oidc>,
     ) -> Self {
-        let listed = listed.into_iter().map(|one| (digest(&one.token), one.user)).collect();
-        Self { keys, registry, listed, oidc, recent: Mutex::default() }
+        let static_tokens =
+            static_tokens.into_iter().map(|one| (digest(&one.token), one.user)).collect();
+        Self { keys, registry, static_tokens, oidc, recent: Mutex::default() }
     }
 
     /// The sender of a request, by its `Authorization` header.
-    pub(crate) async fn recognise(&self, headers: &HeaderMap) -> Result<Actor, Status> {
+    pub(crate) async fn authenticate(&self, headers: &HeaderMap) -> Result<Actor, Status> {
         let token = headers.get(AUTHORIZATION).and_then(|header| bearer(header.to_str().ok()?));
         let token = token.ok_or_else(Status::unauthorized)?;
         let (digest, now) = (digest(token), Instant::now());
@@ -81,29 +82,29 @@ impl Bearers {
             }
         };
         let mut recent = self.recent();
-        if recent.len() >= REMEMBERED_MAX {
+        if recent.len() >= CACHE_ENTRIES_MAX {
             recent.clear();
         }
-        recent.insert(digest, (now + REMEMBERED_FOR, actor.clone()));
+        recent.insert(digest, (now + CACHE_TTL, actor.clone()));
         Ok(actor)
     }
 
-    /// Whom a token stands for, and before which of the `audiences`.
+    /// The user of a token, and those of `audiences` that it is valid for.
     pub(crate) async fn review(
         &self,
         token: &str,
         audiences: &[String],
     ) -> Result<(Actor, Vec<String>), Rejection> {
-        let (actor, audiences) = match self.of_this_server(token).await? {
+        let (actor, audiences) = match self.local_user(token).await? {
             Some(actor) => (actor, common_audiences(Vec::new(), audiences)?),
             None => self.registry.verify_token(&self.keys, token, audiences).await?,
         };
         Ok((authenticated(actor), audiences))
     }
 
-    /// The user of a token that is good before this server and no other audience.
-    async fn of_this_server(&self, token: &str) -> Result<Option<Actor>, Rejection> {
-        if let Some(actor) = self.listed.get(&digest(token)) {
+    /// The user of a static, bootstrap or OIDC token, whose only audience is this server.
+    async fn local_user(&self, token: &str) -> Result<Option<Actor>, Rejection> {
+        if let Some(actor) = self.static_tokens.get(&digest(token)) {
             return Ok(Some(actor.clone()));
         }
         if let Some(key) = bootstrap_token::secret_of(token) {

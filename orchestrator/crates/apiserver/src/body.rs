@@ -7,24 +7,23 @@ use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use serde_json::Value;
 
-use super::pools::{Pools, Share};
+use super::pools::{Permit, Pools};
 use api::Status;
 use api::decode::{self, Format};
 use api::limits::BODY_BYTES_MAX;
 use api::schema;
 use registry::protobuf;
 
-/// Reserved, not used: a level takes some ten kilobytes.
+/// The stack for parsing YAML: address space, mostly untouched. A level takes some ten kilobytes.
 const YAML_STACK_BYTES: usize = 32 << 20;
 
 /// The media types bodies are read from, as a 415 lists them.
 const READ: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf";
 
-/// Reads the whole body, or refuses one that is larger than allowed. The share is what it takes of
-/// the memory for bodies.
-pub(crate) async fn read(body: Incoming, pools: &Pools) -> Result<(Bytes, Option<Share>), Status> {
+/// Reads the whole body, or refuses one that is too large. The permit accounts for its memory.
+pub(crate) async fn read(body: Incoming, pools: &Pools) -> Result<(Bytes, Option<Permit>), Status> {
     let mut body = Limited::new(body, BODY_BYTES_MAX);
-    let (mut bytes, mut share) = (BytesMut::new(), None);
+    let (mut bytes, mut permit) = (BytesMut::new(), None);
     while let Some(frame) = body.frame().await {
         let frame = match frame {
             Ok(frame) => frame,
@@ -36,11 +35,11 @@ pub(crate) async fn read(body: Incoming, pools: &Pools) -> Result<(Bytes, Option
             }
         };
         if let Ok(data) = frame.into_data() {
-            pools.room(&mut share, bytes.len() + data.len())?;
+            pools.reserve_body_memory(&mut permit, bytes.len() + data.len())?;
             bytes.extend_from_slice(&data);
         }
     }
-    Ok((bytes.freeze(), share))
+    Ok((bytes.freeze(), permit))
 }
 
 /// The media type of a body without parameters, in lower case.
@@ -69,8 +68,8 @@ pub(crate) fn line_of_duplicate(body: &[u8]) -> Option<u64> {
     on_a_large_stack(|| Some(serde_saphyr::from_slice::<Value>(body).err()?.location()?.line()))
 }
 
-/// Reads YAML, whose parser takes more of the stack for each level than a worker's has for as many as
-/// JSON may have.
+/// Runs the YAML parser on a thread of its own: at the depth that JSON may have, it would overflow
+/// a worker's stack.
 fn on_a_large_stack<T: Send>(read: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(YAML_STACK_BYTES);
@@ -87,9 +86,8 @@ fn format(media: &str) -> Option<Format> {
     }
 }
 
-/// What is to be said of the fields of a body: those given twice and those that no schema knows, in
-/// the order of the document.
-pub(crate) fn complaints(
+/// The messages for a body's duplicate and unknown fields, in the order of the document.
+pub(crate) fn strict_errors(
     media: &str,
     body: &[u8],
     twice: Vec<String>,
@@ -103,21 +101,21 @@ pub(crate) fn complaints(
         Some(format) => on_a_large_stack(|| decode::in_order(body, format, paths)),
         None => paths,
     };
-    let told = |path: String| {
+    let message = |path: String| {
         if unknown_too(&path) {
             schema::unknown_field(&path)
         } else {
             format!("duplicate field {path:?}")
         }
     };
-    ordered.into_iter().map(told).collect()
+    ordered.into_iter().map(message).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Goal: what is taken as JSON is taken as YAML, on the small stack of a worker too.
+    /// Goal: YAML may nest as deeply as JSON, also on the small stack of a worker.
     #[test]
     fn yaml_may_be_nested_as_deep_as_json() {
         let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
@@ -136,7 +134,7 @@ mod tests {
         let body = br#"{"a": 1, "b": 1, "b": 2, "c": 1, "c": 2}"#;
         let paths = |all: [&str; 2]| all.map(str::to_owned).to_vec();
         assert_eq!(
-            complaints("application/json", body, paths(["b", "c"]), paths(["c", "a"])),
+            strict_errors("application/json", body, paths(["b", "c"]), paths(["c", "a"])),
             ["unknown field \"a\"", "duplicate field \"b\"", "unknown field \"c\""]
         );
     }

@@ -20,7 +20,7 @@ pub(super) fn secret_of(token: &str) -> Option<Key> {
     (id.len() == 6 && secret.len() == 16 && plain).then(key)
 }
 
-/// Whom the token stands for by that Secret.
+/// The token's user, if the Secret validates the token.
 pub(super) fn user(token: &str, secret: &Object, now: Timestamp) -> Option<Actor> {
     let data = |key: &str| {
         let value = bytes::decode(secret.text(&format!("/data/{key}")).unwrap_or_default());

@@ -1,6 +1,6 @@
 //! The paths with which the API describes itself: discovery and OpenAPI.
 //!
-//! Every document says by an entity tag what it holds: a client that has it gets an empty 304.
+//! Every document has an `ETag`: a client that already has it gets an empty 304.
 
 use std::sync::Arc;
 
@@ -20,15 +20,15 @@ use super::respond::{self, Body};
 use super::route::{Query, Route};
 use api::Status;
 
-/// The second version of OpenAPI in protobuf: as clients ask for it, and as it is answered, because
-/// the first was found to be no valid media type.
+/// The media types of OpenAPI v2 in protobuf: the one that clients request, and the one in the
+/// response, because the first is not a valid media type.
 const PROTOBUF_V2: [&str; 2] = [
     "application/com.github.proto-openapi.spec.v2@v1.0+protobuf",
     "application/com.github.proto-openapi.spec.v2.v1.0+protobuf",
 ];
 
 /// Answers one of these paths.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     documents: &Arc<Documents>,
     route: &Route,
     head: &Parts,
@@ -49,32 +49,34 @@ pub(crate) async fn answer(
         }
         Route::OpenApiIndex => {
             let media = negotiated(&head.headers, &[Form::Object])?.media;
-            made(documents, |documents| {
+            build_blocking(documents, |documents| {
                 documents.openapi();
             })
             .await?;
             Ok(respond::document(&documents.openapi().index, media, known))
         }
         Route::OpenApiDocument(name) => {
-            made(documents, |documents| {
+            build_blocking(documents, |documents| {
                 documents.openapi();
             })
             .await?;
             let openapi = documents.openapi();
             let document = openapi.document(name).ok_or_else(Status::no_such_path)?;
             let media = negotiated(&head.headers, &[Form::Object])?.media;
-            answer_openapi(document, media, &head.headers, query).await
+            serve_openapi(document, media, &head.headers, query).await
         }
         Route::OpenApiV2 => {
             let accept = head.headers.get(ACCEPT).and_then(|value| value.to_str().ok());
             if accepts(accept.unwrap_or_default(), &PROTOBUF_V2) {
-                let document = made(documents, |documents| documents.second_protobuf().clone());
+                let document =
+                    build_blocking(documents, |documents| documents.openapi_v2_protobuf().clone());
                 let document = document.await?;
-                return answer_openapi(&document, PROTOBUF_V2[1], &head.headers, query).await;
+                return serve_openapi(&document, PROTOBUF_V2[1], &head.headers, query).await;
             }
             let media = negotiated(&head.headers, &[Form::Object])?.media;
-            let document = made(documents, |documents| documents.second().clone()).await?;
-            answer_openapi(&document, media, &head.headers, query).await
+            let document =
+                build_blocking(documents, |documents| documents.openapi_v2().clone()).await?;
+            serve_openapi(&document, media, &head.headers, query).await
         }
         Route::Health | Route::Version | Route::Resource(_) | Route::Unknown => {
             Err(Status::no_such_path())
@@ -82,8 +84,8 @@ pub(crate) async fn answer(
     }
 }
 
-/// Something of the documents. Whoever asks first waits while it is made, on a thread that may.
-async fn made<T: Send + 'static>(
+/// Calls `make` on a blocking thread: the first request for a document has to build it.
+async fn build_blocking<T: Send + 'static>(
     documents: &Arc<Documents>,
     make: fn(&Documents) -> T,
 ) -> Result<T, Status> {
@@ -113,8 +115,9 @@ fn discovery(
     Ok(response)
 }
 
-/// One OpenAPI document. Asked for by the hash of its content it may be kept for ever.
-async fn answer_openapi(
+/// Serves one OpenAPI document. When it is requested by its content hash, it may be cached for
+/// ever.
+async fn serve_openapi(
     document: &Compressed,
     media: &'static str,
     headers: &HeaderMap,
@@ -124,7 +127,8 @@ async fn answer_openapi(
     let gzip = tokio::task::spawn_blocking(move || packing.gzip());
     let gzip = gzip.await.map_err(Status::internal)?;
     let tag = format!("\"{}\"", document.hash);
-    let known = headers.get(IF_NONE_MATCH).is_some_and(|header| respond::names(header, &tag));
+    let known =
+        headers.get(IF_NONE_MATCH).is_some_and(|header| respond::etag_matches(header, &tag));
     let zipped = headers
         .get(ACCEPT_ENCODING)
         .and_then(|value| value.to_str().ok())
@@ -134,17 +138,18 @@ async fn answer_openapi(
         (false, true) => respond::bytes(StatusCode::OK, media, gzip),
         (false, false) => respond::bytes(StatusCode::OK, media, document.plain()),
     };
-    let answer = response.headers_mut();
+    let response_headers = response.headers_mut();
     if zipped && !known {
-        answer.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+        response_headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
-    answer.insert(VARY, HeaderValue::from_static("Accept, Accept-Encoding"));
-    answer.insert(ETAG, HeaderValue::from_str(&tag).expect("hexadecimal in quotes"));
+    response_headers.insert(VARY, HeaderValue::from_static("Accept, Accept-Encoding"));
+    response_headers.insert(ETAG, HeaderValue::from_str(&tag).expect("hexadecimal in quotes"));
     if query.get("hash") == Some(document.hash.as_str()) {
-        answer.insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
+        response_headers.insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
         let year = jiff::Timestamp::now() + jiff::SignedDuration::from_hours(24 * 365);
         let expires = year.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
-        answer.insert(EXPIRES, HeaderValue::from_str(&expires).expect("a date is plain text"));
+        response_headers
+            .insert(EXPIRES, HeaderValue::from_str(&expires).expect("a date is plain text"));
     }
     Ok(response)
 }

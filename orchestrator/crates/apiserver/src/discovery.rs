@@ -1,10 +1,10 @@
-//! What the API holds, told in both forms clients ask for.
+//! API discovery, in the aggregated and the legacy form.
 //!
-//! Aggregated discovery (`apidiscovery.k8s.io/v2`) tells all of it in two answers; clients that
-//! know only older forms get the legacy lists, one answer per group and version. Both are read
-//! from the table of kinds and from the list of resources that answer without being stored, so
-//! that discovery cannot promise what routing does not know. The documents are built anew when a
-//! kind comes or goes, and carry an entity tag that names their content.
+//! Aggregated discovery (`apidiscovery.k8s.io/v2`) lists everything in two responses; older clients
+//! get the legacy lists, one response per group and version. Both are built from the table of kinds
+//! and from the list of virtual resources, so that discovery cannot list a resource that routing
+//! does not know. The documents are rebuilt when a kind is added or removed, and carry an `ETag` of
+//! their content.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use super::aggregator::Remotes;
 use super::{resource_metrics, review};
 use api::kinds::{COMPONENT_STATUS, Kind, Kinds, group_version, maturity};
 
-/// A document with the tag that names its content.
+/// A document with its `ETag`.
 #[derive(Debug, Clone)]
 pub(crate) struct Document {
     pub(crate) body: Bytes,
@@ -138,7 +138,7 @@ fn core_versions() -> Document {
     Document::new(&json!({
         "kind": "APIVersions",
         "versions": ["v1"],
-        // No client of this century dials by it, and the list may not be missing.
+        // No current client uses this list, but it must be present.
         "serverAddressByClientCIDRs": [],
     }))
 }
@@ -219,7 +219,7 @@ fn resource_entry(kind: &Kind) -> Value {
         "kind": kind.kind,
         "verbs": kind.verbs,
     });
-    // What is not stored cannot be watched.
+    // Only stored kinds can be watched.
     if kind.verbs.contains(&"watch") {
         let stored = kind.stored();
         let hash = Sha256::digest(format!("{}/{}/{}", stored.group, stored.version, stored.kind));
@@ -332,8 +332,9 @@ mod tests {
                     .find(|entry| entry["name"] == name || entry["resource"] == name)
                     .cloned()
             };
-            let told = entry(&legacy["resources"], &kind.plural).expect("told in the legacy list");
-            assert_eq!(told["kind"], kind.kind);
+            let listed =
+                entry(&legacy["resources"], &kind.plural).expect("told in the legacy list");
+            assert_eq!(listed["kind"], kind.kind);
             for sub in &kind.subresources {
                 let name = format!("{}/{}", kind.plural, sub.name);
                 assert!(entry(&legacy["resources"], &name).is_some(), "{name}");
@@ -344,8 +345,8 @@ mod tests {
                 .iter()
                 .find(|group| group["metadata"]["name"] == kind.group)
                 .expect("the group is told");
-            let told = entry(&group["versions"][0]["resources"], &kind.plural).expect("told");
-            assert_eq!(told["responseKind"]["kind"], kind.kind);
+            let listed = entry(&group["versions"][0]["resources"], &kind.plural).expect("told");
+            assert_eq!(listed["responseKind"]["kind"], kind.kind);
         }
     }
 

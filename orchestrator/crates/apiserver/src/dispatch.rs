@@ -1,11 +1,11 @@
-//! One request from head to answer.
+//! The handler chain of one request.
 //!
-//! Health and version are for anybody. Everything else goes the same way: who asks, what for, may
-//! they, then whatever the path stands for. What requests take of the server is bounded in
-//! `pools.rs`; a request that ends soon has a deadline.
+//! Health and version need no authentication. Every other request is parsed into its attributes,
+//! authenticated, authorized, and passed to the handler of its path. `pools.rs` bounds the
+//! resources that requests use; a request that is not long-running has a deadline.
 //!
-//! A panic while answering is a bug of ours in one request: it becomes a 500 and a line in the
-//! log, and the server goes on.
+//! A panic in a handler is a bug that affects one request: it becomes a 500 and a line in the log,
+//! and the server goes on.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -23,15 +23,15 @@ use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
 use super::aggregator::{self, Aggregator};
-use super::audit::{Audit, Record};
+use super::audit::{Audit, AuditRecord};
 use super::authz::Authorizer;
-use super::bearer::Bearers;
-use super::documents::Latest;
+use super::bearer::TokenAuthenticator;
+use super::documents::DocumentCache;
 use super::listen::Handler;
 use super::negotiate::{self, Form, Negotiated};
 use super::peer::Peer;
 use super::pools::Pools;
-use super::respond::{self, Body, Spelling};
+use super::respond::{self, Body, Encoding};
 use super::review::Review;
 use super::route::{Query, Route, Target, route};
 use super::{VERSION, body, describe, health, impersonate, options, proxy, resource, token};
@@ -41,7 +41,7 @@ use registry::annotations::Annotations;
 use registry::{Actor, Registry, Warnings};
 use streams::upgrade::Upgrade;
 
-/// All that answers share.
+/// The state that all handlers share.
 pub(crate) struct Server {
     pub(crate) registry: Registry,
     /// Dials kubelets.
@@ -50,32 +50,32 @@ pub(crate) struct Server {
     pub(crate) stop: CancellationToken,
     pub(crate) pools: Pools,
     pub(crate) aggregator: Aggregator,
-    documents: Latest,
-    pub(crate) bearers: Bearers,
+    documents: DocumentCache,
+    pub(crate) tokens: TokenAuthenticator,
     pub(crate) authorizer: Arc<Authorizer>,
     audit: Option<Arc<Audit>>,
 }
 
-/// A request whose sender is known and may do this.
-pub(crate) struct Ask {
+/// A resource request that has passed authentication and authorization.
+pub(crate) struct AuthorizedRequest {
     pub(crate) actor: Actor,
     pub(crate) verb: &'static str,
     pub(crate) target: Target,
     pub(crate) query: Query,
     pub(crate) headers: HeaderMap,
-    /// The connection, where the client wants to go on without HTTP.
+    /// The connection, if the client asks for an upgrade.
     pub(crate) upgrade: Option<Upgrade>,
-    /// Empty for a request that [stays](resource::stays).
+    /// Empty for a [long-running](resource::is_long_running) request.
     pub(crate) body: Bytes,
-    /// They go with the answer, also if that is a refusal.
+    /// Sent as `Warning` headers with the response, also with an error.
     pub(crate) warnings: Warnings,
 }
 
-impl Ask {
-    /// The form of the answer among those possible here, or a 406.
-    pub(crate) fn form(&self, forms: &[Form]) -> Result<(Form, Spelling), Status> {
+impl AuthorizedRequest {
+    /// Negotiates the response's form among `forms`, or fails with 406.
+    pub(crate) fn form(&self, forms: &[Form]) -> Result<(Form, Encoding), Status> {
         let Negotiated { form, media, .. } = negotiated(&self.headers, forms)?;
-        Ok((form, Spelling { media, pretty: self.is_pretty() }))
+        Ok((form, Encoding { media, pretty: self.is_pretty() }))
     }
 
     /// Browsers and command-line tools get indented JSON unless they ask otherwise.
@@ -95,11 +95,11 @@ impl Handler for Server {
         let about = format!("{} {}", parts.method, parts.uri.path());
         let head_only = parts.method == Method::HEAD;
         let (mut record, warnings) = (None, Warnings::default());
-        let answer =
-            AssertUnwindSafe(self.answer(peer, parts, body, &mut record, &warnings)).catch_unwind();
+        let handling = AssertUnwindSafe(self.dispatch(peer, parts, body, &mut record, &warnings))
+            .catch_unwind();
         let outcome = match self.audit {
-            Some(_) => Annotations::default().collect(Box::pin(answer)).await,
-            None => answer.await,
+            Some(_) => Annotations::default().collect(Box::pin(handling)).await,
+            None => handling.await,
         };
         let outcome = outcome.unwrap_or_else(|_| {
             logging::error!(request = about, "a request handler panicked");
@@ -112,7 +112,7 @@ impl Handler for Server {
             if let Some(record) = &mut record {
                 record.refused(&status);
             }
-            respond::refusal(&status)
+            respond::error(&status)
         });
         respond::warn(&mut response, &warnings.take());
         let response = if head_only { respond::without_body(response) } else { response };
@@ -126,23 +126,23 @@ impl Handler for Server {
 impl Server {
     pub(crate) fn new(
         registry: Registry,
-        bearers: Bearers,
+        tokens: TokenAuthenticator,
         authorizer: Arc<Authorizer>,
         audit: Option<Arc<Audit>>,
         kubelets: TlsConnector,
         aggregator: Aggregator,
         stop: CancellationToken,
     ) -> Self {
-        let (pools, documents) = (Pools::new(), Latest::default());
-        Self { registry, kubelets, stop, pools, aggregator, documents, bearers, authorizer, audit }
+        let (pools, documents) = (Pools::new(), DocumentCache::default());
+        Self { registry, kubelets, stop, pools, aggregator, documents, tokens, authorizer, audit }
     }
 
-    async fn answer(
+    async fn dispatch(
         &self,
         peer: &Peer,
         mut head: Parts,
         body: Incoming,
-        record: &mut Option<Record>,
+        record: &mut Option<AuditRecord>,
         warnings: &Warnings,
     ) -> Result<Response<Body>, Status> {
         let path = head.uri.path().to_owned();
@@ -158,12 +158,12 @@ impl Server {
         }
         let verb = verb(&route, &head.method, &query)?;
         let selected = self.selected(&route, verb, &query);
-        let wanted = attributes(&route, verb, &path, &selected);
-        let actor = self.recognise(peer, &mut head, &route, &wanted, record).await?;
-        self.authorize(&actor, wanted).await?;
+        let attributes = request_attributes(&route, verb, &path, &selected);
+        let actor = self.authenticate(peer, &mut head, &route, &attributes, record).await?;
+        self.authorize(&actor, attributes).await?;
         if let Some(remote) = self.aggregator.find(&route) {
-            proxy::name_client(&mut head.headers, peer.address);
-            return Box::pin(aggregator::answer(self, &remote, &actor, head, body)).await;
+            proxy::add_forwarded_for(&mut head.headers, peer.address);
+            return Box::pin(aggregator::handle(self, &remote, &actor, head, body)).await;
         }
         let target = match route {
             Route::Resource(target) => target,
@@ -176,15 +176,15 @@ impl Server {
             other => {
                 let documents =
                     self.documents.of(self.registry.catalog(), self.aggregator.remotes());
-                return describe::answer(&documents, &other, &head, &path, &query).await;
+                return describe::handle(&documents, &other, &head, &path, &query).await;
             }
         };
         super::connect::admit(self, &actor, &target, &query, warnings).await?;
         if let Some(rest) = &target.rest {
-            proxy::name_client(&mut head.headers, peer.address);
-            return Box::pin(proxy::answer(self, &target, rest, head, body)).await;
+            proxy::add_forwarded_for(&mut head.headers, peer.address);
+            return Box::pin(proxy::handle(self, &target, rest, head, body)).await;
         }
-        let ask = Ask {
+        let request = AuthorizedRequest {
             actor,
             verb,
             target,
@@ -194,64 +194,66 @@ impl Server {
             body: Bytes::new(),
             warnings: warnings.clone(),
         };
-        if resource::stays(&ask) {
-            let place = self.pools.place_to_stay()?;
-            return Box::pin(resource::answer(self, ask, Some(place))).await;
+        if resource::is_long_running(&request) {
+            let permit = self.pools.long_running_permit()?;
+            return Box::pin(resource::handle(self, request, Some(permit))).await;
         }
-        self.answer_in_time(ask, body, record).await
+        self.handle_with_deadline(request, body, record).await
     }
 
-    /// Answers a request that has a deadline.
-    async fn answer_in_time(
+    /// Handles a request that is not long-running, within its deadline.
+    async fn handle_with_deadline(
         &self,
-        mut ask: Ask,
+        mut request: AuthorizedRequest,
         body: Incoming,
-        record: &mut Option<Record>,
+        record: &mut Option<AuditRecord>,
     ) -> Result<Response<Body>, Status> {
-        let deadline = Instant::now() + options::timeout(&ask.query)?;
+        let deadline = Instant::now() + options::timeout(&request.query)?;
         let late =
             |_| Status::timeout("Timeout: request did not complete within the allotted timeout");
-        let answer = timeout_at(deadline, async {
-            // The whole body before any refusal: a client that is still sending may never look.
-            let (body, _room) = body::read(body, &self.pools).await?;
-            let _place = match self.pools.place(ask.verb) {
-                Err(_) if ask.actor.is_in(user::MASTERS) => self.pools.reserved_place()?,
-                place => place?,
+        let handling = timeout_at(deadline, async {
+            // Read the whole body before any error: a client that is still sending may never read
+            // it.
+            let (body, _memory) = body::read(body, &self.pools).await?;
+            let _permit = match self.pools.inflight_permit(request.verb) {
+                Err(_) if request.actor.is_in(user::MASTERS) => self.pools.reserved_permit()?,
+                permit => permit?,
             };
             let bytes = body.len();
             if let Some(record) = record {
-                record.received(&ask.headers, &body);
+                record.received(&request.headers, &body);
             }
-            ask.body = body;
-            let answer = match Review::at(&ask.target) {
-                Some(review) => review.answer(self, ask).boxed(),
-                None => resource::answer(self, ask, None).boxed(),
+            request.body = body;
+            let handling = match Review::at(&request.target) {
+                Some(review) => review.handle(self, request).boxed(),
+                None => resource::handle(self, request, None).boxed(),
             };
-            self.pools.work(bytes, answer).await
+            self.pools.run_request(bytes, handling).await
         });
-        answer.await.map_err(late)?
+        handling.await.map_err(late)?
     }
 
-    /// In whose name a request is made. Its audit record begins here, also if that is nobody.
-    async fn recognise(
+    /// The request's user, after impersonation. The audit record begins here, also if
+    /// authentication fails.
+    async fn authenticate(
         &self,
         peer: &Peer,
         head: &mut Parts,
         route: &Route,
-        wanted: &Attributes<'_>,
-        record: &mut Option<Record>,
+        attributes: &Attributes<'_>,
+        record: &mut Option<AuditRecord>,
     ) -> Result<Actor, Status> {
         super::bearer::take_from_subprotocols(&mut head.headers)?;
-        let sender = match peer.proof.user(UnixTime::now()) {
+        let sender = match peer.client_cert.user(UnixTime::now()) {
             Some(user) => Ok(user.clone()),
-            None => self.bearers.recognise(&head.headers).await,
+            None => self.tokens.authenticate(&head.headers).await,
         };
         if let Some(audit) = &self.audit {
             let version = if let Route::Resource(target) = route { &target.version } else { "" };
-            *record = audit.begin(head, peer.address, sender.as_ref().ok(), (wanted, version));
+            *record = audit.begin(head, peer.address, sender.as_ref().ok(), (attributes, version));
         }
         let sender = sender?;
-        peer.recognised();
+        peer.mark_authenticated();
         let other = impersonate::resolve(&self.authorizer, &sender, &mut head.headers).await?;
         if let (Some(record), Some(other)) = (record, &other) {
             record.impersonated(other);
@@ -271,13 +273,13 @@ impl Server {
         kind.and_then(|kind| FieldSelector::parse(kind, text).ok()).unwrap_or_default()
     }
 
-    async fn authorize(&self, actor: &Actor, wanted: Attributes<'_>) -> Result<(), Status> {
-        self.authorizer.require(actor, &wanted).await?;
-        // Entering a pod takes the permission to create, also where the handshake is a `GET`.
+    async fn authorize(&self, actor: &Actor, attributes: Attributes<'_>) -> Result<(), Status> {
+        self.authorizer.require(actor, &attributes).await?;
+        // `exec`, `attach` and `portforward` need `create`, also where the handshake is a `GET`.
         if let ("", "pods", "exec" | "attach" | "portforward") =
-            (wanted.group, wanted.resource, wanted.subresource)
+            (attributes.group, attributes.resource, attributes.subresource)
         {
-            self.authorizer.require(actor, &Attributes { verb: "create", ..wanted }).await?;
+            self.authorizer.require(actor, &Attributes { verb: "create", ..attributes }).await?;
         }
         Ok(())
     }
@@ -287,7 +289,7 @@ pub(super) fn is_read(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD)
 }
 
-/// The form of an answer among those that are possible, or a 406.
+/// Negotiates the response's form among `forms`, or fails with 406.
 pub(super) fn negotiated(headers: &HeaderMap, forms: &[Form]) -> Result<Negotiated, Status> {
     let accept = headers.get(ACCEPT).map(|value| value.to_str().unwrap_or("-"));
     negotiate::negotiate(accept, forms).ok_or_else(|| Status::not_acceptable(negotiate::OFFERED))
@@ -327,7 +329,7 @@ fn verb(route: &Route, method: &Method, query: &Query) -> Result<&'static str, S
     Ok(verb)
 }
 
-fn attributes<'a>(
+fn request_attributes<'a>(
     route: &'a Route,
     verb: &'a str,
     path: &'a str,
@@ -350,7 +352,7 @@ fn attributes<'a>(
 }
 
 fn version() -> Response<Body> {
-    let answer = json!({
+    let info = json!({
         "major": "1",
         "minor": "37",
         "gitVersion": VERSION,
@@ -361,10 +363,10 @@ fn version() -> Response<Body> {
         "compiler": "rustc",
         "platform": format!("{}/{}", std::env::consts::OS, architecture()),
     });
-    respond::value(StatusCode::OK, &answer, Spelling::JSON)
+    respond::value(StatusCode::OK, &info, Encoding::JSON)
 }
 
-/// The machine in Go's words, which clients expect.
+/// The architecture as `GOARCH`, which clients expect.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

@@ -1,4 +1,4 @@
-//! What the API tells of itself, for the kinds that are served at one moment.
+//! The discovery and OpenAPI documents for one set of served kinds.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
@@ -14,8 +14,8 @@ pub(crate) struct Documents {
     remotes: Arc<Remotes>,
     pub(crate) discovery: Discovery,
     openapi: OnceLock<OpenApi>,
-    second: OnceLock<Compressed>,
-    second_protobuf: OnceLock<Compressed>,
+    openapi_v2: OnceLock<Compressed>,
+    openapi_v2_protobuf: OnceLock<Compressed>,
 }
 
 impl Documents {
@@ -25,32 +25,32 @@ impl Documents {
             remotes,
             kinds,
             openapi: OnceLock::new(),
-            second: OnceLock::new(),
-            second_protobuf: OnceLock::new(),
+            openapi_v2: OnceLock::new(),
+            openapi_v2_protobuf: OnceLock::new(),
         }
     }
 
-    /// OpenAPI in its third version.
+    /// The OpenAPI v3 documents.
     pub(crate) fn openapi(&self) -> &OpenApi {
         self.openapi.get_or_init(|| OpenApi::build(&self.kinds, &self.remotes))
     }
 
-    /// OpenAPI in its second version.
-    pub(crate) fn second(&self) -> &Compressed {
-        self.second.get_or_init(|| Compressed::second(&self.kinds))
+    /// The OpenAPI v2 document.
+    pub(crate) fn openapi_v2(&self) -> &Compressed {
+        self.openapi_v2.get_or_init(|| Compressed::v2(&self.kinds))
     }
 
-    /// The same in protobuf.
-    pub(crate) fn second_protobuf(&self) -> &Compressed {
-        self.second_protobuf.get_or_init(|| Compressed::second_protobuf(&self.kinds))
+    /// The OpenAPI v2 document in protobuf.
+    pub(crate) fn openapi_v2_protobuf(&self) -> &Compressed {
+        self.openapi_v2_protobuf.get_or_init(|| Compressed::v2_protobuf(&self.kinds))
     }
 }
 
-/// The documents of the present kinds.
+/// Caches the documents of the current kinds.
 #[derive(Default)]
-pub(crate) struct Latest(Mutex<Option<Arc<Documents>>>);
+pub(crate) struct DocumentCache(Mutex<Option<Arc<Documents>>>);
 
-impl Latest {
+impl DocumentCache {
     /// The documents, made anew when a kind came or went.
     pub(crate) fn of(&self, catalog: &Catalog, remotes: Arc<Remotes>) -> Arc<Documents> {
         let kinds = catalog.now();

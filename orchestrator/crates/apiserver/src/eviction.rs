@@ -5,29 +5,29 @@
 
 use jiff::Timestamp;
 
-use super::dispatch::Ask;
+use super::dispatch::AuthorizedRequest;
 use super::options;
 use api::kinds::{POD, POD_DISRUPTION_BUDGET};
 use api::{Key, LabelSelector, Object, Status, lifecycle, user};
 use client::condition::{Condition, set_pod_condition};
-use client::disruption::{count, take};
+use client::disruption::{check_and_decrement, count};
 use registry::{Actor, DeleteOptions, ListOptions, Part, Registry};
 
-/// Rounds lost to others who change the pod.
+/// Attempts, when other writers keep changing the pod.
 const ATTEMPTS_MAX: usize = 20;
 
 pub(super) async fn evict(
     registry: &Registry,
-    ask: &Ask,
+    request: &AuthorizedRequest,
     eviction: &Object,
     dry_run: bool,
 ) -> Result<(), Status> {
-    if ask.target.name.as_deref() != Some(eviction.name()) {
+    if request.target.name.as_deref() != Some(eviction.name()) {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
     let mut options = options::delete_body(&eviction.as_value()["deleteOptions"])?;
     options.dry_run |= dry_run;
-    let key = Key { namespace: ask.target.namespace.clone(), name: eviction.name().to_owned() };
+    let key = Key { namespace: request.target.namespace.clone(), name: eviction.name().to_owned() };
     for _ in 0..ATTEMPTS_MAX {
         let pod = registry.get(&POD, &key).await?;
         // No disruption is taken for a delete whose preconditions do not hold.
@@ -36,7 +36,7 @@ pub(super) async fn evict(
         if options.dry_run {
             return Ok(());
         }
-        match remove(&registry.admitted(), ask, &pod, unchanged, options.clone()).await {
+        match remove(&registry.admitted(), request, &pod, unchanged, options.clone()).await {
             Err(status) if status.is_conflict() && unchanged => {}
             done => return done,
         }
@@ -44,8 +44,8 @@ pub(super) async fn evict(
     Err(Status::modified(&POD, &key.name))
 }
 
-/// Takes a disruption from the pod's budget, where one is needed. True if none is needed only as
-/// long as the pod stays as it is.
+/// Takes a disruption from the pod's budget, if one is needed. Returns true if the pod is exempt
+/// because of its current state, so that the delete must be conditional on that state.
 async fn charge(registry: &Registry, pod: &Object, dry_run: bool) -> Result<bool, Status> {
     if pod.is_deleting()
         || matches!(pod.text("/status/phase"), Some("Succeeded" | "Failed" | "Pending"))
@@ -70,20 +70,20 @@ async fn charge(registry: &Registry, pod: &Object, dry_run: bool) -> Result<bool
     if !ready && (lenient || (desired > 0 && healthy >= desired)) {
         return Ok(true);
     }
-    let take = |budget: &mut Object| take(budget, pod.name(), Timestamp::now());
+    let decrement = |budget: &mut Object| check_and_decrement(budget, pod.name(), Timestamp::now());
     if dry_run {
-        take(&mut budget)?;
+        decrement(&mut budget)?;
     } else {
         let server = Actor::new("system:apiserver", &[user::MASTERS]);
-        registry.modify(&server, kind, &budget.key(), Part::Status, take).await?;
+        registry.modify(&server, kind, &budget.key(), Part::Status, decrement).await?;
     }
     Ok(false)
 }
 
-/// Says on the pod why it goes, and deletes it.
+/// Sets the pod's `DisruptionTarget` condition, and deletes the pod.
 async fn remove(
     registry: &Registry,
-    ask: &Ask,
+    request: &AuthorizedRequest,
     pod: &Object,
     unchanged: bool,
     mut options: DeleteOptions,
@@ -104,9 +104,9 @@ async fn remove(
         set_pod_condition(current, why, Timestamp::now());
         Ok(())
     };
-    let marked = registry.modify(&ask.actor, &POD, &pod.key(), Part::Status, mark).await?;
+    let marked = registry.modify(&request.actor, &POD, &pod.key(), Part::Status, mark).await?;
     options.preconditions.uid = Some(pod.uid().to_owned());
     options.preconditions.resource_version =
         marked.resource_version().filter(|_| unchanged).map(|revision| revision.to_string());
-    registry.delete(&ask.actor, &POD, &pod.key(), &options).await.map(drop)
+    registry.delete(&request.actor, &POD, &pod.key(), &options).await.map(drop)
 }

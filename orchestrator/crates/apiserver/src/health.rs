@@ -7,10 +7,10 @@ use http::{Response, StatusCode};
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::dispatch::{Ask, Server};
+use super::dispatch::{AuthorizedRequest, Server};
 use super::negotiate::Form;
 use super::options;
-use super::present::Shape;
+use super::present::ResponseFormat;
 use super::respond::{self, Body};
 use super::route::Query;
 use api::kinds::COMPONENT_STATUS;
@@ -95,13 +95,20 @@ pub(super) async fn probe(server: &Server, path: &str, query: &Query) -> Respons
 }
 
 /// Answers a get or a list of `componentstatuses`.
-pub(super) async fn components(server: &Server, ask: &Ask) -> Result<Response<Body>, Status> {
+pub(super) async fn components(
+    server: &Server,
+    request: &AuthorizedRequest,
+) -> Result<Response<Body>, Status> {
     let kind = &*COMPONENT_STATUS;
-    let shape = Shape::of(ask, &[Form::Object, Form::Table, Form::Partial])?;
-    let (selector, mut found) = (options::list(kind, &ask.query)?.selector, Vec::new());
+    let format = ResponseFormat::of(request, &[Form::Object, Form::Table, Form::Partial])?;
+    let (selector, mut found) = (options::list(kind, &request.query)?.selector, Vec::new());
     for (name, check) in COMPONENTS {
         let mut component = Object::new(kind, &Key::cluster(name));
-        if ask.target.name.as_ref().map_or_else(|| selector.matches(&component), |one| one == name)
+        if request
+            .target
+            .name
+            .as_ref()
+            .map_or_else(|| selector.matches(&component), |one| one == name)
         {
             let condition = match check.run(server).await {
                 Ok(()) => json!({"type": "Healthy", "status": "True", "message": "ok"}),
@@ -111,5 +118,5 @@ pub(super) async fn components(server: &Server, ask: &Ask) -> Result<Response<Bo
             found.push(component);
         }
     }
-    shape.computed(kind, ask.target.name.as_deref(), found.into_iter())
+    format.computed(kind, request.target.name.as_deref(), found.into_iter())
 }

@@ -1,12 +1,12 @@
-//! Who is asking.
+//! Authentication by client certificate.
 //!
-//! A client proves itself by a certificate of the cluster's authority, whose common name is the
-//! user and whose organisations are the groups, or by a bearer token (`bearer.rs`).
+//! A client authenticates with a certificate of the cluster's authority, whose common name is the
+//! user and whose organisations are the groups, or with a bearer token (`bearer.rs`).
 //!
-//! The handshake itself lets every certificate in whose key the client holds, and the authority
-//! is asked afterwards: so a wrong certificate gets the 401 with which kubectl says "You must be
-//! logged in", and not a broken connection. One good proof is enough, as upstream: the certificate
-//! is looked at first, then the token.
+//! The TLS handshake accepts any certificate whose key the client holds, and the chain is verified
+//! afterwards: so an invalid certificate gets the 401 for which kubectl prints "You must be logged
+//! in", and not a broken connection. One valid credential is enough, as upstream: the certificate
+//! is tried first, then the token.
 
 // The same source as the store's, whose crate only `up` may name.
 #[path = "../../../../store/src/tls/version1.rs"]
@@ -31,7 +31,7 @@ use registry::Actor;
 /// The attribute of a subject that holds the user's uid.
 const UID: &str = "1.3.6.1.4.1.57683.2";
 
-/// The certificates that this server believes.
+/// Verifies client certificates against the cluster's authority.
 pub(crate) struct Authenticator {
     authority: Arc<dyn ClientCertVerifier>,
     bundle: Vec<CertificateDer<'static>>,
@@ -53,43 +53,43 @@ impl Authenticator {
         Ok(Self { authority, bundle: client_ca.to_vec(), algorithms })
     }
 
-    /// The verifier for the handshake: see the top of this file.
+    /// The verifier for the TLS handshake, which only checks that the client holds the key.
     pub(crate) fn handshake(&self) -> Arc<dyn ClientCertVerifier> {
         Arc::new(AnyCertificate(self.authority.clone(), self.algorithms))
     }
 
     /// Checks the chain a connection was opened with, once per connection.
-    pub(crate) fn certificate(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Proof {
-        let Some((own, between)) = chain.split_first() else { return Proof::Absent };
+    pub(crate) fn certificate(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> ClientCert {
+        let Some((own, between)) = chain.split_first() else { return ClientCert::Absent };
         let is_trusted = match Version1::read(own) {
             Some(old) => ASN1Time::from_timestamp(now.as_secs().cast_signed())
                 .is_ok_and(|now| old.judge(&self.bundle, self.algorithms, now).is_ok()),
             None => self.authority.verify_client_cert(own, between, now).is_ok(),
         };
         if !is_trusted {
-            return Proof::Wrong;
+            return ClientCert::Invalid;
         }
-        subject(own).map_or(Proof::Wrong, |(user, until)| Proof::Good { user, until })
+        subject(own).map_or(ClientCert::Invalid, |(user, until)| ClientCert::Valid { user, until })
     }
 }
 
-/// What the certificate of a connection is worth.
+/// The result of verifying a connection's client certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Proof {
+pub(crate) enum ClientCert {
     /// None was shown.
     Absent,
-    /// One was shown that the authority did not sign, or no longer stands for.
-    Wrong,
-    /// A good one, until the second it expires.
-    Good { user: Actor, until: u64 },
+    /// The authority did not sign it, or it is no longer valid.
+    Invalid,
+    /// It is valid until the given Unix time.
+    Valid { user: Actor, until: u64 },
 }
 
-impl Proof {
-    /// Whom it stands for now: a connection can outlive the certificate that opened it.
+impl ClientCert {
+    /// The certificate's user, unless it has expired: a connection can outlive its certificate.
     pub(crate) fn user(&self, now: UnixTime) -> Option<&Actor> {
         match self {
-            Self::Good { user, until } => (now.as_secs() <= *until).then_some(user),
-            Self::Absent | Self::Wrong => None,
+            Self::Valid { user, until } => (now.as_secs() <= *until).then_some(user),
+            Self::Absent | Self::Invalid => None,
         }
     }
 }
@@ -112,7 +112,7 @@ pub(super) fn authenticated(mut user: Actor) -> Actor {
     user
 }
 
-/// User and expiry from a certificate. One without a common name stands for nobody.
+/// User and expiry from a certificate; `None` if it has no common name.
 fn subject(certificate: &CertificateDer<'_>) -> Option<(Actor, u64)> {
     let parsed = x509::certificate(certificate)?;
     let names = parsed.subject();
@@ -232,8 +232,9 @@ mod tests {
     fn a_certificate_names_user_and_groups() {
         let ours = authority("ours");
         let authenticator = authenticator(&ours);
-        let proof = authenticator.certificate(&[client(&ours, "jane", "system:masters")], now());
-        let user = proof.user(now()).expect("known");
+        let client_cert =
+            authenticator.certificate(&[client(&ours, "jane", "system:masters")], now());
+        let user = client_cert.user(now()).expect("known");
         assert_eq!(user.user, "jane");
         assert!(user.is_in("system:masters") && user.is_in(AUTHENTICATED));
     }
@@ -242,11 +243,12 @@ mod tests {
     fn a_foreign_or_expired_certificate_is_rejected() {
         let (ours, theirs) = (authority("ours"), authority("theirs"));
         let authenticator = authenticator(&ours);
-        let proof = authenticator.certificate(&[client(&theirs, "jane", "system:masters")], now());
-        assert_eq!(proof, Proof::Wrong);
+        let client_cert =
+            authenticator.certificate(&[client(&theirs, "jane", "system:masters")], now());
+        assert_eq!(client_cert, ClientCert::Invalid);
         let good = authenticator.certificate(&[client(&ours, "jane", "dev")], now());
         let late = UnixTime::since_unix_epoch(Duration::from_hours(24 * 365 * 4000));
-        assert_eq!((good.user(late), Proof::Absent.user(now())), (None, None));
+        assert_eq!((good.user(late), ClientCert::Absent.user(now())), (None, None));
     }
 
     #[test]

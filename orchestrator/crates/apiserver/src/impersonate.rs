@@ -1,5 +1,4 @@
-//! Requests made in another's name: `kubectl --as`. Each part of the identity takes the verb
-//! `impersonate`.
+//! Impersonation: `kubectl --as`. Each part of the identity needs the verb `impersonate`.
 
 use http::{HeaderMap, HeaderName};
 
@@ -13,8 +12,8 @@ use registry::Actor;
 const PREFIX: &str = "impersonate-";
 const GROUP: &str = "authentication.k8s.io";
 
-/// Whom the sender acts as, if as another. The headers that say so are taken out: whoever the
-/// request is passed on to must not see them.
+/// The impersonated user, if any. The `Impersonate-*` headers are removed: a backend must not see
+/// them.
 pub(super) async fn resolve(
     authorizer: &Authorizer,
     sender: &Actor,

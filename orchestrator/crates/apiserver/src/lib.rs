@@ -1,4 +1,4 @@
-//! The API server: the one entrance for people and outside programs.
+//! The API server: the HTTPS front end for users and external programs.
 //!
 //! ```text
 //! TLS ─ listen ─▶ dispatch: who (identity) → what (route) → may they (authz) → answer
@@ -7,10 +7,11 @@
 //!                                                  watch ◀───────┘        └─▶ present (forms)
 //! ```
 //!
-//! It adds nothing to what objects mean: defaults, validation and the transaction are the
-//! registry's, which components use without coming through here. Its own concerns are the wire
-//! (HTTP, media types, forms), identity and permission, and bounds: everything a client can make
-//! grow (connections, handshakes, bodies, requests in flight) has a limit at which it is told so.
+//! It adds nothing to the semantics of objects: defaults, validation and the transaction belong to
+//! the registry, which components use directly. Its own concerns are the wire (HTTP, media types,
+//! forms), authentication, authorization and limits: everything that a client can make grow
+//! (connections, handshakes, bodies, requests in flight) has a limit at which the client is
+//! refused.
 
 mod audit;
 mod aggregator;
@@ -72,9 +73,9 @@ use tasks::{Failure, Tasks};
 /// The version of Kubernetes whose API is served.
 pub const VERSION: &str = "v1.37.0";
 /// How long the caches may take to stop.
-const STOP_WITHIN: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the server needs.
+/// The server's configuration.
 pub struct Config {
     /// Sockets to serve on.
     pub listeners: Vec<TcpListener>,
@@ -82,15 +83,15 @@ pub struct Config {
     pub identity: Pem,
     /// The certificate and key it shows to kubelets.
     pub kubelet_client: Pem,
-    /// What it is to extension API servers.
+    /// Its credentials towards extension API servers.
     pub front_proxy: FrontProxy,
     /// The authority, in PEM, that signs clients' and kubelets' certificates.
     pub authority: String,
-    /// Bearer tokens that stand for users.
+    /// Static bearer tokens.
     pub tokens: Vec<StaticToken>,
-    /// What signs and verifies the tokens of service accounts.
+    /// The keys that sign and verify service-account tokens.
     pub token_keys: SigningKeys,
-    /// A provider whose ID tokens stand for users.
+    /// An OIDC provider whose ID tokens are accepted.
     pub oidc: Option<Oidc>,
     /// Where requests are recorded.
     pub audit: Option<Audit>,
@@ -114,7 +115,7 @@ pub enum Error {
     /// The store's derived keys could not be checked.
     #[error(transparent)]
     Store(#[from] Status),
-    /// Roles can be followed no more.
+    /// The caches of roles have failed.
     #[error(transparent)]
     Caches(#[from] Failure),
 }
@@ -126,7 +127,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), Error> {
     let context = Context::new(config.registry.clone(), &caches, &caches);
     let served = caches.token().run_until_cancelled(Box::pin(serve(config, &context, stop))).await;
     caches.stop();
-    caches.wait(STOP_WITHIN).await?;
+    caches.wait(STOP_TIMEOUT).await?;
     served.unwrap_or(Ok(()))
 }
 
@@ -139,7 +140,7 @@ async fn serve(config: Config, context: &Context, stop: CancellationToken) -> Re
     let kubelets = tls::kubelets(&config.kubelet_client, &config.authority)?;
     let bootstrapped = tokio::sync::watch::Sender::new(false);
     let authorizer = Arc::new(authz::Authorizer::new(context, bootstrapped.subscribe()));
-    let bearers = bearer::Bearers::new(
+    let tokens = bearer::TokenAuthenticator::new(
         config.registry.clone(),
         config.token_keys,
         config.tokens,
@@ -147,21 +148,23 @@ async fn serve(config: Config, context: &Context, stop: CancellationToken) -> Re
     );
     let server = Arc::new(dispatch::Server::new(
         config.registry.validated_by(authorizer.clone()),
-        bearers,
+        tokens,
         authorizer,
         config.audit.map(Arc::new),
         kubelets,
         aggregator::Aggregator::new(config.front_proxy, &config.authority)?,
         stop.clone(),
     ));
-    let door = listen::Door::new(acceptor, authenticator, server.clone());
-    let listeners =
-        config.listeners.into_iter().map(|listener| door.clone().serve(listener, stop.clone()));
+    let connections = listen::ConnectionServer::new(acceptor, authenticator, server.clone());
+    let listeners = config
+        .listeners
+        .into_iter()
+        .map(|listener| connections.clone().serve(listener, stop.clone()));
     let serving = futures_util::future::join_all(listeners);
-    let keeping = bootstrap::keep(&config.registry, config.advertise, bootstrapped, &stop);
+    let bootstrapping = bootstrap::run(&config.registry, config.advertise, bootstrapped, &stop);
     let store = config.registry.store().clone();
-    let forgetting = registry::compact::run(store, config.compact_every, stop.clone());
-    let learning = definitions.follow(stop.clone());
-    tokio::join!(serving, keeping, forgetting, learning, aggregator::run(&server));
+    let compacting = registry::compact::run(store, config.compact_every, stop.clone());
+    let following = definitions.follow(stop.clone());
+    tokio::join!(serving, bootstrapping, compacting, following, aggregator::run(&server));
     Ok(())
 }

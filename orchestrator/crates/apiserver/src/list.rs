@@ -1,10 +1,10 @@
 //! Lists over HTTP: objects are written as they come from the store.
 //!
-//! A list in memory takes many times the room of its text, and a client may ask for one of any
-//! length. So it is never whole in memory: what fits one frame is answered at once, and of a longer
-//! list a task writes one frame after another, as fast as the client takes them. A client that takes
-//! none for [`LIST_STALL`] is cut off, as is one whose list cannot be completed, so that nobody takes half
-//! a list for a whole one.
+//! A decoded list takes many times the memory of its text, and a client may ask for a list of any
+//! length, so a list is never held whole. A list that fits one frame is sent at once; for a longer
+//! one, a task writes frame after frame, as fast as the client reads. The response is aborted if
+//! the client reads nothing for [`LIST_STALL`] or the list cannot be completed, so that the client
+//! cannot mistake a partial list for a whole one.
 
 use std::io;
 
@@ -17,10 +17,10 @@ use http_body_util::{BodyExt as _, StreamBody};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::dispatch::{Ask, Server};
+use super::dispatch::{AuthorizedRequest, Server};
 use super::options;
-use super::pools::Share;
-use super::present::{self, Shape};
+use super::pools::Permit;
+use super::present::{self, ResponseFormat};
 use super::respond::{self, Body};
 use api::limits::LIST_STALL;
 use api::{Kind, Status};
@@ -30,26 +30,26 @@ use registry::protobuf::encode;
 /// A frame is full at so many bytes.
 const FRAME_BYTES: usize = 64 << 10;
 
-/// Answers a collection in the form that `shape` says.
-pub(crate) async fn answer(
+/// Serves a list in the given `format`.
+pub(crate) async fn handle(
     server: &Server,
     kind: &Kind,
-    ask: &Ask,
-    shape: Shape,
+    request: &AuthorizedRequest,
+    format: ResponseFormat,
 ) -> Result<Response<Body>, Status> {
-    let options = options::list(kind, &ask.query)?;
-    let namespace = ask.target.namespace.as_deref().filter(|_| kind.namespaced);
+    let options = options::list(kind, &request.query)?;
+    let namespace = request.target.namespace.as_deref().filter(|_| kind.namespaced);
     let listing = server.registry.listing(kind, namespace, &options).await?;
-    let mut list = Text { listing, kind: kind.clone(), shape, written: 0, complete: false };
+    let mut list = ListWriter { listing, kind: kind.clone(), format, written: 0, complete: false };
     let first = list.frame().await?;
     if list.complete {
-        return Ok(respond::bytes(StatusCode::OK, shape.spelling.media, first));
+        return Ok(respond::bytes(StatusCode::OK, format.encoding.media, first));
     }
-    // Only long lists wait for those whose clients are slow.
-    let turn = server.pools.list().await;
+    // Only long lists need a permit, so only they wait behind slow clients.
+    let permit = server.pools.list_permit().await;
     let (to, frames) = mpsc::channel(1);
     let mut writer = JoinSet::new();
-    writer.spawn(write(list, first, to, turn));
+    writer.spawn(write(list, first, to, permit));
     let frames = futures_util::stream::unfold(Some((frames, writer)), |state| async {
         let (mut frames, writer) = state?;
         match frames.recv().await {
@@ -60,13 +60,18 @@ pub(crate) async fn answer(
     });
     let mut response = Response::new(StreamBody::new(frames.boxed()).boxed_unsync());
     let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(shape.spelling.media));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(format.encoding.media));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
     Ok(response)
 }
 
 /// Hands out a list frame by frame, and `None` when it is complete.
-async fn write(mut list: Text, first: Bytes, to: mpsc::Sender<Option<Bytes>>, _turn: Share) {
+async fn write(
+    mut list: ListWriter,
+    first: Bytes,
+    to: mpsc::Sender<Option<Bytes>>,
+    _permit: Permit,
+) {
     let mut frame = Some(first);
     loop {
         let last = frame.is_none();
@@ -82,17 +87,17 @@ async fn write(mut list: Text, first: Bytes, to: mpsc::Sender<Option<Bytes>>, _t
     }
 }
 
-/// A list on its way to its text.
-struct Text {
+/// Serializes a list frame by frame.
+struct ListWriter {
     listing: Listing,
     kind: Kind,
-    shape: Shape,
+    format: ResponseFormat,
     /// Elements so far.
     written: usize,
     complete: bool,
 }
 
-impl Text {
+impl ListWriter {
     /// Most lists are short, but a frame after the first is likely to be filled.
     fn buffer(&self) -> Vec<u8> {
         Vec::with_capacity(if self.written == 0 { 0 } else { FRAME_BYTES + FRAME_BYTES / 4 })
@@ -100,22 +105,22 @@ impl Text {
 
     /// The next piece; empty when there is none.
     async fn frame(&mut self) -> Result<Bytes, Status> {
-        if self.shape.is_protobuf() {
+        if self.format.is_protobuf() {
             return Box::pin(self.protobuf_frame()).await;
         }
         let mut text = self.buffer();
         if self.written == 0 && !self.complete {
-            self.shape.begin_list(&self.kind, &mut text);
+            self.format.begin_list(&self.kind, &mut text);
         }
         while !self.complete && (self.written == 0 || text.len() < FRAME_BYTES) {
             match self.listing.next_item().await? {
                 Some(object) => {
-                    self.shape.element(&self.kind, object, self.written == 0, &mut text);
+                    self.format.element(&self.kind, object, self.written == 0, &mut text);
                     self.written += 1;
                 }
                 None => {
                     let end = self.listing.end().expect("told after the last object");
-                    self.shape.end_list(&self.kind, end, &mut text);
+                    self.format.end_list(&self.kind, end, &mut text);
                     self.complete = true;
                 }
             }
@@ -123,7 +128,7 @@ impl Text {
         Ok(text.into())
     }
 
-    /// In protobuf a list begins with its length. What does not fit the first frame is therefore read
+    /// In protobuf a list begins with its length, so the items after the first frame are read
     /// twice, at the same revision.
     async fn protobuf_frame(&mut self) -> Result<Bytes, Status> {
         let (mut items, first) = (self.buffer(), self.written == 0 && !self.complete);

@@ -1,13 +1,12 @@
 //! Connections: accept, handshake, serve, stop.
 //!
-//! A connection costs something before anybody has proved anything, so each step has a bound: how
-//! many connections there are and how long they may idle (`peer.rs`), how long a handshake may take
-//! and a client may leave an answer unread, how many streams one connection carries. A listener
-//! that cannot accept, for want of file descriptors say, waits a moment and tries again: it never
-//! ends by itself.
+//! A connection uses resources before it is authenticated, so each step has a bound: the number of
+//! connections and their idle time (`peer.rs`), the duration of a handshake, the time for which a
+//! response may stay unread, and the streams per connection. A listener that cannot accept, for
+//! example for lack of file descriptors, pauses and retries: it never ends by itself.
 //!
-//! Stopping: listeners close, connections are told to finish what they have begun, and whatever is
-//! left after [`GRACE`] is cut.
+//! On shutdown the listeners close, connections finish their running requests, and those that
+//! remain after [`GRACE`] are aborted.
 
 use std::convert::Infallible;
 use std::io;
@@ -34,19 +33,19 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::identity::Authenticator;
-use super::peer::{Peer, Place, Places, Running};
+use super::peer::{ConnectionLimiter, ConnectionSlot, Peer, RequestGuard};
 use super::respond::Body;
 use api::limits::{HANDSHAKE_TIMEOUT, HEADERS_BYTES_MAX, IDLE_TIMEOUT, STREAMS_MAX, UNREAD_MS_MAX};
-use streams::upgrade::Afterwards;
+use streams::upgrade::UpgradeSlot;
 
-/// How long a silent HTTP/2 peer is believed to be there.
+/// The interval of HTTP/2 keep-alive pings.
 const PING: Duration = Duration::from_secs(30);
-/// What connections get to finish their requests when they have to end.
+/// How long a closing connection may take to finish its requests.
 const GRACE: Duration = Duration::from_secs(3);
 /// Pause after a failed accept.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// What answers requests.
+/// A handler of HTTP requests.
 pub(crate) trait Handler: Send + Sync + 'static {
     /// Answers one request.
     fn handle(
@@ -56,21 +55,21 @@ pub(crate) trait Handler: Send + Sync + 'static {
     ) -> impl Future<Output = Response<Body>> + Send;
 }
 
-/// What all listeners share.
-pub(crate) struct Door<H> {
+/// Accepts and serves connections, with the TLS settings and limits that all listeners share.
+pub(crate) struct ConnectionServer<H> {
     acceptor: TlsAcceptor,
     authenticator: Arc<Authenticator>,
     handler: Arc<H>,
-    places: Arc<Places>,
+    limiter: Arc<ConnectionLimiter>,
 }
 
-impl<H: Handler> Door<H> {
+impl<H: Handler> ConnectionServer<H> {
     pub(crate) fn new(
         acceptor: TlsAcceptor,
         authenticator: Arc<Authenticator>,
         handler: Arc<H>,
     ) -> Arc<Self> {
-        Arc::new(Self { acceptor, authenticator, handler, places: Places::new() })
+        Arc::new(Self { acceptor, authenticator, handler, limiter: ConnectionLimiter::new() })
     }
 
     /// Serves one listener until `stop`, then until its connections are done.
@@ -90,10 +89,10 @@ impl<H: Handler> Door<H> {
                     continue;
                 }
             };
-            let (door, stop) = (Arc::clone(&self), stop.clone());
-            let place = door.places.take();
+            let (server, stop) = (Arc::clone(&self), stop.clone());
+            let slot = server.limiter.take();
             connections.spawn(async move {
-                if let Err(reason) = door.open(stream, place, stop).await {
+                if let Err(reason) = server.open(stream, slot, stop).await {
                     logging::debug!(reason, "connection ended");
                 }
             });
@@ -108,21 +107,21 @@ impl<H: Handler> Door<H> {
     async fn open(
         &self,
         stream: TcpStream,
-        place: Place,
+        slot: ConnectionSlot,
         stop: CancellationToken,
     ) -> Result<(), String> {
         let _ = stream.set_nodelay(true);
         let _ = setsockopt(&stream, sockopt::TcpUserTimeout, &UNREAD_MS_MAX);
-        let shaken = tokio::select! {
-            shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.handshake(stream)) => shaken,
-            () = place.lost() => return Err("others needed the place".to_owned()),
+        let handshake = tokio::select! {
+            handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.handshake(stream)) => handshake,
+            () = slot.evicted() => return Err("others needed the place".to_owned()),
         };
-        let stream = shaken
+        let stream = handshake
             .map_err(|_| "handshake took too long".to_owned())?
             .map_err(|error| error.to_string())?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let proof = self.authenticator.certificate(chain, UnixTime::now());
-        let mut peer = Peer::new(proof, place);
+        let client_cert = self.authenticator.certificate(chain, UnixTime::now());
+        let mut peer = Peer::new(client_cert, slot);
         peer.address = stream.get_ref().0.peer_addr().ok().map(|address| address.ip());
         serve(stream, peer, Arc::clone(&self.handler), stop).await
     }
@@ -143,7 +142,7 @@ impl<H: Handler> Door<H> {
     }
 }
 
-/// Speaks HTTP until the peer leaves or has to, or `stop`.
+/// Serves HTTP until the peer disconnects, idles or is evicted, or until `stop`.
 async fn serve<H: Handler>(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     peer: Peer,
@@ -151,17 +150,17 @@ async fn serve<H: Handler>(
     stop: CancellationToken,
 ) -> Result<(), String> {
     let peer = Arc::new(peer);
-    let asked = Arc::clone(&peer);
-    let afterwards = Afterwards::default();
-    let later = afterwards.clone();
+    let shared_peer = Arc::clone(&peer);
+    let upgrade_slot = UpgradeSlot::default();
+    let request_slot = upgrade_slot.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(later.clone());
-        let (handler, peer) = (Arc::clone(&handler), Arc::clone(&asked));
+        request.extensions_mut().insert(request_slot.clone());
+        let (handler, peer) = (Arc::clone(&handler), Arc::clone(&shared_peer));
         async move {
             let running = peer.request();
             let response = handler.handle(&peer, request).await;
-            // An answer that streams is a request that runs.
-            let counted = |body| Counted { body, _running: running }.boxed_unsync();
+            // A request counts as running until its response body ends.
+            let counted = |body| GuardedBody { body, _running: running }.boxed_unsync();
             Ok::<_, Infallible>(response.map(counted))
         }
     });
@@ -171,11 +170,11 @@ async fn serve<H: Handler>(
     tokio::select! {
         ended = connection.as_mut() => {
             ended.map_err(|error| error.to_string())?;
-            // Ends with the server's stop, which whoever made it watches.
-            afterwards.run().await;
+            // The upgrade's job watches the server's stop token itself.
+            upgrade_slot.run().await;
             return Ok(());
         }
-        () = peer.displaced() => return Err("others needed the place".to_owned()),
+        () = peer.evicted() => return Err("others needed the place".to_owned()),
         () = peer.idle() => {}
         () = stop.cancelled() => {}
     }
@@ -186,13 +185,13 @@ async fn serve<H: Handler>(
     }
 }
 
-/// The body of an answer, with which its request ends.
-struct Counted {
+/// A response body that keeps its request counted as running.
+struct GuardedBody {
     body: Body,
-    _running: Running,
+    _running: RequestGuard,
 }
 
-impl http_body::Body for Counted {
+impl http_body::Body for GuardedBody {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -233,7 +232,7 @@ mod tests {
     use http_body_util::Empty;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
-    use super::super::identity::Proof;
+    use super::super::identity::ClientCert;
     use super::super::respond;
     use super::*;
 
@@ -241,14 +240,14 @@ mod tests {
 
     impl Handler for Hello {
         async fn handle(&self, _: &Peer, _: Request<Incoming>) -> Response<Body> {
-            Response::new(respond::whole("hello"))
+            Response::new(respond::full("hello"))
         }
     }
 
     /// Serves a connection that idles, until the server ends it.
     async fn serve_idle(stream: DuplexStream) {
-        let places = Places::with(1, 1, Duration::from_millis(50));
-        let peer = Peer::new(Proof::Absent, places.take());
+        let limiter = ConnectionLimiter::with(1, 1, Duration::from_millis(50));
+        let peer = Peer::new(ClientCert::Absent, limiter.take());
         let served = serve(stream, peer, Arc::new(Hello), CancellationToken::new());
         let ended = tokio::time::timeout(Duration::from_secs(20), served).await;
         let _ = ended.expect("the server ends it");
@@ -264,25 +263,28 @@ mod tests {
         let (mut client, server) = duplex(1 << 16);
         client.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("written");
         serve_idle(server).await;
-        let mut answer = String::new();
-        client.read_to_string(&mut answer).await.expect("closed in order");
-        assert!(answer.contains("content-length: 5") && answer.ends_with("hello"), "{answer}");
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.expect("closed in order");
+        assert!(
+            response.contains("content-length: 5") && response.ends_with("hello"),
+            "{response}"
+        );
 
         let (client, server) = duplex(1 << 16);
         let builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
         let speaking = async {
             let (mut sender, connection) =
                 builder.handshake(TokioIo::new(client)).await.expect("a handshake");
-            let asking = async {
+            let requesting = async {
                 let request = Request::new(Empty::<Bytes>::new());
-                let answer = sender.send_request(request).await.expect("answered");
-                answer.into_body().collect().await.expect("a body");
+                let response = sender.send_request(request).await.expect("answered");
+                response.into_body().collect().await.expect("a body");
                 // The sender is kept: the client would like to stay.
                 std::future::pending::<()>().await;
             };
             tokio::select! {
                 ended = connection => ended.expect("closed in order"),
-                () = asking => {}
+                () = requesting => {}
             }
         };
         tokio::join!(serve_idle(server), speaking);

@@ -4,35 +4,35 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Response, StatusCode};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::dispatch::{Ask, Server};
+use super::dispatch::{AuthorizedRequest, Server};
 use super::respond::{self, Body};
 use super::route::Query;
 use super::{backend, stream};
 use api::{Key, Object, Status, kinds};
 
 /// Streams the log of one container, in WebSocket messages if the client asks for those.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     server: &Server,
-    mut ask: Ask,
+    mut request: AuthorizedRequest,
     slot: Option<OwnedSemaphorePermit>,
 ) -> Result<Response<Body>, Status> {
-    let upgrade = ask.upgrade.take();
-    stream::framed(text(server, &ask, slot).await?, upgrade, &ask.headers)
+    let upgrade = request.upgrade.take();
+    stream::framed(text(server, &request, slot).await?, upgrade, &request.headers)
 }
 
 async fn text(
     server: &Server,
-    ask: &Ask,
+    request: &AuthorizedRequest,
     slot: Option<OwnedSemaphorePermit>,
 ) -> Result<Response<Body>, Status> {
-    let (Some(namespace), Some(name)) = (&ask.target.namespace, &ask.target.name) else {
+    let (Some(namespace), Some(name)) = (&request.target.namespace, &request.target.name) else {
         return Err(Status::no_such_path());
     };
     let pod = server.registry.get(&kinds::POD, &Key::namespaced(namespace, name)).await?;
-    let container = container(&pod, ask.query.get("container"))?;
-    let wanted = query(&ask.query)?;
+    let container = container(&pod, request.query.get("container"))?;
+    let options = kubelet_query(&request.query)?;
     let Some(node) = pod.text("/spec/nodeName").filter(|node| !node.is_empty()) else {
-        // Not scheduled: nothing has been said yet, as upstream.
+        // An unscheduled pod has an empty log, as upstream.
         return Ok(respond::bytes(StatusCode::OK, "text/plain", ""));
     };
     let node = match server.registry.get(&kinds::NODE, &Key::cluster(node)).await {
@@ -41,8 +41,8 @@ async fn text(
         }
         other => other?,
     };
-    let path = format!("/containerLogs/{namespace}/{name}/{container}{wanted}");
-    let log = backend::ask_kubelet(server, &node, &path, HeaderMap::new(), StatusCode::OK).await?;
+    let path = format!("/containerLogs/{namespace}/{name}/{container}{options}");
+    let log = backend::call_kubelet(server, &node, &path, HeaderMap::new(), StatusCode::OK).await?;
     let mut response = Response::new(log.relay(server, None, slot).into_body());
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
@@ -51,7 +51,7 @@ async fn text(
 }
 
 /// The container meant: the named one, or the only one.
-pub(super) fn container(pod: &Object, asked: Option<&str>) -> Result<String, Status> {
+pub(super) fn container(pod: &Object, requested: Option<&str>) -> Result<String, Status> {
     let names = |list: &str| -> Vec<String> {
         let items = pod.items(list).iter();
         items.filter_map(|one| one.get("name")?.as_str().map(str::to_owned)).collect()
@@ -59,10 +59,10 @@ pub(super) fn container(pod: &Object, asked: Option<&str>) -> Result<String, Sta
     let lists =
         ["/spec/initContainers", "/spec/containers", "/spec/ephemeralContainers"].map(names);
     let (all, pod) = (lists.concat(), pod.name());
-    match (asked, &lists[1][..]) {
-        (Some(asked), _) if all.iter().any(|one| one == asked) => Ok(asked.to_owned()),
-        (Some(asked), _) => {
-            Err(Status::bad_request(format!("container {asked} is not valid for pod {pod}")))
+    match (requested, &lists[1][..]) {
+        (Some(requested), _) if all.iter().any(|one| one == requested) => Ok(requested.to_owned()),
+        (Some(requested), _) => {
+            Err(Status::bad_request(format!("container {requested} is not valid for pod {pod}")))
         }
         (None, [only]) => Ok(only.clone()),
         (None, _) => Err(Status::bad_request(format!(
@@ -73,15 +73,15 @@ pub(super) fn container(pod: &Object, asked: Option<&str>) -> Result<String, Sta
 }
 
 /// The query for the kubelet: the options it knows, checked and written anew.
-fn query(asked: &Query) -> Result<String, Status> {
+fn kubelet_query(requested: &Query) -> Result<String, Status> {
     let mut pairs = Vec::new();
     for flag in ["follow", "previous", "timestamps"] {
-        if asked.flag(flag) {
+        if requested.flag(flag) {
             pairs.push(format!("{flag}=true"));
         }
     }
     for (name, least) in [("tailLines", 0), ("limitBytes", 1), ("sinceSeconds", 1)] {
-        let number = asked.number(name).map_err(|why| Status::bad_request(why.to_string()))?;
+        let number = requested.number(name).map_err(|why| Status::bad_request(why.to_string()))?;
         match number {
             Some(number) if number < least => {
                 let bound = if least == 0 { "or equal to 0" } else { "0" };
@@ -93,8 +93,8 @@ fn query(asked: &Query) -> Result<String, Status> {
             None => {}
         }
     }
-    if let Some(text) = asked.get("sinceTime") {
-        if asked.get("sinceSeconds").is_some() {
+    if let Some(text) = requested.get("sinceTime") {
+        if requested.get("sinceSeconds").is_some() {
             return Err(invalid(
                 "sinceTime: Forbidden: at most one of `sinceTime` or `sinceSeconds` may be specified",
             ));
@@ -103,7 +103,7 @@ fn query(asked: &Query) -> Result<String, Status> {
             .ok_or_else(|| invalid(&format!("sinceTime: Invalid value: {text:?}")))?;
         pairs.push(format!("sinceTime={}", api::time::seconds(since).replace(':', "%3A")));
     }
-    match asked.get("stream") {
+    match requested.get("stream") {
         None | Some("All") => {}
         Some(_) => {
             return Err(invalid("stream: Forbidden: may not be specified"));
@@ -149,16 +149,16 @@ mod tests {
 
     #[test]
     fn the_query_is_checked_and_written_anew() {
-        let ask = |text: &str| query(&Query::parse(text).expect("well formed"));
-        assert_eq!(ask(""), Ok(String::new()));
+        let forwarded = |text: &str| kubelet_query(&Query::parse(text).expect("well formed"));
+        assert_eq!(forwarded(""), Ok(String::new()));
         assert_eq!(
-            ask("follow=true&tailLines=0&x=%0d%0a&sinceSeconds=5&container=a"),
+            forwarded("follow=true&tailLines=0&x=%0d%0a&sinceSeconds=5&container=a"),
             Ok("?follow=true&tailLines=0&sinceSeconds=5".into())
         );
-        assert_eq!(ask("tailLines=-1").expect_err("negative").code, 422);
-        assert_eq!(ask("limitBytes=x").expect_err("no number").code, 400);
+        assert_eq!(forwarded("tailLines=-1").expect_err("negative").code, 422);
+        assert_eq!(forwarded("limitBytes=x").expect_err("no number").code, 400);
         assert_eq!(
-            ask("sinceSeconds=1&sinceTime=2026-01-01T00:00:00Z").expect_err("both").code,
+            forwarded("sinceSeconds=1&sinceTime=2026-01-01T00:00:00Z").expect_err("both").code,
             422
         );
     }

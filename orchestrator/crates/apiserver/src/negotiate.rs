@@ -1,4 +1,4 @@
-//! Which form an answer takes, from the `Accept` header.
+//! Content negotiation by the `Accept` header.
 //!
 //! Kubernetes puts a transformation into the media type: `application/json;as=Table;g=meta.k8s.io;
 //! v=v1` asks for the same list as a table. A clause is served only if every parameter of it is
@@ -8,7 +8,7 @@
 //!
 //! Objects and lists can be had in YAML. Other documents are JSON under that name, which is YAML too.
 
-/// What the answer holds.
+/// The content of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Form {
     /// The object or list itself.
@@ -23,7 +23,7 @@ pub(crate) enum Form {
     Discovery,
 }
 
-/// A served clause: what the answer holds and how it is spelt.
+/// The result of negotiation: the response's form and media type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Negotiated {
     pub(crate) form: Form,

@@ -1,7 +1,7 @@
 //! ID tokens of an OpenID Connect provider.
 //!
-//! The provider's keys are fetched when a token is first seen that none of the known ones signed,
-//! and again after an hour. A provider that is away keeps nobody out whose key is known.
+//! The provider's keys are fetched when no known key verifies a token, and again after an hour.
+//! While the provider is unreachable, tokens that a known key signed are still accepted.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -18,13 +18,13 @@ use registry::Actor;
 /// No token makes us ask the provider more often than this.
 const FETCH_PAUSE: Duration = Duration::from_secs(5);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// A key that the provider withdrew is believed for so long.
+/// How long a key is still accepted after the provider has withdrawn it.
 const KEYS_AGE_MAX: Duration = Duration::from_hours(1);
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 /// How far the provider's clock may be ahead.
 const LEEWAY_SECONDS: f64 = 300.0;
 
-/// Which tokens are believed, and whom they stand for.
+/// Which ID tokens are accepted, and how their claims map to a user.
 #[derive(Debug, Clone, Default)]
 pub struct OidcConfig {
     /// The provider's URL, as its tokens name it.
@@ -35,11 +35,11 @@ pub struct OidcConfig {
     pub algorithms: Vec<String>,
     /// The claim that names the user.
     pub username_claim: String,
-    /// What is put before that name.
+    /// The prefix of that name.
     pub username_prefix: String,
     /// The claim that names the groups.
     pub groups_claim: Option<String>,
-    /// What is put before each group.
+    /// The prefix of each group.
     pub groups_prefix: String,
     /// Claims that must have these values.
     pub required: Vec<(String, String)>,
@@ -51,8 +51,8 @@ pub struct Oidc {
     config: OidcConfig,
     client: reqwest::Client,
     keys: Mutex<Arc<Value>>,
-    /// When the provider was last asked; held while it is.
-    asked: tokio::sync::Mutex<Option<Instant>>,
+    /// When the keys were last fetched; locked during a fetch.
+    last_fetch: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl Oidc {
@@ -72,8 +72,8 @@ impl Oidc {
             // A proxy has a loopback of its own.
             client = client.no_proxy();
         }
-        let (keys, asked) = Default::default();
-        Ok(Self { config, client: client.build()?, keys, asked })
+        let (keys, last_fetch) = Default::default();
+        Ok(Self { config, client: client.build()?, keys, last_fetch })
     }
 
     /// Whether a token says that it is this provider's.
@@ -81,7 +81,7 @@ impl Oidc {
         token.issuer() == self.config.issuer
     }
 
-    /// Whom such a token stands for.
+    /// Verifies a token of this provider and returns its user.
     pub(super) async fn verify(&self, token: &Jwt<'_>) -> Result<Actor, String> {
         if !self.config.algorithms.iter().any(|known| known == token.algorithm()) {
             return Err("id token signed with unsupported algorithm".to_owned());
@@ -90,29 +90,29 @@ impl Oidc {
             let keys = Arc::clone(&self.keys.lock().unwrap_or_else(PoisonError::into_inner));
             token.verify(list(&keys["keys"]))
         };
-        if let Ok(mut asked) = self.asked.try_lock() {
-            self.refresh(&mut asked, KEYS_AGE_MAX).await;
+        if let Ok(mut last_fetch) = self.last_fetch.try_lock() {
+            self.refresh(&mut last_fetch, KEYS_AGE_MAX).await;
         }
         let mut claims = verified();
         if claims.is_none() {
-            self.refresh(&mut *self.asked.lock().await, FETCH_PAUSE).await;
+            self.refresh(&mut *self.last_fetch.lock().await, FETCH_PAUSE).await;
             claims = verified();
         }
         let now = jiff::Timestamp::now().as_duration().as_secs_f64();
         self.config.user(claims.ok_or("failed to verify id token signature")?, now)
     }
 
-    async fn refresh(&self, asked: &mut Option<Instant>, older_than: Duration) {
-        if asked.is_some_and(|at| at.elapsed() < older_than) {
+    async fn refresh(&self, last_fetch: &mut Option<Instant>, older_than: Duration) {
+        if last_fetch.is_some_and(|at| at.elapsed() < older_than) {
             return;
         }
-        // Also before: the request that waits here may be given up.
-        *asked = Some(Instant::now());
+        // Set before the fetch too, because the request that waits here may be cancelled.
+        *last_fetch = Some(Instant::now());
         match self.fetch_keys().await {
             Ok(keys) => *self.keys.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(keys),
             Err(error) => logging::warn!("cannot fetch the keys of the OIDC provider: {error:#}"),
         }
-        *asked = Some(Instant::now());
+        *last_fetch = Some(Instant::now());
     }
 
     async fn fetch_keys(&self) -> anyhow::Result<Value> {
@@ -123,9 +123,9 @@ impl Oidc {
     }
 
     async fn fetch(&self, url: &str) -> anyhow::Result<Value> {
-        let (mut answer, mut body) =
+        let (mut response, mut body) =
             (self.client.get(url).send().await?.error_for_status()?, Vec::new());
-        while let Some(chunk) = answer.chunk().await? {
+        while let Some(chunk) = response.chunk().await? {
             body.extend(chunk);
             ensure!(body.len() <= DOCUMENT_BYTES_MAX, "{url} is too large");
         }

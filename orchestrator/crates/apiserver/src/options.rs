@@ -1,14 +1,14 @@
-//! Queries and `DeleteOptions`, read into what the registry takes.
+//! Parses query parameters and `DeleteOptions` into the registry's options.
 //!
-//! An option that is understood is honoured; one that is not built is refused. What Kubernetes
-//! refuses, it refuses with 422 and the name of the option, and so do we.
+//! An option that is not implemented is refused, never ignored. As in Kubernetes, an invalid option
+//! gets a 422 with its name.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::body;
-use super::dispatch::Ask;
+use super::dispatch::AuthorizedRequest;
 use super::route::Query;
 use api::limits::REQUEST_TIMEOUT;
 use api::schema::{self, FieldValidation};
@@ -23,7 +23,7 @@ const MANAGER_MAX: usize = 128;
 
 /// What the options of a deletion are called.
 const DELETE: &str = "DeleteOptions";
-/// Asks to remove what is stored in an object's place though it is no object.
+/// The option that deletes a stored value which cannot be decoded.
 const IGNORE_READ_ERROR: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
 
 /// How long a request may take: `timeout` can only shorten the limit.
@@ -34,15 +34,17 @@ pub(crate) fn timeout(query: &Query) -> Result<Duration, Status> {
             "invalid timeout specified in the request URL - time: invalid duration {text:?}"
         ))
     })?;
-    let asked = Duration::try_from_secs_f64(seconds).ok().filter(|asked| !asked.is_zero());
-    Ok(asked.map_or(REQUEST_TIMEOUT, |asked| asked.min(REQUEST_TIMEOUT)))
+    let requested =
+        Duration::try_from_secs_f64(seconds).ok().filter(|requested| !requested.is_zero());
+    Ok(requested.map_or(REQUEST_TIMEOUT, |requested| requested.min(REQUEST_TIMEOUT)))
 }
 
 /// [`write()`] for a whole request: without a field manager, the product in its `User-Agent` is one.
-pub(crate) fn write_of(ask: &Ask, what: &str) -> Result<WriteOptions, Status> {
-    let mut options = WriteOptions { warnings: ask.warnings.clone(), ..write(&ask.query, what)? };
+pub(crate) fn write_of(request: &AuthorizedRequest, what: &str) -> Result<WriteOptions, Status> {
+    let mut options =
+        WriteOptions { warnings: request.warnings.clone(), ..write(&request.query, what)? };
     options.field_manager.get_or_insert_with(|| {
-        let agent = ask.headers.get(http::header::USER_AGENT).and_then(|one| one.to_str().ok());
+        let agent = request.headers.get(http::header::USER_AGENT).and_then(|one| one.to_str().ok());
         let product = agent.and_then(|agent| agent.split('/').next()).filter(|one| !one.is_empty());
         product
             .unwrap_or("unknown")
@@ -55,19 +57,19 @@ pub(crate) fn write_of(ask: &Ask, what: &str) -> Result<WriteOptions, Status> {
 }
 
 /// Options of a patch, which is a server-side apply or not.
-pub(crate) fn patch(ask: &Ask, applies: bool) -> Result<WriteOptions, Status> {
+pub(crate) fn patch(request: &AuthorizedRequest, applies: bool) -> Result<WriteOptions, Status> {
     const WHAT: &str = "PatchOptions";
-    if applies && ask.query.get("fieldManager").is_none() {
+    if applies && request.query.get("fieldManager").is_none() {
         return Err(Status::invalid_options(WHAT, |causes| {
             causes.required(&Path::root("fieldManager"), "is required for apply patch")
         }));
     }
-    if !applies && ask.query.get("force").is_some() {
+    if !applies && request.query.get("force").is_some() {
         return Err(Status::invalid_options(WHAT, |causes| {
             causes.forbidden(&Path::root("force"), "may not be specified for non-apply patch")
         }));
     }
-    Ok(WriteOptions { force: ask.query.flag("force"), ..write_of(ask, WHAT)? })
+    Ok(WriteOptions { force: request.query.flag("force"), ..write_of(request, WHAT)? })
 }
 
 /// Options of create, update and patch; `what` is their name, as `CreateOptions`.
@@ -182,40 +184,40 @@ fn selector(kind: &Kind, query: &Query) -> Result<Selector, Status> {
 }
 
 /// Options of a deletion: a `DeleteOptions` body, or else the query.
-pub(crate) fn delete(kind: &Kind, ask: &Ask) -> Result<DeleteOptions, Status> {
-    let mut sent = if ask.body.is_empty() {
-        delete_query(ask)?
+pub(crate) fn delete(kind: &Kind, request: &AuthorizedRequest) -> Result<DeleteOptions, Status> {
+    let mut sent = if request.body.is_empty() {
+        delete_query(request)?
     } else {
-        body::decode(&body::media_type(&ask.headers), &ask.body)?.0
+        body::decode(&body::media_type(&request.headers), &request.body)?.0
     };
     if !sent.is_null() {
         schema::unknown_fields(schema::DELETE_OPTIONS, &mut sent).map_err(Status::bad_request)?;
     }
-    let mut options = DeleteOptions { warnings: ask.warnings.clone(), ..delete_body(&sent)? };
-    if options.ignore_read_error && ask.target.name.is_none() {
+    let mut options = DeleteOptions { warnings: request.warnings.clone(), ..delete_body(&sent)? };
+    if options.ignore_read_error && request.target.name.is_none() {
         let why = "is not allowed with DELETECOLLECTION, try again after removing the option";
         return Err(Status::invalid_options(DELETE, |causes| {
             causes.invalid(&Path::root(IGNORE_READ_ERROR), true, why)
         }));
     }
     if let Some(warning) = kind.strategy().delete_warning(&options) {
-        ask.warnings.add(warning);
+        request.warnings.add(warning);
     }
-    options.dry_run |= dry_run(DELETE, ask.query.all("dryRun"))?;
+    options.dry_run |= dry_run(DELETE, request.query.all("dryRun"))?;
     if options.grace_period_seconds.is_some_and(|seconds| seconds < 0) {
-        // As upstream: less than nothing means one second.
+        // As upstream, a negative grace period means one second.
         options.grace_period_seconds = Some(1);
     }
     Ok(options)
 }
 
 /// The body that the query of a deletion stands for.
-fn delete_query(ask: &Ask) -> Result<Value, Status> {
-    let query = &ask.query;
+fn delete_query(request: &AuthorizedRequest) -> Result<Value, Status> {
+    let query = &request.query;
     let grace =
         query.number("gracePeriodSeconds").map_err(|why| Status::bad_request(why.to_string()))?;
     // Of a collection, `resourceVersion` is that of the list.
-    let precondition = |name| query.get(name).filter(|_| ask.target.name.is_some());
+    let precondition = |name| query.get(name).filter(|_| request.target.name.is_some());
     Ok(json!({
         "gracePeriodSeconds": grace,
         "propagationPolicy": query.get("propagationPolicy"),

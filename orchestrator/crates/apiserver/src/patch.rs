@@ -2,8 +2,8 @@
 
 use http::{Response, StatusCode};
 
-use super::dispatch::{Ask, Server};
-use super::present::Shape;
+use super::dispatch::{AuthorizedRequest, Server};
+use super::present::ResponseFormat;
 use super::resource::{key, terminating};
 use super::respond::{self, Body};
 use super::{body, options};
@@ -18,32 +18,37 @@ pub(super) const MERGE: &str = "application/merge-patch+json";
 pub(super) const STRATEGIC: &str = "application/strategic-merge-patch+json";
 pub(super) const APPLY: &str = "application/apply-patch+yaml";
 
-/// How often an apply follows others who create and delete its object meanwhile.
+/// Attempts of an apply while other writers keep creating and deleting its object.
 const ATTEMPTS_MAX: usize = 8;
 
 /// Patches the object that the path names.
-pub(super) async fn answer(
+pub(super) async fn handle(
     server: &Server,
     kind: &Kind,
     part: Part,
-    ask: Ask,
+    request: AuthorizedRequest,
 ) -> Result<Response<Body>, Status> {
-    let shape = Shape::of_part(&ask, kind, part)?;
-    let media = body::media_type(&ask.headers);
-    let options = options::patch(&ask, media == APPLY)?;
+    let format = ResponseFormat::of_part(&request, kind, part)?;
+    let media = body::media_type(&request.headers);
+    let options = options::patch(&request, media == APPLY)?;
     let (code, object) = if media == APPLY {
-        apply(server, kind, part, &ask, &options).await?
+        apply(server, kind, part, &request, &options).await?
     } else {
-        let (patch, key) = (document(kind, &media, &ask, &options)?, key(kind, &ask)?);
+        let (patch, key) = (document(kind, &media, &request, &options)?, key(kind, &request)?);
         (
             StatusCode::OK,
-            server.registry.patch(&ask.actor, kind, &key, part, &patch, &options).await?,
+            server.registry.patch(&request.actor, kind, &key, part, &patch, &options).await?,
         )
     };
-    Ok(respond::value(code, &shape.one(part.kind(kind), object), shape.spelling))
+    Ok(respond::value(code, &format.one(part.kind(kind), object), format.encoding))
 }
 
-fn document(kind: &Kind, media: &str, ask: &Ask, options: &WriteOptions) -> Result<Patch, Status> {
+fn document(
+    kind: &Kind,
+    media: &str,
+    request: &AuthorizedRequest,
+    options: &WriteOptions,
+) -> Result<Patch, Status> {
     // Custom resources have no patch strategies.
     let built_in = kind.strategy().custom().is_none();
     let of = match media {
@@ -58,9 +63,9 @@ fn document(kind: &Kind, media: &str, ask: &Ask, options: &WriteOptions) -> Resu
             )));
         }
     };
-    let (document, twice) = body::decode("application/json", &ask.body)?;
-    let complaints = body::complaints("application/json", &ask.body, twice, Vec::new());
-    let warnings = options.field_validation.judge(complaints);
+    let (document, twice) = body::decode("application/json", &request.body)?;
+    let strict_errors = body::strict_errors("application/json", &request.body, twice, Vec::new());
+    let warnings = options.field_validation.judge(strict_errors);
     let warnings = warnings.map_err(|why| Status::invalid_patch(&document, &why))?;
     warnings.into_iter().for_each(|warning| options.warnings.add(warning));
     Ok(of(document))
@@ -71,17 +76,17 @@ async fn apply(
     server: &Server,
     kind: &Kind,
     part: Part,
-    ask: &Ask,
+    request: &AuthorizedRequest,
     options: &WriteOptions,
 ) -> Result<(StatusCode, Object), Status> {
-    let (config, key) = (configuration(ask, options)?, key(kind, ask)?);
-    let (registry, actor) = (&server.registry, &ask.actor);
+    let (config, key) = (configuration(request, options)?, key(kind, request)?);
+    let (registry, actor) = (&server.registry, &request.actor);
     for _ in 0..ATTEMPTS_MAX {
         match registry.apply(actor, kind, &key, part, &config, options).await {
             Err(status) if status.is_not_found() && part == Part::Main => {}
             done => return Ok((StatusCode::OK, done?)),
         }
-        may_create(server, kind, ask).await?;
+        may_create(server, kind, request).await?;
         match registry.create_applied(actor, kind, &key, &config, options).await {
             Err(status) if status.is_already_exists() => {}
             done => return Ok((StatusCode::CREATED, done?)),
@@ -90,24 +95,31 @@ async fn apply(
     Err(Status::modified(kind, &key.name))
 }
 
-pub(super) async fn may_create(server: &Server, kind: &Kind, ask: &Ask) -> Result<(), Status> {
+pub(super) async fn may_create(
+    server: &Server,
+    kind: &Kind,
+    request: &AuthorizedRequest,
+) -> Result<(), Status> {
     if !kind.verbs.contains(&"create") {
-        return Err(terminating(kind, ask));
+        return Err(terminating(kind, request));
     }
-    let [namespace, name] =
-        [&ask.target.namespace, &ask.target.name].map(|part| part.as_deref().unwrap_or_default());
-    server.authorizer.require(&ask.actor, &Attributes::on("create", kind, namespace, name)).await
+    let [namespace, name] = [&request.target.namespace, &request.target.name]
+        .map(|part| part.as_deref().unwrap_or_default());
+    server
+        .authorizer
+        .require(&request.actor, &Attributes::on("create", kind, namespace, name))
+        .await
 }
 
-fn configuration(ask: &Ask, options: &WriteOptions) -> Result<Object, Status> {
+fn configuration(request: &AuthorizedRequest, options: &WriteOptions) -> Result<Object, Status> {
     // Programs send JSON under this name, which is much cheaper to read than YAML.
-    let json = body::decode("application/json", &ask.body);
-    let (value, twice) = json.or_else(|_| body::decode("application/yaml", &ask.body))?;
-    let mut line = twice.first().and_then(|_| body::line_of_duplicate(&ask.body));
+    let json = body::decode("application/json", &request.body);
+    let (value, twice) = json.or_else(|_| body::decode("application/yaml", &request.body))?;
+    let mut line = twice.first().and_then(|_| body::line_of_duplicate(&request.body));
     for path in twice {
         let key = path.rsplit('.').next().unwrap_or_default();
-        let place = line.take().map_or_else(|| path.clone(), |line| format!("line {line}"));
-        let why = format!("{place}: key {key:?} already set in map");
+        let location = line.take().map_or_else(|| path.clone(), |line| format!("line {line}"));
+        let why = format!("{location}: key {key:?} already set in map");
         match options.field_validation {
             FieldValidation::Ignore => {}
             FieldValidation::Warn => options.warnings.add(why),

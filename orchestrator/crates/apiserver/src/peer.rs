@@ -1,12 +1,12 @@
-//! Who is at the other end of a connection, and whether it may stay.
+//! The client of a connection, and the limits on connections.
 //!
-//! A connection costs memory before anybody has proved anything. So those who have proved nothing
-//! share [`UNAUTHENTICATED_MAX`] places, and when these are taken, the next one gets the place of the one
-//! that has been there longest: nobody is kept out by connections that do nothing. Who proves an
-//! identity, by a certificate or with its first request, leaves the strangers and cannot be driven
-//! out by them, unless [`CONNECTIONS_MAX`] others did so before.
+//! A connection uses memory before it is authenticated. So unauthenticated connections share
+//! [`UNAUTHENTICATED_MAX`] slots, and when these are taken, a new connection evicts the oldest:
+//! idle connections cannot lock clients out. A connection that authenticates, by a certificate or
+//! with its first request, is not evicted for unauthenticated ones, unless all [`CONNECTIONS_MAX`]
+//! authenticated slots are taken.
 //!
-//! Whoever it is, a connection on which nothing is asked for [`IDLE_TIMEOUT`] ends, as upstream.
+//! Any connection without a request for [`IDLE_TIMEOUT`] is closed, as upstream.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,125 +17,135 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::identity::Proof;
+use super::identity::ClientCert;
 use api::limits::{CONNECTIONS_MAX, IDLE_TIMEOUT, UNAUTHENTICATED_MAX};
 
-/// The places of all connections.
+/// The slots for authenticated and unauthenticated connections.
 #[derive(Debug)]
-pub(super) struct Places {
-    strangers: Mutex<Strangers>,
-    strangers_max: usize,
-    known: Arc<Semaphore>,
+pub(super) struct ConnectionLimiter {
+    unauthenticated: Mutex<Unauthenticated>,
+    unauthenticated_max: usize,
+    authenticated: Arc<Semaphore>,
     idle: Duration,
 }
 
-/// By number of arrival, with what ends each of them.
+/// The unauthenticated connections in order of arrival, each with the token that evicts it.
 #[derive(Debug, Default)]
-struct Strangers {
+struct Unauthenticated {
     present: BTreeMap<u64, CancellationToken>,
     last: u64,
 }
 
-impl Places {
+impl ConnectionLimiter {
     pub(super) fn new() -> Arc<Self> {
         Self::with(UNAUTHENTICATED_MAX, CONNECTIONS_MAX, IDLE_TIMEOUT)
     }
 
-    pub(super) fn with(strangers_max: usize, known_max: usize, idle: Duration) -> Arc<Self> {
-        let known = Arc::new(Semaphore::new(known_max));
-        Arc::new(Self { strangers: Mutex::default(), strangers_max, known, idle })
+    pub(super) fn with(
+        unauthenticated_max: usize,
+        authenticated_max: usize,
+        idle: Duration,
+    ) -> Arc<Self> {
+        let authenticated = Arc::new(Semaphore::new(authenticated_max));
+        Arc::new(Self {
+            unauthenticated: Mutex::default(),
+            unauthenticated_max,
+            authenticated,
+            idle,
+        })
     }
 
-    fn strangers(&self) -> MutexGuard<'_, Strangers> {
-        self.strangers.lock().expect("no code panics while it holds the list")
+    fn unauthenticated(&self) -> MutexGuard<'_, Unauthenticated> {
+        self.unauthenticated.lock().expect("no code panics while it holds the list")
     }
 
-    /// A place for a new connection.
-    pub(super) fn take(self: &Arc<Self>) -> Place {
-        let mut strangers = self.strangers();
-        strangers.last += 1;
-        let (number, ended) = (strangers.last, CancellationToken::new());
-        strangers.present.insert(number, ended.clone());
-        if strangers.present.len() > self.strangers_max
-            && let Some((_, longest)) = strangers.present.pop_first()
+    /// A slot for a new connection, which may evict the oldest unauthenticated one.
+    pub(super) fn take(self: &Arc<Self>) -> ConnectionSlot {
+        let mut unauthenticated = self.unauthenticated();
+        unauthenticated.last += 1;
+        let (number, ended) = (unauthenticated.last, CancellationToken::new());
+        unauthenticated.present.insert(number, ended.clone());
+        if unauthenticated.present.len() > self.unauthenticated_max
+            && let Some((_, oldest)) = unauthenticated.present.pop_first()
         {
-            longest.cancel();
+            oldest.cancel();
         }
-        Place { number, ended, known: Mutex::default(), all: Arc::clone(self) }
+        ConnectionSlot { number, ended, authenticated: Mutex::default(), all: Arc::clone(self) }
     }
 }
 
-/// The place of one connection, given back when it is dropped.
+/// The slot of one connection, released on drop.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct ConnectionSlot {
     number: u64,
     ended: CancellationToken,
-    known: Mutex<Option<OwnedSemaphorePermit>>,
-    all: Arc<Places>,
+    authenticated: Mutex<Option<OwnedSemaphorePermit>>,
+    all: Arc<ConnectionLimiter>,
 }
 
-impl Place {
-    /// Resolves when somebody else gets the place.
-    pub(super) async fn lost(&self) {
+impl ConnectionSlot {
+    /// Resolves when the connection is evicted.
+    pub(super) async fn evicted(&self) {
         self.ended.cancelled().await;
     }
 
-    fn keep(&self) {
-        let mut known = self.known.lock().expect("no code panics while it holds the place");
-        if known.is_none()
-            && let Ok(permit) = self.all.known.clone().try_acquire_owned()
+    fn promote(&self) {
+        let mut authenticated =
+            self.authenticated.lock().expect("no code panics while it holds the place");
+        if authenticated.is_none()
+            && let Ok(permit) = self.all.authenticated.clone().try_acquire_owned()
         {
-            *known = Some(permit);
-            self.all.strangers().present.remove(&self.number);
+            *authenticated = Some(permit);
+            self.all.unauthenticated().present.remove(&self.number);
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.all.strangers().present.remove(&self.number);
+        self.all.unauthenticated().present.remove(&self.number);
     }
 }
 
 /// The other end of a connection.
 #[derive(Debug)]
 pub(crate) struct Peer {
-    /// What its certificate is worth.
-    pub(crate) proof: Proof,
+    /// The result of verifying its certificate.
+    pub(crate) client_cert: ClientCert,
     /// Where the connection comes from.
     pub(crate) address: Option<std::net::IpAddr>,
-    place: Place,
+    slot: ConnectionSlot,
     requests: Arc<Requests>,
 }
 
 impl Peer {
-    pub(super) fn new(proof: Proof, place: Place) -> Self {
-        let peer = Self { proof, address: None, place, requests: Arc::default() };
-        if matches!(peer.proof, Proof::Good { .. }) {
-            peer.recognised();
+    pub(super) fn new(client_cert: ClientCert, slot: ConnectionSlot) -> Self {
+        let peer = Self { client_cert, address: None, slot, requests: Arc::default() };
+        if matches!(peer.client_cert, ClientCert::Valid { .. }) {
+            peer.mark_authenticated();
         }
         peer
     }
 
-    /// Tells that a request has proved who is asking.
-    pub(crate) fn recognised(&self) {
-        self.place.keep();
+    /// Records that the connection has authenticated, which protects it from eviction.
+    pub(crate) fn mark_authenticated(&self) {
+        self.slot.promote();
     }
 
-    /// Counts a request until what is returned is dropped.
-    pub(super) fn request(&self) -> Running {
+    /// Counts a request as running until the guard is dropped.
+    pub(super) fn request(&self) -> RequestGuard {
         self.requests.running.fetch_add(1, Ordering::SeqCst);
-        Running(Arc::clone(&self.requests))
+        RequestGuard(Arc::clone(&self.requests))
     }
 
-    /// Resolves when somebody else gets the connection's place.
-    pub(super) async fn displaced(&self) {
-        self.place.lost().await;
+    /// Resolves when the connection is evicted.
+    pub(super) async fn evicted(&self) {
+        self.slot.evicted().await;
     }
 
-    /// Resolves when nothing was asked for too long.
+    /// Resolves when the connection has had no request for the idle timeout.
     pub(super) async fn idle(&self) {
-        self.requests.idle(self.place.all.idle).await;
+        self.requests.idle(self.slot.all.idle).await;
     }
 }
 
@@ -151,7 +161,7 @@ impl Requests {
         self.ended.lock().expect("no code panics while it holds the time")
     }
 
-    /// Looks only when the time may be up, so that requests cost no wake-up and no timer.
+    /// Wakes only when the timeout may have passed, so that requests cost no wake-up and no timer.
     async fn idle(&self, longest: Duration) {
         let mut idle = Duration::ZERO;
         while idle < longest {
@@ -164,11 +174,11 @@ impl Requests {
     }
 }
 
-/// A request that is being answered.
+/// Counts a request as running until it is dropped.
 #[derive(Debug)]
-pub(super) struct Running(Arc<Requests>);
+pub(super) struct RequestGuard(Arc<Requests>);
 
-impl Drop for Running {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         *self.0.ended() = Some(Instant::now());
         self.0.running.fetch_sub(1, Ordering::SeqCst);
@@ -179,31 +189,35 @@ impl Drop for Running {
 mod tests {
     use super::*;
 
-    /// Goal: connections that say nothing keep nobody out, and drive out nobody who is known.
+    /// Goal: silent connections lock no client out, and evict no authenticated connection.
     #[test]
     fn strangers_make_room_for_each_other() {
-        let places = Places::with(2, 1, IDLE_TIMEOUT);
-        let (first, second, third) = (places.take(), places.take(), places.take());
+        let limiter = ConnectionLimiter::with(2, 1, IDLE_TIMEOUT);
+        let (first, second, third) = (limiter.take(), limiter.take(), limiter.take());
         assert!(first.ended.is_cancelled(), "the longest there goes");
-        second.keep();
-        let (fourth, fifth) = (places.take(), places.take());
+        second.promote();
+        let (fourth, fifth) = (limiter.take(), limiter.take());
         assert!(!second.ended.is_cancelled(), "who is known stays");
         assert!(third.ended.is_cancelled());
-        fourth.keep();
-        let _sixth = places.take();
+        fourth.promote();
+        let _sixth = limiter.take();
         assert!(fourth.ended.is_cancelled(), "there was no place among the known");
         drop((second, fifth));
-        fourth.keep();
-        assert_eq!(places.known.available_permits(), 0, "a place that was given back is used");
+        fourth.promote();
+        assert_eq!(
+            limiter.authenticated.available_permits(),
+            0,
+            "a place that was given back is used"
+        );
     }
 
     /// Goal: a connection is not idle while a request runs on it, however long.
     #[tokio::test]
     async fn a_request_keeps_a_connection_open() {
         let idle = Duration::from_millis(10);
-        let peer = Peer::new(Proof::Absent, Places::with(1, 1, idle).take());
+        let peer = Peer::new(ClientCert::Absent, ConnectionLimiter::with(1, 1, idle).take());
         let (running, answered) = (peer.request(), AtomicUsize::new(0));
-        let asking = async {
+        let requesting = async {
             sleep(10 * idle).await;
             answered.store(1, Ordering::SeqCst);
             drop(running);
@@ -212,6 +226,6 @@ mod tests {
             peer.idle().await;
             assert_eq!(answered.load(Ordering::SeqCst), 1);
         };
-        tokio::join!(ending, asking);
+        tokio::join!(ending, requesting);
     }
 }

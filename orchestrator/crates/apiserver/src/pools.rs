@@ -1,12 +1,12 @@
-//! What requests may take of the server, all together.
+//! Limits on requests in flight and on their memory, for all clients together.
 //!
-//! Each pool stops one way in which a few clients would keep out all others: reads and writes have
-//! places of their own, as upstream, and so have requests that stay (watches, followed logs). A
-//! write takes its place when its body is there, so a slow upload costs memory and nothing else,
-//! and the memory of all uploads is bounded too. Who finds such a pool empty is told to come back in
-//! a second.
+//! Each pool blocks one way in which a few clients could starve the others. Reads and writes have
+//! separate permits, as upstream, and so have long-running requests (watches, followed logs). A
+//! write takes its permit once its body has arrived, so a slow upload costs only memory, and the
+//! memory of all uploads is bounded too. A request that finds such a pool empty gets a 429 with
+//! `Retry-After: 1`.
 //!
-//! Lists and large bodies are worked on a few at a time; the others wait for their turn.
+//! Lists and large bodies are processed a few at a time; the others wait.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,15 +22,15 @@ use api::limits::{
     LONG_RUNNING_MAX, READS_MAX, RESERVED_MAX, WRITES_MAX,
 };
 
-/// A part of a pool, given back when it is dropped.
-pub(crate) type Share = OwnedSemaphorePermit;
+/// A permit from a pool, released on drop.
+pub(crate) type Permit = OwnedSemaphorePermit;
 
 /// The pools of one server.
 pub(crate) struct Pools {
     reads: Arc<Semaphore>,
     writes: Arc<Semaphore>,
     reserved: Arc<Semaphore>,
-    staying: Arc<Semaphore>,
+    long_running: Arc<Semaphore>,
     bodies: Arc<Semaphore>,
     lists: Arc<Semaphore>,
     decoded: Semaphore,
@@ -44,7 +44,7 @@ impl Pools {
             reads: pool(READS_MAX),
             writes: pool(WRITES_MAX),
             reserved: pool(RESERVED_MAX),
-            staying: pool(LONG_RUNNING_MAX),
+            long_running: pool(LONG_RUNNING_MAX),
             bodies: pool(BODIES_KIB_MAX),
             lists: pool(LISTS_MAX),
             decoded: Semaphore::new(DECODED_KIB_MAX),
@@ -52,61 +52,69 @@ impl Pools {
         }
     }
 
-    /// A place for a request that ends soon.
-    pub(crate) fn place(&self, verb: &str) -> Result<Share, Status> {
+    /// A permit for a request that is not long-running.
+    pub(crate) fn inflight_permit(&self, verb: &str) -> Result<Permit, Status> {
         let reads = matches!(verb, "get" | "list");
         take(if reads { &self.reads } else { &self.writes }, 1)
     }
 
-    /// A place for an administrator who has found no other.
-    pub(crate) fn reserved_place(&self) -> Result<Share, Status> {
+    /// A permit for a member of `system:masters` when the ordinary pool is empty.
+    pub(crate) fn reserved_permit(&self) -> Result<Permit, Status> {
         take(&self.reserved, 1)
     }
 
-    /// A place for a request that stays.
-    pub(crate) fn place_to_stay(&self) -> Result<Share, Status> {
-        take(&self.staying, 1)
+    /// A permit for a long-running request.
+    pub(crate) fn long_running_permit(&self) -> Result<Permit, Status> {
+        take(&self.long_running, 1)
     }
 
-    /// Room for a body that has grown to so many bytes, in place of the room it had.
-    pub(crate) fn room(&self, had: &mut Option<Share>, bytes: usize) -> Result<(), Status> {
+    /// Grows the permit in `held` to cover a body of `bytes`.
+    pub(crate) fn reserve_body_memory(
+        &self,
+        held: &mut Option<Permit>,
+        bytes: usize,
+    ) -> Result<(), Status> {
         let needed = bytes.div_ceil(1024);
-        let missing = needed.saturating_sub(had.as_ref().map_or(0, Share::num_permits));
+        let missing = needed.saturating_sub(held.as_ref().map_or(0, Permit::num_permits));
         if missing > 0 {
             let more = take(&self.bodies, missing)?;
-            match had {
-                Some(had) => had.merge(more),
-                None => *had = Some(more),
+            match held {
+                Some(held) => held.merge(more),
+                None => *held = Some(more),
             }
         }
         Ok(())
     }
 
-    /// The turn to write a long list.
-    pub(crate) async fn list(&self) -> Share {
+    /// Waits for a permit to write a long list.
+    pub(crate) async fn list_permit(&self) -> Permit {
         self.lists.clone().acquire_owned().await.expect("no pool is ever closed")
     }
 
-    /// Works on a request with a body of so many bytes. Where that may take long it happens beside
-    /// the threads that serve all connections, so that none of them waits. A request that waits, as
-    /// for a webhook, gives up its turn meanwhile.
-    pub(crate) async fn work<T>(&self, body_bytes: usize, request: impl Future<Output = T>) -> T {
+    /// Runs a request with a body of `body_bytes`. A large one is polled in `block_in_place`, so
+    /// that it does not block the threads that serve all connections. While it waits, as for a
+    /// webhook, it releases its turn.
+    pub(crate) async fn run_request<T>(
+        &self,
+        body_bytes: usize,
+        request: impl Future<Output = T>,
+    ) -> T {
         let runtime = Handle::current();
         if body_bytes < LARGE_BODY_BYTES || runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
             return request.await;
         }
         let kib = u32::try_from(body_bytes >> 10).expect("a body is bounded");
-        let _room = self.decoded.acquire_many(kib).await.expect("no pool is ever closed");
+        let _memory = self.decoded.acquire_many(kib).await.expect("no pool is ever closed");
         let (mut turns, mut request) = (PollSemaphore::new(Arc::clone(&self.large)), pin!(request));
         let in_turns = std::future::poll_fn(|context| {
-            let _turn = ready!(turns.poll_acquire(context));
+            let _permit = ready!(turns.poll_acquire(context));
             tokio::task::block_in_place(|| request.as_mut().poll(context))
         });
         in_turns.await
     }
 }
 
-fn take(pool: &Arc<Semaphore>, count: usize) -> Result<Share, Status> {
+fn take(pool: &Arc<Semaphore>, count: usize) -> Result<Permit, Status> {
     let count = u32::try_from(count).unwrap_or(u32::MAX);
     pool.clone()
         .try_acquire_many_owned(count)
@@ -131,7 +139,7 @@ mod tests {
                 begin.send(()).expect("somebody waits for it");
                 served.recv_timeout(Duration::from_secs(20))
             };
-            Pools::new().work(LARGE_BODY_BYTES, work).await
+            Pools::new().run_request(LARGE_BODY_BYTES, work).await
         });
         begun.await.expect("the work begins");
         let other = tokio::spawn(async move { serve.send(()) });
@@ -144,38 +152,40 @@ mod tests {
         let (pools, count) = (Pools::new(), LARGE_BODIES_MAX + 1);
         let all_begun = tokio::sync::Barrier::new(count);
         let request = || tokio::time::timeout(Duration::from_secs(20), all_begun.wait());
-        let requests = (0..count).map(|_| pools.work(LARGE_BODY_BYTES, request()));
+        let requests = (0..count).map(|_| pools.run_request(LARGE_BODY_BYTES, request()));
         assert!(futures_util::future::join_all(requests).await.iter().all(Result::is_ok));
     }
 
     #[test]
     fn watches_and_reads_have_limits_of_their_own() {
         let pools = Pools::new();
-        let watches: Vec<Share> = std::iter::from_fn(|| pools.place_to_stay().ok()).collect();
-        let reads: Vec<Share> = std::iter::from_fn(|| pools.place("list").ok()).collect();
+        let watches: Vec<Permit> =
+            std::iter::from_fn(|| pools.long_running_permit().ok()).collect();
+        let reads: Vec<Permit> =
+            std::iter::from_fn(|| pools.inflight_permit("list").ok()).collect();
         assert_eq!((watches.len(), reads.len()), (LONG_RUNNING_MAX, READS_MAX));
-        assert_eq!(pools.place_to_stay().expect_err("full").code, 429);
+        assert_eq!(pools.long_running_permit().expect_err("full").code, 429);
     }
 
     #[test]
     fn writes_keep_no_reader_out() {
         let pools = Pools::new();
-        let writes: Vec<Share> =
-            (0..WRITES_MAX).map(|_| pools.place("create").expect("room")).collect();
-        assert_eq!(pools.place("patch").expect_err("full").code, 429);
-        assert!(pools.place("get").is_ok() && pools.place("list").is_ok());
+        let writes: Vec<Permit> =
+            (0..WRITES_MAX).map(|_| pools.inflight_permit("create").expect("room")).collect();
+        assert_eq!(pools.inflight_permit("patch").expect_err("full").code, 429);
+        assert!(pools.inflight_permit("get").is_ok() && pools.inflight_permit("list").is_ok());
         drop(writes);
-        assert!(pools.place("patch").is_ok());
+        assert!(pools.inflight_permit("patch").is_ok());
     }
 
     #[test]
     fn bodies_take_what_they_hold() {
         let pools = Pools::new();
         let mut slow = None;
-        pools.room(&mut slow, 1).expect("room");
-        pools.room(&mut slow, 1000).expect("room");
-        assert_eq!(slow.as_ref().map(Share::num_permits), Some(1), "a slow upload costs little");
-        pools.room(&mut slow, BODIES_KIB_MAX << 10).expect("room");
-        assert_eq!(pools.room(&mut None, 1).expect_err("full").code, 429);
+        pools.reserve_body_memory(&mut slow, 1).expect("room");
+        pools.reserve_body_memory(&mut slow, 1000).expect("room");
+        assert_eq!(slow.as_ref().map(Permit::num_permits), Some(1), "a slow upload costs little");
+        pools.reserve_body_memory(&mut slow, BODIES_KIB_MAX << 10).expect("room");
+        assert_eq!(pools.reserve_body_memory(&mut None, 1).expect_err("full").code, 429);
     }
 }

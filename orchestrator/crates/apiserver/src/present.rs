@@ -4,29 +4,29 @@ use http::{Response, StatusCode};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::dispatch::{Ask, negotiated};
+use super::dispatch::{AuthorizedRequest, negotiated};
 use super::negotiate::{Form, YAML};
-use super::respond::{self, Body, Spelling};
+use super::respond::{self, Body, Encoding};
 use api::table::{self, Include};
 use api::{Kind, Object, Status};
 use registry::protobuf::encode;
 use registry::{Item, ListEnd, Part};
 
-/// The form of an answer, and how much of each object a table carries.
+/// The form and encoding of a response, and how much of each object a table carries.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Shape {
-    pub(crate) spelling: Spelling,
+pub(crate) struct ResponseFormat {
+    pub(crate) encoding: Encoding,
     form: Form,
     include: Include,
     /// Of `meta.k8s.io`, the client knows only `v1beta1`.
     beta: bool,
 }
 
-impl Shape {
-    /// What the request asks for among the possible forms.
-    pub(crate) fn of(ask: &Ask, forms: &[Form]) -> Result<Self, Status> {
-        let (form, spelling) = ask.form(forms)?;
-        let include = match ask.query.get("includeObject") {
+impl ResponseFormat {
+    /// Negotiates the format among `forms`.
+    pub(crate) fn of(request: &AuthorizedRequest, forms: &[Form]) -> Result<Self, Status> {
+        let (form, encoding) = request.form(forms)?;
+        let include = match request.query.get("includeObject") {
             None | Some("Metadata") => Include::Metadata,
             Some("Object") => Include::Object,
             Some("None") => Include::None,
@@ -35,9 +35,9 @@ impl Shape {
                 return Err(Status::bad_request(message));
             }
         };
-        let beta =
-            matches!(form, Form::Table | Form::Partial) && negotiated(&ask.headers, forms)?.beta;
-        Ok(Self { spelling, form, include, beta })
+        let beta = matches!(form, Form::Table | Form::Partial)
+            && negotiated(&request.headers, forms)?.beta;
+        Ok(Self { encoding, form, include, beta })
     }
 
     /// Gives a Table, one of its rows or metadata the version that was asked for.
@@ -54,11 +54,15 @@ impl Shape {
         }
     }
 
-    /// What the request asks for among the forms of a part of an object, or of a collection.
-    pub(crate) fn of_part(ask: &Ask, kind: &Kind, part: Part) -> Result<Self, Status> {
+    /// Negotiates the format for an object, a sub-resource or a collection.
+    pub(crate) fn of_part(
+        request: &AuthorizedRequest,
+        kind: &Kind,
+        part: Part,
+    ) -> Result<Self, Status> {
         let all = [Form::Protobuf, Form::Object, Form::Table, Form::Partial];
         let forms = if part == Part::Scale { &all[..3] } else { &all };
-        Self::of(ask, if encode::knows(kind) { forms } else { &forms[1..] })
+        Self::of(request, if encode::knows(kind) { forms } else { &forms[1..] })
     }
 
     pub(crate) fn is_protobuf(&self) -> bool {
@@ -70,7 +74,7 @@ impl Shape {
         self.event(kind, object, true)
     }
 
-    /// One object in a watch. A table tells its columns only once.
+    /// One object in a watch. A table has its column definitions only if `columns` is set.
     pub(crate) fn event(&self, kind: &Kind, object: Object, columns: bool) -> Value {
         let mut value = match self.form {
             Form::Table => {
@@ -97,7 +101,7 @@ impl Shape {
     ) -> Result<Response<Body>, Status> {
         if let Some(name) = name {
             let one = found.next().ok_or_else(|| Status::not_found(kind, name))?;
-            return Ok(respond::value(StatusCode::OK, &self.one(kind, one), self.spelling));
+            return Ok(respond::value(StatusCode::OK, &self.one(kind, one), self.encoding));
         }
         let mut body = Vec::new();
         self.begin_list(kind, &mut body);
@@ -105,7 +109,7 @@ impl Shape {
             self.element(kind, Item::Decoded(one), nth == 0, &mut body);
         }
         self.end_list(kind, &ListEnd::default(), &mut body);
-        Ok(respond::bytes(StatusCode::OK, self.spelling.media, body))
+        Ok(respond::bytes(StatusCode::OK, self.encoding.media, body))
     }
 
     /// Writes a list up to its first element.
@@ -124,12 +128,12 @@ impl Shape {
         fields.remove(elements);
         fields.remove("metadata");
         self.set_version(&mut around);
-        if self.spelling.media == YAML {
+        if self.encoding.media == YAML {
             return to.extend([respond::yaml(&around), format!("{elements}:").into()].concat());
         }
-        self.spell(&around, 0, to);
-        to.truncate(to.len() - if self.spelling.pretty { "\n}".len() } else { "}".len() });
-        let before = if self.spelling.pretty { ",\n  " } else { "," };
+        self.write_json(&around, 0, to);
+        to.truncate(to.len() - if self.encoding.pretty { "\n}".len() } else { "}".len() });
+        let before = if self.encoding.pretty { ",\n  " } else { "," };
         to.extend_from_slice(format!("{before}\"{elements}\":[").as_bytes());
     }
 
@@ -142,20 +146,20 @@ impl Shape {
         }
     }
 
-    /// Writes one element of a list. Only custom resources repeat what the list says of all.
+    /// Writes one element of a list. Only custom resources repeat `apiVersion` and `kind`.
     pub(crate) fn element(&self, kind: &Kind, one: Item, first: bool, to: &mut Vec<u8>) {
-        let yaml = self.spelling.media == YAML;
+        let yaml = self.encoding.media == YAML;
         match (yaml, first) {
             (true, true) => to.push(b'\n'),
             (false, false) => to.push(b','),
             _ => {}
         }
-        if self.spelling.pretty && !yaml {
+        if self.encoding.pretty && !yaml {
             to.extend_from_slice(b"\n    ");
         }
         let typed = kind.strategy().custom().is_some();
         let mut element = match (self.form, one) {
-            (Form::Object, Item::Encoded(encoded)) if !self.spelling.pretty && !yaml => {
+            (Form::Object, Item::Encoded(encoded)) if !self.encoding.pretty && !yaml => {
                 return encoded.write_json(typed, to);
             }
             (Form::Table, one) => {
@@ -172,33 +176,33 @@ impl Shape {
         if yaml {
             return to.extend(respond::yaml(&Value::Array(vec![element])));
         }
-        self.spell(&element, 2, to);
+        self.write_json(&element, 2, to);
     }
 
-    /// Writes what follows the last element of a list.
+    /// Writes the end of a list, with its metadata.
     pub(crate) fn end_list(&self, kind: &Kind, end: &ListEnd, to: &mut Vec<u8>) {
         let mut metadata = list_metadata(end);
         if self.form == Form::Object && kind.strategy().custom().is_some() {
             // Untyped clients read the field without looking whether it is there.
             metadata["continue"] = end.continue_token.as_deref().unwrap_or("").into();
         }
-        if self.spelling.media == YAML {
+        if self.encoding.media == YAML {
             // The head is never sent alone, so that of an empty list is still here.
             if to.ends_with(b":") {
                 to.extend_from_slice(b" []\n");
             }
             return to.extend(respond::yaml(&json!({"metadata": metadata})));
         }
-        let pretty = self.spelling.pretty;
+        let pretty = self.encoding.pretty;
         let (before, after) = if pretty { ("\n  ],\n  ", "\n}") } else { ("],", "}") };
         to.extend_from_slice(format!("{before}\"metadata\":").as_bytes());
-        self.spell(&metadata, 1, to);
+        self.write_json(&metadata, 1, to);
         to.extend_from_slice(after.as_bytes());
     }
 
-    /// Writes a value that stands so many levels inside the document.
-    fn spell(&self, value: &Value, level: usize, to: &mut Vec<u8>) {
-        if !self.spelling.pretty {
+    /// Writes a value, indented for the given nesting level.
+    fn write_json(&self, value: &Value, level: usize, to: &mut Vec<u8>) {
+        if !self.encoding.pretty {
             return serde_json::to_writer(to, value).expect("a JSON value serialises into memory");
         }
         let text = serde_json::to_string_pretty(value).expect("a JSON value serialises");
@@ -206,8 +210,8 @@ impl Shape {
         to.extend_from_slice(text.replace('\n', &format!("\n{}", "  ".repeat(level))).as_bytes());
     }
 
-    /// What a bookmark carries: an object with a revision and nothing else. The one behind the
-    /// objects that a watch began with says so.
+    /// The object of a bookmark, which has only a revision. The bookmark after a watch's initial
+    /// objects is annotated as their end.
     pub(crate) fn bookmark(&self, kind: &Kind, revision: i64, complete: bool) -> Value {
         let mut metadata = version_only(Some(revision));
         if complete {
@@ -237,7 +241,7 @@ fn version_only(revision: Option<i64>) -> Value {
     }
 }
 
-/// An item of a list does not repeat what the list says of all.
+/// An item of a list, without `apiVersion` and `kind`.
 fn item(object: Object) -> Value {
     let mut value = object.into_value();
     if let Some(fields) = value.as_object_mut() {
@@ -257,8 +261,8 @@ mod tests {
     use super::*;
     use api::{Key, kinds};
 
-    fn shape(form: Form) -> Shape {
-        Shape { spelling: Spelling::JSON, form, include: Include::Metadata, beta: false }
+    fn format(form: Form) -> ResponseFormat {
+        ResponseFormat { encoding: Encoding::JSON, form, include: Include::Metadata, beta: false }
     }
 
     fn pod() -> Object {
@@ -272,19 +276,19 @@ mod tests {
         pod
     }
 
-    fn list(shape: Shape, count: usize, end: &ListEnd) -> String {
+    fn list(format: ResponseFormat, count: usize, end: &ListEnd) -> String {
         let mut text = Vec::new();
-        shape.begin_list(&kinds::POD, &mut text);
+        format.begin_list(&kinds::POD, &mut text);
         for nth in 0..count {
-            shape.element(&kinds::POD, Item::Decoded(pod()), nth == 0, &mut text);
+            format.element(&kinds::POD, Item::Decoded(pod()), nth == 0, &mut text);
         }
-        shape.end_list(&kinds::POD, end, &mut text);
+        format.end_list(&kinds::POD, end, &mut text);
         String::from_utf8(text).expect("UTF-8")
     }
 
     #[test]
     fn metadata_alone() {
-        let value = shape(Form::Partial).one(&kinds::POD, pod());
+        let value = format(Form::Partial).one(&kinds::POD, pod());
         assert_eq!(value["kind"], "PartialObjectMetadata");
         assert_eq!(value["metadata"]["name"], "p");
         assert_eq!(value.get("spec"), None);
@@ -294,7 +298,7 @@ mod tests {
     fn a_list_says_once_what_its_items_are() {
         let end =
             ListEnd { resource_version: 9, continue_token: Some("t".into()), remaining: Some(3) };
-        let text = list(shape(Form::Object), 2, &end);
+        let text = list(format(Form::Object), 2, &end);
         let value: Value = serde_json::from_str(&text).expect("JSON");
         assert_eq!((&value["kind"], &value["apiVersion"]), (&json!("PodList"), &json!("v1")));
         assert_eq!(
@@ -304,8 +308,8 @@ mod tests {
         assert_eq!(value["items"][0].get("kind"), None);
         assert_eq!(value["items"][1]["spec"]["nodeName"], "n1");
 
-        let mut pretty = shape(Form::Object);
-        pretty.spelling.pretty = true;
+        let mut pretty = format(Form::Object);
+        pretty.encoding.pretty = true;
         let text = list(pretty, 2, &end);
         assert_eq!(serde_json::from_str::<Value>(&text).expect("JSON"), value);
         assert!(text.contains("\n    {\n      \"metadata\": {\n"), "{text}");
@@ -314,9 +318,10 @@ mod tests {
     #[test]
     fn a_list_says_the_same_in_yaml() {
         for (form, count) in [(Form::Object, 0), (Form::Object, 2), (Form::Table, 1)] {
-            let [json, yaml] = [Spelling::JSON.media, YAML].map(|media| {
-                let spelling = Spelling { media, pretty: true };
-                let text = list(Shape { spelling, ..shape(form) }, count, &ListEnd::default());
+            let [json, yaml] = [Encoding::JSON.media, YAML].map(|media| {
+                let encoding = Encoding { media, pretty: true };
+                let text =
+                    list(ResponseFormat { encoding, ..format(form) }, count, &ListEnd::default());
                 assert_eq!(text.starts_with("apiVersion: "), media == YAML, "{text}");
                 crate::body::decode(media, text.as_bytes()).expect(&text).0
             });
@@ -326,7 +331,7 @@ mod tests {
 
     #[test]
     fn a_table_of_nothing_still_has_columns() {
-        let text = list(shape(Form::Table), 0, &ListEnd::default());
+        let text = list(format(Form::Table), 0, &ListEnd::default());
         let value: Value = serde_json::from_str(&text).expect("JSON");
         assert_eq!(value["columnDefinitions"][0]["name"], "Name");
         assert_eq!((&value["rows"], &value["kind"]), (&json!([]), &json!("Table")));

@@ -12,9 +12,9 @@ use http_body_util::{BodyExt as _, Limited};
 use serde_json::{Value, json};
 
 use super::aggregator::Remotes;
-use super::dispatch::{Ask, Server};
+use super::dispatch::{AuthorizedRequest, Server};
 use super::negotiate::Form;
-use super::present::Shape;
+use super::present::ResponseFormat;
 use super::respond::Body;
 use super::route::Target;
 use super::{backend, options, resource};
@@ -88,26 +88,27 @@ pub(super) fn find<'a>(server: &Server, target: &Target) -> Option<&'a Kind> {
     })
 }
 
-/// Answers a get or a list. What has no metrics yet, or whose kubelet is silent, is left out.
-pub(super) async fn answer(
+/// Serves a get or a list. Objects without metrics yet, or whose kubelet does not answer, are
+/// omitted.
+pub(super) async fn handle(
     server: &Server,
     kind: &Kind,
-    ask: &Ask,
+    request: &AuthorizedRequest,
 ) -> Result<Response<Body>, Status> {
-    let shape = Shape::of(ask, &[Form::Object, Form::Table])?;
-    let subjects = subjects(server, kind, ask).await?;
+    let format = ResponseFormat::of(request, &[Form::Object, Form::Table])?;
+    let subjects = subjects(server, kind, request).await?;
     let nodes: BTreeSet<String> = subjects.iter().map(|one| one.node.clone()).collect();
-    let asking: Vec<_> = nodes.into_iter().map(|node| summary_of(server, node).boxed()).collect();
-    let summaries: BTreeMap<_, _> = futures_util::stream::iter(asking)
+    let fetches: Vec<_> = nodes.into_iter().map(|node| summary_of(server, node).boxed()).collect();
+    let summaries: BTreeMap<_, _> = futures_util::stream::iter(fetches)
         .buffer_unordered(KUBELETS_AT_ONCE)
         .collect()
         .boxed()
         .await;
     let found = subjects.iter().filter_map(|one| measure(kind, one, &summaries[&one.node]));
-    shape.computed(kind, ask.target.name.as_deref(), found)
+    format.computed(kind, request.target.name.as_deref(), found)
 }
 
-/// A node or a pod that is asked about.
+/// A node or a pod whose metrics are requested.
 struct Subject {
     key: Key,
     uid: String,
@@ -115,24 +116,29 @@ struct Subject {
     node: String,
 }
 
-async fn subjects(server: &Server, kind: &Kind, ask: &Ask) -> Result<Vec<Subject>, Status> {
+async fn subjects(
+    server: &Server,
+    kind: &Kind,
+    request: &AuthorizedRequest,
+) -> Result<Vec<Subject>, Status> {
     let of: &Kind = if kind.namespaced { &POD } else { &NODE };
     let subject = |object: Object| {
         let node = if kind.namespaced { of.strategy().node(&object)? } else { object.name() };
         let labels = object.get("/metadata/labels").cloned();
         Some(Subject { key: object.key(), uid: object.uid().into(), labels, node: node.into() })
     };
-    if ask.target.name.is_some() {
+    if request.target.name.is_some() {
         return Ok(Vec::from_iter(subject(
-            server.registry.get(of, &resource::key(of, ask)?).await?,
+            server.registry.get(of, &resource::key(of, request)?).await?,
         )));
     }
     let which = ListOptions {
-        selector: options::list(of, &ask.query)?.selector,
+        selector: options::list(of, &request.query)?.selector,
         cached: true,
         ..ListOptions::default()
     };
-    let mut listing = server.registry.listing(of, ask.target.namespace.as_deref(), &which).await?;
+    let mut listing =
+        server.registry.listing(of, request.target.namespace.as_deref(), &which).await?;
     let mut all = Vec::new();
     while let Some(object) = listing.next().await? {
         all.extend(subject(object));
@@ -152,7 +158,7 @@ async fn fetch_summary(server: &Server, name: &str) -> Result<Value, Status> {
     let node = server.registry.get(&NODE, &Key::cluster(name)).await?;
     let path = "/stats/summary?only_cpu_and_memory=true";
     let exchange =
-        backend::ask_kubelet(server, &node, path, HeaderMap::new(), StatusCode::OK).await?;
+        backend::call_kubelet(server, &node, path, HeaderMap::new(), StatusCode::OK).await?;
     let body = Limited::new(exchange.relay(server, None, None).into_body(), SUMMARY_BYTES_MAX);
     serde_json::from_slice(&body.collect().await.map_err(Status::internal)?.to_bytes())
         .map_err(Status::internal)

@@ -1,4 +1,4 @@
-//! Answers: bodies, refusals and the headers that go with them.
+//! Responses: bodies, errors and their headers.
 
 use bytes::Bytes;
 use http::header::{
@@ -18,38 +18,38 @@ use registry::protobuf;
 /// The body of every answer: whole, or a stream that may fail half way.
 pub(crate) type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 
-/// How an answer is spelt.
+/// The encoding of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Spelling {
+pub(crate) struct Encoding {
     /// The media type, see `negotiate.rs`.
     pub(crate) media: &'static str,
     /// Indented, for people.
     pub(crate) pretty: bool,
 }
 
-impl Spelling {
-    /// Compact JSON, what every refusal is written in.
+impl Encoding {
+    /// Compact JSON, in which every error is written.
     pub(crate) const JSON: Self = Self { media: "application/json", pretty: false };
 }
 
-/// A whole body.
-pub(crate) fn whole(bytes: impl Into<Bytes>) -> Body {
+/// A body that is complete in memory.
+pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
 /// An object in JSON, YAML or protobuf.
-pub(crate) fn value(code: StatusCode, value: &Value, spelling: Spelling) -> Response<Body> {
-    if spelling.media == PROTOBUF {
+pub(crate) fn value(code: StatusCode, value: &Value, encoding: Encoding) -> Response<Body> {
+    if encoding.media == PROTOBUF {
         return match protobuf::encode::object(value) {
             Some(encoded) => bytes(code, PROTOBUF, encoded),
-            None => self::value(code, value, Spelling::JSON),
+            None => self::value(code, value, Encoding::JSON),
         };
     }
-    if spelling.media == YAML {
+    if encoding.media == YAML {
         return bytes(code, YAML, yaml(value));
     }
-    let encode = if spelling.pretty { serde_json::to_vec_pretty } else { serde_json::to_vec };
-    bytes(code, spelling.media, encode(value).expect("a JSON value serialises"))
+    let encode = if encoding.pretty { serde_json::to_vec_pretty } else { serde_json::to_vec };
+    bytes(code, encoding.media, encode(value).expect("a JSON value serialises"))
 }
 
 /// A value in block style, with a final line break.
@@ -65,19 +65,19 @@ pub(crate) fn bytes(
     media: &'static str,
     body: impl Into<Bytes>,
 ) -> Response<Body> {
-    let mut response = Response::new(whole(body));
+    let mut response = Response::new(full(body));
     *response.status_mut() = code;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(media));
-    // Nothing of the API may be kept by a cache on the way, as upstream says.
+    // As upstream, no intermediate cache may keep an API response.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
     response
 }
 
-/// A refusal.
-pub(crate) fn refusal(status: &Status) -> Response<Body> {
+/// The response for an error `Status`.
+pub(crate) fn error(status: &Status) -> Response<Body> {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut response = value(code, &status.to_value(), Spelling::JSON);
+    let mut response = value(code, &status.to_value(), Encoding::JSON);
     let retry = status.details.as_ref().and_then(|details| details.retry_after_seconds);
     if let Some(seconds) = retry {
         response.headers_mut().insert(RETRY_AFTER, seconds.into());
@@ -95,7 +95,7 @@ pub(crate) fn without_body(response: Response<Body>) -> Response<Body> {
     if let Some(length) = body.size_hint().exact() {
         head.headers.insert(CONTENT_LENGTH, length.into());
     }
-    Response::from_parts(head, whole(Bytes::new()))
+    Response::from_parts(head, full(Bytes::new()))
 }
 
 /// A document that is the same until the process ends: 304 if the client has it.
@@ -105,8 +105,8 @@ pub(crate) fn document(
     if_none_match: Option<&HeaderValue>,
 ) -> Response<Body> {
     let tag = HeaderValue::from_str(&document.etag).expect("hexadecimal in quotes");
-    let mut response = if if_none_match.is_some_and(|known| names(known, &document.etag)) {
-        let mut response = Response::new(whole(Bytes::new()));
+    let mut response = if if_none_match.is_some_and(|known| etag_matches(known, &document.etag)) {
+        let mut response = Response::new(full(Bytes::new()));
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         response
     } else {
@@ -117,7 +117,7 @@ pub(crate) fn document(
 }
 
 /// Whether an `If-None-Match` header names the tag.
-pub(crate) fn names(header: &HeaderValue, tag: &str) -> bool {
+pub(crate) fn etag_matches(header: &HeaderValue, tag: &str) -> bool {
     header.to_str().is_ok_and(|list| list.split(',').any(|one| one.trim() == tag))
 }
 
@@ -143,10 +143,10 @@ mod tests {
 
     #[test]
     fn a_refusal_tells_when_to_come_back() {
-        let response = refusal(&Status::too_many_requests("slow down", 3));
+        let response = error(&Status::too_many_requests("slow down", 3));
         assert_eq!(response.status(), 429);
         assert_eq!(response.headers()[RETRY_AFTER], "3");
-        assert!(refusal(&Status::unauthorized()).headers().contains_key(WWW_AUTHENTICATE));
+        assert!(error(&Status::unauthorized()).headers().contains_key(WWW_AUTHENTICATE));
     }
 
     #[test]
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn warnings_are_quoted() {
-        let mut response = Response::new(whole(Bytes::new()));
+        let mut response = Response::new(full(Bytes::new()));
         warn(&mut response, &["unknown field \"spec.x\"\n".to_owned()]);
         assert_eq!(
             response.headers()[http::header::WARNING],

@@ -1,10 +1,10 @@
-//! Objects that are posted, answered and never stored: reviews of tokens and of access, and
-//! requests for tokens and evictions.
+//! Virtual resources, which are posted and never stored: token and access reviews, token requests,
+//! evictions and bindings.
 
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
 
-use super::dispatch::{Ask, Server};
+use super::dispatch::{AuthorizedRequest, Server};
 use super::negotiate::Form;
 use super::respond::{self, Body};
 use super::route::Target;
@@ -19,7 +19,7 @@ use api::{FieldSelector, Key, Kind, Object, Status};
 use registry::token::{ISSUER, Rejection};
 use registry::{Actor, WriteOptions};
 
-/// What can be asked.
+/// The virtual resources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Review {
     SelfSubject,
@@ -55,7 +55,7 @@ impl Strategy for Review {
     }
 }
 
-/// Those that are resources of their own, as discovery lists them.
+/// The virtual resources that are not sub-resources, as discovery lists them.
 static RESOURCES: std::sync::LazyLock<[(Review, Kind); 7]> = std::sync::LazyLock::new(|| {
     use Review::{Access, LocalAccess, SelfAccess, SelfRules, SelfSubject, Token};
     [SelfSubject, Token, LocalAccess, SelfAccess, SelfRules, Access, Review::Binding]
@@ -67,37 +67,37 @@ pub(crate) fn kinds() -> impl Iterator<Item = &'static Kind> {
     RESOURCES.iter().map(|(_, kind)| kind)
 }
 
-/// Those of one group and version.
+/// The virtual kinds of one group and version.
 pub(crate) fn in_group<'a>(group: &str, version: &str) -> Vec<&'a Kind> {
     kinds().filter(|kind| kind.group == group && kind.version == version).collect()
 }
 
 impl Review {
-    /// What is asked at a path, if anything is.
+    /// The virtual resource at a path, if any.
     pub(crate) fn at(target: &Target) -> Option<Self> {
-        let place = (&*target.group, &*target.version, &*target.resource);
+        let gvr = (&*target.group, &*target.version, &*target.resource);
         let within = target.namespace.is_some();
-        match (place, target.subresource.as_deref()) {
+        match (gvr, target.subresource.as_deref()) {
             (("", "v1", "serviceaccounts"), Some("token")) if within => Some(Self::TokenRequest),
             (("", "v1", "pods"), Some("eviction")) if within => Some(Self::Eviction),
             (("", "v1", "pods"), Some("binding")) if within => Some(Self::Binding),
             (_, Some(_)) => None,
             (_, None) => RESOURCES.iter().find_map(|(review, kind)| {
-                let here = place == (&*kind.group, &*kind.version, &*kind.plural);
+                let here = gvr == (&*kind.group, &*kind.version, &*kind.plural);
                 (here && kind.namespaced == within).then_some(*review)
             }),
         }
     }
 
-    /// Admission of what is posted for a pod or an account. Reviews pass none.
+    /// Runs admission on a binding, an eviction or a token request. Reviews skip admission.
     async fn admit(
         self,
         server: &Server,
-        ask: &Ask,
+        request: &AuthorizedRequest,
         mut sent: Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        let (Ask { actor, target, .. }, registry) = (ask, &server.registry);
+        let (AuthorizedRequest { actor, target, .. }, registry) = (request, &server.registry);
         let (kind, subresource) = match (self, target.subresource.as_deref()) {
             (Self::Binding, None) => (Kind::new(self), ""),
             (_, None) => return Ok(sent),
@@ -112,49 +112,57 @@ impl Review {
             server.authorizer.restrict_pod(actor, &key, self == Self::Eviction).await?;
         }
         if subresource == "binding" {
-            // Hooks see it where it is carried out, as they see the scheduler's.
+            // `create_binding` calls the hooks, as it does for the scheduler's bindings.
             return Ok(sent);
         }
         Box::pin(registry.admit_subresource(actor, &kind, &key, subresource, sent, options)).await
     }
 
-    pub(crate) async fn answer(self, server: &Server, ask: Ask) -> Result<Response<Body>, Status> {
-        if ask.verb != "create" || ask.target.name.is_some() != ask.target.subresource.is_some() {
+    pub(crate) async fn handle(
+        self,
+        server: &Server,
+        request: AuthorizedRequest,
+    ) -> Result<Response<Body>, Status> {
+        if request.verb != "create"
+            || request.target.name.is_some() != request.target.subresource.is_some()
+        {
             return Err(Status::no_such_method());
         }
-        let ((_, spelling), kind) = (ask.form(&[Form::Object])?, Kind::new(self));
-        let (object, options) = resource::posted(&kind, &ask)?;
-        let mut object = Box::pin(self.admit(server, &ask, object, &options)).await?;
+        let ((_, encoding), kind) = (request.form(&[Form::Object])?, Kind::new(self));
+        let (object, options) = resource::posted(&kind, &request)?;
+        let mut object = Box::pin(self.admit(server, &request, object, &options)).await?;
         object.fields_mut().entry("metadata").or_insert_with(|| json!({}));
         match self {
-            Self::TokenRequest => token::issue(server, &ask, &kind, &mut object).await?,
+            Self::TokenRequest => token::issue(server, &request, &kind, &mut object).await?,
             Self::Eviction => {
-                Box::pin(eviction::evict(&server.registry, &ask, &object, options.dry_run)).await?;
+                Box::pin(eviction::evict(&server.registry, &request, &object, options.dry_run))
+                    .await?;
                 *object.as_value_mut() = success(201);
             }
             Self::Binding => {
-                if ask.target.name.as_ref().is_some_and(|name| name != object.name()) {
+                if request.target.name.as_ref().is_some_and(|name| name != object.name()) {
                     let why = "name in URL does not match name in Binding object";
                     return Err(Status::bad_request(why));
                 }
-                server.registry.create_binding(&ask.actor, object.clone(), &options).await?;
+                server.registry.create_binding(&request.actor, object.clone(), &options).await?;
                 *object.as_value_mut() = success(201);
             }
             Self::SelfSubject => {
                 object.set("/metadata/creationTimestamp", time::seconds(jiff::Timestamp::now()));
-                object.set("/status", json!({"userInfo": ask.actor}));
+                object.set("/status", json!({"userInfo": request.actor}));
             }
             Self::Token => object.set("/status", authenticate(server, &object).await?),
-            Self::SelfRules => object.set("/status", rules(server, &ask.actor, &object).await?),
+            Self::SelfRules => object.set("/status", rules(server, &request.actor, &object).await?),
             Self::SelfAccess | Self::LocalAccess | Self::Access => {
-                let user = if self == Self::SelfAccess { ask.actor } else { subject(&object) };
-                check(&object, &user, ask.target.namespace.as_deref()).into_result(&kind, "")?;
+                let user = if self == Self::SelfAccess { request.actor } else { subject(&object) };
+                check(&object, &user, request.target.namespace.as_deref())
+                    .into_result(&kind, "")?;
                 object.set("/status", access(server, &user, &object.as_value()["spec"]).await?);
             }
         }
-        let mut answer = respond::value(StatusCode::CREATED, object.as_value(), spelling);
-        respond::warn(&mut answer, &options.warnings.take());
-        Ok(answer)
+        let mut response = respond::value(StatusCode::CREATED, object.as_value(), encoding);
+        respond::warn(&mut response, &options.warnings.take());
+        Ok(response)
     }
 }
 
@@ -167,7 +175,7 @@ async fn authenticate(server: &Server, review: &Object) -> Result<Value, Status>
     if audiences.is_empty() {
         audiences.push(ISSUER.to_owned());
     }
-    match server.bearers.review(token.trim(), &audiences).await {
+    match server.tokens.review(token.trim(), &audiences).await {
         Ok((user, common)) => Ok(json!({"authenticated": true, "user": user, "audiences": common})),
         Err(Rejection::Invalid(why)) => {
             let errors = ["invalid bearer token".to_owned(), why];
@@ -196,13 +204,13 @@ async fn rules(server: &Server, user: &Actor, review: &Object) -> Result<Value, 
     Ok(status)
 }
 
-/// Whom a review asks about, as far as any authorizer looks.
+/// The user that a review asks about, with the fields that authorizers use.
 fn subject(review: &Object) -> Actor {
     let user = review.text("/spec/user").unwrap_or_default().to_owned();
     Actor { user, groups: texts(review.items("/spec/groups")), ..Actor::default() }
 }
 
-/// `local` is the namespace to which the question must keep.
+/// Validates an access review. `local` is the namespace of a LocalSubjectAccessReview.
 fn check(review: &Object, user: &Actor, local: Option<&str>) -> Causes {
     let (mut causes, path, spec) =
         (Causes::default(), Path::root("spec"), &review.as_value()["spec"]);
@@ -249,7 +257,7 @@ async fn access(server: &Server, user: &Actor, spec: &Value) -> Result<Value, St
     let field = |name| text(other.unwrap_or_else(|| &spec["resourceAttributes"]), name);
     let selector = &spec["resourceAttributes"]["fieldSelector"];
     let raw = FieldSelector::parse(&POD, text(selector, "rawSelector")).unwrap_or_default();
-    let wanted = Attributes {
+    let attributes = Attributes {
         verb: field("verb"),
         group: field("group"),
         resource: field("resource"),
@@ -259,7 +267,7 @@ async fn access(server: &Server, user: &Actor, spec: &Value) -> Result<Value, St
         node: selected_node(selector).or_else(|| raw.required("spec.nodeName")).unwrap_or_default(),
         path: other.map(|_| field("path")),
     };
-    let decision = server.authorizer.decide(user, &wanted).await?;
+    let decision = server.authorizer.decide(user, &attributes).await?;
     let mut status = json!({"allowed": decision.allowed});
     if !decision.reason.is_empty() {
         status["reason"] = decision.reason.into();
@@ -267,7 +275,7 @@ async fn access(server: &Server, user: &Actor, spec: &Value) -> Result<Value, St
     Ok(status)
 }
 
-/// The one node to which the field selector of a question keeps.
+/// The single node that a review's field selector requires.
 fn selected_node(selector: &Value) -> Option<&str> {
     let mut terms = list(&selector["requirements"]).iter();
     let term = terms.find(|term| term["key"] == "spec.nodeName" && term["operator"] == "In")?;

@@ -1,4 +1,4 @@
-//! What a path means, without knowing which kinds exist.
+//! Parses request paths, without knowing which kinds exist.
 //!
 //! ```text
 //! /api/v1/…                the core group         /apis/GROUP/VERSION/…     every other group
@@ -46,8 +46,8 @@ pub(crate) struct Target {
     pub(crate) namespace: Option<String>,
     pub(crate) name: Option<String>,
     pub(crate) subresource: Option<String>,
-    /// What follows a `proxy` subresource, or any of an extension server's: empty, or beginning
-    /// with a slash.
+    /// The path after a `proxy` subresource, or after any subresource of an extension server:
+    /// empty, or beginning with a slash.
     pub(crate) rest: Option<String>,
     /// The path has the deprecated form `/api/v1/watch/pods`.
     pub(crate) watch: bool,
@@ -248,8 +248,8 @@ mod tests {
             ("/apis/apps/v1/deployments/", "apps/v1 deployments ns=- name=- sub=-"),
             ("/api/v1/namespaces/a/services/s/proxy/x/y", "/v1 services ns=a name=s sub=proxy"),
         ];
-        for (path, wanted) in cases {
-            assert_eq!(resource(path), wanted, "{path}");
+        for (path, expected) in cases {
+            assert_eq!(resource(path), expected, "{path}");
         }
     }
 
@@ -269,7 +269,7 @@ mod tests {
         }
     }
 
-    /// A name that would leave its place in the store's key space names nothing.
+    /// A name that could escape its prefix in the store's key space is no route.
     #[test]
     fn traversal_is_no_route() {
         for name in ["..", ".", "%2e%2e", "a%2fb", "%252e", "a%00", "%zz", "%ff"] {

@@ -1,8 +1,8 @@
 //! Streams: `pods/NAME/exec`, `attach` and `portforward` passed on to the kubelet, and logs in frames.
 //!
-//! The kubelet is the other end of a session. This server checks who asks for what, hands the
-//! client's handshake on, and then copies bytes both ways, which needs no look into them and passes
-//! on every client's haste or slowness. A handshake that the kubelet refuses is an ordinary answer.
+//! The kubelet is the other end of a session. This server authenticates and authorizes the request,
+//! forwards the client's handshake, and then copies bytes both ways without parsing them, which
+//! preserves back-pressure. A handshake that the kubelet refuses is an ordinary error response.
 
 use base64::Engine as _;
 use bytes::Bytes;
@@ -12,59 +12,59 @@ use http_body_util::BodyExt as _;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::dispatch::{Ask, Server};
+use super::dispatch::{AuthorizedRequest, Server};
 use super::respond::{self, Body};
 use super::route::{Query, Target};
 use super::{backend, log};
 use api::{Key, Status, kinds};
 use streams::upgrade::{self, Upgrade, WebSocket};
 
-/// Whether the path leads into a pod.
-pub(crate) fn runs(target: &Target) -> bool {
+/// Whether the path is a pod's `exec`, `attach` or `portforward`.
+pub(crate) fn is_streaming(target: &Target) -> bool {
     target.resource == "pods"
         && matches!(target.subresource.as_deref(), Some("exec" | "attach" | "portforward"))
 }
 
 /// Connects a client to a program in a container, or to ports of a pod.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     server: &Server,
-    mut ask: Ask,
+    mut request: AuthorizedRequest,
     slot: Option<OwnedSemaphorePermit>,
 ) -> Result<Response<Body>, Status> {
-    let (Some(namespace), Some(name)) = (&ask.target.namespace, &ask.target.name) else {
+    let (Some(namespace), Some(name)) = (&request.target.namespace, &request.target.name) else {
         return Err(Status::no_such_path());
     };
     let pod = server.registry.get(&kinds::POD, &Key::namespaced(namespace, name)).await?;
-    let path = match ask.target.subresource.as_deref().unwrap_or_default() {
+    let path = match request.target.subresource.as_deref().unwrap_or_default() {
         "portforward" => {
-            let ports = ask.query.all("ports").map(|ports| format!("port={}", escape(ports)));
+            let ports = request.query.all("ports").map(|ports| format!("port={}", escape(ports)));
             format!("/portForward/{namespace}/{name}?{}", ports.collect::<Vec<_>>().join("&"))
         }
         what => {
-            let container = log::container(&pod, ask.query.get("container"))?;
-            format!("/{what}/{namespace}/{name}/{container}?{}", query(&ask.query))
+            let container = log::container(&pod, request.query.get("container"))?;
+            format!("/{what}/{namespace}/{name}/{container}?{}", kubelet_query(&request.query))
         }
     };
     let Some(node) = pod.text("/spec/nodeName").filter(|node| !node.is_empty()) else {
         return Err(Status::bad_request(format!("pod {name} does not have a host assigned")));
     };
     let node = server.registry.get(&kinds::NODE, &Key::cluster(node)).await?;
-    let handshake = ask.headers.iter().filter(|(name, _)| upgrade::is_handshake(name));
+    let handshake = request.headers.iter().filter(|(name, _)| upgrade::is_handshake(name));
     let mut headers: HeaderMap =
         handshake.map(|(name, value)| (name.clone(), value.clone())).collect();
-    headers.extend(ask.upgrade.iter().flat_map(Upgrade::headers));
+    headers.extend(request.upgrade.iter().flat_map(Upgrade::headers));
     let agreed =
-        backend::ask_kubelet(server, &node, &path, headers, StatusCode::SWITCHING_PROTOCOLS);
-    Ok(agreed.await?.relay(server, ask.upgrade.take(), slot))
+        backend::call_kubelet(server, &node, &path, headers, StatusCode::SWITCHING_PROTOCOLS);
+    Ok(agreed.await?.relay(server, request.upgrade.take(), slot))
 }
 
 /// The query for the kubelet, in the names that upstream's kubelets take.
-fn query(asked: &Query) -> String {
+fn kubelet_query(query: &Query) -> String {
     let names = [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")];
-    let flags = names.iter().filter(|(ours, _)| asked.flag(ours));
+    let flags = names.iter().filter(|(ours, _)| query.flag(ours));
     let flags = flags.map(|(_, theirs)| format!("{theirs}=1"));
-    let words = asked.all("command").map(|word| format!("command={}", escape(word)));
-    flags.chain(words).collect::<Vec<_>>().join("&")
+    let command = query.all("command").map(|argument| format!("command={}", escape(argument)));
+    flags.chain(command).collect::<Vec<_>>().join("&")
 }
 
 /// Percent-encodes all but what is safe everywhere.
@@ -74,8 +74,8 @@ fn escape(text: &str) -> String {
     text.bytes().map(escaped).collect()
 }
 
-/// Sends an answer's body as WebSocket messages, where the client asked for that. An answer that is
-/// a refusal stays one.
+/// Sends a response's body as WebSocket messages, if the client asked for that. An error response
+/// is returned unchanged.
 pub(crate) fn framed(
     response: Response<Body>,
     upgrade: Option<Upgrade>,
@@ -114,7 +114,7 @@ pub(super) fn over_websocket(
 ) -> Result<Response<Body>, Status> {
     let send = move |socket| send_frames(socket, body, message);
     let agreed = upgrade.accept(headers, chosen, send).map_err(Status::bad_request)?;
-    Ok(agreed.map(|()| respond::whole(Bytes::new())))
+    Ok(agreed.map(|()| respond::full(Bytes::new())))
 }
 
 /// One stream, as it is or as text.
@@ -146,9 +146,9 @@ mod tests {
 
     #[test]
     fn the_query_is_written_in_the_kubelets_words() {
-        let asked = "command=sh&command=a+b%26%3D%0a&stdin=true&stdout=1&tty=false&container=c&x=y";
-        let asked = Query::parse(asked).expect("well formed");
-        assert_eq!(query(&asked), "input=1&output=1&command=sh&command=a%20b%26%3D%0A");
+        let query = "command=sh&command=a+b%26%3D%0a&stdin=true&stdout=1&tty=false&container=c&x=y";
+        let query = Query::parse(query).expect("well formed");
+        assert_eq!(kubelet_query(&query), "input=1&output=1&command=sh&command=a%20b%26%3D%0A");
         assert_eq!(escape("é/x"), "%C3%A9/x");
     }
 }

@@ -1,4 +1,4 @@
-//! Certificates and keys, from PEM text to what the handshakes take.
+//! Builds TLS configurations from certificates and keys in PEM.
 
 use std::sync::Arc;
 
@@ -55,13 +55,13 @@ fn key(text: &str, what: &'static str) -> Result<PrivateKeyDer<'static>, BadTls>
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| BadTls::Pem(what, error))
 }
 
-/// What recognises clients.
+/// The verifier of client certificates.
 pub(crate) fn authenticator(authority: &str) -> Result<Authenticator, BadTls> {
     let authority = certificates(authority, "certificate authority")?;
     Ok(Authenticator::new(&authority, provider())?)
 }
 
-/// What shakes hands with clients: HTTP/2 where they speak it.
+/// The TLS acceptor for clients, which offers HTTP/2.
 pub(crate) fn acceptor(
     identity: &Pem,
     authenticator: &Authenticator,
@@ -91,7 +91,7 @@ pub(crate) fn client_certificate(
     Ok(Arc::new(pair.map_err(|error| BadTls::Unfit(what, error))?.into()))
 }
 
-/// What shakes hands with kubelets.
+/// The TLS connector for kubelets.
 pub(crate) fn kubelets(identity: &Pem, authority: &str) -> Result<TlsConnector, BadTls> {
     const WHAT: &str = "certificate shown to kubelets";
     let unfit = |error| BadTls::Unfit(WHAT, error);

@@ -5,7 +5,7 @@ use http::{HeaderValue, Response, StatusCode};
 use serde::Deserialize as _;
 use serde_json::json;
 
-use super::dispatch::{Ask, Server};
+use super::dispatch::{AuthorizedRequest, Server};
 use super::respond::{self, Body};
 use api::kinds::SERVICE_ACCOUNT;
 use api::validate::error::{Causes, Path};
@@ -18,45 +18,46 @@ const KEYS_PATH: &str = "/openid/v1/jwks";
 /// Completes a TokenRequest.
 pub(super) async fn issue(
     server: &Server,
-    ask: &Ask,
+    request: &AuthorizedRequest,
     kind: &Kind,
-    request: &mut Object,
+    token_request: &mut Object,
 ) -> Result<(), Status> {
-    let name = ask.target.name.as_deref().unwrap_or_default();
-    let key = Key { namespace: ask.target.namespace.clone(), name: name.to_owned() };
+    let name = request.target.name.as_deref().unwrap_or_default();
+    let key = Key { namespace: request.target.namespace.clone(), name: name.to_owned() };
     let account = server.registry.get(&SERVICE_ACCOUNT, &key).await?;
-    if !["", account.uid()].contains(&request.uid()) {
+    if !["", account.uid()].contains(&token_request.uid()) {
         let why = format!(
             "the UID in the token request ({}) does not match the UID of the service account ({})",
-            request.uid(),
+            token_request.uid(),
             account.uid()
         );
         return Err(Status::conflict(kind, name, &why));
     }
-    if request.items("/spec/audiences").is_empty() {
-        request.set("/spec/audiences", [ISSUER]);
+    if token_request.items("/spec/audiences").is_empty() {
+        token_request.set("/spec/audiences", [ISSUER]);
     }
-    let seconds = request.int("/spec/expirationSeconds").unwrap_or(DEFAULT_SECONDS);
-    request.set("/spec/expirationSeconds", seconds);
-    check(request, name, seconds).into_result(kind, "")?;
-    let spec = Request::deserialize(&request.as_value()["spec"]);
+    let seconds = token_request.int("/spec/expirationSeconds").unwrap_or(DEFAULT_SECONDS);
+    token_request.set("/spec/expirationSeconds", seconds);
+    check(token_request, name, seconds).into_result(kind, "")?;
+    let spec = Request::deserialize(&token_request.as_value()["spec"]);
     let spec = spec.map_err(|error| Status::bad_request(error.to_string()))?;
-    server.authorizer.restrict_token(&ask.actor, &key, &spec).await?;
+    server.authorizer.restrict_token(&request.actor, &key, &spec).await?;
     let (token, expires) =
-        server.registry.issue_token(&server.bearers.keys, &account, &spec).await?;
+        server.registry.issue_token(&server.tokens.keys, &account, &spec).await?;
     for field in ["/metadata/name", "/metadata/namespace", "/metadata/uid"] {
-        request.copy(&account, field);
+        token_request.copy(&account, field);
     }
-    request.set("/metadata/creationTimestamp", time::seconds(jiff::Timestamp::now()));
-    request.set("/status", json!({"token": token, "expirationTimestamp": time::seconds(expires)}));
+    token_request.set("/metadata/creationTimestamp", time::seconds(jiff::Timestamp::now()));
+    token_request
+        .set("/status", json!({"token": token, "expirationTimestamp": time::seconds(expires)}));
     Ok(())
 }
 
-fn check(request: &Object, account: &str, seconds: i64) -> Causes {
+fn check(token_request: &Object, account: &str, seconds: i64) -> Causes {
     let mut causes = Causes::default();
-    if !["", account].contains(&request.name()) {
+    if !["", account].contains(&token_request.name()) {
         let why = "must match the service account name if specified";
-        causes.invalid(&Path::root("metadata.name"), request.name(), why);
+        causes.invalid(&Path::root("metadata.name"), token_request.name(), why);
     }
     let field = Path::root("spec.expirationSeconds");
     if seconds < 600 {
@@ -64,7 +65,9 @@ fn check(request: &Object, account: &str, seconds: i64) -> Causes {
     } else if seconds > 1 << 32 {
         causes.invalid(&field, seconds, "may not specify a duration larger than 2^32 seconds");
     }
-    if let Some(given) = request.get("/spec/attestations").filter(|given| **given != json!({})) {
+    if let Some(given) =
+        token_request.get("/spec/attestations").filter(|given| **given != json!({}))
+    {
         let why = "attestations may only be specified with a webhook bound object reference";
         causes.invalid(&Path::root("spec.attestations"), given.clone(), why);
     }
@@ -74,7 +77,7 @@ fn check(request: &Object, account: &str, seconds: i64) -> Causes {
 /// The OpenID document at a path, if there is one.
 pub(super) fn document(server: &Server, path: &str) -> Option<Response<Body>> {
     let (media, document) = match path.trim_end_matches('/') {
-        KEYS_PATH => ("application/jwk-set+json", json!({"keys": server.bearers.keys.public()})),
+        KEYS_PATH => ("application/jwk-set+json", json!({"keys": server.tokens.keys.public()})),
         "/.well-known/openid-configuration" => {
             let configuration = json!({
                 "issuer": ISSUER,
@@ -87,7 +90,7 @@ pub(super) fn document(server: &Server, path: &str) -> Option<Response<Body>> {
         }
         _ => return None,
     };
-    let mut answer = respond::bytes(StatusCode::OK, media, document.to_string());
-    answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("public, max-age=3600"));
-    Some(answer)
+    let mut response = respond::bytes(StatusCode::OK, media, document.to_string());
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("public, max-age=3600"));
+    Some(response)
 }

@@ -2,10 +2,10 @@
 //! WebSocket.
 //!
 //! Events are pulled from the registry's watch only as fast as the client reads, so a slow client
-//! costs one frame here. One that falls out of the watch cache's history gets a 410 and lists again.
-//! A watch ends by itself after `timeoutSeconds`, or half an hour to an hour, spread so that clients
-//! which came together do not come back together; that of a custom resource also when its
-//! definition changes.
+//! costs one frame here. A client that falls out of the watch cache's history gets a 410 and lists
+//! again. A watch ends after `timeoutSeconds`, or after a random 30 to 60 minutes, so that clients
+//! which connected together do not reconnect together. A watch of a custom resource also ends when
+//! its definition changes.
 
 use std::time::Duration;
 
@@ -19,9 +19,9 @@ use serde_json::Value;
 use tokio::time::sleep;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::dispatch::{Ask, Server};
-use super::pools::Share;
-use super::present::Shape;
+use super::dispatch::{AuthorizedRequest, Server};
+use super::pools::Permit;
+use super::present::ResponseFormat;
 use super::respond::Body;
 use super::route::Query;
 use super::{options, stream};
@@ -30,10 +30,10 @@ use registry::protobuf::encode;
 use registry::{Event, Item, Part, Watch};
 use streams::upgrade::{self, Upgrade};
 
-/// The shortest life of a watch whose client named none; the longest is twice that, as upstream.
-const LIFE: Duration = Duration::from_secs(1800);
-/// The longest life that a client can name: times have an end.
-const LIFE_MAX: Duration = Duration::from_hours(24 * 365);
+/// The shortest default timeout of a watch; the longest is twice that, as upstream.
+const TIMEOUT_MIN: Duration = Duration::from_secs(1800);
+/// The longest timeout that a client can set, so that the deadline cannot overflow.
+const TIMEOUT_MAX: Duration = Duration::from_hours(24 * 365);
 /// How long a watch outlives the definition of its kind, for the last deletions to get through.
 const LINGER: Duration = Duration::from_secs(1);
 /// So long before its end a watch gets a last bookmark to resume from, as upstream.
@@ -43,45 +43,51 @@ const FRAME_BYTES: usize = 32 << 10;
 const PROTOBUF_STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 
 /// Opens a watch on a collection, or on the one object that the path names.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     server: &Server,
     kind: &Kind,
-    mut ask: Ask,
-    slot: Option<Share>,
+    mut request: AuthorizedRequest,
+    slot: Option<Permit>,
 ) -> Result<Response<Body>, Status> {
-    let shape = Shape::of_part(&ask, kind, Part::Main)?;
-    let mut options = options::watch(kind, &ask.query)?;
-    if let Some(name) = ask.target.name.as_deref() {
+    let format = ResponseFormat::of_part(&request, kind, Part::Main)?;
+    let mut options = options::watch(kind, &request.query)?;
+    if let Some(name) = request.target.name.as_deref() {
         options.selector.fields = FieldSelector::name(name);
     }
-    let life = life(&ask.query)?;
-    let namespace = ask.target.namespace.as_deref().filter(|_| kind.namespaced);
+    let life = life(&request.query)?;
+    let namespace = request.target.namespace.as_deref().filter(|_| kind.namespaced);
     let mut watch = server.registry.watch(kind, namespace, options).await?;
     if life > LAST_BOOKMARK {
         watch.bookmark_after(life - LAST_BOOKMARK);
     }
-    let socket = ask.upgrade.take().filter(Upgrade::is_websocket);
+    let socket = request.upgrade.take().filter(Upgrade::is_websocket);
     let batched = socket.is_none();
-    let lines =
-        Lines { watch, batched, kind: kind.clone(), shape, columns_told: false, _slot: slot };
-    let frames = futures_util::stream::unfold(Box::new(lines), Lines::next)
+    let writer = WatchWriter {
+        watch,
+        batched,
+        kind: kind.clone(),
+        format,
+        columns_sent: false,
+        _slot: slot,
+    };
+    let frames = futures_util::stream::unfold(Box::new(writer), WatchWriter::next)
         .take_until(end(server, kind, life))
         .map(|line| Ok(Frame::data(line)));
     let body = StreamBody::new(frames).boxed_unsync();
     if let Some(socket) = socket {
         // A message tells its own length. No sub-protocol means anything here.
-        let message: fn(Bytes) -> Message = if shape.is_protobuf() {
+        let message: fn(Bytes) -> Message = if format.is_protobuf() {
             |frame| Message::Binary(frame.slice(size_of::<u32>()..))
         } else {
             |line| Message::Text(line.try_into().expect("JSON is UTF-8"))
         };
-        let chosen = upgrade::offered(&ask.headers).next().unwrap_or_default();
-        return stream::over_websocket(body, socket, &ask.headers, chosen, message);
+        let chosen = upgrade::offered(&request.headers).next().unwrap_or_default();
+        return stream::over_websocket(body, socket, &request.headers, chosen, message);
     }
     let mut response = Response::new(body);
     *response.status_mut() = StatusCode::OK;
     let headers = response.headers_mut();
-    let media = if shape.is_protobuf() { PROTOBUF_STREAM } else { shape.spelling.media };
+    let media = if format.is_protobuf() { PROTOBUF_STREAM } else { format.encoding.media };
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(media));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
     Ok(response)
@@ -103,30 +109,30 @@ fn end(server: &Server, kind: &Kind, life: Duration) -> impl Future<Output = ()>
 fn life(query: &Query) -> Result<Duration, Status> {
     match query.number("timeoutSeconds") {
         Ok(Some(seconds)) if seconds > 0 => {
-            Ok(Duration::from_secs(seconds.unsigned_abs()).min(LIFE_MAX))
+            Ok(Duration::from_secs(seconds.unsigned_abs()).min(TIMEOUT_MAX))
         }
-        Ok(_) => Ok(LIFE + LIFE.mul_f64(rand::random::<f64>())),
+        Ok(_) => Ok(TIMEOUT_MIN + TIMEOUT_MIN.mul_f64(rand::random::<f64>())),
         Err(why) => Err(Status::bad_request(why.to_string())),
     }
 }
 
-/// A watch on its way to a client.
-struct Lines {
+/// Serializes the events of a watch into frames.
+struct WatchWriter {
     watch: Watch,
     /// A frame may hold several events.
     batched: bool,
     kind: Kind,
-    shape: Shape,
-    columns_told: bool,
-    /// The request's place among those that stay; given back with the stream.
-    _slot: Option<Share>,
+    format: ResponseFormat,
+    columns_sent: bool,
+    /// The long-running permit, released with the stream.
+    _slot: Option<Permit>,
 }
 
-impl Lines {
+impl WatchWriter {
     async fn next(mut self: Box<Self>) -> Option<(Bytes, Box<Self>)> {
         let (mut frame, mut next) = (Vec::new(), Some(self.watch.recv_item().await?));
-        while let Some(told) = next.take() {
-            self.write(told, &mut frame);
+        while let Some(event) = next.take() {
+            self.write(event, &mut frame);
             if self.batched && frame.len() < FRAME_BYTES && self.watch.has_more() {
                 frame.reserve(FRAME_BYTES + FRAME_BYTES / 4 - frame.len());
                 next = self.watch.recv_item().now_or_never().flatten();
@@ -135,9 +141,9 @@ impl Lines {
         Some((frame.into(), self))
     }
 
-    fn write(&mut self, told: Result<Event<Item>, Status>, to: &mut Vec<u8>) {
-        let bookmark = |revision, complete| self.shape.bookmark(&self.kind, revision, complete);
-        let (name, item) = match told {
+    fn write(&mut self, event: Result<Event<Item>, Status>, to: &mut Vec<u8>) {
+        let bookmark = |revision, complete| self.format.bookmark(&self.kind, revision, complete);
+        let (name, item) = match event {
             Ok(Event::Added(item)) => ("ADDED", item),
             Ok(Event::Modified(item)) => ("MODIFIED", item),
             Ok(Event::Deleted(item)) => ("DELETED", item),
@@ -149,17 +155,17 @@ impl Lines {
             }
             Err(status) => return self.write_value("ERROR", &status.to_value(), to),
         };
-        if self.shape.is_protobuf() {
+        if self.format.is_protobuf() {
             let object =
                 encode::enveloped(&self.kind.api_version(), &self.kind.kind, &item.protobuf());
             return encode::watch_event(name, &object, to);
         }
-        let columns = !std::mem::replace(&mut self.columns_told, true);
-        line(name, to, |to| self.shape.write_event(&self.kind, item, columns, to));
+        let columns = !std::mem::replace(&mut self.columns_sent, true);
+        line(name, to, |to| self.format.write_event(&self.kind, item, columns, to));
     }
 
     fn write_value(&self, name: &str, object: &Value, to: &mut Vec<u8>) {
-        if self.shape.is_protobuf() {
+        if self.format.is_protobuf() {
             return encode::watch_event(name, &encode::object(object).unwrap_or_default(), to);
         }
         line(name, to, |to| to.extend(object.to_string().into_bytes()));
@@ -183,9 +189,9 @@ mod tests {
         let life =
             |query: &str| life(&Query::parse(query).expect("well formed")).expect("a number");
         assert_eq!(life("timeoutSeconds=5"), Duration::from_secs(5));
-        assert_eq!(life(&format!("timeoutSeconds={}", i64::MAX)), LIFE_MAX);
+        assert_eq!(life(&format!("timeoutSeconds={}", i64::MAX)), TIMEOUT_MAX);
         for unsaid in ["", "timeoutSeconds=0", "timeoutSeconds=-1"] {
-            assert!((LIFE..2 * LIFE).contains(&life(unsaid)), "{unsaid}");
+            assert!((TIMEOUT_MIN..2 * TIMEOUT_MIN).contains(&life(unsaid)), "{unsaid}");
         }
     }
 }

@@ -1,8 +1,9 @@
-//! What there is only once in the cluster, such as the addresses of services.
+//! Allocation of cluster-wide unique values: Service addresses and node ports.
 //!
-//! Each claim in use is a key of its own, which the transaction that writes the object takes only if
-//! it is free and gives back when the object lets go of it. So two objects can never hold one
-//! address, whoever writes and however many servers there are, and no repair loop is needed.
+//! Each value in use (a claim) is a key of its own. The transaction that writes the object acquires
+//! the key only if it is free, and releases it when the object no longer has the value. So two
+//! objects can never hold one address, however many writers and servers there are, and no repair
+//! loop is needed.
 
 use std::collections::BTreeSet;
 
@@ -11,20 +12,20 @@ use api::claim::{Choice, Claim, Pool};
 use api::{Kind, Object, Status};
 use etcd::Range;
 
-/// Random tries before all that are taken are listed.
+/// Random tries before all allocated values are listed.
 const RANDOM_TRIES: usize = 8;
 
-/// What a write must take and give back.
+/// The claims that a write must acquire and release.
 #[derive(Debug)]
 pub(super) struct Plan {
-    /// What the server is to choose.
+    /// The fields whose values the server chooses.
     choices: Vec<Choice>,
-    /// What the object holds before and after the write.
+    /// The object's claims before and after the write.
     before: BTreeSet<Claim>,
     after: BTreeSet<Claim>,
 }
 
-/// The keys of what an object holds.
+/// The keys of an object's claims.
 pub(super) fn held(kind: &Kind, object: &Object) -> Vec<String> {
     kind.strategy().claims(object).iter().map(key::claim).collect()
 }
@@ -41,19 +42,19 @@ impl Plan {
     }
 
     /// Keys that must be free.
-    pub(super) fn taken(&self) -> impl Iterator<Item = String> {
+    pub(super) fn acquired(&self) -> impl Iterator<Item = String> {
         self.after.difference(&self.before).map(key::claim)
     }
 
     /// Keys that become free.
-    pub(super) fn given_back(&self) -> impl Iterator<Item = String> {
+    pub(super) fn released(&self) -> impl Iterator<Item = String> {
         self.before.difference(&self.after).map(key::claim)
     }
 }
 
 impl Registry {
-    /// Chooses what the client left to us, and checks what it named. What is free now may be taken
-    /// when the write comes: then this runs again.
+    /// Allocates the values that the client left open, and checks those that it named. If a value
+    /// is taken before the write commits, this runs again.
     pub(super) async fn allocate(
         &self,
         kind: &Kind,
@@ -104,8 +105,8 @@ impl Registry {
             .ok_or_else(|| Status::internal("failed to allocate a serviceIP: range is full"))
     }
 
-    /// One number may serve TCP and UDP, so it may not be one that the object has for another
-    /// protocol: whoever names one port for both means that.
+    /// A free node port. One number may serve TCP and UDP, but only if the user names it for both,
+    /// so numbers that the object holds for another protocol are skipped.
     async fn free_port(&self, protocol: &str, held: &[Claim]) -> Result<u16, Status> {
         let (first, last) = self.config().node_ports;
         let is_held = |port| {
@@ -121,7 +122,7 @@ impl Registry {
             .ok_or_else(|| Status::internal("failed to allocate a nodePort: range is full"))
     }
 
-    /// A number whose key is free, by chance first and by search when chance finds none.
+    /// A number whose key is free: random tries first, then a scan.
     async fn free(
         &self,
         first: u64,

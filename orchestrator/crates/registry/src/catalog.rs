@@ -1,7 +1,7 @@
 //! The kinds that are served now.
 //!
-//! Kinds come and go while the cluster runs. Whoever must know them all (discovery, the garbage
-//! collector, the end of a namespace) reads them here and is told of every change.
+//! Kinds are added and removed while the cluster runs. Discovery, the garbage collector and the
+//! namespace controller need all of them: they read them here and are notified of every change.
 
 use std::sync::Arc;
 
@@ -9,17 +9,17 @@ use tokio::sync::watch;
 
 use api::{Kind, Kinds};
 
-/// See the module's text. At first it holds the built-in kinds.
+/// The set of served kinds, which can be watched. At first it holds the built-in kinds.
 #[derive(Debug, Default)]
 pub struct Catalog(watch::Sender<Arc<Kinds>>);
 
 impl Catalog {
-    /// The kinds of this moment.
+    /// The current kinds.
     pub fn now(&self) -> Arc<Kinds> {
         self.0.borrow().clone()
     }
 
-    /// The kinds from this moment on.
+    /// A receiver of the current kinds and of every later change.
     pub fn follow(&self) -> watch::Receiver<Arc<Kinds>> {
         self.0.subscribe()
     }
@@ -29,7 +29,7 @@ impl Catalog {
         self.0.send_modify(|kinds| Arc::make_mut(kinds).insert(kind));
     }
 
-    /// Serves a kind no more. Its objects stay in the store.
+    /// Stops serving a kind. Its objects stay in the store.
     pub fn remove(&self, kind: &Kind) {
         self.0.send_modify(|kinds| Arc::make_mut(kinds).remove(kind));
     }

@@ -1,9 +1,10 @@
-//! Whose store it is.
+//! Checks at start that the store can be used for this cluster.
 //!
-//! A key names the format of ours: an empty store is marked with it, and one with another mark is
-//! refused. A store that kube-apiserver wrote is taken over, because its objects are ours; but not
-//! while a kube-apiserver runs on it, whose cluster the components here would take for their own,
-//! and not if they cannot be read, as when they are encrypted. What is refused is not touched.
+//! One key names our storage format: an empty store is marked with it, and a store with another
+//! format is refused. A store that kube-apiserver wrote is taken over, because its objects are
+//! compatible. It is refused while a kube-apiserver still runs on it, since our components would
+//! act on that cluster, and if its objects cannot be read, as when they are encrypted. A refused
+//! store is not modified.
 
 use super::{codec, key};
 use etcd::{Range, Store, StoreError, Txn};
@@ -29,7 +30,7 @@ pub enum ClaimError {
     /// It was written by a version with another format.
     #[error("the store has format {0}, this version reads and writes format {FORMAT}")]
     Format(String),
-    /// It could not be asked.
+    /// The store did not answer.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
@@ -47,7 +48,7 @@ pub async fn claim(store: &Store) -> Result<(), ClaimError> {
     if let Some(running) = first(key::MASTER_LEASES).await? {
         return Err(ClaimError::InUse(name(&running.key)));
     }
-    // Every cluster has namespaces; other prefixes may hold what is no object.
+    // Every cluster has namespaces; other prefixes may hold values that are not objects.
     let namespace = first(key::NAMESPACES).await?;
     match namespace.or(first(key::REGISTRY).await?) {
         Some(entry) if codec::decode(&entry).is_err() => {
@@ -60,9 +61,9 @@ pub async fn claim(store: &Store) -> Result<(), ClaimError> {
         .when_absent(key::FORMAT)
         .put(key::FORMAT, FORMAT)
         .else_read(&Range::key(key::FORMAT));
-    let answer = store.txn(mark).await?;
-    match answer.entry(0) {
-        Some(entry) if !answer.succeeded => check(&entry.value),
+    let response = store.txn(mark).await?;
+    match response.entry(0) {
+        Some(entry) if !response.succeeded => check(&entry.value),
         _ => Ok(()),
     }
 }

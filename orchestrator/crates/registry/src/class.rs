@@ -1,4 +1,4 @@
-//! The class of a new object, which depends on the classes of the cluster.
+//! Default classes for new objects, such as a claim's StorageClass.
 
 use std::cmp::Reverse;
 
@@ -25,7 +25,7 @@ impl Registry {
         Ok(())
     }
 
-    /// What the writer of a new, valid object should know.
+    /// Warnings for the writer of a new, valid object.
     pub(super) async fn warnings_of_new(&self, kind: &Kind, object: &Object) -> Vec<String> {
         if kind != &*kinds::INGRESS {
             return Vec::new();

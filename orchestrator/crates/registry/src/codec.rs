@@ -1,8 +1,8 @@
-//! Between objects and what the store holds, and between the store's failures and the API's.
+//! Converts between objects and stored values, and from the store's errors to the API's.
 //!
 //! The stored form is the JSON of the object with `apiVersion` and `kind` and without
-//! `metadata.resourceVersion`, which the store itself knows as the revision of the last write. What
-//! kube-apiserver stored in protobuf is read too, and becomes JSON when it is written again.
+//! `metadata.resourceVersion`, which is the key's `mod_revision`. Objects that kube-apiserver
+//! stored in protobuf are read too, and become JSON when they are written again.
 
 use std::borrow::Cow;
 
@@ -14,6 +14,9 @@ use super::protobuf;
 use api::{Kind, Object, Status};
 use etcd::{Entry, StoreError};
 
+#[expect(deprecated, reason = "keeps the former path")]
+pub use crate::deprecated::sight;
+
 /// Encodes an object for the store.
 pub fn encode(object: &Object) -> Bytes {
     let mut bytes = Vec::with_capacity(1024);
@@ -23,7 +26,7 @@ pub fn encode(object: &Object) -> Bytes {
     bytes.into()
 }
 
-/// A top-level field without what of it is not stored.
+/// A top-level field, serialized without the metadata that is not stored.
 struct Stored<'a>(&'a str, &'a Value);
 
 impl Serialize for Stored<'_> {
@@ -38,7 +41,7 @@ impl Serialize for Stored<'_> {
     }
 }
 
-/// Decodes what the store holds.
+/// Decodes a stored entry.
 pub fn decode(entry: &Entry) -> Result<Object, Status> {
     decode_bytes(&entry.value, entry.mod_revision)
 }
@@ -55,9 +58,9 @@ pub fn decode_bytes(value: &[u8], revision: i64) -> Result<Object, Status> {
     Ok(object)
 }
 
-/// What lists and watches show of a stored value. One that cannot be read is out of sight there, so
-/// that it does not take all others with it; who asks for it by name is told why.
-pub fn sight(kind: &Kind, key: &[u8], value: &[u8], revision: i64) -> Option<Object> {
+/// Decodes a value for a list or a watch. An unreadable value is logged and skipped, so that it
+/// does not fail the whole list; a get of that object returns the error.
+pub fn decode_or_skip(kind: &Kind, key: &[u8], value: &[u8], revision: i64) -> Option<Object> {
     match decode_bytes(value, revision) {
         Ok(object) => Some(present(kind, object)),
         Err(error) => {
@@ -68,7 +71,7 @@ pub fn sight(kind: &Kind, key: &[u8], value: &[u8], revision: i64) -> Option<Obj
     }
 }
 
-/// What the store holds as JSON text, for who reads it into types of his own.
+/// A stored value as JSON text, for callers that deserialize it into their own types.
 pub fn text(value: &[u8]) -> Result<Cow<'_, [u8]>, Status> {
     if !value.starts_with(protobuf::MAGIC) {
         return Ok(Cow::Borrowed(value));
@@ -81,7 +84,7 @@ fn unreadable(why: impl std::fmt::Display) -> Status {
     Status::internal(format!("a stored object cannot be read: {why}"))
 }
 
-/// What a failure of the store means to whoever asked for a write or a read.
+/// The API status for an error of the store.
 pub fn store_error(error: &StoreError) -> Status {
     match error {
         StoreError::Compacted { .. } => {
@@ -102,7 +105,7 @@ pub fn store_error(error: &StoreError) -> Status {
     }
 }
 
-/// Turns a stored object into the form of the kind it is asked as.
+/// Converts a stored object to the version of `kind`.
 pub fn present(kind: &Kind, object: Object) -> Object {
     kind.strategy().present(object)
 }

@@ -20,14 +20,14 @@ pub(super) struct Change<'a> {
     pub before: Option<&'a Object>,
     /// The object as it shall be, `None` when it is to go.
     pub after: Option<&'a Object>,
-    /// Lease on which the object hangs; 0 for none.
+    /// The lease to attach the object to; 0 for none.
     pub lease: i64,
     /// Keys that must be as the writer saw them.
     pub unchanged: Vec<(String, i64)>,
-    /// Keys to take, which must be free.
-    pub take: Vec<String>,
-    /// Keys to give back.
-    pub give_back: Vec<String>,
+    /// Allocation keys to acquire, which must be free.
+    pub acquire: Vec<String>,
+    /// Allocation keys to release.
+    pub release: Vec<String>,
 }
 
 /// How a change ended.
@@ -35,9 +35,9 @@ pub(super) struct Change<'a> {
 pub(super) enum Outcome {
     /// It is done, at this revision.
     Done(i64),
-    /// Nothing is done: the object is not as it was seen. This is how it is.
+    /// Not written: the object has changed since it was read. This is its current entry.
     Changed(Option<Entry>),
-    /// Nothing is done, though the object is as it was seen: another compare failed.
+    /// Not written, though the object is unchanged: another compare failed.
     Refused,
 }
 
@@ -48,8 +48,8 @@ impl<'a> Change<'a> {
         before: Option<&'a Object>,
         after: Option<&'a Object>,
     ) -> Self {
-        let (unchanged, take, give_back) = (Vec::new(), Vec::new(), Vec::new());
-        Self { kind: kind.stored(), key, before, after, lease: 0, unchanged, take, give_back }
+        let (unchanged, acquire, release) = (Vec::new(), Vec::new(), Vec::new());
+        Self { kind: kind.stored(), key, before, after, lease: 0, unchanged, acquire, release }
     }
 
     fn revision(&self) -> i64 {
@@ -61,11 +61,11 @@ impl<'a> Change<'a> {
         for (key, revision) in &self.unchanged {
             txn = txn.when_modified_at(key.clone(), *revision);
         }
-        for taken in &self.take {
-            txn = txn.when_absent(taken.clone()).put(taken.clone(), self.key.to_string());
+        for acquired in &self.acquire {
+            txn = txn.when_absent(acquired.clone()).put(acquired.clone(), self.key.to_string());
         }
-        for given in &self.give_back {
-            txn = txn.delete(given.clone());
+        for released in &self.release {
+            txn = txn.delete(released.clone());
         }
         txn = match value {
             Some(value) => txn.put_with_lease(path.to_owned(), value.clone(), self.lease),
@@ -74,7 +74,7 @@ impl<'a> Change<'a> {
         self.index(txn, value).else_read(&Range::key(path.to_owned()))
     }
 
-    /// The copy that a pod's node watches goes and changes with the pod.
+    /// Keeps a pod's copy in the pods-by-node index equal to the pod.
     fn index(&self, mut txn: Txn, value: Option<&Bytes>) -> Txn {
         let strategy = self.kind.strategy();
         let node = |object: Option<&'a Object>| object.and_then(|object| strategy.node(object));
@@ -90,8 +90,8 @@ impl<'a> Change<'a> {
 }
 
 impl Registry {
-    /// Carries a change out together with what is `begun`. A change that would write what is there
-    /// already is done without a write.
+    /// Commits a change in one transaction with the operations in `begun`. A change that leaves the
+    /// object as it is succeeds without a write.
     pub(super) async fn transact(
         &self,
         change: &Change<'_>,
@@ -103,12 +103,12 @@ impl Registry {
             return Ok(Outcome::Done(change.revision()));
         }
         let value = change.after.map(codec::encode);
-        let answer = self.store().txn(change.txn(begun, &path, value.as_ref())).await;
+        let response = self.store().txn(change.txn(begun, &path, value.as_ref())).await;
         self.shared.hooks.note_write(change.kind);
-        let outcome = match answer {
-            Ok(answer) if answer.succeeded => Ok(Outcome::Done(answer.revision)),
-            Ok(answer) => {
-                let found = answer.entry(0).cloned();
+        let outcome = match response {
+            Ok(response) if response.succeeded => Ok(Outcome::Done(response.revision)),
+            Ok(response) => {
+                let found = response.entry(0).cloned();
                 let revision = found.as_ref().map_or(0, |entry| entry.mod_revision);
                 if revision == change.revision() {
                     Ok(Outcome::Refused)
@@ -116,7 +116,9 @@ impl Registry {
                     Ok(Outcome::Changed(found))
                 }
             }
-            Err(StoreError::Unknown(why)) => self.settle(change, path, value, &why).await,
+            Err(StoreError::Unknown(why)) => {
+                self.resolve_unknown_outcome(change, path, value, &why).await
+            }
             Err(error) => Err(codec::store_error(&error)),
         };
         if let Ok(Outcome::Done(revision)) = outcome {
@@ -125,8 +127,8 @@ impl Registry {
         outcome
     }
 
-    /// The same, but an object that is too large only with its managed fields is stored without them,
-    /// and answered so. One that an applier relies on is refused.
+    /// Commits a change. An object that is too large only with its `managedFields` is stored and
+    /// returned without them, unless it has an `Apply` entry: then the write is refused.
     pub(super) async fn commit_fitting(
         &self,
         change: Change<'_>,
@@ -145,8 +147,8 @@ impl Registry {
         }
     }
 
-    /// Finds out what became of a change whose answer was lost.
-    async fn settle(
+    /// Finds out whether a change whose response was lost has been applied.
+    async fn resolve_unknown_outcome(
         &self,
         change: &Change<'_>,
         path: String,
@@ -160,7 +162,8 @@ impl Registry {
         if revision != change.revision() && found_value == value.as_ref() {
             return Ok(Outcome::Done(revision));
         }
-        // Still as before, the change may be on its way; otherwise it may have been overwritten.
+        // If the object is unchanged, the write may still be in flight; otherwise it may have been
+        // overwritten.
         Err(lost())
     }
 }

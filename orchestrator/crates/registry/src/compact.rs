@@ -1,9 +1,9 @@
-//! Forgetting history, by upstream's protocol.
+//! Compaction of the store's history, by kube-apiserver's protocol.
 //!
-//! All API servers on a store agree through one key: its *version* is a clock that one of them
-//! advances per interval, and whoever advances it compacts the revision it saw one interval before.
-//! So each revision stays readable for at least one interval, and it does not matter how many
-//! servers run or when they start.
+//! All API servers on a store coordinate through one key. Its *version* is a logical clock that one
+//! of them advances per interval; that server then compacts the revision it saw one interval
+//! before. So each revision stays readable for at least one interval, however many servers run and
+//! whenever they start.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use etcd::{Range, Store, StoreError, Txn};
 /// How often history is compacted unless told otherwise.
 pub const INTERVAL_DEFAULT: Duration = Duration::from_secs(300);
 
-/// What one server knows of the common clock.
+/// One server's last observation of the shared clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Clock {
     /// Version of the key when we last saw it.
@@ -43,16 +43,16 @@ pub async fn run(store: Store, interval: Duration, cancel: CancellationToken) {
     }
 }
 
-/// Tries to advance the clock; compacts what it showed before if that worked.
+/// Tries to advance the clock, and on success compacts the revision of the previous observation.
 async fn tick(store: &Store, clock: Clock) -> Result<Clock, StoreError> {
     let txn = Txn::new()
         .when_version(key::COMPACT, clock.time)
         .put(key::COMPACT, clock.revision.to_string())
         .else_read(&Range::key(key::COMPACT));
-    let answer = store.txn(txn).await?;
-    let revision = answer.revision;
-    if !answer.succeeded {
-        let time = answer.entry(0).map_or(0, |entry| entry.version);
+    let response = store.txn(txn).await?;
+    let revision = response.revision;
+    if !response.succeeded {
+        let time = response.entry(0).map_or(0, |entry| entry.version);
         return Ok(Clock { time, revision });
     }
     if clock.revision > 0 {

@@ -1,8 +1,8 @@
-//! Between the versions of a kind.
+//! Conversion between the versions of a kind.
 //!
-//! Built-in kinds convert by their strategies. A custom resource says in itself which version it
-//! has, because the storage version of its definition may have changed since it was written; it
-//! keeps its fields, or goes through the conversion webhook of its definition.
+//! Built-in kinds convert by their strategies. A stored custom resource carries its own
+//! `apiVersion`, because the storage version of its definition may have changed since it was
+//! written. It keeps its fields, or goes through the definition's conversion webhook.
 
 use std::borrow::Cow;
 
@@ -29,7 +29,7 @@ impl Registry {
         kinds.iter().filter(|other| other.stored() == kind.stored()).cloned().collect()
     }
 
-    /// An object of one version in another.
+    /// Converts an object from one version to another.
     pub(super) async fn convert(
         &self,
         from: &Kind,
@@ -42,7 +42,7 @@ impl Registry {
         self.present(to, from.strategy().to_stored(object)).await
     }
 
-    /// The same without a copy where the versions are one.
+    /// [`Self::convert`] without a copy when the versions are equal.
     pub(super) async fn converted<'a>(
         &self,
         from: &Kind,
@@ -55,7 +55,7 @@ impl Registry {
         self.convert(from, to, object.clone()).await.map(Cow::Owned)
     }
 
-    /// An object in another version with no field defaulted or pruned, for it may be half an object.
+    /// Converts without defaulting or pruning, for an object that may be partial.
     pub(super) async fn convert_partial(
         &self,
         from: &Kind,
@@ -72,7 +72,7 @@ impl Registry {
         Ok(object)
     }
 
-    /// An object as it is stored, in the version that is asked for.
+    /// Converts a stored object to the requested version.
     pub(super) async fn present(&self, kind: &Kind, mut stored: Object) -> Result<Object, Status> {
         if let Some(webhook) = webhook(kind).filter(|_| stored.api_version() != kind.api_version())
         {
@@ -104,7 +104,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Fills in the defaults that their own versions have got since the objects were written.
+    /// Applies the defaults of each object's own version, which may be newer than the object.
     fn defaulted(&self, kind: &Kind, mut objects: Vec<Object>) -> Vec<Object> {
         for version in self.versions(kind) {
             let name = version.api_version();
@@ -122,14 +122,14 @@ impl Registry {
     ) -> Result<Vec<Object>, Status> {
         let sent: Vec<_> = objects.iter().map(Object::as_value).collect();
         let request = json!({"uid": super::new_uid(), "desiredAPIVersion": to.api_version(), "objects": sent});
-        let asked = review::new(
+        let sent_review = review::new(
             "apiextensions.k8s.io",
             "ConversionReview",
             &webhook["conversionReviewVersions"],
             request,
         );
-        let answer = self.post(&webhook["clientConfig"], TIMEOUT_S, &asked).await;
-        let response = answer.and_then(|answer| review::response(&asked, &answer));
+        let reply = self.post(&webhook["clientConfig"], TIMEOUT_S, &sent_review).await;
+        let response = reply.and_then(|reply| review::response(&sent_review, &reply));
         response.and_then(|response| conversion::converted(to, &objects, &response)).map_err(
             |why| {
                 Status::new(

@@ -28,12 +28,12 @@ impl Registry {
         options.warn(schema::check(kind, &mut object, options.field_validation)?);
         normalize(kind, &mut object);
         options.warn(Vec::from_iter(lifecycle::drop_repeated_owners(&mut object)));
-        write.own_created(&mut object).await;
+        write.track_create(&mut object).await;
         Box::pin(write.create(object)).await
     }
 
-    /// Creates an object by server-side apply. It takes another permission than
-    /// [`Registry::apply`], which is why that does not create.
+    /// Creates an object by server-side apply. This needs the `create` permission, which is why
+    /// [`Registry::apply`] does not create.
     pub async fn create_applied(
         &self,
         actor: &Actor,
@@ -53,9 +53,9 @@ impl Registry {
             return Err(Status::conflict(kind, &key.name, &why));
         }
         object.remove("/metadata/resourceVersion");
-        let place = Object::new(kind, key);
-        object.copy(&place, "/metadata/name");
-        object.copy(&place, "/metadata/namespace");
+        let identity = Object::new(kind, key);
+        object.copy(&identity, "/metadata/name");
+        object.copy(&identity, "/metadata/namespace");
         normalize(kind, &mut object);
         Box::pin(write.create(object)).await
     }
@@ -103,7 +103,7 @@ impl Write<'_> {
         registry.present(self.kind, stored).await
     }
 
-    /// Lets the mutating hooks change a new object. A name that is generated is not theirs to see.
+    /// Runs mutating admission on a new object. A generated name is hidden from the hooks.
     async fn mutate_new(&self, object: &mut Object, generated: bool) -> Result<(), Status> {
         let (registry, hub, mut key) = (self.registry, self.kind.hub(), object.key());
         if generated {
@@ -121,7 +121,7 @@ impl Write<'_> {
         {
             object.set("/metadata/name", super::generate_name(prefix));
         }
-        // A container that a hook has added gets what the others have.
+        // A container that a hook has added needs the built-in plugins too.
         registry.admit_create(self.actor, hub, object).await
     }
 
@@ -132,7 +132,7 @@ impl Write<'_> {
         super::check_scope(kind, &key)?;
         let lease = if options.dry_run { 0 } else { registry.lease_for(kind).await? };
         for _ in 0..ATTEMPTS_MAX {
-            // No transaction tells a dry run that what is remembered of the namespace is stale.
+            // A dry run has no transaction that would detect a stale cached namespace.
             if options.dry_run {
                 registry.forget_namespace(&object);
             }
@@ -141,10 +141,10 @@ impl Write<'_> {
             let mut change = Change::new(kind, &key, None, Some(&object));
             change.lease = lease;
             change.unchanged.extend(namespace);
-            change.take.extend(claims.taken());
+            change.acquire.extend(claims.acquired());
             if options.dry_run {
                 return match registry.entry(kind, &key).await {
-                    Ok(entry) => Err(taken(kind, &key, Some(entry))),
+                    Ok(entry) => Err(already_exists(kind, &key, Some(entry))),
                     Err(status) if status.is_not_found() => Ok(object),
                     Err(status) => Err(status),
                 };
@@ -156,7 +156,7 @@ impl Write<'_> {
                     logging::debug!(kind = kind.kind, %key, user = actor.user, "created");
                     return Ok(object);
                 }
-                (Outcome::Changed(entry), _) => return Err(taken(kind, &key, entry)),
+                (Outcome::Changed(entry), _) => return Err(already_exists(kind, &key, entry)),
                 // The namespace changed, or an address that was free is taken: look again.
                 (Outcome::Refused, _) => registry.forget_namespace(&object),
             }
@@ -165,8 +165,8 @@ impl Write<'_> {
     }
 }
 
-/// The refusal of a name that `holder` has.
-fn taken(kind: &Kind, key: &Key, holder: Option<Entry>) -> Status {
+/// The `AlreadyExists` error for a name that `holder` has.
+fn already_exists(kind: &Kind, key: &Key, holder: Option<Entry>) -> Status {
     let mut status = Status::already_exists(kind, &key.name);
     if holder.is_some_and(|entry| super::codec::decode(&entry).is_ok_and(|one| one.is_deleting())) {
         status.message.insert_str(0, "object is being deleted: ");

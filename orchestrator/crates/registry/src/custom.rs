@@ -1,7 +1,7 @@
-//! Custom resources: the kinds that definitions in the store add to the catalog.
+//! Adds the kinds of CustomResourceDefinitions to the catalog.
 //!
-//! Whoever needs the kinds follows the definitions. The API server also tells each definition what
-//! became of it: its kind is established only when it is served.
+//! Every process that needs the kinds watches the definitions. The API server also writes each
+//! definition's status: it is `Established` only once its kind is served.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,11 +21,11 @@ const RETRY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Definitions {
     registry: Registry,
-    /// Whether definitions are told what became of them.
-    tells: bool,
-    /// What each of them has added, by name.
+    /// Whether the status of definitions is written.
+    writes_status: bool,
+    /// The kinds that each definition has added, by its name.
     added: BTreeMap<String, Added>,
-    /// Those whose names may be taken.
+    /// Definitions whose names may conflict with another's.
     refused: BTreeSet<String>,
     changes: Option<Watch>,
 }
@@ -39,33 +39,39 @@ struct Added {
 }
 
 impl Definitions {
-    /// Serves the kinds of all definitions that there are. They are told so if `tells`.
-    pub async fn read(registry: &Registry, tells: bool) -> Result<Self, Status> {
+    /// Serves the kinds of all existing definitions. With `writes_status`, their status is kept
+    /// too.
+    pub async fn read(registry: &Registry, writes_status: bool) -> Result<Self, Status> {
         let registry = registry.clone();
         let mut definitions = Self {
             registry,
-            tells: false,
+            writes_status: false,
             added: BTreeMap::new(),
             refused: BTreeSet::new(),
             changes: None,
         };
         definitions.list().await?;
-        // They are told in a second pass: a webhook that refuses must not keep the server from starting.
-        Ok(Self { tells, changes: definitions.changes.filter(|_| !tells), ..definitions })
+        // Status is written in a second pass: a webhook that refuses must not keep the server from
+        // starting.
+        Ok(Self {
+            writes_status,
+            changes: definitions.changes.filter(|_| !writes_status),
+            ..definitions
+        })
     }
 
     async fn list(&mut self) -> Result<(), Status> {
         let options = WatchOptions { tell_complete: true, ..WatchOptions::default() };
         let mut changes = self.registry.watch(&CUSTOM_RESOURCE_DEFINITION, None, options).await?;
         self.refused.clear();
-        let (mut seen, mut told) = (BTreeSet::new(), Ok(()));
+        let (mut seen, mut result) = (BTreeSet::new(), Ok(()));
         while let Some(event) = changes.recv().await.transpose()? {
             match event {
                 Event::Added(definition) | Event::Modified(definition) => {
                     seen.insert(definition.name().to_owned());
-                    // Those that hold their names come first.
+                    // Definitions whose names are already accepted come first.
                     if definition.get("/spec/names") == definition.get("/status/acceptedNames") {
-                        told = told.and(self.serve(&definition).await);
+                        result = result.and(self.serve(&definition).await);
                     } else {
                         self.refused.insert(definition.name().to_owned());
                     }
@@ -79,7 +85,7 @@ impl Definitions {
             self.added.keys().filter(|name| !seen.contains(*name)).cloned().collect();
         gone.iter().for_each(|name| self.forget(name));
         self.changes = Some(changes);
-        told.and(self.retry_refused().await)
+        result.and(self.retry_refused().await)
     }
 
     /// Follows the definitions until `stop`.
@@ -115,17 +121,17 @@ impl Definitions {
         Ok(())
     }
 
-    /// Names may have become free.
+    /// Retries the definitions with conflicts: their names may have become free.
     async fn retry_refused(&mut self) -> Result<(), Status> {
-        let mut told = Ok(());
+        let mut result = Ok(());
         for name in std::mem::take(&mut self.refused) {
             if let Some(definition) =
                 self.registry.find(&CUSTOM_RESOURCE_DEFINITION, &Key::cluster(name)).await?
             {
-                told = told.and(self.serve(&definition).await);
+                result = result.and(self.serve(&definition).await);
             }
         }
-        told
+        result
     }
 
     fn forget(&mut self, name: &str) {
@@ -155,10 +161,14 @@ impl Definitions {
                 Added { kinds, generation, uid: definition.uid().to_owned() },
             );
         }
-        if self.tells { self.tell(definition, conflict).await } else { Ok(()) }
+        if self.writes_status { self.write_status(definition, conflict).await } else { Ok(()) }
     }
 
-    async fn tell(&self, definition: &Object, conflict: Option<Conflict>) -> Result<(), Status> {
+    async fn write_status(
+        &self,
+        definition: &Object,
+        conflict: Option<Conflict>,
+    ) -> Result<(), Status> {
         let actor = Actor::system("system:apiserver");
         let change = |object: &mut Object| {
             if object.uid() == definition.uid() {
@@ -174,10 +184,10 @@ impl Definitions {
     }
 }
 
-/// Why names are refused: the reason in one word, and the name that is taken.
+/// A name conflict: the condition's reason, and the name that is taken.
 type Conflict = (&'static str, String);
 
-/// Names of a group belong to one kind only.
+/// Finds a name of the definition that another kind of its group already has.
 fn conflict(definition: &Object, served: &Kinds, own: &[Kind]) -> Option<Conflict> {
     let group = definition.text("/spec/group").unwrap_or("");
     let others: Vec<&Kind> =
@@ -202,7 +212,7 @@ fn conflict(definition: &Object, served: &Kinds, own: &[Kind]) -> Option<Conflic
         .or_else(|| Some(("ShortNamesConflict", short.find(|name| is_resource(name))?.into())))
 }
 
-/// Says on a definition whether its names are accepted and its kind is served.
+/// Sets a definition's `NamesAccepted` and `Established` conditions, and the status that follows.
 fn accept(definition: &mut Object, conflict: Option<&Conflict>, now: Timestamp) {
     if let Some((reason, name)) = conflict {
         let message = format!("{name:?} is already in use");
@@ -228,7 +238,7 @@ fn accept(definition: &mut Object, conflict: Option<&Conflict>, now: Timestamp) 
     }
 }
 
-/// Sets a condition: type, status, reason and message. It is as old as its status.
+/// Sets a condition: type, status, reason and message. Its time changes only with its status.
 fn set(definition: &mut Object, condition: [&str; 4], now: Timestamp) {
     let [kind, status, reason, message] = condition;
     let old = definition.condition(kind).filter(|old| old["status"] == status);
@@ -277,9 +287,9 @@ mod tests {
         assert!(custom::is_established(&one));
         assert_eq!(one.text("/status/acceptedNames/plural"), Some("cats"));
         assert_eq!(one.get("/status/storedVersions"), Some(&json!(["v1"])));
-        let told = one.clone();
+        let before = one.clone();
         accept(&mut one, None, Timestamp::UNIX_EPOCH + jiff::SignedDuration::from_secs(5));
-        assert_eq!(one, told, "telling the same again changes nothing");
+        assert_eq!(one, before, "telling the same again changes nothing");
         let mut late = definition("felines", "Cat");
         accept(&mut late, Some(&("KindConflict", "Cat".into())), Timestamp::UNIX_EPOCH);
         assert!(!custom::is_established(&late));

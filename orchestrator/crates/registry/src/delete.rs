@@ -53,9 +53,9 @@ impl Registry {
             };
             let mut change = Change::new(kind, key, Some(&current), after);
             match after {
-                // An event keeps its end when it is marked.
+                // An Event keeps its lease when it is marked for deletion.
                 Some(_) => change.lease = entry.lease,
-                None => change.give_back = allocate::held(kind, &current),
+                None => change.release = allocate::held(kind, &current),
             }
             let done = if options.dry_run {
                 Outcome::Done(entry.mod_revision)
@@ -84,8 +84,8 @@ impl Registry {
         Err(Status::modified(kind, &key.name))
     }
 
-    /// Deletes all selected objects of a kind in a namespace, one by one, and hands out what each of them
-    /// was: together they may be more than fits into memory.
+    /// Deletes all selected objects of a kind in a namespace, and passes each to `gone`: together
+    /// they may not fit into memory.
     pub async fn delete_collection(
         &self,
         actor: &Actor,
@@ -114,7 +114,7 @@ impl Registry {
     }
 }
 
-/// What is known of an object whose stored value is none: its name and its revision.
+/// A placeholder for an object whose stored value is unreadable: its name and its revision.
 fn bare(kind: &Kind, key: &Key, entry: &Entry) -> Object {
     let mut object = Object::new(kind, key);
     object.set_resource_version(entry.mod_revision);

@@ -1,4 +1,4 @@
-//! An object on its way to a reader: decoded for this one, or encoded once for all.
+//! An object of a list or a watch: decoded for one reader, or encoded once for all.
 
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
@@ -38,7 +38,7 @@ impl Item {
     }
 }
 
-/// An object as clients get it, with what selectors look at.
+/// An object serialized for clients, with the labels and fields that selectors need.
 #[derive(Debug)]
 pub struct Encoded {
     /// Begins with `apiVersion` and `kind`.
@@ -63,7 +63,7 @@ impl Encoded {
             .collect_map(rest)
             .expect("JSON values always encode");
         json[untyped - 1] = b',';
-        // A copy, because an allocator need not give back what a shrunk buffer had to spare.
+        // A copy, because an allocator need not free the spare capacity of a shrunk buffer.
         Arc::new(Self {
             json: json[..].into(),
             protobuf: OnceLock::new(),
@@ -74,7 +74,7 @@ impl Encoded {
 
     /// Appends its JSON, with or without `apiVersion` and `kind`.
     pub fn write_json(&self, typed: bool, to: &mut Vec<u8>) {
-        // With room for what closes an event.
+        // With room for the end of a watch event.
         to.reserve(self.json.len() + 2);
         to.push(b'{');
         to.extend_from_slice(&self.json[if typed { 1 } else { self.untyped }..]);
@@ -84,7 +84,7 @@ impl Encoded {
         serde_json::from_slice(&self.json).ok().and_then(Object::from_value).expect("encoded here")
     }
 
-    /// About the memory that it takes before anybody wants protobuf, which is less again.
+    /// Its approximate size in memory, without the protobuf form, which is smaller than the JSON.
     pub(super) fn bytes(&self) -> usize {
         self.json.len() + 512
     }

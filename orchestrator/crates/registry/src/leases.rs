@@ -1,8 +1,8 @@
-//! Shared leases, by which events end.
+//! Shared leases, by which Events expire.
 //!
-//! A lease per event would cost the store more than the event. So many events share one: a lease
-//! is handed out for at most a minute, or a twentieth of the events' life if that is less, and to
-//! at most a thousand events, and lives that much longer than they must.
+//! A lease per event would cost the store more than the event, so many events share one. A lease is
+//! reused for at most a minute, or a twentieth of the events' TTL if that is less, and for at most
+//! a thousand events. Its TTL is the events' plus that reuse time.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const KEYS_MAX: usize = 1000;
 
 /// The lease handed out at present.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct SharedLease {
     id: i64,
     since: Timestamp,
     keys: usize,
@@ -27,7 +27,7 @@ fn reuse_time(ttl: Duration) -> Duration {
     (ttl / REUSE_PARTS).min(REUSE_TIME_MAX)
 }
 
-fn usable(lease: &Shared, ttl: Duration, now: Timestamp) -> bool {
+fn usable(lease: &SharedLease, ttl: Duration, now: Timestamp) -> bool {
     let age = Duration::try_from(now.duration_since(lease.since));
     lease.keys < KEYS_MAX && age.is_ok_and(|age| age < reuse_time(ttl))
 }
@@ -50,7 +50,7 @@ impl Registry {
         let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
         let granted = self.store().lease_grant(seconds).await;
         let id = granted.map_err(|error| codec::store_error(&error))?;
-        *current = Some(Shared { id, since: now, keys: 1 });
+        *current = Some(SharedLease { id, since: now, keys: 1 });
         Ok(id)
     }
 }
@@ -63,7 +63,7 @@ mod tests {
     fn a_lease_is_shared_for_a_while() {
         let at = |second| Timestamp::from_second(second).expect("in range");
         let hour = Duration::from_secs(3600);
-        let lease = |keys| Shared { id: 1, since: at(0), keys };
+        let lease = |keys| SharedLease { id: 1, since: at(0), keys };
         assert!(usable(&lease(1), hour, at(59)));
         assert!(!usable(&lease(1), hour, at(60)));
         assert!(!usable(&lease(KEYS_MAX), hour, at(0)));

@@ -1,10 +1,10 @@
 //! The one way to read and write objects.
 //!
-//! Whoever writes, over HTTP or from inside, takes the same path: check against the schema →
-//! default → admit → validate → one compare-and-swap transaction. The transaction carries all that
-//! must hold at that moment (the revision the writer saw, the namespace that is not ending) and
-//! all that must change with the object (the pods-by-node copy). It changes at most one object, so
-//! that a revision names one change.
+//! Every write, over HTTP or from a component, takes the same path: check against the schema →
+//! default → admit → validate → one compare-and-swap transaction. The transaction compares all
+//! preconditions (the revision that the writer saw, a namespace that is not terminating) and writes
+//! all derived keys (the pods-by-node copy). It changes at most one object, so that a revision
+//! names one change.
 //!
 //! A [`Registry`] is a cheap handle; every component holds one.
 
@@ -25,6 +25,7 @@ mod create;
 pub mod custom;
 pub mod compact;
 mod delete;
+mod deprecated;
 mod dynamic;
 mod outbound;
 pub mod key;
@@ -75,13 +76,13 @@ struct Shared {
     store: Store,
     config: Config,
     catalog: Catalog,
-    hooks: dynamic::Latest,
+    hooks: dynamic::HookCache,
     clients: outbound::Clients,
     caches: cache::Caches,
     namespaces: Mutex<admission::ActiveNamespaces>,
-    limited: quota::Limited,
+    quota_namespaces: quota::QuotaNamespaces,
     components: components::Local,
-    event_lease: tokio::sync::Mutex<Option<leases::Shared>>,
+    event_lease: tokio::sync::Mutex<Option<leases::SharedLease>>,
 }
 
 impl Registry {
@@ -93,9 +94,9 @@ impl Registry {
             validator: None,
             calls_hooks: true,
             shared: Arc::new(Shared {
-                hooks: dynamic::Latest::default(),
+                hooks: dynamic::HookCache::default(),
                 clients: Mutex::default(),
-                limited: quota::Limited::default(),
+                quota_namespaces: quota::QuotaNamespaces::default(),
                 components: Mutex::default(),
                 store,
                 config,
@@ -127,11 +128,12 @@ impl Registry {
         self.shared.caches.get(kind).or_else(|| self.shared.caches.start(self, kind))
     }
 
-    /// The store's revision; for another than 0, that one if the store can still be read at it.
+    /// For 0, the store's current revision; otherwise `revision`, if the store can still be read at
+    /// it.
     async fn revision(&self, revision: i64) -> Result<i64, StoreError> {
         let probe = Range { revision, count_only: true, ..Range::key(key::REGISTRY) };
-        let answer = self.store().range(&probe).await?;
-        Ok(if revision == 0 { answer.revision } else { revision })
+        let response = self.store().range(&probe).await?;
+        Ok(if revision == 0 { response.revision } else { revision })
     }
 
     fn limits(&self) -> Limits {

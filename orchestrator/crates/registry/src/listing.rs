@@ -1,10 +1,10 @@
 //! Lists: objects in key order, all of one revision, read piece by piece.
 //!
-//! A list that does not fit one answer is asked for in pages, and every page is read at the revision
-//! of the first, so that together they are one consistent list. The token a client goes on with names
-//! that revision and the key to begin at; its form is upstream's, because a client may have got it
-//! from another server. When the revision has been compacted meanwhile, the refusal carries a token
-//! that goes on at the newest revision, for clients who prefer an inconsistent list to none.
+//! A client pages through a long list, and every page is read at the revision of the first, so that
+//! together they are one consistent list. The continue token holds that revision and the start key;
+//! its format is upstream's, because a client may have got it from another server. When the
+//! revision has been compacted meanwhile, the 410 carries a token that continues at the newest
+//! revision, for clients that prefer an inconsistent list to none.
 //!
 //! A selector is applied here, not in the store: a page of selected objects may take several reads.
 //! However long a list is, a [`Listing`] holds one read of it, encoded, and that read is kept small.
@@ -22,13 +22,14 @@ use super::options::{ListEnd, ListOptions, Match};
 use super::{Encoded, Item, Registry, codec, key};
 use api::validate::error::Path;
 use api::{Key, Kind, Object, Selector, Status};
-use etcd::{Entry, Range, RangeAnswer, StoreError};
+use etcd::{Entry, Range, RangeResponse, StoreError};
 
-/// Objects of the first read, whose size nobody knows: as many of the largest fit one answer.
+/// Objects in the first read, before their size is known: this many of the largest fit one
+/// response.
 const FIRST_READ: usize = 32;
-/// Objects of any read: what comes next may be much larger than what came before.
+/// The most objects in any read: the next objects may be much larger than the previous ones.
 const READ_MAX: usize = 250;
-/// Bytes that a read should bring, by the size of the objects before.
+/// Target bytes per read, estimated from the size of the previous objects.
 const READ_BYTES: usize = 512 << 10;
 /// A list of more objects is worth a watch cache.
 const LONG: i64 = 250;
@@ -50,11 +51,13 @@ pub struct ContinueToken {
 }
 
 impl ContinueToken {
+    /// The token as clients see it.
     pub fn encode(&self) -> String {
         let json = json!({"v": TOKEN_VERSION, "rv": self.revision, "start": self.start});
         URL_SAFE_NO_PAD.encode(json.to_string())
     }
 
+    /// Parses a token; a malformed one is a 400.
     pub fn decode(text: &str) -> Result<Self, Status> {
         let bad = |why: &str| Status::bad_request(format!("continue key is not valid: {why}"));
         let bytes = URL_SAFE_NO_PAD
@@ -75,7 +78,7 @@ impl ContinueToken {
     }
 }
 
-/// A list on its way from the store.
+/// A list in progress, which yields one object at a time.
 #[derive(Debug, Clone)]
 pub struct Listing {
     registry: Registry,
@@ -93,18 +96,18 @@ pub struct Listing {
     left: usize,
     /// Objects of the next read.
     read: usize,
-    /// What was read and not looked at yet.
-    waiting: std::vec::IntoIter<Found>,
-    /// Objects from `next` to the end, where a page needs to tell.
+    /// Objects that were read and not yet filtered.
+    waiting: std::vec::IntoIter<Fetched>,
+    /// Objects from `next` to the end, for `remainingItemCount`.
     count: i64,
-    /// The store has more behind what is waiting.
+    /// The store has more objects after `waiting`.
     more: bool,
     end: Option<ListEnd>,
     cache: Option<Arc<Cache>>,
 }
 
 #[derive(Debug, Clone)]
-enum Found {
+enum Fetched {
     Stored(Entry),
     Cached(Bytes, Arc<Encoded>),
 }
@@ -118,7 +121,7 @@ impl Registry {
         options: &ListOptions,
     ) -> Result<Listing, Status> {
         let token = options.continue_token.as_deref().map(ContinueToken::decode).transpose()?;
-        let wanted = revision_wanted(options)?;
+        let constraint = revision_constraint(options)?;
         let prefix = key::prefix(kind, namespace);
         let mut next = prefix.clone();
         if let Some(token) = &token {
@@ -130,7 +133,7 @@ impl Registry {
             selector: options.selector.clone(),
             prefix,
             next: next.into_bytes(),
-            revision: token.as_ref().map_or(wanted.exactly, |token| token.revision.max(0)),
+            revision: token.as_ref().map_or(constraint.exactly, |token| token.revision.max(0)),
             continued: token.is_some(),
             left: if options.limit == 0 { usize::MAX } else { options.limit },
             read: FIRST_READ,
@@ -140,20 +143,20 @@ impl Registry {
             end: None,
             cache: None,
         };
-        match only(kind, namespace, options) {
+        match single_key(kind, namespace, options) {
             Some(key) => listing.read_one(&key).await?,
             None if options.cached => listing.read_first_cached().await?,
             None => listing.read().await?,
         }
-        if listing.revision < wanted.at_least {
-            return Err(Status::too_large_revision(wanted.at_least, listing.revision));
+        if listing.revision < constraint.at_least {
+            return Err(Status::too_large_revision(constraint.at_least, listing.revision));
         }
         Ok(listing)
     }
 }
 
-/// The object of a list that can hold only one.
-fn only(kind: &Kind, namespace: Option<&str>, options: &ListOptions) -> Option<Key> {
+/// The key of the only object that a list can hold, if its selector names one.
+fn single_key(kind: &Kind, namespace: Option<&str>, options: &ListOptions) -> Option<Key> {
     let newest = matches!(options.resource_version.as_str(), "" | "0");
     let name = options.selector.fields.required("metadata.name")?;
     if options.continue_token.is_some() || !newest || name.contains('/') {
@@ -177,7 +180,7 @@ impl Listing {
         Ok(self.next_item().await?.map(Item::into_object))
     }
 
-    /// The same without decoding what the watch cache has encoded.
+    /// [`Self::next`] without decoding the objects that the watch cache has encoded.
     pub async fn next_item(&mut self) -> Result<Option<Item>, Status> {
         while self.end.is_none() {
             let Some(found) = self.waiting.next() else {
@@ -189,7 +192,7 @@ impl Listing {
                 continue;
             };
             self.count -= 1;
-            let Some(object) = self.pass(found) else { continue };
+            let Some(object) = self.advance(found) else { continue };
             self.left -= 1;
             if self.left == 0 && (self.more || self.waiting.len() > 0) {
                 let start = self.position();
@@ -203,25 +206,25 @@ impl Listing {
         Ok(None)
     }
 
-    /// Goes past an object, and answers it if it is selected.
-    fn pass(&mut self, found: Found) -> Option<Item> {
-        let (Found::Stored(Entry { key, .. }) | Found::Cached(key, _)) = &found;
+    /// Advances past an object, and returns it if it is selected.
+    fn advance(&mut self, found: Fetched) -> Option<Item> {
+        let (Fetched::Stored(Entry { key, .. }) | Fetched::Cached(key, _)) = &found;
         self.next.clear();
         self.next.extend_from_slice(key);
         self.next.push(0);
         match found {
-            Found::Cached(_, one) => {
+            Fetched::Cached(_, one) => {
                 self.selector.selects(&one.selectable).then_some(Item::Encoded(one))
             }
-            Found::Stored(entry) => {
-                codec::sight(&self.kind, &entry.key, &entry.value, entry.mod_revision)
+            Fetched::Stored(entry) => {
+                codec::decode_or_skip(&self.kind, &entry.key, &entry.value, entry.mod_revision)
                     .filter(|object| self.selector.matches(object))
                     .map(Item::Decoded)
             }
         }
     }
 
-    /// What follows the objects, once [`Listing::next`] has told that there are no more.
+    /// The list's metadata, once [`Listing::next`] has returned `None`.
     pub fn end(&self) -> Option<&ListEnd> {
         self.end.as_ref()
     }
@@ -236,16 +239,16 @@ impl Listing {
 
     async fn read_one(&mut self, key: &Key) -> Result<(), Status> {
         let range = Range::key(key::object(&self.kind, key));
-        let answer = self.registry.store().range(&range).await;
-        self.take(answer.map_err(|error| codec::store_error(&error))?).await
+        let response = self.registry.store().range(&range).await;
+        self.accept_page(response.map_err(|error| codec::store_error(&error))?).await
     }
 
-    /// The first read of a list that may come from the watch cache. A long one starts that.
+    /// The first read of a list that may use the watch cache. A long list starts the cache.
     async fn read_first_cached(&mut self) -> Result<(), Status> {
         if let Some(cache) = self.registry.shared.caches.get(&self.kind) {
             let revision = self.registry.revision(self.revision).await;
             self.revision = revision.map_err(|error| self.refusal(&error))?;
-            self.cache = cache.reach(self.revision).await.then_some(cache);
+            self.cache = cache.wait_for(self.revision).await.then_some(cache);
         }
         self.read().await?;
         if self.cache.is_none() && self.count > LONG && self.left > FIRST_READ {
@@ -260,7 +263,7 @@ impl Listing {
         let (mut found, mut bytes) = (Vec::new(), 0);
         while let Some((key, object)) = rest.next_if(|_| bytes < READ_BYTES) {
             bytes += object.bytes();
-            found.push(Found::Cached(key.clone(), Arc::clone(object)));
+            found.push(Fetched::Cached(key.clone(), Arc::clone(object)));
         }
         self.more = rest.peek().is_some();
         if self.selector.is_everything() && self.left <= found.len() {
@@ -270,36 +273,36 @@ impl Listing {
         Some(())
     }
 
-    /// Reads on.
+    /// Reads the next chunk.
     async fn read(&mut self) -> Result<(), Status> {
         if self.read_cached().is_some() {
             return Ok(());
         }
-        let wanted = if self.selector.is_everything() { self.left } else { usize::MAX };
+        let needed = if self.selector.is_everything() { self.left } else { usize::MAX };
         let mut range = Range {
             key: self.next.clone().into(),
             range_end: etcd::prefix_end(self.prefix.as_bytes()),
-            limit: i64::try_from(wanted.min(self.read)).unwrap_or(i64::MAX),
+            limit: i64::try_from(needed.min(self.read)).unwrap_or(i64::MAX),
             revision: self.revision,
             ..Range::default()
         };
-        let answer = self.registry.store().page(&mut range).await;
-        let answer = answer.map_err(|error| self.refusal(&error))?;
-        let bytes: usize = answer.entries.iter().map(|entry| entry.value.len()).sum();
-        let fitting = READ_BYTES * answer.entries.len() / bytes.max(1);
+        let response = self.registry.store().page(&mut range).await;
+        let response = response.map_err(|error| self.refusal(&error))?;
+        let bytes: usize = response.entries.iter().map(|entry| entry.value.len()).sum();
+        let fitting = READ_BYTES * response.entries.len() / bytes.max(1);
         self.read = fitting.clamp(1, READ_MAX);
-        self.take(answer).await
+        self.accept_page(response).await
     }
 
-    async fn take(&mut self, mut answer: RangeAnswer) -> Result<(), Status> {
-        self.registry.convert_entries(&self.kind, answer.entries.iter_mut().collect()).await?;
+    async fn accept_page(&mut self, mut response: RangeResponse) -> Result<(), Status> {
+        self.registry.convert_entries(&self.kind, response.entries.iter_mut().collect()).await?;
         if self.revision == 0 {
-            self.revision = answer.revision;
+            self.revision = response.revision;
         }
-        self.more = answer.more;
-        self.count = answer.count;
+        self.more = response.more;
+        self.count = response.count;
         self.waiting =
-            answer.entries.into_iter().map(Found::Stored).collect::<Vec<_>>().into_iter();
+            response.entries.into_iter().map(Fetched::Stored).collect::<Vec<_>>().into_iter();
         Ok(())
     }
 
@@ -316,7 +319,7 @@ impl Listing {
         }
     }
 
-    /// The place the list has come to, below the prefix.
+    /// The next key to read, without the prefix.
     fn position(&self) -> Option<String> {
         let rest = self.next.get(self.prefix.len()..)?;
         String::from_utf8(rest.to_vec()).ok().filter(|rest| !rest.is_empty())
@@ -324,14 +327,14 @@ impl Listing {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Wanted {
+struct RevisionConstraint {
     /// Read at this revision; 0: the newest.
     exactly: i64,
-    /// The answer must be at least so new.
+    /// The result must be at least this new.
     at_least: i64,
 }
 
-fn revision_wanted(options: &ListOptions) -> Result<Wanted, Status> {
+fn revision_constraint(options: &ListOptions) -> Result<RevisionConstraint, Status> {
     let text = options.resource_version.as_str();
     if options.continue_token.is_some() && !matches!(text, "" | "0") {
         return Err(Status::bad_request(
@@ -352,15 +355,16 @@ fn revision_wanted(options: &ListOptions) -> Result<Wanted, Status> {
         ));
     }
     let revision = super::parse_revision(text)?;
-    // A page asked for by revision means that revision: the rule from before the match was named.
+    // The rule from before `resourceVersionMatch`: a revision with a limit means that exact
+    // revision.
     let exact = match options.version_match {
         Some(how) => how == Match::Exact,
         None => options.limit > 0,
     };
     Ok(if exact {
-        Wanted { exactly: revision, at_least: 0 }
+        RevisionConstraint { exactly: revision, at_least: 0 }
     } else {
-        Wanted { exactly: 0, at_least: revision }
+        RevisionConstraint { exactly: 0, at_least: revision }
     })
 }
 
@@ -386,25 +390,25 @@ mod tests {
 
     #[test]
     fn revisions_mean_what_kubernetes_says() {
-        let wanted = |version: &str, limit, version_match| {
+        let constraint = |version: &str, limit, version_match| {
             let options = ListOptions {
                 resource_version: version.into(),
                 limit,
                 version_match,
                 ..ListOptions::default()
             };
-            revision_wanted(&options)
+            revision_constraint(&options)
         };
-        assert_eq!(wanted("", 0, None), Ok(Wanted::default()));
-        assert_eq!(wanted("0", 500, None), Ok(Wanted::default()));
-        assert_eq!(wanted("9", 0, None), Ok(Wanted { exactly: 0, at_least: 9 }));
-        assert_eq!(wanted("9", 500, None), Ok(Wanted { exactly: 9, at_least: 0 }));
+        assert_eq!(constraint("", 0, None), Ok(RevisionConstraint::default()));
+        assert_eq!(constraint("0", 500, None), Ok(RevisionConstraint::default()));
+        assert_eq!(constraint("9", 0, None), Ok(RevisionConstraint { exactly: 0, at_least: 9 }));
+        assert_eq!(constraint("9", 500, None), Ok(RevisionConstraint { exactly: 9, at_least: 0 }));
         assert_eq!(
-            wanted("9", 500, Some(Match::NotOlderThan)),
-            Ok(Wanted { exactly: 0, at_least: 9 })
+            constraint("9", 500, Some(Match::NotOlderThan)),
+            Ok(RevisionConstraint { exactly: 0, at_least: 9 })
         );
-        assert!(wanted("", 0, Some(Match::Exact)).is_err());
-        assert!(wanted("0", 0, Some(Match::Exact)).is_err());
-        assert!(wanted("x", 0, None).is_err());
+        assert!(constraint("", 0, Some(Match::Exact)).is_err());
+        assert!(constraint("0", 0, Some(Match::Exact)).is_err());
+        assert!(constraint("x", 0, None).is_err());
     }
 }

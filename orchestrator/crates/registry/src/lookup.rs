@@ -1,7 +1,8 @@
-//! What admission reads for every pod: from the watch cache, without a round trip to the store.
+//! Reads for the admission of pods: from the watch cache, without a round trip to the store.
 //!
-//! As with upstream's informers, a write of another process counts once its event has come. A write
-//! of this process counts at once, and an object that the cache lacks is looked for in the store.
+//! As with upstream's informers, another process's write is visible once its event has arrived. A
+//! write of this process is visible at once, and an object that the cache lacks is looked up in the
+//! store.
 
 use super::{ListOptions, Registry, key};
 use api::{Key, Kind, Object, Status};

@@ -1,4 +1,4 @@
-//! Who asks, what for, and under which conditions.
+//! The user of a request, the options of each verb, and their results.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,12 +14,12 @@ pub struct Actor {
     /// User name.
     #[serde(rename = "username")]
     pub user: String,
-    /// Tells the user from an earlier one of that name; may be empty.
+    /// Distinguishes the user from an earlier one of the same name; may be empty.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub uid: String,
     /// Groups the user is in.
     pub groups: Vec<String>,
-    /// What else the credential tells.
+    /// Further attributes from the credential.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub extra: BTreeMap<String, Vec<String>>,
 }
@@ -36,7 +36,8 @@ impl Actor {
         Self::new(user, &[AUTHENTICATED])
     }
 
-    /// The user that upstream's component of this name is: webhooks and policies exempt them by it.
+    /// The user that upstream's component of this name runs as, by which webhooks and policies
+    /// exempt it.
     pub fn component(name: &str) -> Self {
         let account = match name {
             "kube-scheduler" | "kubelet" => return Self::system(&format!("system:{name}")),
@@ -53,7 +54,7 @@ impl Actor {
         Self { user: user::of_account("kube-system", account), groups, ..Self::default() }
     }
 
-    /// The name of the node that the user is.
+    /// The node's name, if the user is a node.
     pub fn node(&self) -> Option<&str> {
         self.user.strip_prefix(NODE_PREFIX).filter(|_| self.is_in(NODES))
     }
@@ -91,7 +92,7 @@ impl WriteOptions {
     }
 }
 
-/// What a delete came to.
+/// The result of a delete.
 #[derive(Debug, Clone)]
 pub enum Deleted {
     /// The object is gone; this is its last state.
@@ -109,7 +110,7 @@ impl Deleted {
     }
 }
 
-/// How the revision a reader names is meant.
+/// `resourceVersionMatch`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Match {
     /// This revision and no other.
@@ -131,11 +132,11 @@ pub struct ListOptions {
     pub resource_version: String,
     /// How it is meant.
     pub version_match: Option<Match>,
-    /// May be served by the watch cache, and may start it: for clients, who are many.
+    /// May be served by the watch cache, and may start it. Set for API clients, which are many.
     pub cached: bool,
 }
 
-/// What a list tells after its objects.
+/// A list's metadata, known after its last object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListEnd {
     /// Revision the list was read at.
@@ -164,11 +165,11 @@ pub struct WatchOptions {
     pub since: Option<i64>,
     /// The present objects must be of this revision or a later one.
     pub at_least: i64,
-    /// Tell when all present objects have been told.
+    /// Send [`Event::Complete`](crate::Event::Complete) after the initial objects.
     pub tell_complete: bool,
-    /// Tell the revision now and then when nothing happens.
+    /// Send periodic bookmarks.
     pub bookmarks: bool,
-    /// May be served by the watch cache, and may start it: for clients, who are many.
+    /// May be served by the watch cache, and may start it. Set for API clients, which are many.
     pub cached: bool,
 }
 

@@ -19,20 +19,20 @@ use pki::bundle;
 const CLIENTS_MAX: usize = 256;
 const IDLE_CONNECTIONS_MAX: usize = 25;
 
-/// A Service as it is dialled.
+/// The host name and addresses of a Service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Located {
-    /// What its certificate must say: `NAME.NAMESPACE.svc`.
+pub struct ResolvedService {
+    /// The name that its certificate must have: `NAME.NAMESPACE.svc`.
     pub host: String,
     pub addresses: Vec<SocketAddr>,
 }
 
 /// Clients by their CA bundle and their Service.
-pub(super) type Clients = Mutex<BTreeMap<(String, Option<Located>), reqwest::Client>>;
+pub(super) type Clients = Mutex<BTreeMap<(String, Option<ResolvedService>), reqwest::Client>>;
 
 impl Registry {
-    /// Where a reference to a Service leads: to its cluster address, or its external name.
-    pub async fn locate(&self, reference: &Value) -> Result<Located, Status> {
+    /// Resolves a reference to a Service: to its cluster IP, or its external name.
+    pub async fn resolve_service(&self, reference: &Value) -> Result<ResolvedService, Status> {
         let (namespace, name) = (text(reference, "namespace"), text(reference, "name"));
         let port =
             reference["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(443_u16);
@@ -53,10 +53,10 @@ impl Registry {
         };
         let found = tokio::net::lookup_host((target, port)).await;
         let found = found.map_err(|why| Status::unavailable(format!("lookup {target}: {why}")))?;
-        Ok(Located { host: format!("{name}.{namespace}.svc"), addresses: found.collect() })
+        Ok(ResolvedService { host: format!("{name}.{namespace}.svc"), addresses: found.collect() })
     }
 
-    /// Posts JSON to where a `clientConfig` says, and reads JSON.
+    /// Posts JSON to the target of a `clientConfig`, and returns the JSON response.
     pub(super) async fn post(
         &self,
         config: &Value,
@@ -74,25 +74,25 @@ impl Registry {
         );
         let url = format!("{url}?timeout={seconds}s");
         let call = Box::pin(async {
-            let located = match service {
-                Some(service) => Some(self.locate(service).await?),
+            let resolved = match service {
+                Some(service) => Some(self.resolve_service(service).await?),
                 None => None,
             };
-            let request = self.client(text(config, "caBundle"), located)?.post(&url);
+            let request = self.client(text(config, "caBundle"), resolved)?.post(&url);
             let request =
                 request.header(CONTENT_TYPE, "application/json").header(ACCEPT, "application/json");
             read(request.body(body.to_string()).send().await.map_err(reqwest::Error::without_url)?)
                 .await
         });
-        let answer = tokio::time::timeout(Duration::from_secs(seconds), call).await;
-        let answer = answer.unwrap_or_else(|_| Err(anyhow!("context deadline exceeded")));
-        answer.map_err(|why| format!("Post {url:?}: {why:#}"))
+        let response = tokio::time::timeout(Duration::from_secs(seconds), call).await;
+        let response = response.unwrap_or_else(|_| Err(anyhow!("context deadline exceeded")));
+        response.map_err(|why| format!("Post {url:?}: {why:#}"))
     }
 
     fn client(
         &self,
         authorities: &str,
-        service: Option<Located>,
+        service: Option<ResolvedService>,
     ) -> anyhow::Result<reqwest::Client> {
         let mut clients = self.shared.clients.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (authorities.to_owned(), service);
@@ -106,7 +106,7 @@ impl Registry {
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy()
             .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX);
-        if let Some(Located { host, addresses }) = &key.1 {
+        if let Some(ResolvedService { host, addresses }) = &key.1 {
             builder = builder.resolve_to_addrs(host, addresses);
         }
         if clients.len() >= CLIENTS_MAX {

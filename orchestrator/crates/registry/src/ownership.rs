@@ -21,14 +21,14 @@ const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
 impl Write<'_> {
     /// Records the writer as the owner of a new object.
-    pub(super) async fn own_created(&self, object: &mut Object) {
+    pub(super) async fn track_create(&self, object: &mut Object) {
         let managers = Managers::sent(object).unwrap_or_default();
         self.record(managers, &self.empty(), object).await;
     }
 
-    /// Records the writer as the owner of what it changes. An object without managers stays so
-    /// until somebody applies.
-    pub(super) async fn own_updated(&self, old: &Object, new: &mut Object) {
+    /// Records the writer as the owner of the fields that it changes. An object without managers
+    /// gets none until its first apply.
+    pub(super) async fn track_update(&self, old: &Object, new: &mut Object) {
         if old == new {
             return;
         }
@@ -42,7 +42,7 @@ impl Write<'_> {
     async fn record(&self, mut managers: Managers, old: &Object, new: &mut Object) {
         self.reconcile(&mut managers);
         let comparison = self.compare(self.kind, old, new);
-        if let Err(error) = self.take(&mut managers, old, new, &comparison).await {
+        if let Err(error) = self.take_ownership(&mut managers, old, new, &comparison).await {
             // A conversion webhook that is gone must not keep a finalizer from being removed.
             logging::warn!(%error, name = new.name(), "managedFields stay as they were");
             new.copy(old, MANAGED_FIELDS);
@@ -53,14 +53,14 @@ impl Write<'_> {
         managers.write(new);
     }
 
-    /// What applying `config` makes of `live`, which is `None` where the object is to be created.
+    /// Applies `config` to `live`, which is `None` if the object is to be created.
     pub(super) async fn apply(
         &self,
         live: Option<&Object>,
         config: &Object,
         force: bool,
     ) -> Result<Object, Status> {
-        let (of, config) = (Type::of(self.kind), self.stated(config)?);
+        let (of, config) = (Type::of(self.kind), self.applied_fields(config)?);
         let mut managers = live.and_then(Managers::read).unwrap_or_default();
         if let Some(live) = live.filter(|_| managers.0.is_empty()) {
             let all = self.compare(self.kind, &self.empty(), live).changed;
@@ -83,9 +83,9 @@ impl Write<'_> {
         checked.map_err(|why| schema::refusal(&self.kind.version, &self.kind.kind, &why))?;
 
         let mut comparison = self.compare(self.kind, &live, &new);
-        // An empty value is stored as none, yet it replaces what another manager has written.
+        // An empty value is stored as absent, yet it replaces another manager's value.
         comparison.changed.extend(overwritten.intersection(&comparison.removed));
-        let mut taken = self.take(&mut managers, &live, &new, &comparison).await?;
+        let mut taken = self.take_ownership(&mut managers, &live, &new, &comparison).await?;
         if new != live {
             entry.time = time::seconds(super::now());
         }
@@ -103,8 +103,8 @@ impl Write<'_> {
         Ok(new)
     }
 
-    /// Checks a configuration, and answers what of the object it states by way of this part.
-    fn stated(&self, config: &Object) -> Result<Object, Status> {
+    /// Checks an apply configuration, and returns the fields that this sub-resource may set.
+    fn applied_fields(&self, config: &Object) -> Result<Object, Status> {
         let (of, api_version, kind) = match self.part {
             Part::Scale => (Type::definition(schema::SCALE), "autoscaling/v1".into(), "Scale"),
             _ => (Type::of(self.kind), self.kind.api_version(), self.kind.kind.as_str()),
@@ -122,20 +122,20 @@ impl Write<'_> {
         })?;
         let strategy = self.kind.strategy();
         let only = |from: &str, to: &str| {
-            let mut stated =
+            let mut applied_fields =
                 object(json!({"apiVersion": self.kind.api_version(), "kind": self.kind.kind}));
             for field in ["name", "namespace", "uid", "resourceVersion"] {
-                stated.copy(config, &format!("/metadata/{field}"));
+                applied_fields.copy(config, &format!("/metadata/{field}"));
             }
-            config.get(from).into_iter().for_each(|value| stated.set(to, value.clone()));
-            stated
+            config.get(from).into_iter().for_each(|value| applied_fields.set(to, value.clone()));
+            applied_fields
         };
         let without = |fields: &[&str]| {
-            let mut stated = config.clone();
-            fields.iter().for_each(|field| drop(stated.remove(field)));
-            stated
+            let mut applied_fields = config.clone();
+            fields.iter().for_each(|field| drop(applied_fields.remove(field)));
+            applied_fields
         };
-        let mut stated = match self.part {
+        let mut applied_fields = match self.part {
             Part::Scale => only("/spec/replicas", strategy.replicas().0),
             Part::EphemeralContainers => {
                 only("/spec/ephemeralContainers", "/spec/ephemeralContainers")
@@ -145,14 +145,14 @@ impl Write<'_> {
             Part::Status | Part::Approval => without(strategy.kept_by_status()),
             _ => without(if self.ignores_status() { &["/status"] } else { &[] }),
         };
-        // Metadata that nobody states would be pruned with its last label.
-        if stated.get("/metadata").is_none() {
-            stated.set("/metadata", json!({}));
+        // Without this, `metadata` would be pruned together with its last label.
+        if applied_fields.get("/metadata").is_none() {
+            applied_fields.set("/metadata", json!({}));
         }
-        Ok(stated)
+        Ok(applied_fields)
     }
 
-    /// Takes out what the applier stated `last` time and none of the `owners` has.
+    /// Removes the fields that the applier set `last` time and that none of the `owners` has.
     async fn prune(
         &self,
         merged: Object,
@@ -165,8 +165,8 @@ impl Write<'_> {
         let Some(first) = self.version(&last.api_version).filter(|_| !dropped.is_empty()) else {
             return Ok(merged);
         };
-        let (of, whole) = (Type::of(&first), self.seen_as(&first, &merged).await?);
-        // Conversion needs to know which object it is, also half way.
+        let (of, whole) = (Type::of(&first), self.in_version(&first, &merged).await?);
+        // Conversion needs the object's identity, also for a partial object.
         let identified = |value| {
             let mut pruned = object(value);
             for field in ["/metadata/name", "/metadata/namespace", "/metadata/uid"] {
@@ -183,7 +183,7 @@ impl Write<'_> {
             let mut owned = FieldSet::default();
             let alike = owners.iter().filter(|owner| owner.api_version == *version);
             alike.for_each(|owner| owned.extend(owner.fields.clone()));
-            let all = self.seen_as(&kind, &merged).await?;
+            let all = self.in_version(&kind, &merged).await?;
             let rest = self.registry.convert_partial(&at, &kind, pruned).await?;
             pruned =
                 identified(Type::of(&kind).restore_owned(all.as_value(), rest.as_value(), owned));
@@ -194,8 +194,9 @@ impl Write<'_> {
         self.registry.convert_partial(&first, self.kind, object(pruned)).await
     }
 
-    /// Takes what changed or went from its owners, and answers who owned what changed.
-    async fn take(
+    /// Takes changed and removed fields from their managers, and returns the changed ones by
+    /// manager.
+    async fn take_ownership(
         &self,
         managers: &mut Managers,
         old: &Object,
@@ -209,8 +210,8 @@ impl Write<'_> {
             let converted;
             let comparison = match self.version(&version) {
                 Some(kind) if kind != *self.kind && !old.uid().is_empty() => {
-                    let old = self.seen_as(&kind, old).await?;
-                    converted = self.compare(&kind, &old, &*self.seen_as(&kind, new).await?);
+                    let old = self.in_version(&kind, old).await?;
+                    converted = self.compare(&kind, &old, &*self.in_version(&kind, new).await?);
                     &converted
                 }
                 _ => own,
@@ -265,18 +266,19 @@ impl Write<'_> {
         Manager { name: name.to_owned(), updates, subresource: self.part.name().to_owned() }
     }
 
-    /// A component that names no manager is one itself.
+    /// The field manager: the one that the options name, or else the component's own name.
     fn manager(&self) -> &str {
         let user = self.actor.user.trim_start_matches("system:serviceaccount:kube-system:");
         self.options.field_manager.as_deref().unwrap_or_else(|| user.trim_start_matches("system:"))
     }
 
-    /// The object before anybody wrote to it.
+    /// The kind's zero value.
     fn empty(&self) -> Object {
         object(protobuf::zero(&self.kind.api_version(), &self.kind.kind))
     }
 
-    /// The kind in another version. One that is defined and not served is taken for this one.
+    /// The kind in another version. A version that is defined but not served is treated as this
+    /// one.
     fn version(&self, api_version: &str) -> Option<Kind> {
         if api_version == self.kind.api_version() {
             return Some(self.kind.clone());
@@ -287,7 +289,7 @@ impl Write<'_> {
         })
     }
 
-    async fn seen_as<'o>(
+    async fn in_version<'o>(
         &self,
         kind: &Kind,
         object: &'o Object,

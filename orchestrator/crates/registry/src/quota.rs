@@ -1,11 +1,11 @@
 //! ResourceQuotas, enforced in the transaction that writes the object.
 //!
-//! Beside each quota the store keeps an upper bound of its usage. A write that takes more raises
-//! the bound by compare-and-swap, in its own transaction: of two that race, one loses and looks
-//! again. Nothing lowers the bound when objects go; instead the objects are counted anew before a
-//! write is refused. So a quota holds from the moment at which it is written, room is free from the
-//! moment of a delete, and neither waits for a controller. `status.used` is only a report.
-//! As upstream, a node's late report of a resize that was taken back is never refused.
+//! For each quota the store keeps an upper bound of its usage. A write that uses more raises the
+//! bound by compare-and-swap, in the write's own transaction: of two racing writes, one fails and
+//! retries. Deletes do not lower the bound; instead the objects are recounted before a write is
+//! refused. So a quota applies as soon as it is written, a delete frees room at once, and neither
+//! waits for a controller. `status.used` is only a report. As upstream, a node's late report of a
+//! resize that was taken back is never refused.
 //!
 //! In a namespace without quotas a write reads nothing: its transaction compares that there is none.
 
@@ -25,19 +25,19 @@ const ATTEMPTS_MAX: usize = 256;
 /// Namespaces remembered as having quotas.
 const NAMESPACES_MAX: usize = 4096;
 
-/// Writers of one process take turns at a namespace's quotas, since only one of them could win.
-type Turn = Arc<tokio::sync::Mutex<()>>;
+/// Serializes one process's writers to a namespace's quotas, since only one of them could win.
+type NamespaceLock = Arc<tokio::sync::Mutex<()>>;
 
-/// The namespaces known to have quotas. What is remembered wrongly costs a read or a second try.
+/// The namespaces known to have quotas. A stale entry costs a read or a retry.
 #[derive(Debug, Default)]
-pub(super) struct Limited(Mutex<BTreeMap<String, Turn>>);
+pub(super) struct QuotaNamespaces(Mutex<BTreeMap<String, NamespaceLock>>);
 
-impl Limited {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Turn>> {
+impl QuotaNamespaces {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<String, NamespaceLock>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn turn(&self, namespace: &str) -> Turn {
+    fn namespace_lock(&self, namespace: &str) -> NamespaceLock {
         let mut all = self.all();
         if all.len() >= NAMESPACES_MAX {
             all.clear();
@@ -54,8 +54,8 @@ impl<'a> Change<'a> {
         self.before.is_none_or(grows).then_some((self.key.namespace.as_deref()?, after))
     }
 
-    /// The bound of a quota goes when the quota comes, goes or asks for something else.
-    fn forget_bound(&self) -> Txn {
+    /// Deletes a quota's usage bound when the quota is created or deleted, or its spec changes.
+    fn reset_bound(&self) -> Txn {
         let spec = |side: Option<&'a Object>| side.map(|quota| quota.get("/spec"));
         if self.kind == &*RESOURCE_QUOTA && spec(self.before) != spec(self.after) {
             return Txn::new().delete(key::quota_usage(self.key));
@@ -65,14 +65,14 @@ impl<'a> Change<'a> {
 }
 
 impl Registry {
-    /// Carries a change out, unless it exceeds a quota.
+    /// Commits a change, unless it exceeds a quota.
     pub(super) async fn commit(&self, change: &Change<'_>) -> Result<Outcome, Status> {
         let Some((namespace, _)) = change.charged() else {
-            return self.transact(change, change.forget_bound()).await;
+            return self.transact(change, change.reset_bound()).await;
         };
-        if !self.shared.limited.all().contains_key(namespace) {
+        if !self.shared.quota_namespaces.all().contains_key(namespace) {
             let quotas = key::prefix(&RESOURCE_QUOTA, Some(namespace));
-            match self.transact(change, change.forget_bound().when_none_after(&quotas, 0)).await? {
+            match self.transact(change, change.reset_bound().when_none_after(&quotas, 0)).await? {
                 Outcome::Refused => {}
                 done => return Ok(done),
             }
@@ -86,7 +86,8 @@ impl Registry {
         namespace: &str,
     ) -> Result<Outcome, Status> {
         let mut lost = None;
-        let mut turn = Some(self.shared.limited.turn(namespace).lock_owned().await);
+        let mut guard =
+            Some(self.shared.quota_namespaces.namespace_lock(namespace).lock_owned().await);
         for _ in 0..ATTEMPTS_MAX {
             let (txn, seen) = self.charge(change).await?;
             if lost.as_ref() == Some(&seen) {
@@ -94,7 +95,7 @@ impl Registry {
                 break;
             }
             if seen.bounds.is_empty() {
-                drop(turn.take());
+                drop(guard.take());
             }
             match self.transact(change, txn).await? {
                 Outcome::Refused => lost = Some(seen),
@@ -104,13 +105,13 @@ impl Registry {
         Ok(Outcome::Refused)
     }
 
-    /// The compares and writes by which a change is counted, or its refusal.
-    pub(super) async fn charge(&self, change: &Change<'_>) -> Result<(Txn, Seen), Status> {
-        let (mut txn, mut seen) = (change.forget_bound(), Seen::default());
+    /// The compares and writes that charge a change to its quotas; an error if it exceeds one.
+    pub(super) async fn charge(&self, change: &Change<'_>) -> Result<(Txn, ReadRevisions), Status> {
+        let (mut txn, mut seen) = (change.reset_bound(), ReadRevisions::default());
         let Some((namespace, after)) = change.charged() else { return Ok((txn, seen)) };
         let quotas = self.list(&RESOURCE_QUOTA, Some(namespace), &ListOptions::default()).await?;
         if quotas.items.is_empty() {
-            self.shared.limited.all().remove(namespace);
+            self.shared.quota_namespaces.all().remove(namespace);
         }
         seen.quotas = quotas.items.iter().filter_map(Object::resource_version).collect();
         let refuse = |why: String| Status::forbidden(change.kind, after.name(), &why);
@@ -141,7 +142,8 @@ impl Registry {
         Ok((txn.when_none_after(&all, quotas.end.resource_version), seen))
     }
 
-    /// What the stored objects of a kind use of all that a quota limits about that kind.
+    /// Counts the usage of a kind's stored objects, for each resource of that kind that the quota
+    /// limits.
     pub async fn count_usage(&self, quota: &Object, kind: &Kind) -> Result<Amounts, Status> {
         let names = hard(quota).into_keys().filter(|name| usage::is_about(name, kind));
         let mut used: Amounts = names.map(|name| (name, Quantity::ZERO)).collect();
@@ -160,9 +162,9 @@ impl Registry {
     }
 }
 
-/// The revisions of what a charge was computed from.
+/// The revisions of the quotas and bounds that a charge was computed from.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Seen {
+pub(super) struct ReadRevisions {
     quotas: Vec<i64>,
     bounds: Vec<i64>,
 }
@@ -176,7 +178,7 @@ fn encode(used: &Amounts) -> String {
     texts.collect::<serde_json::Value>().to_string()
 }
 
-/// How much more a change takes of what a quota limits.
+/// The additional usage of a change, for the resources that a quota limits.
 fn requested(quota: &Object, change: &Change<'_>, after: &Object) -> Result<Amounts, String> {
     let (kind, hard) = (change.kind, hard(quota));
     let counted = |object: &Object| {

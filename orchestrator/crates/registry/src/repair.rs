@@ -1,9 +1,8 @@
-//! Checking the keys that are made from others: the copies of pods by node and the marks of taken
-//! addresses and ports.
+//! Checks and repairs derived keys: the pods-by-node index and the allocated addresses and ports.
 //!
-//! Every write keeps them right in its own transaction, so this finds something only after a store
-//! was edited by hand or restored in part. It runs when an API server starts. Both sides are read at
-//! one revision, and each correction happens only if what it rests on is still so.
+//! Every write updates them in its own transaction, so this finds something only after a store was
+//! edited by hand or partly restored. It runs when an API server starts. Both sides are read at one
+//! revision, and each correction is a compare-and-swap on the key that it is based on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,10 +15,10 @@ use etcd::{Entry, Range, StoreError, Txn, prefix_end};
 /// Entries per read.
 const CHUNK: i64 = 500;
 
-/// What should exist beside the objects of a kind.
+/// The derived keys that the objects of a kind should have.
 struct Derived {
     keys: BTreeMap<String, Origin>,
-    /// Objects that cannot be read. What stands beside them is left as it is.
+    /// Objects that cannot be read. Their derived keys are left alone.
     unread: BTreeSet<String>,
 }
 
@@ -31,7 +30,7 @@ struct Origin {
 }
 
 impl Registry {
-    /// Makes the derived keys agree with the objects. Answers how many did not.
+    /// Makes the derived keys agree with the objects. Returns the number of corrections.
     pub async fn repair(&self) -> Result<usize, Status> {
         let failed = |error: StoreError| codec::store_error(&error);
         let now = self.store().range(&Range::key(key::FORMAT)).await.map_err(failed)?.revision;
@@ -42,9 +41,9 @@ impl Registry {
         taken.extend(self.all(key::node_ports(), now).await.map_err(failed)?);
 
         let mut corrected =
-            self.agree(Derived::of(&kinds::POD, &pods), copies).await.map_err(failed)?;
+            self.reconcile(Derived::of(&kinds::POD, &pods), copies).await.map_err(failed)?;
         corrected +=
-            self.agree(Derived::of(&kinds::SERVICE, &services), taken).await.map_err(failed)?;
+            self.reconcile(Derived::of(&kinds::SERVICE, &services), taken).await.map_err(failed)?;
         if corrected > 0 {
             logging::warn!(corrected, "derived keys did not agree with the objects");
         }
@@ -65,24 +64,24 @@ impl Registry {
                 revision,
                 ..Range::default()
             };
-            let answer = self.store().page(&mut range).await?;
-            entries.extend(answer.entries);
-            if !answer.more {
+            let response = self.store().page(&mut range).await?;
+            entries.extend(response.entries);
+            if !response.more {
                 return Ok(entries);
             }
         }
     }
 
-    async fn agree(&self, wanted: Derived, present: Vec<Entry>) -> Result<usize, StoreError> {
+    async fn reconcile(&self, desired: Derived, present: Vec<Entry>) -> Result<usize, StoreError> {
         let mut corrected = 0;
         let mut right = BTreeSet::new();
         for entry in present {
             let path = String::from_utf8_lossy(&entry.key).into_owned();
-            match wanted.keys.get(&path) {
+            match desired.keys.get(&path) {
                 Some(origin) if origin.value == entry.value => {
                     right.insert(path);
                 }
-                None if wanted.unread.contains(&owner(&entry)) => {}
+                None if desired.unread.contains(&owner(&entry)) => {}
                 _ => {
                     let txn = Txn::new().when_modified_at(entry.key.clone(), entry.mod_revision);
                     self.store().txn(txn.delete(entry.key)).await?;
@@ -90,7 +89,7 @@ impl Registry {
                 }
             }
         }
-        for (path, origin) in wanted.keys.into_iter().filter(|(path, _)| !right.contains(path)) {
+        for (path, origin) in desired.keys.into_iter().filter(|(path, _)| !right.contains(path)) {
             let txn = Txn::new().when_modified_at(origin.source, origin.source_revision);
             self.store().txn(txn.put(path, origin.value)).await?;
             corrected += 1;
@@ -99,7 +98,8 @@ impl Registry {
     }
 }
 
-/// The object that a derived key stands beside: a copy's key names it, a mark's value does.
+/// The object that a derived key belongs to: an index entry's key names it, an allocation's value
+/// does.
 fn owner(entry: &Entry) -> String {
     match key::parse_pod_by_node(&entry.key) {
         Some((_, pod)) => pod.to_string(),
@@ -108,7 +108,7 @@ fn owner(entry: &Entry) -> String {
 }
 
 impl Derived {
-    /// What follows from the objects of a kind.
+    /// Derives the keys from the objects of a kind.
     fn of(kind: &Kind, entries: &[Entry]) -> Self {
         let mut derived = Self { keys: BTreeMap::new(), unread: BTreeSet::new() };
         for entry in entries {

@@ -1,4 +1,4 @@
-//! Service-account tokens: issued for an account, and valid as long as what they name exists.
+//! Service-account tokens: issued for an account, and valid as long as the objects they name exist.
 //!
 //! A bound token expires and may name a Pod, a Secret or a Node. A legacy token never expires and
 //! is valid while its Secret holds it.
@@ -17,9 +17,9 @@ use pki::jwt::{self, Jwt, SigningKeys};
 
 /// The issuer of bound tokens, and the audience that stands for the API server.
 pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
-/// The life of a token for which none is asked.
+/// A token's default lifetime.
 pub const DEFAULT_SECONDS: i64 = 3600;
-/// The life that marks the token which every pod gets. It is renewed as if it were that short and
+/// The lifetime that marks a pod's automounted token. It is renewed as if it were that short and
 /// accepted for a year, because many programs read it only once.
 pub(super) const AUTOMOUNT_SECONDS: i64 = 3607;
 const EXTENDED_SECONDS: i64 = 365 * 24 * 3600;
@@ -36,11 +36,11 @@ pub struct Request {
     pub audiences: Vec<String>,
     /// How long it lasts.
     pub expiration_seconds: i64,
-    /// What it ends with.
+    /// The object that it is bound to.
     pub bound_object_ref: Option<BoundObject>,
 }
 
-/// The object that a token ends with.
+/// The object that a token is bound to: the token is invalid once the object is gone.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BoundObject {
@@ -50,14 +50,14 @@ pub struct BoundObject {
     pub kind: String,
     /// Its name.
     pub name: String,
-    /// Its uid, if the asker knows it.
+    /// Its uid, if the requester knows it.
     pub uid: String,
 }
 
-/// Why a token stands for nobody.
+/// Why a token is not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum Rejection {
-    /// It is not good.
+    /// It is invalid.
     #[error("{0}")]
     Invalid(String),
     /// It could not be checked.
@@ -71,7 +71,7 @@ impl From<&str> for Rejection {
     }
 }
 
-/// Whether a token says that it is a service account's.
+/// Whether a token's issuer is that of service accounts.
 pub fn is_of_account(token: &Jwt<'_>) -> bool {
     [ISSUER, LEGACY_ISSUER].contains(&token.issuer())
 }
@@ -93,15 +93,19 @@ fn legacy_claim(name: &str) -> String {
     format!("kubernetes.io/serviceaccount/{name}")
 }
 
-/// Those of the `wanted` audiences that a token is for. One that names none is for the API server.
-pub fn common_audiences(mut own: Vec<String>, wanted: &[String]) -> Result<Vec<String>, Rejection> {
+/// The intersection of a token's audiences with the `accepted` ones. A token without any is for the
+/// API server.
+pub fn common_audiences(
+    mut own: Vec<String>,
+    accepted: &[String],
+) -> Result<Vec<String>, Rejection> {
     if own.is_empty() {
         own.push(ISSUER.to_owned());
     }
-    let common: Vec<_> = own.iter().filter(|one| wanted.contains(one)).cloned().collect();
+    let common: Vec<_> = own.iter().filter(|one| accepted.contains(one)).cloned().collect();
     if common.is_empty() {
-        let (own, wanted) = (quoted(&own), quoted(wanted));
-        let why = format!("token audiences {own} is invalid for the target audiences {wanted}");
+        let (own, accepted) = (quoted(&own), quoted(accepted));
+        let why = format!("token audiences {own} is invalid for the target audiences {accepted}");
         return Err(Rejection::Invalid(why));
     }
     Ok(common)
@@ -189,7 +193,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Whom the token of a service account stands for, and before which of the `audiences`.
+    /// Verifies a service-account token; returns its user, and those of `audiences` that it is
+    /// valid for.
     pub async fn verify_token(
         &self,
         keys: &SigningKeys,
@@ -216,7 +221,7 @@ impl Registry {
         }
         let private = &claims[PRIVATE];
         let (namespace, account) = (text(private, "namespace"), &private["serviceaccount"]);
-        // The node of a pod is told, and not what the token ends with.
+        // A token that is bound to a pod names the pod's node too, but does not depend on it.
         let bound = bindable().into_iter().find(|kind| private.get(&kind.singular).is_some());
         for kind in bound.into_iter().chain([&*SERVICE_ACCOUNT]) {
             let named = &private[&kind.singular];
@@ -228,14 +233,14 @@ impl Registry {
             }
         }
         let mut actor = of_account(namespace, text(account, "name"), text(account, "uid"));
-        let mut tell = |key: &str, value: String| {
+        let mut add_extra = |key: &str, value: String| {
             actor.extra.insert(format!("authentication.kubernetes.io/{key}"), vec![value]);
         };
-        tell("credential-id", format!("JTI={}", text(claims, "jti")));
+        add_extra("credential-id", format!("JTI={}", text(claims, "jti")));
         for (object, field) in [("pod", "name"), ("pod", "uid"), ("node", "name"), ("node", "uid")]
         {
             if let Some(value) = private[object][field].as_str() {
-                tell(&format!("{object}-{field}"), value.to_owned());
+                add_extra(&format!("{object}-{field}"), value.to_owned());
             }
         }
         Ok(actor)

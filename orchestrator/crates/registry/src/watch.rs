@@ -1,12 +1,12 @@
 //! Watching: the changes of a kind as a stream.
 //!
-//! The store tells of keys that were put or deleted; a watcher wants to know of objects that came
-//! into its sight, changed in it or left it. With a selector these differ, and the value before
-//! each change, which the store sends along, decides: an object that stops matching is *deleted*
-//! for this watcher, in its last matching state but with the revision of the change.
+//! The store reports keys that were put or deleted; a watcher needs objects that were added to,
+//! modified in or deleted from its selection. With a selector these differ, and the previous value,
+//! which the store sends along, decides: an object that stops matching is *deleted* for this
+//! watcher, in its last matching state but with the revision of the change.
 //!
-//! A watcher that may use the watch cache reads from there whenever that has its revision, and from a
-//! watch of the store of its own before and after.
+//! A watcher that may use the watch cache reads from it whenever the cache has its revision, and
+//! otherwise from its own watch of the store.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,24 +22,24 @@ use super::{Item, Registry, codec, key};
 use api::{Key, Kind, Object, Selector, Status};
 use etcd::{Entry, EventKind, StoreError, WatchEvent, WatchFrom, WatchStream};
 
-/// How often a watcher that asked for bookmarks gets one. What happens out of its sight must not keep
-/// them from it: it could not resume once that is compacted.
+/// How often a watcher that asked for bookmarks gets one. Changes outside its selection must not
+/// delay them: it could not resume once its revision is compacted.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
-/// Changes that are taken from the watch cache at once, and kept alive while the watcher sleeps.
+/// Changes taken from the watch cache at once. A stalled watcher keeps them alive.
 const CHANGES_AT_ONCE: usize = 16;
 
 /// One change of one object, as a watcher sees it.
 #[derive(Debug, Clone)]
 pub enum Event<T = Object> {
-    /// The object came into sight.
+    /// The object was created, or began to match.
     Added(T),
     /// The object changed.
     Modified(T),
-    /// The object went out of sight; its last state in sight.
+    /// The object was deleted, or stopped matching; this is its last matching state.
     Deleted(T),
-    /// Everything up to this revision has been told.
+    /// All changes up to this revision have been delivered.
     Bookmark(i64),
-    /// Every object that there was at this revision has been told: changes follow.
+    /// All objects that existed at this revision have been delivered; changes follow.
     Complete(i64),
 }
 
@@ -62,23 +62,23 @@ pub struct Watch {
     kind: Kind,
     namespace: Option<String>,
     options: WatchOptions,
-    told: Told,
+    phase: Phase,
     /// When the next bookmark is due.
     bookmark: Pin<Box<Sleep>>,
-    /// When one is due whatever the interval says.
+    /// The time of one extra bookmark, outside the interval.
     last_bookmark: Option<Instant>,
-    /// All changes up to this revision are told, or wait in `told`.
+    /// All changes up to this revision are delivered, or wait in `phase`.
     revision: i64,
     cache: Option<Arc<Cache>>,
 }
 
-/// How far a watch has come.
+/// Where a watch's next event comes from.
 #[derive(Debug)]
-enum Told {
-    /// Objects that were there at the beginning come first.
-    Present(Box<Listing>),
-    /// Changes that have come from the store stay encoded until they are looked at.
-    Changes {
+enum Phase {
+    /// The initial list of existing objects.
+    InitialList(Box<Listing>),
+    /// A watch of the store. Its changes stay encoded until they are delivered.
+    Stored {
         stream: WatchStream,
         waiting: std::vec::IntoIter<WatchEvent>,
     },
@@ -102,14 +102,14 @@ impl Registry {
             registry: self.clone(),
             kind: kind.clone(),
             namespace: namespace.map(str::to_owned),
-            told: Told::End,
+            phase: Phase::End,
             bookmark: Box::pin(sleep(BOOKMARK_INTERVAL)),
             last_bookmark: None,
             revision: options.since.unwrap_or(0),
             cache: options.cached.then(|| self.cache(kind)).flatten(),
             options,
         };
-        watch.told = match watch.options.since {
+        watch.phase = match watch.options.since {
             Some(revision) => {
                 if revision == 0 {
                     watch.revision = self.revision(0).await.map_err(|error| watch_error(&error))?;
@@ -123,7 +123,7 @@ impl Registry {
                     cached: watch.options.cached,
                     ..ListOptions::default()
                 };
-                Told::Present(Box::new(self.listing(kind, namespace, &all).await?))
+                Phase::InitialList(Box::new(self.listing(kind, namespace, &all).await?))
             }
         };
         Ok(watch)
@@ -167,23 +167,23 @@ fn next_bookmark(last: Option<Instant>) -> Instant {
 }
 
 impl Watch {
-    /// Asks for one more bookmark, if the watcher takes any.
+    /// Schedules one extra bookmark, if the watcher takes bookmarks.
     pub fn bookmark_after(&mut self, time: Duration) {
         self.last_bookmark = Some(Instant::now() + time);
         self.bookmark.as_mut().reset(next_bookmark(self.last_bookmark));
     }
 
-    /// The watch cache as the source of changes, if it has all that are to come.
-    fn cached(&self) -> Option<Told> {
+    /// The watch cache as the source of changes, if its history reaches back to `revision`.
+    fn cached(&self) -> Option<Phase> {
         let cache = self.cache.as_ref()?;
-        (cache.state().oldest()? <= self.revision).then(|| Told::Cached {
+        (cache.state().oldest()? <= self.revision).then(|| Phase::Cached {
             changed: cache.changed.clone(),
             prefix: key::prefix(&self.kind, self.namespace.as_deref()),
             waiting: Vec::new().into_iter(),
         })
     }
 
-    async fn changes(&self) -> Result<Told, Status> {
+    async fn changes(&self) -> Result<Phase, Status> {
         if let Some(cached) = self.cached() {
             return Ok(cached);
         }
@@ -197,26 +197,25 @@ impl Watch {
         };
         let stream =
             self.registry.store().watch(from).await.map_err(|error| watch_error(&error))?;
-        Ok(Told::Changes { stream, waiting: Vec::new().into_iter() })
+        Ok(Phase::Stored { stream, waiting: Vec::new().into_iter() })
     }
 
-    /// The next change. `None` after the end; an error is the last item. Safe to drop while it
-    /// waits: nothing is lost.
+    /// The next change. `None` after the end; an error is the last item. Cancel-safe.
     pub async fn recv(&mut self) -> Option<Result<Event, Status>> {
         Some(self.recv_item().await?.map(|event| event.map(Item::into_object)))
     }
 
-    /// The same without decoding what the watch cache has encoded.
+    /// [`Self::recv`] without decoding the objects that the watch cache has encoded.
     pub async fn recv_item(&mut self) -> Option<Result<Event<Item>, Status>> {
         loop {
-            let step = match self.told {
-                Told::End => return None,
-                Told::Present(_) => Box::pin(self.step_present()).await,
-                Told::Changes { .. } => Box::pin(self.step_stored()).await,
-                Told::Cached { .. } => self.step_cached().await,
+            let step = match self.phase {
+                Phase::End => return None,
+                Phase::InitialList(_) => Box::pin(self.step_initial_list()).await,
+                Phase::Stored { .. } => Box::pin(self.step_stored()).await,
+                Phase::Cached { .. } => self.step_cached().await,
             };
             if step.is_err() {
-                self.told = Told::End;
+                self.phase = Phase::End;
             }
             if let Some(next) = step.transpose() {
                 return Some(next);
@@ -226,38 +225,38 @@ impl Watch {
 
     /// Whether more is at hand without a request to the store.
     pub fn has_more(&self) -> bool {
-        match &self.told {
-            Told::Present(listing) => listing.has_more(),
-            Told::Changes { waiting, .. } => waiting.len() > 0,
-            Told::Cached { waiting, .. } => waiting.len() > 0,
-            Told::End => false,
+        match &self.phase {
+            Phase::InitialList(listing) => listing.has_more(),
+            Phase::Stored { waiting, .. } => waiting.len() > 0,
+            Phase::Cached { waiting, .. } => waiting.len() > 0,
+            Phase::End => false,
         }
     }
 
-    async fn step_present(&mut self) -> Step {
-        let Told::Present(listing) = &mut self.told else { return Ok(None) };
+    async fn step_initial_list(&mut self) -> Step {
+        let Phase::InitialList(listing) = &mut self.phase else { return Ok(None) };
         if let Some(item) = listing.next_item().await? {
             return Ok(Some(Event::Added(item)));
         }
         self.revision = listing.revision();
-        self.told = self.changes().await?;
+        self.phase = self.changes().await?;
         Ok(self.options.tell_complete.then_some(Event::Complete(self.revision)))
     }
 
     async fn step_stored(&mut self) -> Step {
         let cached = self.cached();
-        let Told::Changes { stream, waiting } = &mut self.told else { return Ok(None) };
+        let Phase::Stored { stream, waiting } = &mut self.phase else { return Ok(None) };
         if let Some(WatchEvent { entry, prev, .. }) = waiting.as_mut_slice().first_mut() {
             self.registry
                 .convert_entries(&self.kind, prev.iter_mut().chain([entry]).collect())
                 .await?;
         }
         if let Some(event) = waiting.next() {
-            let seen = see(&self.kind, &self.options.selector, &event)?;
+            let seen = to_event(&self.kind, &self.options.selector, &event)?;
             return Ok(seen.map(|event| event.map(Item::Decoded)));
         }
         if let Some(cached) = cached {
-            self.told = cached;
+            self.phase = cached;
             return Ok(None);
         }
         let batch = tokio::select! {
@@ -276,21 +275,21 @@ impl Watch {
                 }
                 *waiting = batch.events.into_iter();
             }
-            // As upstream, a watcher that is too slow is told nothing but the end: it may resume.
-            None | Some(Err(StoreError::Overrun)) => self.told = Told::End,
+            // As upstream, a watcher that is too slow just sees the watch end, and may resume.
+            None | Some(Err(StoreError::Overrun)) => self.phase = Phase::End,
             Some(Err(error)) => return Err(watch_error(&error)),
         }
         Ok(None)
     }
 
     async fn step_cached(&mut self) -> Step {
-        let (Told::Cached { changed, prefix, waiting }, Some(cache)) =
-            (&mut self.told, &self.cache)
+        let (Phase::Cached { changed, prefix, waiting }, Some(cache)) =
+            (&mut self.phase, &self.cache)
         else {
             unreachable!("only a cache is read as one")
         };
         let seen =
-            waiting.find_map(|change| change.seen(&self.kind, prefix, &self.options.selector));
+            waiting.find_map(|change| change.to_event(&self.kind, prefix, &self.options.selector));
         if seen.is_some() {
             return Ok(seen);
         }
@@ -298,7 +297,7 @@ impl Watch {
         let found = cache.state().changes(self.revision, CHANGES_AT_ONCE);
         let Some((changes, reached)) = found else {
             let Some(oldest) = cache.state().oldest() else {
-                self.told = Box::pin(self.changes()).await?;
+                self.phase = Box::pin(self.changes()).await?;
                 return Ok(None);
             };
             return Err(Status::expired(format!(
@@ -323,18 +322,18 @@ impl Watch {
     }
 }
 
-/// What one step of a watch has to tell, if anything.
+/// The event that one step of a watch yields, if any.
 type Step = Result<Option<Event<Item>>, Status>;
 
-/// What a change of a key is to a watcher with this selector. Where only the value before could tell
-/// and it is compacted, the watcher has to list again.
-fn see(kind: &Kind, selector: &Selector, event: &WatchEvent) -> Result<Option<Event>, Status> {
+/// The event for a change of a key, given the selector. If that depends on a previous value that is
+/// compacted, the watcher has to list again.
+fn to_event(kind: &Kind, selector: &Selector, event: &WatchEvent) -> Result<Option<Event>, Status> {
     let revision = event.entry.mod_revision;
     if key::parse(kind, &event.entry.key).is_none() {
         return Ok(None);
     }
     let matching = |entry: &Entry| {
-        codec::sight(kind, &event.entry.key, &entry.value, revision)
+        codec::decode_or_skip(kind, &event.entry.key, &entry.value, revision)
             .filter(|object| selector.matches(object))
     };
     let before = event.prev.as_ref().and_then(matching);
@@ -344,7 +343,7 @@ fn see(kind: &Kind, selector: &Selector, event: &WatchEvent) -> Result<Option<Ev
     Ok(match (before, after) {
         (Some(_), Some(after)) => Some(Event::Modified(after)),
         (Some(before), None) => Some(Event::Deleted(before)),
-        // Telling of a change is safe whether it was in sight or not.
+        // `Modified` is safe whether or not the object matched before.
         (None, Some(after)) if lost => Some(Event::Modified(after)),
         (None, Some(after)) => Some(Event::Added(after)),
         (None, None) if lost => return Err(watch_error(&StoreError::Compacted { oldest: None })),
@@ -378,7 +377,7 @@ mod tests {
             entry: entry(&after.unwrap_or_default(), if before.is_some() { 2 } else { 1 }),
             prev: before.as_ref().map(|value| entry(value, 1)),
         };
-        match see(&kinds::POD, &selector, &event).expect("valid JSON") {
+        match to_event(&kinds::POD, &selector, &event).expect("valid JSON") {
             Some(Event::Added(o)) => format!("added {:?}", o.resource_version()),
             Some(Event::Modified(o)) => format!("modified {:?}", o.resource_version()),
             Some(Event::Deleted(o)) => {
@@ -411,13 +410,14 @@ mod tests {
         assert_eq!(seen(broken(), None), "nothing");
     }
 
-    /// Goal: nobody keeps an object for ever because its removal could not be told.
+    /// Goal: a watcher does not keep an object for ever because its deletion could not be
+    /// delivered.
     #[test]
     fn a_deletion_whose_object_is_compacted_ends_the_watch() {
         let gone = entry(&Value::Null, 0);
         let event = WatchEvent { kind: EventKind::Delete, entry: gone, prev: None };
-        let told = see(&kinds::POD, &Selector::default(), &event);
-        assert_eq!(told.expect_err("it cannot be told").code, 410);
+        let result = to_event(&kinds::POD, &Selector::default(), &event);
+        assert_eq!(result.expect_err("it cannot be told").code, 410);
     }
 
     #[test]

@@ -1,12 +1,12 @@
 //! The write path of an object that exists: update, patch, apply, modify.
 //!
-//! All four go through the same steps. What differs is only where the wished-for object comes
-//! from: the client sends it, a patch is applied to the present one, or a function edits it. An
-//! update that names no revision, and every patch and function, is tried again when somebody else
-//! wrote in between; an update that names one is refused then.
+//! All four go through the same steps, and differ only in the source of the desired object: the
+//! client sends it, a patch is applied to the current one, or a function edits it. After a
+//! conflicting write, an update without a `resourceVersion`, a patch and a function are retried; an
+//! update with a `resourceVersion` fails.
 //!
-//! An object passes up to three versions: the one that the writer speaks, the [hub](Kind::hub) whose
-//! rules it must keep, and the one that is stored.
+//! An object passes through up to three versions: the request's, the [hub](Kind::hub) version in
+//! which it is validated, and the storage version.
 
 use std::borrow::Cow;
 
@@ -21,8 +21,8 @@ use api::validate::error::Causes;
 use api::{Key, Kind, Object, Status, patch, schema, validate};
 use etcd::Entry;
 
-/// Writers that race for one object: the loser of so many rounds is told of the conflict. Each round
-/// has one winner, so there are several for each write that can be in flight.
+/// Attempts before a writer that keeps losing races gets a conflict. Each round has one winner, so
+/// this allows several rounds for each write that can be in flight.
 pub(super) const ATTEMPTS_MAX: usize = 5 * api::limits::WRITES_MAX;
 
 /// One request to write.
@@ -30,7 +30,7 @@ pub(super) const ATTEMPTS_MAX: usize = 5 * api::limits::WRITES_MAX;
 pub(super) struct Write<'a> {
     pub registry: &'a Registry,
     pub actor: &'a Actor,
-    /// In the version that the writer speaks.
+    /// In the request's API version.
     pub kind: &'a Kind,
     pub part: Part,
     pub options: &'a WriteOptions,
@@ -38,7 +38,7 @@ pub(super) struct Write<'a> {
 
 type Edit<'a> = &'a mut (dyn FnMut(&Object) -> Result<Object, Status> + Send);
 
-/// Where the wished-for object comes from.
+/// Where the desired object comes from.
 enum Source<'a> {
     Edit(Edit<'a>),
     Modify(Edit<'a>),
@@ -139,9 +139,9 @@ impl Registry {
         Box::pin(write.change(key, Source::Apply { config, force: options.force })).await
     }
 
-    /// Changes a part of an object by a function, again and again until nobody wrote in between.
-    /// The function sees the whole object; what it changes outside the part is ignored. An object
-    /// that comes out unchanged is not written.
+    /// Changes a part of an object by a function, retrying on conflict. The function sees the whole
+    /// object; changes outside the part are ignored. An object that comes out unchanged is not
+    /// written.
     pub async fn modify(
         &self,
         actor: &Actor,
@@ -162,7 +162,7 @@ impl Registry {
 }
 
 impl Write<'_> {
-    /// Reads, changes and writes until the write meets what was read.
+    /// Reads, changes and writes, retrying on conflict: upstream's `GuaranteedUpdate`.
     async fn change(&self, key: &Key, mut source: Source<'_>) -> Result<Object, Status> {
         let Self { registry, actor, part, .. } = *self;
         let (hub, kind) = (self.kind.hub(), self.kind.stored());
@@ -178,7 +178,7 @@ impl Write<'_> {
             };
             let mut next = self.next(&current, &mut source).await?;
             if matches!(source, Source::Modify(_)) && next == *current {
-                // A component that finds nothing to change asks nothing, of no webhook either.
+                // A component that changes nothing makes no request, so no webhook is called.
                 return self.as_sent(&next).await;
             }
             Box::pin(self.mutate(key, &current, &mut next)).await?;
@@ -197,18 +197,18 @@ impl Write<'_> {
                         object
                     });
                 }
-                Written::Lost(Some(newer)) => entry = newer,
-                Written::Lost(None) => return Err(Status::not_found(kind, &key.name)),
+                Written::Conflict(Some(newer)) => entry = newer,
+                Written::Conflict(None) => return Err(Status::not_found(kind, &key.name)),
             }
         }
         Err(Status::modified(kind, &key.name))
     }
 
-    /// What the writer makes of the current object, with the owners of its fields.
+    /// The updated object, with its `managedFields`.
     async fn next(&self, current: &Object, source: &mut Source<'_>) -> Result<Object, Status> {
         let (Self { registry, kind, part, .. }, hub) = (*self, self.kind.hub());
         let live = registry.converted(hub, kind, current).await?;
-        let (mut wanted, applied) = match source {
+        let (mut desired, applied) = match source {
             Source::Edit(edit) | Source::Modify(edit) if part == Part::Scale => {
                 (edit(&lifecycle::scale(hub, &live))?, None)
             }
@@ -220,22 +220,22 @@ impl Write<'_> {
                 (scale.unwrap_or(whole), Some(managers))
             }
         };
-        check_wanted(hub, part, current, &wanted)?;
+        check_preconditions(hub, part, current, &desired)?;
         if kind != hub {
-            normalize(kind, &mut wanted);
-            wanted = registry.convert(kind, hub, wanted).await?;
+            normalize(kind, &mut desired);
+            desired = registry.convert(kind, hub, desired).await?;
         }
         if part == Part::Main && !matches!(source, Source::Modify(_)) {
-            super::admission::complete_update(hub, current, &mut wanted);
+            super::admission::complete_update(hub, current, &mut desired);
         }
-        let mut next = self.merge(current, wanted);
+        let mut next = self.merge(current, desired);
         match applied {
             Some(Some(managers)) => next.set(MANAGED_FIELDS, managers),
             Some(None) => drop(next.remove(MANAGED_FIELDS)),
-            None if kind == hub => self.own_updated(current, &mut next).await,
+            None if kind == hub => self.track_update(current, &mut next).await,
             None => {
                 let mut written = registry.convert(hub, kind, next.clone()).await?;
-                self.own_updated(&live, &mut written).await;
+                self.track_update(&live, &mut written).await;
                 next.copy(&written, MANAGED_FIELDS);
             }
         }
@@ -250,7 +250,7 @@ impl Write<'_> {
         self.registry.convert(self.kind.hub(), self.kind, object.clone()).await
     }
 
-    /// Lets the mutating hooks change the next object. Nobody owns what they change.
+    /// Runs mutating admission on the updated object. No manager owns the fields that it changes.
     async fn mutate(&self, key: &Key, current: &Object, next: &mut Object) -> Result<(), Status> {
         let Some(admission) = self.admission("UPDATE", self.part.name(), key).await? else {
             return Ok(());
@@ -288,19 +288,19 @@ impl Write<'_> {
     }
 
     /// Merges the part that may be written into the current object.
-    fn merge(&self, current: &Object, mut wanted: Object) -> Object {
+    fn merge(&self, current: &Object, mut desired: Object) -> Object {
         let (kind, strategy) = (self.kind.hub(), self.kind.hub().strategy());
         if matches!(self.part, Part::Main | Part::EphemeralContainers | Part::Resize) {
-            self.options.warn(Vec::from_iter(lifecycle::drop_repeated_owners(&mut wanted)));
-            strategy.prepare_update(current, &mut wanted);
+            self.options.warn(Vec::from_iter(lifecycle::drop_repeated_owners(&mut desired)));
+            strategy.prepare_update(current, &mut desired);
         }
         if self.part != Part::Scale {
-            normalize(kind, &mut wanted);
+            normalize(kind, &mut desired);
         }
         if matches!(self.part, Part::Status | Part::Approval) {
-            strategy.prepare_status(current, &mut wanted, super::now());
+            strategy.prepare_status(current, &mut desired, super::now());
         }
-        lifecycle::merge(kind, self.part, current, wanted)
+        lifecycle::merge(kind, self.part, current, desired)
     }
 
     fn validate(&self, current: &Object, next: &Object) -> Result<(), Status> {
@@ -341,10 +341,10 @@ impl Write<'_> {
         registry.allocate(kind, &mut claims, &mut next).await?;
         let ends = lifecycle::ends_with_update(kind, &next);
         let mut change = Change::new(kind, key, Some(current), (!ends).then_some(&next));
-        change.take.extend(claims.taken());
-        change.give_back.extend(claims.given_back());
+        change.acquire.extend(claims.acquired());
+        change.release.extend(claims.released());
         if ends {
-            change.give_back.extend(allocate::held(kind, current));
+            change.release.extend(allocate::held(kind, current));
         }
         if self.options.dry_run {
             return Ok(Written::Done(next));
@@ -358,26 +358,27 @@ impl Write<'_> {
                 next.set_resource_version(revision);
                 Written::Done(next)
             }
-            (Outcome::Changed(newer), _) => Written::Lost(newer),
-            // Somebody took an address or a port that was free: another round finds another.
-            (Outcome::Refused, _) => Written::Lost(Some(registry.entry(kind, key).await?)),
+            (Outcome::Changed(newer), _) => Written::Conflict(newer),
+            // Another writer took an address or a port that was free: the next round allocates
+            // another.
+            (Outcome::Refused, _) => Written::Conflict(Some(registry.entry(kind, key).await?)),
         })
     }
 }
 
 enum Written {
     Done(Object),
-    /// Somebody else wrote in between; this is what is there now.
-    Lost(Option<Entry>),
+    /// Another writer came first; this is the current entry.
+    Conflict(Option<Entry>),
 }
 
-/// Says of a kind without a controller that its objects change nothing.
+/// The warning for a kind without a controller: its objects have no effect.
 pub(super) fn inactive(kind: &Kind) -> Vec<String> {
     let why = kind.strategy().inactive();
     why.map(|why| format!("{} has no effect yet: {why}", kind.kind)).into_iter().collect()
 }
 
-/// Fills in or checks what the object says of its own type.
+/// Fills in or checks the object's `apiVersion` and `kind`.
 pub fn fill_type(kind: &Kind, object: &mut Object) -> Result<(), Status> {
     let (version, own) = (kind.api_version(), object.api_version());
     if !own.is_empty() && own != version {
@@ -397,7 +398,7 @@ pub fn fill_type(kind: &Kind, object: &mut Object) -> Result<(), Status> {
     Ok(())
 }
 
-/// Checks what a patch made of an object against its schema, and drops unknown fields.
+/// Checks a patched object against its schema, and drops unknown fields.
 fn check_patched(
     kind: &Kind,
     object: &mut Object,
@@ -428,23 +429,28 @@ pub(super) fn check_name(key: &Key, object: &Object) -> Result<(), Status> {
     }
 }
 
-/// The revision and identity the writer names must be those of the present object.
-fn check_wanted(kind: &Kind, part: Part, current: &Object, wanted: &Object) -> Result<(), Status> {
+/// The uid and `resourceVersion` that the writer names must be those of the current object.
+fn check_preconditions(
+    kind: &Kind,
+    part: Part,
+    current: &Object,
+    desired: &Object,
+) -> Result<(), Status> {
     let name = current.name();
-    let uid = wanted.uid();
+    let uid = desired.uid();
     if !uid.is_empty() && uid != current.uid() {
         return Err(other_uid(kind, name, uid, current.uid()));
     }
     if part == Part::Main && !current.is_deleting() {
         let mut causes = Causes::default();
         for field in ["/metadata/deletionTimestamp", "/metadata/deletionGracePeriodSeconds"] {
-            if wanted.get(field).is_some() {
-                causes.unchanged(current, wanted, field);
+            if desired.get(field).is_some() {
+                causes.unchanged(current, desired, field);
             }
         }
         causes.into_result(kind, name)?;
     }
-    match wanted.text("/metadata/resourceVersion").unwrap_or("") {
+    match desired.text("/metadata/resourceVersion").unwrap_or("") {
         "" | "0" if !kind.strategy().updates_unconditionally() && part != Part::Scale => {
             let cause = validate::invalid_value(
                 "metadata.resourceVersion",
@@ -472,8 +478,9 @@ pub(super) fn normalize(kind: &Kind, object: &mut Object) {
     kind.strategy().default_times(object, super::now());
 }
 
-fn other_uid(kind: &Kind, name: &str, wanted: &str, stored: &str) -> Status {
-    let why =
-        format!("Precondition failed: UID in precondition: {wanted}, UID in object meta: {stored}");
+fn other_uid(kind: &Kind, name: &str, desired: &str, stored: &str) -> Status {
+    let why = format!(
+        "Precondition failed: UID in precondition: {desired}, UID in object meta: {stored}"
+    );
     Status::conflict(kind, name, &why)
 }

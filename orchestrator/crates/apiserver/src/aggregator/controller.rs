@@ -1,7 +1,7 @@
-//! Follows the `APIServices`: probes those with a Service, says whether they are available, and
-//! keeps one for each version of a group that this server serves itself.
+//! The controller of `APIServices`: probes those with a Service, sets their `Available` condition,
+//! and registers one for each group version that this server serves itself.
 //!
-//! Every API server does this, and proxies by what its own probes have found.
+//! Every API server runs it, and proxies according to its own probes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use http_body_util::{BodyExt as _, Limited};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::{Remote, Remotes, Served};
+use super::{Remote, RemoteDiscovery, Remotes};
 use crate::dispatch::Server;
 use crate::{discovery, respond};
 use api::kinds::{API_SERVICE, CONFIG_MAP, api_service};
@@ -22,11 +22,11 @@ use api::validate::error::text;
 use api::{Key, Object, Status, time};
 use registry::{Actor, DeleteOptions, ListOptions, Part, WatchOptions, WriteOptions};
 
-/// Pauses between probes while all is well, and while not.
+/// Pauses between probes while all services are available, and while one is not.
 const PROBE_EVERY: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_secs(2);
-const PROBE_WITHIN: Duration = Duration::from_secs(5);
-/// Requests of one probe. One answer is enough: a replica that is down is no outage.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Concurrent requests of one probe. One response is enough: a replica that is down is no outage.
 const ATTEMPTS: usize = 5;
 const DISCOVERY_BYTES_MAX: usize = 8 << 20;
 /// Marks the `APIServices` that are made here.
@@ -53,7 +53,7 @@ fn actor() -> Actor {
     }
 }
 
-/// Looks at all, and returns when there is a reason to look again.
+/// Reconciles all `APIServices`, then waits for a change or for the next probe.
 async fn round(server: &Server) -> Result<(), Status> {
     let (registry, mut kinds) = (&server.registry, server.registry.catalog().follow());
     let all = registry.list(&API_SERVICE, None, &ListOptions::default()).await?;
@@ -65,9 +65,10 @@ async fn round(server: &Server) -> Result<(), Status> {
         join_all(all.items.iter().map(|api| probe(server, &api.as_value()["spec"]).boxed())).await;
     publish(server, &all.items, probes.iter().map(|probe| probe.served.clone()));
     let remotes = server.aggregator.remotes();
-    let (any, well) = (!remotes.is_empty(), remotes.values().all(|one| one.served.is_some()));
+    let (any, all_available) =
+        (!remotes.is_empty(), remotes.values().all(|one| one.served.is_some()));
     for (api, probe) in all.items.iter().zip(&probes) {
-        tell(server, api, probe).await?;
+        update_condition(server, api, probe).await?;
     }
     server.authorizer.bootstrapped().await;
     publish_authorities(server).await?;
@@ -77,13 +78,13 @@ async fn round(server: &Server) -> Result<(), Status> {
     tokio::select! {
         change = changes.recv() => drop(change.transpose()?),
         _ = kinds.changed() => {}
-        () = sleep(if well { PROBE_EVERY } else { RETRY }), if any => {}
+        () = sleep(if all_available { PROBE_EVERY } else { RETRY }), if any => {}
     }
     Ok(())
 }
 
-/// Has requests proxied by what each of `apis` was found to serve.
-fn publish(server: &Server, apis: &[Object], found: impl Iterator<Item = Option<Served>>) {
+/// Updates the proxy's routes from the probe result of each of `apis`.
+fn publish(server: &Server, apis: &[Object], found: impl Iterator<Item = Option<RemoteDiscovery>>) {
     let mut remotes = Remotes::new();
     for (api, served) in apis.iter().zip(found).filter(|(api, _)| api_service::is_remote(api)) {
         let spec = api.as_value()["spec"].clone();
@@ -99,8 +100,8 @@ fn group_version(api: &Object) -> (String, String) {
 }
 
 struct Probe {
-    /// `None` for what is not available.
-    served: Option<Served>,
+    /// `None` if the service is unavailable.
+    served: Option<RemoteDiscovery>,
     reason: &'static str,
     message: String,
 }
@@ -108,7 +109,7 @@ struct Probe {
 async fn probe(server: &Server, spec: &Value) -> Probe {
     let Some(service) = spec.get("service") else {
         let (reason, message) = api_service::LOCAL;
-        return Probe { served: Some(Served::default()), reason, message: message.into() };
+        return Probe { served: Some(RemoteDiscovery::default()), reason, message: message.into() };
     };
     let path = format!("/apis/{}/{}", text(spec, "group"), text(spec, "version"));
     let which = format!("service/{} in {:?}", text(service, "name"), text(service, "namespace"));
@@ -117,7 +118,7 @@ async fn probe(server: &Server, spec: &Value) -> Probe {
     let openapi = index.is_ok_and(|index| index["paths"].get(&path[1..]).is_some());
     let (served, reason, message) = match resources {
         Ok(resources) => {
-            (Some(Served { resources, openapi }), "Passed", "all checks passed".into())
+            (Some(RemoteDiscovery { resources, openapi }), "Passed", "all checks passed".into())
         }
         Err(why) if why.downcast_ref().is_some_and(Status::is_not_found) => {
             (None, "ServiceNotFound", format!("{which} is not present"))
@@ -133,18 +134,18 @@ async fn probe(server: &Server, spec: &Value) -> Probe {
 
 async fn discover(server: &Server, spec: &Value, path: &str) -> anyhow::Result<Value> {
     let attempts = select_ok([(); ATTEMPTS].map(|()| get(server, spec, path).boxed()));
-    Ok(timeout(PROBE_WITHIN, attempts).await??.0)
+    Ok(timeout(PROBE_TIMEOUT, attempts).await??.0)
 }
 
 async fn get(server: &Server, spec: &Value, path: &str) -> anyhow::Result<Value> {
-    let request = http::Request::get(path).body(respond::whole(""))?;
+    let request = http::Request::get(path).body(respond::full(""))?;
     let response = super::send(server, spec, &actor(), request).await?.relay(server, None, None);
     ensure!(response.status().is_success(), "bad status: {}", response.status());
     let body = Limited::new(response.into_body(), DISCOVERY_BYTES_MAX).collect().await;
     Ok(serde_json::from_slice(&body.map_err(|why| anyhow!("{why}"))?.to_bytes())?)
 }
 
-async fn tell(server: &Server, api: &Object, probe: &Probe) -> Result<(), Status> {
+async fn update_condition(server: &Server, api: &Object, probe: &Probe) -> Result<(), Status> {
     let status = if probe.served.is_some() { "True" } else { "False" };
     let old = api.condition("Available").filter(|old| old["status"] == status);
     if old.is_some_and(|old| old["message"] == probe.message) {
@@ -161,13 +162,15 @@ async fn tell(server: &Server, api: &Object, probe: &Probe) -> Result<(), Status
         }));
         Ok(())
     };
-    raced(server.registry.modify(&actor(), &API_SERVICE, &api.key(), Part::Status, change).await)?;
-    // This write starts the next round, here and at servers that may see it otherwise.
+    ignore_race(
+        server.registry.modify(&actor(), &API_SERVICE, &api.key(), Part::Status, change).await,
+    )?;
+    // This write triggers the next round, here and on servers whose probes may disagree.
     sleep(RETRY / 10).await;
     Ok(())
 }
 
-/// Makes and removes the `APIServices` of what is served here.
+/// Creates and deletes the `APIServices` of the group versions that are served locally.
 async fn register(server: &Server, all: &[Object]) -> Result<(), Status> {
     let (registry, actor) = (&server.registry, actor());
     let (served, built_in) =
@@ -177,7 +180,7 @@ async fn register(server: &Server, all: &[Object]) -> Result<(), Status> {
         .filter(|api| api.label(AUTOMANAGED) == Some("true") && api.get("/spec/service").is_none())
     {
         if !served.contains(&group_version(api)) {
-            raced(
+            ignore_race(
                 registry.delete(&actor, &API_SERVICE, &api.key(), &DeleteOptions::default()).await,
             )?;
         }
@@ -192,12 +195,12 @@ async fn register(server: &Server, all: &[Object]) -> Result<(), Status> {
             "groupPriorityMinimum": of_group, "versionPriority": of_version,
         });
         api.set("/spec", spec);
-        raced(registry.create(&actor, &API_SERVICE, api, &WriteOptions::strict()).await)?;
+        ignore_race(registry.create(&actor, &API_SERVICE, api, &WriteOptions::strict()).await)?;
     }
     Ok(())
 }
 
-/// Tells extension servers whom to believe.
+/// Publishes the authorities that extension servers should trust.
 async fn publish_authorities(server: &Server) -> Result<(), Status> {
     let (registry, [clients, front_proxy]) = (&server.registry, &server.aggregator.authorities);
     let key = Key::namespaced("kube-system", "extension-apiserver-authentication");
@@ -219,14 +222,14 @@ async fn publish_authorities(server: &Server) -> Result<(), Status> {
         Err(status) if status.is_not_found() => {
             let mut map = Object::new(&CONFIG_MAP, &key);
             fill(&mut map)?;
-            raced(registry.create(&actor(), &CONFIG_MAP, map, &WriteOptions::strict()).await)
+            ignore_race(registry.create(&actor(), &CONFIG_MAP, map, &WriteOptions::strict()).await)
         }
         done => done.map(drop),
     }
 }
 
-/// That somebody else was quicker is no failure.
-fn raced<T>(outcome: Result<T, Status>) -> Result<(), Status> {
+/// Ignores the errors of a race with another writer.
+fn ignore_race<T>(outcome: Result<T, Status>) -> Result<(), Status> {
     match outcome {
         Err(status) if !status.is_not_found() && !status.is_already_exists() => Err(status),
         _ => Ok(()),

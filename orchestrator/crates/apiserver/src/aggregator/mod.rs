@@ -1,8 +1,8 @@
-//! Aggregation: versions of groups that extension API servers serve, as `APIServices` say.
+//! API aggregation: group versions that an `APIService` assigns to an extension API server.
 //!
-//! A request for one is authenticated and authorized here, and then proxied. The extension server
-//! learns who asks from `X-Remote-*` headers, which it believes because of the front proxy's client
-//! certificate.
+//! A request for such a version is authenticated and authorized here, and then proxied. The
+//! extension server reads the user from `X-Remote-*` headers, which it trusts because of the front
+//! proxy's client certificate.
 
 mod controller;
 
@@ -35,10 +35,10 @@ use pki::{bundle, unverified};
 use registry::Actor;
 use streams::upgrade::{Upgrade, remove_hop_by_hop};
 
-/// How long an extension server may take to begin its answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+/// How long an extension server may take to begin its response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What the API server is to extension API servers.
+/// The API server's credentials towards extension API servers.
 #[derive(Debug)]
 pub struct FrontProxy {
     /// Its client certificate and key.
@@ -50,15 +50,15 @@ pub struct FrontProxy {
 /// One version of a group that another server serves.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Remote {
-    /// That of its `APIService`.
+    /// The spec of its `APIService`.
     pub(super) spec: Value,
     /// `None` while it is not available.
-    pub(super) served: Option<Served>,
+    pub(super) served: Option<RemoteDiscovery>,
 }
 
-/// What an extension server tells of a version of a group.
+/// An extension server's discovery information for one group version.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Served {
+pub(crate) struct RemoteDiscovery {
     /// Its legacy discovery.
     pub(super) resources: Value,
     /// It has a document below `/openapi/v3`.
@@ -68,7 +68,7 @@ pub(crate) struct Served {
 /// By group and version.
 pub(crate) type Remotes = BTreeMap<(String, String), Arc<Remote>>;
 
-/// See the module's text.
+/// The routes to extension API servers, and the credentials for them.
 pub(crate) struct Aggregator {
     certificate: Arc<dyn ResolvesClientCert>,
     /// The authorities of clients and of the front proxy.
@@ -106,7 +106,7 @@ impl Aggregator {
 }
 
 /// Proxies a request.
-pub(super) async fn answer(
+pub(super) async fn handle(
     server: &Server,
     remote: &Remote,
     actor: &Actor,
@@ -117,7 +117,7 @@ pub(super) async fn answer(
         // Without `Retry-After`, which would keep every client's discovery waiting.
         return Err(Status::new(503, "ServiceUnavailable", "service unavailable"));
     }
-    let (slot, upgrade) = (server.pools.place_to_stay()?, Upgrade::take(&mut head));
+    let (slot, upgrade) = (server.pools.long_running_permit()?, Upgrade::take(&mut head));
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
     let body = body.map_err(std::io::Error::other).boxed_unsync();
     let mut request =
@@ -125,7 +125,7 @@ pub(super) async fn answer(
     *request.headers_mut() = proxy::forwarded(head.headers);
     request.headers_mut().extend(upgrade.iter().flat_map(Upgrade::headers));
     let exchange =
-        tokio::time::timeout(ANSWER_WITHIN, send(server, &remote.spec, actor, request)).await;
+        tokio::time::timeout(RESPONSE_TIMEOUT, send(server, &remote.spec, actor, request)).await;
     let exchange = exchange.map_err(proxy::unreachable)?.map_err(proxy::unreachable)?;
     let mut response = exchange.relay(server, upgrade, Some(slot));
     if response.status().is_redirection() && response.headers().contains_key(http::header::LOCATION)
@@ -150,8 +150,8 @@ async fn send(
     actor: &Actor,
     mut request: Request<Body>,
 ) -> anyhow::Result<Exchange> {
-    let service = server.registry.locate(&spec["service"]).await?;
-    introduce(actor, request.headers_mut())?;
+    let service = server.registry.resolve_service(&spec["service"]).await?;
+    set_identity_headers(actor, request.headers_mut())?;
     request.headers_mut().insert(HOST, service.host.as_str().try_into()?);
     let mut tls = if spec["insecureSkipTLSVerify"] == true {
         Arc::unwrap_or_clone(unverified::client())
@@ -167,8 +167,8 @@ async fn send(
     Ok(Box::pin(Exchange::over(Box::pin(handshake).await?, request)).await?)
 }
 
-/// Says who asks. What the client has said of that is not [forwarded](proxy::forwarded).
-fn introduce(actor: &Actor, headers: &mut HeaderMap) -> anyhow::Result<()> {
+/// Sets the `X-Remote-*` headers. The client's own are not [forwarded](proxy::forwarded).
+fn set_identity_headers(actor: &Actor, headers: &mut HeaderMap) -> anyhow::Result<()> {
     let mut add = |name: &str, value: &str| {
         headers.try_append(
             HeaderName::try_from(format!("x-remote-{name}"))?,

@@ -12,7 +12,7 @@ use http_body_util::BodyExt as _;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use self::policy::{Level, Policy, Stage, Verdict};
+use self::policy::{AuditConfig, Level, Policy, Stage};
 use super::body;
 use super::respond::Body;
 use api::rbac::Attributes;
@@ -21,7 +21,7 @@ use registry::Actor;
 use registry::annotations::Annotations;
 
 const API_VERSION: &str = "audit.k8s.io/v1";
-/// A longer answer is left out of its event, which says so.
+/// A longer response is omitted from its event, which is annotated as truncated.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 const USER_AGENT_MAX: usize = 1024;
 
@@ -37,23 +37,23 @@ impl Audit {
         Ok(Self { policy: Policy::parse(policy)?, log: Mutex::new(log) })
     }
 
-    /// Opens the record of a request, unless the policy wants none. A sender who proved nothing
-    /// has no name.
+    /// Opens the record of a request, unless its audit level is `None`. An unauthenticated sender
+    /// has no user name.
     pub(super) fn begin(
         self: &Arc<Self>,
         head: &Parts,
         source: Option<IpAddr>,
         sender: Option<&Actor>,
-        (wanted, version): (&Attributes<'_>, &str),
-    ) -> Option<Record> {
-        let verdict = self.policy.verdict(&sender.cloned().unwrap_or_default(), wanted);
-        if verdict.level == Level::None {
+        (attributes, version): (&Attributes<'_>, &str),
+    ) -> Option<AuditRecord> {
+        let config = self.policy.config(&sender.cloned().unwrap_or_default(), attributes);
+        if config.level == Level::None {
             return None;
         }
         let header = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
         let agent = header("user-agent").unwrap_or("");
         let id = header("audit-id").filter(|id| !id.is_empty());
-        // What proxies claim, then what is known.
+        // The addresses that proxies claim, then the connection's own.
         let claimed = ["x-forwarded-for", "x-real-ip"]
             .into_iter()
             .filter_map(header)
@@ -62,17 +62,17 @@ impl Audit {
             claimed.filter_map(|one| one.trim().parse().ok()).chain(source).collect();
         sources.dedup();
         let mut event = json!({
-            "kind": "Event", "apiVersion": API_VERSION, "level": verdict.level,
+            "kind": "Event", "apiVersion": API_VERSION, "level": config.level,
             "auditID": id.map_or_else(|| uuid::Uuid::new_v4().to_string(), str::to_owned),
             "requestURI": head.uri.path_and_query().map(ToString::to_string),
-            "verb": wanted.verb,
+            "verb": attributes.verb,
             "user": sender.map_or_else(|| json!({}), |sender| json!(sender)),
             "sourceIPs": sources,
             "userAgent": agent.get(..USER_AGENT_MAX).unwrap_or(agent),
             "requestReceivedTimestamp": time::micros(Timestamp::now()),
         });
-        if wanted.path.is_none() {
-            let Attributes { group, resource, subresource, namespace, name, .. } = *wanted;
+        if attributes.path.is_none() {
+            let Attributes { group, resource, subresource, namespace, name, .. } = *attributes;
             let fields = [
                 ("apiGroup", group),
                 ("apiVersion", version),
@@ -84,28 +84,32 @@ impl Audit {
             event["objectRef"] = fields.into_iter().filter(|(_, text)| !text.is_empty()).collect();
         }
         let (audit, annotations) = (Arc::clone(self), Annotations::current());
-        let stays = wanted.verb == "watch"
-            || matches!(wanted.subresource, "attach" | "exec" | "log" | "portforward" | "proxy");
-        let mut record = Record { audit, verdict, event, annotations, stays, response: None };
+        let long_running = attributes.verb == "watch"
+            || matches!(
+                attributes.subresource,
+                "attach" | "exec" | "log" | "portforward" | "proxy"
+            );
+        let mut record =
+            AuditRecord { audit, config, event, annotations, long_running, response: None };
         record.write(Stage::RequestReceived);
         Some(record)
     }
 }
 
-/// What is known of one request. Its last event is written when it is dropped: with the end of the
-/// answer, or when the client leaves before.
-pub(super) struct Record {
+/// The audit state of one request. Its last event is written on drop: at the end of the response,
+/// or when the client disconnects earlier.
+pub(super) struct AuditRecord {
     audit: Arc<Audit>,
-    verdict: Verdict,
+    config: AuditConfig,
     event: Value,
     annotations: Annotations,
-    /// The answer is no object, and may last as long as the client likes.
-    stays: bool,
-    /// The media type and the answer so far, where it is to be written.
+    /// The response is a stream, which may last as long as the client likes.
+    long_running: bool,
+    /// The media type and the body so far, if the response is to be logged.
     response: Option<(String, Vec<u8>)>,
 }
 
-impl Record {
+impl AuditRecord {
     pub(super) fn impersonated(&mut self, user: &Actor) {
         self.event["impersonatedUser"] = json!(user);
     }
@@ -113,7 +117,7 @@ impl Record {
     /// Notes the body of the request, and the name of what it creates.
     pub(super) fn received(&mut self, headers: &HeaderMap, bytes: &[u8]) {
         let unnamed = self.event["verb"] == "create" && self.event["objectRef"]["name"].is_null();
-        if bytes.is_empty() || (self.verdict.level < Level::Request && !unnamed) {
+        if bytes.is_empty() || (self.config.level < Level::Request && !unnamed) {
             return;
         }
         let media = body::media_type(headers);
@@ -122,7 +126,7 @@ impl Record {
         if let Some(name) = object["metadata"]["name"].as_str().filter(|_| unnamed) {
             self.event["objectRef"]["name"] = name.into();
         }
-        if self.verdict.level >= Level::Request {
+        if self.config.level >= Level::Request {
             self.attach("requestObject", object);
         }
     }
@@ -131,29 +135,29 @@ impl Record {
         self.event["responseStatus"] = status.to_value();
     }
 
-    /// The same answer, which completes the record when it ends.
-    pub(super) fn follow(mut self, mut answer: Response<Body>) -> Response<Body> {
+    /// Wraps the response, so that the record is completed when the body ends.
+    pub(super) fn follow(mut self, mut response: Response<Body>) -> Response<Body> {
         self.event["responseStatus"]["metadata"] = json!({});
-        self.event["responseStatus"]["code"] = answer.status().as_u16().into();
+        self.event["responseStatus"]["code"] = response.status().as_u16().into();
         if let Some(id) =
             self.event["auditID"].as_str().and_then(|id| HeaderValue::from_str(id).ok())
         {
-            answer.headers_mut().insert("audit-id", id);
+            response.headers_mut().insert("audit-id", id);
         }
-        if self.stays {
+        if self.long_running {
             self.write(Stage::ResponseStarted);
-        } else if self.verdict.level == Level::RequestResponse
+        } else if self.config.level == Level::RequestResponse
             && self.event.get("objectRef").is_some()
         {
-            self.response = Some((body::media_type(answer.headers()), Vec::new()));
+            self.response = Some((body::media_type(response.headers()), Vec::new()));
         } else {
-            return answer;
+            return response;
         }
         let tee = move |frame: http_body::Frame<bytes::Bytes>| {
             self.sent(frame.data_ref().map_or(&[][..], |data| data));
             frame
         };
-        answer.map(|body| body.map_frame(tee).boxed_unsync())
+        response.map(|body| body.map_frame(tee).boxed_unsync())
     }
 
     fn sent(&mut self, data: &[u8]) {
@@ -174,7 +178,7 @@ impl Record {
             let metadata = object.get_mut("metadata").and_then(Value::as_object_mut);
             metadata.and_then(|metadata| metadata.remove("managedFields"));
         };
-        if self.verdict.omit_managed_fields {
+        if self.config.omit_managed_fields {
             strip(&mut object);
             object
                 .get_mut("items")
@@ -189,7 +193,7 @@ impl Record {
     }
 
     fn write(&mut self, stage: Stage) {
-        if self.verdict.omit_stages.contains(&stage) {
+        if self.config.omit_stages.contains(&stage) {
             return;
         }
         self.event["stage"] = json!(stage);
@@ -205,7 +209,7 @@ impl Record {
     }
 }
 
-impl Drop for Record {
+impl Drop for AuditRecord {
     fn drop(&mut self) {
         if let Some((media, bytes)) = self.response.take()
             && let Ok((object, _)) = body::decode(&media, &bytes)
@@ -225,7 +229,7 @@ mod tests {
     use super::*;
 
     /// The events of one request from 10.0.0.3, which gets this answer if any.
-    async fn events(subresource: &str, answer: Option<&'static str>) -> Vec<Value> {
+    async fn events(subresource: &str, response: Option<&'static str>) -> Vec<Value> {
         let file = tempfile::NamedTempFile::new().expect("a file");
         let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitManagedFields: true, \
                       rules: [{level: RequestResponse}]}";
@@ -234,11 +238,12 @@ mod tests {
             .header("audit-id", "7")
             .header("x-forwarded-for", "10.0.0.1, x, 10.0.0.2");
         let head = request.body(()).expect("a request").into_parts().0;
-        let wanted = Attributes { subresource, ..Attributes::default() };
-        let record = Arc::new(audit).begin(&head, "10.0.0.3".parse().ok(), None, (&wanted, "v1"));
-        if let Some((record, answer)) = record.zip(answer) {
-            let answer = record.follow(Response::new(crate::respond::whole(answer)));
-            answer.into_body().collect().await.expect("reads");
+        let attributes = Attributes { subresource, ..Attributes::default() };
+        let record =
+            Arc::new(audit).begin(&head, "10.0.0.3".parse().ok(), None, (&attributes, "v1"));
+        if let Some((record, response)) = record.zip(response) {
+            let response = record.follow(Response::new(crate::respond::full(response)));
+            response.into_body().collect().await.expect("reads");
         }
         let log = std::fs::read_to_string(file.path()).expect("reads");
         log.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()

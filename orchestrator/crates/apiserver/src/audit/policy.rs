@@ -16,7 +16,7 @@ pub(super) enum Level {
     RequestResponse,
 }
 
-/// When.
+/// The stage of a request at which an event is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Stage {
     RequestReceived,
@@ -26,9 +26,9 @@ pub(super) enum Stage {
     Panic,
 }
 
-/// What the policy says of one request.
+/// The policy's settings for one request.
 #[derive(Debug, Default)]
-pub(super) struct Verdict {
+pub(super) struct AuditConfig {
     pub(super) level: Level,
     pub(super) omit_stages: Vec<Stage>,
     pub(super) omit_managed_fields: bool,
@@ -106,9 +106,9 @@ impl Policy {
         Ok(policy)
     }
 
-    pub(super) fn verdict(&self, user: &Actor, wanted: &Attributes<'_>) -> Verdict {
-        let rule = self.rules.iter().find(|rule| rule.matches(user, wanted));
-        rule.map_or_else(Verdict::default, |rule| Verdict {
+    pub(super) fn config(&self, user: &Actor, attributes: &Attributes<'_>) -> AuditConfig {
+        let rule = self.rules.iter().find(|rule| rule.matches(user, attributes));
+        rule.map_or_else(AuditConfig::default, |rule| AuditConfig {
             level: rule.level.unwrap_or_default(),
             omit_stages: [&self.omit_stages[..], &rule.omit_stages].concat(),
             omit_managed_fields: rule.omit_managed_fields.unwrap_or(self.omit_managed_fields),
@@ -126,34 +126,34 @@ impl Rule {
         !self.namespaces.is_empty() || !self.resources.is_empty()
     }
 
-    fn matches(&self, user: &Actor, wanted: &Attributes<'_>) -> bool {
-        let place = match wanted.path {
+    fn matches(&self, user: &Actor, attributes: &Attributes<'_>) -> bool {
+        let target_matches = match attributes.path {
             Some(path) => {
                 !self.is_about_objects() && any(&self.paths, |own| path_matches(own, path))
             }
             None => {
                 self.paths.is_empty()
-                    && any(&self.namespaces, |own| own == wanted.namespace)
-                    && any(&self.resources, |own| own.matches(wanted))
+                    && any(&self.namespaces, |own| own == attributes.namespace)
+                    && any(&self.resources, |own| own.matches(attributes))
             }
         };
-        place
+        target_matches
             && any(&self.users, |own| *own == user.user)
             && any(&self.user_groups, |own| user.is_in(own))
-            && any(&self.verbs, |own| own == wanted.verb)
+            && any(&self.verbs, |own| own == attributes.verb)
     }
 }
 
 impl Resources {
-    fn matches(&self, wanted: &Attributes<'_>) -> bool {
+    fn matches(&self, attributes: &Attributes<'_>) -> bool {
         let resource = |own: &String| match own.split_once('/') {
-            Some(("*", part)) => part == wanted.subresource,
-            Some((whole, "*")) => whole == wanted.resource,
-            _ => own == "*" || *own == wanted.full_resource(),
+            Some(("*", part)) => part == attributes.subresource,
+            Some((whole, "*")) => whole == attributes.resource,
+            _ => own == "*" || *own == attributes.full_resource(),
         };
-        (self.group == wanted.group || self.group == "*")
+        (self.group == attributes.group || self.group == "*")
             && any(&self.resources, resource)
-            && any(&self.resource_names, |own| own == wanted.name)
+            && any(&self.resource_names, |own| own == attributes.name)
     }
 }
 

@@ -1,4 +1,5 @@
-//! Permissions that depend on the object which is written: nobody grants what they do not hold.
+//! Permissions that depend on the written object, chiefly RBAC's prevention of privilege
+//! escalation.
 
 use futures_util::future::BoxFuture;
 
@@ -11,16 +12,16 @@ use api::{Object, Status};
 use client::view::rbac::{ClusterRole, RoleBinding};
 use registry::{Actor, Attempt, Validator};
 
-/// What a garbage collector writes, which grants nothing.
+/// The fields that a garbage collector writes; changing them grants nothing.
 const OF_GARBAGE_COLLECTION: &[&str] = &["/metadata/ownerReferences", "/metadata/finalizers"];
 
 impl Validator for Authorizer {
     fn allows<'a>(
         &'a self,
         user: &'a Actor,
-        wanted: &'a Attributes<'a>,
+        attributes: &'a Attributes<'a>,
     ) -> BoxFuture<'a, Result<(bool, String), Status>> {
-        Box::pin(async { self.decide(user, wanted).await.map(|one| (one.allowed, one.reason)) })
+        Box::pin(async { self.decide(user, attributes).await.map(|one| (one.allowed, one.reason)) })
     }
 
     fn validate<'a>(&'a self, attempt: &'a Attempt<'a>) -> BoxFuture<'a, Result<(), Status>> {
@@ -44,7 +45,7 @@ impl Authorizer {
             self.require(actor, &create).await?;
         }
         let matters =
-            || before.is_none_or(|before| !same_but(before, after, OF_GARBAGE_COLLECTION));
+            || before.is_none_or(|before| !equal_except(before, after, OF_GARBAGE_COLLECTION));
         match (kind.group.as_str(), kind.kind.ends_with("Binding")) {
             ("rbac.authorization.k8s.io", true) if matters() => self.check_binding(attempt).await,
             ("rbac.authorization.k8s.io", false) if matters() => self.check_role(attempt).await,
@@ -105,7 +106,7 @@ impl Authorizer {
 }
 
 /// Whether a change touches only these fields.
-pub(super) fn same_but(before: &Object, after: &Object, fields: &[&str]) -> bool {
+pub(super) fn equal_except(before: &Object, after: &Object, fields: &[&str]) -> bool {
     let mut rest = after.clone();
     fields.iter().chain(&["/metadata/managedFields"]).for_each(|field| rest.copy(before, field));
     rest == *before

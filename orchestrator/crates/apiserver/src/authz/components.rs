@@ -1,5 +1,5 @@
-//! What the certificates of the cluster's own components allow, whatever roles say: no change of a
-//! role locks one of them out.
+//! Fixed permissions of the cluster's own components, independent of RBAC: no change of a role can
+//! lock a component out.
 
 use api::rbac::Attributes;
 use registry::Actor;
@@ -73,24 +73,24 @@ const PROXY: &[Rule] = &[
 ];
 
 /// Whether the user is a component, and this is part of its work.
-pub(super) fn allowed(user: &Actor, wanted: &Attributes<'_>) -> bool {
-    if wanted.path.is_some() {
+pub(super) fn allowed(user: &Actor, attributes: &Attributes<'_>) -> bool {
+    if attributes.path.is_some() {
         return false;
     }
     match user.user.as_str() {
-        "system:kube-scheduler" => any(SCHEDULER, wanted),
-        "system:kube-controller-manager" => any(CONTROLLER_MANAGER, wanted),
-        "system:kube-proxy" => any(PROXY, wanted),
+        "system:kube-scheduler" => any(SCHEDULER, attributes),
+        "system:kube-controller-manager" => any(CONTROLLER_MANAGER, attributes),
+        "system:kube-proxy" => any(PROXY, attributes),
         _ => false,
     }
 }
 
-fn any(rules: &[Rule], wanted: &Attributes<'_>) -> bool {
-    let resource = format!("{}/{}", wanted.group, wanted.full_resource());
-    // `*` is every resource and no part of one: reading all pods is not running a command in them.
-    let whole = wanted.subresource.is_empty();
+fn any(rules: &[Rule], attributes: &Attributes<'_>) -> bool {
+    let resource = format!("{}/{}", attributes.group, attributes.full_resource());
+    // `*` matches no sub-resource: reading all pods must not allow `exec` in them.
+    let whole = attributes.subresource.is_empty();
     rules.iter().any(|rule| {
-        rule.verbs.contains(&wanted.verb)
+        rule.verbs.contains(&attributes.verb)
             && rule
                 .resources
                 .iter()
@@ -106,7 +106,7 @@ mod tests {
         Actor::new(name, groups)
     }
 
-    fn ask<'a>(
+    fn request<'a>(
         verb: &'a str,
         resource: &'a str,
         namespace: &'a str,
@@ -123,18 +123,18 @@ mod tests {
         let controllers = user("system:kube-controller-manager", &[]);
         let nobody = user("jane", &["dev"]);
         let cases = [
-            (&scheduler, ask("create", "/pods/binding", "a", "p"), true),
-            (&scheduler, ask("list", "/secrets", "", ""), false),
-            (&scheduler, ask("create", "/pods", "a", "p"), false),
-            (&controllers, ask("create", "/pods", "a", ""), true),
-            (&controllers, ask("update", "apps/deployments/status", "a", "d"), true),
-            (&controllers, ask("create", "/pods/exec", "a", "p"), false),
-            (&controllers, ask("get", "/pods/exec", "a", "p"), false),
-            (&controllers, ask("get", "/secrets", "a", "s"), true),
-            (&nobody, ask("list", "/pods", "default", ""), false),
+            (&scheduler, request("create", "/pods/binding", "a", "p"), true),
+            (&scheduler, request("list", "/secrets", "", ""), false),
+            (&scheduler, request("create", "/pods", "a", "p"), false),
+            (&controllers, request("create", "/pods", "a", ""), true),
+            (&controllers, request("update", "apps/deployments/status", "a", "d"), true),
+            (&controllers, request("create", "/pods/exec", "a", "p"), false),
+            (&controllers, request("get", "/pods/exec", "a", "p"), false),
+            (&controllers, request("get", "/secrets", "a", "s"), true),
+            (&nobody, request("list", "/pods", "default", ""), false),
         ];
-        for (user, wanted, expected) in cases {
-            assert_eq!(allowed(user, &wanted), expected, "{} {wanted:?}", user.user);
+        for (user, attributes, expected) in cases {
+            assert_eq!(allowed(user, &attributes), expected, "{} {attributes:?}", user.user);
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Who may do what.
+//! Authorization.
 //!
 //! A request is allowed if its user is in `system:masters`, is a component doing its work
-//! ([`components`], [`node`]), or has a role for it ([`Rbac`]). Nothing denies.
-//! What depends on the object that is written is checked in the write path ([`admission`]).
+//! ([`components`], [`node`]), or has a role for it ([`Rbac`]). There are no deny rules.
+//! Permissions that depend on the written object are checked in the write path ([`admission`]).
 //!
-//! Roles are read from caches. Before a refusal these catch up with the store, so that a
-//! permission holds from the moment at which it was granted.
+//! Roles are read from caches. Before a request is denied, the caches catch up with the store, so
+//! that a permission applies as soon as it is granted.
 
 mod admission;
 mod components;
@@ -29,11 +29,11 @@ use registry::{Actor, Registry};
 /// How long a refusal waits for the newest roles.
 const CATCH_UP: Duration = Duration::from_secs(5);
 
-/// See the module's text.
+/// The union of the component, node and RBAC authorizers.
 pub(crate) struct Authorizer {
     registry: Registry,
     rbac: Rbac,
-    /// Whether the roles that every cluster has are written.
+    /// Whether the bootstrap roles are written.
     bootstrapped: watch::Receiver<bool>,
 }
 
@@ -42,44 +42,44 @@ impl Authorizer {
         Self { registry: context.registry.clone(), rbac: Rbac::new(context), bootstrapped }
     }
 
-    /// Whether the user may.
+    /// Whether the user may make the request.
     pub(crate) async fn decide(
         &self,
         user: &Actor,
-        wanted: &Attributes<'_>,
+        attributes: &Attributes<'_>,
     ) -> Result<Decision, Status> {
-        if user.is_in(MASTERS) || components::allowed(user, wanted) {
+        if user.is_in(MASTERS) || components::allowed(user, attributes) {
             return Ok(Decision { allowed: true, reason: String::new() });
         }
-        let decision = self.rbac.decide(user, wanted);
+        let decision = self.rbac.decide(user, attributes);
         if decision.allowed {
             return Ok(decision);
         }
         let as_node = match user.node().filter(|node| !node.is_empty()) {
-            Some(node) => Box::pin(self.decide_for_node(node, wanted)).await?,
+            Some(node) => Box::pin(self.decide_for_node(node, attributes)).await?,
             None => Decision::default(),
         };
         if as_node.allowed {
             return Ok(as_node);
         }
         Box::pin(self.catch_up()).await?;
-        let decision = self.rbac.decide(user, wanted);
+        let decision = self.rbac.decide(user, attributes);
         Ok(if decision.allowed || as_node.reason.is_empty() { decision } else { as_node })
     }
 
-    /// Refuses unless the user may.
+    /// Fails with 403 unless the user may make the request, and annotates the audit event.
     pub(crate) async fn require(
         &self,
         user: &Actor,
-        wanted: &Attributes<'_>,
+        attributes: &Attributes<'_>,
     ) -> Result<(), Status> {
-        let Decision { allowed, reason } = self.decide(user, wanted).await?;
+        let Decision { allowed, reason } = self.decide(user, attributes).await?;
         annotate("authorization.k8s.io/decision", if allowed { "allow" } else { "forbid" });
         annotate("authorization.k8s.io/reason", &reason);
-        if allowed { Ok(()) } else { Err(wanted.forbidden(&user.user, &reason)) }
+        if allowed { Ok(()) } else { Err(attributes.forbidden(&user.user, &reason)) }
     }
 
-    /// The rules of the user's roles in a namespace, and what could not be resolved.
+    /// The rules of the user's roles in a namespace, and the errors from resolving them.
     pub(crate) async fn rules(
         &self,
         user: &Actor,
@@ -89,13 +89,13 @@ impl Authorizer {
         Ok(self.rbac.rules(user, namespace))
     }
 
-    /// Returns once the roles that every cluster has are written.
+    /// Returns once the bootstrap roles are written.
     pub(crate) async fn bootstrapped(&self) {
         // An error means that the server stops.
         let _ = self.bootstrapped.clone().wait_for(|done| *done).await;
     }
 
-    /// A client gives up on a 403, so none is made from roles that may be out of date.
+    /// Waits for the newest roles. Clients do not retry a 403, so none may come from a stale cache.
     async fn catch_up(&self) -> Result<(), Status> {
         let newest = tokio::time::timeout(CATCH_UP, async {
             self.bootstrapped().await;

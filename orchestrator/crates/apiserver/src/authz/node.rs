@@ -1,6 +1,6 @@
-//! The node authorizer: a node reads what its own pods refer to, and nothing else of that kind.
+//! The node authorizer: a node may read only the objects that its own pods refer to.
 //!
-//! What it may write is granted broadly here and narrowed by the object in `node_restriction.rs`.
+//! Writes are granted broadly here and narrowed per object in `node_restriction.rs`.
 
 use k8s_openapi::api::core::v1::Pod;
 
@@ -15,7 +15,7 @@ use registry::{codec, key};
 
 pub(super) const LEASE_NAMESPACE: &str = "kube-node-lease";
 
-/// What follows from the request alone.
+/// The decision that follows from the request's attributes alone.
 #[derive(Debug, PartialEq, Eq)]
 enum Rule {
     Allowed,
@@ -24,15 +24,17 @@ enum Rule {
     Refused(&'static str),
 }
 
-fn rule(node: &str, wanted: &Attributes<'_>) -> Rule {
+fn rule(node: &str, attributes: &Attributes<'_>) -> Rule {
     let only_if = |holds, why| if holds { Rule::Allowed } else { Rule::Refused(why) };
-    let own = wanted.verb == "create" || wanted.name == node;
-    let group = wanted.group;
-    match (group, wanted.full_resource().as_str(), wanted.verb) {
-        ("", "pods", "list" | "watch") if wanted.name.is_empty() || wanted.node == node => only_if(
-            wanted.node == node,
-            "can only list/watch pods with spec.nodeName field selector",
-        ),
+    let own = attributes.verb == "create" || attributes.name == node;
+    let group = attributes.group;
+    match (group, attributes.full_resource().as_str(), attributes.verb) {
+        ("", "pods", "list" | "watch") if attributes.name.is_empty() || attributes.node == node => {
+            only_if(
+                attributes.node == node,
+                "can only list/watch pods with spec.nodeName field selector",
+            )
+        }
         ("", "pods" | "secrets" | "configmaps", "get" | "list" | "watch")
         | ("", "serviceaccounts" | "persistentvolumeclaims" | "persistentvolumes", "get")
         | ("", "persistentvolumeclaims/status", "update" | "patch")
@@ -40,7 +42,7 @@ fn rule(node: &str, wanted: &Attributes<'_>) -> Rule {
         | ("resource.k8s.io", "resourceclaims", "get")
         | ("resource.k8s.io", "resourceslices", "get" | "update" | "patch" | "delete")
         | ("certificates.k8s.io", "podcertificaterequests", "get")
-        | ("storage.k8s.io", "volumeattachments", "get") => match wanted.name {
+        | ("storage.k8s.io", "volumeattachments", "get") => match attributes.name {
             "" => Rule::Refused("No Object name found"),
             _ => Rule::IfRelated,
         },
@@ -50,7 +52,7 @@ fn rule(node: &str, wanted: &Attributes<'_>) -> Rule {
         }
         ("coordination.k8s.io", "leases", "get" | "create" | "update" | "patch" | "delete") => {
             only_if(
-                own && wanted.namespace == LEASE_NAMESPACE,
+                own && attributes.namespace == LEASE_NAMESPACE,
                 "can only access node lease with the same name as the requesting node",
             )
         }
@@ -75,11 +77,11 @@ fn rule(node: &str, wanted: &Attributes<'_>) -> Rule {
             "create",
         ) => Rule::Allowed,
         ("certificates.k8s.io", "podcertificaterequests", "list" | "watch") => only_if(
-            wanted.node == node,
+            attributes.node == node,
             "can only list/watch podcertificaterequests with nodeName field selector",
         ),
         ("resource.k8s.io", "resourceslices", "list" | "watch") => only_if(
-            wanted.node == node,
+            attributes.node == node,
             "can only list/watch resourceslices with nodeName field selector",
         ),
         ("", "services", verb)
@@ -96,11 +98,11 @@ impl Authorizer {
     pub(super) async fn decide_for_node(
         &self,
         node: &str,
-        wanted: &Attributes<'_>,
+        attributes: &Attributes<'_>,
     ) -> Result<Decision, Status> {
-        let reason = match rule(node, wanted) {
+        let reason = match rule(node, attributes) {
             Rule::Refused(why) => why.to_owned(),
-            Rule::IfRelated if !self.is_related(node, wanted).await? => {
+            Rule::IfRelated if !self.is_related(node, attributes).await? => {
                 format!("no relationship found between node '{node}' and this object")
             }
             Rule::Allowed | Rule::IfRelated => {
@@ -111,13 +113,13 @@ impl Authorizer {
         Ok(Decision { allowed: false, reason })
     }
 
-    async fn is_related(&self, node: &str, wanted: &Attributes<'_>) -> Result<bool, Status> {
-        let namespace = (!wanted.namespace.is_empty()).then(|| wanted.namespace.to_owned());
-        let key = Key { namespace, name: wanted.name.to_owned() };
-        match wanted.resource {
+    async fn is_related(&self, node: &str, attributes: &Attributes<'_>) -> Result<bool, Status> {
+        let namespace = (!attributes.namespace.is_empty()).then(|| attributes.namespace.to_owned());
+        let key = Key { namespace, name: attributes.name.to_owned() };
+        match attributes.resource {
             "volumeattachments" | "resourceslices" | "podcertificaterequests" => {
                 let kinds = self.registry.catalog().now();
-                let Some(kind) = kinds.find(wanted.group, "v1", wanted.resource) else {
+                let Some(kind) = kinds.find(attributes.group, "v1", attributes.resource) else {
                     return Ok(false);
                 };
                 let found = self.registry.find(kind, &key).await?;
@@ -131,7 +133,9 @@ impl Authorizer {
                 self.is_used_on(node, "persistentvolumeclaims", claim("namespace"), claim("name"))
                     .await
             }
-            resource => self.is_used_on(node, resource, wanted.namespace, wanted.name).await,
+            resource => {
+                self.is_used_on(node, resource, attributes.namespace, attributes.name).await
+            }
         }
     }
 

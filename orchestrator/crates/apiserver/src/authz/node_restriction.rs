@@ -1,9 +1,9 @@
-//! The `NodeRestriction` plugin: a node writes only what is its own, whatever roles it has.
+//! The `NodeRestriction` plugin: a node may write only its own objects, whatever roles it has.
 
 use std::collections::BTreeSet;
 
 use super::Authorizer;
-use super::admission::same_but;
+use super::admission::equal_except;
 use super::node::LEASE_NAMESPACE;
 use api::kinds::certificates::request::{self, NODE_CLIENT_SIGNER, NODE_SERVER_SIGNER};
 use api::kinds::certificates::signer;
@@ -27,14 +27,14 @@ const OWN_LABELS: &[&str] = &[
     "failure-domain.beta.kubernetes.io/zone",
     "failure-domain.beta.kubernetes.io/region",
 ];
-/// What a node reports of a claim whose volume it has enlarged.
+/// The fields of a claim that a node writes after it has expanded the volume.
 const OF_RESIZE: &[&str] = &[
     "/status/capacity",
     "/status/conditions",
     "/status/allocatedResources",
     "/status/allocatedResourceStatuses",
 ];
-/// What ties a pod to devices, whose claims its node may read.
+/// The fields that tie a pod to ResourceClaims, which its node may then read.
 const OF_CLAIMS: &[&str] = &[
     "/status/resourceClaimStatuses",
     "/status/extendedResourceClaimStatus",
@@ -65,7 +65,7 @@ pub(super) fn refusal(node: &str, attempt: &Attempt<'_>) -> Option<String> {
         "persistentvolumeclaims" if part != Part::Status => {
             Some("may only update PVC status".into())
         }
-        "persistentvolumeclaims" if !same_but(before?, object, OF_RESIZE) => Some(format!(
+        "persistentvolumeclaims" if !equal_except(before?, object, OF_RESIZE) => Some(format!(
             "node {node:?} is not allowed to update fields other than status.quantity and \
              status.conditions"
         )),
@@ -119,7 +119,8 @@ fn of_node(node: &str, attempt: &Attempt<'_>) -> Option<String> {
     (!reserved.is_empty()).then(|| format!("modify labels: {}", reserved.join(", ")))
 }
 
-/// Administrators steer pods by such labels, so a node could draw pods, and their secrets, to it.
+/// Administrators steer pods by reserved labels, so a node that set them could attract pods and
+/// read their Secrets.
 fn is_reserved(label: &str) -> bool {
     let domain = format!(".{}", label.split_once('/').unwrap_or_default().0);
     let within = |all: [&str; 2]| all.iter().any(|one| domain.ends_with(one));
@@ -149,7 +150,7 @@ impl Authorizer {
         refuse(&format!("node {node} can only evict pods with spec.nodeName set to itself"))
     }
 
-    /// A node asks only for the certificates that its pods mount, and says truly who they are.
+    /// A node may request only certificates that its pods mount, with those pods' true identities.
     pub(super) async fn restrict_certificate(
         &self,
         node: &str,
@@ -218,7 +219,7 @@ impl Authorizer {
         let [audience] = request.audiences.as_slice() else {
             return refuse("node may only request 0 or 1 audiences");
         };
-        let asked = pod
+        let in_pod_spec = pod
             .items("/spec/volumes")
             .iter()
             .flat_map(|volume| list(&volume["projected"]["sources"]))
@@ -230,7 +231,7 @@ impl Authorizer {
             resource: audience,
             ..Attributes::on(verb, &SERVICE_ACCOUNT, namespace, &account.name)
         };
-        if asked || self.decide(actor, &granted).await?.allowed {
+        if in_pod_spec || self.decide(actor, &granted).await?.allowed {
             return Ok(());
         }
         refuse(&format!(

@@ -21,8 +21,9 @@ impl Authorizer {
         };
         let of_domain = format!("{}/*", signer.split('/').next().unwrap_or_default());
         for name in [signer, &of_domain] {
-            let wanted = Attributes { resource: "signers", ..Attributes::on(verb, kind, "", name) };
-            if self.decide(actor, &wanted).await?.allowed {
+            let attributes =
+                Attributes { resource: "signers", ..Attributes::on(verb, kind, "", name) };
+            if self.decide(actor, &attributes).await?.allowed {
                 return Ok(());
             }
         }

@@ -2,9 +2,9 @@
 //! service with its range, and the slice and Endpoints that lead to this server.
 //! Roles and their bindings are in [`policy`].
 //!
-//! They are made when missing and mended when changed: at start, and again whenever one of them is
-//! touched or removed, as the watches tell. Every server does this and none needs to lead, because
-//! each step is a create that may find the object there, or a change that may change nothing.
+//! They are created when missing and corrected when changed: at start, and again whenever a watch
+//! reports a change to one of them. Every server does this without leader election, because each
+//! step is idempotent.
 
 mod policy;
 
@@ -27,8 +27,8 @@ const NAMESPACE: &str = "default";
 /// Pause after the store refused.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Keeps the objects as they should be until `stop`. `bootstrapped` tells when all were there once.
-pub(crate) async fn keep(
+/// Reconciles the objects until `stop`. `bootstrapped` is set once all of them have been written.
+pub(crate) async fn run(
     registry: &Registry,
     advertise: SocketAddr,
     bootstrapped: watch::Sender<bool>,
@@ -36,7 +36,7 @@ pub(crate) async fn keep(
 ) {
     let actor = Actor::system("system:apiserver");
     while !stop.is_cancelled() {
-        // The watch begins at a revision from before the look, so that nothing falls in between.
+        // The watch starts at a revision from before the reads, so that no change is missed.
         let round = async {
             let revision = registry.newest_revision().await?;
             ensure(registry, &actor, advertise).await?;
@@ -60,43 +60,45 @@ pub(crate) async fn keep(
     }
 }
 
-/// Makes what is missing and mends what is wrong.
+/// Creates the missing objects and corrects the changed ones.
 async fn ensure(registry: &Registry, actor: &Actor, advertise: SocketAddr) -> Result<(), Status> {
     for name in NAMESPACES {
-        exists(registry, actor, &kinds::NAMESPACE, &Key::cluster(name), |_| {}).await?;
+        create_if_missing(registry, actor, &kinds::NAMESPACE, &Key::cluster(name), |_| {}).await?;
     }
     for (name, value, description) in priority_class::SYSTEM {
-        let wish = |class: &mut Object| {
+        let desired = |class: &mut Object| {
             class.set("/value", value);
             class.set("/description", description);
         };
-        exists(registry, actor, &kinds::PRIORITY_CLASS, &Key::cluster(name), wish).await?;
+        create_if_missing(registry, actor, &kinds::PRIORITY_CLASS, &Key::cluster(name), desired)
+            .await?;
     }
     let key = Key::namespaced(NAMESPACE, SERVICE);
     let address = registry.config().service_cidr.nth(1);
     let service = service(address.map(IpAddr::from), advertise.port());
-    let wish = |object: &mut Object| object.set("/spec", service.clone());
-    exists(registry, actor, &kinds::SERVICE, &key, wish).await?;
+    let desired = |object: &mut Object| object.set("/spec", service.clone());
+    create_if_missing(registry, actor, &kinds::SERVICE, &key, desired).await?;
     if endpoints::unfit(advertise.ip()).is_none() {
         let label = ("kubernetes.io/service-name", SERVICE);
-        mended(registry, actor, &kinds::ENDPOINT_SLICE, label, &slice(advertise)).await?;
+        create_or_update(registry, actor, &kinds::ENDPOINT_SLICE, label, &slice(advertise)).await?;
         let subsets = json!([{"addresses": [{"ip": advertise.ip()}], "ports": ports(advertise)}]);
         let label = (endpoints::SKIP_MIRROR, "true");
-        mended(registry, actor, &kinds::ENDPOINTS, label, &[("/subsets", subsets)]).await?;
+        create_or_update(registry, actor, &kinds::ENDPOINTS, label, &[("/subsets", subsets)])
+            .await?;
     }
     let range = |object: &mut Object| {
         object.set("/spec/cidrs", [registry.config().service_cidr.to_string()])
     };
-    exists(registry, actor, &kinds::SERVICE_CIDR, &Key::cluster(SERVICE), range).await
+    create_if_missing(registry, actor, &kinds::SERVICE_CIDR, &Key::cluster(SERVICE), range).await
 }
 
 /// Creates the object unless it is there.
-async fn exists(
+async fn create_if_missing(
     registry: &Registry,
     actor: &Actor,
     kind: &Kind,
     key: &Key,
-    wish: impl Fn(&mut Object),
+    desired: impl Fn(&mut Object),
 ) -> Result<(), Status> {
     match registry.get(kind, key).await {
         Ok(_) => return Ok(()),
@@ -108,29 +110,29 @@ async fn exists(
         object.set_label("component", "apiserver");
         object.set_label("provider", "kubernetes");
     }
-    wish(&mut object);
+    desired(&mut object);
     match registry.create(actor, kind, object, &WriteOptions::strict()).await {
         Err(status) if !status.is_already_exists() => Err(status),
         Ok(_) | Err(_) => Ok(()),
     }
 }
 
-/// Creates the object, or gives its fields the wished values.
-async fn mended(
+/// Creates the object, or sets its fields to the desired values.
+async fn create_or_update(
     registry: &Registry,
     actor: &Actor,
     kind: &Kind,
     label: (&str, &str),
-    wish: &[(&str, Value)],
+    desired: &[(&str, Value)],
 ) -> Result<(), Status> {
     let key = &Key::namespaced(NAMESPACE, SERVICE);
     let apply = |object: &mut Object| {
         object.set_label(label.0, label.1);
-        for (pointer, value) in wish {
+        for (pointer, value) in desired {
             object.set(pointer, value.clone());
         }
     };
-    exists(registry, actor, kind, key, apply).await?;
+    create_if_missing(registry, actor, kind, key, apply).await?;
     let change = |object: &mut Object| {
         apply(object);
         Ok(())

@@ -1,13 +1,13 @@
 //! The roles and bindings that every cluster has, reconciled once at each start.
 //!
-//! What an administrator added to them stays, and what is missing comes back, unless the object is
+//! An administrator's additions are kept and missing entries are restored, unless the object is
 //! annotated with `rbac.authorization.kubernetes.io/autoupdate: "false"`.
 
 use futures_util::StreamExt as _;
 use serde_json::json;
 
 use api::{Object, Status, rbac};
-use client::api::exactly;
+use client::api::uid_precondition;
 use client::view::rbac::ClusterRole;
 use registry::{Actor, Part, Registry, WriteOptions};
 
@@ -44,18 +44,18 @@ fn expected(line: &str) -> Object {
     object
 }
 
-async fn reconcile_one(registry: &Registry, actor: &Actor, wanted: Object) -> Result<(), Status> {
-    let (kinds, key) = (registry.catalog().now(), wanted.key());
-    let kind = kinds.of(API_VERSION, wanted.kind()).expect("the kinds of the policy are built in");
+async fn reconcile_one(registry: &Registry, actor: &Actor, desired: Object) -> Result<(), Status> {
+    let (kinds, key) = (registry.catalog().now(), desired.key());
+    let kind = kinds.of(API_VERSION, desired.kind()).expect("the kinds of the policy are built in");
     match registry.find(kind, &key).await? {
         None => {}
         Some(stored) if stored.annotation(AUTOUPDATE) == Some("false") => return Ok(()),
         // The role of a binding cannot change.
-        Some(stored) if stored.get("/roleRef") != wanted.get("/roleRef") => {
-            registry.delete(actor, kind, &key, &exactly(stored.uid())).await?;
+        Some(stored) if stored.get("/roleRef") != desired.get("/roleRef") => {
+            registry.delete(actor, kind, &key, &uid_precondition(stored.uid())).await?;
         }
         Some(stored) => {
-            let completed = complete(stored.clone(), &wanted);
+            let completed = complete(stored.clone(), &desired);
             if completed != stored {
                 let options = WriteOptions::default();
                 registry.update(actor, kind, &key, Part::Main, completed, &options).await?;
@@ -63,12 +63,12 @@ async fn reconcile_one(registry: &Registry, actor: &Actor, wanted: Object) -> Re
             return Ok(());
         }
     }
-    registry.create(actor, kind, wanted, &WriteOptions::strict()).await.map(drop)
+    registry.create(actor, kind, desired, &WriteOptions::strict()).await.map(drop)
 }
 
-/// The stored object with all that it lacks of the wanted one.
-fn complete(mut stored: Object, wanted: &Object) -> Object {
-    for (key, value) in wanted.labels() {
+/// The stored object plus the labels, subjects and rules that it lacks of the desired one.
+fn complete(mut stored: Object, desired: &Object) -> Object {
+    for (key, value) in desired.labels() {
         if stored.label(key).is_none() {
             stored.set_label(key, value);
         }
@@ -76,15 +76,15 @@ fn complete(mut stored: Object, wanted: &Object) -> Object {
     if stored.annotation(AUTOUPDATE).is_none() {
         stored.set_annotation(AUTOUPDATE, "true");
     }
-    if wanted.get("/aggregationRule").is_none() {
+    if desired.get("/aggregationRule").is_none() {
         stored.remove("/aggregationRule");
     }
     for field in ["/subjects", "/aggregationRule/clusterRoleSelectors"] {
-        wanted.items(field).iter().for_each(|item| stored.add_item(field, item));
+        desired.items(field).iter().for_each(|item| stored.add_item(field, item));
     }
     let rules = |role: &Object| role.typed::<ClusterRole>().unwrap_or_default().rules;
     let held = rules(&stored);
-    let missing = rbac::uncovered(&held, &rules(wanted)).unwrap_or_default();
+    let missing = rbac::uncovered(&held, &rules(desired)).unwrap_or_default();
     if !missing.is_empty() {
         stored.set("/rules", json!([held, missing].concat()));
     }
@@ -97,8 +97,8 @@ mod tests {
 
     #[test]
     fn what_is_missing_comes_back_and_what_was_added_stays() {
-        for wanted in POLICY.lines().map(expected) {
-            assert_eq!(complete(wanted.clone(), &wanted), wanted);
+        for desired in POLICY.lines().map(expected) {
+            assert_eq!(complete(desired.clone(), &desired), desired);
         }
         let rule = |verbs: &[&str]| json!({"verbs": verbs, "nonResourceURLs": ["/a"]});
         let role = |verbs| expected(&json!({"rules": [rule(verbs)]}).to_string());

@@ -37,7 +37,8 @@ fn add_metadata(schema: &mut Value, model: &Value, is_root: bool) {
     }
 }
 
-/// Drops what OpenAPI v2 cannot say, so that clients that validate by it refuse nothing valid.
+/// Drops the keywords that OpenAPI v2 cannot express, so that validating clients refuse nothing
+/// valid.
 pub(super) fn to_v2(schema: &mut Value, is_root: bool) {
     let is_reference = schema.pointer("/allOf/0/$ref").is_some();
     let is_open = schema[PRESERVE] == true || schema["nullable"] == true;

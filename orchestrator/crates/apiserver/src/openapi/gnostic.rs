@@ -1,4 +1,4 @@
-//! The second version of OpenAPI in protobuf, the only form in which Go clients ask for it.
+//! OpenAPI v2 in protobuf, the only form in which Go clients request it.
 //!
 //! The messages are those of `openapi.v2.Document` in github.com/google/gnostic-models; written are
 //! the fields that `v2.rs` makes. What the specification does not know, such as

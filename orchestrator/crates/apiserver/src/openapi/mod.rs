@@ -1,4 +1,4 @@
-//! OpenAPI documents: one per group and version in the third version, one for all in the second.
+//! OpenAPI documents: one per group and version in v3, one for the whole API in v2.
 //!
 //! kubectl validates what it sends against them, finds merge keys in them, explains fields from
 //! them, and reads in the PATCH operation whether the server knows `fieldValidation`. Each is made
@@ -36,7 +36,7 @@ const REFERENCE: &str = "#/components/schemas/";
 /// One document, packed when it is first asked for. Clones are cheap.
 #[derive(Clone)]
 pub(crate) struct Compressed {
-    /// Stands for the content: what the index links and the entity tag says.
+    /// The content hash, used in the index's links and as the `ETag`.
     pub(crate) hash: String,
     gzip: Arc<Packed>,
 }
@@ -50,8 +50,8 @@ impl Compressed {
         Self { hash, gzip: Arc::new(LazyLock::new(Box::new(move || pack(&text)))) }
     }
 
-    /// The document of a group. Its texts are the same for all, so they need not be unpacked to
-    /// know its hash.
+    /// The document of a group version. All documents share the packed descriptions, so the hash is
+    /// computed without unpacking them.
     fn of_group(kinds: &Arc<Kinds>, group: String, version: String) -> Self {
         let plain = text(&document(kinds, &group, &version, &Published::default()));
         let hash = Sha256::new().chain_update(plain).chain_update(Published::PACKED).finalize();
@@ -60,13 +60,13 @@ impl Compressed {
         Self { hash: hex(&hash).to_uppercase(), gzip: Arc::new(LazyLock::new(Box::new(make))) }
     }
 
-    /// The one document of the second version, as JSON.
-    pub(crate) fn second(kinds: &Kinds) -> Self {
+    /// The OpenAPI v2 document, as JSON.
+    pub(crate) fn v2(kinds: &Kinds) -> Self {
         Self::new(text(&v2::document(kinds, &Published::read())))
     }
 
     /// The same in protobuf.
-    pub(crate) fn second_protobuf(kinds: &Kinds) -> Self {
+    pub(crate) fn v2_protobuf(kinds: &Kinds) -> Self {
         Self::new(gnostic::document(&v2::document(kinds, &Published::read())))
     }
 
@@ -145,26 +145,26 @@ fn document(kinds: &Kinds, group: &str, version: &str, published: &Published) ->
     })
 }
 
-/// The wanted definitions and all they refer to, in the v3 dialect.
+/// The `pending` definitions and all that they refer to, in the v3 dialect.
 fn schemas(
     kinds: &Kinds,
-    mut wanted: BTreeSet<String>,
+    mut pending: BTreeSet<String>,
     published: &Published,
 ) -> Map<String, Value> {
     let mut done = Map::new();
-    while let Some(name) = wanted.pop_first() {
+    while let Some(name) = pending.pop_first() {
         let definition =
             published.get(&name).or_else(|| custom::definition(kinds, &name, published));
         let Some(mut definition) = definition else { continue };
-        convert(&mut definition, &mut wanted);
+        convert(&mut definition, &mut pending);
         done.insert(name, definition);
-        wanted.retain(|name| !done.contains_key(name));
+        pending.retain(|name| !done.contains_key(name));
     }
     done
 }
 
-/// Rewrites references to where v3 keeps schemas, and notes what they name. A reference with
-/// siblings becomes `allOf`: v3 ignores whatever stands beside a `$ref`.
+/// Rewrites references to v3's location of schemas, and collects their targets in `names`. A
+/// reference with siblings becomes `allOf`: v3 ignores the siblings of a `$ref`.
 fn convert(value: &mut Value, names: &mut BTreeSet<String>) {
     match value {
         Value::Array(list) => list.iter_mut().for_each(|item| convert(item, names)),

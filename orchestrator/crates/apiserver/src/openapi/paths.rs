@@ -136,7 +136,7 @@ impl Paths {
         self.items.entry(path).or_insert_with(|| path_item(path))[verb.method] = operation;
     }
 
-    /// What an operation takes and gives.
+    /// The request body and the responses of an operation.
     fn bodies(&mut self, verb: &Verb, kind: &Kind, sub: Option<&Subresource>) -> Value {
         let content = match (verb.action, sub) {
             (action, Some(sub)) if action == "connect" || sub.name == "log" => {

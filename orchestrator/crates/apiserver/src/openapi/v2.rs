@@ -1,8 +1,8 @@
-//! The second version of OpenAPI: one document for the whole API.
+//! OpenAPI v2: one document for the whole API.
 //!
-//! kubectl asks for it where the third version does not answer: when a file names a kind that this
-//! server does not have, or a `List`, and for merge keys. Helm and older clients know no other. It is
-//! told from the same paths and definitions as the third version, in the dialect of the second.
+//! kubectl falls back to it where v3 has no answer: when a file names a kind that this server does
+//! not have, or a `List`, and for merge keys. Helm and older clients use only v2. It is built from
+//! the same paths and definitions as v3, converted to the v2 dialect.
 
 use serde_json::{Map, Value, json};
 
@@ -42,7 +42,7 @@ pub(super) fn document(kinds: &Kinds, published: &Published) -> Value {
     })
 }
 
-/// Parameters say their type themselves.
+/// In v2 a parameter has its type inline, not in a `schema`.
 fn flatten(parameters: &mut Value) {
     for parameter in
         parameters.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut)
@@ -53,7 +53,7 @@ fn flatten(parameters: &mut Value) {
     }
 }
 
-/// Bodies are parameters, and media types stand beside them.
+/// In v2 the body is a parameter, and media types are listed on the operation.
 fn convert_operation(operation: &mut Value) {
     flatten(&mut operation["parameters"]);
     let Some(operation) = operation.as_object_mut() else { return };
@@ -83,7 +83,7 @@ fn convert_operation(operation: &mut Value) {
     operation.insert("produces".into(), json!(["application/json", "application/yaml"]));
 }
 
-/// Takes the media types and the schema out of what the third version calls content.
+/// Takes the media types and the schema out of a v3 `content`.
 fn content(of: &mut Value) -> (Vec<String>, Value) {
     let content = of.as_object_mut().and_then(|of| of.remove("content"));
     let Some(Value::Object(content)) = content else { return (Vec::new(), Value::Null) };
@@ -92,7 +92,7 @@ fn content(of: &mut Value) -> (Vec<String>, Value) {
     (media, schema.unwrap_or_default())
 }
 
-/// References lead elsewhere and may have siblings; what is one of several types is text.
+/// In v2 references have another prefix and may have siblings; a `oneOf` becomes a string.
 fn convert_schema(value: &mut Value) {
     match value {
         Value::Array(list) => list.iter_mut().for_each(convert_schema),

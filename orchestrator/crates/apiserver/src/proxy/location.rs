@@ -1,7 +1,7 @@
-//! Which address a proxy path stands for.
+//! Resolves a proxy path to the address of a backend.
 //!
-//! Only addresses that pods and nodes really have are dialled, so that whoever may write an
-//! EndpointSlice cannot reach through the API server what only it can reach.
+//! Only addresses that pods and nodes really have are dialled, so that a user who may write an
+//! EndpointSlice cannot use the API server to reach addresses that only it can reach.
 
 use std::net::IpAddr;
 

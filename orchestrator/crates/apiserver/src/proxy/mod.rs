@@ -31,14 +31,14 @@ use streams::upgrade::{Upgrade, remove_hop_by_hop};
 const REWRITTEN_BYTES_MAX: usize = 1 << 20;
 
 /// Passes on a request whose path ends in `rest`.
-pub(super) async fn answer(
+pub(super) async fn handle(
     server: &Server,
     target: &Target,
     rest: &str,
     mut head: Parts,
     body: Incoming,
 ) -> Result<Response<Body>, Status> {
-    let slot = server.pools.place_to_stay()?;
+    let slot = server.pools.long_running_permit()?;
     let backend = location::find(server, target).await?;
     let upgrade = Upgrade::take(&mut head);
     let Parts { method, uri, mut headers, .. } = head;
@@ -84,7 +84,7 @@ pub(super) async fn answer(
 }
 
 /// Adds the client to `X-Forwarded-For`, whose last address a backend may then trust.
-pub(super) fn name_client(headers: &mut HeaderMap, client: Option<IpAddr>) {
+pub(super) fn add_forwarded_for(headers: &mut HeaderMap, client: Option<IpAddr>) {
     let name = HeaderName::from_static("x-forwarded-for");
     let claimed = headers.get_all(&name).iter().filter_map(|one| one.to_str().ok());
     let all: Vec<_> = claimed.map(str::to_owned).chain(client.map(|ip| ip.to_string())).collect();
@@ -110,7 +110,7 @@ async fn rewritten(rewriter: &Rewriter<'_>, mut body: Body) -> std::io::Result<B
     let mut page = BytesMut::new();
     while page.len() < REWRITTEN_BYTES_MAX {
         let Some(frame) = body.frame().await else {
-            return Ok(respond::whole(rewriter.page(&page)));
+            return Ok(respond::full(rewriter.page(&page)));
         };
         page.extend_from_slice(&frame?.into_data().unwrap_or_default());
     }

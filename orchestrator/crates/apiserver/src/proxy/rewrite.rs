@@ -36,7 +36,7 @@ static ATTRIBUTE: LazyLock<Regex> = LazyLock::new(|| {
 pub(super) struct Rewriter<'a> {
     /// The path of the proxy, without a slash at its end.
     pub(super) prefix: &'a str,
-    /// What a backend may call itself.
+    /// The hosts by which a backend may refer to itself.
     pub(super) hosts: [String; 2],
 }
 
@@ -58,10 +58,10 @@ impl Rewriter<'_> {
         for tag in TAG.captures_iter(page).filter_map(|found| found.get(1).or_else(|| found.get(2)))
         {
             for attribute in ATTRIBUTE.captures_iter(tag.as_bytes()) {
-                let Some((place, url)) = self.link(&attribute) else { continue };
-                rewritten.extend_from_slice(&page[copied..tag.start() + place.start]);
+                let Some((span, url)) = self.link(&attribute) else { continue };
+                rewritten.extend_from_slice(&page[copied..tag.start() + span.start]);
                 rewritten.extend_from_slice(url.as_bytes());
-                copied = tag.start() + place.end;
+                copied = tag.start() + span.end;
             }
         }
         rewritten.extend_from_slice(&page[copied..]);

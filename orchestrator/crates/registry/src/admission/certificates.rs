@@ -1,5 +1,5 @@
-//! A CertificateSigningRequest tells who made it, and never asks for unlimited power. A pod's
-//! certificate begins when it is issued.
+//! Admission of certificate requests. A CertificateSigningRequest records its requester and may not
+//! ask for `system:masters`. A pod's certificate must be valid from the time of issue.
 
 use serde_json::json;
 
@@ -19,7 +19,7 @@ pub(super) fn record_requester(actor: &Actor, request: &mut Object) {
     }
 }
 
-/// A certificate cannot be revoked, and no role limits that group.
+/// A certificate cannot be revoked, and no role limits `system:masters`.
 pub(super) fn check_subject(attempt: &Attempt<'_>) -> Result<(), Status> {
     let is_new = attempt.kind == &*CERTIFICATE_SIGNING_REQUEST && attempt.before.is_none();
     if is_new
@@ -33,7 +33,7 @@ pub(super) fn check_subject(attempt: &Attempt<'_>) -> Result<(), Status> {
     Ok(())
 }
 
-/// Here and not with the kind's other rules, which have no clock.
+/// Checks `notBefore` here because the kind's own validation has no clock.
 pub(super) fn check_start(attempt: &Attempt<'_>) -> Result<(), Status> {
     const SKEW_SECONDS: i64 = 300;
     let (request, start) = (attempt.object(), |one: &Object| second(one, "notBefore"));

@@ -18,7 +18,7 @@ impl Registry {
         self.lookup_all(&LIMIT_RANGE, object.namespace()).await
     }
 
-    /// Gives the containers of a new pod the resources that they leave open.
+    /// Fills in the default requests and limits of a new pod's containers.
     pub(super) async fn apply_limit_ranges(&self, pod: &mut Object) -> Result<(), Status> {
         self.limit_ranges(pod).await?.iter().for_each(|range| fill(pod, range));
         Ok(())
@@ -60,7 +60,7 @@ fn fill(pod: &mut Object, range: &Object) {
     }
 }
 
-/// Fills in requests or limits, and tells which.
+/// Fills in requests or limits, and returns a note of which were set.
 fn fill_side<'a>(
     container: &mut Fields,
     noun: &str,
@@ -102,7 +102,7 @@ fn violations(limit: &Value, own: &Resources) -> Vec<String> {
     let (kind, mut found) = (text(limit, "type"), Vec::new());
     let is_claim = kind == PERSISTENT_VOLUME_CLAIM.kind;
     let (request, cap) = (("request", &own.requests), ("limit", &own.limits));
-    // The first side must be stated.
+    // The first of each pair is required.
     let upper = if is_claim { [request, cap] } else { [cap, request] };
     for (field, sides) in [("min", [request, cap]), ("max", upper)] {
         for (name, bound) in resources::read(&limit[field]) {
@@ -148,15 +148,15 @@ mod tests {
             "type": "Pod", "min": {"cpu": "1"}, "max": {"cpu": "4"},
             "maxLimitRequestRatio": {"cpu": "2"},
         });
-        let said = |request: &str, cap: &str| {
+        let messages = |request: &str, cap: &str| {
             let [requests, limits] =
                 [request, cap].map(|cpu| resources::read(&json!({"cpu": cpu})));
             violations(&limit, &Resources { requests, limits }).join("; ")
         };
-        assert_eq!(said("2", "4"), "");
-        assert_eq!(said("500m", "1"), "minimum cpu usage per Pod is 1, but request is 500m");
-        assert_eq!(said("4", "5"), "maximum cpu usage per Pod is 4, but limit is 5");
-        assert!(said("1", "3").ends_with("is 2, but provided ratio is 3.000000"));
-        assert!(said("1", "").contains("No limit is specified"));
+        assert_eq!(messages("2", "4"), "");
+        assert_eq!(messages("500m", "1"), "minimum cpu usage per Pod is 1, but request is 500m");
+        assert_eq!(messages("4", "5"), "maximum cpu usage per Pod is 4, but limit is 5");
+        assert!(messages("1", "3").ends_with("is 2, but provided ratio is 3.000000"));
+        assert!(messages("1", "").contains("No limit is specified"));
     }
 }

@@ -1,4 +1,4 @@
-//! What the cluster adds to objects and asks of their surroundings before it takes them.
+//! Built-in admission plugins: they mutate new objects and validate writes against other objects.
 
 mod certificates;
 mod limit_ranger;
@@ -23,10 +23,11 @@ use api::{Key, Kind, Object, Status, kinds};
 
 /// How long a pod stays on a node that does not answer, unless it says otherwise.
 const UNREACHABLE_TOLERATION_S: i64 = 300;
-/// Namespaces remembered as taking new objects.
+/// Size of the cache of active namespaces.
 const NAMESPACES_MAX: usize = 4096;
 
-/// A valid write that is about to be made. It has an object on one side at least.
+/// A valid write that is about to be made: upstream's `admission.Attributes`. It has an object on
+/// one side at least.
 #[derive(Debug, Clone, Copy)]
 pub struct Attempt<'a> {
     /// Who writes.
@@ -37,7 +38,7 @@ pub struct Attempt<'a> {
     pub part: Part,
     /// The stored object; none for a create.
     pub before: Option<&'a Object>,
-    /// What it is to be; none for a delete.
+    /// The new object; none for a delete.
     pub after: Option<&'a Object>,
     /// Whether it is a dry run, and where warnings go.
     pub options: &'a WriteOptions,
@@ -60,13 +61,13 @@ impl<'a> Attempt<'a> {
     }
 }
 
-/// Judges writes by what a layer above the registry knows, such as the writer's permissions.
+/// Validates writes with knowledge from above the registry, such as the writer's permissions.
 pub trait Validator: Send + Sync {
     /// Whether a user may do something, and why.
     fn allows<'a>(
         &'a self,
         user: &'a Actor,
-        wanted: &'a Attributes<'a>,
+        attributes: &'a Attributes<'a>,
     ) -> BoxFuture<'a, Result<(bool, String), Status>>;
 
     /// Refuses the write, or lets it pass.
@@ -104,7 +105,7 @@ fn priority(pod: &mut Object, class: Option<&Object>) -> Result<(), Status> {
     }
 }
 
-/// What admission gave a new pod is given again to an update that leaves it out.
+/// Restores the tolerations and priority that admission gave a pod, where an update omits them.
 pub(super) fn complete_update(kind: &Kind, before: &Object, pod: &mut Object) {
     if kind != &*kinds::POD {
         return;
@@ -135,8 +136,8 @@ fn tolerates(toleration: &Value, taint: &str) -> bool {
     (text("key") == taint || text("key").is_empty()) && matches!(text("effect"), "NoExecute" | "")
 }
 
-/// Namespaces known to take new objects, each with the revision at which they did. A write compares
-/// the revision, so what is remembered wrongly costs a second try and nothing else.
+/// Namespaces known to be active, each with its revision. A write compares that revision, so a
+/// stale entry costs only a retry.
 pub(super) type ActiveNamespaces = BTreeMap<String, i64>;
 
 impl Registry {
@@ -173,14 +174,14 @@ impl Registry {
         Ok(())
     }
 
-    /// Fills in what a new object needs from the cluster.
+    /// Runs the built-in mutating plugins on a new object.
     pub(super) async fn admit_create(
         &self,
         actor: &Actor,
         kind: &Kind,
         object: &mut Object,
     ) -> Result<(), Status> {
-        // First, so that no other plugin and no hook complains of what a missing namespace lacks.
+        // First, so that a missing namespace is reported before any plugin or webhook fails on it.
         self.active_namespace(kind, object).await?;
         if kind == &*kinds::POD {
             self.apply_runtime_class(object).await?;
@@ -212,8 +213,8 @@ impl Registry {
         }
     }
 
-    /// What must stay true of the namespace for a new object in it. Refuses when the namespace
-    /// takes none.
+    /// The namespace's key and revision, for the transaction of a create to compare. Fails if the
+    /// namespace is missing or terminating.
     pub(super) async fn active_namespace(
         &self,
         kind: &Kind,

@@ -1,5 +1,5 @@
-//! The `PodSecurity` plugin: pods are held to the standard of their namespace, and whoever writes a
-//! template of pods or tightens the standard is warned of what will not pass.
+//! The `PodSecurity` plugin: enforces the namespace's standard on pods, and warns of violations
+//! when a pod template is written or the standard is tightened.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use api::pod_security::{Level, Policy, Standard};
 use api::validate::error::Causes;
 use api::{Key, Object, Status};
 
-/// Existing pods that are held against a new standard.
+/// The most existing pods that are checked against a new standard.
 const PODS_MAX: usize = 3000;
 
 impl Registry {
@@ -96,7 +96,7 @@ fn policy(namespace: &Object) -> Policy {
     Policy::read(namespace, &mut Causes::default())
 }
 
-/// A pod that was admitted is looked at again only when it is to run other programs.
+/// A pod's images: an admitted pod is checked again only when these change.
 fn images(pod: &Object) -> impl Iterator<Item = &Value> {
     let fields = ["/spec/initContainers", "/spec/containers", "/spec/ephemeralContainers"];
     fields.into_iter().flat_map(|field| pod.items(field)).map(|container| &container["image"])

@@ -17,7 +17,7 @@ const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const ENFORCE: &str = "kubernetes.io/enforce-mountable-secrets";
 
 impl Registry {
-    /// Gives a new pod what follows from its account.
+    /// Gives a new pod its account's token mount and image pull Secrets.
     pub(super) async fn apply_account(&self, pod: &mut Object) -> Result<(), Status> {
         let account = self.account_of(pod).await?;
         pod.set("/spec/serviceAccountName", account.name());
@@ -53,7 +53,8 @@ impl Registry {
         match self.lookup(&SERVICE_ACCOUNT, &key).await {
             Ok(account) => Ok(account),
             Err(status) if !status.is_not_found() => Err(status),
-            // A controller is about to make it; the kubelet waits for it, so the writer need not.
+            // A controller is about to create the default account. The kubelet waits for it, so the
+            // writer need not.
             Err(_) if key.name == DEFAULT => Ok(Object::new(&SERVICE_ACCOUNT, &key)),
             Err(_) => {
                 let name = &key.name;
@@ -97,17 +98,18 @@ fn check_secrets(pod: &Object, account: &Object) -> Result<(), String> {
     if !matches!(account.annotation(ENFORCE), Some("1" | "t" | "T" | "true" | "True" | "TRUE")) {
         return Ok(());
     }
-    let check = |what: &str, place: String, name: &Value| {
+    let check = |what: &str, location: String, name: &Value| {
         let listed = account.items(&format!("/{what}s")).iter().any(|one| one["name"] == *name);
         if name.is_null() || listed {
             return Ok(());
         }
         Err(format!(
-            "{place}={name} is not allowed because service account {} does not reference that {what}",
+            "{location}={name} is not allowed because service account {} does not reference that {what}",
             account.name()
         ))
     };
-    let secret = |place: &str, name| check("secret", format!("{place} secret.secretName"), name);
+    let secret =
+        |location: &str, name| check("secret", format!("{location} secret.secretName"), name);
     for volume in pod.items("/spec/volumes") {
         secret("volume with", &volume["secret"]["secretName"])?;
     }
@@ -119,8 +121,8 @@ fn check_secrets(pod: &Object, account: &Object) -> Result<(), String> {
         for container in pod.items(field) {
             let who = format!("{noun} {} with", text(container, "name"));
             for variable in list(&container["env"]) {
-                let place = format!("{who} envVar {} referencing", text(variable, "name"));
-                secret(&place, &variable["valueFrom"]["secretKeyRef"]["name"])?;
+                let location = format!("{who} envVar {} referencing", text(variable, "name"));
+                secret(&location, &variable["valueFrom"]["secretKeyRef"]["name"])?;
             }
             for source in list(&container["envFrom"]) {
                 secret(&format!("{who} envFrom referencing"), &source["secretRef"]["name"])?;

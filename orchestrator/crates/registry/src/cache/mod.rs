@@ -1,13 +1,13 @@
 //! The watch cache: one watch of the store for a kind feeds all lists and watches of clients.
 //!
-//! Each object is decoded once, encoded once, and copied from there into every answer. A list is as
-//! consistent as one from the store: it asks the store for its revision, and waits until the watch
-//! has reported that much progress.
+//! Each object is decoded once, encoded once, and copied from there into every response. A list is
+//! as consistent as one from the store: it reads the store's current revision, and waits until the
+//! cache's watch has reached it.
 //!
-//! The cache is never needed. It starts with the first watch or long list of its kind, and ends when
-//! nobody uses it, when the store is lost, when a conversion webhook fails, or when all caches together
-//! grow too large. What it cannot answer at that moment, [`Listing`](super::Listing) and
-//! [`Watch`](super::Watch) read from the store.
+//! The cache is optional. It starts with the first watch or long list of its kind, and stops when
+//! it is unused, when the store is lost, when a conversion webhook fails, or when all caches
+//! together grow too large. [`Listing`](super::Listing) and [`Watch`](super::Watch) read from the
+//! store whenever the cache cannot serve them.
 
 mod state;
 
@@ -29,12 +29,13 @@ use etcd::{Entry, EventKind, Range, Store, StoreError, WatchBatch, WatchFrom};
 
 /// Changes are kept, and an unused cache lives, for one to two of these.
 const PERIOD: Duration = Duration::from_secs(60);
-/// A reader asks so often for progress, and waits so long each time, before it turns to the store.
+/// How often a reader requests progress, and how long it waits each time, before it reads the
+/// store.
 const WAITS: (usize, Duration) = (10, Duration::from_millis(100));
-/// Pauses before a cache starts again that lost the store, and one that was too large.
+/// Pauses before a cache restarts: after it lost the store, and after it grew too large.
 const PAUSE_LOST: Duration = Duration::from_secs(1);
 const PAUSE_FULL: Duration = Duration::from_secs(600);
-/// Objects of one read of the first list, and where a webhook gets them in one call.
+/// Page sizes of the initial list: the usual one, and that for kinds with a conversion webhook.
 const PAGE: i64 = 100;
 const PAGE_CONVERTED: i64 = 16;
 
@@ -57,21 +58,21 @@ impl Caches {
         (cache.kind.is(kind) && cache.runs()).then(|| Arc::clone(cache))
     }
 
-    /// The same, started if need be and may be.
+    /// The cache of a kind, started if necessary. `None` during the pause after a failure.
     pub(super) fn start(&self, registry: &Registry, kind: &Kind) -> Option<Arc<Cache>> {
         let mut running = lock(&self.running);
         running.retain(|_, (_, task)| task.try_join_next().is_none());
         if !running.get(kind).is_some_and(|(cache, _)| cache.kind.is(kind)) {
-            let (feeder, mut task) = (Feeder::new(registry, kind), JoinSet::new());
-            let cache = Arc::clone(&feeder.cache);
-            task.spawn(feeder.run());
+            let (reflector, mut task) = (Reflector::new(registry, kind), JoinSet::new());
+            let cache = Arc::clone(&reflector.cache);
+            task.spawn(reflector.run());
             running.insert(kind.clone(), (cache, task));
         }
         drop(running);
         self.get(kind)
     }
 
-    /// This process has changed an object of the kind at a revision.
+    /// Records that this process wrote an object of the kind at `revision`.
     pub(super) fn note_write(&self, kind: &Kind, revision: i64) {
         if let Some((cache, _)) = lock(&self.running).get(kind) {
             cache.written.fetch_max(revision, Relaxed);
@@ -88,8 +89,8 @@ pub(super) struct Cache {
     progress: watch::Receiver<i64>,
     /// The revision of the last change: progress alone wakes no watcher.
     pub(super) changed: watch::Receiver<i64>,
-    /// Somebody waits for progress.
-    behind: Notify,
+    /// Signalled when a reader waits for progress.
+    progress_requested: Notify,
     used: AtomicBool,
     /// The revision of this process's last write of the kind.
     written: AtomicI64,
@@ -104,7 +105,7 @@ impl Cache {
         self.progress.has_changed().is_ok()
     }
 
-    /// The objects from one key up to another, unless a write of this process is still on its way.
+    /// The objects in a key range; `None` while the cache has not seen this process's last write.
     pub(super) fn latest(&self, from: &[u8], to: &[u8]) -> Option<Vec<Object>> {
         let revision = self.written.load(Relaxed).max(*self.progress.borrow());
         let found: Vec<_> =
@@ -112,13 +113,13 @@ impl Cache {
         Some(found.iter().map(|one| one.decode()).collect())
     }
 
-    /// Waits a short while for a revision, and tells whether it is reached.
-    pub(super) async fn reach(&self, revision: i64) -> bool {
+    /// Waits briefly for a revision, and returns whether it was reached.
+    pub(super) async fn wait_for(&self, revision: i64) -> bool {
         let mut progress = self.progress.clone();
         // The store does not answer a request for progress while the watch catches up.
         for _ in 0..WAITS.0 {
             if *progress.borrow() < revision {
-                self.behind.notify_one();
+                self.progress_requested.notify_one();
             }
             if let Ok(reached) = timeout(WAITS.1, progress.wait_for(|at| *at >= revision)).await {
                 return reached.is_ok();
@@ -129,14 +130,14 @@ impl Cache {
 }
 
 /// Keeps a cache up to date, and empties it when it ends.
-struct Feeder {
+struct Reflector {
     /// The registry owns this task.
     registry: Weak<Shared>,
     store: Store,
     cache: Arc<Cache>,
     progress: watch::Sender<i64>,
     changed: watch::Sender<i64>,
-    /// Of all caches, and the part of this one.
+    /// Bytes held by all caches, and by this one.
     all_bytes: Arc<AtomicUsize>,
     bytes: usize,
 }
@@ -151,7 +152,7 @@ enum Failure {
     Full,
 }
 
-impl Feeder {
+impl Reflector {
     fn new(registry: &Registry, kind: &Kind) -> Self {
         let (progress, changed) = (watch::Sender::new(0), watch::Sender::new(0));
         let cache = Arc::new(Cache {
@@ -159,7 +160,7 @@ impl Feeder {
             state: Mutex::default(),
             progress: progress.subscribe(),
             changed: changed.subscribe(),
-            behind: Notify::new(),
+            progress_requested: Notify::new(),
             used: AtomicBool::new(true),
             written: AtomicI64::new(0),
         });
@@ -202,9 +203,9 @@ impl Feeder {
         loop {
             tokio::select! {
                 batch = changes.recv() => self.apply(batch.ok_or(StoreError::Overrun)??).await?,
-                () = self.cache.behind.notified() => changes.request_progress(),
+                () = self.cache.progress_requested.notified() => changes.request_progress(),
                 _ = periods.tick() => {
-                    // Beside this task and the map, each reader holds it.
+                    // This task and the map hold one reference each; any further one is a reader's.
                     if !self.cache.used.swap(false, Relaxed) && Arc::strong_count(&self.cache) <= 2 {
                         return Ok(());
                     }
@@ -268,7 +269,10 @@ impl Feeder {
     fn encode(&self, entry: &Entry) -> Option<Arc<Encoded>> {
         let kind = &self.cache.kind;
         key::parse(kind, &entry.key)?;
-        Some(Encoded::new(kind, &codec::sight(kind, &entry.key, &entry.value, entry.mod_revision)?))
+        Some(Encoded::new(
+            kind,
+            &codec::decode_or_skip(kind, &entry.key, &entry.value, entry.mod_revision)?,
+        ))
     }
 
     fn count_bytes(&mut self) -> Result<(), Failure> {
@@ -279,14 +283,14 @@ impl Feeder {
     }
 }
 
-impl Drop for Feeder {
+impl Drop for Reflector {
     fn drop(&mut self) {
         *self.cache.state() = State::default();
         self.all_bytes.fetch_sub(self.bytes, Relaxed);
     }
 }
 
-/// A key that does not keep the whole answer of the store alive.
+/// A copy of the key, which does not keep the store's whole response alive.
 fn own_key(entry: &Entry) -> Bytes {
     Bytes::copy_from_slice(&entry.key)
 }
@@ -325,11 +329,11 @@ mod tests {
         let registry = Registry::new(Store::from_channel(unused), Default::default());
         let (all, of_others) = (&registry.shared.caches.bytes, CACHE_BYTES_MAX - 10_000);
         all.store(of_others, Relaxed);
-        let mut feeder = Feeder::new(&registry, &SECRET);
-        let cache = Arc::clone(&feeder.cache);
-        feeder.apply(created(1, 100)).await.expect("there is room");
-        assert!(matches!(feeder.apply(created(2, 10_000)).await, Err(Failure::Full)));
-        drop(feeder);
+        let mut reflector = Reflector::new(&registry, &SECRET);
+        let cache = Arc::clone(&reflector.cache);
+        reflector.apply(created(1, 100)).await.expect("there is room");
+        assert!(matches!(reflector.apply(created(2, 10_000)).await, Err(Failure::Full)));
+        drop(reflector);
         assert_eq!((all.load(Relaxed), cache.runs()), (of_others, false));
     }
 }

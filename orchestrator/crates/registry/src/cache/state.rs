@@ -1,4 +1,4 @@
-//! What a watch cache holds: the objects of a kind, and their latest changes. *Pure.*
+//! The contents of a watch cache: the objects of a kind, and their latest changes. *Pure.*
 //!
 //! The changes serve twice: watchers read them forward, and a list at an earlier revision undoes
 //! them.
@@ -20,13 +20,13 @@ pub(crate) struct Change {
     key: Bytes,
     old: Option<Arc<Encoded>>,
     new: Option<Arc<Encoded>>,
-    /// The old object with the revision of the change, for watchers who lose sight of it.
+    /// The old object with the revision of the change, for watchers that get a `DELETED` event.
     last: OnceLock<Arc<Encoded>>,
 }
 
 impl Change {
-    /// What it is to a watcher of these keys with this selector.
-    pub(crate) fn seen(
+    /// The event, if any, for a watcher of this prefix with this selector.
+    pub(crate) fn to_event(
         &self,
         kind: &Kind,
         prefix: &str,
@@ -54,7 +54,7 @@ impl Change {
     }
 }
 
-/// See the module's text. The default knows no revision.
+/// The objects at one revision and a bounded history of changes. The default has no revision yet.
 #[derive(Debug, Default)]
 pub(crate) struct State {
     objects: BTreeMap<Bytes, Arc<Encoded>>,
@@ -82,7 +82,7 @@ impl State {
         self.history.push_back(Arc::new(change));
     }
 
-    /// Everything up to this revision is in.
+    /// Records that all changes up to this revision are applied.
     pub(super) fn advance(&mut self, revision: i64) {
         if self.revision == 0 {
             self.oldest = revision;
@@ -116,7 +116,8 @@ impl State {
         (self.oldest()? <= revision).then(|| self.history.range(first..))
     }
 
-    /// About `count` changes after a revision, never half of one, and the revision that they reach.
+    /// About `count` changes after a revision, never splitting a revision, and the revision they
+    /// reach.
     pub(crate) fn changes(&self, after: i64, count: usize) -> Option<(Vec<Arc<Change>>, i64)> {
         let until = self.since(after)?.nth(count).map_or(self.revision, |last| last.revision);
         let changes = self.since(after)?.take_while(|change| change.revision <= until);

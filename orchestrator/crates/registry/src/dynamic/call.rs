@@ -9,15 +9,15 @@ use api::managed::{MANAGED_FIELDS, Managers};
 use api::patch::{self, Patch};
 use api::{Kind, Object, Status, decode, schema};
 
-/// See the module's text.
-pub(super) struct Call<'a> {
+/// One invocation of a webhook or a policy, with the objects in the version that it matched.
+pub(super) struct HookCall<'a> {
     pub(super) admission: &'a Admission<'a>,
     pub(super) hook: &'a Hook,
     /// The version of the objects; `None` for those of another kind, such as a Scale.
     pub(super) kind: Option<&'a Kind>,
     pub(super) new: Option<Object>,
     old: Option<Object>,
-    /// The new object before it was spelt as Go spells it.
+    /// The new object before Go's zero values were added.
     sent: Option<Object>,
     /// The `AdmissionRequest` without its objects.
     request: Value,
@@ -30,7 +30,7 @@ impl Admission<'_> {
         hook: &'a Hook,
         old: Option<&Object>,
         new: Option<&Object>,
-    ) -> Result<Option<Call<'a>>, Status> {
+    ) -> Result<Option<HookCall<'a>>, Status> {
         let Some(version) = self.matches(hook, old, new).await? else { return Ok(None) };
         let (own, sent) = (self.attributes.kind, new.or(old).expect("a request has an object"));
         let kind = (sent.kind() == own.kind).then_some(version);
@@ -41,12 +41,12 @@ impl Admission<'_> {
                     Some(self.registry.convert(own, kind.unwrap_or(own), object.clone()).await?);
             }
         }
-        let unspelt = objects[1].clone();
+        let original = objects[1].clone();
         // Patches and expressions count on `resources: {}` and the like.
         objects.iter_mut().flatten().for_each(|one| protobuf::as_go_writes(one.as_value_mut()));
         let [old, new] = objects;
         let request = self.request(version, sent, new.as_ref().or(old.as_ref()).unwrap_or(sent));
-        let call = Call { admission: self, hook, kind, new, old, sent: unspelt, request };
+        let call = HookCall { admission: self, hook, kind, new, old, sent: original, request };
         let Action::Webhook(conditions) = &hook.action else { return Ok(Some(call)) };
         match self.evaluate(|| conditions.hold(call.input())).await? {
             Err(why) if !hook.fails_open => Err(self.forbidden(&why)),
@@ -82,7 +82,7 @@ impl Admission<'_> {
     }
 }
 
-impl Call<'_> {
+impl HookCall<'_> {
     pub(super) fn input(&self) -> Input<'_> {
         Input {
             request: &self.request,
@@ -104,7 +104,7 @@ impl Call<'_> {
         match (mutated.filter(|mutated| Some(mutated) != self.new.as_ref()), self.kind) {
             (Some(mut mutated), Some(kind)) => {
                 if let (Some(sent), Some(seen)) = (&self.sent, &self.new) {
-                    undo_spelling(sent.as_value(), seen.as_value(), mutated.as_value_mut());
+                    undo_go_encoding(sent.as_value(), seen.as_value(), mutated.as_value_mut());
                 }
                 registry.convert(kind, attributes.kind, mutated).await.map(Some)
             }
@@ -117,7 +117,7 @@ impl Call<'_> {
             _ if operations.is_empty() => Ok(None),
             Some(new) => {
                 let patched = patch::apply("", new, &Patch::Json(operations.into()));
-                self.tidy(new, patched.map_err(Status::internal)?).map(Some)
+                self.normalize_mutated(new, patched.map_err(Status::internal)?).map(Some)
             }
             None => Err(Status::internal(format!(
                 "admission webhook {:?} attempted to modify the object, which is not supported for \
@@ -127,8 +127,12 @@ impl Call<'_> {
         }
     }
 
-    /// What a hook has made is read as a writer's object is: checked, pruned and defaulted.
-    pub(super) fn tidy(&self, before: &Object, mut after: Object) -> Result<Object, Status> {
+    /// Checks, prunes and defaults a hook's result, as if the writer had sent it.
+    pub(super) fn normalize_mutated(
+        &self,
+        before: &Object,
+        mut after: Object,
+    ) -> Result<Object, Status> {
         for field in ["/apiVersion", "/kind", "/metadata/namespace"] {
             after.copy(before, field);
         }
@@ -148,11 +152,11 @@ impl Call<'_> {
         Ok(after)
     }
 
-    /// Calls the webhook, and answers the operations of its patch.
+    /// Calls the webhook, and returns the operations of its patch.
     pub(super) async fn review(&self, mutating: bool) -> Result<Vec<Value>, Status> {
         let name = &self.hook.name;
         let (response, patch) = match self.exchange(mutating).await {
-            Ok(answer) => answer,
+            Ok(reply) => reply,
             Err(why) if self.hook.fails_open => {
                 logging::warn!(webhook = name, "failed calling a webhook, failing open: {why}");
                 return Ok(Vec::new());
@@ -179,39 +183,43 @@ impl Call<'_> {
         for (field, object) in [("object", &self.new), ("oldObject", &self.old)] {
             request[field] = object.as_ref().map(Object::as_value).cloned().into();
         }
-        let asked = review::new(
+        let sent_review = review::new(
             "admission.k8s.io",
             "AdmissionReview",
             &spec["admissionReviewVersions"],
             request,
         );
         let seconds = spec["timeoutSeconds"].as_u64().unwrap_or(10);
-        let answer = self.admission.registry.post(&spec["clientConfig"], seconds, &asked).await;
-        let answer = answer.map_err(|why| format!("failed to call webhook: {why}"))?;
+        let reply =
+            self.admission.registry.post(&spec["clientConfig"], seconds, &sent_review).await;
+        let reply = reply.map_err(|why| format!("failed to call webhook: {why}"))?;
         let invalid = |why| format!("received invalid webhook response: {why}");
-        let response = review::response(&asked, &answer).map_err(invalid)?;
-        review::patch(&asked, &response, mutating).map(|patch| (response, patch)).map_err(invalid)
+        let response = review::response(&sent_review, &reply).map_err(invalid)?;
+        review::patch(&sent_review, &response, mutating)
+            .map(|patch| (response, patch))
+            .map_err(invalid)
     }
 }
 
-/// Where a hook has left what it has `seen`, brings back what was `sent`: an empty struct more would
-/// count as a change, of a template or of an immutable field.
-fn undo_spelling(sent: &Value, seen: &Value, mutated: &mut Value) {
+/// Restores `sent` wherever the hook left `seen` unchanged: an added empty struct would count as a
+/// change of a template or of an immutable field.
+fn undo_go_encoding(sent: &Value, seen: &Value, mutated: &mut Value) {
     match (sent, seen, mutated) {
         (Value::Object(sent), Value::Object(seen), Value::Object(mutated)) => {
             mutated.retain(|name, value| sent.contains_key(name) || seen.get(name) != Some(value));
             for (name, value) in sent {
                 match (seen.get(name), mutated.get_mut(name)) {
-                    (Some(seen), Some(mutated)) => undo_spelling(value, seen, mutated),
+                    (Some(seen), Some(mutated)) => undo_go_encoding(value, seen, mutated),
                     (None, None) => drop(mutated.insert(name.clone(), value.clone())),
                     _ => {}
                 }
             }
         }
         (Value::Array(sent), Value::Array(seen), Value::Array(mutated)) => {
-            // Items may have moved, and only spelling is undone: at worst that of another item.
+            // Items may have moved, but only zero values are undone: at worst those of another
+            // item.
             for ((sent, seen), mutated) in sent.iter().zip(seen).zip(mutated) {
-                undo_spelling(sent, seen, mutated);
+                undo_go_encoding(sent, seen, mutated);
             }
         }
         _ => {}

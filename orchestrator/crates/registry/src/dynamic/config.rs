@@ -1,7 +1,7 @@
-//! The webhooks and policies of this moment.
+//! The current admission webhooks and policies.
 //!
-//! Every write asks, so the answer is kept until the watch cache of one of their kinds has changed.
-//! What this process has written itself holds from its next write on.
+//! Every write needs them, so they are cached until the watch cache of one of their kinds changes.
+//! A configuration that this process wrote itself applies from its next write on.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,9 +13,9 @@ use crate::{ListOptions, Registry};
 use api::admission::{self, Hook};
 use api::{Kind, Status, kinds};
 
-/// See the module's text.
+/// The cached webhooks and policies, reloaded when they are out of date.
 #[derive(Debug, Default)]
-pub(crate) struct Latest {
+pub(crate) struct HookCache {
     hooks: Mutex<Option<Arc<Hooks>>>,
     reading: tokio::sync::Mutex<()>,
     /// Counts this process's writes of their kinds.
@@ -31,8 +31,8 @@ pub(super) struct Hooks {
     writes: u64,
 }
 
-impl Latest {
-    /// An object of a kind may have been written.
+impl HookCache {
+    /// Invalidates the cache if an admission configuration may have been written.
     pub(crate) fn note_write(&self, kind: &Kind) {
         if kind.group == kinds::ADMISSION_GROUP {
             self.writes.fetch_add(1, SeqCst);
@@ -57,7 +57,7 @@ impl Registry {
 
     async fn read_hooks(&self) -> Result<Arc<Hooks>, Status> {
         let latest = &self.shared.hooks;
-        let _turn = latest.reading.lock().await;
+        let _guard = latest.reading.lock().await;
         if let Some(hooks) = latest.current() {
             return Ok(hooks);
         }
@@ -81,7 +81,7 @@ impl Registry {
 
     async fn source(&self, kind: &Kind) -> Option<(Arc<Cache>, i64)> {
         let cache = self.cache(kind)?;
-        cache.reach(1).await;
+        cache.wait_for(1).await;
         let changed = *cache.changed.borrow();
         Some((cache, changed))
     }

@@ -1,9 +1,10 @@
 //! Dynamic admission in the write path (see [`api::admission`]).
 //!
-//! It is part of the registry, so hooks see the writes of components as they see those of clients.
-//! Mutating hooks run one after another before validation, and once more where they ask for it;
-//! validating ones run after it, the webhooks among them at the same time. No hook sees the objects
-//! that configure hooks: a broken one can always be removed.
+//! A *hook* is a webhook or a policy with its binding. Admission is part of the registry, so hooks
+//! see the writes of components as well as those of clients. Mutating hooks run one after another
+//! before validation, and are reinvoked if they ask for it. Validating hooks run afterwards, the
+//! webhooks among them concurrently. No hook sees the objects that configure hooks, so a broken
+//! hook can always be removed.
 
 mod call;
 mod config;
@@ -16,8 +17,8 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
+pub(super) use self::config::HookCache;
 use self::config::Hooks;
-pub(super) use self::config::Latest;
 use super::write::Write;
 use super::{Actor, DeleteOptions, Part, Registry, Warnings, WriteOptions};
 use api::admission::{Action, Attributes, Hook};
@@ -25,7 +26,7 @@ use api::cel::Authorizer;
 use api::kinds::{ADMISSION_GROUP, NAMESPACE};
 use api::{Key, Kind, Object, Status};
 
-/// One request on its way through the hooks. Its objects are in the version that the writer speaks.
+/// The admission of one request. Its objects are in the request's API version.
 pub(super) struct Admission<'a> {
     registry: &'a Registry,
     actor: &'a Actor,
@@ -43,7 +44,8 @@ pub(super) struct Admission<'a> {
 }
 
 impl<'a> Write<'a> {
-    /// `None` where no hook can be concerned, which is all that most writes pay.
+    /// Begins admission; `None` if no hook's rules can match, which is the cheap path of most
+    /// writes.
     pub(super) async fn admission(
         &self,
         operation: &'static str,
@@ -117,8 +119,8 @@ fn describe(operation: &str, options: &WriteOptions) -> Value {
 }
 
 impl Registry {
-    /// Passes what is sent to a sub-resource and not stored through the hooks: a Binding, an
-    /// Eviction, the options of a connection.
+    /// Runs admission on a sub-resource's object that is not stored: a Binding, an Eviction, the
+    /// options of a connection.
     pub async fn admit_subresource(
         &self,
         actor: &Actor,
@@ -140,7 +142,7 @@ impl Registry {
 }
 
 impl Admission<'_> {
-    /// What the mutating hooks make of the new object, if that is something else.
+    /// Runs the mutating hooks; returns the new object if they changed it.
     pub(super) async fn mutate(
         &self,
         old: Option<&Object>,
@@ -164,7 +166,7 @@ impl Admission<'_> {
         Ok(mutated)
     }
 
-    /// Refuses what a validating hook refuses.
+    /// Runs the validating hooks, and fails if one denies the request.
     pub(super) async fn validate(
         &self,
         old: Option<&Object>,

@@ -1,9 +1,9 @@
-//! Fetches what the expressions of a policy need, and carries out what they say.
+//! Admission policies: fetches the inputs of their CEL expressions and applies the results.
 
 use serde_json::{Value, json};
 
 use super::Admission;
-use super::call::Call;
+use super::call::HookCall;
 use crate::annotations::annotate;
 use crate::write::Write;
 use crate::{Actor, ListOptions};
@@ -14,14 +14,14 @@ use api::status::Cause;
 use api::validate::error::text;
 use api::{FieldSelector, Key, Kind, LabelSelector, Object, Selector, Status, rbac, user};
 
-/// Authorization checks that depend on each other's answers.
+/// The longest chain of authorization checks that depend on each other's results.
 const ROUNDS_MAX: usize = 8;
 /// Failed validations of one request that the audit log gets, as upstream.
 const AUDITED_MAX: usize = 50;
 
 impl Write<'_> {
-    /// A policy can show its parameters, so who names them in one or in a binding must be allowed to
-    /// read them.
+    /// A policy can reveal its parameters, so a user who names them in a policy or a binding must
+    /// be allowed to read them.
     pub(crate) async fn authorize_params(
         &self,
         old: Option<&Object>,
@@ -51,9 +51,9 @@ impl Write<'_> {
             of.map_or("*", |of| text(of, "apiVersion").split_once('/').unwrap_or_default().0);
         let resource = kind.map_or("*", |kind| &kind.plural);
         let verb = if name.is_empty() { "list" } else { "get" };
-        let wanted =
+        let attributes =
             rbac::Attributes { verb, group, resource, namespace, name, ..Default::default() };
-        if validator.allows(self.actor, &wanted).await?.0 {
+        if validator.allows(self.actor, &attributes).await?.0 {
             return Ok(());
         }
         let why = format!(
@@ -96,33 +96,32 @@ impl Admission<'_> {
         let Some(validator) = &self.registry.validator else {
             return Ok((false, "roles are not read for the writes of components".into()));
         };
-        let said = |name: &str| check.get(name).map(String::as_str);
+        let argument = |name: &str| check.get(name).map(String::as_str);
         let [verb, group, resource, subresource, namespace, name] =
             ["check", "group", "resource", "subresource", "namespace", "name"]
-                .map(|one| said(one).unwrap_or(""));
-        let wanted = rbac::Attributes {
+                .map(|one| argument(one).unwrap_or(""));
+        let attributes = rbac::Attributes {
             verb,
             group,
             resource,
             subresource,
             namespace,
             name,
-            path: said("path"),
+            path: argument("path"),
             ..rbac::Attributes::default()
         };
-        let account =
-            said("serviceAccount").and_then(|one| one.split_once(':')).map(|(namespace, name)| {
-                Actor {
-                    user: user::of_account(namespace, name),
-                    groups: user::account_groups(namespace),
-                    ..Actor::default()
-                }
-            });
-        validator.allows(account.as_ref().unwrap_or(self.actor), &wanted).await
+        let account = argument("serviceAccount").and_then(|one| one.split_once(':')).map(
+            |(namespace, name)| Actor {
+                user: user::of_account(namespace, name),
+                groups: user::account_groups(namespace),
+                ..Actor::default()
+            },
+        );
+        validator.allows(account.as_ref().unwrap_or(self.actor), &attributes).await
     }
 }
 
-impl Call<'_> {
+impl HookCall<'_> {
     pub(super) async fn validate_by(&self, policy: &Policy) -> Result<(), Status> {
         let (name, binding) = (&policy.name, &self.hook.name);
         let namespace = self.admission.namespace_object().await?;
@@ -178,7 +177,7 @@ impl Call<'_> {
             }
             for nth in 0..policy.mutations.len() {
                 match admission.evaluate(|| policy.mutate(nth, of, &object, input)).await? {
-                    Ok(mutated) => object = self.tidy(&object, mutated)?,
+                    Ok(mutated) => object = self.normalize_mutated(&object, mutated)?,
                     Err(why) => self.deny(policy, &Denial::error(why))?,
                 }
             }
@@ -207,7 +206,7 @@ impl Call<'_> {
         Err(status)
     }
 
-    /// The policy is evaluated once for each of these.
+    /// The parameter objects: the policy is evaluated once for each.
     async fn params(&self, policy: &Policy) -> Result<Vec<Option<Object>>, Status> {
         let Some(of) = policy.spec.get("paramKind") else { return Ok(vec![None]) };
         let (version, name) = (text(of, "apiVersion"), text(of, "kind"));

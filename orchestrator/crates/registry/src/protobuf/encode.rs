@@ -1,7 +1,8 @@
-//! From JSON into Kubernetes' protobuf, for the answers that Go clients decode fastest.
+//! Encodes JSON as Kubernetes' protobuf, which Go clients decode fastest.
 //!
-//! What JSON leaves out is left out: a reader takes it for zero or nil, as it would there. So is a
-//! value of a wrong type, which only an object that no API server has written can have.
+//! A field that is absent in JSON is omitted: a reader takes it for zero or nil, as it would in
+//! JSON. A value of the wrong type is omitted too; only an object that no API server wrote can have
+//! one.
 
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use serde_json::Value;
@@ -34,18 +35,19 @@ pub fn enveloped(api_version: &str, kind: &str, bare: &[u8]) -> Vec<u8> {
     [&envelope(api_version, kind, bare.len()), bare].concat()
 }
 
-/// All of a list up to its items, which take so many bytes as [`list_item`] writes them.
+/// The bytes of a list before its items, which take `items_bytes` as [`list_item`] writes them.
 pub fn list_head(kind: &Kind, metadata: &Value, items_bytes: usize) -> Vec<u8> {
     let mut head = Vec::new();
     field(1, &LIST_META, metadata, &mut head);
     [envelope(&kind.api_version(), &kind.list_kind, head.len() + items_bytes), head].concat()
 }
 
+/// Appends a [`bare`] object as one item of a list.
 pub fn list_item(bare: &[u8], to: &mut Vec<u8>) {
     delimited(2, bare, to);
 }
 
-/// What [`list_item`] appends: a tag, a length, the item.
+/// The size of [`list_item`]'s output: a tag, a length, the item.
 pub fn list_item_bytes(bare: &[u8]) -> usize {
     1 + prost::length_delimiter_len(bare.len()) + bare.len()
 }

@@ -1,14 +1,14 @@
-//! What the table tells of Go's JSON: a struct that is no pointer is always written, an empty scalar
-//! with `omitempty` never.
+//! Go's JSON encoding, derived from the table: a struct that is not a pointer is always written, an
+//! empty scalar with `omitempty` never.
 
 use serde_json::{Map, Value, json};
 
 use super::{INLINE, Message, Rule, TABLE, Type, VARIANT, is_empty};
 
-/// Spells an object of a built-in kind as a Go program would.
+/// Adds and removes zero values in an object of a built-in kind, as Go's encoder would.
 pub(crate) fn as_go_writes(object: &mut Value) {
     if let Some(message) = TABLE.message_for(object) {
-        spell(message, object);
+        encode_message(message, object);
     }
 }
 
@@ -55,7 +55,7 @@ fn disabled(message: &str) -> &'static [&'static str] {
     }
 }
 
-fn spell(message: &Message, value: &mut Value) {
+fn encode_message(message: &Message, value: &mut Value) {
     for field in message.fields.values() {
         if matches!(field.name, INLINE | VARIANT) {
             descend(&field.ty, value);
@@ -68,7 +68,7 @@ fn spell(message: &Message, value: &mut Value) {
                 fields.remove(field.name);
             }
             Some(value) => descend(&field.ty, value),
-            None if field.rule == Rule::Said || (is_scalar && field.rule == Rule::Omit) => {}
+            None if field.rule == Rule::Pointer || (is_scalar && field.rule == Rule::Omit) => {}
             None => fields.extend(zero_of(&field.ty).map(|zero| (field.name.to_owned(), zero))),
         }
     }
@@ -85,7 +85,7 @@ fn descend(ty: &Type, value: &mut Value) {
         (Type::Message(name), value) => {
             if let (Ok(message), Some(fields)) = (TABLE.message(name), value.as_object_mut()) {
                 disabled(name).iter().for_each(|field| drop(fields.remove(*field)));
-                spell(message, value);
+                encode_message(message, value);
             }
         }
         _ => {}
@@ -106,7 +106,7 @@ fn zero_of(ty: &Type) -> Option<Value> {
     Some(zero)
 }
 
-/// A list without `omitempty` exists in the empty object, so that nobody comes to own it as a whole.
+/// A list without `omitempty` exists in the empty object, so that no manager owns it as a whole.
 fn add_nulls(message: &Message, zero: &mut Value) {
     for field in message.fields.values() {
         match (&field.ty, zero.get_mut(field.name)) {

@@ -1,9 +1,8 @@
 //! Objects in Kubernetes' protobuf, read into JSON and [written](encode) from it.
 //!
-//! kube-apiserver stores them so unless told otherwise. Typed Go clients, `kubectl create
-//! deployment` among them, send them so and do not retry in JSON when that is refused. Everything
-//! else knows JSON alone: what comes in this form, from the store or a client, is turned into the
-//! JSON that it stands for, at the door.
+//! kube-apiserver stores them so by default. Typed Go clients, `kubectl create deployment` among
+//! them, send them so and do not retry in JSON when that is refused. The rest of the code knows
+//! only JSON: protobuf from the store or from a client is converted as soon as it is read.
 //!
 //! ```text
 //! "k8s\0" | Unknown { typeMeta {apiVersion, kind}, raw, contentEncoding, contentType }
@@ -20,7 +19,7 @@
 //! | rule | Go | a zero on the wire |
 //! |---|---|---|
 //! | `keep` | plain, always in JSON | kept |
-//! | `said` | pointer | kept: somebody wrote it |
+//! | `said` | pointer | kept: it was set explicitly |
 //! | `omit` | plain with `omitempty` | dropped |
 
 use std::collections::{BTreeMap, HashMap};
@@ -273,7 +272,7 @@ fn int_or_string(bytes: &[u8], name: &'static str) -> Result<Value, Malformed> {
     Ok(if is_text { Value::String(text) } else { Value::from(number_value) })
 }
 
-/// The zero time is what Go writes for a time nobody set.
+/// Go writes the zero time for an unset time.
 fn time(bytes: &[u8], name: &'static str, micro: bool) -> Result<Value, Malformed> {
     let (mut seconds, mut nanos) = (0_i64, 0_i64);
     let mut reader = Reader::new(bytes);
@@ -312,7 +311,7 @@ fn string(bytes: &[u8], name: &'static str) -> Result<String, Malformed> {
 fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null => true,
-        Value::Bool(said) => !said,
+        Value::Bool(flag) => !flag,
         Value::Number(number) => number.as_f64() == Some(0.0),
         Value::String(text) => text.is_empty(),
         Value::Array(list) => list.is_empty(),
@@ -348,7 +347,7 @@ struct Field {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rule {
     Keep,
-    Said,
+    Pointer,
     Omit,
 }
 
@@ -373,25 +372,25 @@ impl Table {
         let mut table = Self { messages: HashMap::new(), kinds: HashMap::new() };
         let mut open = "";
         for line in text.lines() {
-            let mut words = line.split(' ');
-            let first = words.next().expect("split yields at least one part");
+            let mut columns = line.split(' ');
+            let first = columns.next().expect("split yields at least one part");
             if let Some(name) = first.strip_prefix(':') {
                 open = name;
                 table.messages.insert(name, Message::default());
-                table.kinds.extend(words.map(|kind| (kind, name)));
+                table.kinds.extend(columns.map(|kind| (kind, name)));
                 continue;
             }
             let message = table.messages.get_mut(open).expect("a message line comes first");
             let number = first.parse().expect("field lines start with a number");
-            let (name, ty) = (words.next(), words.next());
+            let (name, ty) = (columns.next(), columns.next());
             let (Some(name), Some(ty)) = (name, ty) else { panic!("short line: {line}") };
             if ty == "list" {
                 message.is_list = true;
                 continue;
             }
-            let rule = match words.next() {
+            let rule = match columns.next() {
                 Some("keep") => Rule::Keep,
-                Some("said") => Rule::Said,
+                Some("said") => Rule::Pointer,
                 Some("omit") => Rule::Omit,
                 _ => panic!("no rule: {line}"),
             };

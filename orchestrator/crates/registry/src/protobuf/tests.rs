@@ -34,8 +34,8 @@ fn recorded_bodies_of_kubectl() {
             std::fs::write(&golden, text).expect("writable");
         }
         let text = std::fs::read_to_string(&golden).expect("a golden file");
-        let wanted: Value = serde_json::from_str(&text).expect("valid JSON");
-        assert_eq!(found, wanted, "{}", body.display());
+        let expected: Value = serde_json::from_str(&text).expect("valid JSON");
+        assert_eq!(found, expected, "{}", body.display());
     }
 }
 
