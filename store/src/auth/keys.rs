@@ -1,25 +1,16 @@
-//! Keys for signed tokens, and signing with them.
+//! Loads the keys that JWTs are signed and verified with; [`auth_crypto::jwt`] has the algorithms.
 //!
-//! `jsonwebtoken` knows the form of a token and leaves cryptography to a provider; ours is `ring`,
-//! which TLS uses too, so that there is one implementation of each algorithm in the process. Keys
-//! come as PEM in the forms that Go reads: PKCS#1, PKCS#8 and SEC 1 private keys; public keys, and
-//! certificates that hold one. HMAC keys are the bytes of the file.
+//! Keys come as PEM in the forms that Go reads: PKCS#1, PKCS#8 and SEC 1 private keys; public keys,
+//! and certificates that hold one. HMAC keys are the bytes of the file.
 //!
 //! A member that has the private key knows the public one too; with the public key alone it checks
 //! tokens and makes none.
 
-use jsonwebtoken::crypto::{CryptoProvider, JwtSigner, JwtVerifier, KeyUtils};
-use jsonwebtoken::errors::{Error, ErrorKind};
+use auth_crypto::jwt::{ecdsa_key_pair, install_default, rsa_key_pair, signer, verifier};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey};
-// The nonce of a signature must not be drawn where a seed could draw it again.
-use ring::{hmac, rand as system, signature as ring_signature};
-use ring_signature::{
-    EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair as _, RsaEncoding, RsaKeyPair,
-    UnparsedPublicKey, VerificationAlgorithm,
-};
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::{PemObject as _, SectionKind};
-use signature::{Signer, Verifier};
 use x509_parser::prelude::FromDer as _;
 use x509_parser::{certificate::X509Certificate, x509::SubjectPublicKeyInfo};
 
@@ -62,8 +53,8 @@ impl Keys {
         private: Option<&[u8]>,
         public: Option<&[u8]>,
     ) -> Result<Self, KeyError> {
-        // Refused where there is one already: in a program that embeds several stores.
-        let _ = PROVIDER.install_default();
+        // `jsonwebtoken::decode`, which also validates the claims, takes no other provider.
+        install_default();
         if algorithm.family() == AlgorithmFamily::Hmac {
             let secret = private.filter(|secret| !secret.is_empty()).ok_or(KeyError::Missing)?;
             let sign = Some(EncodingKey::from_secret(secret));
@@ -133,18 +124,17 @@ impl Pair {
         match (algorithm.family(), key) {
             (AlgorithmFamily::Rsa, key) => {
                 let der = key.secret_der();
-                let pair = rsa_pair(der)?;
+                let pair = rsa_key_pair(der)?;
                 let public = pair.public_key().as_ref().to_vec();
                 Some(Self { sign: EncodingKey::from_rsa_der(der), public })
             }
             (AlgorithmFamily::Ec, key) => {
-                let curve = curve(algorithm)?;
+                let curve = curve_oid(algorithm)?;
                 let der = match key {
-                    PrivateKeyDer::Sec1(key) => pkcs8(curve.oid, key.secret_sec1_der()),
+                    PrivateKeyDer::Sec1(key) => pkcs8(curve, key.secret_sec1_der()),
                     key => key.secret_der().to_vec(),
                 };
-                let entropy = system::SystemRandom::new();
-                let pair = EcdsaKeyPair::from_pkcs8(curve.sign, &der, &entropy).ok()?;
+                let pair = ecdsa_key_pair(algorithm, &der)?;
                 let public = pair.public_key().as_ref().to_vec();
                 Some(Self { sign: EncodingKey::from_ec_der(&der), public })
             }
@@ -157,11 +147,6 @@ impl Pair {
             _ => None,
         }
     }
-}
-
-/// PKCS#8 or PKCS#1, whichever it is.
-fn rsa_pair(der: &[u8]) -> Option<RsaKeyPair> {
-    RsaKeyPair::from_pkcs8(der).or_else(|_| RsaKeyPair::from_der(der)).ok()
 }
 
 /// The key inside a PEM of a public key or of a certificate.
@@ -180,22 +165,11 @@ fn public_key(pem: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-struct Curve {
-    /// The curve's object identifier, as DER.
-    oid: &'static [u8],
-    sign: &'static EcdsaSigningAlgorithm,
-}
-
-fn curve(algorithm: Algorithm) -> Option<Curve> {
+/// The object identifier of the algorithm's curve, as DER.
+fn curve_oid(algorithm: Algorithm) -> Option<&'static [u8]> {
     match algorithm {
-        Algorithm::ES256 => Some(Curve {
-            oid: &[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07],
-            sign: &ring_signature::ECDSA_P256_SHA256_FIXED_SIGNING,
-        }),
-        Algorithm::ES384 => Some(Curve {
-            oid: &[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x22],
-            sign: &ring_signature::ECDSA_P384_SHA384_FIXED_SIGNING,
-        }),
+        Algorithm::ES256 => Some(&[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07]),
+        Algorithm::ES384 => Some(&[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x22]),
         _ => None,
     }
 }
@@ -223,129 +197,4 @@ fn der(tag: u8, content: &[u8]) -> Vec<u8> {
     }
     out.extend(content);
     out
-}
-
-/// `jsonwebtoken`'s way to `ring`.
-static PROVIDER: CryptoProvider = CryptoProvider {
-    signer_factory: signer,
-    verifier_factory: verifier,
-    // For key sets, which are not used here.
-    key_utils: KeyUtils::new_unimplemented(),
-};
-
-fn signer(algorithm: &Algorithm, key: &EncodingKey) -> Result<Box<dyn JwtSigner>, Error> {
-    if key.family() != algorithm.family() {
-        return Err(ErrorKind::InvalidKeyFormat.into());
-    }
-    Ok(Box::new(Signing { algorithm: *algorithm, key: key.clone() }))
-}
-
-fn verifier(algorithm: &Algorithm, key: &DecodingKey) -> Result<Box<dyn JwtVerifier>, Error> {
-    if key.family() != algorithm.family() {
-        return Err(ErrorKind::InvalidKeyFormat.into());
-    }
-    let key = key.try_get_as_bytes()?.to_vec();
-    Ok(Box::new(Verifying { algorithm: *algorithm, key }))
-}
-
-struct Signing {
-    algorithm: Algorithm,
-    key: EncodingKey,
-}
-
-impl JwtSigner for Signing {
-    fn algorithm(&self) -> Algorithm {
-        self.algorithm
-    }
-}
-
-impl Signer<Vec<u8>> for Signing {
-    fn try_sign(&self, message: &[u8]) -> Result<Vec<u8>, signature::Error> {
-        sign(self.algorithm, self.key.as_bytes(), message).ok_or_else(signature::Error::new)
-    }
-}
-
-fn sign(algorithm: Algorithm, key: &[u8], message: &[u8]) -> Option<Vec<u8>> {
-    let entropy = system::SystemRandom::new();
-    match algorithm.family() {
-        AlgorithmFamily::Hmac => {
-            let key = hmac::Key::new(hmac_of(algorithm)?, key);
-            Some(hmac::sign(&key, message).as_ref().to_vec())
-        }
-        AlgorithmFamily::Rsa => {
-            let pair = rsa_pair(key)?;
-            let mut signature = vec![0; pair.public().modulus_len()];
-            pair.sign(padding(algorithm)?, &entropy, message, &mut signature).ok()?;
-            Some(signature)
-        }
-        AlgorithmFamily::Ec => {
-            let pair = EcdsaKeyPair::from_pkcs8(curve(algorithm)?.sign, key, &entropy).ok()?;
-            Some(pair.sign(&entropy, message).ok()?.as_ref().to_vec())
-        }
-        AlgorithmFamily::Ed => {
-            let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(key).ok()?;
-            Some(pair.sign(message).as_ref().to_vec())
-        }
-    }
-}
-
-struct Verifying {
-    algorithm: Algorithm,
-    key: Vec<u8>,
-}
-
-impl JwtVerifier for Verifying {
-    fn algorithm(&self) -> Algorithm {
-        self.algorithm
-    }
-}
-
-impl Verifier<Vec<u8>> for Verifying {
-    fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), signature::Error> {
-        let verified = match hmac_of(self.algorithm) {
-            Some(kind) => {
-                hmac::verify(&hmac::Key::new(kind, &self.key), message, signature).is_ok()
-            }
-            None => asymmetric(self.algorithm).is_some_and(|kind| {
-                UnparsedPublicKey::new(kind, &self.key).verify(message, signature).is_ok()
-            }),
-        };
-        if verified { Ok(()) } else { Err(signature::Error::new()) }
-    }
-}
-
-fn hmac_of(algorithm: Algorithm) -> Option<hmac::Algorithm> {
-    match algorithm {
-        Algorithm::HS256 => Some(hmac::HMAC_SHA256),
-        Algorithm::HS384 => Some(hmac::HMAC_SHA384),
-        Algorithm::HS512 => Some(hmac::HMAC_SHA512),
-        _ => None,
-    }
-}
-
-fn padding(algorithm: Algorithm) -> Option<&'static dyn RsaEncoding> {
-    match algorithm {
-        Algorithm::RS256 => Some(&ring_signature::RSA_PKCS1_SHA256),
-        Algorithm::RS384 => Some(&ring_signature::RSA_PKCS1_SHA384),
-        Algorithm::RS512 => Some(&ring_signature::RSA_PKCS1_SHA512),
-        Algorithm::PS256 => Some(&ring_signature::RSA_PSS_SHA256),
-        Algorithm::PS384 => Some(&ring_signature::RSA_PSS_SHA384),
-        Algorithm::PS512 => Some(&ring_signature::RSA_PSS_SHA512),
-        _ => None,
-    }
-}
-
-fn asymmetric(algorithm: Algorithm) -> Option<&'static dyn VerificationAlgorithm> {
-    match algorithm {
-        Algorithm::RS256 => Some(&ring_signature::RSA_PKCS1_2048_8192_SHA256),
-        Algorithm::RS384 => Some(&ring_signature::RSA_PKCS1_2048_8192_SHA384),
-        Algorithm::RS512 => Some(&ring_signature::RSA_PKCS1_2048_8192_SHA512),
-        Algorithm::PS256 => Some(&ring_signature::RSA_PSS_2048_8192_SHA256),
-        Algorithm::PS384 => Some(&ring_signature::RSA_PSS_2048_8192_SHA384),
-        Algorithm::PS512 => Some(&ring_signature::RSA_PSS_2048_8192_SHA512),
-        Algorithm::ES256 => Some(&ring_signature::ECDSA_P256_SHA256_FIXED),
-        Algorithm::ES384 => Some(&ring_signature::ECDSA_P384_SHA384_FIXED),
-        Algorithm::EdDSA => Some(&ring_signature::ED25519),
-        _ => None,
-    }
 }

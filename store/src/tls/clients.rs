@@ -11,6 +11,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use auth_crypto::x509_v1::Version1;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::client::verify_server_name;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
@@ -27,7 +28,6 @@ use x509_parser::prelude::FromDer;
 use x509_parser::time::ASN1Time;
 
 use super::read::{self, Revoked};
-use super::version1::Version1;
 use super::{PeerCertificate, TlsError, unfit};
 use crate::config::{PeerRules, TlsConfig};
 

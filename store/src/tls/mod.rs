@@ -20,12 +20,12 @@ mod read;
 mod self_signed;
 #[cfg(test)]
 mod tests;
-mod version1;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use auth_crypto::x509_v1::Version1;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -33,7 +33,6 @@ use rustls::{InconsistentKeys, ServerConfig, SupportedProtocolVersion};
 
 use crate::config::{Identity, PeerRules, TlsConfig, TlsVersion};
 use read::Stamp;
-use version1::Version1;
 
 pub(crate) use outgoing::{to_discovery, to_peers};
 pub(crate) use peer::PeerCertificate;

@@ -8,12 +8,9 @@
 //! logged in", and not a broken connection. One good proof is enough, as upstream: the certificate
 //! is looked at first, then the token.
 
-// The same source as the store's, whose crate only `up` may name.
-#[path = "../../../../store/src/tls/version1.rs"]
-mod version1;
-
 use std::sync::Arc;
 
+use auth_crypto::x509_v1::Version1;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -23,7 +20,6 @@ use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureS
 use sha2::{Digest as _, Sha256};
 use x509_parser::time::ASN1Time;
 
-use self::version1::Version1;
 use api::user::{ANONYMOUS, AUTHENTICATED, CREDENTIAL_ID, UNAUTHENTICATED};
 use api::x509;
 use registry::Actor;

@@ -1,17 +1,17 @@
 //! JSON Web Tokens: signed with the cluster's key, verified against a key set.
 //!
 //! The cluster signs with ES256, because such a key is made in microseconds. Which algorithms a
-//! key verifies follows from the key, never from the token alone.
+//! key verifies follows from the key, never from the token alone. Signatures are verified by
+//! [`auth_crypto::jwt`], as the store's are.
 
 use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use jsonwebtoken::DecodingKey;
 use rcgen::PublicKeyData as _;
 use ring::rand::SystemRandom;
-use ring::signature::{
-    self, EcdsaKeyPair, KeyPair as _, RsaPublicKeyComponents, UnparsedPublicKey,
-};
+use ring::signature::{self, EcdsaKeyPair, KeyPair as _};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
@@ -63,7 +63,7 @@ impl SigningKeys {
     }
 }
 
-/// A token that has been read and is not believed yet.
+/// A parsed token whose signature is not verified yet.
 pub struct Jwt<'a> {
     header: Value,
     claims: Value,
@@ -83,12 +83,12 @@ impl<'a> Jwt<'a> {
         Some(Self { header, claims: read(claims)?, signed, signature })
     }
 
-    /// Who it says has issued it.
+    /// The unverified `iss` claim.
     pub fn issuer(&self) -> &str {
         self.claims["iss"].as_str().unwrap_or_default()
     }
 
-    /// How it says it is signed.
+    /// The unverified `alg` header.
     pub fn algorithm(&self) -> &str {
         self.header["alg"].as_str().unwrap_or_default()
     }
@@ -100,34 +100,22 @@ impl<'a> Jwt<'a> {
         named.find_map(|key| self.check(key)).map(|()| &self.claims)
     }
 
-    fn check(&self, key: &Value) -> Option<()> {
-        let message = self.signed.as_bytes();
-        let number = |name: &str| BASE64.decode(key[name].as_str()?).ok();
-        let curve = |algorithm| {
-            let uncompressed = [vec![4], number("x")?, number("y")?].concat();
-            UnparsedPublicKey::new(algorithm, uncompressed).verify(message, &self.signature).ok()
+    fn check(&self, jwk: &Value) -> Option<()> {
+        let member = |name: &str| jwk[name].as_str();
+        let key = match member("kty")? {
+            "EC" => DecodingKey::from_ec_components(member("x")?, member("y")?),
+            "RSA" => DecodingKey::from_rsa_components(member("n")?, member("e")?),
+            _ => return None,
         };
-        let rsa = |algorithm| {
-            // Providers written in Java publish a sign byte, which ring refuses.
-            let n: Vec<u8> = number("n")?.into_iter().skip_while(|byte| *byte == 0).collect();
-            let key = RsaPublicKeyComponents { n, e: number("e")? };
-            key.verify(algorithm, message, &self.signature).ok()
-        };
-        match (key["kty"].as_str()?, self.algorithm()) {
-            ("EC", "ES256") => curve(&signature::ECDSA_P256_SHA256_FIXED),
-            ("EC", "ES384") => curve(&signature::ECDSA_P384_SHA384_FIXED),
-            ("RSA", "RS256") => rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
-            ("RSA", "RS384") => rsa(&signature::RSA_PKCS1_2048_8192_SHA384),
-            ("RSA", "RS512") => rsa(&signature::RSA_PKCS1_2048_8192_SHA512),
-            ("RSA", "PS256") => rsa(&signature::RSA_PSS_2048_8192_SHA256),
-            ("RSA", "PS384") => rsa(&signature::RSA_PSS_2048_8192_SHA384),
-            ("RSA", "PS512") => rsa(&signature::RSA_PSS_2048_8192_SHA512),
-            _ => None,
-        }
+        // Not `jsonwebtoken::decode`, which would use the process-wide provider. The verifier
+        // refuses an algorithm that is not of the key's family.
+        let algorithm = self.algorithm().parse().ok()?;
+        let verifier = auth_crypto::jwt::verifier(&algorithm, &key.ok()?).ok()?;
+        verifier.verify(self.signed.as_bytes(), &self.signature).ok()
     }
 }
 
-/// A claim that is one text or a list of them.
+/// The values of a claim that is a string or a list of strings.
 pub fn texts(claim: &Value) -> Vec<String> {
     let list = claim.as_array().map_or_else(|| std::slice::from_ref(claim), Vec::as_slice);
     api::table::texts(list)
@@ -154,6 +142,23 @@ mod tests {
         let unsigned = [&BASE64.encode(r#"{"alg":"none"}"#), parts[1], ""].join(".");
         assert!(!good(&changed, &old) && !good(&unsigned, &old));
         assert!(SigningKeys::from_pem("").is_none());
+    }
+
+    #[test]
+    fn the_key_decides_the_algorithm_and_no_extension_is_critical() {
+        let pem = rcgen::KeyPair::generate().expect("a key").serialize_pem();
+        let keys = SigningKeys::from_pem(&pem).expect("usable");
+        let is_accepted = |header: Value| {
+            let signed = format!("{}.e30", BASE64.encode(header.to_string()));
+            let signature = keys.first.sign(&SystemRandom::new(), signed.as_bytes());
+            let token = format!("{signed}.{}", BASE64.encode(signature.expect("randomness")));
+            Jwt::parse(&token).is_some_and(|jwt| jwt.verify(keys.public()).is_some())
+        };
+        assert!(is_accepted(json!({"alg": "ES256"})));
+        assert!(!is_accepted(json!({"alg": "ES256", "crit": ["exp"]})));
+        for other in ["ES384", "RS256", "HS256", "EdDSA", "es256", ""] {
+            assert!(!is_accepted(json!({"alg": other})), "{other}");
+        }
     }
 
     /// Method: key and signature are OpenSSL's.

@@ -16,26 +16,26 @@ use x509_parser::time::ASN1Time;
 use x509_parser::x509::{SubjectPublicKeyInfo, X509Version};
 
 /// A certificate of version 1.
-pub(super) struct Version1<'a> {
+pub struct Version1<'a> {
     der: &'a [u8],
     parsed: X509Certificate<'a>,
 }
 
 impl<'a> Version1<'a> {
     /// Reads a certificate, if it is of this version.
-    pub(super) fn read(der: &'a CertificateDer<'_>) -> Option<Self> {
+    pub fn read(der: &'a CertificateDer<'_>) -> Option<Self> {
         let (rest, parsed) = X509Certificate::from_der(der).ok()?;
         let is_first = rest.is_empty() && parsed.version() == X509Version::V1;
         is_first.then_some(Self { der, parsed })
     }
 
     /// The public key, as DER writes it.
-    pub(super) fn key(&self) -> &[u8] {
+    pub fn key(&self) -> &[u8] {
         self.parsed.public_key().raw
     }
 
     /// Whether an authority of the bundle vouches for it now.
-    pub(super) fn judge(
+    pub fn judge(
         &self,
         bundle: &[CertificateDer<'_>],
         algorithms: WebPkiSupportedAlgorithms,
@@ -80,7 +80,7 @@ impl<'a> Version1<'a> {
     }
 
     /// Whether its owner signed a handshake of TLS 1.2.
-    pub(super) fn verify_tls12(
+    pub fn verify_tls12(
         &self,
         message: &[u8],
         signature: &DigitallySignedStruct,
@@ -95,7 +95,7 @@ impl<'a> Version1<'a> {
     }
 
     /// Whether its owner signed a handshake of TLS 1.3.
-    pub(super) fn verify_tls13(
+    pub fn verify_tls13(
         &self,
         message: &[u8],
         signature: &DigitallySignedStruct,
