@@ -8,6 +8,7 @@
 
 pub mod api;
 pub mod auth;
+pub mod authority;
 pub mod codec;
 pub mod config;
 mod draw;
@@ -26,16 +27,23 @@ pub mod txn;
 #[path = "../../store/tests/engine/model/mod.rs"]
 mod model;
 
+// The store's rewriter of `:authority`, which is private to its crate.
+#[path = "../../store/src/listen/authority/hpack.rs"]
+mod hpack;
+#[path = "../../store/src/listen/authority/rewriter.rs"]
+mod rewriter;
+
 use run::Target;
 
 /// Everything there is to run.
-pub const TARGETS: [Target; 19] = [
+pub const TARGETS: [Target; 20] = [
     Target { name: "api_continue_token", seed: api::continue_token::seed },
     Target { name: "api_patch", seed: api::patch::seed },
     Target { name: "api_protobuf", seed: api::protobuf::seed },
     Target { name: "api_selector", seed: api::selector::seed },
     Target { name: "api_spdy", seed: api::spdy::seed },
     Target { name: "auth", seed: auth::seed },
+    Target { name: "authority", seed: authority::seed },
     Target { name: "backup", seed: files::seed_backup },
     Target { name: "codec", seed: codec::seed },
     Target { name: "config", seed: config::seed },

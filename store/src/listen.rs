@@ -6,6 +6,7 @@
 //! and the in-process pipes of an embedded store, differ only here: what comes out is a request
 //! for [`Router`]. HTTP/2, which nearly all clients speak, is driven by [`http2`]; HTTP/1 by hyper.
 
+mod authority;
 mod gather;
 mod http2;
 mod opening;

@@ -38,6 +38,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::authority::RewriteAuthority;
 use super::gather::{Gather, Held, gather};
 use super::pressure::{Asked, Pressure};
 use super::resets::{RESET_STREAMS_MAX, Resets};
@@ -51,7 +52,7 @@ const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 
 /// All header fields of one request: a token is the largest of them. It also bounds how many pieces
-/// they may come in.
+/// they may come in; `BLOCK_FRAMES_MAX` in `authority/rewriter.rs` repeats that bound.
 const HEADERS_BYTES_MAX: u32 = 64 << 10;
 
 /// Streams reset because of the client's own errors; more end the connection.
@@ -71,7 +72,8 @@ where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let Stopping { tasks, stop } = stopping;
-    let (io, output) = gather(io);
+    // Under `gather`, whose limits on reading then apply to the re-encoded, larger bytes.
+    let (io, output) = gather(RewriteAuthority::new(io));
     let connections = door.router.connections();
     let shaking = Builder::new()
         .initial_window_size(STREAM_WINDOW)

@@ -34,8 +34,10 @@ pub struct LogError {
 pub fn install(config: &LogConfig) -> Result<(), LogError> {
     // Raft tells its whole life at info; etcd's operators do not expect to read it.
     let level = config.level;
-    let filter = tracing_subscriber::EnvFilter::builder()
-        .parse_lossy(format!("{level},{},h2=error,hyper=error", crate::raft::LOG_FILTER));
+    let filter = tracing_subscriber::EnvFilter::builder().parse_lossy(format!(
+        "{level},{},h2=error,hyper=error,loona_hpack=error",
+        crate::raft::LOG_FILTER
+    ));
     let format = if config.json { Zap::Json } else { Zap::Console };
     let installed = tracing_subscriber::fmt()
         .with_env_filter(filter)
