@@ -9,10 +9,10 @@
 mod authority;
 mod gather;
 mod http2;
+mod keepalive;
 mod opening;
 mod pressure;
 mod resets;
-mod silence;
 
 use std::io;
 use std::pin::pin;
@@ -31,55 +31,55 @@ use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use self::opening::Opened;
+use self::opening::Sniffed;
 use crate::limits::{
     CONNECTIONS_MAX, FILES_RESERVED, PEER_CONNECTIONS_RESERVED, TLS_HANDSHAKE_DEADLINE,
 };
 use crate::metered::{Heard, Metered};
-use crate::pings::watched::Watched;
+use crate::pings::watched::PingLimited;
 use crate::raft::courier;
 use crate::rpc::{Answering, Backlog, Router, Surface};
 use crate::socket::{Listener, Socket, Stream};
 use crate::tasks::Tasks;
 use crate::tls::{PeerCertificate, Tls};
 
-/// A client must have said what it is there for by then: begun to speak HTTP/2, or sent the headers
-/// of a request.
+/// By this deadline a client must have sent the HTTP/2 preface, or the headers of an HTTP/1
+/// request.
 const GREETING_DEADLINE: Duration = Duration::from_secs(10);
 
-/// The headers of an HTTP/1 client's next request must have come by then. It may be silent until
-/// it sends them, and those that keep connections ask every half minute or so.
+/// How long an HTTP/1 connection may wait for the headers of its next request. Clients that keep
+/// connections alive send one every half minute or so.
 const HEADERS_DEADLINE: Duration = Duration::from_secs(5 * 60);
 
 /// How long connections may go on after the stop signal.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Connections a worker has been handed and has not looked at yet.
-const HANDED_MAX: usize = 128;
+/// Accepted connections that may wait in a worker's queue.
+const QUEUED_MAX: usize = 128;
 
 enum Transport {
     Socket(Socket, Option<Arc<Tls>>),
     Pipe(DuplexStream),
 }
 
-struct Arrival {
+struct Accepted {
     transport: Transport,
     surface: Surface,
-    /// Gives the place back when the connection ends.
-    _place: Option<tokio::sync::OwnedSemaphorePermit>,
+    /// Counts against the connection limit until it is dropped.
+    _permit: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
 /// The workers, and the way to hand them connections.
 #[derive(Clone)]
 pub(crate) struct Workers {
     workers: Arc<[Worker]>,
-    places: Arc<Semaphore>,
-    /// More of them, which clients cannot take.
-    peer_places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
+    /// Further permits, reserved for peers.
+    peer_permits: Arc<Semaphore>,
 }
 
 struct Worker {
-    hand: mpsc::Sender<Arrival>,
+    sender: mpsc::Sender<Accepted>,
     open: Arc<AtomicUsize>,
 }
 
@@ -107,45 +107,45 @@ impl Workers {
         let mut workers = Vec::new();
         let mut threads = Vec::new();
         for nth in 0..count {
-            let (hand, arrivals) = mpsc::channel(HANDED_MAX);
+            let (sender, queue) = mpsc::channel(QUEUED_MAX);
             let open = Arc::new(AtomicUsize::new(0));
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             // Its own: each turn of each connection looks at it, under its lock.
             let stop = stop.child_token();
-            let work = work(arrivals, Arc::clone(router), Arc::clone(&open), stop);
+            let work = run_worker(queue, Arc::clone(router), Arc::clone(&open), stop);
             let thread = std::thread::Builder::new()
                 .name(format!("client-{nth}"))
                 .spawn(move || runtime.block_on(work))?;
-            workers.push(Worker { hand, open });
+            workers.push(Worker { sender, open });
             threads.push(thread);
         }
-        let places = Arc::new(Semaphore::new(places()));
-        let peer_places = Arc::new(Semaphore::new(PEER_CONNECTIONS_RESERVED));
-        Ok((Self { workers: workers.into(), places, peer_places }, Threads(threads)))
+        let permits = Arc::new(Semaphore::new(connection_limit()));
+        let peer_permits = Arc::new(Semaphore::new(PEER_CONNECTIONS_RESERVED));
+        Ok((Self { workers: workers.into(), permits, peer_permits }, Threads(threads)))
     }
 
     /// A connection without a socket, for a client in this process.
     pub(crate) async fn pipe(&self) -> io::Result<DuplexStream> {
         const PIPE_BYTES: usize = 256 << 10;
         let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
-        self.hand(Transport::Pipe(ours), Surface::Client, None).await?;
+        self.assign(Transport::Pipe(ours), Surface::Client, None).await?;
         Ok(theirs)
     }
 
-    async fn hand(
+    async fn assign(
         &self,
         transport: Transport,
         surface: Surface,
-        place: Option<tokio::sync::OwnedSemaphorePermit>,
+        permit: Option<tokio::sync::OwnedSemaphorePermit>,
     ) -> io::Result<()> {
         let worker = self.workers.iter().min_by_key(|worker| worker.open.load(Ordering::Relaxed));
         let worker = worker.expect("there is at least one core");
         worker.open.fetch_add(1, Ordering::Relaxed);
-        let arrival = Arrival { transport, surface, _place: place };
-        worker.hand.send(arrival).await.map_err(|_| io::Error::other("the store has stopped"))
+        let incoming = Accepted { transport, surface, _permit: permit };
+        worker.sender.send(incoming).await.map_err(|_| io::Error::other("the store has stopped"))
     }
 
-    /// Accepts on a bound socket until told to stop.
+    /// Accepts connections on a bound socket until `stop` is cancelled.
     pub(crate) async fn accept(
         self,
         listener: Listener,
@@ -154,24 +154,24 @@ impl Workers {
         stop: CancellationToken,
     ) {
         loop {
-            let place = Arc::clone(&self.places).acquire_owned();
-            let reserved = Arc::clone(&self.peer_places).acquire_owned();
-            let place = tokio::select! {
-                place = reserved, if surface == Surface::Peers => place.expect("never closed"),
-                place = place => place.expect("never closed"),
+            let permit = Arc::clone(&self.permits).acquire_owned();
+            let reserved = Arc::clone(&self.peer_permits).acquire_owned();
+            let permit = tokio::select! {
+                permit = reserved, if surface == Surface::Peers => permit.expect("never closed"),
+                permit = permit => permit.expect("never closed"),
                 () = stop.cancelled() => return,
             };
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
                 () = stop.cancelled() => return,
             };
-            let handed = match accepted {
+            let assigned = match accepted {
                 Ok(socket) => {
-                    self.hand(Transport::Socket(socket, tls.clone()), surface, Some(place)).await
+                    self.assign(Transport::Socket(socket, tls.clone()), surface, Some(permit)).await
                 }
                 Err(error) => Err(error),
             };
-            if let Err(error) = handed {
+            if let Err(error) = assigned {
                 // Out of descriptors, or the peer was gone already: neither may end the acceptor.
                 tracing::warn!(%error, "a connection could not be accepted");
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -180,59 +180,59 @@ impl Workers {
     }
 }
 
-/// Connections that this process can hold at a time. Each is an open file, and a store that cannot
-/// open its next one has to stop.
-fn places() -> usize {
+/// How many connections this process can hold. Each takes a file descriptor, and a store that
+/// cannot open its next file has to stop.
+fn connection_limit() -> usize {
     let Ok((most, _)) = getrlimit(Resource::RLIMIT_NOFILE) else { return CONNECTIONS_MAX };
     let most = usize::try_from(most).unwrap_or(usize::MAX);
     CONNECTIONS_MAX.min(most - FILES_RESERVED.min(most / 2))
 }
 
-/// A worker's life.
-async fn work(
-    mut arrivals: mpsc::Receiver<Arrival>,
+/// A worker's main loop: serves each connection in a task, and drains them at shutdown.
+async fn run_worker(
+    mut queue: mpsc::Receiver<Accepted>,
     router: Arc<Router>,
     open: Arc<AtomicUsize>,
     stop: CancellationToken,
 ) {
-    // Ends with the runtime: answers must arrive for as long as anybody waits.
+    // Never stopped before the runtime: responses must arrive for as long as a request waits.
     Tasks::new().spawn("courier", courier());
     let tasks = Tasks::new();
     loop {
-        let arrival = tokio::select! {
-            arrival = arrivals.recv() => arrival,
+        let incoming = tokio::select! {
+            incoming = queue.recv() => incoming,
             () = stop.cancelled() => None,
         };
-        let Some(arrival) = arrival else { break };
+        let Some(incoming) = incoming else { break };
         let router = Arc::clone(&router);
-        let left = Leaving(Arc::clone(&open));
+        let guard = OpenGuard(Arc::clone(&open));
         let (stop, streams) = (stop.clone(), tasks.clone());
         tasks.spawn("connection", async move {
-            let _left = left;
-            serve(arrival, router, streams, stop).await;
+            let _guard = guard;
+            serve(incoming, router, streams, stop).await;
         });
     }
     let _ = tokio::time::timeout(DRAIN_DEADLINE, tasks.finish()).await;
 }
 
-/// Counts a connection out.
-struct Leaving(Arc<AtomicUsize>);
+/// Decrements a worker's count of open connections when dropped.
+struct OpenGuard(Arc<AtomicUsize>);
 
-impl Drop for Leaving {
+impl Drop for OpenGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-async fn serve(arrival: Arrival, router: Arc<Router>, tasks: Tasks, stop: CancellationToken) {
-    let surface = arrival.surface;
-    let stopping = Stopping { tasks, stop };
+async fn serve(incoming: Accepted, router: Arc<Router>, tasks: Tasks, stop: CancellationToken) {
+    let surface = incoming.surface;
+    let shutdown = Shutdown { tasks, stop };
     let counts_pings = surface.serves_grpc() && surface != Surface::Peers;
-    let mut door = Door { router, surface, secure: false, peer: None, counts_pings };
-    match arrival.transport {
+    let mut dispatcher = Dispatcher { router, surface, secure: false, peer: None, counts_pings };
+    match incoming.transport {
         Transport::Pipe(pipe) => {
-            door.counts_pings = false;
-            speak(pipe, door, stopping).await;
+            dispatcher.counts_pings = false;
+            serve_http(pipe, dispatcher, shutdown).await;
         }
         Transport::Socket(socket, tls) => {
             let remote = tls.is_some().then(|| socket.remote());
@@ -240,23 +240,24 @@ async fn serve(arrival: Arrival, router: Arc<Router>, tasks: Tasks, stop: Cancel
                 Ok(socket) => socket,
                 Err(error) => return tracing::warn!(%error, "a connection could not be used"),
             };
-            let Some(tls) = tls else { return speak(socket, door, stopping).await };
-            let Some(secured) = shake_hands(&tls, socket, remote.as_deref(), surface).await else {
+            let Some(tls) = tls else { return serve_http(socket, dispatcher, shutdown).await };
+            let Some(secured) = tls_handshake(&tls, socket, remote.as_deref(), surface).await
+            else {
                 return;
             };
             let chain = secured.get_ref().1.peer_certificates();
-            door.peer = chain.and_then(PeerCertificate::new);
-            door.secure = true;
+            dispatcher.peer = chain.and_then(PeerCertificate::new);
+            dispatcher.secure = true;
             // Where HTTP shares the port, etcd leaves HTTP/2 over TLS to Go's server, which counts
             // no pings.
-            door.counts_pings = surface == Surface::Grpc;
-            speak(secured, door, stopping).await;
+            dispatcher.counts_pings = surface == Surface::Grpc;
+            serve_http(secured, dispatcher, shutdown).await;
         }
     }
 }
 
-/// The TLS handshake, by the rules of this moment.
-async fn shake_hands(
+/// The TLS handshake, with the current certificates. Logs why it failed.
+async fn tls_handshake(
     tls: &Tls,
     socket: Stream,
     remote: Option<&str>,
@@ -287,21 +288,21 @@ async fn shake_hands(
     None
 }
 
-/// Where a connection's requests go, and what is said of where they come from.
-struct Door {
+/// Routes the requests of one connection, with the connection's properties attached.
+struct Dispatcher {
     router: Arc<Router>,
     /// What the listener offers.
     surface: Surface,
     /// Whether the connection speaks TLS.
     secure: bool,
-    /// Who the client has proved to be.
+    /// The client's verified certificate.
     peer: Option<PeerCertificate>,
-    /// Whether it may ping too often.
+    /// Whether the keepalive enforcement policy applies.
     counts_pings: bool,
 }
 
-impl Door {
-    fn answer<B>(&self, mut request: http::Request<B>, backlog: Option<&Backlog>) -> Answering
+impl Dispatcher {
+    fn dispatch<B>(&self, mut request: http::Request<B>, backlog: Option<&Backlog>) -> Answering
     where
         B: http_body::Body<Data = Bytes, Error: std::error::Error + Send + Sync>,
         B: Send + Unpin + 'static,
@@ -313,75 +314,75 @@ impl Door {
     }
 }
 
-/// What a connection needs to end in order.
-struct Stopping {
+/// What a connection needs for a graceful shutdown.
+struct Shutdown {
     /// Where its streams run.
     tasks: Tasks,
-    /// Given when no more requests are to be taken.
+    /// Cancelled when no more requests are to be accepted.
     stop: CancellationToken,
 }
 
-/// Speaks HTTP/1 or HTTP/2, whichever the client begins with.
-async fn speak(
+/// Serves HTTP/1 or HTTP/2, as the client's first bytes decide.
+async fn serve_http(
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    door: Door,
-    stopping: Stopping,
+    dispatcher: Dispatcher,
+    shutdown: Shutdown,
 ) {
     let heard = Heard::new();
     // What members send each other is not client traffic.
-    let metrics = (door.surface != Surface::Peers).then(|| Arc::clone(door.router.metrics()));
+    let metrics =
+        (dispatcher.surface != Surface::Peers).then(|| Arc::clone(dispatcher.router.metrics()));
     let io = Metered::new(io, metrics, heard.clone());
-    let min_time = door.router.connections().keepalive.min_time;
-    let io = Watched::new(io, door.counts_pings.then_some(min_time));
+    let min_time = dispatcher.router.connections().keepalive.min_time;
+    let io = PingLimited::new(io, dispatcher.counts_pings.then_some(min_time));
     let deadline = Instant::now() + GREETING_DEADLINE;
-    let opened = tokio::select! {
-        opened = Opened::read(io) => opened,
-        () = tokio::time::sleep_until(deadline) => return quiet(),
-        () = stopping.stop.cancelled() => return,
+    let sniffed = tokio::select! {
+        sniffed = Sniffed::read(io) => sniffed,
+        () = tokio::time::sleep_until(deadline) => return log_no_request(),
+        () = shutdown.stop.cancelled() => return,
     };
-    let ended = match opened {
-        Ok(io) if io.is_over() => return,
-        // Once it has begun to speak HTTP/2 a client may be silent for as long as it likes: that is
-        // what an idle gRPC client is.
-        Ok(io) if io.is_http2() => http2::serve(io, door, heard, stopping).await,
-        Ok(io) => speak_http1(io, door, deadline, stopping.stop).await,
+    let ended = match sniffed {
+        Ok(io) if io.is_closed() => return,
+        // After the HTTP/2 preface there is no deadline: idle gRPC clients send nothing.
+        Ok(io) if io.is_http2() => http2::serve(io, dispatcher, heard, shutdown).await,
+        Ok(io) => serve_http1(io, dispatcher, deadline, shutdown.stop).await,
         Err(error) => Err(error),
     };
     if let Err(error) = ended {
-        // Clients that go away in the middle are everyday life.
+        // Clients disconnect in mid-request all the time.
         tracing::debug!(%error, "a connection broke");
     }
 }
 
 /// A connection of HTTP/1, one request after the other.
-async fn speak_http1(
+async fn serve_http1(
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    door: Door,
+    dispatcher: Dispatcher,
     deadline: Instant,
     stop: CancellationToken,
 ) -> io::Result<()> {
-    let asked = Arc::new(AtomicBool::new(false));
+    let has_request = Arc::new(AtomicBool::new(false));
     let service = {
-        let asked = Arc::clone(&asked);
+        let has_request = Arc::clone(&has_request);
         hyper::service::service_fn(move |request| {
-            asked.store(true, Ordering::Relaxed);
-            door.answer(request, None).whole().map(Ok::<_, std::convert::Infallible>)
+            has_request.store(true, Ordering::Relaxed);
+            dispatcher.dispatch(request, None).whole().map(Ok::<_, std::convert::Infallible>)
         })
     };
     let mut builder = hyper::server::conn::http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEADERS_DEADLINE);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(io), service));
-    // A client that connects and asks nothing holds a place that others may need.
-    let silence = async {
+    // A client that sends no request holds a connection permit that others may need.
+    let no_request = async {
         tokio::time::sleep_until(deadline).await;
-        if asked.load(Ordering::Relaxed) {
+        if has_request.load(Ordering::Relaxed) {
             std::future::pending().await
         }
     };
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
-        () = silence => {
-            quiet();
+        () = no_request => {
+            log_no_request();
             return Ok(());
         }
         () = stop.cancelled() => {
@@ -392,6 +393,6 @@ async fn speak_http1(
     ended.map_err(io::Error::other)
 }
 
-fn quiet() {
+fn log_no_request() {
     tracing::debug!("closed connection: no request before the deadline");
 }

@@ -1,5 +1,5 @@
-//! Places to listen, and to connect to: ports, and sockets in the file system. What comes out of either
-//! is a stream of bytes and the name of who is at its other end; nothing above knows which it was.
+//! Listening and connecting, on TCP ports and Unix sockets. Both give a byte stream and the name of
+//! the remote end; the layers above do not know which it was.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -18,32 +18,32 @@ use crate::config::{ListenConfig, Place, Url};
 /// Connections that may wait to be accepted; the kernel has its own bound below or above.
 const BACKLOG: u32 = 1024;
 
-/// When a silent client is asked whether it is still there, and how often if it does not say: etcd's
-/// figures. One that has vanished is noticed by the kernel some minutes later.
+/// TCP keepalive, with etcd's figures: the idle time before the first probe. The kernel notices a
+/// vanished client some minutes later.
 const KEEPALIVE_IDLE_SECONDS: u32 = 30;
-/// See [`KEEPALIVE_IDLE_SECONDS`].
+/// The time between TCP keepalive probes.
 const KEEPALIVE_INTERVAL_SECONDS: u32 = 15;
 
-/// How long a place that is taken is asked for again, and what is waited in between. A server that is
-/// told to stop lets go of its places first.
-const PLACE_PATIENCE: Duration = Duration::from_millis(500);
-/// See [`PLACE_PATIENCE`].
-const PLACE_PAUSE: Duration = Duration::from_millis(25);
+/// How long binding is retried while the address is in use. A server that is shutting down closes
+/// its listeners first.
+const BIND_RETRY_TIMEOUT: Duration = Duration::from_millis(500);
+/// The pause between attempts to bind.
+const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(25);
 
-/// A bound place.
+/// A listening socket.
 pub(crate) enum Listener {
     /// A port, and the address as the URL has it.
     Tcp(TcpListener, IpAddr),
-    /// A socket in the file system. The file goes first: once nobody listens another server may have
-    /// put its own there.
+    /// A Unix socket. The file is removed first: once the listener is closed, another server may
+    /// have put its own file there.
     Unix { _file: SocketFile, listener: UnixListener },
 }
 
 /// One connection, as the acceptor hands it to a worker's runtime.
 pub(crate) enum Socket {
-    /// Of a port.
+    /// A TCP connection.
     Tcp(std::net::TcpStream),
-    /// Of a socket in the file system.
+    /// A Unix socket connection.
     Unix(std::os::unix::net::UnixStream),
 }
 
@@ -67,17 +67,17 @@ pub(crate) async fn connect(url: &Url, from: Option<IpAddr>) -> io::Result<Strea
 }
 
 impl Listener {
-    /// Binds what a URL names; the error names the URL. Whoever has the place may be about to end, as
-    /// where a server is stopped and started without waiting.
+    /// Binds the address of a URL; the error names the URL. Retries briefly while the address is in
+    /// use, because its owner may be exiting, as when a server is restarted without waiting.
     pub(crate) async fn bind(url: &Url, config: &ListenConfig) -> Result<Self, String> {
         let began = Instant::now();
         loop {
             match Self::bind_now(url, config) {
                 Err(error)
                     if error.kind() == io::ErrorKind::AddrInUse
-                        && began.elapsed() < PLACE_PATIENCE =>
+                        && began.elapsed() < BIND_RETRY_TIMEOUT =>
                 {
-                    tokio::time::sleep(PLACE_PAUSE).await;
+                    tokio::time::sleep(BIND_RETRY_INTERVAL).await;
                 }
                 bound => {
                     return bound.map_err(|error| format!("cannot listen on {url}: {error}"));
@@ -91,7 +91,7 @@ impl Listener {
             Place::Tcp(address) => {
                 bind_port(address, config).map(|listener| Self::Tcp(listener, address.ip()))
             }
-            Place::Unix(path) => bind_file(&path),
+            Place::Unix(path) => bind_unix(&path),
         }
     }
 
@@ -120,7 +120,7 @@ impl Listener {
 }
 
 impl Socket {
-    /// Brings it to the current runtime.
+    /// Registers the socket with the current runtime.
     pub(crate) fn into_stream(self) -> io::Result<Stream> {
         match self {
             Self::Tcp(stream) => TcpStream::from_std(stream).map(Either::Left),
@@ -128,11 +128,11 @@ impl Socket {
         }
     }
 
-    /// Who is at the other end, for log lines.
+    /// The remote address, for log lines.
     pub(crate) fn remote(&self) -> String {
         match self {
             Self::Tcp(stream) => match stream.peer_addr() {
-                // An IPv4 client of a port for both families is told in IPv4's way.
+                // An IPv4 client of a dual-stack port is shown with its IPv4 address.
                 Ok(peer) => SocketAddr::new(peer.ip().to_canonical(), peer.port()).to_string(),
                 Err(_) => "gone".to_owned(),
             },
@@ -161,8 +161,8 @@ fn keep_alive(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Binds a port. Where a URL says all addresses, in IPv4's way or in IPv6's, it is those of both
-/// families, as in Go. Where there is no IPv6 it is what is written.
+/// Binds a TCP port. `0.0.0.0` and `[::]` both mean all addresses of both families, as in Go. On a
+/// host without IPv6 the address is bound as written.
 fn bind_port(address: SocketAddr, config: &ListenConfig) -> io::Result<TcpListener> {
     const NO_IPV6: Option<i32> = Some(Errno::EAFNOSUPPORT as i32);
     if address.ip().is_unspecified() {
@@ -192,9 +192,9 @@ fn bind_address(address: SocketAddr, config: &ListenConfig) -> io::Result<TcpLis
     socket.listen(BACKLOG)
 }
 
-/// Binds a socket in the file system. One that a dead process left behind is replaced; one that
-/// somebody answers on, or a file of another kind, is not.
-fn bind_file(path: &Path) -> io::Result<Listener> {
+/// Binds a Unix socket. A stale socket file is replaced; a socket with a listener, or a file of
+/// another type, is not.
+fn bind_unix(path: &Path) -> io::Result<Listener> {
     match std::fs::symlink_metadata(path) {
         Ok(meta) if !meta.file_type().is_socket() => {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, "a file is in the way"));

@@ -1,9 +1,9 @@
-//! Certificates of version 1: what `openssl x509 -req` writes up to OpenSSL 3.1 when it is given no
-//! extensions, and so what many clients of etcd's have.
+//! X.509 version 1 certificates: `openssl x509 -req` writes them up to OpenSSL 3.1 when it is given
+//! no extensions, so many etcd clients have them.
 //!
-//! webpki reads version 3 only, so these are judged here, as strictly as it does: in date, and
-//! signed by an authority of the bundle with an algorithm that the provider offers. There are no
-//! extensions to look at, and no authorities between the two.
+//! webpki parses version 3 only, so these are verified here, as strictly: within the validity
+//! period, and signed by a CA of the bundle with an algorithm that the provider offers. They have
+//! no extensions to check, and intermediates are not accepted.
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -34,7 +34,7 @@ impl<'a> Version1<'a> {
         self.parsed.public_key().raw
     }
 
-    /// Whether an authority of the bundle vouches for it now.
+    /// Verifies that it is valid at `now` and that a CA of the bundle has signed it.
     pub fn judge(
         &self,
         bundle: &[CertificateDer<'_>],
@@ -68,7 +68,7 @@ impl<'a> Version1<'a> {
         authority: &X509Certificate<'_>,
         algorithms: WebPkiSupportedAlgorithms,
     ) -> bool {
-        // It is named twice, and only one of the names is signed.
+        // The algorithm is named twice, and only one of the names is signed.
         if self.parsed.signature_algorithm != self.parsed.tbs_certificate.signature {
             return false;
         }
@@ -106,9 +106,8 @@ impl<'a> Version1<'a> {
     }
 }
 
-/// Whether a certificate of the bundle is an authority's: by its extensions, or by being there
-/// where it can have none. One with authority over some names only has no say here, where names
-/// cannot be checked as they should.
+/// Whether a certificate of the bundle is a CA: by its extensions, or, if its version has none, by
+/// being in the bundle. A CA with name constraints is refused, because they cannot be checked here.
 fn may_sign(authority: &X509Certificate<'_>) -> bool {
     if authority.version() != X509Version::V3 {
         return true;

@@ -1,12 +1,12 @@
 //! Signed tokens: `--auth-token jwt,sign-method=…,pub-key=…,priv-key=…,ttl=…`.
 //!
-//! A token says who its holder is, at which revision of users and roles he proved it, and until
-//! when it is good. Nothing is kept: any member with the public key can check it, and it survives a
-//! restart. Nothing can be taken back either, which is why any change of users or roles makes all
-//! older tokens worthless for keys: their holders log in again.
+//! A token holds the user name, the auth revision at login, and the expiry. Members keep no state:
+//! any member with the public key can verify it, also after a restart. So a token cannot be
+//! revoked; instead, any change of users or roles makes all older tokens invalid for access to
+//! keys, and their clients log in again.
 //!
-//! Only the one configured algorithm counts. What a token says about its own algorithm is compared
-//! with that, never followed: `none`, or HMAC with a public key as the secret, get nowhere.
+//! Only the configured algorithm is accepted. The token's `alg` is compared with it, never
+//! followed: `none`, or HMAC with a public key as the secret, is refused.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -60,7 +60,7 @@ pub(super) struct Jwt {
     validation: Validation,
 }
 
-/// What a token says, in etcd's words.
+/// The claims of a token, with etcd's names.
 #[derive(Serialize)]
 struct Claims<'a> {
     username: &'a str,
@@ -69,10 +69,9 @@ struct Claims<'a> {
     exp: u64,
 }
 
-/// The same from anybody's token: numbers may be written as fractions, and nothing is sure to be
-/// there.
+/// The claims of a received token: any may be missing, and numbers may be written as fractions.
 #[derive(Deserialize)]
-struct Claimed {
+struct ReceivedClaims {
     username: Option<String>,
     revision: Option<serde_json::Number>,
 }
@@ -111,14 +110,15 @@ impl Jwt {
         Ok(token.expect("the keys were tried out at the start"))
     }
 
-    /// Whose token it is. What is wrong with a bad one is told to the log, not to its holder.
-    pub(super) fn recognise(&self, token: &str) -> Result<Login, Denied> {
-        let checked = jsonwebtoken::decode::<Claimed>(token, &self.keys.verify, &self.validation);
+    /// Verifies a token. Why it is invalid goes to the log, not to the client.
+    pub(super) fn verify(&self, token: &str) -> Result<Login, Denied> {
+        let checked =
+            jsonwebtoken::decode::<ReceivedClaims>(token, &self.keys.verify, &self.validation);
         let claims = checked.map_err(|error| {
             tracing::warn!(%error, "failed to parse a JWT token");
             Denied::InvalidToken
         })?;
-        let Claimed { username, revision } = claims.claims;
+        let ReceivedClaims { username, revision } = claims.claims;
         let revision = revision.and_then(|number| whole(&number));
         match (username, revision) {
             (Some(user), Some(revision)) => Ok(Login { user, revision }),

@@ -16,7 +16,7 @@ use x509_parser::{certificate::X509Certificate, x509::SubjectPublicKeyInfo};
 
 use crate::text;
 
-/// What is wrong with keys; never what is in them.
+/// Why the keys cannot be used. Never includes key material.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.text())]
 pub(crate) enum KeyError {
@@ -71,12 +71,13 @@ impl Keys {
             (Some(_), Some(_)) => return Err(KeyError::Mismatch),
         };
         let keys = Self { sign, verify: decoding(algorithm.family(), &public) };
-        keys.try_out(algorithm, &public)?;
+        keys.self_test(algorithm, &public)?;
         Ok(keys)
     }
 
-    /// A key of the wrong kind or size must be told at the start, not at the first login.
-    fn try_out(&self, algorithm: Algorithm, public: &[u8]) -> Result<(), KeyError> {
+    /// Signs and verifies a probe, so that a key of the wrong type or size fails at startup, not at
+    /// the first login.
+    fn self_test(&self, algorithm: Algorithm, public: &[u8]) -> Result<(), KeyError> {
         let fits = match algorithm {
             Algorithm::ES256 => public.len() == 65,
             Algorithm::ES384 => public.len() == 97,

@@ -1,19 +1,18 @@
-//! Proving who one is: passwords, tokens, certificates.
+//! Authentication: passwords, tokens, client certificates.
 //!
-//! A client logs in once with name and password and gets a token, which it shows with every request
-//! from then on. What a user may do is not decided here but in `machine::auth`; this folder only
-//! finds out who he is.
+//! A client logs in once with name and password and gets a token, which it sends with every
+//! request. This module only identifies the user; authorization is in `machine::auth`.
 //!
 //! - [`passwords`]: bcrypt, on threads that may block, a few at a time.
-//! - [`tokens`]: random tokens in members' memory, good while they are used. They are nowhere else: not
-//!   in the log of changes, not on disk, not in what is logged. A majority is told of each; a member
-//!   that is shown one which it does not know asks the others.
+//! - [`tokens`]: etcd's simple tokens, valid while they are used. They are only in members' memory:
+//!   not in the Raft log, on disk or in log lines. Each is sent to a majority; a member that gets
+//!   an unknown token asks the others.
 //! - [`jwt`]: signed tokens, which any member with the key can check.
-//! - a certificate speaks for the user of its common name, where `--client-cert-auth` says so and
-//!   no token says otherwise.
+//! - a client certificate authenticates the user of its common name, with `--client-cert-auth` and
+//!   if the request has no token.
 //!
-//! Passwords and tokens are never logged. A user who does not exist takes as long to refuse as a
-//! wrong password, so that names cannot be found by the clock.
+//! Passwords and tokens are never logged. An unknown user takes as long to refuse as a wrong
+//! password, so that timing does not reveal user names.
 
 mod jwt;
 mod keys;
@@ -34,13 +33,13 @@ use jwt::Jwt;
 use passwords::Passwords;
 use tokens::Tokens;
 
-/// Why somebody did not get in.
+/// Why authentication failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Denied {
     /// No such token, or not any more.
     #[error("invalid token")]
     InvalidToken,
-    /// Wrong name or password; which of the two is not told.
+    /// Wrong name or password; the client is not told which.
     #[error("wrong name or password")]
     Failed,
     /// The user has no password to log in with.
@@ -52,41 +51,42 @@ pub(crate) enum Denied {
     /// This member can check tokens and cannot make any.
     #[error("this member cannot make tokens")]
     VerifyOnly,
-    /// No tokens at all.
+    /// Tokens are turned off.
     #[error("tokens are turned off")]
     NoTokens,
 }
 
-/// What a member needs to recognise its clients.
+/// A member's authenticator: checks passwords, and issues and verifies tokens.
 pub(crate) struct Gate {
     passwords: Passwords,
-    tokens: Provider,
-    /// Whether a client's certificate says who he is.
+    tokens: TokenProvider,
+    /// Whether the common name of a client certificate authenticates a user.
     names_count: bool,
-    /// The auth revision up to which void tokens are forgotten. Readers see a new one a moment sooner.
+    /// The auth revision up to which invalidated tokens have been removed. Readers see a new
+    /// revision a moment sooner.
     revision: AtomicU64,
 }
 
-/// What tokens are made of.
-enum Provider {
+/// The token provider that `--auth-token` selects.
+enum TokenProvider {
     Simple(Tokens),
     Jwt(Box<Jwt>),
     None,
 }
 
 impl Gate {
-    /// `names_count`: a client's certificate was demanded, so its name is as good as a login.
+    /// `names_count`: client certificates are required, so their common name authenticates a user.
     pub(crate) fn new(config: &AuthConfig, names_count: bool) -> Result<Self, TokenError> {
         let tokens = match &config.token {
-            TokenKind::Simple => Provider::Simple(Tokens::new(config.token_ttl)),
-            TokenKind::Jwt(options) => Provider::Jwt(Box::new(Jwt::new(options)?)),
-            TokenKind::None => Provider::None,
+            TokenKind::Simple => TokenProvider::Simple(Tokens::new(config.token_ttl)),
+            TokenKind::Jwt(options) => TokenProvider::Jwt(Box::new(Jwt::new(options)?)),
+            TokenKind::None => TokenProvider::None,
         };
         let passwords = Passwords::new(config.bcrypt_cost);
         Ok(Self { passwords, tokens, names_count, revision: AtomicU64::new(0) })
     }
 
-    /// Whether a client's certificate says who he is.
+    /// Whether the common name of a client certificate authenticates a user.
     pub(crate) fn names_count(&self) -> bool {
         self.names_count
     }
@@ -100,8 +100,8 @@ impl Gate {
         self.passwords.hash(password, random.secret()).await
     }
 
-    /// Checks a name and a password against users as they are. Answers the hash that fitted: who
-    /// hands out a token must see that it still stands.
+    /// Checks a name and a password against the current users. Returns the hash that matched:
+    /// before issuing a token, the caller must check that it has not changed.
     pub(crate) async fn check(
         &self,
         auth: &Auth,
@@ -116,7 +116,7 @@ impl Gate {
         self.passwords.check(password, hash).await
     }
 
-    /// Makes a token for somebody who has proved who he is.
+    /// Issues a token for an authenticated user.
     pub(crate) fn token(
         &self,
         login: Login,
@@ -124,73 +124,75 @@ impl Gate {
         random: &Random,
     ) -> Result<String, Denied> {
         match &self.tokens {
-            Provider::Simple(tokens) => Ok(tokens.assign(login.user, index, random)),
-            Provider::Jwt(jwt) => jwt.assign(&login),
-            Provider::None => Err(Denied::NoTokens),
+            TokenProvider::Simple(tokens) => Ok(tokens.assign(login.user, index, random)),
+            TokenProvider::Jwt(jwt) => jwt.assign(&login),
+            TokenProvider::None => Err(Denied::NoTokens),
         }
     }
 
-    /// Takes a token back that its holder has not been given. A signed one needs no taking back:
-    /// what nobody has seen nobody can show.
+    /// Invalidates a token that was never returned to its client. A JWT needs no invalidation:
+    /// nobody has seen it.
     pub(crate) fn forget(&self, token: &str) {
-        if let Provider::Simple(tokens) = &self.tokens {
+        if let TokenProvider::Simple(tokens) = &self.tokens {
             tokens.forget(token);
         }
     }
 
-    /// Users and roles may have changed without a word: who holds a token is found out anew.
+    /// Drops all simple tokens, for when users and roles may have changed without [`Self::observe`]
+    /// seeing it.
     pub(crate) fn forget_all(&self) {
-        if let Provider::Simple(tokens) = &self.tokens {
+        if let TokenProvider::Simple(tokens) = &self.tokens {
             tokens.forget_all();
         }
     }
 
-    /// Whether another member could know more of a token.
+    /// Whether it may be a simple token that only other members know.
     pub(crate) fn is_strange(&self, token: &str) -> bool {
-        matches!(&self.tokens, Provider::Simple(tokens) if tokens.user(token).is_none())
+        matches!(&self.tokens, TokenProvider::Simple(tokens) if tokens.user(token).is_none())
     }
 
     /// The log entry that was applied when a simple token was made.
     pub(crate) fn entry_of(&self, token: &str) -> Option<u64> {
-        let Provider::Simple(_) = &self.tokens else { return None };
+        let TokenProvider::Simple(_) = &self.tokens else { return None };
         token.split_once('.')?.1.parse().ok()
     }
 
-    /// Another member says whose token it is.
+    /// Stores a simple token that another member knows.
     pub(crate) fn learn(&self, token: &str, user: String) {
-        if let Provider::Simple(tokens) = &self.tokens {
-            tokens.learn(token.to_owned(), user);
+        if let TokenProvider::Simple(tokens) = &self.tokens {
+            tokens.insert(token.to_owned(), user);
         }
     }
 
-    /// All changes up to these users and roles were observed.
+    /// Records that all changes up to this auth revision were observed.
     pub(crate) fn caught_up(&self, auth: &Auth) {
         self.revision.store(auth.revision(), Ordering::Release);
     }
 
-    /// Whose simple token it is and as of when, for another member.
+    /// The user of a simple token and the auth revision of that answer, for another member.
     pub(crate) fn vouch(&self, token: &str) -> Option<Login> {
-        let Provider::Simple(tokens) = &self.tokens else { return None };
+        let TokenProvider::Simple(tokens) = &self.tokens else { return None };
         let revision = self.revision.load(Ordering::Acquire);
         Some(Login { user: tokens.user(token)?, revision })
     }
 
-    /// Whose token it is.
+    /// Authenticates a token.
     pub(crate) fn recognise(&self, token: &str, auth: &Auth) -> Result<Login, Denied> {
         match &self.tokens {
             // Kept up to date by `observe`, so good for users and roles as they are now.
-            Provider::Simple(tokens) => match tokens.user(token) {
+            TokenProvider::Simple(tokens) => match tokens.user(token) {
                 Some(user) => Ok(Login { user, revision: auth.revision() }),
                 None => Err(Denied::InvalidToken),
             },
-            Provider::Jwt(jwt) => jwt.recognise(token),
-            Provider::None => Err(Denied::InvalidToken),
+            TokenProvider::Jwt(jwt) => jwt.verify(token),
+            TokenProvider::None => Err(Denied::InvalidToken),
         }
     }
 
-    /// Tokens die with the password or the user they were given for, and with the need to log in.
+    /// Invalidates a user's simple tokens when the user is deleted or the password changes, and all
+    /// of them when auth is disabled.
     pub(crate) fn observe(&self, commands: &[Command], outcomes: &[Outcome]) {
-        let Provider::Simple(tokens) = &self.tokens else { return };
+        let TokenProvider::Simple(tokens) = &self.tokens else { return };
         for (command, outcome) in commands.iter().zip(outcomes) {
             let Command::Auth(op) = command.parts().1 else { continue };
             if outcome.result.is_err() {

@@ -1,12 +1,11 @@
 //! Passwords: hashing and checking, which is slow on purpose.
 //!
-//! bcrypt takes tens of milliseconds of one core, so that who steals the hashes learns little. It
-//! runs on threads that may block, and no more of it at a time than there are cores: a storm of
-//! logins must not take the processor from everybody else. A bounded number may wait; beyond it a
-//! login is refused at once.
+//! bcrypt takes tens of milliseconds of one core, which protects stolen hashes. It runs on blocking
+//! threads, at most one per core: a storm of logins must not starve other requests. A bounded
+//! number may wait; beyond it a login is refused at once.
 //!
-//! A name that is not known is checked against a hash that no password fits, at the cost that new
-//! hashes have: both refusals take the same time.
+//! For an unknown user the password is hashed all the same, at the cost of new hashes, so that both
+//! refusals take the same time.
 
 use std::sync::Arc;
 
@@ -56,37 +55,37 @@ impl Passwords {
             return Err(PasswordError::TooLong);
         }
         let cost = self.cost;
-        let hashed = self.slowly(move || hash(&password, cost, salt)).await;
+        let hashed = self.run_blocking(move || hash(&password, cost, salt)).await;
         hashed.ok_or(PasswordError::Busy)
     }
 
-    /// Whether the password fits the hash; no hash stands for no user.
+    /// Checks a password against its hash; `None` stands for an unknown user.
     pub(super) async fn check(
         &self,
         password: String,
         hash: Option<PasswordHash>,
     ) -> Result<PasswordHash, Denied> {
         let cost = self.cost;
-        let checked = self.slowly(move || match hash {
-            Some(hash) if fits(&password, &hash) => Ok(hash),
+        let checked = self.run_blocking(move || match hash {
+            Some(hash) if verify(&password, &hash) => Ok(hash),
             Some(_) => Err(Denied::Failed),
             None => {
                 // The time is what counts, not the result.
-                let _nobodys = bcrypt::hash_with_salt(password, cost, [0; 16]);
+                let _unused = bcrypt::hash_with_salt(password, cost, [0; 16]);
                 Err(Denied::Failed)
             }
         });
         checked.await.unwrap_or(Err(Denied::Busy))
     }
 
-    /// Runs where it may take its time; nothing if too many wait.
-    async fn slowly<T: Send + 'static>(
+    /// Runs `work` on a blocking thread; `None` if too many are waiting.
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        let place = Arc::clone(&self.waiting).try_acquire_owned().ok()?;
-        let turn = Arc::clone(&self.running).acquire_owned().await.expect("never closed");
-        let held: (OwnedSemaphorePermit, OwnedSemaphorePermit) = (place, turn);
+        let queued = Arc::clone(&self.waiting).try_acquire_owned().ok()?;
+        let running = Arc::clone(&self.running).acquire_owned().await.expect("never closed");
+        let held: (OwnedSemaphorePermit, OwnedSemaphorePermit) = (queued, running);
         let done = tokio::task::spawn_blocking(move || {
             let _held = held;
             work()
@@ -101,8 +100,8 @@ fn hash(password: &str, cost: u32, salt: [u8; 16]) -> PasswordHash {
     PasswordHash(Bytes::from(parts.format_for_version(Version::TwoA)))
 }
 
-/// An empty or a foreign hash fits no password.
-fn fits(password: &str, hash: &PasswordHash) -> bool {
+/// An empty hash, or one that is not bcrypt's, matches no password.
+fn verify(password: &str, hash: &PasswordHash) -> bool {
     let text = std::str::from_utf8(&hash.0).unwrap_or_default();
     text.parse::<HashParts>().is_ok() && bcrypt::verify(password, text).unwrap_or(false)
 }
@@ -130,7 +129,7 @@ mod tests {
     fn hashes_of_etcd_fit() {
         let hash = "$2a$04$kuc5uYlETJM5Suojq00wnOwu.n2WugeKX1NP/88gImHm9ec8yz3a6";
         let hash = PasswordHash(Bytes::from_static(hash.as_bytes()));
-        assert!(fits("pw", &hash) && !fits("pv", &hash));
+        assert!(verify("pw", &hash) && !verify("pv", &hash));
     }
 
     #[tokio::test]

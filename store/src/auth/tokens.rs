@@ -1,12 +1,11 @@
-//! Simple tokens: sixteen random letters, and what the holder of one is called.
+//! Simple tokens: sixteen random letters that map to a user name.
 //!
-//! They live in the memory of the member that gave them out, and of those that it has told or that
-//! asked it. Who holds one that nobody knows any more logs in again. Each use prolongs a token's life by
-//! its time to live. Their number is bounded; the one that has the least time left makes room for a new
-//! one.
+//! A token is in the memory of the member that issued it, and of the members that were sent it or
+//! asked for it. A client whose token no member knows logs in again. Each use renews the token's
+//! TTL. Their number is bounded; the token closest to expiry is evicted for a new one.
 //!
-//! The letters are the secret. The number behind the dot is the log's position when the token was
-//! made, as in etcd, where a member that lags behind knows by it that it has to wait.
+//! The letters are the secret. The number behind the dot is the Raft index at which the token was
+//! issued, as in etcd: it tells a lagging member that it has to wait.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard};
@@ -21,36 +20,36 @@ const LENGTH: usize = 16;
 /// The tokens with a clock.
 pub(super) struct Tokens {
     table: Mutex<Table>,
-    zero: tokio::time::Instant,
+    epoch: tokio::time::Instant,
 }
 
 impl Tokens {
     pub(super) fn new(ttl: Duration) -> Self {
         Self {
-            table: Mutex::new(Table { ttl, most: TOKENS_MAX, by_token: HashMap::new() }),
-            zero: tokio::time::Instant::now(),
+            table: Mutex::new(Table { ttl, capacity: TOKENS_MAX, by_token: HashMap::new() }),
+            epoch: tokio::time::Instant::now(),
         }
     }
 
     fn table(&self) -> (MutexGuard<'_, Table>, Duration) {
-        (self.table.lock().expect("a panic under this lock ends the process"), self.zero.elapsed())
+        (self.table.lock().expect("a panic under this lock ends the process"), self.epoch.elapsed())
     }
 
     pub(super) fn assign(&self, user: String, index: u64, random: &Random) -> String {
         let letters = random.secret::<LENGTH>().map(|byte| usize::from(byte) % LETTERS.len());
         let letters = letters.map(|at| char::from(LETTERS[at]));
         let token = format!("{}.{index}", String::from_iter(letters));
-        self.learn(token.clone(), user);
+        self.insert(token.clone(), user);
         token
     }
 
-    /// Takes a token that another member has given out.
-    pub(super) fn learn(&self, token: String, user: String) {
+    /// Stores a token, also one that another member has issued.
+    pub(super) fn insert(&self, token: String, user: String) {
         let (mut table, now) = self.table();
         table.insert(token, user, now);
     }
 
-    /// Whose it is; being asked prolongs its life.
+    /// The token's user. The lookup renews its TTL.
     pub(super) fn user(&self, token: &str) -> Option<String> {
         let (mut table, now) = self.table();
         table.user(token, now)
@@ -71,39 +70,39 @@ impl Tokens {
 
 struct Entry {
     user: String,
-    /// Since the process's own zero.
-    dies: Duration,
+    /// Measured from [`Tokens::epoch`].
+    expires: Duration,
 }
 
-/// Tokens without a clock: whoever asks says what time it is.
+/// The tokens without a clock: the caller supplies the time.
 struct Table {
     ttl: Duration,
     /// How many there may be.
-    most: usize,
+    capacity: usize,
     by_token: HashMap<String, Entry>,
 }
 
 impl Table {
     fn insert(&mut self, token: String, user: String, now: Duration) {
-        if self.by_token.len() >= self.most {
-            self.by_token.retain(|_, entry| entry.dies > now);
+        if self.by_token.len() >= self.capacity {
+            self.by_token.retain(|_, entry| entry.expires > now);
         }
-        if self.by_token.len() >= self.most {
-            let first = self.by_token.iter().min_by_key(|(_, entry)| entry.dies);
+        if self.by_token.len() >= self.capacity {
+            let first = self.by_token.iter().min_by_key(|(_, entry)| entry.expires);
             if let Some(token) = first.map(|(token, _)| token.clone()) {
                 self.by_token.remove(&token);
             }
         }
-        self.by_token.insert(token, Entry { user, dies: now + self.ttl });
+        self.by_token.insert(token, Entry { user, expires: now + self.ttl });
     }
 
     fn user(&mut self, token: &str, now: Duration) -> Option<String> {
         let entry = self.by_token.get_mut(token)?;
-        if entry.dies <= now {
+        if entry.expires <= now {
             self.by_token.remove(token);
             return None;
         }
-        entry.dies = now + self.ttl;
+        entry.expires = now + self.ttl;
         Some(entry.user.clone())
     }
 }
@@ -114,8 +113,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn table(most: usize) -> Table {
-        Table { ttl: 10 * SECOND, most, by_token: HashMap::new() }
+    fn table(capacity: usize) -> Table {
+        Table { ttl: 10 * SECOND, capacity, by_token: HashMap::new() }
     }
 
     #[test]

@@ -1,12 +1,12 @@
 //! A connection whose small writes are gathered.
 //!
-//! `h2` hands over each DATA frame of more than some hundred bytes by itself, which is one system
-//! call for each answer. Whoever drives the connection knows better when a turn is over: it holds
-//! the output ([`Held::hold`]) while it answers all that has come, and lets it go in one piece
-//! ([`Held::release`]).
+//! `h2` writes each DATA frame of more than some hundred bytes by itself, which is one system call
+//! for each response. The connection's driver knows when a turn is over: it holds the output
+//! ([`GatherControl::hold`]) while it answers the requests that have arrived, and flushes it in one
+//! write ([`GatherControl::release`]).
 //!
-//! What is held is bounded: a writer that finds it full waits for the socket, as it would have
-//! without this. So is what one turn reads.
+//! The buffer is bounded: a writer that finds it full waits for the socket. The bytes read in one
+//! turn are bounded too.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -16,10 +16,11 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Output that is gathered before it goes out anyway: what one system call moves at a good price.
+/// Buffered output beyond this is written at once: a larger system call would save little.
 const GATHERED_MAX: usize = 64 << 10;
 
-/// What is read in one turn. `h2` makes requests of all it gets, each thirty times its size on the wire.
+/// Bytes read in one turn. `h2` parses all it gets into requests, each thirty times its size on the
+/// wire.
 const READ_MAX: usize = 256 << 10;
 
 /// What a connection keeps allocated while it has nothing to send.
@@ -29,35 +30,35 @@ const KEPT_BYTES: usize = 16 << 10;
 pub(super) struct Gather<T>(Arc<Mutex<Output<T>>>);
 
 /// The same connection as its driver sees it.
-pub(super) struct Held<T>(Arc<Mutex<Output<T>>>);
+pub(super) struct GatherControl<T>(Arc<Mutex<Output<T>>>);
 
 struct Output<T> {
     io: T,
     waiting: BytesMut,
     held: bool,
-    /// Nothing is read.
-    deaf: bool,
+    /// Reads return `Pending`.
+    paused: bool,
     /// Bytes read in this turn.
     read: usize,
 }
 
 /// Both ends of a connection.
-pub(super) fn gather<T>(io: T) -> (Gather<T>, Held<T>) {
+pub(super) fn gather<T>(io: T) -> (Gather<T>, GatherControl<T>) {
     let output = Arc::new(Mutex::new(Output {
         io,
         waiting: BytesMut::new(),
         held: false,
-        deaf: false,
+        paused: false,
         read: 0,
     }));
-    (Gather(Arc::clone(&output)), Held(output))
+    (Gather(Arc::clone(&output)), GatherControl(output))
 }
 
 fn lock<T>(output: &Mutex<T>) -> MutexGuard<'_, T> {
     output.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl<T: AsyncWrite + Unpin> Held<T> {
+impl<T: AsyncWrite + Unpin> GatherControl<T> {
     /// Begins a turn: gathers from now on.
     pub(super) fn hold(&self) {
         let mut output = lock(&self.0);
@@ -69,9 +70,9 @@ impl<T: AsyncWrite + Unpin> Held<T> {
         !lock(&self.0).waiting.is_empty()
     }
 
-    /// Reads nothing until told otherwise: there is nothing to read, as it seems above.
-    pub(super) fn ignore(&self, deaf: bool) {
-        lock(&self.0).deaf = deaf;
+    /// While paused, reads return `Pending` and register no waker.
+    pub(super) fn pause_reads(&self, paused: bool) {
+        lock(&self.0).paused = paused;
     }
 
     /// Sends what was gathered; nothing is held back any more, even if this has to wait.
@@ -112,8 +113,8 @@ impl<T: AsyncRead + Unpin> AsyncRead for Gather<T> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut output = lock(&self.0);
-        if output.deaf {
-            // Whoever drives the connection made it so, and knows when to look again.
+        if output.paused {
+            // The driver paused reads, and wakes the task when it resumes them.
             return Poll::Pending;
         }
         if output.read >= READ_MAX {
@@ -151,7 +152,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gather<T> {
         Poll::Ready(Ok(output.waiting.len() - before))
     }
 
-    /// So that frames come as they are, and are copied once.
+    /// Makes `h2` pass frames without joining them, so they are copied once.
     fn is_write_vectored(&self) -> bool {
         true
     }
@@ -210,9 +211,9 @@ mod tests {
         let (mut io, held) = gather(ours);
         theirs.write_all(b"a request").await.expect("room");
         let mut read = [0; 32];
-        held.ignore(true);
+        held.pause_reads(true);
         assert!(io.read(&mut read).now_or_never().is_none());
-        held.ignore(false);
+        held.pause_reads(false);
         assert_eq!(io.read(&mut read).await.expect("it is there"), 9);
     }
 

@@ -1,24 +1,24 @@
-//! One HTTP/2 connection: frames and flow control are the `h2` crate's, the turns are ours.
+//! One HTTP/2 connection: the `h2` crate does framing and flow control, this module schedules the
+//! work.
 //!
-//! A connection is one task. In each turn it takes the requests that have come, answers those that
-//! can be answered at once, sends the answers that others had to wait for, and then writes all of it
-//! with one system call:
+//! A connection is one task. In each turn (one poll of the task) it accepts the requests that have
+//! arrived, answers those that need no waiting, sends the responses that have become ready, and
+//! then writes all of it with one system call:
 //!
 //! ```text
 //! socket ─▶ h2 ─▶ requests ─▶ Router ─┬─ Unary: on this task ────────────┬─▶ h2 ─▶ Gather ─▶ socket
 //!                                     └─ Response: on a task of its own ─┘
 //! ```
 //!
-//! The calls that load is made of take the fast path: one message each way, no body that streams,
-//! nothing that keeps the task busy for long. One that has to wait (for the log) stays here too,
-//! and is polled again only when it is woken. Streams and everything rare run as tasks of the
-//! worker, so that a large answer does not hold up the requests beside it.
+//! Unary calls, the bulk of any load, take the fast path: one message each way, no streaming body,
+//! nothing that keeps the task busy for long. A call that waits for the Raft log stays on this task
+//! too, and is polled again only when it is woken. Streams and rare calls run as tasks of the
+//! worker, so that a large response does not hold up other requests.
 //!
-//! What a client was answered and does not take is kept for it, and bounded in three steps
-//! ([`Pressure`]).
+//! Responses that a client does not read are buffered, with three limits ([`Backpressure`]).
 //!
-//! A client's reset ends the work for it, quick or not: whoever works looks for it while it waits.
-//! A flood of resets ends the connection ([`Resets`]).
+//! RST_STREAM cancels a request on either path: its future polls for the reset while it waits. A
+//! flood of resets ends the connection ([`Resets`]).
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -39,11 +39,11 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::authority::RewriteAuthority;
-use super::gather::{Gather, Held, gather};
-use super::pressure::{Asked, Pressure};
+use super::gather::{Gather, GatherControl, gather};
+use super::keepalive::keepalive_timeout;
+use super::pressure::{Backpressure, Exchange};
 use super::resets::{RESET_STREAMS_MAX, Resets};
-use super::silence::silence;
-use super::{Door, Stopping};
+use super::{Dispatcher, Shutdown};
 use crate::metered::Heard;
 use crate::rpc::{Answering, Backlog, Piece, Reply};
 
@@ -58,24 +58,29 @@ const HEADERS_BYTES_MAX: u32 = 64 << 10;
 /// Streams reset because of the client's own errors; more end the connection.
 const ERROR_STREAMS_MAX: usize = 1024;
 
-/// Streams reset here that are remembered for a second: what their clients had sent by then is no
-/// error of theirs.
+/// How many locally reset streams are remembered for a while, so that frames already in flight on
+/// them do not count as errors of the client.
 const REFUSED_STREAMS_MAX: usize = 4096;
 
-/// Requests taken in one turn. Other connections of the worker get theirs then.
-const TAKEN_MAX: usize = 64;
+/// Requests accepted in one turn, before the worker's other connections get theirs.
+const ACCEPTED_MAX: usize = 64;
 
-/// Speaks HTTP/2 until the client leaves, the connection breaks, or it was told to stop and all
-/// requests are answered.
-pub(super) async fn serve<T>(io: T, door: Door, heard: Heard, stopping: Stopping) -> io::Result<()>
+/// Serves HTTP/2 until the client disconnects, the connection breaks, or a graceful shutdown has
+/// answered all requests.
+pub(super) async fn serve<T>(
+    io: T,
+    dispatcher: Dispatcher,
+    heard: Heard,
+    shutdown: Shutdown,
+) -> io::Result<()>
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let Stopping { tasks, stop } = stopping;
+    let Shutdown { tasks, stop } = shutdown;
     // Under `gather`, whose limits on reading then apply to the re-encoded, larger bytes.
     let (io, output) = gather(RewriteAuthority::new(io));
-    let connections = door.router.connections();
-    let shaking = Builder::new()
+    let connections = dispatcher.router.connections();
+    let handshake = Builder::new()
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_concurrent_streams(connections.max_concurrent_streams)
@@ -85,36 +90,36 @@ where
         .max_local_error_reset_streams(Some(ERROR_STREAMS_MAX))
         .handshake(io);
     let mut connection: Connection<_, Piece> = tokio::select! {
-        shaken = shaking => shaken.map_err(io::Error::other)?,
+        result = handshake => result.map_err(io::Error::other)?,
         () = stop.cancelled() => return Ok(()),
     };
     let waiting = FuturesUnordered::new();
     waiting.push(Waiting::Event(Box::pin(stopped(stop))));
     if let Some(interval) = connections.keepalive.interval {
         let pings = connection.ping_pong().expect("taken once");
-        let silent = silence(pings, interval, connections.keepalive.timeout, heard);
-        waiting.push(Waiting::Event(Box::pin(silent.map(|()| Event::Silent))));
+        let silent = keepalive_timeout(pings, interval, connections.keepalive.timeout, heard);
+        waiting.push(Waiting::Event(Box::pin(silent.map(|()| Event::KeepaliveTimeout))));
     }
-    let mut serving = Serving {
+    let mut driver = Driver {
         connection,
         output,
         waiting,
-        pressure: Pressure::default(),
+        pressure: Backpressure::default(),
         resets: Resets::default(),
-        door,
+        dispatcher,
         tasks,
         behind: false,
     };
-    poll_fn(|context| serving.poll(context)).await
+    poll_fn(|context| driver.poll(context)).await
 }
 
-struct Serving<T> {
+struct Driver<T> {
     connection: Connection<Gather<T>, Piece>,
-    output: Held<T>,
+    output: GatherControl<T>,
     waiting: FuturesUnordered<Waiting>,
-    pressure: Pressure,
+    pressure: Backpressure,
     resets: Resets,
-    door: Door,
+    dispatcher: Dispatcher,
     tasks: crate::tasks::Tasks,
     /// The last turn left requests in `h2`, which reads all that has come and queues without a bound.
     /// Nothing is read until they are taken.
@@ -127,14 +132,14 @@ enum Waiting {
     Event(BoxFuture<'static, Event>),
 }
 
-/// What has come of it.
+/// The result of a [`Waiting`] future.
 enum Event {
-    /// A call was answered, or nobody waits for the answer any more.
+    /// A call was answered or cancelled.
     Answered,
     /// No more requests are to be taken.
     Stop,
-    /// The client says nothing any more.
-    Silent,
+    /// The keepalive timed out.
+    KeepaliveTimeout,
 }
 
 impl Future for Waiting {
@@ -148,17 +153,17 @@ impl Future for Waiting {
     }
 }
 
-impl<T: AsyncRead + AsyncWrite + Unpin> Serving<T> {
+impl<T: AsyncRead + AsyncWrite + Unpin> Driver<T> {
     /// One turn, and its output.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let behind = std::mem::take(&mut self.behind);
-        let deaf = self.pressure.is_stuck(self.output.is_blocked());
-        self.output.ignore(deaf || behind);
+        let paused = self.pressure.must_pause_reads(self.output.is_blocked());
+        self.output.pause_reads(paused || behind);
         self.output.hold();
         let turn = self.turn(context);
         let sent = self.output.release(context);
-        if behind || (deaf && sent.is_ready()) {
-            // What came meanwhile has woken nobody.
+        if behind || (paused && sent.is_ready()) {
+            // Input that arrived while reads were paused registered no waker.
             context.waker().wake_by_ref();
         }
         match (turn, sent) {
@@ -172,14 +177,14 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Serving<T> {
             match event {
                 Event::Answered => {}
                 Event::Stop => self.connection.graceful_shutdown(),
-                Event::Silent => return Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
+                Event::KeepaliveTimeout => return Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
             }
         }
         self.resume(context);
-        // To ask for a request also moves what was answered on, from `h2` into the output.
-        for _ in 0..TAKEN_MAX {
+        // `poll_accept` also flushes queued responses from `h2` into the output.
+        for _ in 0..ACCEPTED_MAX {
             match ready!(self.connection.poll_accept(context)) {
-                Some(Ok(asked)) => self.take(asked, context),
+                Some(Ok(exchange)) => self.take(exchange, context),
                 Some(Err(error)) => return Poll::Ready(Err(io::Error::other(error))),
                 None => return Poll::Ready(Ok(())),
             }
@@ -189,35 +194,35 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Serving<T> {
         Poll::Pending
     }
 
-    /// Begins or parks a request, unless its client has given it up already.
-    fn take(&mut self, (request, mut respond): Asked, context: &mut Context<'_>) {
-        // Whoever waits with the request asks again, with a waker.
+    /// Starts or parks a request, unless the client has reset it already.
+    fn take(&mut self, (request, mut respond): Exchange, context: &mut Context<'_>) {
+        // No waker is needed: the request's future polls for a reset again.
         let reset = respond.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready();
         self.resets.count(reset);
         if self.resets.is_flood() {
             self.connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
-        } else if !reset && let Some(asked) = self.pressure.admit((request, respond), context) {
-            self.start(asked, context);
+        } else if !reset && let Some(exchange) = self.pressure.admit((request, respond), context) {
+            self.start(exchange, context);
         }
     }
 
-    /// Begins what was parked, while there is room.
+    /// Starts parked requests while the backlog has room.
     fn resume(&mut self, context: &mut Context<'_>) {
-        for _ in 0..TAKEN_MAX {
-            let Some(asked) = self.pressure.unpark(context) else { return };
-            self.start(asked, context);
+        for _ in 0..ACCEPTED_MAX {
+            let Some(exchange) = self.pressure.unpark(context) else { return };
+            self.start(exchange, context);
         }
         context.waker().wake_by_ref();
     }
 
-    fn start(&self, (request, respond): Asked, context: &mut Context<'_>) {
+    fn start(&self, (request, respond): Exchange, context: &mut Context<'_>) {
         let backlog = self.pressure.backlog().clone();
         let head_only = request.method() == Method::HEAD;
-        match self.door.answer(request.map(Upload), Some(&backlog)) {
+        match self.dispatcher.dispatch(request.map(RequestBody), Some(&backlog)) {
             Answering::Unary(reply) => {
                 let mut call = Call { reply, respond, backlog };
-                // With the waker of the whole connection: whatever wakes it first, the next turn
-                // polls the call with one of its own.
+                // The first poll uses the connection's waker. Whatever wakes the connection, the
+                // next turn polls the call with a waker of its own.
                 if Pin::new(&mut call).poll(context).is_pending() {
                     self.waiting.push(Waiting::Call(call));
                 }
@@ -229,7 +234,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Serving<T> {
     }
 }
 
-/// A quick call on its way.
+/// A unary call in progress.
 struct Call {
     reply: BoxFuture<'static, Reply>,
     respond: SendResponse<Piece>,
@@ -267,7 +272,7 @@ fn send_message(message: Piece, respond: &mut SendResponse<Piece>) -> Result<(),
     stream.send_trailers(trailers)
 }
 
-/// Any other answer, piece by piece as the client takes it; or its head, if that was asked for.
+/// Sends any other response as flow control allows; only its head for a HEAD request.
 async fn stream(
     response: BoxFuture<'static, Response<Body>>,
     head_only: bool,
@@ -280,7 +285,7 @@ async fn stream(
         _ = poll_fn(|context| respond.poll_reset(context)) => return,
     };
     if let Err(error) = send(response, head_only, &mut respond, &backlog).await {
-        // Clients that lose interest are everyday life.
+        // Clients cancel streams all the time.
         tracing::debug!(%error, "a stream ended early");
     }
 }
@@ -314,7 +319,7 @@ async fn send(
                     let last = body.is_end_stream();
                     let data = backlog.piece(data);
                     if data.has_remaining() {
-                        room(&mut stream).await?;
+                        wait_for_capacity(&mut stream).await?;
                     }
                     stream.send_data(data, last)?;
                     if last {
@@ -323,7 +328,7 @@ async fn send(
                 }
                 Err(frame) => {
                     if let Ok(trailers) = frame.into_trailers() {
-                        // What room was asked for and is not needed is for the others.
+                        // Return the reserved capacity to the other streams.
                         stream.reserve_capacity(0);
                         return stream.send_trailers(trailers);
                     }
@@ -339,9 +344,9 @@ async fn send(
     }
 }
 
-/// Waits until the client takes something of this stream. One byte is asked for: asking for all
-/// would keep the connection's window from the streams beside.
-async fn room(stream: &mut SendStream<Piece>) -> Result<(), h2::Error> {
+/// Waits until the stream has send capacity. It reserves one byte: reserving more would keep the
+/// connection's window from the other streams.
+async fn wait_for_capacity(stream: &mut SendStream<Piece>) -> Result<(), h2::Error> {
     stream.reserve_capacity(1);
     while stream.capacity() == 0 {
         match poll_fn(|context| stream.poll_capacity(context)).await {
@@ -353,9 +358,9 @@ async fn room(stream: &mut SendStream<Piece>) -> Result<(), h2::Error> {
 }
 
 /// The body of a request.
-pub(super) struct Upload(RecvStream);
+pub(super) struct RequestBody(RecvStream);
 
-impl http_body::Body for Upload {
+impl http_body::Body for RequestBody {
     type Data = Bytes;
     type Error = h2::Error;
 
@@ -374,7 +379,7 @@ impl http_body::Body for Upload {
             None => ready!(stream.poll_trailers(context)).map(|end| end.map(Frame::trailers)),
         };
         Poll::Ready(match next {
-            // The client needs no answer to the rest, and says so.
+            // RST_STREAM with NO_ERROR is an orderly end of the body.
             Err(error) if error.reason() == Some(Reason::NO_ERROR) => None,
             next => next.transpose(),
         })

@@ -1,5 +1,5 @@
-//! How a connection begins: by what it says first it is HTTP/2, or else HTTP/1, none of whose
-//! requests begins that way.
+//! Protocol detection: a connection that starts with the HTTP/2 preface is HTTP/2, any other
+//! HTTP/1. No HTTP/1 request starts that way.
 
 use std::io;
 use std::pin::Pin;
@@ -9,16 +9,16 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 
 use crate::pings::PREFACE;
 
-/// A connection with what was read of it put back.
-pub(super) struct Opened<T> {
+/// A connection that replays the bytes read for detection.
+pub(super) struct Sniffed<T> {
     io: T,
     read: [u8; PREFACE.len()],
     at: usize,
     until: usize,
 }
 
-impl<T: AsyncRead + Unpin> Opened<T> {
-    /// Reads until it is clear what the client speaks. An end of the connection is clear, too.
+impl<T: AsyncRead + Unpin> Sniffed<T> {
+    /// Reads until the bytes are the preface, differ from it, or end.
     pub(super) async fn read(mut io: T) -> io::Result<Self> {
         let (mut read, mut until) = ([0; PREFACE.len()], 0);
         while until < read.len() && PREFACE.starts_with(&read[..until]) {
@@ -34,13 +34,13 @@ impl<T: AsyncRead + Unpin> Opened<T> {
         self.read == *PREFACE
     }
 
-    /// Whether the client has left without a word.
-    pub(super) fn is_over(&self) -> bool {
+    /// Whether the client closed the connection without sending a byte.
+    pub(super) fn is_closed(&self) -> bool {
         self.until == 0
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Opened<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for Sniffed<T> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -57,7 +57,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Opened<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Opened<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for Sniffed<T> {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -97,12 +97,12 @@ mod tests {
     async fn opened(first: &[u8], second: &[u8]) -> (bool, bool, Vec<u8>) {
         let (ours, mut theirs) = tokio::io::duplex(1 << 10);
         theirs.write_all(first).await.expect("room");
-        let opening = tokio::spawn(Opened::read(ours));
+        let opening = tokio::spawn(Sniffed::read(ours));
         tokio::task::yield_now().await;
         theirs.write_all(second).await.expect("room");
         drop(theirs);
         let mut opened = opening.await.expect("does not panic").expect("a pipe");
-        let (http2, over) = (opened.is_http2(), opened.is_over());
+        let (http2, over) = (opened.is_http2(), opened.is_closed());
         let mut all = Vec::new();
         opened.read_to_end(&mut all).await.expect("a pipe");
         (http2, over, all)

@@ -1,10 +1,10 @@
-//! How much a client may be owed on one HTTP/2 connection, and what stops when it does not take it.
+//! Backpressure on one HTTP/2 connection whose client does not read its responses.
 //!
 //! | what is bounded | what fills it | beyond the bound | until |
 //! |---|---|---|---|
-//! | answers ([`Backlog`]) | answers that the client has not taken | requests are still read, for its word that it takes more comes between them, and are parked | it takes some |
-//! | parked requests | those | they are refused by HTTP/2's word for "not begun" | some have begun, in their order |
-//! | requests on a blocked socket | all that come while the socket takes nothing: an answer may be nothing but headers, which count nowhere else | nothing is read from the client | the socket has taken all |
+//! | responses ([`Backlog`]) | responses that the client has not read | requests are parked; reading goes on, because WINDOW_UPDATE frames come between them | the client reads some |
+//! | parked requests | the row above | requests are reset with REFUSED_STREAM | some have started, in order |
+//! | requests on a blocked socket | all that come while the socket takes nothing: a response may be nothing but headers, which count nowhere else | nothing is read from the client | the socket has taken all |
 
 use std::collections::VecDeque;
 use std::task::Context;
@@ -17,41 +17,45 @@ use tokio::time::Instant;
 use crate::limits::{QUEUED_REQUEST_BYTES_MAX, UNSENT_CALLS_MAX};
 use crate::rpc::{Backlog, Piece, ReceivedAt};
 
-/// A request, and the way to answer it.
-pub(super) type Asked = (Request<RecvStream>, SendResponse<Piece>);
+/// A request and the handle for its response.
+pub(super) type Exchange = (Request<RecvStream>, SendResponse<Piece>);
 
-/// What a connection's client has not taken.
+/// The unread responses and parked requests of one connection.
 #[derive(Default)]
-pub(super) struct Pressure {
+pub(super) struct Backpressure {
     backlog: Backlog,
-    parked: VecDeque<Asked>,
+    parked: VecDeque<Exchange>,
     parked_bytes: usize,
-    /// Requests taken since the socket took all that was sent.
+    /// Requests accepted since the socket last took all output.
     unsent: usize,
 }
 
-impl Pressure {
+impl Backpressure {
     pub(super) fn backlog(&self) -> &Backlog {
         &self.backlog
     }
 
     /// Whether the client has to read before anything is read from it.
-    pub(super) fn is_stuck(&mut self, socket_blocked: bool) -> bool {
+    pub(super) fn must_pause_reads(&mut self, socket_blocked: bool) -> bool {
         if !socket_blocked {
             self.unsent = 0;
         }
         self.unsent > UNSENT_CALLS_MAX
     }
 
-    /// Takes a request, and gives it back if it may begin now.
-    pub(super) fn admit(&mut self, asked: Asked, context: &mut Context<'_>) -> Option<Asked> {
+    /// Returns the request if it may start now; otherwise parks or refuses it.
+    pub(super) fn admit(
+        &mut self,
+        exchange: Exchange,
+        context: &mut Context<'_>,
+    ) -> Option<Exchange> {
         self.unsent += 1;
         if self.parked.is_empty() && !self.backlog.is_crowded() {
-            return Some(asked);
+            return Some(exchange);
         }
-        self.park(asked);
+        self.park(exchange);
         self.backlog.wake(context.waker());
-        // There may have been room again before anybody was to be woken.
+        // The backlog may have drained before the waker was registered.
         if !self.backlog.is_crowded() {
             context.waker().wake_by_ref();
         }
@@ -59,7 +63,7 @@ impl Pressure {
     }
 
     /// The next parked request, if there is room for it; otherwise the context is woken when there is.
-    pub(super) fn unpark(&mut self, context: &mut Context<'_>) -> Option<Asked> {
+    pub(super) fn unpark(&mut self, context: &mut Context<'_>) -> Option<Exchange> {
         while !self.parked.is_empty() {
             self.backlog.wake(context.waker());
             if self.backlog.is_crowded() {
@@ -75,8 +79,8 @@ impl Pressure {
         None
     }
 
-    /// Parks a request or, if there are too many, tells the client that it was not begun.
-    fn park(&mut self, (mut request, mut respond): Asked) {
+    /// Parks a request or, if there are too many, resets it with REFUSED_STREAM.
+    fn park(&mut self, (mut request, mut respond): Exchange) {
         let bytes = bytes(&request);
         if self.parked_bytes + bytes > QUEUED_REQUEST_BYTES_MAX {
             return respond.send_reset(Reason::REFUSED_STREAM);
@@ -87,11 +91,11 @@ impl Pressure {
     }
 }
 
-/// What a parked request takes here and in `h2`: its headers, and a share beside them. Its body is
-/// bounded by the window of the connection.
+/// The memory of a parked request, here and in `h2`: its headers and a fixed overhead. Its body is
+/// bounded by the connection's window.
 fn bytes(request: &Request<RecvStream>) -> usize {
-    const SHARE: usize = 1024;
+    const OVERHEAD: usize = 1024;
     let headers = request.headers().iter();
     let headers = headers.map(|(name, value)| name.as_str().len() + value.len());
-    SHARE + request.uri().path().len() + headers.sum::<usize>()
+    OVERHEAD + request.uri().path().len() + headers.sum::<usize>()
 }

@@ -1,20 +1,19 @@
-//! Clients that ping too often, and how they are told to stop.
+//! gRPC's keepalive enforcement policy: disconnects clients that ping too often.
 //!
-//! A client may ask over HTTP/2 whether its server lives. One that asks all the time keeps radios,
-//! balancers and servers awake for nothing, so gRPC has a rule, and clients are written against it:
-//! who breaks it is told `too_many_pings` and loses the connection, and a well-made client then asks
-//! half as often. The rule, as grpc-go keeps it for etcd:
+//! A client may check with HTTP/2 PINGs that its server lives. Constant pings keep radios,
+//! balancers and servers awake for nothing, so gRPC has a rule that clients are written against: a
+//! client that breaks it gets GOAWAY with `too_many_pings`, and a well-made one then pings half as
+//! often. The rule, as grpc-go enforces it for etcd:
 //!
 //! - A ping is a *strike* if the one before it was less than `--grpc-keepalive-min-time` ago; while
 //!   no call is open, if it was less than two hours ago.
-//! - Answering a call forgives: the first ping after a header or a piece of data was sent is none,
-//!   and clears the strikes before it. Clients measure their bandwidth that way.
+//! - The first ping after the server has sent HEADERS or DATA is no strike, and clears earlier
+//!   strikes. Clients measure their bandwidth that way.
 //! - The third strike ends the connection.
 //!
-//! The HTTP/2 library answers pings by itself and tells nobody. But pings, and all else that the
-//! rule needs, can be read from the heads of the frames ([`frames`]), so [`PingLimiter`] is shown all
-//! bytes of a connection and knows nothing of who speaks HTTP/2 above it. Pure: the time comes in.
-//! [`watched`] is the connection that shows them to it.
+//! `h2` acknowledges pings by itself and does not report them. But all that the rule needs is in
+//! the frame headers ([`frames`]), so [`PingLimiter`] is shown all bytes of a connection, under
+//! `h2`. It is pure: the caller supplies the time. [`watched`] connects it to a transport.
 
 mod frames;
 pub(crate) mod watched;
@@ -24,9 +23,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use self::frames::{Follower, Head, Kind};
+use self::frames::{FrameHeader, FrameScanner, Kind};
 
-/// How HTTP/2 begins; what begins otherwise is left alone.
+/// The HTTP/2 client preface. Connections that start otherwise are not limited.
 pub(crate) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// The strikes that are overlooked.
@@ -35,18 +34,18 @@ const STRIKES_MAX: u8 = 2;
 /// How often a client may ping that has no call open.
 const MIN_TIME_IDLE: Duration = Duration::from_secs(2 * 60 * 60);
 
-/// What the client is told, beside the code.
+/// The debug data of the GOAWAY frame.
 const REASON: &[u8; 14] = b"too_many_pings";
 
 /// HTTP/2's code for "you do too much of this".
 const ENHANCE_YOUR_CALM: u32 = 0xb;
 
-/// What is known of one connection.
+/// The ping strikes and open streams of one connection.
 #[derive(Debug)]
 pub(crate) struct PingLimiter {
     min_time: Duration,
     incoming: Incoming,
-    outgoing: Follower,
+    outgoing: FrameScanner,
     /// Calls that are open. As many as the HTTP/2 library above has streams, which it bounds.
     open: BTreeSet<u32>,
     /// The newest call; clients count upwards.
@@ -59,10 +58,10 @@ pub(crate) struct PingLimiter {
 
 #[derive(Debug)]
 enum Incoming {
-    /// So many bytes were HTTP/2's preface.
+    /// This many bytes of the preface have been received.
     Preface(usize),
-    Frames(Follower),
-    /// It is something else.
+    Frames(FrameScanner),
+    /// The connection is not HTTP/2.
     Other,
 }
 
@@ -70,20 +69,20 @@ enum Incoming {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// Nothing.
-    Fine,
+    Allow,
     /// End it with this frame.
-    TooManyPings([u8; PingLimiter::FAREWELL_BYTES]),
+    TooManyPings([u8; PingLimiter::GOAWAY_BYTES]),
 }
 
 impl PingLimiter {
-    /// The head, the newest call, the code, the reason.
-    const FAREWELL_BYTES: usize = Head::BYTES + 4 + 4 + REASON.len();
+    /// The frame header, the last stream id, the error code, the debug data.
+    const GOAWAY_BYTES: usize = FrameHeader::BYTES + 4 + 4 + REASON.len();
 
     pub(crate) fn new(min_time: Duration) -> Self {
         Self {
             min_time,
             incoming: Incoming::Preface(0),
-            outgoing: Follower::default(),
+            outgoing: FrameScanner::default(),
             open: BTreeSet::new(),
             newest: 0,
             strikes: 0,
@@ -94,10 +93,10 @@ impl PingLimiter {
 
     /// Looks at what the client sent. The time is asked for at pings only.
     pub(crate) fn received(&mut self, bytes: &[u8], now: impl Fn() -> Instant) -> Verdict {
-        let mut bytes = self.greet(bytes);
+        let mut bytes = self.skip_preface(bytes);
         loop {
-            let Incoming::Frames(follower) = &mut self.incoming else { return Verdict::Fine };
-            let Some(head) = follower.next(&mut bytes) else { return Verdict::Fine };
+            let Incoming::Frames(scanner) = &mut self.incoming else { return Verdict::Allow };
+            let Some(head) = scanner.next(&mut bytes) else { return Verdict::Allow };
             match head.kind {
                 Kind::Headers if head.stream > self.newest => {
                     self.newest = head.stream;
@@ -109,7 +108,7 @@ impl PingLimiter {
                 Kind::Ping if !head.is_ack() => {
                     self.ping(now());
                     if self.strikes > STRIKES_MAX {
-                        return Verdict::TooManyPings(self.farewell());
+                        return Verdict::TooManyPings(self.goaway());
                     }
                 }
                 Kind::Ping | Kind::Headers | Kind::Data | Kind::Other => {}
@@ -138,14 +137,14 @@ impl PingLimiter {
         }
     }
 
-    /// How much of what is being sent belongs to a frame that has begun; at zero another may begin.
-    /// A frame whose head is not complete counts up to there.
+    /// The bytes still to send of the current outgoing frame, or of its header if that is
+    /// incomplete. At zero another frame may begin.
     pub(crate) fn unfinished(&self) -> usize {
         self.outgoing.unfinished()
     }
 
     /// Takes what belongs to the preface and returns the rest.
-    fn greet<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
+    fn skip_preface<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
         let Incoming::Preface(known) = &mut self.incoming else { return bytes };
         let expected = &PREFACE[*known..];
         let length = expected.len().min(bytes.len());
@@ -156,7 +155,7 @@ impl PingLimiter {
         }
         *known += length;
         if *known == PREFACE.len() {
-            self.incoming = Incoming::Frames(Follower::default());
+            self.incoming = Incoming::Frames(FrameScanner::default());
         }
         rest
     }
@@ -173,12 +172,12 @@ impl PingLimiter {
         }
     }
 
-    /// GOAWAY, with the newest call: all of them were looked at.
-    fn farewell(&self) -> [u8; Self::FAREWELL_BYTES] {
+    /// The GOAWAY frame. It names the newest stream, because all streams were processed.
+    fn goaway(&self) -> [u8; Self::GOAWAY_BYTES] {
         const PAYLOAD: u8 = 22;
         const GOAWAY: u8 = 7;
-        const { assert!(Head::BYTES + PAYLOAD as usize == Self::FAREWELL_BYTES) };
-        let mut frame = [0; Self::FAREWELL_BYTES];
+        const { assert!(FrameHeader::BYTES + PAYLOAD as usize == Self::GOAWAY_BYTES) };
+        let mut frame = [0; Self::GOAWAY_BYTES];
         frame[2] = PAYLOAD;
         frame[3] = GOAWAY;
         frame[9..13].copy_from_slice(&self.newest.to_be_bytes());

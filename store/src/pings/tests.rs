@@ -39,7 +39,7 @@ impl Session {
 
     /// Whether the client may stay after this.
     fn hears(&mut self, bytes: &[u8]) -> bool {
-        self.limiter.received(bytes, || self.now) == Verdict::Fine
+        self.limiter.received(bytes, || self.now) == Verdict::Allow
     }
 
     /// How many pings, so far apart, until the client is sent away; at most ten.
@@ -137,11 +137,11 @@ async fn bytes_come_in_any_pieces() {
         limiter.answered = false;
         let mut pieces = said.chunks(size);
         let verdict = pieces.find_map(|piece| match limiter.received(piece, || now) {
-            Verdict::Fine => None,
-            Verdict::TooManyPings(farewell) => Some(farewell),
+            Verdict::Allow => None,
+            Verdict::TooManyPings(goaway) => Some(goaway),
         });
-        let farewell = verdict.unwrap_or_else(|| panic!("in pieces of {size}"));
-        assert_eq!(farewell, *b"\0\0\x16\x07\0\0\0\0\0\0\0\0\x01\0\0\0\x0btoo_many_pings");
+        let goaway = verdict.unwrap_or_else(|| panic!("in pieces of {size}"));
+        assert_eq!(goaway, *b"\0\0\x16\x07\0\0\0\0\0\0\0\0\x01\0\0\0\x0btoo_many_pings");
         assert!(pieces.map(<[u8]>::len).sum::<usize>() <= 8, "known by the head of the last ping");
     }
 }
@@ -170,7 +170,7 @@ async fn other_protocols_are_left_alone() {
             let mut limiter = PingLimiter::new(MIN_TIME);
             let said = [greeting, &ping().repeat(10)].concat();
             for piece in said.chunks(size) {
-                assert_eq!(limiter.received(piece, Instant::now), Verdict::Fine);
+                assert_eq!(limiter.received(piece, Instant::now), Verdict::Allow);
             }
             limiter.sent(b"HTTP/1.1 200 OK\r\n");
             assert!(limiter.open.is_empty() && !limiter.answered);

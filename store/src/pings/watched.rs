@@ -1,10 +1,9 @@
-//! A connection whose pings are counted, and which says goodbye to a client that sends too many.
+//! A transport that counts pings, and sends GOAWAY to a client that sends too many.
 //!
-//! All bytes pass unchanged. When the rule is broken, nothing more is taken from either side: the
-//! frame that is being sent is brought to its end, the farewell follows it, and the sending half is
-//! closed. What the client still sends is read and thrown away until it has hung up too, or a second
-//! has passed: a socket that is closed with unread bytes resets the connection, and the farewell
-//! would be lost with it. To the HTTP/2 library above it looks as if the client had gone.
+//! All bytes pass unchanged until the limit is broken. Then the outgoing frame is completed, GOAWAY
+//! follows it, and the write half is closed. Further input is discarded until the client closes
+//! too, or a second has passed: closing a socket with unread bytes resets the connection, and the
+//! GOAWAY would be lost. `h2` sees an end of file.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -17,37 +16,37 @@ use tokio::time::{Instant, Sleep};
 
 use super::{PingLimiter, Verdict};
 
-/// How long the client has to take the farewell and hang up.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long the client has to read the GOAWAY and close.
+const LINGER: Duration = Duration::from_secs(1);
 
-/// The connection.
-pub(crate) struct Watched<T> {
+/// A transport whose bytes are shown to a [`PingLimiter`].
+pub(crate) struct PingLimited<T> {
     io: T,
-    /// `None`: nobody counts.
+    /// `None` if pings are not limited.
     limiter: Option<PingLimiter>,
-    leaving: Option<Leaving>,
+    closing: Option<Closing>,
 }
 
-/// The end of a connection.
-struct Leaving {
-    farewell: [u8; PingLimiter::FAREWELL_BYTES],
-    /// So much of it is sent.
+/// The state of a connection that is closed for too many pings.
+struct Closing {
+    goaway: [u8; PingLimiter::GOAWAY_BYTES],
+    /// How many bytes of it are sent.
     sent: usize,
     /// Our half is closed.
     closed: bool,
-    /// When nobody waits any longer.
+    /// When the connection ends even if the client has not closed.
     deadline: Pin<Box<Sleep>>,
 }
 
-impl<T> Watched<T> {
-    /// Pings are counted if they may not come more often than every `min_time`.
+impl<T> PingLimited<T> {
+    /// `min_time` is the least time between pings; `None` turns the limit off.
     pub(crate) fn new(io: T, min_time: Option<Duration>) -> Self {
-        Self { io, limiter: min_time.map(PingLimiter::new), leaving: None }
+        Self { io, limiter: min_time.map(PingLimiter::new), closing: None }
     }
 
     /// How many bytes may be sent of `length`.
     fn allowed(&self, length: usize) -> usize {
-        match (&self.leaving, &self.limiter) {
+        match (&self.closing, &self.limiter) {
             (Some(_), Some(limiter)) => limiter.unfinished().min(length),
             _ => length,
         }
@@ -59,28 +58,29 @@ impl<T> Watched<T> {
         }
     }
 
-    /// Whether the last frame of the library's is out, so that the rest is said here.
-    fn has_the_word(&self) -> bool {
-        self.leaving.is_some()
+    /// Whether the connection is closing and the last frame of `h2` is complete, so that GOAWAY may
+    /// follow.
+    fn is_goaway_due(&self) -> bool {
+        self.closing.is_some()
             && self.limiter.as_ref().is_none_or(|limiter| limiter.unfinished() == 0)
     }
 }
 
-impl<T: AsyncRead + AsyncWrite + Unpin> Watched<T> {
-    /// Says goodbye, and is ready when the connection is over.
-    fn poll_leave(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let has_the_word = self.has_the_word();
-        let Some(leaving) = &mut self.leaving else { return Poll::Pending };
-        if leaving.deadline.as_mut().poll(context).is_ready() {
+impl<T: AsyncRead + AsyncWrite + Unpin> PingLimited<T> {
+    /// Sends GOAWAY and drains the input; ready when the connection is over.
+    fn poll_close(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let is_goaway_due = self.is_goaway_due();
+        let Some(closing) = &mut self.closing else { return Poll::Pending };
+        if closing.deadline.as_mut().poll(context).is_ready() {
             return Poll::Ready(());
         }
-        if !has_the_word {
+        if !is_goaway_due {
             return Poll::Pending;
         }
-        if !leaving.closed && ready!(leaving.poll_say(&mut self.io, context)).is_err() {
+        if !closing.closed && ready!(closing.poll_send_goaway(&mut self.io, context)).is_err() {
             return Poll::Ready(());
         }
-        leaving.closed = true;
+        closing.closed = true;
         let mut rest = [MaybeUninit::uninit(); 1024];
         loop {
             let mut rest = ReadBuf::uninit(&mut rest);
@@ -91,7 +91,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Watched<T> {
         }
     }
 
-    /// Sends what `send` sends, of `length` bytes at most; says goodbye instead once that is due.
+    /// Writes through `send`. While closing, only completes the current frame and discards the
+    /// rest.
     fn poll_send(
         &mut self,
         context: &mut Context<'_>,
@@ -99,11 +100,11 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Watched<T> {
         send: impl FnOnce(Pin<&mut T>, &mut Context<'_>) -> Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
         let total = pieces.iter().map(|piece| piece.len()).sum();
-        if self.has_the_word() {
+        if self.is_goaway_due() {
             // Nobody will read it.
             return Poll::Ready(Ok(total));
         }
-        let sent = match self.leaving {
+        let sent = match self.closing {
             None => ready!(send(Pin::new(&mut self.io), context))?,
             Some(_) => {
                 let Some(piece) = pieces.iter().find(|piece| !piece.is_empty()) else {
@@ -119,26 +120,26 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Watched<T> {
             self.sent(&piece[..length]);
             left -= length;
         }
-        if self.has_the_word() {
-            // The reading side goes on with it.
+        if self.is_goaway_due() {
+            // `poll_read` sends the GOAWAY.
             context.waker().wake_by_ref();
         }
         Poll::Ready(Ok(sent))
     }
 }
 
-impl Leaving {
-    fn new(farewell: [u8; PingLimiter::FAREWELL_BYTES]) -> Self {
-        let deadline = Box::pin(tokio::time::sleep(PATIENCE));
-        Self { farewell, sent: 0, closed: false, deadline }
+impl Closing {
+    fn new(goaway: [u8; PingLimiter::GOAWAY_BYTES]) -> Self {
+        let deadline = Box::pin(tokio::time::sleep(LINGER));
+        Self { goaway, sent: 0, closed: false, deadline }
     }
 
-    fn poll_say<T: AsyncWrite + Unpin>(
+    fn poll_send_goaway<T: AsyncWrite + Unpin>(
         &mut self,
         io: &mut T,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
-        while let rest @ [_, ..] = &self.farewell[self.sent..] {
+        while let rest @ [_, ..] = &self.goaway[self.sent..] {
             match ready!(Pin::new(&mut *io).poll_write(context, rest))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 written => self.sent += written,
@@ -148,30 +149,30 @@ impl Leaving {
     }
 }
 
-impl<T: AsyncRead + AsyncWrite + Unpin> AsyncRead for Watched<T> {
+impl<T: AsyncRead + AsyncWrite + Unpin> AsyncRead for PingLimited<T> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.leaving.is_some() {
-            return this.poll_leave(context).map(Ok);
+        if this.closing.is_some() {
+            return this.poll_close(context).map(Ok);
         }
         let before = buffer.filled().len();
         ready!(Pin::new(&mut this.io).poll_read(context, buffer))?;
         if let Some(limiter) = &mut this.limiter
-            && let Verdict::TooManyPings(farewell) =
+            && let Verdict::TooManyPings(goaway) =
                 limiter.received(&buffer.filled()[before..], Instant::now)
         {
             tracing::warn!("a client pings too often and is sent away");
-            this.leaving = Some(Leaving::new(farewell));
+            this.closing = Some(Closing::new(goaway));
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<T> {
+impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for PingLimited<T> {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -197,7 +198,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<T> {
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.leaving.as_ref().is_some_and(|leaving| leaving.closed) {
+        if this.closing.as_ref().is_some_and(|closing| closing.closed) {
             return Poll::Ready(Ok(()));
         }
         Pin::new(&mut this.io).poll_flush(context)
@@ -205,7 +206,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<T> {
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.leaving.as_ref().is_some_and(|leaving| leaving.closed) {
+        if this.closing.as_ref().is_some_and(|closing| closing.closed) {
             return Poll::Ready(Ok(()));
         }
         Pin::new(&mut this.io).poll_shutdown(context)
@@ -220,13 +221,13 @@ mod tests {
     use super::super::tests::{frame, ping};
     use super::*;
 
-    fn pair() -> (DuplexStream, Watched<DuplexStream>) {
+    fn pair() -> (DuplexStream, PingLimited<DuplexStream>) {
         let (client, server) = tokio::io::duplex(64 << 10);
-        (client, Watched::new(server, Some(Duration::from_secs(5))))
+        (client, PingLimited::new(server, Some(Duration::from_secs(5))))
     }
 
     /// Sends the preface and four pings, and has the server read them.
-    async fn annoy(client: &mut DuplexStream, server: &mut Watched<DuplexStream>) {
+    async fn annoy(client: &mut DuplexStream, server: &mut PingLimited<DuplexStream>) {
         let pings = [PREFACE.as_slice(), &ping().repeat(4)].concat();
         client.write_all(&pings).await.expect("there is room");
         let mut read = vec![0; pings.len()];
@@ -255,10 +256,10 @@ mod tests {
         };
         let (ended, said) = tokio::join!(server.read(&mut one), listening);
         assert_eq!(ended.expect("an end and no error"), 0);
-        let (sent, farewell) = said.split_at(data.len());
+        let (sent, goaway) = said.split_at(data.len());
         assert_eq!(sent, data);
-        assert_eq!(&farewell[..9], [0, 0, 22, 7, 0, 0, 0, 0, 0]);
-        assert!(farewell.ends_with(b"\x00\x00\x00\x0btoo_many_pings"));
+        assert_eq!(&goaway[..9], [0, 0, 22, 7, 0, 0, 0, 0, 0]);
+        assert!(goaway.ends_with(b"\x00\x00\x00\x0btoo_many_pings"));
     }
 
     /// Goal: a client that hangs up is not waited for, one that does not is, for a second.
@@ -280,7 +281,7 @@ mod tests {
     #[tokio::test]
     async fn an_unwatched_connection_is_left_alone() {
         let (mut client, server) = tokio::io::duplex(64 << 10);
-        let mut server = Watched::new(server, None);
+        let mut server = PingLimited::new(server, None);
         annoy(&mut client, &mut server).await;
         annoy(&mut client, &mut server).await;
         server.write_all(b"still here").await.expect("there is room");

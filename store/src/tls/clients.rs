@@ -1,5 +1,5 @@
-//! Which clients' certificates are taken: signed by the bundle, in date and made for clients
-//! (webpki's part), not revoked, and good for one of the listed names (ours).
+//! Verifies client certificates. webpki checks the chain to the CA bundle, the validity period and
+//! the key usage; this module checks revocation and the allowed names.
 //!
 //! Revocation is checked here and not by webpki, which takes only lists of version 2 signed by a
 //! certificate's own issuer; `openssl ca` writes version 1 unless told otherwise, and etcd reads
@@ -28,10 +28,10 @@ use x509_parser::prelude::FromDer;
 use x509_parser::time::ASN1Time;
 
 use super::read::{self, Revoked};
-use super::{PeerCertificate, TlsError, unfit};
+use super::{PeerCertificate, TlsError, unusable};
 use crate::config::{PeerRules, TlsConfig};
 
-/// The rules for clients, from the bundle and what goes with it.
+/// The verifier of client certificates, from the CA bundle, the CRL and the allowed names.
 pub(super) fn verifier(
     config: &TlsConfig,
     rules: &PeerRules,
@@ -41,34 +41,34 @@ pub(super) fn verifier(
     let mut roots = RootCertStore::empty();
     let bundle = read::certificates(ca)?;
     for certificate in &bundle {
-        roots.add(certificate.clone()).map_err(|error| unfit(ca, error))?;
+        roots.add(certificate.clone()).map_err(|error| unusable(ca, error))?;
     }
     let algorithms = provider.signature_verification_algorithms;
     let chain = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
         .build()
-        .map_err(|error| unfit(ca, error))?;
+        .map_err(|error| unusable(ca, error))?;
     let revoked = match &config.client_crl_file {
         Some(file) => read::revoked(file)?,
         None => Revoked::new(),
     };
-    let names = Names::allowed(config, rules)?;
-    Ok(Arc::new(Clients { chain, algorithms, bundle, revoked, names }))
+    let names = AllowedNames::allowed(config, rules)?;
+    Ok(Arc::new(ClientVerifier { chain, algorithms, bundle, revoked, names }))
 }
 
-/// What a certificate may be called.
+/// The host names and common names that a certificate is allowed to have.
 #[derive(Debug)]
-pub(super) struct Names {
+pub(super) struct AllowedNames {
     /// One of these must be covered, if there are any.
     hosts: Vec<ServerName<'static>>,
     /// The same for its common name.
     common: Vec<String>,
 }
 
-impl Names {
+impl AllowedNames {
     pub(super) fn allowed(config: &TlsConfig, rules: &PeerRules) -> Result<Self, TlsError> {
         let hosts = config.client_names.iter().map(|name| {
             ServerName::try_from(name.clone()).map_err(|_| {
-                unfit(Path::new("allowed host names"), format!("{name:?} is no host name"))
+                unusable(Path::new("allowed host names"), format!("{name:?} is no host name"))
             })
         });
         let (hosts, common) = (hosts.collect::<Result<_, _>>()?, rules.common_names.clone());
@@ -91,18 +91,18 @@ impl Names {
 }
 
 #[derive(Debug)]
-struct Clients {
+struct ClientVerifier {
     chain: Arc<dyn ClientCertVerifier>,
-    /// By which signatures may be made.
+    /// The accepted signature algorithms.
     algorithms: WebPkiSupportedAlgorithms,
     bundle: Vec<CertificateDer<'static>>,
     revoked: Revoked,
-    names: Names,
+    names: AllowedNames,
 }
 
-impl Clients {
-    /// Judges a certificate by the authorities of the bundle.
-    fn vouched_for(
+impl ClientVerifier {
+    /// Verifies that a CA of the bundle has issued the certificate.
+    fn verify_chain(
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
@@ -124,8 +124,9 @@ impl Clients {
     }
 }
 
-/// Judges a certificate that is in the bundle: nobody has to vouch for it.
-pub(super) fn is_sound_anchor(
+/// Whether the certificate is itself in the bundle, within its validity period, and made for this
+/// use.
+pub(super) fn is_valid_anchor(
     bundle: &[CertificateDer<'_>],
     certificate: &CertificateDer<'_>,
     now: UnixTime,
@@ -144,7 +145,7 @@ fn asn1_time(time: UnixTime) -> Option<ASN1Time> {
     ASN1Time::from_timestamp(i64::try_from(time.as_secs()).ok()?).ok()
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.chain.root_hint_subjects()
     }
@@ -155,11 +156,11 @@ impl ClientCertVerifier for Clients {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = match self.vouched_for(end_entity, intermediates, now) {
-            Err(_) if is_sound_anchor(&self.bundle, end_entity, now, |usage| usage.client_auth) => {
+        let verified = match self.verify_chain(end_entity, intermediates, now) {
+            Err(_) if is_valid_anchor(&self.bundle, end_entity, now, |usage| usage.client_auth) => {
                 ClientCertVerified::assertion()
             }
-            judged => judged?,
+            result => result?,
         };
         if !self.revoked.is_empty() {
             for certificate in std::iter::once(end_entity).chain(intermediates) {

@@ -1,13 +1,12 @@
-//! TLS: one set of rules for every place that clients reach by `https` or `unixs`, and one for those of
-//! the other members, who are also connected to by it ([`outgoing`]).
+//! TLS: one configuration for all client listeners (`https`, `unixs`), and one for peer listeners
+//! and for connections to peers ([`outgoing`]).
 //!
-//! Certificates are renewed, authorities replaced and certificates revoked while a store runs for
-//! months. So nothing is read once and kept: before each handshake the files are looked at (a few
-//! `stat` calls), and when one has changed all are read again and a new rustls configuration takes
-//! the place of the old. Files that do not fit together, as happens in the middle of a renewal,
-//! leave the old one in place and are told once. A new configuration also begins with no sessions
-//! to resume, and with client certificates none are resumed at all: a client that was revoked must
-//! not come back by a ticket.
+//! Certificates are renewed, CAs replaced and certificates revoked while a store runs for months.
+//! So the files are checked before each handshake (a few `stat` calls), and when one has changed
+//! all are reloaded into a new rustls configuration. Files that do not match, as in the middle of a
+//! renewal, leave the old configuration in place and are logged once. A new configuration has no
+//! sessions to resume, and with client certificates resumption is off: a revoked client must not
+//! come back with a ticket.
 //!
 //! The ring provider is named here instead of being installed process-wide, so that a program
 //! which embeds the store keeps its own choice.
@@ -71,11 +70,11 @@ pub(crate) fn explain(error: std::io::Error) -> std::io::Error {
     std::io::Error::new(error.kind(), text)
 }
 
-fn unfit(path: &Path, reason: impl ToString) -> TlsError {
+fn unusable(path: &Path, reason: impl ToString) -> TlsError {
     TlsError::Unfit { path: path.to_owned(), reason: reason.to_string() }
 }
 
-/// The rules of a store's secure listeners, as of the files of this moment.
+/// The TLS configuration of a store's listeners, reloaded when its files change.
 pub(crate) struct Tls {
     config: TlsConfig,
     rules: PeerRules,
@@ -96,8 +95,8 @@ enum Source {
         cert: PathBuf,
         key: PathBuf,
     },
-    /// Made here and in no file.
-    Made(Pair),
+    /// Generated, and in no file.
+    Generated(Pair),
 }
 
 /// A certificate chain and its key.
@@ -114,13 +113,16 @@ impl Pair {
     fn read(cert: &Path, key: &Path) -> Result<Self, TlsError> {
         let pair = Self { chain: read::certificates(cert)?, key: read::key(key)? };
         if pair.key.secret_der().windows(P521.len()).any(|part| part == P521) {
-            return Err(unfit(key, "keys on the curve P-521 cannot be used; P-256 and P-384 can"));
+            return Err(unusable(
+                key,
+                "keys on the curve P-521 cannot be used; P-256 and P-384 can",
+            ));
         }
         Ok(pair)
     }
 
-    /// Makes it ready to be shown, once both are seen to belong together. rustls looks for itself
-    /// where it can read the certificate.
+    /// Checks that certificate and key match, and prepares them for handshakes. rustls does the
+    /// check itself, except for version 1 certificates, which it cannot parse.
     fn certified(self, provider: &CryptoProvider) -> Result<CertifiedKey, rustls::Error> {
         let first = self.chain.first().and_then(Version1::read);
         let Some(first) = first else {
@@ -135,12 +137,12 @@ impl Pair {
 }
 
 impl Tls {
-    /// Reads the files, or makes what was asked to be made: in `fixtures`, or in memory only.
+    /// Loads the files, or generates a self-signed certificate: in `fixtures`, or in memory only.
     pub(crate) fn load(config: &TlsConfig, fixtures: Option<&Path>) -> Result<Self, TlsError> {
         Self::load_with(config, PeerRules::default(), fixtures)
     }
 
-    /// The same for a listener of other members.
+    /// [`Self::load`] with the further checks of a peer listener.
     pub(crate) fn load_with(
         config: &TlsConfig,
         rules: PeerRules,
@@ -155,7 +157,7 @@ impl Tls {
                 Source::Files { cert, key }
             }
             (Identity::SelfSigned { years, hosts }, None) => {
-                Source::Made(self_signed::in_memory(*years, hosts)?)
+                Source::Generated(self_signed::in_memory(*years, hosts)?)
             }
         };
         let mut watched = Vec::new();
@@ -171,7 +173,7 @@ impl Tls {
         Ok(Self { config, rules, source, watched, current: Mutex::new(Current { stamps, server }) })
     }
 
-    /// Refuses a client that is not where its certificate says, if that is asked for.
+    /// Refuses a peer whose address is not among its certificate's SANs, if the rules ask for that.
     pub(crate) async fn check_address(
         &self,
         chain: &[CertificateDer<'_>],
@@ -183,14 +185,14 @@ impl Tls {
         }
     }
 
-    /// What the next handshake goes by.
+    /// The configuration for the next handshake; reloads changed files.
     pub(crate) fn current(&self) -> Arc<ServerConfig> {
         let stamps = read::stamps(&self.watched);
         let mut current = self.current.lock().expect("nobody panics while holding it");
         if stamps == current.stamps {
             return Arc::clone(&current.server);
         }
-        // Remembered even if they are bad, so that each change is told once.
+        // Remembered even if the files are bad, so that each change is logged once.
         current.stamps = stamps;
         match build(&self.config, &self.rules, &self.source) {
             Ok(server) => {
@@ -209,26 +211,26 @@ fn build(config: &TlsConfig, rules: &PeerRules, source: &Source) -> Result<Serve
     // Errors that are of the pair as a whole name its first file.
     let (pair, path) = match source {
         Source::Files { cert, key } => (Pair::read(cert, key)?, cert.as_path()),
-        Source::Made(made) => {
-            let pair = Pair { chain: made.chain.clone(), key: made.key.clone_key() };
+        Source::Generated(generated) => {
+            let pair = Pair { chain: generated.chain.clone(), key: generated.key.clone_key() };
             (pair, Path::new("--auto-tls"))
         }
     };
     let provider = Arc::new(provider(&config.cipher_suites));
-    let shown = pair.certified(&provider).map_err(|error| unfit(path, error))?;
+    let certified = pair.certified(&provider).map_err(|error| unusable(path, error))?;
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&versions(config))
-        .map_err(|error| unfit(path, error))?;
-    let demand = config.client_ca_file.is_some();
+        .map_err(|error| unusable(path, error))?;
+    let requires_certificate = config.client_ca_file.is_some();
     let builder = match &config.client_ca_file {
         None => builder.with_no_client_auth(),
         Some(ca) => {
             builder.with_client_cert_verifier(clients::verifier(config, rules, ca, provider)?)
         }
     };
-    let mut server = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
+    let mut server = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
     server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    if demand {
+    if requires_certificate {
         server.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
     }
@@ -254,6 +256,6 @@ fn provider(suites: &[u16]) -> CryptoProvider {
 fn versions(config: &TlsConfig) -> Vec<&'static SupportedProtocolVersion> {
     let all =
         [(TlsVersion::V13, &rustls::version::TLS13), (TlsVersion::V12, &rustls::version::TLS12)];
-    let spoken = config.min_version..=config.max_version;
-    all.into_iter().filter(|(version, _)| spoken.contains(version)).map(|(_, spec)| spec).collect()
+    let allowed = config.min_version..=config.max_version;
+    all.into_iter().filter(|(version, _)| allowed.contains(version)).map(|(_, spec)| spec).collect()
 }

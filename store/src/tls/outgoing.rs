@@ -1,7 +1,7 @@
-//! TLS to other members: what this one shows them, and whom it believes.
+//! Client-side TLS, for connections to peers and to a discovery service.
 //!
 //! A member connects rarely and for long, so the files are read for each connection: a renewed
-//! certificate is shown from the next one on.
+//! certificate is used from the next one on.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use rustls::{
     ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 
-use super::clients::{Names, is_sound_anchor};
-use super::{Pair, TlsError, provider, read, unfit, versions};
+use super::clients::{AllowedNames, is_valid_anchor};
+use super::{Pair, TlsError, provider, read, unusable, versions};
 use crate::config::{DiscoveryService, Identity, PeerTlsConfig};
 
-/// The rules of one connection to another member.
+/// The configuration of one connection to a peer.
 pub(crate) fn to_peers(config: &PeerTlsConfig) -> Result<ClientConfig, TlsError> {
     let provider = Arc::new(provider(&config.listener.cipher_suites));
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -27,13 +27,13 @@ pub(crate) fn to_peers(config: &PeerTlsConfig) -> Result<ClientConfig, TlsError>
         .expect("what is listened with can be spoken");
     let verifier: Arc<dyn ServerCertVerifier> =
         match (&config.listener.client_ca_file, &config.listener.identity) {
-            // Certificates that members made for themselves: nobody vouches for them.
-            (None, Identity::SelfSigned { .. }) => Arc::new(Anybody(provider)),
+            // Self-signed certificates have no CA to verify them with.
+            (None, Identity::SelfSigned { .. }) => Arc::new(AcceptAnyCertificate(provider)),
             (bundle, _) => {
-                let names = Names::allowed(&config.listener, &config.rules)?;
+                let names = AllowedNames::allowed(&config.listener, &config.rules)?;
                 let chain = authorities(bundle.as_deref(), provider)?;
                 let bundle = bundle.as_deref().map(read::certificates).transpose()?;
-                Arc::new(Members { chain, bundle: bundle.unwrap_or_default(), names })
+                Arc::new(PeerVerifier { chain, bundle: bundle.unwrap_or_default(), names })
             }
         };
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
@@ -42,20 +42,20 @@ pub(crate) fn to_peers(config: &PeerTlsConfig) -> Result<ClientConfig, TlsError>
         (None, Identity::Files { cert, key }) => Some((cert.clone(), key.clone())),
         (None, Identity::SelfSigned { .. }) => None,
     };
-    showing(builder, files)
+    with_client_certificate(builder, files)
 }
 
-/// The rules of a connection to a discovery service.
+/// The configuration of a connection to a discovery service.
 pub(crate) fn to_discovery(service: &DiscoveryService) -> Result<ClientConfig, TlsError> {
     let provider = Arc::new(provider(&[]));
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .expect("ring speaks them");
     let verifier: Arc<dyn ServerCertVerifier> = match service.skip_verify {
-        true => Arc::new(Anybody(provider)),
+        true => Arc::new(AcceptAnyCertificate(provider)),
         false => authorities(service.ca_file.as_deref(), provider)?,
     };
-    showing(
+    with_client_certificate(
         builder.dangerous().with_custom_certificate_verifier(verifier),
         service.identity.clone(),
     )
@@ -69,23 +69,23 @@ fn authorities(
     let mut roots = RootCertStore::empty();
     if let Some(bundle) = bundle {
         for certificate in read::certificates(bundle)? {
-            roots.add(certificate).map_err(|error| unfit(bundle, error))?;
+            roots.add(certificate).map_err(|error| unusable(bundle, error))?;
         }
     } else {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     }
     let chain = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
-    chain.build().map_err(|error| unfit(Path::new("authorities"), error))
+    chain.build().map_err(|error| unusable(Path::new("authorities"), error))
 }
 
-fn showing(
+fn with_client_certificate(
     builder: ConfigBuilder<ClientConfig, WantsClientCert>,
     files: Option<(PathBuf, PathBuf)>,
 ) -> Result<ClientConfig, TlsError> {
     let mut client = match files {
         Some((cert, key)) => {
             let Pair { chain, key } = Pair::read(&cert, &key)?;
-            builder.with_client_auth_cert(chain, key).map_err(|error| unfit(&cert, error))?
+            builder.with_client_auth_cert(chain, key).map_err(|error| unusable(&cert, error))?
         }
         None => builder.with_no_client_auth(),
     };
@@ -93,15 +93,15 @@ fn showing(
     Ok(client)
 }
 
-/// Believes whom an authority vouches for, if its name is one that members may have.
+/// Accepts a peer certificate that a trusted CA has issued for an allowed name.
 #[derive(Debug)]
-struct Members {
+struct PeerVerifier {
     chain: Arc<WebPkiServerVerifier>,
     bundle: Vec<CertificateDer<'static>>,
-    names: Names,
+    names: AllowedNames,
 }
 
-impl ServerCertVerifier for Members {
+impl ServerCertVerifier for PeerVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -110,7 +110,7 @@ impl ServerCertVerifier for Members {
         stapled: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if is_sound_anchor(&self.bundle, certificate, now, |usage| usage.server_auth) {
+        if is_valid_anchor(&self.bundle, certificate, now, |usage| usage.server_auth) {
             verify_server_name(&ParsedCertificate::try_from(certificate)?, host)?;
         } else {
             self.chain.verify_server_cert(certificate, intermediates, host, stapled, now)?;
@@ -142,11 +142,12 @@ impl ServerCertVerifier for Members {
     }
 }
 
-/// Believes every certificate, as `--peer-auto-tls` asks: the wire is encrypted, and no more.
+/// Accepts every certificate, as `--peer-auto-tls` asks: the connection is encrypted, not
+/// authenticated.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

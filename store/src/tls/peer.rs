@@ -1,6 +1,6 @@
-//! Who a client is by its certificate. The name goes with every request of the connection, for
-//! authentication by certificate; it is there only if a certificate was demanded and verified on
-//! this very connection, never by way of a gateway.
+//! The identity in a client certificate. It is attached to every request of the connection, for
+//! authentication by common name; only if a certificate was required and verified on this very
+//! connection, never through a gateway.
 
 use std::sync::Arc;
 

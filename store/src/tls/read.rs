@@ -9,11 +9,11 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKey
 use x509_parser::prelude::FromDer;
 use x509_parser::revocation_list::CertificateRevocationList;
 
-use super::{TlsError, unfit};
+use super::{TlsError, unusable};
 use crate::text;
 
-/// What a file was when it was read. Renewals write a new file or turn a link to another; both
-/// change at least one of these.
+/// A file's device, inode, size and ctime when it was read. A renewal writes a new file or
+/// retargets a symlink; either changes one of these.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Stamp(Option<(u64, u64, u64, i64, i64)>);
 
@@ -41,7 +41,7 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
         .collect::<Result<Vec<_>, _>>()
         .map_err(malformed(path))?;
     if chain.is_empty() {
-        return Err(unfit(path, "holds no certificate"));
+        return Err(unusable(path, "holds no certificate"));
     }
     Ok(chain)
 }
@@ -50,7 +50,7 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let bytes = bytes(path)?;
     PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| match text::has_passphrase(&bytes) {
-        true => unfit(
+        true => unusable(
             path,
             "the key is encrypted, and there is nobody to ask for its passphrase: \
              `openssl pkey -in FILE -out NEW` writes it without one",
@@ -76,12 +76,13 @@ pub(super) fn revoked(path: &Path) -> Result<Revoked, TlsError> {
         vec![bytes]
     };
     if lists.is_empty() {
-        return Err(unfit(path, "holds no certificate revocation list"));
+        return Err(unusable(path, "holds no certificate revocation list"));
     }
     let mut revoked = Revoked::new();
     for list in lists {
-        let (_, list) = CertificateRevocationList::from_der(&list)
-            .map_err(|error| unfit(path, format!("is no certificate revocation list: {error}")))?;
+        let (_, list) = CertificateRevocationList::from_der(&list).map_err(|error| {
+            unusable(path, format!("is no certificate revocation list: {error}"))
+        })?;
         let issuer = list.issuer().as_raw();
         for entry in list.iter_revoked_certificates() {
             revoked.insert((issuer.to_vec(), entry.raw_serial().to_vec()));

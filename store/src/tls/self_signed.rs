@@ -1,9 +1,9 @@
-//! `--auto-tls`: a certificate for those who want the wire encrypted and have no authority. Clients
-//! cannot verify it against anything, so this keeps listeners out and impostors not.
+//! `--auto-tls`: a self-signed certificate, for encryption without a CA. Clients cannot verify it,
+//! so it protects against eavesdropping and not against impersonation.
 //!
-//! It is made once, in `<data-dir>/fixtures/client` as etcd does, and used until it is removed; a
-//! volatile store makes one that is never written. One that cannot be used is put aside, and
-//! another made: etcd's is, for its key is on a curve that the provider does not know.
+//! It is generated once, in `<data-dir>/fixtures/client` as etcd does, and used until it is
+//! removed; an in-memory store never writes it. An unusable certificate is renamed and replaced.
+//! That happens to one from etcd, whose key is on a curve that ring lacks.
 
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -16,7 +16,7 @@ use rcgen::{
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 
-use super::{Pair, TlsError, unfit};
+use super::{Pair, TlsError, unusable};
 use crate::wal::disk::make_directory;
 
 const DAYS_PER_YEAR: i64 = 365;
@@ -40,17 +40,17 @@ pub(super) fn in_folder(
     if files.0.exists() && files.1.exists() {
         let found = Pair::read(&files.0, &files.1).and_then(|pair| {
             let provider = rustls::crypto::ring::default_provider();
-            pair.certified(&provider).map_err(|error| unfit(&files.0, error))
+            pair.certified(&provider).map_err(|error| unusable(&files.0, error))
         });
         let Err(error) = found else { return Ok(files) };
         tracing::warn!(%error, "the certificate made earlier is put aside, and another made");
         for file in [&files.0, &files.1] {
             std::fs::rename(file, file.with_extension("pem.old"))
-                .map_err(|error| unfit(file, error))?;
+                .map_err(|error| unusable(file, error))?;
         }
     }
     let (certificate, key) = make(folder, years, hosts)?;
-    make_directory(folder).map_err(|error| unfit(folder, error))?;
+    make_directory(folder).map_err(|error| unusable(folder, error))?;
     // The key last: both are there only when both are whole.
     write(&files.0, certificate.pem().as_bytes())?;
     write(&files.1, key.serialize_pem().as_bytes())?;
@@ -64,7 +64,7 @@ fn write(path: &Path, bytes: &[u8]) -> Result<(), TlsError> {
     options
         .open(path)
         .and_then(|mut file| file.write_all(bytes))
-        .map_err(|error| unfit(path, error))
+        .map_err(|error| unusable(path, error))
 }
 
 fn make(
@@ -72,7 +72,7 @@ fn make(
     years: u32,
     hosts: &[String],
 ) -> Result<(rcgen::Certificate, KeyPair), TlsError> {
-    let fail = |error: rcgen::Error| unfit(path, error);
+    let fail = |error: rcgen::Error| unusable(path, error);
     let key = KeyPair::generate_for(&PKCS_ECDSA_P384_SHA384).map_err(fail)?;
     let mut params = CertificateParams::new(hosts.to_vec()).map_err(fail)?;
     // No common name: it would be somebody's user.

@@ -44,9 +44,9 @@ fn login() -> Login {
 fn both(method: &str, private: &str, public: &str) {
     let maker = jwt(&[("sign-method", method), ("priv-key", private)]).unwrap();
     let token = maker.assign(&login()).unwrap();
-    assert_eq!(maker.recognise(&token), Ok(login()), "{method}");
+    assert_eq!(maker.verify(&token), Ok(login()), "{method}");
     let checker = jwt(&[("sign-method", method), ("pub-key", public)]).unwrap();
-    assert_eq!(checker.recognise(&token), Ok(login()), "{method}");
+    assert_eq!(checker.verify(&token), Ok(login()), "{method}");
     assert_eq!(checker.assign(&login()), Err(Denied::VerifyOnly), "{method}");
     jwt(&[("sign-method", method), ("priv-key", private), ("pub-key", public)]).unwrap();
     // One letter of the signature or of the claims.
@@ -54,7 +54,7 @@ fn both(method: &str, private: &str, public: &str) {
         let mut forged = token.clone().into_bytes();
         forged[at] = if forged[at] == b'A' { b'B' } else { b'A' };
         let forged = String::from_utf8(forged).unwrap();
-        assert_eq!(maker.recognise(&forged), Err(Denied::InvalidToken), "{method}");
+        assert_eq!(maker.verify(&forged), Err(Denied::InvalidToken), "{method}");
     }
 }
 
@@ -105,7 +105,7 @@ fn hmac_with_any_bytes() {
     for method in ["HS256", "HS384", "HS512"] {
         let jwt = jwt(&[("sign-method", method), ("priv-key", &secret)]).unwrap();
         let token = jwt.assign(&login()).unwrap();
-        assert_eq!(jwt.recognise(&token), Ok(login()));
+        assert_eq!(jwt.verify(&token), Ok(login()));
     }
 }
 
@@ -125,7 +125,7 @@ fn tricks_with_tokens_get_nowhere() {
     let jwt_hs = jwt(&[("sign-method", "HS256"), ("priv-key", &secret)]).unwrap();
     let hs = r#"{"alg":"HS256","typ":"JWT"}"#;
     let good = r#"{"username":"alice","revision":7,"exp":99999999999}"#;
-    let made = |header: &str, claims: &str| jwt_hs.recognise(&token(header, claims, b"secret"));
+    let made = |header: &str, claims: &str| jwt_hs.verify(&token(header, claims, b"secret"));
     assert_eq!(made(hs, good), Ok(login()));
     // What is accepted beyond that: a fraction, and no end.
     assert_eq!(made(hs, r#"{"username":"alice","revision":7.0}"#), Ok(login()));
@@ -141,22 +141,22 @@ fn tricks_with_tokens_get_nowhere() {
     assert_eq!(made(hs, r#"{"username":["alice"],"revision":7}"#), bad);
     assert_eq!(made(hs, r#"{"username":"alice","revision":-7}"#), bad);
     assert_eq!(made(hs, "7"), bad);
-    assert_eq!(jwt_hs.recognise(&token(hs, good, b"another")), bad, "another cluster's");
+    assert_eq!(jwt_hs.verify(&token(hs, good, b"another")), bad, "another cluster's");
     for odd in ["", ".", "..", "...", "a.b.c", &"x".repeat(100_000)] {
-        assert_eq!(jwt_hs.recognise(odd), bad);
+        assert_eq!(jwt_hs.verify(odd), bad);
     }
     // Without a signature.
     let unsigned = token(r#"{"alg":"none"}"#, good, b"");
     let unsigned = unsigned.rsplit_once('.').unwrap().0;
-    assert_eq!(jwt_hs.recognise(&format!("{unsigned}.")), bad);
-    assert_eq!(jwt_hs.recognise(unsigned), bad);
+    assert_eq!(jwt_hs.verify(&format!("{unsigned}.")), bad);
+    assert_eq!(jwt_hs.verify(unsigned), bad);
 
     // A public key as the secret of an HMAC.
     let private = folder.openssl("genpkey -algorithm ed25519 -out @/ed");
     let public = folder.openssl("pkey -pubout -in @/ed -out @/ed.pub");
     let ed = jwt(&[("sign-method", "EdDSA"), ("priv-key", &private)]).unwrap();
     let confused = token(hs, good, &fs::read(public).unwrap());
-    assert_eq!(ed.recognise(&confused), bad);
+    assert_eq!(ed.verify(&confused), bad);
 }
 
 #[test]
@@ -167,10 +167,10 @@ fn a_token_ends() {
     let token = ended.assign(&login()).unwrap();
     // `exp` is in whole seconds, and so is the time it is compared with.
     let until = jsonwebtoken::get_current_timestamp() + 2;
-    while jsonwebtoken::get_current_timestamp() < until && ended.recognise(&token).is_ok() {
+    while jsonwebtoken::get_current_timestamp() < until && ended.verify(&token).is_ok() {
         std::thread::sleep(Duration::from_millis(50));
     }
-    assert_eq!(ended.recognise(&token), Err(Denied::InvalidToken));
+    assert_eq!(ended.verify(&token), Err(Denied::InvalidToken));
 }
 
 #[test]

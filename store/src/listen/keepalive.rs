@@ -1,9 +1,8 @@
-//! Clients that say nothing any more.
+//! Server-side keepalive: detects clients that have vanished.
 //!
-//! A client that has vanished leaves a connection that looks like any idle one. So who has been
-//! silent for a time is asked by a ping, and who stays silent for some time after that is given up.
-//! Silence is the absence of bytes, not of the pong: behind a long upload that comes late, and the
-//! upload says as well that there is somebody.
+//! The connection of a vanished client looks like an idle one. So an idle client is sent a PING,
+//! and is disconnected if it then stays silent. Any received byte counts, not only the ack: the ack
+//! comes late behind a long upload, and the upload proves as well that the client lives.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -13,33 +12,33 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::metered::Heard;
 
-/// Returns when a client has said nothing for `interval`, and nothing for `patience` after it was
-/// asked.
-pub(super) async fn silence(
+/// Returns when a client has sent nothing for `interval`, and nothing for `ping_timeout` after a
+/// PING.
+pub(super) async fn keepalive_timeout(
     mut pings: PingPong,
     interval: Duration,
-    patience: Duration,
+    ping_timeout: Duration,
     heard: Heard,
 ) {
     loop {
-        quiet(&heard, interval).await;
+        idle_for(&heard, interval).await;
         let mut pong = pin!(pings.ping(Ping::opaque()));
         loop {
             let before = heard.last();
-            match timeout(patience, pong.as_mut()).await {
+            match timeout(ping_timeout, pong.as_mut()).await {
                 Ok(Ok(_)) => break,
-                // The connection has ended; whoever drives it will see.
+                // The connection has ended; its driver will notice.
                 Ok(Err(_)) => return std::future::pending().await,
-                // There is somebody, and the pong is still on its way.
-                Err(_) if heard.last() != before => quiet(&heard, interval).await,
+                // The client lives, and the ack is still on its way.
+                Err(_) if heard.last() != before => idle_for(&heard, interval).await,
                 Err(_) => return,
             }
         }
     }
 }
 
-/// Returns when nothing has been heard for so long.
-async fn quiet(heard: &Heard, interval: Duration) {
+/// Returns when nothing has been received for `interval`.
+async fn idle_for(heard: &Heard, interval: Duration) {
     loop {
         let due = heard.last() + interval;
         if Instant::now() >= due {
@@ -63,7 +62,7 @@ mod tests {
     use crate::tasks::Tasks;
 
     const INTERVAL: Duration = Duration::from_millis(50);
-    const PATIENCE: Duration = Duration::from_millis(400);
+    const PING_TIMEOUT: Duration = Duration::from_millis(400);
 
     const SETTINGS: &[u8] = b"\0\0\0\x04\0\0\0\0\0";
     /// A kind of frame that nobody knows and everybody has to ignore.
@@ -82,7 +81,7 @@ mod tests {
         Tasks::new().spawn("connection", async move {
             while let Some(Ok(_)) = connection.accept().await {}
         });
-        let watched = tokio::spawn(silence(pings, INTERVAL, PATIENCE, heard));
+        let watched = tokio::spawn(keepalive_timeout(pings, INTERVAL, PING_TIMEOUT, heard));
         (theirs, watched)
     }
 
@@ -91,7 +90,7 @@ mod tests {
     #[tokio::test]
     async fn whoever_speaks_is_there() {
         let (mut client, watched) = connect().await;
-        let until = Instant::now() + 4 * PATIENCE;
+        let until = Instant::now() + 4 * PING_TIMEOUT;
         while Instant::now() < until {
             client.write_all(NOISE).await.expect("the server goes on");
             // More than the interval, so that pings are sent; none of them is answered.
@@ -101,14 +100,14 @@ mod tests {
         let silent = Instant::now();
         watched.await.expect("it does not panic");
         let took = silent.elapsed();
-        assert!(took > PATIENCE / 2, "given up after {took:?}");
+        assert!(took > PING_TIMEOUT / 2, "given up after {took:?}");
     }
 
     /// Goal: a client that answers pings and says nothing else stays.
     #[tokio::test]
     async fn whoever_answers_is_there() {
         let (mut client, watched) = connect().await;
-        let until = Instant::now() + 3 * PATIENCE;
+        let until = Instant::now() + 3 * PING_TIMEOUT;
         let mut pings = 0;
         while Instant::now() < until {
             let mut head = [0; 9];
@@ -129,7 +128,7 @@ mod tests {
     async fn an_end_is_no_silence() {
         let (client, watched) = connect().await;
         drop(client);
-        let ended = timeout(3 * PATIENCE, watched).await;
+        let ended = timeout(3 * PING_TIMEOUT, watched).await;
         assert!(ended.is_err(), "whoever drives the connection sees its end");
     }
 }
