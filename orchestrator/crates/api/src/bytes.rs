@@ -1,7 +1,7 @@
 //! Bytes in JSON: base64, read as Go reads it.
 //!
-//! Line breaks are passed over, because the `base64` program makes some, and a mistake is told by
-//! the place of the first wrong byte.
+//! Line breaks are skipped, because the `base64` program emits them. An error gives the offset of
+//! the first bad byte.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,16 +10,16 @@ use base64::engine::general_purpose::STANDARD;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("illegal base64 data at input byte {at}")]
 pub struct Corrupt {
-    /// Place of the first byte that does not fit.
+    /// Offset of the first bad byte.
     pub at: usize,
 }
 
-/// The text of some bytes, without line breaks.
+/// Encodes as base64, without line breaks.
 pub fn encode(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// Reads text back.
+/// Decodes base64.
 pub fn decode(text: &str) -> Result<Vec<u8>, Corrupt> {
     let mut bytes = Vec::with_capacity(text.len() / 4 * 3);
     let mut rest = text.bytes().enumerate().filter(|(_, byte)| !matches!(byte, b'\n' | b'\r'));
@@ -27,7 +27,7 @@ pub fn decode(text: &str) -> Result<Vec<u8>, Corrupt> {
         let mut group = 0_u32;
         for place in 0..4 {
             let Some((at, byte)) = rest.next() else {
-                // A group that ends early is told by its own beginning.
+                // A truncated group is reported at its first byte.
                 return if place == 0 {
                     Ok(bytes)
                 } else {

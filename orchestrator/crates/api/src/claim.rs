@@ -1,32 +1,32 @@
-//! What the cluster has only one of each: addresses of Services and ports of all nodes.
+//! Cluster-wide allocations: the cluster IPs and node ports of Services.
 //!
-//! An object holds its claims from the write that takes them until the one that lets go of them, and
-//! no two objects ever hold the same; how, is told in `registry/allocate.rs`.
+//! An object holds a claim from the write that allocates it to the write that releases it, and no
+//! two objects ever hold the same claim. `allocate.rs` in the `registry` crate enforces this.
 
 use std::net::Ipv4Addr;
 
-/// Something that one object has alone.
+/// A cluster IP or node port that is allocated to one object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
-    /// An address in the range of Services.
+    /// A cluster IP.
     ServiceAddress(Ipv4Addr),
-    /// A port of all nodes. TCP and UDP are apart.
+    /// A node port with its protocol. TCP and UDP are allocated separately.
     NodePort(String, u16),
 }
 
-/// Where claims come from.
+/// The range that a claim is allocated from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Pool {
-    /// Addresses of Services.
+    /// The Service CIDR.
     ServiceAddresses,
-    /// Ports of nodes, for a protocol.
+    /// The node port range, for a protocol.
     NodePorts(String),
 }
 
-/// A claim that the server is to choose.
+/// A field for which the server must allocate a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Choice {
-    /// Where it comes from.
+    /// The range to allocate from.
     pub pool: Pool,
     /// JSON pointer to the field that will hold it.
     pub field: String,

@@ -1,4 +1,4 @@
-//! The Service by which pods reach the cluster's name server.
+//! The Service through which pods reach the cluster DNS.
 
 /// Its namespace.
 pub const NAMESPACE: &str = "kube-system";

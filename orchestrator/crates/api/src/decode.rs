@@ -1,7 +1,7 @@
-//! Bodies of requests: JSON or YAML text into a value.
+//! Decoding of JSON and YAML request bodies.
 //!
-//! A field given twice is legal JSON but never meant, so it is told; the last value counts. YAML comes with a bound of its own, because a few lines of
-//! aliases can stand for gigabytes.
+//! A duplicate field is legal JSON but never intended, so it is reported; the last value wins. YAML
+//! has a limit of its own, because a few lines of aliases can expand to gigabytes.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,10 +12,10 @@ use serde_json::{Map, Number, Value};
 use super::status::Status;
 use crate::limits::{DEPTH_MAX, YAML_REPLAYED_MAX};
 
-/// Fields given twice that are told; more of them help nobody.
+/// How many duplicate fields are reported.
 const DUPLICATES_MAX: usize = 100;
 
-/// The form of a body.
+/// The encoding of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
     /// JSON.
@@ -24,18 +24,18 @@ pub enum Format {
     Yaml,
 }
 
-/// Reads a body. Answers the value and the paths of fields given twice.
+/// Decodes a body. Returns the value and the paths of duplicate fields.
 pub fn value(body: &[u8], format: Format) -> Result<(Value, Vec<String>), Status> {
     let mut notes = Notes::default();
     let value = read(body, format, &mut notes).map_err(Status::bad_request)?;
     Ok((value, notes.twice))
 }
 
-/// Brings paths of fields into the order in which a body names them.
+/// Sorts field paths into the order in which they appear in a body.
 pub fn in_order(body: &[u8], format: Format, mut paths: Vec<String>) -> Vec<String> {
     if paths.len() > 1 {
         let mut notes = Notes { wanted: paths.iter().cloned().collect(), ..Notes::default() };
-        // What was read before can be read again; if not, any order does.
+        // The body has been decoded before; should it fail now, any order will do.
         let _ = read(body, format, &mut notes);
         let place = |path: &String| notes.met.iter().position(|met| met == path);
         paths.sort_by_cached_key(|path| place(path).unwrap_or(usize::MAX));
@@ -66,7 +66,7 @@ fn yaml(body: &[u8], notes: &mut Notes) -> Result<Value, String> {
         legacy_octal_numbers: true,
         budget: serde_saphyr::budget! {
             max_depth: DEPTH_MAX,
-            // What JSON may hold: a value takes a byte at least, and two events.
+            // As much as JSON could hold: a value takes at least one byte, and two events.
             max_nodes: body.len(),
             max_events: 2 * body.len() + 16,
         },
@@ -79,12 +79,12 @@ fn yaml(body: &[u8], notes: &mut Notes) -> Result<Value, String> {
         .map_err(|error| format!("error decoding the body as YAML: {error}"))
 }
 
-/// Whether a value is nested deeper than one that was read can be.
+/// Whether a value is nested deeper than the decoder allows.
 pub fn is_too_deep(value: &Value) -> bool {
     is_too_deep_at(0, value)
 }
 
-/// The same for a value that lies inside so many objects and lists.
+/// [`is_too_deep`] for a value that is already `depth` levels down.
 pub fn is_too_deep_at(depth: usize, value: &Value) -> bool {
     fn exceeds(value: &Value, left: usize) -> bool {
         match value {
@@ -98,19 +98,19 @@ pub fn is_too_deep_at(depth: usize, value: &Value) -> bool {
     exceeds(value, DEPTH_MAX.saturating_sub(depth))
 }
 
-/// Where the reader stands, and what it met on the way.
+/// The decoder's current path, and the fields that it has recorded.
 #[derive(Default)]
 struct Notes {
     path: String,
-    /// Fields given twice.
+    /// Paths of duplicate fields.
     twice: Vec<String>,
-    /// Fields that somebody wants to know the order of, and those of them that were met.
+    /// Paths whose order the caller wants; `met` lists those seen so far.
     wanted: BTreeSet<String>,
     met: Vec<String>,
 }
 
 impl Notes {
-    /// Goes into a field or an item for as long as `inside` runs.
+    /// Extends the path by a field or an index while `inside` runs.
     fn within<T>(&mut self, step: &str, inside: impl FnOnce(&mut Self) -> T) -> T {
         let length = self.path.len();
         if !self.path.is_empty() && !step.starts_with('[') {
@@ -211,7 +211,7 @@ impl<'de> Visitor<'de> for Collect<'_> {
     }
 }
 
-/// The name of a field. YAML allows numbers and truth values there, which stand for their text.
+/// Decodes a field name. YAML also allows numbers and booleans, which become strings.
 struct Name;
 
 impl<'de> DeserializeSeed<'de> for Name {

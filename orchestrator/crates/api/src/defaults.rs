@@ -1,15 +1,15 @@
-//! Defaults: what an object says where its writer said nothing.
+//! Helpers for defaulting fields that the client left unset.
 //!
 //! Kubernetes writes defaults into the object, so that a reader never needs to know them and an
-//! object keeps its meaning when a later version defaults otherwise. Applying them twice changes
-//! nothing. Defaults that need to know the cluster are the registry's (`registry/admission.rs`).
+//! object keeps its meaning when a later version changes them. Defaulting is idempotent. Defaults
+//! that depend on cluster state are set by admission (`admission/` in the `registry` crate).
 
 use serde_json::{Map, Value, json};
 
 /// The fields of an object.
 pub type Fields = Map<String, Value>;
 
-/// Sets a field that is absent, null or an empty text.
+/// Sets a field that is absent, null or an empty string.
 pub fn fill(fields: &mut Fields, name: &str, value: impl Into<Value>) {
     let open = match fields.get(name) {
         None | Some(Value::Null) => true,
@@ -34,7 +34,7 @@ pub fn inner<'a>(fields: &'a mut Fields, name: &str) -> Option<&'a mut Fields> {
     fields.get_mut(name).and_then(Value::as_object_mut)
 }
 
-/// The object at a field; made when there is none.
+/// The object at a field, created if absent.
 pub fn made<'a>(fields: &'a mut Fields, name: &str) -> &'a mut Fields {
     let value = fields.entry(name).or_insert(Value::Null);
     if !value.is_object() {

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-/// See the module's text. The ranges are in order, and between two of them is a gap.
+/// A set of completion indexes, held as sorted ranges that neither overlap nor touch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Indexes(Vec<(i64, i64)>);
 
@@ -22,8 +22,8 @@ impl Indexes {
         Ok(Self::of(ranges))
     }
 
-    /// Reads what can be read of a set, and of that what is below `completions`: the Job may have
-    /// had more of them before.
+    /// Parses leniently: skips malformed parts, and drops indexes from `completions` on, which the
+    /// Job may have had before it was scaled down.
     pub fn below(text: &str, completions: i64) -> Self {
         let number = |text: &str| text.parse::<i64>().ok().filter(|number| *number >= 0);
         let ranges = text.split(',').filter_map(|part| {
@@ -45,18 +45,18 @@ impl Indexes {
         Self(merged)
     }
 
-    /// The members of either.
+    /// The union of two sets.
     #[must_use]
     pub fn or(&self, other: &Self) -> Self {
         Self::of([self.0.as_slice(), &other.0].concat())
     }
 
-    /// How many there are.
+    /// The number of indexes.
     pub fn count(&self) -> i64 {
         self.0.iter().map(|(first, last)| last - first + 1).sum()
     }
 
-    /// Whether there is none.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -67,7 +67,7 @@ impl Indexes {
         self.0.get(after).is_some_and(|(first, _)| *first <= index)
     }
 
-    /// The members of both.
+    /// The intersection of two sets.
     #[must_use]
     pub fn and(&self, other: &Self) -> Self {
         let (mut one, mut two) = (self.0.iter().peekable(), other.0.iter().peekable());
@@ -91,7 +91,7 @@ impl Indexes {
         self.0.first().map(|(first, _)| *first)
     }
 
-    /// What is missing below `completions`, from the smallest on.
+    /// The indexes below `completions` that are not in the set, in ascending order.
     pub fn missing(&self, completions: i64) -> impl Iterator<Item = i64> {
         let starts = std::iter::once(0).chain(self.0.iter().map(|(_, last)| last + 1));
         let ends = self.0.iter().map(|(first, _)| *first).chain([completions]);

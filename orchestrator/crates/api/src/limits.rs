@@ -1,4 +1,4 @@
-//! What clients of the API may take, and what they are told beyond it.
+//! Limits on API clients, each with the response to a client that exceeds it.
 
 use std::time::Duration;
 
@@ -12,24 +12,24 @@ pub const HEADERS_BYTES_MAX: u32 = 256 << 10;
 pub const DEPTH_MAX: usize = 127;
 /// Nesting of messages in protobuf. 400.
 pub const PROTOBUF_DEPTH_MAX: usize = 96;
-/// Values that the aliases of one YAML document may stand for. 400.
+/// Values that the aliases of one YAML document may expand to. 400.
 pub const YAML_REPLAYED_MAX: usize = 100_000;
 /// Operations of one JSON patch, as upstream. 413.
 pub const PATCH_OPERATIONS_MAX: usize = 10_000;
 /// Bytes that one JSON patch may copy, or move to a deeper place. 422.
 pub const PATCH_COPIED_BYTES_MAX: usize = BODY_BYTES_MAX;
-/// Bytes of a webhook's answer; that of a conversion is a page of objects. The call fails.
+/// Bytes of a webhook's response, which for a conversion is a page of objects. The call fails.
 pub const WEBHOOK_ANSWER_BYTES_MAX: usize = 64 << 20;
 /// Time for a request that is no watch and no stream, its upload included. 504.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-// All requests together. Beyond these the answer is 429 with `Retry-After`.
+// All requests together. Beyond these the response is 429 with `Retry-After`.
 
 /// Gets and lists in flight, as upstream.
 pub const READS_MAX: usize = 400;
 /// Writes in flight, as upstream.
 pub const WRITES_MAX: usize = 200;
-/// Further requests of `system:masters`, who must be able to mend an overloaded cluster.
+/// Further requests of `system:masters`, who must be able to repair an overloaded cluster.
 pub const RESERVED_MAX: usize = 100;
 /// Watches, followed logs, streams and proxied requests.
 pub const LONG_RUNNING_MAX: usize = 10_000;
@@ -38,9 +38,9 @@ pub const BODIES_KIB_MAX: usize = 96 << 10;
 
 // Beyond these a request waits.
 
-/// A body of so many bytes may take long to work on: far more than most objects have.
+/// The size from which a body counts as large and slow to process: far more than most objects.
 pub const LARGE_BODY_BYTES: usize = 64 << 10;
-/// Large bodies that are worked on at one time. More would only share the processors.
+/// Large bodies processed concurrently. More would only compete for CPU.
 pub const LARGE_BODIES_MAX: usize = 2;
 /// KiB of large bodies whose requests have begun. Decoded, they take many times as much.
 pub const DECODED_KIB_MAX: usize = 12 << 10;
@@ -60,15 +60,15 @@ pub const HISTORY_BYTES_MAX: usize = 32 << 20;
 
 // Connections. Beyond these they are closed.
 
-/// Connections that have not authenticated, some ten kilobytes each. The oldest gives way.
+/// Connections that have not authenticated, some ten kilobytes each. The oldest is evicted.
 pub const UNAUTHENTICATED_MAX: usize = 1024;
-/// Connections that have. Further ones count as unauthenticated.
+/// Authenticated connections. Further ones count as unauthenticated.
 pub const CONNECTIONS_MAX: usize = 4096;
-/// Requests in flight on one HTTP/2 connection, which clients learn in the handshake.
+/// Requests in flight on one HTTP/2 connection, announced in the handshake.
 pub const STREAMS_MAX: u32 = 250;
 /// Time for the TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time without a request, and for the head of one.
+/// How long a connection may be idle, or take to send a request's headers.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Milliseconds for which a client may leave its socket unread: long enough for a stopped terminal.
 pub const UNREAD_MS_MAX: u32 = 900_000;

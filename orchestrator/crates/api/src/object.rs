@@ -1,9 +1,9 @@
-//! A Kubernetes object as the orchestrator holds it: the JSON it was sent, with names for the parts
-//! that every kind has.
+//! An unstructured Kubernetes object: the JSON that was sent, with accessors for the fields that
+//! every kind has.
 //!
-//! Objects are never squeezed through typed structs on their way to the store, because a struct
-//! forgets every field it does not know. Code that only reads may take a typed view
-//! ([`Object::typed`]); code that writes edits the JSON in place ([`Object::set`]).
+//! Objects never pass through typed structs on their way to the store, because a struct drops the
+//! fields that it does not know. Code that only reads may take a typed view ([`Object::typed`]);
+//! code that writes edits the JSON in place ([`Object::set`]).
 //!
 //! `metadata.resourceVersion` is not part of what is stored. It *is* the store's revision of the
 //! last write, put in when an object is read and taken out before it is written.
@@ -20,7 +20,7 @@ use super::time;
 /// A name within a namespace, or a bare name for kinds without namespaces.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
-    /// `None` for cluster-wide kinds.
+    /// `None` for cluster-scoped kinds.
     pub namespace: Option<String>,
     /// The object's name.
     pub name: String,
@@ -32,7 +32,7 @@ impl Key {
         Self { namespace: Some(namespace.into()), name: name.into() }
     }
 
-    /// A key of a cluster-wide kind.
+    /// A key of a cluster-scoped kind.
     pub fn cluster(name: impl Into<String>) -> Self {
         Self { namespace: None, name: name.into() }
     }
@@ -143,7 +143,7 @@ impl Object {
         self.get(pointer)?.as_i64()
     }
 
-    /// The truth value at a JSON pointer; absent is false.
+    /// The boolean at a JSON pointer; absent is false.
     pub fn flag(&self, pointer: &str) -> bool {
         self.get(pointer).and_then(Value::as_bool).unwrap_or(false)
     }
@@ -159,7 +159,7 @@ impl Object {
         set(&mut self.0, pointer, value.into());
     }
 
-    /// Takes the value at a JSON pointer out.
+    /// Removes and returns the value at a JSON pointer.
     pub fn remove(&mut self, pointer: &str) -> Option<Value> {
         let (parent, last) = pointer.rsplit_once('/')?;
         let parent = parent.split('/').skip(1).try_fold(&mut self.0, |value, step| match value {
@@ -169,7 +169,7 @@ impl Object {
         parent?.as_object_mut()?.remove(&*unescape(last))
     }
 
-    /// Puts an item into the list at a JSON pointer, or takes it out. An empty list goes.
+    /// Adds an item to the list at a JSON pointer, or removes it. An empty list is removed too.
     pub fn set_item(&mut self, pointer: &str, item: &Value, present: bool) {
         if present {
             return self.add_item(pointer, item);
@@ -190,7 +190,7 @@ impl Object {
         }
     }
 
-    /// Makes a field what it is in `source`, absent included.
+    /// Copies a field from `source`, or removes it if `source` lacks it.
     pub fn copy(&mut self, source: &Self, pointer: &str) {
         match source.get(pointer) {
             Some(value) => self.set(pointer, value.clone()),
@@ -241,22 +241,22 @@ impl Object {
         self.text("/metadata/resourceVersion")?.parse().ok()
     }
 
-    /// Puts the revision of the last write in.
+    /// Sets `metadata.resourceVersion`.
     pub fn set_resource_version(&mut self, revision: i64) {
         self.set("/metadata/resourceVersion", revision.to_string());
     }
 
-    /// Rises with every change of the wished-for state.
+    /// `metadata.generation`, which rises with every change of the desired state.
     pub fn generation(&self) -> i64 {
         self.int("/metadata/generation").unwrap_or(0)
     }
 
-    /// When the object was made.
+    /// When the object was created.
     pub fn creation_timestamp(&self) -> Option<Timestamp> {
         time::parse(self.text("/metadata/creationTimestamp")?)
     }
 
-    /// When the object is or was to be gone; set means that it is being deleted.
+    /// When the grace period ends. Set only while the object is being deleted.
     pub fn deletion_timestamp(&self) -> Option<Timestamp> {
         time::parse(self.text("/metadata/deletionTimestamp")?)
     }
@@ -304,7 +304,7 @@ impl Object {
         self.set(&format!("/metadata/annotations/{}", escape(key)), value);
     }
 
-    /// Names that must be taken off before the object can go.
+    /// The finalizers, which must all be removed before the object is.
     pub fn finalizers(&self) -> impl Iterator<Item = &str> {
         self.items("/metadata/finalizers").iter().filter_map(Value::as_str)
     }
@@ -323,7 +323,7 @@ impl Object {
         }
     }
 
-    /// Takes a finalizer off; tells whether it was there.
+    /// Removes a finalizer; returns whether it was there.
     pub fn remove_finalizer(&mut self, name: &str) -> bool {
         let before = self.items("/metadata/finalizers");
         let after: Vec<Value> =
@@ -358,7 +358,7 @@ impl Object {
         self.owner_references().find(|owner| owner.controller)
     }
 
-    /// The reference by which another object names this one as its managing owner.
+    /// An owner reference that names this object as the controller.
     pub fn as_controller(&self) -> Value {
         json!({
             "apiVersion": self.api_version(), "kind": self.kind(),

@@ -52,7 +52,8 @@ fn translate(pattern: &str) -> String {
     ours
 }
 
-/// Why Go refuses a pattern too. Others that do not compile may only be too large, or in a corner of its syntax.
+/// A syntax error that Go reports too. Other compile errors are ignored: the pattern may only be
+/// too large, or use syntax that only Go has.
 pub(crate) fn syntax_error(pattern: &str) -> Option<String> {
     const SHARED: [&str; 7] = [
         "invalid character class range",

@@ -9,7 +9,7 @@ use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, Visitor};
 
-/// An amount of something. Equal amounts are equal however they were written.
+/// A `resource.Quantity`. Equal amounts are equal however they were written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Quantity {
     nano: i128,
@@ -49,7 +49,7 @@ const PART_DIGITS_MAX: usize = 18;
 const EXPONENT_MAX: i32 = 28;
 
 impl Quantity {
-    /// Nothing.
+    /// Zero.
     pub const ZERO: Self = Self { nano: 0 };
 
     /// An amount in thousandths.
@@ -94,7 +94,7 @@ impl Quantity {
         self.nano == 0
     }
 
-    /// Reads the text form. `None` when it is not one.
+    /// Parses the text form; `None` if it is malformed.
     pub fn parse(text: &str) -> Option<Self> {
         read(text).map(|(amount, _)| amount)
     }
@@ -131,8 +131,8 @@ pub fn canonical(value: &serde_json::Value) -> Option<String> {
     Some(amount.to_text(format))
 }
 
-/// The canonical text of an amount finer than a thousandth, rounded away from zero to one: nothing
-/// finer is counted of a resource. `None` for what is not so fine.
+/// The canonical text of an amount rounded away from zero to thousandths, the finest unit of any
+/// resource. `None` if it needs no rounding.
 pub fn rounded_to_milli(value: &serde_json::Value) -> Option<String> {
     let (Quantity { nano }, format) = read_json(value)?;
     let milli = NANO / 1000;
@@ -184,7 +184,7 @@ fn scaled(digits: i128, places: usize, suffix: &str) -> Option<(i128, Format)> {
     let places = i32::try_from(places).ok()?;
     if let Some((_, shift)) = BINARY.iter().find(|(name, _)| *name == suffix) {
         let most = i128::from(i64::MAX) * NANO;
-        // What does not fit 128 bits is beyond the cap, however many places it has.
+        // An amount that overflows 128 bits is beyond the cap, however many decimal places it has.
         let nano = digits.checked_mul(1_i128 << shift).and_then(|all| shifted(all, 9 - places));
         return Some((nano.map_or(most, |nano| nano.min(most)), Format::Binary));
     }
@@ -205,7 +205,7 @@ fn exponent(suffix: &str) -> Option<i32> {
     power.parse().ok().filter(|power| (-EXPONENT_MAX..=EXPONENT_MAX).contains(power))
 }
 
-/// Ten to the size of a power, which is at most 37.
+/// Ten to the absolute value of `power`, which is at most 37.
 fn ten_to(power: i32) -> i128 {
     10i128.pow(power.unsigned_abs())
 }
@@ -225,7 +225,7 @@ impl<'de> Deserialize<'de> for Quantity {
     }
 }
 
-/// Text is the stored form; a number is what older versions stored as it was sent.
+/// Deserializes a quantity. The stored form is a string; older versions stored a number as sent.
 struct Reader;
 
 impl Visitor<'_> for Reader {

@@ -1,4 +1,4 @@
-//! Policy rules: which requests they allow, and whether some rules cover others.
+//! RBAC policy rules: which requests they allow, and whether some rules cover others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,11 +8,11 @@ use super::kinds::qualified;
 use super::status::quoted;
 use super::{Kind, Status};
 
-/// Single permissions that one role is broken into. Lists in a rule multiply, so that a small
-/// object can stand for billions of them.
+/// How many single permissions one role may expand to. The lists in a rule multiply, so a small
+/// object can stand for billions.
 const PERMISSIONS_MAX: usize = 50_000;
 
-/// What a request wants to do. What it does not name is empty.
+/// The attributes of a request that authorization looks at. Unset ones are empty.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Attributes<'a> {
     /// `get`, `list`, `create`, ...; the HTTP method in lower case for a path that is no resource.
@@ -21,7 +21,7 @@ pub struct Attributes<'a> {
     pub group: &'a str,
     /// Plural name of the kind.
     pub resource: &'a str,
-    /// Part of the object.
+    /// The subresource.
     pub subresource: &'a str,
     /// Namespace.
     pub namespace: &'a str,
@@ -54,7 +54,7 @@ impl<'a> Attributes<'a> {
         }
     }
 
-    /// The refusal, with the authorizer's reason if it gave one.
+    /// The 403 status, with the authorizer's reason if it gave one.
     pub fn forbidden(&self, user: &str, reason: &str) -> Status {
         let Self { verb, group, name, .. } = *self;
         let mut message = if let Some(path) = self.path {
@@ -83,23 +83,23 @@ impl<'a> Attributes<'a> {
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Rule {
-    /// What may be done.
+    /// The allowed verbs.
     pub verbs: Vec<String>,
-    /// In which API groups.
+    /// The API groups.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub api_groups: Vec<String>,
-    /// To which resources: `pods`, `pods/log`, `*/scale`, `*`.
+    /// The resources: `pods`, `pods/log`, `*/scale`, `*`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub resources: Vec<String>,
-    /// To which objects; to all if it names none.
+    /// The names of objects; empty for all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub resource_names: Vec<String>,
-    /// Or to which paths; a final `*` stands for any rest.
+    /// The non-resource URLs; a final `*` matches any suffix.
     #[serde(rename = "nonResourceURLs", skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,
 }
 
-/// Whether a path is one that a pattern with an optional final `*` stands for.
+/// Whether a path matches a pattern with an optional final `*`.
 pub fn path_matches(pattern: &str, path: &str) -> bool {
     pattern == path || (pattern.ends_with('*') && path.starts_with(pattern.trim_end_matches('*')))
 }
@@ -135,7 +135,7 @@ impl Rule {
             && (names.is_empty() || names.iter().any(|name| name == wanted.name))
     }
 
-    /// What it is about, one by one and without verbs.
+    /// Splits the rule into rules with one resource or path each, and no verbs.
     fn targets(&self) -> impl Iterator<Item = Self> {
         let objects = self.api_groups.iter().flat_map(move |group| {
             self.resources.iter().flat_map(move |resource| {
@@ -153,7 +153,7 @@ impl Rule {
         objects.chain(self.paths.iter().map(path))
     }
 
-    /// Whether it allows a verb on all that one of [`Self::targets`] stands for.
+    /// Whether the rule allows a verb on a target from [`Self::targets`].
     fn covers(&self, verb: &str, target: &Self) -> bool {
         let [group, full, name, path] =
             [&target.api_groups, &target.resources, &target.resource_names, &target.paths]
@@ -188,7 +188,7 @@ impl Rule {
     }
 }
 
-/// What `wanted` allows and `held` does not. `None` if `wanted` is too much to go through.
+/// The permissions in `wanted` that `held` does not cover. `None` if there are too many to check.
 pub fn uncovered(held: &[Rule], wanted: &[Rule]) -> Option<Vec<Rule>> {
     if wanted.iter().map(Rule::size).fold(0, usize::saturating_add) > PERMISSIONS_MAX {
         return None;
@@ -206,7 +206,7 @@ pub fn uncovered(held: &[Rule], wanted: &[Rule]) -> Option<Vec<Rule>> {
     Some(missing.into_iter().map(|(target, verbs)| Rule { verbs, ..target }).collect())
 }
 
-/// Rules as a refusal lists them, one a line.
+/// Formats rules for an error message, one per line.
 pub fn describe(rules: &[Rule]) -> String {
     let lines: BTreeSet<String> = rules.iter().map(Rule::describe).collect();
     Vec::from_iter(lines).join("\n")

@@ -1,7 +1,7 @@
-//! Resources of pods: what they request, may use, and the class of service that follows.
+//! The requests, limits and QoS class of pods.
 //!
-//! Everybody who counts resources reads them here: admission, the scheduler and the kubelet must
-//! never differ about a pod.
+//! All resource accounting goes through this module: admission, the scheduler and the kubelet must
+//! never disagree about a pod.
 
 use std::collections::BTreeMap;
 
@@ -12,30 +12,30 @@ use serde::{Deserialize, Deserializer};
 use super::object::Object;
 use super::quantity::Quantity;
 
-/// Amounts by resource name.
+/// Quantities by resource name.
 pub type Amounts = BTreeMap<String, Quantity>;
 
 /// The resources of a running container that can be changed.
 pub const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
-/// An amount as messages give it: thousandths of a processor, whole units of anything else.
+/// An amount as messages give it: millicores for CPU, whole units for anything else.
 pub fn scalar(amounts: &Amounts, name: &str) -> i64 {
     amounts.get(name).map_or(0, |one| if name == "cpu" { one.milli() } else { one.units() })
 }
 
-/// What something requests and may use.
+/// The requests and limits of a container or a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Resources {
-    /// What is set aside for it.
+    /// The reserved amounts.
     #[serde(deserialize_with = "or_none")]
     pub requests: Amounts,
-    /// What it may use at most.
+    /// The maximum amounts.
     #[serde(deserialize_with = "or_none")]
     pub limits: Amounts,
 }
 
-/// A container, as far as resources go.
+/// The resource fields of a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Container {
@@ -47,17 +47,17 @@ pub struct Container {
     pub restart_policy: String,
 }
 
-/// The status of a container, as far as resources go.
+/// The resource fields of a container's status.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Granted {
-    /// The requests that its node has agreed to.
+    /// The requests that the kubelet has admitted.
     pub allocated_resources: Amounts,
-    /// What is in force.
+    /// The requests and limits applied to the running container.
     pub resources: Resources,
 }
 
-/// The spec of a pod, as far as resources go.
+/// The resource fields of a pod's spec.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodResources {
@@ -67,22 +67,22 @@ pub struct PodResources {
     /// Containers that run together.
     #[serde(deserialize_with = "or_none")]
     pub containers: Vec<Container>,
-    /// What running the pod costs by itself.
+    /// The overhead of the pod's runtime.
     #[serde(deserialize_with = "or_none")]
     pub overhead: Amounts,
-    /// Resources of all containers together, which take the place of their sum.
+    /// Pod-level resources, which replace the sum over the containers.
     #[serde(deserialize_with = "or_none")]
     pub resources: Resources,
 }
 
-/// Who is killed last, later and first when a node runs out of memory.
+/// The quality-of-service class, in order from last to first killed when a node runs out of memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QosClass {
-    /// Every container requests all it may use.
+    /// Every container's requests equal its limits.
     Guaranteed,
-    /// Something is requested.
+    /// Neither guaranteed nor best effort.
     Burstable,
-    /// Nothing is.
+    /// No requests and no limits.
     BestEffort,
 }
 
@@ -101,7 +101,7 @@ impl QosClass {
         PodResources::from(spec).qos_class()
     }
 
-    /// The API's word.
+    /// The name in `status.qosClass`.
     pub fn text(self) -> &'static str {
         match self {
             Self::Guaranteed => "Guaranteed",
@@ -111,14 +111,14 @@ impl QosClass {
     }
 }
 
-/// Reads `null` as nothing.
+/// Reads `null` as the default value.
 fn or_none<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 
-/// The amounts of a JSON object. What is no quantity is left out.
+/// Reads the quantities of a JSON object, skipping invalid ones.
 pub fn read(map: &serde_json::Value) -> Amounts {
     let entries = map.as_object().into_iter().flatten();
     entries
@@ -143,7 +143,7 @@ pub fn raise(sum: &mut Amounts, floor: &Amounts) {
 }
 
 impl Resources {
-    /// What is requested; a limit without a request counts as one.
+    /// The requests; a limit without a request also counts as the request.
     pub fn requested(&self) -> Amounts {
         let mut all = self.limits.clone();
         all.extend(self.requests.iter().map(|(name, amount)| (name.clone(), *amount)));
@@ -172,7 +172,7 @@ impl Resources {
     }
 }
 
-/// The class all agree on; a mixture is burstable.
+/// The class that all share; a mixture is burstable.
 fn common(classes: impl IntoIterator<Item = QosClass>) -> QosClass {
     let mut classes = classes.into_iter();
     let first = classes.next().unwrap_or(QosClass::BestEffort);
@@ -200,7 +200,7 @@ impl From<&v1::PodSpec> for PodResources {
     }
 }
 
-/// Amounts as a typed object has them.
+/// Converts the quantities of a `k8s-openapi` object.
 fn amounts(typed: Option<&BTreeMap<String, resource::Quantity>>) -> Amounts {
     let read = |(name, amount): (&String, &resource::Quantity)| {
         Some((name.clone(), Quantity::parse(amount.0.trim())?))
@@ -209,12 +209,12 @@ fn amounts(typed: Option<&BTreeMap<String, resource::Quantity>>) -> Amounts {
 }
 
 impl PodResources {
-    /// Of a pod. What cannot be read counts as nothing: validation has refused it.
+    /// Reads a pod's spec. An unreadable spec counts as empty: validation rejects such pods.
     pub fn of(pod: &Object) -> Self {
         pod.get("/spec").and_then(|spec| Self::deserialize(spec).ok()).unwrap_or_default()
     }
 
-    /// [`Self::held`] of a pod.
+    /// [`Self::held`] for a pod object, from its spec and container statuses.
     pub fn held_by(pod: &Object) -> Resources {
         let both = |one, other| pod.items(one).iter().chain(pod.items(other));
         let mut statuses: BTreeMap<_, _> =
@@ -226,9 +226,9 @@ impl PodResources {
         Self::of(pod).held(&granted.collect::<Vec<_>>())
     }
 
-    /// What the pod counts for: the most of what it asks for, what its node has agreed to and what
-    /// is in force, so that shrinking frees nothing until it is done. `granted` is in the order of
-    /// the containers, then the init containers.
+    /// The resources that the pod is accounted for: the maximum of its spec, what the kubelet has
+    /// admitted and what is applied, so that a resize frees nothing until it is done. `statuses`
+    /// lists the containers, then the init containers.
     pub fn held(mut self, granted: &[Granted]) -> Resources {
         let mut most = Resources { requests: self.requests(), limits: self.limits() };
         for in_force in [false, true] {
@@ -262,7 +262,7 @@ impl PodResources {
         running
     }
 
-    /// What the pod may use, summed up in the same way over the containers that have a limit.
+    /// The pod's limits, summed like its requests over the containers that have a limit.
     pub fn limits(&self) -> Amounts {
         let mut all = self.of_containers(|own| own.limits.clone());
         all.extend(self.resources.limits.clone());
@@ -292,7 +292,7 @@ impl PodResources {
         running
     }
 
-    /// The pod's class of service.
+    /// The pod's QoS class.
     pub fn qos_class(&self) -> QosClass {
         if !self.resources.is_empty() {
             return self.resources.qos_class();

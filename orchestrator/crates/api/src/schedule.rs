@@ -1,8 +1,8 @@
 //! When a CronJob is due: `*/15 8-18 * * mon-fri`, `@daily`, `@every 90m`.
 //!
-//! The fields are minute, hour, day of the month, month and day of the week, as crontab has them. When
-//! both days are restricted, one of them is enough. A local time that a change of the clocks skips is
-//! not made up for, and one that it repeats comes twice.
+//! The fields are those of crontab: minute, hour, day of the month, month and day of the week. If
+//! both day fields are restricted, either may match. A local time that a daylight-saving change
+//! skips does not fire, and a repeated one fires twice.
 
 use std::sync::LazyLock;
 
@@ -10,22 +10,22 @@ use jiff::civil::Date;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{SignedDuration, Timestamp, ToSpan};
 
-/// A schedule that has nothing in so many years never has anything.
+/// A schedule that does not fire within this many years never fires.
 const YEARS_MAX: i16 = 5;
 const MONTHS: [&str; 12] =
     ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const DAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
-/// See the module's text.
+/// A parsed cron schedule.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Schedule {
-    /// Again and again after the same time.
+    /// A fixed interval: `@every`.
     Every(SignedDuration),
-    /// At certain times of a clock on the wall.
+    /// Wall-clock times: five fields, or a descriptor such as `@daily`.
     Times(Box<Times>),
 }
 
-/// Each field holds a bit for each number that fits.
+/// The five cron fields, each a bit set of the matching numbers, and their time zone.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Times {
     minutes: Field,
@@ -49,10 +49,10 @@ impl Field {
     }
 }
 
-/// The list of time zones is part of the program, so that all machines agree.
+/// The time zone database is bundled, so that all machines agree.
 static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
 
-/// What numbers a field may have, and their names.
+/// The range of a field, and the names of its values.
 struct Bounds {
     min: u32,
     max: u32,
@@ -124,7 +124,7 @@ impl Schedule {
 }
 
 impl Times {
-    /// Walks from the next minute on, in the longest steps that cannot miss anything.
+    /// Searches from the next minute on, in the longest steps that cannot miss a match.
     fn next(&self, after: Timestamp) -> Option<Timestamp> {
         let minute = after.as_second().div_euclid(60);
         let mut at = Timestamp::from_second((minute + 1) * 60).ok()?;
@@ -183,7 +183,7 @@ fn range(text: &str, bounds: &Bounds) -> Result<Field, String> {
     let step = match parts[..] {
         [_] => 1,
         [_, step] => {
-            // From a single number on, it goes to the end.
+            // `N/step` runs from `N` to the end of the range.
             if ends.len() == 1 {
                 last = bounds.max;
             }
@@ -224,7 +224,7 @@ fn number(text: &str, bounds: &Bounds) -> Result<u32, String> {
     Ok(u32::try_from(number).unwrap_or(u32::MAX))
 }
 
-/// Reads a duration such as `1h30m`, in whole seconds and of one at least.
+/// Parses a duration such as `1h30m`, rounded down to whole seconds and at least one.
 fn every(text: &str) -> Result<SignedDuration, String> {
     let wrong = || format!("failed to parse duration {text}: time: invalid duration {text:?}");
     let seconds = super::time::duration_seconds(text).ok_or_else(wrong)?;
@@ -240,7 +240,7 @@ mod tests {
         text.parse().expect("a valid time")
     }
 
-    /// The times that follow, as long as all are asked for.
+    /// The next `count` times of a schedule.
     fn next(text: &str, zone: &str, after: &str, count: usize) -> Vec<String> {
         let zone = super::zone(zone).expect("a known zone");
         let schedule = Schedule::parse(text, zone).expect("a valid schedule");

@@ -1,35 +1,35 @@
-//! `metav1.Status`: every refusal of the API, in the words clients look for.
+//! `metav1.Status`: the errors of the API.
 //!
-//! Programs decide by `reason` and by `details`, people read `message`, and a few clients match
-//! whole messages. So the texts here follow kube-apiserver's to the letter, and a refusal is made
-//! nowhere else.
+//! Programs go by `reason` and `details`, people read `message`, and a few clients match whole
+//! messages. So the texts follow kube-apiserver's to the letter, and API errors are built only
+//! here.
 
 use serde_json::{Map, Value, json};
 
 use super::kinds::Kind;
 use super::validate::error::Causes;
 
-/// One of several reasons for a refusal.
+/// A `metav1.StatusCause`: one of the reasons for an error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cause {
     /// Machine-readable kind of the cause.
     pub reason: &'static str,
-    /// The cause in words.
+    /// The human-readable description.
     pub message: String,
     /// The field it is about.
     pub field: String,
 }
 
-/// What a refusal is about.
+/// `metav1.StatusDetails`: the object and the causes of an error.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Details {
     /// Name of the object.
     pub name: String,
     /// Its group.
     pub group: String,
-    /// Its kind; in most refusals the plural name stands here.
+    /// Its kind; most errors put the plural resource name here.
     pub kind: String,
-    /// Its identity.
+    /// Its uid.
     pub uid: String,
     /// All reasons.
     pub causes: Vec<Cause>,
@@ -37,7 +37,7 @@ pub struct Details {
     pub retry_after_seconds: Option<u32>,
 }
 
-/// A refusal.
+/// An API error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Status {
@@ -45,11 +45,11 @@ pub struct Status {
     pub code: u16,
     /// Machine-readable reason, such as `NotFound`.
     pub reason: &'static str,
-    /// The refusal in words.
+    /// The human-readable description.
     pub message: String,
-    /// What it is about.
+    /// The object and the causes.
     pub details: Option<Box<Details>>,
-    /// A fresh token to go on with a list whose old token expired.
+    /// A fresh continue token for a list whose old token expired.
     pub continue_token: Option<String>,
 }
 
@@ -77,19 +77,19 @@ impl Status {
         Self::new(400, "BadRequest", message)
     }
 
-    /// 400: what is to replace the object `name` has no name.
+    /// 400: the body of an update to the object `name` has no name.
     pub fn nameless(name: &str) -> Self {
         Self::bad_request(format!(
             "the name of the object ({name} based on URL) was undeterminable: name must be provided"
         ))
     }
 
-    /// 401: nobody known is asking.
+    /// 401: the request is not authenticated.
     pub fn unauthorized() -> Self {
         Self::new(401, "Unauthorized", "Unauthorized")
     }
 
-    /// 403: the object may not be touched so.
+    /// 403: this operation on the object is forbidden.
     pub fn forbidden(kind: &Kind, name: &str, why: &str) -> Self {
         let resource = kind.resource();
         let message = if name.is_empty() {
@@ -100,7 +100,7 @@ impl Status {
         Self::new(403, "Forbidden", message).with(about(kind, name))
     }
 
-    /// 403: the asker has no right to this; `resource` and `name` may be empty.
+    /// 403: authorization denied the request; `resource` and `name` may be empty.
     pub fn denied(message: impl Into<String>, group: &str, resource: &str, name: &str) -> Self {
         let details = Details {
             name: name.to_owned(),
@@ -111,7 +111,7 @@ impl Status {
         Self::new(403, "Forbidden", message).with(details)
     }
 
-    /// 403 about something that is no object.
+    /// 403 for a non-resource request.
     pub fn forbidden_path(message: impl Into<String>) -> Self {
         Self::new(403, "Forbidden", message).with(Details::default())
     }
@@ -128,20 +128,20 @@ impl Status {
             .with(Details::default())
     }
 
-    /// 405: the method means nothing at this path.
+    /// 405: the path does not support the method.
     pub fn no_such_method() -> Self {
         const WHY: &str = "the server does not allow this method on the requested resource";
         Self::new(405, "MethodNotAllowed", WHY).with(Details::default())
     }
 
-    /// 406: nothing the client accepts can be given.
+    /// 406: no media type that the client accepts is available.
     pub fn not_acceptable(accepted: &[&str]) -> Self {
         let message =
             format!("only the following media types are accepted: {}", accepted.join(", "));
         Self::new(406, "NotAcceptable", message)
     }
 
-    /// 409: there is one of that name.
+    /// 409: an object of that name exists.
     pub fn already_exists(kind: &Kind, name: &str) -> Self {
         Self::new(409, "AlreadyExists", format!("{} {name:?} already exists", kind.resource()))
             .with(about(kind, name))
@@ -157,12 +157,12 @@ impl Status {
         Self::new(409, "AlreadyExists", message).with(about(kind, prefix))
     }
 
-    /// 409: the write does not fit what is stored.
+    /// 409: the write conflicts with the stored object.
     pub fn conflict(kind: &Kind, name: &str, why: &str) -> Self {
         Self::conflict_as(&kind.plural, kind, name, why)
     }
 
-    /// Like [`Self::conflict`], with another word for the resource.
+    /// Like [`Self::conflict`], with another name for the resource.
     pub fn conflict_as(word: &str, kind: &Kind, name: &str, why: &str) -> Self {
         let resource = super::kinds::qualified(word, &kind.group);
         let message = format!("Operation cannot be fulfilled on {resource} {name:?}: {why}");
@@ -176,12 +176,12 @@ impl Status {
         Self::conflict(kind, name, WHY)
     }
 
-    /// 410: the asked revision is forgotten.
+    /// 410: the requested revision has been compacted.
     pub fn expired(message: impl Into<String>) -> Self {
         Self::new(410, "Expired", message)
     }
 
-    /// 413: too big.
+    /// 413: the request body is too large.
     pub fn too_large(limit_bytes: usize) -> Self {
         let message = format!("Request entity too large: limit is {limit_bytes}");
         Self::new(413, "RequestEntityTooLarge", message)
@@ -193,12 +193,12 @@ impl Status {
         Self::new(413, "RequestEntityTooLarge", WHY)
     }
 
-    /// 415: the form of the body is not taken here.
+    /// 415: the body's media type is not supported here.
     pub fn unsupported_media_type(message: impl Into<String>) -> Self {
         Self::new(415, "UnsupportedMediaType", message)
     }
 
-    /// 422: the object breaks rules; each cause names a field.
+    /// 422: validation failed; each cause names a field.
     pub fn invalid(kind: &Kind, name: &str, causes: Vec<Cause>) -> Self {
         Self::invalid_as(&kind.group, &kind.kind, name, causes)
     }
@@ -210,7 +210,7 @@ impl Status {
         Self::invalid_as("meta.k8s.io", options, "", causes.into_vec())
     }
 
-    /// Like [`Self::invalid`], for what is not called by the name of a served kind.
+    /// Like [`Self::invalid`], with the group and kind given by name.
     pub fn invalid_as(group: &str, kind: &str, name: &str, causes: Vec<Cause>) -> Self {
         let said: Vec<String> =
             causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
@@ -232,7 +232,7 @@ impl Status {
         Self::new(422, "Invalid", message).with(Details::default())
     }
 
-    /// 422: what a patch makes of an object cannot be taken.
+    /// 422: the patched object is not acceptable.
     pub fn invalid_patch(patch: &Value, why: &str) -> Self {
         let cause = Cause {
             reason: "FieldValueInvalid",
@@ -250,7 +250,7 @@ impl Status {
         Self::new(429, "TooManyRequests", message).with(details)
     }
 
-    /// 500: our fault.
+    /// 500: an internal error.
     pub fn internal(message: impl std::fmt::Display) -> Self {
         let message = message.to_string();
         let cause = Cause { reason: "", message: message.clone(), field: String::new() };
@@ -258,7 +258,7 @@ impl Status {
             .with(Details { causes: vec![cause], ..Details::default() })
     }
 
-    /// 501: part of the API that is not built.
+    /// 501: this part of the API is not implemented.
     pub fn not_implemented(message: impl Into<String>) -> Self {
         Self::new(501, "NotImplemented", message)
     }
@@ -269,7 +269,7 @@ impl Status {
         Self::new(503, "ServiceUnavailable", message).with(details)
     }
 
-    /// 504: not done in time; whether it was done at all is unknown.
+    /// 504: the request timed out, and may or may not have taken effect.
     pub fn timeout(message: impl Into<String>) -> Self {
         Self::new(504, "Timeout", message).with(Details::default())
     }
@@ -306,7 +306,7 @@ impl Status {
         self.reason == "Conflict"
     }
 
-    /// Whether the asked revision is forgotten.
+    /// Whether the requested revision has been compacted.
     pub fn is_expired(&self) -> bool {
         self.reason == "Expired"
     }
@@ -370,7 +370,7 @@ impl Cause {
     }
 }
 
-/// The answer to a deletion that is complete.
+/// The response to a completed deletion.
 pub fn deleted(kind: &Kind, name: &str, uid: &str) -> Value {
     let details = Details { uid: uid.to_owned(), ..about(kind, name) };
     json!({
@@ -379,12 +379,12 @@ pub fn deleted(kind: &Kind, name: &str, uid: &str) -> Value {
     })
 }
 
-/// The answer to an action that gives nothing back.
+/// The response to an action that returns no object.
 pub fn success(code: u16) -> Value {
     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": code})
 }
 
-/// Several errors as one text, each told once.
+/// Joins several errors into one message, without duplicates.
 pub fn aggregate(errors: &[String]) -> String {
     let mut seen = std::collections::BTreeSet::new();
     let distinct: Vec<&str> =

@@ -1,8 +1,8 @@
-//! Objects as rows and columns, the way people see them.
+//! Server-side printing: objects as a `meta.k8s.io/v1` Table.
 //!
-//! The server chooses the columns and words the cells, so that every client shows the same. Columns
-//! of priority 0 are always shown, the others on request (`-o wide`); the cells of both are always
-//! sent. Ages are worded here too, which is why the current time is an argument.
+//! The server chooses the columns and formats the cells, so that every client shows the same.
+//! Columns of priority 0 are always shown, the others on request (`-o wide`); the cells of both are
+//! always sent. Ages are formatted here too, which is why the current time is an argument.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::kinds::{Kind, Strategy};
 use super::{Object, time};
 
-/// How much of each object a table carries with its row.
+/// The `includeObject` parameter: how much of each object goes with its row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Include {
     /// Nothing.
@@ -55,13 +55,13 @@ pub struct Layout {
     pub cells: fn(&Object, Timestamp) -> Vec<Value>,
 }
 
-/// What any object has.
+/// The default layout: name and age.
 pub(crate) const PLAIN: Layout = Layout {
     columns: &[column("Name"), column("Age")],
     cells: |object, now| vec![name(object), age(object, now)],
 };
 
-/// What is shown of kinds that have no columns of their own: the time itself, and not the age.
+/// Upstream's layout for kinds without columns of their own: name and creation time.
 pub const CREATED: Layout = Layout {
     columns: &[column("Name"), Column { name: "Created At", form: "date", priority: 0 }],
     cells: |object, _| {
@@ -89,7 +89,7 @@ pub fn render(
 }
 
 impl Column {
-    /// The column as clients read it.
+    /// The column's entry in `columnDefinitions`.
     pub fn definition(&self) -> Value {
         let format = if self.name == "Name" { "name" } else { "" };
         json!({
@@ -115,7 +115,7 @@ fn row(strategy: &dyn Strategy, object: &Object, include: Include, now: Timestam
     row
 }
 
-/// An object of which only the metadata is told.
+/// An object as `PartialObjectMetadata`.
 pub fn partial(object: &Object) -> Value {
     let metadata = object.get("/metadata").cloned().unwrap_or_else(|| json!({}));
     json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": metadata})
@@ -143,7 +143,7 @@ pub fn joined(parts: &[String], empty: &str) -> Value {
     if parts.is_empty() { empty.into() } else { parts.join(",").into() }
 }
 
-/// The texts among some values.
+/// The strings among some values.
 pub fn texts(items: &[Value]) -> Vec<String> {
     items.iter().filter_map(|item| Some(item.as_str()?.to_owned())).collect()
 }
@@ -159,7 +159,7 @@ pub(crate) fn shown(kind: &Kind, value: Value) -> Value {
         .collect()
 }
 
-/// The same, each with the name of its column.
+/// Like [`shown`], with each cell's column name.
 #[cfg(test)]
 pub(crate) fn shown_with_names(kind: &Kind, mut value: Value) -> Value {
     value["metadata"]["name"] = json!("x");

@@ -1,22 +1,22 @@
-//! The names of users and groups that have a meaning of their own.
+//! Well-known user and group names.
 
 use super::Key;
 use super::validate::names;
 
 /// The group that may do everything, whatever roles say.
 pub const MASTERS: &str = "system:masters";
-/// The group of everyone who has proved who they are.
+/// The group of all authenticated users.
 pub const AUTHENTICATED: &str = "system:authenticated";
-/// The group of all others.
+/// The group of unauthenticated requests.
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
-/// The user who has proved nothing.
+/// The user of unauthenticated requests.
 pub const ANONYMOUS: &str = "system:anonymous";
 /// The group of all nodes.
 pub const NODES: &str = "system:nodes";
 /// What the user name of a node begins with.
 pub const NODE_PREFIX: &str = "system:node:";
 
-/// The key of a user's extra that tells one of their credentials from another.
+/// The key in a user's `extra` that identifies the credential used.
 pub const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 
 const ACCOUNT_PREFIX: &str = "system:serviceaccount:";

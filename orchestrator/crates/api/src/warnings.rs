@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, Mutex};
 
-/// What the warnings of one request may take of the head of its answer.
+/// The size limit of all warnings in one response.
 const WARNINGS_BYTES_MAX: usize = 16 << 10;
 
-/// Collects `Warning` headers for whoever asked. Clones share one list.
+/// Collects the `Warning` headers of a response. Clones share one list.
 #[derive(Debug, Clone, Default)]
 pub struct Warnings(Arc<Mutex<Vec<String>>>);
 
@@ -21,7 +21,7 @@ impl Warnings {
         }
     }
 
-    /// Takes all warnings out.
+    /// Removes and returns all warnings.
     pub fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.0.lock().expect("no code panics while it holds the list"))
     }

@@ -33,7 +33,7 @@ pub fn to_pem(label: &str, der: &[u8]) -> String {
     format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
 }
 
-/// A PKCS #10 request whose author has shown to hold the key.
+/// A PKCS #10 request with a verified signature.
 #[derive(Debug, Default)]
 pub struct Request {
     /// The user.

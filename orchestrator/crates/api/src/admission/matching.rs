@@ -1,11 +1,11 @@
-//! Which requests a webhook, a policy or a binding is about.
+//! Matching of admission requests against the rules of webhooks, policies and bindings.
 
 use serde_json::Value;
 
 use super::list;
 use crate::{Kind, LabelSelector};
 
-/// What rules look at of a request.
+/// The attributes of a request that admission rules match on.
 #[derive(Debug, Clone, Copy)]
 pub struct Attributes<'a> {
     pub kind: &'a Kind,
@@ -16,13 +16,13 @@ pub struct Attributes<'a> {
     pub name: &'a str,
 }
 
-/// Rules and selectors.
+/// The resource rules and label selectors of a webhook, a policy or a binding.
 #[derive(Debug)]
 pub struct Criteria {
     /// `None` matches every resource.
     rules: Option<Vec<Value>>,
     excluded: Vec<Value>,
-    /// A rule for one version of a kind is one for all.
+    /// `matchPolicy: Equivalent`: a rule for one version of a kind matches all its versions.
     equivalent: bool,
     pub namespaces: LabelSelector,
     pub objects: LabelSelector,
@@ -44,7 +44,7 @@ impl Criteria {
         }
     }
 
-    /// Whether a rule names the resource and the operation, which is quickly told.
+    /// A cheap first test: whether any rule names the request's resource and operation.
     pub fn concerns(&self, request: &Attributes<'_>) -> bool {
         self.rules.as_ref().is_none_or(|rules| rules.iter().any(|rule| concerns(rule, request)))
     }

@@ -1,7 +1,8 @@
 //! Dynamic admission: webhooks and policies, which users add to the write path.
 //!
-//! Here is what their objects mean: which requests they match, what a policy decides, what a
-//! webhook's answer says. `registry/dynamic/` fetches what they need and calls them.
+//! This module interprets their configuration: which requests match, what a policy decides and what
+//! a webhook's response means. The `registry` crate (`dynamic/`) fetches the inputs and makes the
+//! calls.
 
 mod matching;
 mod policy;
@@ -26,16 +27,16 @@ pub struct Hook {
     pub name: String,
     /// The webhook, or the binding's `spec`.
     pub spec: Value,
-    /// All must match. The first says in which version the hook sees objects.
+    /// All must match. The first selects the API version in which the hook sees objects.
     pub criteria: Vec<Criteria>,
-    /// A hook that fails lets the request pass.
+    /// `failurePolicy: Ignore`: the request is admitted if the hook fails.
     pub fails_open: bool,
-    /// It is called once more if a later one has changed the object.
+    /// `reinvocationPolicy: IfNeeded`: the hook runs again if a later hook changed the object.
     pub reinvoked: bool,
     pub action: Action,
 }
 
-/// What a hook is.
+/// Whether a hook calls a webhook or evaluates a policy.
 #[derive(Debug)]
 pub enum Action {
     Webhook(Conditions),

@@ -1,4 +1,4 @@
-//! What the expressions of policies, and the match conditions of webhooks, make of a request.
+//! Evaluation of the CEL in admission policies and in the match conditions of webhooks.
 
 use serde_json::Value;
 
@@ -10,7 +10,7 @@ use crate::patch::{self, Patch};
 use crate::status::aggregate;
 use crate::validate::error::text;
 
-/// The names that the expressions of a webhook or of a policy's `spec` may use.
+/// The CEL variables available to a webhook or to a policy's `spec`.
 pub fn declared(spec: &Value) -> Vec<&'static str> {
     let optional = [
         ("paramKind", "params"),
@@ -25,7 +25,7 @@ pub fn declared(spec: &Value) -> Vec<&'static str> {
         .collect()
 }
 
-/// What expressions see.
+/// The values bound to the CEL variables.
 #[derive(Clone, Copy)]
 pub struct Input<'a> {
     /// An `AdmissionRequest` without its objects.
@@ -74,7 +74,7 @@ impl Conditions {
         )
     }
 
-    /// Whether all hold. One that does not outweighs the errors of the others.
+    /// Whether all conditions are true. A false condition outweighs errors in the others.
     pub fn hold(&self, input: Input<'_>) -> Result<bool, String> {
         if self.0.is_empty() {
             return Ok(true);
@@ -102,14 +102,14 @@ pub struct Policy {
     /// Each with its `messageExpression`.
     validations: Vec<(Program, Option<Program>)>,
     annotations: Vec<(String, Program)>,
-    /// Each with whether it makes a JSON patch, and not an apply configuration.
+    /// Each with true for a JSON patch, false for an apply configuration.
     pub mutations: Vec<(Program, bool)>,
 }
 
 /// The key and value of an audit annotation, or why its expression has failed.
 type Annotation<'a> = Result<(&'a str, String), String>;
 
-/// Why a policy is against a request.
+/// A policy's reason for denying a request.
 #[derive(Debug)]
 pub struct Denial {
     pub message: String,
@@ -154,7 +154,7 @@ impl Policy {
         }
     }
 
-    /// What speaks against a request, and its audit annotations.
+    /// Runs the validations. Returns the denials and the audit annotations.
     pub fn validate(&self, input: Input<'_>) -> (Vec<Denial>, Vec<Annotation<'_>>) {
         match self.conditions.hold(input) {
             Ok(true) => {}
@@ -184,7 +184,7 @@ impl Policy {
         (denials, annotations)
     }
 
-    /// What one of the mutations makes of an object of a type.
+    /// Applies the `nth` mutation to an object of type `of`.
     pub fn mutate(
         &self,
         nth: usize,

@@ -1,4 +1,4 @@
-//! The answers of webhooks: `AdmissionReview` and `ConversionReview`.
+//! The protocol of webhooks: `AdmissionReview` and `ConversionReview`.
 
 use serde_json::{Value, json};
 
@@ -10,7 +10,7 @@ use crate::{Status, bytes};
 /// The versions of both reviews.
 pub const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
-/// Reasons that clients act on. Any other of a webhook's is left out.
+/// Status reasons that clients act on. Any other reason from a webhook is dropped.
 const REASONS: [&str; 21] = [
     "AlreadyExists",
     "BadRequest",
@@ -35,7 +35,7 @@ const REASONS: [&str; 21] = [
     "FieldValueTooLong",
 ];
 
-/// A review in the first version that both sides know.
+/// Builds a review in the first of the webhook's `versions` that this server supports.
 pub fn new(group: &str, kind: &str, versions: &Value, request: Value) -> Value {
     let version =
         list(versions).iter().filter_map(Value::as_str).find(|one| VERSIONS.contains(one));
@@ -45,7 +45,7 @@ pub fn new(group: &str, kind: &str, versions: &Value, request: Value) -> Value {
     review
 }
 
-/// The response in the answer to a review. `v1beta1` did not ask for type and identity.
+/// Extracts a review's `response`. Only `v1` requires a matching uid, group, version and kind.
 pub fn response(asked: &Value, answer: &Value) -> Result<Value, String> {
     let response = answer
         .get("response")
@@ -69,7 +69,7 @@ fn is_strict(review: &Value) -> bool {
 /// The operations of the JSON patch in an admission response.
 pub fn patch(asked: &Value, response: &Value, mutating: bool) -> Result<Vec<Value>, String> {
     let encoded = text(response, "patch");
-    // A faulty patch must not turn a refusal into a failure, which may be ignored.
+    // A faulty patch must not turn a denial into a call failure, which may be ignored.
     let refuses = response["allowed"] != true;
     if is_strict(asked) {
         match (mutating, !encoded.is_empty(), response["patchType"].as_str()) {
@@ -90,7 +90,7 @@ pub fn patch(asked: &Value, response: &Value, mutating: bool) -> Result<Vec<Valu
     operations.map_err(|why| format!("received undecodable patch in webhook response: {why}"))
 }
 
-/// What the writer is told of a webhook's refusal.
+/// The status that the client gets when a webhook denies its request.
 pub fn refusal(webhook: &str, status: &Value) -> Status {
     let why =
         [text(status, "message"), text(status, "reason")].into_iter().find(|why| !why.is_empty());

@@ -1,4 +1,4 @@
-//! What is wrong with the expressions of a validating policy, given the kinds that it matches.
+//! Type checking of a validating policy's expressions against the kinds that it matches.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! The `authorizer` of admission: `authorizer.group('').resource('pods').check('get').allowed()`.
 //!
-//! Expressions cannot wait. A check without an answer fails and is noted; the caller finds the
-//! answers and evaluates again.
+//! Evaluation is synchronous. A check with no decision yet fails and is recorded; the caller
+//! obtains the decision and evaluates again.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,19 +27,19 @@ pub(super) const FUNCTIONS: [&str; 14] = [
     "errored",
     "error",
 ];
-/// Two fit one expression, as upstream.
+/// The cost of a check. As upstream, two fit into the limit of one expression.
 const CHECK_COST: usize = 350_000 * STEP;
 
 /// The arguments of one check, by the functions that took them. `check` has the verb,
 /// `serviceAccount` has `NAMESPACE:NAME`.
 pub type Check = BTreeMap<String, String>;
 
-/// The checks of one request, and the reason of each that is allowed.
+/// The authorization checks of one request, each with its decision and reason once known.
 #[derive(Debug, Default)]
 pub struct Authorizer(Mutex<BTreeMap<Check, Option<(bool, String)>>>);
 
 impl Authorizer {
-    /// A check that has no answer yet.
+    /// A check that has no decision yet.
     pub fn open(&self) -> Option<Check> {
         self.checks().iter().find(|(_, answer)| answer.is_none()).map(|(check, _)| check.clone())
     }

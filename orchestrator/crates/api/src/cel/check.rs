@@ -1,7 +1,8 @@
-//! The type of an expression and an estimate of its cost, before it runs.
+//! Static type checking and cost estimation of expressions.
 //!
-//! The prices are upstream's. A size that the schema does not tell counts as zero, where upstream
-//! takes it for unbounded: what upstream accepts is accepted, and the limits at run time hold anyway.
+//! The costs are upstream's. A size that the schema does not give counts as zero, where upstream
+//! treats it as unbounded: so everything that upstream accepts is accepted, and the run-time limits
+//! still apply.
 
 use std::num::Saturating;
 
@@ -11,18 +12,18 @@ use super::{Program, Type, Value, overloads, unescape};
 type Count = Saturating<u64>;
 const ZERO: Count = Saturating(0);
 const ONE: Count = Saturating(1);
-/// The price of making a list, and a map.
+/// The cost of building a list, and a map.
 const LIST: Count = Saturating(10);
 const MAP: Count = Saturating(30);
 
-/// What is known of an expression.
+/// The inferred type, cost and size of an expression.
 #[derive(Debug, Clone)]
 struct Known {
     of: Type,
     cost: Count,
     /// The most items or bytes.
     size: Count,
-    /// It is a part of a variable, so the sizes in its type hold.
+    /// The value is part of a variable, so the size bounds in its type apply.
     in_schema: bool,
 }
 
@@ -31,7 +32,7 @@ impl Known {
         Self { of, cost, size, in_schema: false }
     }
 
-    /// A field, a key or an item of it.
+    /// The estimate for a field, key or item of this value.
     fn part(&self, of: &Type, cost: Count) -> Self {
         let size = if self.in_schema { Saturating(of.size_max) } else { ZERO };
         Self { of: of.clone(), cost, size, in_schema: self.in_schema }
@@ -41,7 +42,7 @@ impl Known {
 type Checked<T = Known> = Result<T, String>;
 
 impl Program {
-    /// Its type and its highest cost, or why it does not compile. Other variables than these are `dyn`.
+    /// Returns the type and worst-case cost, or the compile error. Unlisted variables are `dyn`.
     pub(crate) fn check(&self, variables: &[(&str, &Type)]) -> Checked<(Type, u64)> {
         let root = self.root.as_ref().map_err(String::clone)?;
         let scope = variables.iter().map(|&(name, of)| {
@@ -144,7 +145,7 @@ impl<'a> Scope<'a> {
             (filter.as_ref().map(|one| self.node(one)).transpose()?, self.node(body)?);
         self.0.truncate(outer);
         filter.as_ref().map(boolean).transpose()?;
-        // With what the macro's expansion costs for each item.
+        // `overhead` is the per-item cost of the macro's expansion.
         let (of, overhead) = match kind {
             Macro::All => (boolean(&body)?, 3),
             Macro::Exists => (boolean(&body)?, 4),
@@ -220,7 +221,7 @@ fn call(name: &str, method: bool, args: &[Known]) -> Checked {
     })
 }
 
-/// What a call costs beyond its arguments, and the size of its result.
+/// The cost of a call without its arguments, and the size of its result.
 fn price(name: &str, args: &[Known]) -> (Count, Count) {
     let scan = |size: Count| Saturating(size.0.div_ceil(10));
     let is_text = |one: &Known| matches!(one.of.name, "string" | "bytes");

@@ -1,4 +1,4 @@
-//! From text to a tree whose names are all known.
+//! Parses an expression into a tree and resolves its names.
 
 use kube_cel::cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedEntryExpr};
 use kube_cel::cel::parser::Parser;
@@ -15,7 +15,7 @@ const DEPTH_MAX: usize = 250;
 #[derive(Debug)]
 pub struct Program {
     pub text: String,
-    /// One that does not compile fails when it is evaluated.
+    /// A compile error is kept here and returned on evaluation.
     pub(super) root: Result<Node, String>,
     /// Each use of a declared variable, with the fields that are selected from it.
     pub references: Vec<Vec<String>>,
@@ -98,7 +98,7 @@ fn parse(text: &str) -> Result<IdedExpr, String> {
 
 struct Compiler<'a> {
     declared: &'a [&'a str],
-    /// Variables of the comprehensions around.
+    /// Variables of the enclosing comprehensions.
     bound: Vec<String>,
     references: Vec<Vec<String>>,
     depth: usize,
@@ -252,7 +252,7 @@ impl Compiler<'_> {
     }
 }
 
-/// A macro that the parser takes for a call, and how many variables it has.
+/// A macro that the parser treats as a call, and its number of variables.
 fn macro_named(name: &str, args: usize) -> Option<(Macro, usize)> {
     Some(match (name, args) {
         ("all", 3) => (Macro::All, 2),

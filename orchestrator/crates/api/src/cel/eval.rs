@@ -1,4 +1,4 @@
-//! The walk over an expression, and what it costs.
+//! The interpreter, which charges every step to a cost budget.
 //!
 //! As upstream, a variable, a selection and a call cost one each, and so do ten bytes that are read.
 //! Costs are counted in tenths.
@@ -23,10 +23,10 @@ const MESSAGE_BYTES_MAX: usize = 5 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Evaluator<'a> {
     bound: Vec<(&'a str, Value)>,
-    /// What stands behind `variables.NAME`, and those that somebody has asked for.
+    /// The definitions of `variables.NAME`; `evaluated` caches those used so far.
     variables: &'a [(String, Program)],
     evaluated: BTreeMap<&'a str, Outcome>,
-    /// Lists that equal others in any order, by their address.
+    /// Lists that compare equal in any order, keyed by address.
     pub(super) unordered: BTreeMap<usize, Arc<Vec<Value>>>,
     pub(super) authorizer: Option<&'a Authorizer>,
     /// Where the variables of comprehensions begin in `bound`.
@@ -41,7 +41,7 @@ impl<'a> Evaluator<'a> {
         Self { budget: budget * STEP, variables, ..Self::default() }
     }
 
-    /// Gives a declared variable its value.
+    /// Binds a declared variable.
     pub(crate) fn bind(&mut self, name: &'a str, value: Value) {
         self.bound.retain(|(other, _)| *other != name);
         self.bound.push((name, value));
@@ -51,7 +51,7 @@ impl<'a> Evaluator<'a> {
     pub(crate) fn run(&mut self, program: &'a Program) -> Outcome {
         self.call_limit = self.spent.saturating_add(CALL_LIMIT * STEP);
         let outcome = self.eval(root(program)?);
-        // No operator absorbs a limit.
+        // An exceeded cost limit is an error whatever the operators made of it.
         self.charge(0).and(outcome)
     }
 
@@ -159,7 +159,7 @@ impl<'a> Evaluator<'a> {
         }
         let (_, program) =
             self.variables.iter().find(|one| one.0 == name).ok_or_else(|| no_such_key(name))?;
-        // What a variable that needs itself gets.
+        // The result if the variable refers to itself.
         self.evaluated.insert(name, Err(no_such_key(name)));
         let inner = self.bound.split_off(self.declared);
         let outcome = root(program).and_then(|root| self.eval(root));
@@ -172,7 +172,7 @@ impl<'a> Evaluator<'a> {
         outcome
     }
 
-    /// Calls, and first those that do not evaluate all their arguments.
+    /// Evaluates a call. The operators that short-circuit come first.
     fn call(&mut self, name: &str, method: bool, args: &'a [Node]) -> Outcome {
         match (name, args) {
             ("_&&_" | "_||_", _) => decide(name == "_||_", args.iter().map(|arg| self.eval(arg))),
@@ -237,7 +237,7 @@ impl<'a> Evaluator<'a> {
     }
 }
 
-/// The value of a comprehension, from each key and item with what its body made of them.
+/// Builds a comprehension's result from each key and item with the value of the body.
 fn gather(kind: Macro, mut results: Vec<((Value, Value), Value)>) -> Outcome {
     Ok(match kind {
         Macro::All | Macro::Exists => unreachable!("they are decided on the way"),
@@ -290,7 +290,7 @@ fn decide(decisive: bool, operands: impl Iterator<Item = Outcome>) -> Outcome {
     otherwise
 }
 
-/// `of.name`, or `of.?name`. What is selected from an optional is one.
+/// `of.name`, or `of.?name`. Selecting from an optional yields an optional.
 pub(super) fn select(of: &Value, name: &str, maybe: bool) -> Outcome {
     if let Some(inner) = as_optional(of) {
         return inner.map_or_else(|| Ok(optional(None)), |inner| select(inner, name, true));

@@ -1,4 +1,4 @@
-//! Operators and functions on values that are evaluated.
+//! Operators and functions, applied to evaluated arguments.
 //!
 //! A call into the libraries copies its arguments, so what must be cheap on large values (size,
 //! index, equality, membership) is done here.
@@ -77,7 +77,7 @@ impl Evaluator<'_> {
         })
     }
 
-    /// Calls the libraries, or what stands in for them where they differ from Go's.
+    /// Calls the libraries, or our replacement where they differ from Go's.
     fn call_library(&mut self, name: &str, method: bool, args: &[Value]) -> Outcome {
         if let [Value::Opaque(one)] = args
             && let Some(url) = one.downcast_ref::<Url>().filter(|_| method)
@@ -150,7 +150,7 @@ fn index(of: &Value, at: &Value, maybe: bool) -> Outcome {
     if maybe { Ok(optional(found.ok().cloned())) } else { found.cloned() }
 }
 
-/// What a call may cost beyond reading its arguments, which is charged before it is made.
+/// The cost of a call beyond reading its arguments, charged before the call.
 fn surcharge(name: &str, args: &[Value]) -> usize {
     use Value::{Int, List, String};
     match (name, args) {
@@ -183,7 +183,7 @@ pub(super) fn exists(name: &str) -> bool {
     {
         return true;
     }
-    // The libraries tell only by being called.
+    // The libraries reveal whether a function exists only when it is called.
     let unknown = || {
         matches!(
             invoke(name, false, &[const { Value::Null }; 4]),

@@ -1,8 +1,8 @@
 //! CEL, the expression language of validation rules, match conditions and admission policies.
 //!
-//! The parser, the values and the functions are those of the `cel` and `kube-cel` crates. Their
-//! interpreter has no cost limit, so the walk over an expression is ours (`eval.rs`): it charges
-//! every step to a budget. They have no type checker either; ours (`check.rs`) also estimates costs.
+//! The parser, the values and the functions come from the `cel` and `kube-cel` crates. Their
+//! interpreter has no cost limit, so we have our own (`eval.rs`), which charges every step to a
+//! budget. They have no type checker either; ours (`check.rs`) also estimates costs.
 
 mod authorizer;
 mod check;
@@ -32,7 +32,7 @@ pub(crate) const BUDGET: usize = 10_000_000;
 /// Cost of the match conditions of one webhook or policy.
 pub(crate) const CONDITIONS_BUDGET: usize = 2_500_000;
 
-/// Why an expression has no value.
+/// An evaluation error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("no such overload")]

@@ -1,5 +1,5 @@
-//! Rewrites what the parser of `cel` 0.13 reads wrongly: it takes `!!` and `--` for one operator, and
-//! loses or keeps the wrong quotes and backslashes where a string holds quotes.
+//! Works around the parser of `cel` 0.13: it reads `!!` and `--` as one operator, and mishandles
+//! quotes and backslashes in a string that contains quotes.
 
 /// The same expression without doubled operators, and with every string in plain double quotes.
 pub(super) fn normalize(mut rest: &str) -> String {
@@ -27,7 +27,7 @@ pub(super) fn normalize(mut rest: &str) -> String {
     out
 }
 
-/// Writes the string that ends with the next `quote`, and answers what follows it.
+/// Writes the string that ends at the next `quote`, and returns the remaining text.
 fn string<'a>(text: &'a str, quote: &str, out: &mut String) -> &'a str {
     let raw = out.ends_with(['r', 'R']);
     out.truncate(out.len() - usize::from(raw));

@@ -1,4 +1,4 @@
-//! Expressions and what they come to.
+//! Tests of evaluation, type checking and cost estimation.
 
 use serde_json::json;
 

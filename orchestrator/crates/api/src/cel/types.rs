@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 use crate::schema::{self, Shape};
 use crate::validate::error::{entries, list, text};
 
-/// What bounds a value whose schema does not: the largest request.
+/// The largest request, which bounds any value that its schema does not.
 const REQUEST_BYTES: u64 = 3 << 20;
 /// A type of more parts counts as `dyn`: an expression can double its type with each step.
 const PARTS_MAX: usize = 32;
@@ -18,13 +18,13 @@ const PARTS_MAX: usize = 32;
 #[derive(Debug, Clone)]
 pub struct Type {
     pub(super) name: &'static str,
-    /// Of a list, a map or an optional.
+    /// The type parameters of a list, a map or an optional.
     pub(super) params: Vec<Self>,
-    /// Of an object.
+    /// The fields of an object.
     pub(super) fields: Option<Arc<BTreeMap<String, Self>>>,
     /// The most items or bytes that the schema allows.
     pub(super) size_max: u64,
-    /// The shortest value in JSON.
+    /// The length of the shortest value in JSON.
     bytes_min: u64,
 }
 
@@ -87,7 +87,7 @@ impl Type {
         }
     }
 
-    /// Of the values of an OpenAPI schema. A `resource` also has a kind and a name.
+    /// The type of an OpenAPI schema's values. A `resource` also has a kind and a name.
     pub(crate) fn of_schema(schema: &Json, resource: bool) -> Self {
         let length = schema["maxLength"].as_u64();
         let of_enum = list(&schema["enum"]).iter().filter_map(Json::as_str).map(str::len).max();
@@ -150,7 +150,7 @@ impl Type {
         Self { bytes_min, ..Self::object(fields) }
     }
 
-    /// Of the objects of a kind, with all their metadata.
+    /// The type of a kind's objects, with all their metadata.
     pub(crate) fn of_kind(kind: &crate::Kind) -> Self {
         let Some(custom) = kind.strategy().custom() else {
             return Self::of_definition(&kind.definition, &[]);
@@ -161,7 +161,7 @@ impl Type {
         Self::object(fields)
     }
 
-    /// `outer` are the definitions around it: one that contains itself ends there.
+    /// `outer` lists the enclosing definitions, to cut off recursive ones.
     fn of_definition(name: &str, outer: &[&str]) -> Self {
         let definition = schema::get(name).filter(|one| !one.opaque && !outer.contains(&name));
         let Some(definition) = definition else { return Self::DYN };

@@ -1,4 +1,4 @@
-//! Between JSON and the values of CEL.
+//! Conversion between JSON and CEL values.
 
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use super::{Error, Evaluator, Outcome, Value, duration, functions};
 use crate::bytes;
 
 impl Evaluator<'_> {
-    /// JSON as an expression sees it. An OpenAPI schema, or null, tells what is a time, a duration,
-    /// bytes or a double, and which lists have no order.
+    /// Converts JSON to CEL. The OpenAPI schema, which may be null, marks timestamps, durations,
+    /// bytes, doubles and unordered lists.
     pub(crate) fn import(&mut self, json: &Json, schema: &Json) -> Value {
         match json {
             Json::Null => Value::Null,
@@ -97,7 +97,7 @@ pub fn field<'a>(of: &'a Value, name: &str) -> Option<&'a Value> {
     fields.get(&KeyRef::String(name))
 }
 
-/// The name of a field that is no identifier, or a reserved one, from how expressions spell it.
+/// Decodes an escaped field name, such as `a__dash__b` or `__namespace__`.
 pub(crate) fn unescape(name: &str) -> String {
     let part = |(nth, part)| match (nth % 2, part) {
         (1, "dot") => ".",

@@ -121,7 +121,7 @@ impl Strategy for Policies {
 /// Checks the expression in a field of a value.
 type Expression<'a> = &'a dyn Fn(&Value, &str, &Path, &mut Causes);
 
-/// Checks the variables, each of which may use those before it, and answers their names.
+/// Validates the variables, each of which may use those before it. Returns their names.
 fn variables<'a>(spec: &'a Value, path: &Path, causes: &mut Causes) -> Vec<&'a str> {
     let mut known = Vec::new();
     for (path, variable) in items(spec, "variables", path) {
@@ -334,7 +334,7 @@ fn resources(matched: &Value, path: &Path, of: &Policies, causes: &mut Causes) {
     }
 }
 
-/// A field that is required, and one of some words.
+/// Validates a required field whose value must be in `known`.
 fn one_of(value: &Value, field: &str, known: &[&str], path: &Path, causes: &mut Causes) {
     match text(value, field) {
         "" => causes.required(&path.child(field), ""),

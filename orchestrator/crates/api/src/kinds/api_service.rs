@@ -1,4 +1,4 @@
-//! `APIServices`: who serves a version of a group, this server or one behind a Service.
+//! `APIServices`: whether a group version is served locally or by a server behind a Service.
 
 use serde_json::{Value, json};
 
@@ -14,8 +14,8 @@ const GROUP: &str = "apiregistration.k8s.io";
 /// Reason and message of the condition `Available` where there is no Service.
 pub const LOCAL: (&str, &str) = ("Local", "Local APIServices are always available");
 
-/// Whether another server serves its version of a group. That of `APIServices` is never given away:
-/// nobody could take it back.
+/// Whether an aggregated server serves the group version. The group of `APIServices` itself is
+/// always local, or the delegation could never be undone.
 pub fn is_remote(api: &Object) -> bool {
     api.get("/spec/service").is_some() && api.text("/spec/group") != Some(GROUP)
 }

@@ -1,4 +1,4 @@
-//! `ComponentStatuses`: the health of the control plane, found out for each request.
+//! `ComponentStatuses`: the health of the control plane, probed for each request.
 
 use std::sync::LazyLock;
 

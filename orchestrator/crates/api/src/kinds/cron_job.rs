@@ -13,7 +13,7 @@ use crate::time;
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path, text};
 
-/// The minute of a run becomes part of the name of its Job, which has room for 63 letters.
+/// A Job's name has at most 63 characters, and includes the scheduled minute as a suffix.
 const NAME_BYTES_MAX: usize = 52;
 const ZONE_PART_BYTES_MAX: usize = 14;
 const POLICIES: [&str; 3] = ["Allow", "Forbid", "Replace"];
@@ -94,7 +94,7 @@ fn check(cron: &Object, before: Option<&Object>, causes: &mut Causes) {
     }
 }
 
-/// A schedule that has always named its own time zone may go on.
+/// Validates the schedule. `TZ=` is allowed only if the stored schedule already had it.
 fn check_schedule(spec: &Value, before: Option<&Object>, path: &Path, causes: &mut Causes) {
     let schedule = text(spec, "schedule");
     if schedule.is_empty() {

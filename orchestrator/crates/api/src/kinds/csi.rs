@@ -1,4 +1,4 @@
-//! What drivers of volumes say of themselves: which there are, on which nodes, and what they can.
+//! The CSI kinds of `storage.k8s.io`: drivers, nodes, capacities, attachments, attributes classes.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ const UPDATE_PERIOD_MIN_S: i64 = 10;
 /// Life of a token that a driver asks for, in seconds.
 const TOKEN_LIFE_S: (i64, i64) = (600, 1 << 32);
 
-/// What a driver needs and can do.
+/// `CSIDriver`: the capabilities and requirements of a driver.
 pub(super) struct Drivers;
 
 impl Strategy for Drivers {
@@ -144,7 +144,7 @@ fn check_driver(driver: &Object, causes: &mut Causes) {
     }
 }
 
-/// The drivers of a node.
+/// `CSINode`: the drivers installed on a node.
 pub(super) struct Nodes;
 
 impl Strategy for Nodes {
@@ -223,7 +223,7 @@ fn check_node(node: &Object, causes: &mut Causes) {
     }
 }
 
-/// How much storage a class has left somewhere.
+/// `CSIStorageCapacity`: the free capacity of a storage class in a topology segment.
 pub(super) struct Capacities;
 
 impl Strategy for Capacities {
@@ -284,7 +284,7 @@ impl Strategy for Capacities {
     }
 }
 
-/// That a volume is, or shall be, attached to a node.
+/// `VolumeAttachment`: the intent to attach a volume to a node, and its state.
 pub(super) struct Attachments;
 
 impl Strategy for Attachments {
@@ -376,7 +376,7 @@ fn check_attachment(attachment: &Object, causes: &mut Causes) {
     causes.invalid_all(&path.child("nodeName"), node, names::dns_subdomain(node));
 }
 
-/// Properties of volumes that can change while they are used.
+/// `VolumeAttributesClass`: volume properties that can change while in use.
 pub(super) struct AttributesClasses;
 
 impl Strategy for AttributesClasses {

@@ -114,7 +114,7 @@ fn check(set: &Object, causes: &mut Causes) {
     }
 }
 
-/// Either a new pod comes before the old one goes, or after.
+/// Exactly one of `maxSurge` and `maxUnavailable` must be non-zero.
 fn check_rolling(rolling: &Value, path: &Path, causes: &mut Causes) {
     let (unavailable, surge) = (rolling.get("maxUnavailable"), rolling.get("maxSurge"));
     share(unavailable, &path.child("maxUnavailable"), true, causes);

@@ -6,10 +6,10 @@ use crate::bytes;
 use crate::object::Object;
 use crate::validate::error::{Causes, Path};
 
-/// All data of an object together.
+/// The size limit of all data in one object.
 pub(super) const BYTES_MAX: usize = 1 << 20;
 
-/// How many bytes stand at a key.
+/// The decoded size of one value.
 pub(super) fn length(encoded: bool, data: &Value) -> usize {
     let text = data.as_str().unwrap_or("");
     if !encoded {
@@ -18,7 +18,7 @@ pub(super) fn length(encoded: bool, data: &Value) -> usize {
     bytes::decode(text).map_or(text.len(), |bytes| bytes.len())
 }
 
-/// What was made immutable stays so and stays as it is.
+/// Once `immutable` is set, neither it nor the data may change.
 pub(super) fn check_immutable(before: &Object, after: &Object, causes: &mut Causes) {
     if before.flag("/immutable") {
         let why = "field is immutable when `immutable` is set";
@@ -34,7 +34,7 @@ pub(super) fn check_immutable(before: &Object, after: &Object, causes: &mut Caus
     }
 }
 
-/// Keys with data below some fields.
+/// The number of keys in the maps at these pointers.
 pub(super) fn count(object: &Object, fields: &[&str]) -> Value {
     let length = |field: &&str| object.get(field).and_then(Value::as_object).map_or(0, |m| m.len());
     fields.iter().map(length).sum::<usize>().into()

@@ -40,7 +40,7 @@ impl Strategy for Deployments {
         default_template(spec);
     }
 
-    /// Who reports on a Deployment does not relabel it.
+    /// A status update cannot change the labels.
     fn kept_by_status(&self) -> &'static [&'static str] {
         &["/spec", "/metadata/labels"]
     }

@@ -16,7 +16,7 @@ use crate::validate::{Limits, ip, names};
 const ENDPOINTS_MAX: usize = 1000;
 const ADDRESSES_MAX: usize = 100;
 const PORTS_MAX: usize = 20_000;
-/// Endpoints and ports of a slice that a row names before it only counts.
+/// How many endpoints or ports a table row lists before "+ N more".
 const NAMED_MAX: usize = 3;
 
 pub(super) struct EndpointSlices;
@@ -60,7 +60,7 @@ impl Strategy for EndpointSlices {
     }
 }
 
-/// What is wrong with an endpoint slice.
+/// Validates an EndpointSlice.
 fn check(object: &Object, causes: &mut Causes) {
     let slice = object.as_value();
     let kind = text(slice, "addressType");

@@ -79,7 +79,8 @@ fn address(address: &Value, path: &Path, causes: &mut Causes) {
     causes.format_if_set(address, "nodeName", path, names::dns_subdomain);
 }
 
-/// Why an address can be no endpoint: it would mean another machine on every node.
+/// The error for an address that cannot be an endpoint, because it means a different machine on
+/// every node.
 pub fn unfit(address: IpAddr) -> Option<String> {
     let (unicast, multicast) = match address {
         IpAddr::V4(own) => (own.is_link_local(), own.octets()[..3] == [224, 0, 0]),
@@ -127,7 +128,7 @@ const LAYOUT: Layout = Layout {
     },
 };
 
-/// What is wrong with an address to which the traffic of a Service goes.
+/// Validates an address to which the traffic of a Service goes.
 pub(super) fn reachable(address: &str) -> Vec<String> {
     ip::complaint(address)
         .map(str::to_owned)

@@ -1,7 +1,7 @@
 //! Events: reports of something that happened, gone after an hour.
 //!
-//! They have two forms, of which the older one is stored: `v1`, and `events.k8s.io/v1`. These differ
-//! in the names of fields only.
+//! They are served as `v1`, the storage version, and as `events.k8s.io/v1`. The two differ only in
+//! field names.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,7 @@ const NAMES: [(&str, &str); 7] = [
     ("reportingComponent", "reportingController"),
 ];
 
-/// The form that is stored.
+/// Core `v1` Events, the storage version.
 pub(super) struct Events;
 
 impl Strategy for Events {
@@ -75,7 +75,7 @@ impl Strategy for Events {
     }
 }
 
-/// The same reports under the names of their own group.
+/// `events.k8s.io/v1` Events.
 pub(super) struct EventsV1;
 
 impl Strategy for EventsV1 {
@@ -147,7 +147,7 @@ fn rename(
     event
 }
 
-/// An event stands in the namespace of what it is about.
+/// An event must be in the namespace of its involved object.
 fn check(object: &Object, causes: &mut Causes) {
     let involved = object.text("/involvedObject/namespace").unwrap_or("");
     let own = object.namespace().unwrap_or("");
@@ -162,7 +162,8 @@ fn check(object: &Object, causes: &mut Causes) {
     }
 }
 
-/// An event with an `eventTime` says who did what. `controller` is the version's name for the field.
+/// An event with an `eventTime` needs a reporter and an action. `controller` is this version's name
+/// for the reporter field.
 fn check_reporter(event: &Value, controller: &str, causes: &mut Causes) {
     if event["eventTime"].is_null() {
         return;
@@ -226,7 +227,7 @@ const LAYOUT: Layout = Layout {
     cells,
 };
 
-/// The same for both forms of an event, whose fields have two names each.
+/// The table cells for either version of an event.
 fn cells(event: &Object, now: Timestamp) -> Vec<Value> {
     let text = |older: &str, newer: &str| {
         let said = |pointer| event.text(pointer).filter(|text| !text.is_empty());

@@ -1,4 +1,4 @@
-//! `FlowSchemas` and `PriorityLevelConfigurations`: which requests wait for which under load.
+//! `FlowSchemas` and `PriorityLevelConfigurations`: the kinds of API Priority and Fairness.
 
 use serde_json::Value;
 
@@ -145,7 +145,7 @@ fn rule(rule: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// A list of some things, or of `*` alone.
+/// Validates a non-empty list in which `*` must stand alone.
 fn choice(
     rule: &Value,
     (field, noun): (&str, &str),

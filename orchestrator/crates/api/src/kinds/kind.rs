@@ -1,4 +1,4 @@
-//! What is known of a kind: its names, its place in the API and in the store, and its strategy.
+//! A kind: its names, its paths in the API and in the store, and its strategy.
 
 use std::fmt;
 use std::ops::Deref;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::strategy::Strategy;
 
-/// One kind of object. A cheap handle, so that a kind can come and go while others still use it.
+/// One kind of object. A cheap handle, so that a kind can be removed while it is still in use.
 #[derive(Clone)]
 pub struct Kind(Arc<Known>);
 
@@ -16,7 +16,7 @@ struct Known {
 }
 
 impl Kind {
-    /// The kind whose objects follow a strategy.
+    /// Creates a kind from its strategy.
     pub fn new(strategy: impl Strategy) -> Self {
         let resource = strategy.resource();
         Self(Arc::new(Known { resource, strategy: Box::new(strategy) }))
@@ -27,18 +27,19 @@ impl Kind {
         &*self.0.strategy
     }
 
-    /// The kind in whose form its objects are stored: itself, but for second doors.
+    /// The kind's storage version: itself, unless it is served by conversion from another.
     pub fn stored(&self) -> &Self {
         self.strategy().stored().unwrap_or(self)
     }
 
-    /// The version whose rules its objects keep: the stored one of a built-in kind, while each version
-    /// of a custom resource has a schema of its own.
+    /// The version whose rules apply to its objects: the storage version of a built-in kind, while
+    /// each version of a custom resource has its own schema.
     pub fn hub(&self) -> &Self {
         if self.strategy().custom().is_some() { self } else { self.stored() }
     }
 
-    /// Whether both are one handle. A changed definition makes kinds that are equal, but not the same.
+    /// Whether both are the same handle. The kinds of an updated CRD are equal to the old ones, but
+    /// not the same.
     pub fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
@@ -97,7 +98,7 @@ impl fmt::Debug for Kind {
     }
 }
 
-/// Names and places of a kind. Discovery, routing, storage keys and watches read them.
+/// The names, scope and verbs of a kind. Discovery, routing, storage keys and watches read them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resource {
     /// API group; empty for the core.
@@ -112,56 +113,56 @@ pub struct Resource {
     pub plural: String,
     /// Singular name that clients accept.
     pub singular: String,
-    /// Abbreviations that clients accept.
+    /// Short names that clients accept.
     pub short_names: Vec<String>,
-    /// Groups of kinds that clients accept, such as `all`.
+    /// Categories that it belongs to, such as `all`.
     pub categories: Vec<String>,
     /// Objects live in a namespace.
     pub namespaced: bool,
     /// Clients can use it. The storage version of a custom resource need not be served.
     pub served: bool,
-    /// What may be done with it.
+    /// The supported verbs.
     pub verbs: &'static [&'static str],
-    /// Parts with paths of their own, in the order of their names.
+    /// The subresources, sorted by name.
     pub subresources: Vec<Subresource>,
     /// Path below `/registry/`.
     pub storage: String,
     /// Name of its definition in the schema.
     pub definition: String,
-    /// `metadata.generation` counts the changes of the wished-for state.
+    /// `metadata.generation` counts changes of the desired state.
     pub has_generation: bool,
-    /// A deletion that is complete answers the object, and not a `Status`.
+    /// A completed deletion returns the object instead of a `Status`.
     pub returns_deleted: bool,
 }
 
-/// A part of an object with a path of its own.
+/// A subresource, as discovery lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subresource {
     /// Last step of its path.
     pub name: &'static str,
-    /// Group of what it takes and gives.
+    /// Group of its request and response body.
     pub group: String,
-    /// Version of what it takes and gives.
+    /// Version of that body.
     pub version: String,
-    /// Kind of what it takes and gives.
+    /// Kind of that body.
     pub kind: String,
-    /// What may be done with it.
+    /// The supported verbs.
     pub verbs: &'static [&'static str],
 }
 
 /// All verbs of a stored kind, in the order discovery lists them.
 const ALL_VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
-/// Deleting all at once is not offered for some, as in Kubernetes.
+/// Some kinds have no `deletecollection`, as in Kubernetes.
 const ONE_BY_ONE: &[&str] = &["create", "delete", "get", "list", "patch", "update", "watch"];
-/// What ends takes nothing new.
+/// The verbs of a custom resource whose definition is terminating.
 pub(super) const WITHOUT_CREATE: &[&str] =
     &["delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 const GET_PATCH_UPDATE: &[&str] = &["get", "patch", "update"];
 
 impl Resource {
-    /// A kind of version `v1` whose objects live in namespaces and can do what any can. Singular
-    /// name, storage path and definition follow from its names, as they mostly do in Kubernetes.
+    /// A namespaced `v1` kind with all verbs. The singular name, storage path and definition are
+    /// derived from its names, as they mostly are in Kubernetes.
     pub fn new(group: &'static str, kind: &'static str, plural: &'static str) -> Self {
         let package = if group.is_empty() { "core" } else { group.split('.').next().unwrap_or("") };
         Self {
@@ -184,58 +185,58 @@ impl Resource {
         }
     }
 
-    /// Another version than `v1`. To be said before any part is added, which has the same.
+    /// Sets a version other than `v1`. Call this before adding subresources, which copy it.
     #[must_use]
     pub fn version(self, version: &'static str) -> Self {
         let definition = self.definition.replacen(".v1.", &format!(".{version}."), 1);
         Self { version: version.into(), definition, ..self }
     }
 
-    /// Its objects live in no namespace.
+    /// Makes the kind cluster-scoped.
     #[must_use]
     pub fn cluster_wide(self) -> Self {
         Self { namespaced: false, ..self }
     }
 
-    /// An abbreviation.
+    /// Adds a short name.
     #[must_use]
     pub fn short(mut self, name: &'static str) -> Self {
         self.short_names.push(name.into());
         self
     }
 
-    /// A group of kinds that it belongs to.
+    /// Adds a category.
     #[must_use]
     pub fn category(mut self, name: &'static str) -> Self {
         self.categories.push(name.into());
         self
     }
 
-    /// Another path below `/registry/` than its plural name.
+    /// Sets a path below `/registry/` other than the plural name.
     #[must_use]
     pub fn stored_at(self, path: &'static str) -> Self {
         Self { storage: path.into(), ..self }
     }
 
-    /// Its generation counts the changes of the wished-for state.
+    /// Makes `metadata.generation` count changes of the desired state.
     #[must_use]
     pub fn with_generation(self) -> Self {
         Self { has_generation: true, ..self }
     }
 
-    /// Whoever deletes one gets it back.
+    /// Makes a deletion return the object.
     #[must_use]
     pub fn returned_when_deleted(self) -> Self {
         Self { returns_deleted: true, ..self }
     }
 
-    /// All at once cannot be deleted.
+    /// Removes the verb `deletecollection`.
     #[must_use]
     pub fn deleted_one_by_one(self) -> Self {
         Self { verbs: ONE_BY_ONE, ..self }
     }
 
-    /// A part with a path of its own. Its content is of a kind of the core.
+    /// Adds a subresource whose body is a kind of the core group.
     #[must_use]
     pub fn part(
         self,
@@ -247,20 +248,20 @@ impl Resource {
         self.with(Subresource { name, group, version, kind: kind.into(), verbs })
     }
 
-    /// A part to which an object of another group is posted.
+    /// Adds a create-only subresource whose body is a kind of another group.
     #[must_use]
     pub fn action(self, name: &'static str, group: &'static str, kind: &'static str) -> Self {
         let (group, version, kind) = (group.into(), "v1".into(), kind.into());
         self.with(Subresource { name, group, version, kind, verbs: &["create"] })
     }
 
-    /// The status, which is written only through a path of its own.
+    /// Adds the `status` subresource, which becomes the only way to write the status.
     #[must_use]
     pub fn with_status(self) -> Self {
         self.with_part("status")
     }
 
-    /// A part that is read and written as a whole object of the kind.
+    /// Adds a subresource that is read and written as a whole object of the kind.
     #[must_use]
     pub fn with_part(self, name: &'static str) -> Self {
         let (group, version) = (self.group.clone(), self.version.clone());
@@ -268,12 +269,12 @@ impl Resource {
         self.with(Subresource { name, group, version, kind, verbs })
     }
 
-    /// Requests are passed on to its objects; `options` is the kind of their parameters.
+    /// Adds the `proxy` subresource; `options` is the kind of its parameters.
     pub fn with_proxy(self, options: &'static str) -> Self {
         self.part("proxy", options, &["create", "delete", "get", "patch", "update"])
     }
 
-    /// The number of replicas, which can be written without knowing the kind.
+    /// Adds the `scale` subresource.
     #[must_use]
     pub fn with_scale(self) -> Self {
         let (group, version) = ("autoscaling".into(), "v1".into());
@@ -307,7 +308,7 @@ impl Resource {
         self.subresources.iter().find(|sub| sub.name == name)
     }
 
-    /// Whether its objects have a status that is apart from the rest.
+    /// Whether the kind has a `status` subresource.
     pub fn has_status(&self) -> bool {
         self.subresource("status").is_some()
     }

@@ -1,4 +1,4 @@
-//! Leases: claims that must be renewed, for heartbeats and leadership.
+//! Leases: renewable locks for node heartbeats and leader election.
 
 use serde_json::Value;
 

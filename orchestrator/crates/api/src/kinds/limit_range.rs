@@ -1,4 +1,4 @@
-//! `LimitRanges`: how little and how much one pod, container or claim of a namespace may ask for.
+//! `LimitRanges`: the minimum and maximum resources of a pod, container or PVC in a namespace.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ impl Strategy for LimitRanges {
         Resource::new("", "LimitRange", "limitranges").short("limits")
     }
 
-    /// A default limit is the largest there may be, a default request the default limit.
+    /// The default limit defaults to the maximum, and the default request to the default limit.
     fn default(&self, range: &mut Object) {
         let Some(spec) = inner(range.fields_mut(), "spec") else { return };
         for limit in each(spec, "limits") {
@@ -165,7 +165,7 @@ fn compare(limit: &Value, resource: &str, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// How much larger a limit may be than its request.
+/// Validates `maxLimitRequestRatio`.
 fn ratio(amount: impl Fn(&str) -> Option<Quantity>, said: &str, path: &Path, causes: &mut Causes) {
     let Some(ratio) = amount("maxLimitRequestRatio") else { return };
     if ratio < Quantity::from_units(1) {

@@ -1,4 +1,4 @@
-//! Namespaces: spaces for names.
+//! Namespaces: scopes for the names of objects.
 
 use serde_json::{Value, json};
 
@@ -48,7 +48,7 @@ impl Strategy for Namespaces {
         }
     }
 
-    /// The finalizers have a path of their own.
+    /// `spec.finalizers` changes only through the `finalize` subresource.
     fn prepare_update(&self, before: &Object, after: &mut Object) {
         after.copy(before, "/spec");
     }

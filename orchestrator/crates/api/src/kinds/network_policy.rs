@@ -1,4 +1,4 @@
-//! NetworkPolicies: which traffic pods take and send.
+//! NetworkPolicies: the allowed ingress and egress traffic of pods.
 
 use serde_json::Value;
 
@@ -10,7 +10,7 @@ use crate::table::{Layout, age, column, name, or_none};
 use crate::validate::error::{Causes, Path, items, text};
 use crate::validate::{Limits, ip, meta, names};
 
-/// The two directions: rules, and where their peers stand.
+/// For each direction, the field of its rules and the field of a rule's peers.
 const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
 
 pub(super) struct NetworkPolicies;
@@ -52,7 +52,7 @@ impl Strategy for NetworkPolicies {
     }
 }
 
-/// Blocks of addresses among the peers of a policy.
+/// The `ipBlock` peers of a policy.
 fn blocks(policy: &Object) -> impl Iterator<Item = (Path, &Value)> {
     let spec = policy.get("/spec");
     let rules = DIRECTIONS.into_iter().flat_map(move |(rules, peers)| {
@@ -75,7 +75,7 @@ fn check(policy: &Object, before: Option<&Object>, causes: &mut Causes) {
     if let Some(selector) = spec.get("podSelector") {
         meta::selector(selector, &path.child("podSelector"), causes);
     }
-    // What older versions took may stay, wherever it now stands.
+    // A CIDR that the stored policy has may stay, even in another position.
     let known: Vec<&str> = before
         .into_iter()
         .flat_map(blocks)

@@ -45,7 +45,7 @@ impl Strategy for Nodes {
         }
     }
 
-    /// Nodes tell of themselves at once.
+    /// A kubelet registers its node with a status, which is kept.
     fn first_status(&self, _: &Object) -> Option<Value> {
         None
     }

@@ -33,20 +33,20 @@ pub(super) fn deprecation(label: &str) -> Option<String> {
     })
 }
 
-/// About the label that `field` names.
+/// The warning about the label that `field` names.
 pub(super) fn in_field(owner: &Value, field: &str, path: &Path) -> Option<String> {
     let label = text(owner, field);
     deprecation(label).map(|why| format!("{path}.{field}: {label} is {why}"))
 }
 
-/// About the keys of `matchExpressions`.
+/// The warnings about the keys of `matchExpressions`.
 pub(super) fn in_expressions(term: &Value, path: &Path) -> Vec<String> {
     items(term, "matchExpressions", path)
         .filter_map(|(path, one)| in_field(one, "key", &path))
         .collect()
 }
 
-/// About all terms of a node selector.
+/// The warnings about all terms of a node selector.
 pub(super) fn in_selector(selector: &Value, path: &Path) -> Vec<String> {
     items(selector, "nodeSelectorTerms", path)
         .flat_map(|(path, term)| in_expressions(term, &path))

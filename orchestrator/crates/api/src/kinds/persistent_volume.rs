@@ -238,7 +238,7 @@ fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
     };
     let (old, mut new) = (place(before), after.clone());
     if before.get("/spec/csi").is_some_and(|csi| csi.get("controllerExpandSecretRef").is_none()) {
-        // It may be added to a volume that was made before there was such a thing.
+        // It may be added to a volume that was created before the field existed.
         new.remove("/spec/csi/controllerExpandSecretRef");
     }
     if old != place(&new) {

@@ -1,4 +1,4 @@
-//! `PersistentVolumeClaims`: wishes for volumes that outlive pods.
+//! `PersistentVolumeClaims`: requests for volumes that outlive pods.
 
 use serde_json::{Value, json};
 
@@ -86,7 +86,7 @@ impl Strategy for PersistentVolumeClaims {
     }
 }
 
-/// Fills in what the spec of a claim leaves open, in a claim or in a template.
+/// Sets the defaults of a claim's spec, in a claim or in a template.
 pub(super) fn default_spec(owner: &mut Fields) {
     let spec = made(owner, "spec");
     fill_unset(spec, "volumeMode", "Filesystem");
@@ -96,7 +96,7 @@ pub(super) fn default_spec(owner: &mut Fields) {
     }
 }
 
-/// What a volume begins with is said in two fields, of which each writer knows one.
+/// Keeps `dataSource` and `dataSourceRef` in step, since a client may know only one of them.
 fn one_source(spec: &mut Fields) {
     // Sources in other namespaces are behind a feature gate that is off.
     if spec.get("dataSourceRef").is_some_and(|source| !text(source, "namespace").is_empty()) {
@@ -114,7 +114,7 @@ fn one_source(spec: &mut Fields) {
             if known {
                 spec.insert("dataSourceRef".into(), older);
             } else {
-                // The older field has always been ignored then.
+                // `dataSource` has always been ignored for other kinds.
                 spec.remove("dataSource");
             }
         }
@@ -128,7 +128,7 @@ fn one_source(spec: &mut Fields) {
     }
 }
 
-/// What is wrong with the spec of a claim, in a claim or in a template.
+/// Validates a claim's spec, in a claim or in a template.
 pub(super) fn check_spec(spec: &Value, path: &Path, causes: &mut Causes) {
     if let Some(selector) = spec.get("selector") {
         meta::selector(selector, &path.child("selector"), causes);
@@ -179,7 +179,8 @@ fn data_source(source: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// A claim stays what it is, but for its volume and class, once; and for its size when it is bound.
+/// The spec is immutable, except that volume and class may be set once, and a bound claim may be
+/// resized.
 fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
     let (mut old, mut new) = (before.clone(), after.clone());
     if old.text("/spec/volumeName").is_none_or(str::is_empty) {

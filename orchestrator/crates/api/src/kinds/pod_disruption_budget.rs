@@ -19,7 +19,7 @@ impl Strategy for PodDisruptionBudgets {
             .with_status()
     }
 
-    /// The numbers are there from the beginning.
+    /// The counters start at zero instead of absent.
     fn first_status(&self, _: &Object) -> Option<Value> {
         Some(COUNTS.iter().map(|field| ((*field).to_owned(), Value::from(0))).collect())
     }

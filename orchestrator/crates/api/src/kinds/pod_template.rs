@@ -1,4 +1,4 @@
-//! `PodTemplates`: what pods are made from, by itself. Nothing makes pods from them; programs may.
+//! `PodTemplates`: standalone pod templates. No built-in controller uses them.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! `PriorityClasses`: names for how important pods are.
+//! `PriorityClasses`: named pod priorities.
 
 use serde_json::Value;
 
@@ -9,7 +9,7 @@ use crate::table::{Layout, age, column, flag, name, number};
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path};
 
-/// Begins the names of classes that no user can make.
+/// The prefix of class names that are reserved for the system.
 const SYSTEM_PREFIX: &str = "system-";
 /// The highest priority of a class that users make.
 const USER_MAX: i64 = 1_000_000_000;

@@ -1,4 +1,4 @@
-//! ReplicaSets: so many pods of one template.
+//! ReplicaSets: a fixed number of pods from one template.
 
 use serde_json::{Value, json};
 

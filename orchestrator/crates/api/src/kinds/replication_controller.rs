@@ -1,4 +1,4 @@
-//! ReplicationControllers: what ReplicaSets were before selectors had expressions.
+//! ReplicationControllers: the predecessor of ReplicaSets, with equality selectors only.
 
 use serde_json::{Value, json};
 
@@ -56,7 +56,7 @@ impl Strategy for ReplicationControllers {
         name_warning(controller).into_iter().collect()
     }
 
-    /// As it was before owners took along what they own, and never changed since.
+    /// For compatibility with clients that predate garbage collection, as upstream.
     fn orphans(&self) -> bool {
         true
     }

@@ -1,4 +1,4 @@
-//! `ResourceQuotas`: how much a namespace may hold and ask for.
+//! `ResourceQuotas`: limits on the total resources and objects of a namespace.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::table::{Layout, age, column, name};
 use crate::validate::error::{Causes, Path, entries, items, text};
 use crate::validate::{Limits, names};
 
-/// What pods ask for and may use, as quotas name it.
+/// The compute resources, as quotas name them.
 const COMPUTED: [&str; 9] = [
     "cpu",
     "memory",
@@ -25,7 +25,7 @@ const COMPUTED: [&str; 9] = [
     "limits.memory",
     "limits.ephemeral-storage",
 ];
-/// What is counted.
+/// The object counts.
 const COUNTED: [&str; 9] = [
     "pods",
     "resourcequotas",
@@ -48,7 +48,7 @@ const SCOPES: [&str; 7] = [
     "VolumeAttributesClass",
     "CrossNamespacePodAffinity",
 ];
-/// No pod is in both.
+/// Pairs of scopes that exclude each other.
 const OPPOSITES: [(&str, &str); 2] =
     [("BestEffort", "NotBestEffort"), ("Terminating", "NotTerminating")];
 
@@ -110,7 +110,7 @@ impl Strategy for ResourceQuotas {
     }
 }
 
-/// Complaints about the name of a resource that is not only one of containers.
+/// Validates a resource name, which need not be a container resource.
 pub(super) fn resource_name(name: &str) -> Vec<String> {
     let wrong = names::qualified_name(name);
     let known = name.contains('/') || is_quota(name) || name == "storage";
@@ -136,7 +136,7 @@ fn amounts(owner: &Value, field: &str, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// Checks an amount of the resource `name`: what is counted is whole.
+/// Validates a quantity of the resource `name`: counts must be integers.
 pub(super) fn amount(name: &str, said: &Value, path: &Path, causes: &mut Causes) {
     let Some(amount) = Quantity::from_json(said) else { return };
     if amount.is_negative() {
@@ -185,7 +185,7 @@ fn check(quota: &Object, causes: &mut Causes) {
     conflicts(&scopes, &said, &field, causes);
 }
 
-/// Whether what a scope selects uses a resource at all.
+/// Whether the objects in a scope use a resource at all.
 fn applies(scope: &str, resource: &str) -> bool {
     let computed = COMPUTED.contains(&resource) && !resource.ends_with("ephemeral-storage");
     match scope {

@@ -1,4 +1,4 @@
-//! Roles and `ClusterRoles`: what somebody may do, in a namespace or everywhere.
+//! Roles and `ClusterRoles`: sets of RBAC rules, for one namespace or the whole cluster.
 
 use serde_json::Value;
 
@@ -8,10 +8,10 @@ use crate::table::{CREATED, Layout};
 use crate::validate::error::{Causes, Path, items};
 use crate::validate::{Limits, meta, names};
 
-/// Their group, which stands in references to them too.
+/// The RBAC API group, which `roleRef` and subjects name too.
 pub(super) const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// Within a namespace.
+/// The strategy of `Role`.
 pub(super) struct Roles;
 
 impl Strategy for Roles {
@@ -40,7 +40,7 @@ impl Strategy for Roles {
     }
 }
 
-/// In all namespaces, and for what stands in none.
+/// The strategy of `ClusterRole`, which covers all namespaces and cluster-scoped resources.
 pub(super) struct ClusterRoles;
 
 impl Strategy for ClusterRoles {
@@ -82,7 +82,7 @@ impl Strategy for ClusterRoles {
     }
 }
 
-/// A role without rules says so.
+/// A role without rules has an explicit `rules: null`.
 fn show_rules(role: &mut Object) {
     role.fields_mut().entry("rules").or_insert(Value::Null);
 }

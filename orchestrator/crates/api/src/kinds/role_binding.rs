@@ -1,4 +1,4 @@
-//! `RoleBindings` and `ClusterRoleBindings`: who has a role.
+//! `RoleBindings` and `ClusterRoleBindings`: grants of a role to subjects.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -11,7 +11,7 @@ use crate::table::{Column, Layout, age, column, name, wide};
 use crate::validate::error::{Causes, Path, text};
 use crate::validate::{Limits, names};
 
-/// Within a namespace.
+/// The strategy of `RoleBinding`.
 pub(super) struct RoleBindings;
 
 impl Strategy for RoleBindings {
@@ -44,7 +44,7 @@ impl Strategy for RoleBindings {
     }
 }
 
-/// In all namespaces, and for what stands in none.
+/// The strategy of `ClusterRoleBinding`, which covers all namespaces and cluster-scoped resources.
 pub(super) struct ClusterRoleBindings;
 
 impl Strategy for ClusterRoleBindings {

@@ -1,4 +1,4 @@
-//! Scales: what the `scale` sub-resource of any kind takes and gives. They are not stored.
+//! Scales: the body of any kind's `scale` sub-resource. They are not stored.
 
 use std::sync::LazyLock;
 

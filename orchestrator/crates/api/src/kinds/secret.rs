@@ -79,7 +79,7 @@ fn check(object: &Object, causes: &mut Causes) {
     check_type(object, &path, causes);
 }
 
-/// What the readers of a type of Secret rely on.
+/// Validates the keys that each type of Secret requires.
 fn check_type(object: &Object, path: &Path, causes: &mut Causes) {
     let data = |key: &str| object.get("/data").and_then(|data| data.get(key));
     let needed: &[&str] = match object.text("/type").unwrap_or("") {

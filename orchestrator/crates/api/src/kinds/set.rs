@@ -2,7 +2,7 @@
 
 use super::{Kind, built_in};
 
-/// Some kinds. Groups stand in the order in which clients should try them.
+/// A set of kinds. Groups are in the order in which clients should try them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Kinds(Vec<Kind>);
 
@@ -19,12 +19,12 @@ impl Kinds {
         self.0.iter()
     }
 
-    /// A kind by its place in paths.
+    /// Finds a kind by the group, version and resource of a URL path.
     pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Kind> {
         self.in_group(group, version).find(|kind| kind.plural == plural)
     }
 
-    /// A kind by what its objects say of themselves.
+    /// Finds a kind by an object's `apiVersion` and `kind`.
     pub fn of(&self, api_version: &str, name: &str) -> Option<&Kind> {
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         self.in_group(group, version).find(|kind| kind.kind == name)
@@ -47,7 +47,7 @@ impl Kinds {
         groups
     }
 
-    /// Puts a kind in, in the place of one with the same names.
+    /// Adds a kind, or replaces the one with the same group, version and name.
     pub fn insert(&mut self, kind: Kind) {
         match self.0.iter_mut().find(|one| **one == kind) {
             Some(one) => *one = kind,
@@ -55,7 +55,7 @@ impl Kinds {
         }
     }
 
-    /// Takes a kind out.
+    /// Removes a kind.
     pub fn remove(&mut self, kind: &Kind) {
         self.0.retain(|one| one != kind);
     }

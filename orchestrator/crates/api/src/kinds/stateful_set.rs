@@ -1,4 +1,4 @@
-//! StatefulSets: pods with names and disks that stay.
+//! StatefulSets: pods with stable names and volumes.
 
 use serde_json::{Value, json};
 

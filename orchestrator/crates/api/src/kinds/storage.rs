@@ -1,4 +1,4 @@
-//! What volumes and the claims to them have in common.
+//! Annotations, validation and table cells shared by PersistentVolumes and their claims.
 
 use serde_json::Value;
 
@@ -11,7 +11,7 @@ use crate::validate::names;
 pub const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 /// On a claim that has been bound.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// On a claim or volume whose counterpart no user has named.
+/// On a claim or volume that the controller bound, and not a user.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// On a claim: the node that its first pod goes to.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
@@ -21,20 +21,20 @@ pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 pub const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 /// The finalizer that keeps a volume while it is bound.
 pub const VOLUME_PROTECTION: &str = "kubernetes.io/pv-protection";
-/// Why nothing follows from volumes and claims.
+/// Why the CSI kinds that use this text have no effect.
 pub(super) const INACTIVE: &str = "pods cannot use the volumes of CSI drivers";
 const DRIVER_BYTES_MAX: usize = 63;
-/// Ways to use a volume, and how a row says them.
+/// The access modes and their abbreviations in tables.
 const ACCESS_MODES: [(&str, &str); 4] = [
     ("ReadOnlyMany", "ROX"),
     ("ReadWriteMany", "RWX"),
     ("ReadWriteOnce", "RWO"),
     ("ReadWriteOncePod", "RWOP"),
 ];
-/// The order in which a row says them.
+/// The order in which a table row lists them.
 const SHOWN: [usize; 4] = [2, 0, 1, 3];
 
-/// How many nodes or pods may use a volume, and how.
+/// Validates `accessModes`.
 pub(super) fn access_modes(spec: &Value, path: &Path, missing: &str, causes: &mut Causes) {
     let path = path.child("accessModes");
     let modes = spec.get("accessModes").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
@@ -55,13 +55,13 @@ pub(super) fn access_modes(spec: &Value, path: &Path, missing: &str, causes: &mu
     }
 }
 
-/// Whether a volume is a file system or a device.
+/// Validates `volumeMode`.
 pub(super) fn volume_mode(spec: &Value, path: &Path, causes: &mut Causes) {
     let mode = spec.get("volumeMode");
     causes.supported(&path.child("volumeMode"), mode, &["Block", "Filesystem"]);
 }
 
-/// The name of a class, where there is one.
+/// Validates an optional class name.
 pub(super) fn class_name(spec: &Value, field: &str, path: &Path, causes: &mut Causes) {
     let name = spec.get(field).and_then(Value::as_str).unwrap_or("");
     if !name.is_empty() {
@@ -69,7 +69,7 @@ pub(super) fn class_name(spec: &Value, field: &str, path: &Path, causes: &mut Ca
     }
 }
 
-/// The name of the driver at a field.
+/// Validates the CSI driver name at a field.
 pub(super) fn driver_name(owner: &Value, field: &str, path: &Path, causes: &mut Causes) {
     let (driver, field) = (text(owner, field), path.child(field));
     if driver.is_empty() {
@@ -82,7 +82,7 @@ pub(super) fn driver_name(owner: &Value, field: &str, path: &Path, causes: &mut 
     causes.invalid_all(&field, driver, names::dns_subdomain(&driver.to_lowercase()));
 }
 
-/// An amount that must be there and more than nothing.
+/// A quantity must be greater than zero.
 pub(super) fn positive(amount: &Value, path: &Path, causes: &mut Causes) {
     if Quantity::from_json(amount).is_some_and(|amount| amount <= Quantity::ZERO) {
         causes.invalid(path, amount.clone(), "must be greater than zero");
@@ -97,7 +97,7 @@ pub(super) fn class(object: &Object) -> &str {
 
 // ---- cells ----
 
-/// Access modes as a row says them: `RWO,ROX`.
+/// Abbreviated access modes: `RWO,ROX`.
 pub(super) fn short_modes(object: &Object, pointer: &str) -> Value {
     let modes = object.items(pointer);
     let shown = SHOWN.iter().map(|nth| ACCESS_MODES[*nth]);
@@ -105,7 +105,7 @@ pub(super) fn short_modes(object: &Object, pointer: &str) -> Value {
     shown.map(|(_, short)| short).collect::<Vec<_>>().join(",").into()
 }
 
-/// The phase, or that it is being deleted.
+/// The phase, or `Terminating`.
 pub(super) fn phase(object: &Object) -> Value {
     if object.is_deleting() {
         return "Terminating".into();
@@ -113,7 +113,7 @@ pub(super) fn phase(object: &Object) -> Value {
     object.text("/status/phase").unwrap_or("").into()
 }
 
-/// The text at a field, or that nothing is said.
+/// The string at a pointer, or `<unset>`.
 pub(super) fn or_unset(object: &Object, pointer: &str) -> Value {
     object.text(pointer).unwrap_or("<unset>").into()
 }

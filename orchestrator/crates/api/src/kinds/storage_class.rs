@@ -93,7 +93,7 @@ fn check(class: &Object, causes: &mut Causes) {
     }
 }
 
-/// What is told to whoever makes volumes.
+/// Validates the parameters that are passed to the provisioner.
 pub(super) fn parameters(class: &Value, causes: &mut Causes) {
     let path = Path::root("parameters");
     let (count, bytes) =

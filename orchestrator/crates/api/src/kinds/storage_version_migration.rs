@@ -1,4 +1,4 @@
-//! `StorageVersionMigrations`: the wish that all objects of a kind be stored anew.
+//! `StorageVersionMigrations`: requests to rewrite all objects of a kind in the storage version.
 
 use super::{Resource, Strategy, qualified};
 use crate::object::Object;

@@ -1,4 +1,4 @@
-//! What objects count for in a ResourceQuota, and which objects a quota is about.
+//! Quota evaluators: an object's usage in a ResourceQuota, and which objects a quota matches.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -34,7 +34,7 @@ fn count_names(kind: &Kind) -> impl Iterator<Item = String> {
     plain.into_iter().chain([format!("count/{}", kind.resource())])
 }
 
-/// Whether a name in a quota is about the objects of a kind.
+/// Whether a resource name in a quota applies to the objects of a kind.
 pub fn is_about(name: &str, kind: &Kind) -> bool {
     let particular = match (kind.group.as_str(), kind.plural.as_str()) {
         ("", "pods") => {
@@ -52,7 +52,7 @@ pub fn is_about(name: &str, kind: &Kind) -> bool {
     particular || count_names(kind).any(|one| one == name)
 }
 
-/// What one object counts for.
+/// The quota usage of one object.
 pub fn of(kind: &Kind, object: &Object, now: Timestamp) -> Amounts {
     let mut usage = match (kind.group.as_str(), kind.plural.as_str()) {
         ("", "pods") => of_pod(object, now),
@@ -64,7 +64,7 @@ pub fn of(kind: &Kind, object: &Object, now: Timestamp) -> Amounts {
     usage
 }
 
-/// Whether a change can make an object count for more, or in another quota.
+/// Whether an update can raise an object's usage, or move it into another quota's scope.
 pub fn may_grow(kind: &Kind, before: &Object, after: &Object, now: Timestamp) -> bool {
     let differs = |field| before.get(field) != after.get(field);
     kind.group.is_empty()
@@ -78,7 +78,7 @@ fn count(number: usize) -> Quantity {
     Quantity::from_units(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
-/// A pod that has ended takes nothing, and neither does one whose node fails to stop it.
+/// A pod uses nothing once it has ended, or is stuck terminating past its grace period.
 fn of_pod(pod: &Object, now: Timestamp) -> Amounts {
     let grace = pod.int("/metadata/deletionGracePeriodSeconds").unwrap_or(0);
     let stuck = pod.deletion_timestamp().is_some_and(|at| now.as_second() - at.as_second() > grace);
@@ -170,7 +170,7 @@ fn crosses_namespaces(pod: &Object) -> bool {
     })
 }
 
-/// What the containers of a pod must state under these limits, and do not.
+/// The requests and limits that a quota requires of a pod's containers and that they lack.
 pub fn unstated(pod: &Object, hard: &Amounts) -> Vec<String> {
     if !PodResources::of(pod).resources.requested().is_empty() {
         return Vec::new();
@@ -188,7 +188,7 @@ pub fn unstated(pod: &Object, hard: &Amounts) -> Vec<String> {
     hard.keys().filter_map(missing).collect()
 }
 
-/// The text of a sum, which has lost the suffixes of its parts: bytes in the shorter form.
+/// Formats a sum, which has lost the suffixes of its parts: bytes take the shorter form.
 pub fn show(name: &str, amount: Quantity) -> String {
     let (decimal, binary) = (amount.to_text(Format::Decimal), amount.to_text(Format::Binary));
     let bytes =

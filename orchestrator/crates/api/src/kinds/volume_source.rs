@@ -22,7 +22,7 @@ const HOST_PATH_TYPES: [&str; 8] = [
 ];
 const ISCSI_NAME_MAX: usize = 64;
 
-/// Whose source it is, with the name of the volume.
+/// Whether the source is in a pod or in a PersistentVolume, with the volume's name.
 #[derive(Clone, Copy)]
 pub(super) enum Owner<'a> {
     Pod(&'a str),

@@ -23,7 +23,7 @@ const CONDITIONS_MAX: usize = 64;
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 const URL_FORM: &str = "; desired format: https://host[/path]";
 
-/// Those that may change an object, or those that may only refuse it.
+/// The strategy of the mutating or the validating webhook configuration.
 pub(super) enum Webhooks {
     Mutating,
     Validating,
@@ -127,7 +127,7 @@ fn check_hook(hook: &Value, path: &Path, causes: &mut Causes) {
     conditions(hook, path, causes);
 }
 
-/// An expression of a webhook or of a policy's `spec`, which may use these `variables`.
+/// Validates an expression of a webhook or a policy's `spec`, which may use these `variables`.
 pub(super) fn expression(
     spec: &Value,
     variables: &[&str],
@@ -151,7 +151,7 @@ pub(super) fn expression(
     }
 }
 
-/// What must hold before a webhook is asked.
+/// Validates `matchConditions`.
 pub(super) fn conditions(hook: &Value, path: &Path, causes: &mut Causes) {
     let (mut seen, mut count) = (BTreeSet::new(), 0);
     for (path, condition) in items(hook, "matchConditions", path) {
@@ -191,7 +191,7 @@ pub(super) fn reviews(versions: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// Which requests a webhook is asked about.
+/// Validates a rule that selects the requests for a webhook.
 pub(super) fn rule(rule: &Value, path: &Path, causes: &mut Causes) {
     let lists = [
         ("operations", "operations"),
@@ -220,7 +220,7 @@ pub(super) fn rule(rule: &Value, path: &Path, causes: &mut Causes) {
     causes.supported(&path.child("scope"), rule.get("scope"), &["*", "Cluster", "Namespaced"]);
 }
 
-/// Resources and their parts: `pods`, `pods/status`, `*/scale`, `*/*`.
+/// Validates resources and subresources: `pods`, `pods/status`, `*/scale`, `*/*`.
 fn resources(rule: &Value, path: &Path, causes: &mut Causes) {
     let said = rule.get("resources").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
     let all: Vec<&str> = said.iter().map(|one| one.as_str().unwrap_or("")).collect();
@@ -250,7 +250,7 @@ fn resources(rule: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// Where a webhook is: a URL or a Service.
+/// Validates a `clientConfig`: a URL or a Service.
 pub(super) fn address(to: &Value, path: &Path, causes: &mut Causes) {
     match (to.get("url").and_then(Value::as_str), to.get("service")) {
         (Some(text), None) => url(text, &path.child("url"), causes),

@@ -1,4 +1,4 @@
-//! What makes pods from a template: what Deployments, ReplicaSets and their like have in common.
+//! Defaults, validation and table cells shared by Deployments, ReplicaSets and other workloads.
 
 use serde_json::{Map, Value};
 
@@ -10,7 +10,7 @@ use crate::table::or_none;
 use crate::validate::error::{Causes, Path, entries, integer, text};
 use crate::validate::{meta, names};
 
-/// Fills in what the template leaves open.
+/// Sets the defaults of the pod template.
 pub(super) fn default_template(spec: &mut Fields) {
     if let Some(spec) = inner(spec, "template").and_then(|template| inner(template, "spec")) {
         pod::apply_spec(spec);
@@ -22,14 +22,14 @@ pub(super) fn spec(object: &Object) -> Value {
     object.get("/spec").cloned().unwrap_or_else(|| Value::Object(Map::new()))
 }
 
-/// Numbers that must not be negative.
+/// Validates that these fields are not negative.
 pub(super) fn counts(spec: &Value, path: &Path, fields: &[&str], causes: &mut Causes) {
     for field in fields {
         causes.not_negative(&path.child(field), spec.get(*field));
     }
 }
 
-/// A selector, and a template that it selects.
+/// Validates the selector and the template, which the selector must match.
 pub(super) fn selector_and_template(spec: &Value, path: &Path, kind: &str, causes: &mut Causes) {
     let field = path.child("selector");
     let selector = spec.get("selector");
@@ -61,7 +61,7 @@ pub(super) fn selector_and_template(spec: &Value, path: &Path, kind: &str, cause
     pod::check_template(template, &path, causes);
 }
 
-/// Pods of a template that run for ever. `owner` is the kind that makes them.
+/// The template must have `restartPolicy: Always` and no deadline. `owner` is the workload's kind.
 pub(super) fn endless(spec: &Value, path: &Path, owner: &str, causes: &mut Causes) {
     let path = path.child("template").child("spec");
     let Some(spec) = spec.pointer("/template/spec") else { return };
@@ -74,7 +74,7 @@ pub(super) fn endless(spec: &Value, path: &Path, owner: &str, causes: &mut Cause
     }
 }
 
-/// The pods of a template must be selected. Without a selector nothing is.
+/// The selector must match the template's labels. An absent selector matches nothing.
 pub(super) fn selected(
     selector: Option<&Value>,
     template: &Value,
@@ -92,7 +92,7 @@ pub(super) fn selected(
     }
 }
 
-/// A number of pods, or a share of them in percent; of a share 100 at most where more makes no sense.
+/// Validates a number of pods or a percentage, which if `bounded` may not exceed 100%.
 pub(super) fn share(value: Option<&Value>, path: &Path, bounded: bool, causes: &mut Causes) {
     match value {
         Some(Value::String(text)) if percent(text).is_none() => {
@@ -107,7 +107,7 @@ pub(super) fn share(value: Option<&Value>, path: &Path, bounded: bool, causes: &
     }
 }
 
-/// Whether a number or share is none at all.
+/// Whether a number or percentage is zero or absent.
 pub(super) fn is_none(value: Option<&Value>) -> bool {
     match value {
         Some(Value::String(text)) => percent(text) == Some(0),
@@ -122,12 +122,12 @@ fn percent(text: &str) -> Option<u32> {
     digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok()).flatten()
 }
 
-/// What the writer of a name should know that is no DNS label.
+/// The warning about a workload's name that is not a DNS label.
 pub(super) fn name_warning(object: &Object) -> Option<String> {
     label_warning(object, "Pod names and hostnames")
 }
 
-/// The warning about a name that is used in `place` and is no DNS label.
+/// The warning about a name that is used in `used_in` and is not a DNS label.
 pub(super) fn label_warning(object: &Object, place: &str) -> Option<String> {
     let why = names::dns_label(object.name());
     (!why.is_empty()).then(|| {
@@ -160,8 +160,8 @@ pub(super) fn selector(object: &Object) -> Value {
     or_none(selector.map(|selector| selector.to_text()).as_deref())
 }
 
-/// No count in a status is negative, and none of a part of the replicas exceeds the whole. `ready` is
-/// how the kind's message names the ready ones.
+/// No count in a status may be negative, and no subset of the replicas may exceed the total.
+/// `ready` is the name of `readyReplicas` in the kind's error message.
 pub(super) fn check_status(before: &Object, after: &Object, ready: &str, causes: &mut Causes) {
     let (status, path) = (&after.as_value()["status"], Path::root("status"));
     for (field, count) in entries(after.as_value(), "status") {

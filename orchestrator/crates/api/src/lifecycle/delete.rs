@@ -1,4 +1,4 @@
-//! How an object is deleted: at once, or marked first.
+//! Deletion of an object: immediate, or graceful by way of a `deletionTimestamp`.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -8,63 +8,63 @@ use crate::status::Status;
 use crate::time;
 use crate::warnings::Warnings;
 
-/// Finalizer that holds an owner until what it owns is gone.
+/// The finalizer that keeps an owner until its dependents are deleted.
 pub const FOREGROUND: &str = "foregroundDeletion";
-/// Finalizer that holds an owner until what it owns is set free.
+/// The finalizer that keeps an owner until its dependents are orphaned.
 pub const ORPHAN: &str = "orphan";
-/// A century is as good as for ever, and ends at a time that can be written.
+/// The longest grace period. A century is as good as for ever, and ends at a representable time.
 pub(crate) const GRACE_MAX_S: i64 = 100 * 365 * 86_400;
 
 /// What must be true of an object for a write to happen.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Preconditions {
-    /// It is this very object, not a later one of the same name.
+    /// The object has this uid, and so is not a later one of the same name.
     pub uid: Option<String>,
-    /// Nobody has written it since this revision.
+    /// The object has not been written since this revision.
     pub resource_version: Option<String>,
 }
 
-/// What becomes of the objects an object owns.
+/// The `propagationPolicy`: what happens to an object's dependents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Propagation {
-    /// The owner goes at once, the collector removes what it owned.
+    /// The owner is deleted at once; the garbage collector deletes the dependents.
     Background,
-    /// The owner stays until what it owned is gone.
+    /// The owner stays until its dependents are deleted.
     Foreground,
-    /// What it owned stays, without owner.
+    /// The dependents stay and lose their owner reference.
     Orphan,
 }
 
-/// How an object is deleted.
+/// The options of a delete request, after `metav1.DeleteOptions`.
 #[derive(Debug, Clone, Default)]
 pub struct DeleteOptions {
-    /// Seconds a pod may take to stop; `None` leaves it to the pod.
+    /// Seconds a pod may take to stop; `None` uses the pod's own grace period.
     pub grace_period_seconds: Option<i64>,
-    /// What becomes of owned objects; `None` leaves it to the kind.
+    /// What happens to dependents; `None` uses the kind's default.
     pub propagation: Option<Propagation>,
     /// What must be true of the object.
     pub preconditions: Preconditions,
     /// Do everything but the write.
     pub dry_run: bool,
-    /// Remove the object even if what is stored is no object, whatever would have held it.
+    /// Remove the object even if it cannot be decoded, regardless of finalizers and grace period.
     pub ignore_read_error: bool,
     /// Where warnings for the client go.
     pub warnings: Warnings,
 }
 
-/// What a delete does.
+/// The effect of a delete request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Deletion {
-    /// The object goes now.
+    /// The object is removed now.
     Remove,
-    /// The object is written with the mark of deletion.
+    /// The object is updated with a `deletionTimestamp`.
     Mark(Object),
-    /// The object is marked already and nothing changes.
+    /// The object is already terminating and nothing changes.
     Wait,
 }
 
 impl Preconditions {
-    /// Refuses when the object is not the one meant.
+    /// Returns a conflict if the object's uid or resource version differs.
     pub fn check(&self, kind: &Kind, object: &Object) -> Result<(), Status> {
         if let Some(uid) = self.uid.as_deref().filter(|uid| *uid != object.uid()) {
             let why = format!(
@@ -100,7 +100,7 @@ pub fn decide(
     }
     let mut next = current.clone();
     if strategy.expires() {
-        // Such objects own nothing, so that nobody looks after their dependents.
+        // Objects with a TTL have no dependents, so nothing would remove a propagation finalizer.
         set_propagation(&mut next, Propagation::Background);
     } else if let Some(propagation) = options.propagation {
         set_propagation(&mut next, propagation);

@@ -1,12 +1,14 @@
-//! The life of an object: what a create, an update and a delete make of what the client sent.
+//! The generic part of create, update and delete: how the object that a client sent becomes the
+//! stored one. Upstream has this in `rest.BeforeCreate`, `BeforeUpdate` and `BeforeDelete`.
 //!
-//! Metadata is shared between client and server. The server alone decides identity, times and
-//! `generation`, which counts the changes of the wished-for state so that a controller can tell
-//! whether it has seen them all. Status and the rest belong to different writers, so a write of one
-//! part never touches the other ([`Part`]).
+//! Client and server share the metadata. Only the server sets the uid, the timestamps and
+//! `generation`, which counts changes of the desired state so that a controller knows whether it
+//! has observed them all. Spec and status have different writers, so a write to one [`Part`] never
+//! touches the other.
 //!
-//! Deletion has two steps for an object that someone must clean up after, or a pod that must stop
-//! first: it is marked, and it goes when the last finalizer is off and the grace period is over.
+//! Deletion takes two steps for an object with finalizers, or a pod that must stop first: the
+//! object gets a `deletionTimestamp`, and is removed once the last finalizer is gone and the grace
+//! period is over.
 
 mod delete;
 
@@ -23,7 +25,7 @@ use super::object::Object;
 use super::status::Status;
 use super::{schema, time};
 
-/// The part of an object a request is about.
+/// The target of a write: the main resource or one of its subresources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Part {
     /// The object without its status.
@@ -31,7 +33,7 @@ pub enum Part {
     Main,
     /// The `status` sub-resource.
     Status,
-    /// The `scale` sub-resource: given and taken as an `autoscaling/v1` Scale.
+    /// The `scale` sub-resource, read and written as an `autoscaling/v1` Scale.
     Scale,
     /// The `finalize` sub-resource of namespaces: `spec.finalizers`.
     Finalize,
@@ -44,7 +46,7 @@ pub enum Part {
 }
 
 impl Part {
-    /// The kind of what is sent to this part of a `parent`.
+    /// The kind of the request body for this part of a `parent`.
     pub fn kind(self, parent: &Kind) -> &Kind {
         if self == Self::Scale { &SCALE } else { parent }
     }
@@ -67,7 +69,7 @@ impl Part {
 const GENERATED_MAX: usize = 63;
 /// Letters and digits of generated names: no vowels, so that no word appears.
 pub const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
-/// How many of them a generated name ends with.
+/// Length of the random suffix of a generated name.
 pub const SUFFIX_LENGTH: usize = 5;
 
 /// The name made from a `generateName` and some random letters.
@@ -77,7 +79,7 @@ pub fn generated_name(prefix: &str, suffix: &str) -> String {
     format!("{}{suffix}", &prefix[..end])
 }
 
-/// Gives an object that is to be created what the server decides.
+/// Sets the server-owned fields of a new object: uid, timestamps, generation and status.
 pub fn begin(kind: &Kind, object: &mut Object, uid: &str, now: Timestamp) -> Result<(), Status> {
     if object.text("/metadata/resourceVersion").is_some_and(|version| !matches!(version, "" | "0"))
     {
@@ -104,8 +106,8 @@ pub fn begin(kind: &Kind, object: &mut Object, uid: &str, now: Timestamp) -> Res
     Ok(())
 }
 
-/// What the client's version of an object becomes, given the stored one: everything outside the
-/// part it may write is taken from `current`.
+/// Combines the client's object with the stored one: everything outside the part being written
+/// comes from `current`.
 pub fn merge(kind: &Kind, part: Part, current: &Object, wanted: Object) -> Object {
     let mut next = match part {
         Part::Main => {
@@ -127,7 +129,7 @@ pub fn merge(kind: &Kind, part: Part, current: &Object, wanted: Object) -> Objec
         }
         Part::Scale => {
             let mut next = current.clone();
-            // Go leaves a zero out.
+            // Go clients omit a zero.
             next.set(kind.strategy().replicas().0, wanted.int("/spec/replicas").unwrap_or(0));
             next
         }
@@ -150,7 +152,8 @@ pub fn merge(kind: &Kind, part: Part, current: &Object, wanted: Object) -> Objec
     if part != Part::Main {
         next.copy(current, "/metadata/generateName");
     }
-    // A controller notes the revision of a Deployment in an annotation by way of its status.
+    // The deployment controller sets the revision annotation in a status update, which must not
+    // bump the generation.
     if kind.has_generation && part != Part::Status && wish_changed(kind, current, &next) {
         next.set("/metadata/generation", current.generation() + 1);
     }
@@ -173,7 +176,7 @@ fn keep_server_fields(next: &mut Object, current: &Object) {
     next.remove("/metadata/selfLink");
 }
 
-/// Whether the wished-for state differs: mostly what is neither metadata nor status.
+/// Whether the desired state differs: for most kinds, anything outside metadata and status.
 fn wish_changed(kind: &Kind, before: &Object, after: &Object) -> bool {
     if kind.strategy().wishes_by_metadata(before, after) {
         return true;
@@ -188,7 +191,8 @@ fn wish_changed(kind: &Kind, before: &Object, after: &Object) -> bool {
     !wishes.all(|field| schema::same_field(&kind.definition, field, before, after))
 }
 
-/// Whether an update leaves nothing to wait for, so that the object goes instead of being written.
+/// Whether an update leaves a terminating object with nothing to wait for, so that it is deleted
+/// instead of written.
 pub fn ends_with_update(kind: &Kind, object: &Object) -> bool {
     object.is_deleting()
         && object.finalizers().next().is_none()
@@ -265,7 +269,7 @@ mod tests {
         assert_eq!(next.int("/status/replicas"), Some(1));
         assert_eq!(next.uid(), "1");
 
-        // A controller notes the revision so, which is no wish of anybody.
+        // The controller sets its revision annotation this way; the desired state is unchanged.
         wanted.set_annotation("a", "b");
         let next = merge(&kinds::DEPLOYMENT, Part::Status, &deployment(), wanted);
         assert_eq!((next.generation(), next.annotation("a")), (3, Some("b")));

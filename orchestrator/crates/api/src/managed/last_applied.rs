@@ -1,7 +1,7 @@
-//! From client-side apply to server-side apply, and back.
+//! Migration between client-side apply and server-side apply.
 //!
-//! `kubectl apply` keeps what it applied last in an annotation. With `--server-side` it may take
-//! those fields without force, and the annotation is kept true for the way back.
+//! `kubectl apply` keeps its last configuration in an annotation. With `--server-side` it may take
+//! those fields without force, and the annotation is kept up to date so that it can switch back.
 
 use serde_json::Value;
 
@@ -10,7 +10,7 @@ use crate::Object;
 use crate::object::escape;
 use crate::validate::meta::ANNOTATIONS_BYTES_MAX;
 
-/// The one manager for which this is done.
+/// The only field manager that is migrated.
 pub const MANAGER: &str = "kubectl";
 /// Holds the last configuration.
 pub(crate) const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
@@ -28,7 +28,7 @@ pub fn unchanged(of: Type<'_>, live: &Object) -> FieldSet {
     fields
 }
 
-/// Notes `config` on an object that has the annotation, or drops that where it would not fit.
+/// Writes `config` into the annotation if the object has it, or removes it if it would not fit.
 pub fn update(object: &mut Object, config: &Object) {
     if object.annotation(ANNOTATION).is_none_or(str::is_empty) {
         return;

@@ -10,12 +10,12 @@ use crate::status::{Cause, Details};
 use crate::validate::error::text;
 use crate::{Object, Status};
 
-/// Where they stand.
+/// JSON pointer to the entries.
 pub const MANAGED_FIELDS: &str = "/metadata/managedFields";
-/// Entries of updates that are kept apart, as upstream; the oldest beyond them are merged.
+/// How many `Update` entries are kept, as upstream; older ones are merged.
 const UPDATERS_MAX: usize = 10;
 
-/// What tells one entry from another.
+/// The identity of a field manager's entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Manager {
     pub name: String,
@@ -44,8 +44,8 @@ impl Managers {
         object.items(MANAGED_FIELDS).iter().map(read_entry).collect::<Option<_>>().map(Self)
     }
 
-    /// The entries that a writer sends to replace the stored ones. A client that does not know of
-    /// them sends none, so it takes an empty list or one empty entry to clear them.
+    /// The entries that a client sent to replace the stored ones. A client unaware of managed
+    /// fields sends none, so clearing them takes an empty list or one empty entry.
     pub fn sent(object: &Object) -> Option<Self> {
         match object.get(MANAGED_FIELDS)?.as_array()?.as_slice() {
             [one] if *one == json!({}) => Some(Self::default()),
@@ -53,7 +53,7 @@ impl Managers {
         }
     }
 
-    /// Makes these the entries of an object.
+    /// Writes the entries into an object.
     pub fn write(self, object: &mut Object) {
         let mut all: Vec<_> =
             self.0.into_iter().filter(|(_, one)| !one.fields.is_empty()).collect();
@@ -67,9 +67,9 @@ impl Managers {
         }
     }
 
-    /// Gives `new` the entries of `old` if their times are all that the two differ in. The same
-    /// configuration applied again is then no write, though it spells a value in another way than
-    /// the server, or a webhook takes back what it changes.
+    /// Gives `new` the entries of `old` if the objects differ only in those entries' timestamps.
+    /// Applying the same configuration again is then a no-op, even if it spells a value differently
+    /// from the server, or a webhook reverts the change.
     pub fn ignore_times(old: &Object, new: &mut Object) {
         fn same_but(field: &str, a: &Value, b: &Value) -> bool {
             let rest = |value| {
@@ -150,7 +150,7 @@ impl fmt::Display for Manager {
     }
 }
 
-/// The refusal of an apply that would change these fields of other managers, if there are any.
+/// The conflict error for an apply that would change these fields of other managers, if any.
 pub fn conflict(taken: &[(Manager, FieldSet)]) -> Option<Status> {
     let (mut causes, mut lines) = (Vec::new(), Vec::new());
     for (manager, fields) in taken.iter().filter(|(_, fields)| !fields.is_empty()) {

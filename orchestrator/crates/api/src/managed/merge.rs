@@ -1,4 +1,4 @@
-//! What apply does to values: merges a configuration in, and prunes what is stated no more.
+//! Server-side apply on values: merges a configuration, and prunes fields that it no longer sets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use super::set::{self, FieldSet};
 use super::topology::{Child, Type};
 
 impl Type<'_> {
-    /// `live` with all that `config` states.
+    /// Merges `config` into `live`.
     pub fn merge(self, live: &Value, config: &Value) -> Value {
         if let (Value::Object(live), Value::Object(config)) = (live, config)
             && self.is_granular()
@@ -24,25 +24,26 @@ impl Type<'_> {
             (Some(old), Some(new)) if live.is_array() && config.is_array() => {
                 merge_items(&old, &new)
             }
-            // A null says nothing of the parts.
+            // A null leaves the existing children alone.
             (Some(old), None) if config.is_null() && !old.is_empty() => live.clone(),
             _ => config.clone(),
         }
     }
 
-    /// Pruning, step one: `merged` without what the manager stated `last` time.
+    /// Pruning, step one: `merged` without the fields that the manager applied `last` time.
     pub fn without(self, merged: &Value, last: &FieldSet) -> Value {
         self.remove(merged, &self.with_parents(last.clone()))
     }
 
-    /// Step two: brings back from `merged` what somebody owns.
+    /// Step two: restores from `merged` the fields that any manager owns.
     pub fn restore_owned(self, merged: &Value, pruned: &Value, owned: FieldSet) -> Value {
         let mut gone = self.missing(merged, pruned);
         gone.subtract(&self.with_parents(owned));
         self.remove(merged, &gone)
     }
 
-    /// Step three: brings back what the manager never stated, such as defaults, if its parent stays.
+    /// Step three: restores fields that the manager never applied, such as defaults, if their
+    /// parent stays.
     pub fn restore_unowned(self, merged: &Value, pruned: &Value, last: &FieldSet) -> Value {
         let gone = self.missing(merged, pruned).intersection(&self.with_parents(last.clone()));
         self.remove(merged, &gone)
@@ -77,8 +78,8 @@ impl Type<'_> {
     }
 }
 
-/// The items of `config` in its order; those that only `live` has stay in front of the shared item
-/// that they stood in front of.
+/// Merges lists in the order of `config`. An item that only `live` has stays in front of the shared
+/// item that it preceded.
 fn merge_items(live: &[Child<'_, '_>], config: &[Child<'_, '_>]) -> Value {
     let mut present: BTreeMap<&str, &Value> = BTreeMap::new();
     for item in live {

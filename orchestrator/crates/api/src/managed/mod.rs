@@ -1,12 +1,12 @@
-//! Managed fields: who owns which field of an object, on which server-side apply rests.
+//! Managed fields: the field ownership that server-side apply is built on.
 //!
 //! `metadata.managedFields` holds a set of fields for each *field manager*. An update takes the
-//! fields that it changes from their owners. An apply states all that its manager cares about: it
-//! is merged into the object, what the manager stated before and nobody else owns is pruned, and a
-//! change of somebody else's field is a conflict.
+//! fields that it changes from their owners. An apply lists every field that its manager cares
+//! about. It is merged into the object, fields that the manager applied before and no other manager
+//! owns are pruned, and changing another manager's field is a conflict.
 //!
 //! The algorithms are those of `sigs.k8s.io/structured-merge-diff`. They work within one version of
-//! a kind; `registry/ownership.rs` converts between versions and puts the steps together.
+//! a kind; `ownership.rs` in the `registry` crate converts between versions and combines the steps.
 
 pub mod last_applied;
 mod managers;

@@ -7,16 +7,16 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-/// What is nested deeper is owned as a whole: `managedFields` stands some levels inside its object,
-/// which has to stay within the depth that can be decoded.
+/// Deeper fields are owned as a whole: `managedFields` lies some levels inside its object, which
+/// must stay within the depth that can be decoded.
 const DEPTH_MAX: usize = 100;
 
-/// See the module's text.
+/// A set of field paths, stored as a tree of path elements.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FieldSet {
     /// The path that leads here is in the set.
     pub(super) member: bool,
-    /// None of them is empty.
+    /// The subtrees by path element. None is empty.
     pub(super) children: BTreeMap<String, Self>,
 }
 
@@ -42,7 +42,7 @@ impl FieldSet {
         }
     }
 
-    /// Takes the members of `other` out; what is below them stays.
+    /// Removes the members of `other`; their descendants stay.
     pub fn subtract(&mut self, other: &Self) {
         self.member &= !other.member;
         for (element, theirs) in &other.children {
@@ -64,12 +64,12 @@ impl FieldSet {
         both
     }
 
-    /// Takes a top-level field out, with all below it.
+    /// Removes a top-level field and its descendants.
     pub fn remove_field(&mut self, name: &str) {
         self.children.remove(&field(name));
     }
 
-    /// Takes out what identifies an object and what the server decides: nobody owns that.
+    /// Removes the identifying and server-set fields, which no manager owns.
     pub fn strip_identity(&mut self) {
         const OF_METADATA: [&str; 8] = [
             "f:name",
@@ -91,7 +91,7 @@ impl FieldSet {
         }
     }
 
-    /// The members as messages name them: `.spec.ports[port=80].name`.
+    /// The members as error messages spell them: `.spec.ports[port=80].name`.
     pub(super) fn paths(&self) -> Vec<String> {
         let members = self.children.iter().filter(|(_, child)| child.member);
         let below = self.children.iter().flat_map(|(element, child)| {
@@ -147,7 +147,7 @@ pub(super) fn field(name: &str) -> String {
     ["f:", name].concat()
 }
 
-/// A path element as messages name it.
+/// A path element as error messages spell it.
 pub(super) fn show(element: &str) -> String {
     match element.split_once(':') {
         Some(("f", name)) => format!(".{name}"),

@@ -1,7 +1,7 @@
-//! The topology of values: what is owned as a whole, and what tells the items of a list apart.
+//! The merge topology of values: which are atomic, and which keys identify the items of a list.
 //!
-//! One view over both sources of it, the schema of the built-in kinds and the OpenAPI schema of a
-//! custom resource.
+//! [`Type`] is one view over the schema of the built-in kinds and the OpenAPI schemas of custom
+//! resources.
 
 use serde_json::{Map, Value, json};
 
@@ -103,7 +103,7 @@ impl<'a> Type<'a> {
         }
     }
 
-    /// The same for a field that is there, whatever the schema says today.
+    /// [`Self::declared`] for a field that exists, even if the current schema lacks it.
     pub(super) fn field(self, name: &str) -> (Self, bool) {
         self.declared(name).unwrap_or((Self::Deduced, false))
     }
@@ -122,7 +122,7 @@ impl<'a> Type<'a> {
         element.strip_prefix("f:").map_or_else(|| (self.item(), false), |name| self.field(name))
     }
 
-    /// What JSON a value must be, in the words of the error; `None` for anything.
+    /// The expected JSON type, as the error message names it; `None` for any.
     pub(super) fn expected(self) -> Option<&'static str> {
         const NUMERIC: &str = "numeric (int or float)";
         Some(match self {
@@ -155,7 +155,7 @@ impl<'a> Type<'a> {
         }
     }
 
-    /// The fields that tell the items of a list apart: none for a set, `None` for an atomic list.
+    /// The key fields of a list's items: empty for a set, `None` for an atomic list.
     pub(super) fn keys(self) -> Option<Vec<&'a str>> {
         match self {
             Self::BuiltIn(Shape::List(_), Some(field)) => match field.list_type.as_deref() {
@@ -185,7 +185,7 @@ impl<'a> Type<'a> {
         format!("k:{}", Value::Object(keys.iter().filter_map(key).collect::<Map<_, _>>()))
     }
 
-    /// What a key is taken for where an item leaves it out.
+    /// The value assumed for a key field that an item omits.
     fn default_key(self, name: &str) -> Option<Value> {
         match (self.field(name).0, name) {
             (Self::Custom { schema, .. }, _) => schema.get("default").cloned(),

@@ -1,4 +1,4 @@
-//! What is read from values by their type: their fields, their differences, whether they fit.
+//! Schema-aware operations on values: field sets, comparison and validation.
 //!
 //! Updates may store lists with the same key twice. Such items are owned together, as a whole.
 
@@ -18,7 +18,7 @@ pub struct Comparison {
 }
 
 impl Type<'_> {
-    /// The fields that a value states.
+    /// The fields that a value sets.
     pub fn fields(self, value: &Value) -> FieldSet {
         let whole = || FieldSet { member: true, ..FieldSet::default() };
         let Some(children) = self.children(value) else { return whole() };
@@ -43,7 +43,7 @@ impl Type<'_> {
         set
     }
 
-    /// Follows a schema that has changed: who owned a part of what is atomic now owns all of it.
+    /// Adapts a set to a changed schema: the owner of part of a now atomic value owns all of it.
     pub fn reconcile(self, set: &mut FieldSet) {
         let Some(first) = set.children.keys().next() else { return };
         let granular =

@@ -1,9 +1,9 @@
-//! JSON patches (RFC 6902) as kube-apiserver takes them.
+//! JSON patches (RFC 6902) as kube-apiserver applies them.
 //!
 //! Clients rely on what its library does beyond the RFC: a negative index counts from the end, and
-//! `replace` also sets a field that is not there. What a patch of a few bytes may grow to is bounded:
-//! copies count, as upstream, and the depth of the result does, because what is nested deeper can be
-//! written and never be read again.
+//! `replace` also sets an absent field. The growth that a small patch can cause is limited. Copied
+//! bytes are counted, as upstream, and so is the depth of the result, because a deeper object could
+//! be written but never read again.
 
 use std::io;
 
@@ -12,8 +12,7 @@ use serde_json::{Map, Value};
 use crate::decode;
 use crate::limits::PATCH_COPIED_BYTES_MAX;
 
-/// Applies operations in order. The error says which rule the patch breaks; the document is worth
-/// nothing then.
+/// Applies operations in order. After an error the document must be discarded.
 pub(super) fn apply(document: &mut Value, operations: &[Value]) -> Result<(), String> {
     let mut copied_bytes = 0;
     for operation in operations {
@@ -31,7 +30,8 @@ fn step(document: &mut Value, operation: &Value, copied_bytes: &mut usize) -> Re
     let value = || operation.get("value").cloned().unwrap_or_default();
     let failed = |why: String| format!("error in {name} for path: '{path}': {why}");
     let depth = |path: &str| path.matches('/').count();
-    // At every step: moves and copies would otherwise pile up more levels than a stack has room for.
+    // Checked at every step: moves and copies could otherwise nest deep enough to overflow the
+    // stack.
     let fitting = |value: Value| {
         let fits = !decode::is_too_deep_at(depth(path), &value);
         fits.then_some(value).ok_or("the patched object is nested too deeply")
@@ -84,7 +84,7 @@ fn charge(copied_bytes: &mut usize, more: usize) -> Result<(), String> {
     Ok(())
 }
 
-/// What the last part of a path names, whether it is there or not.
+/// The field or list item that a path points to, which need not exist.
 enum Place<'a> {
     Field(&'a mut Map<String, Value>, String),
     Item(&'a mut Vec<Value>, String),

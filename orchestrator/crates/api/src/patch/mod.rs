@@ -1,8 +1,8 @@
-//! Patches: changes of an object told as a document.
+//! Patches: changes to an object, described by a document.
 //!
-//! Three dialects are understood. JSON patches and merge patches are generic; the strategic merge
-//! is Kubernetes' own and needs the schema, because only that says which lists are sets and which
-//! are maps. The fourth, server-side apply, needs the owners of fields: see `managed/`.
+//! Three patch types are handled here. JSON patches and merge patches are generic. The strategic
+//! merge patch is Kubernetes' own and needs the schema, which says which lists are sets and which
+//! are maps. The fourth type, server-side apply, needs field ownership: see `managed/`.
 
 mod json;
 mod strategic;
@@ -13,7 +13,7 @@ use super::object::Object;
 use super::status::Status;
 use crate::limits::PATCH_OPERATIONS_MAX;
 
-/// A change told as a document.
+/// A patch document with its type.
 #[derive(Debug, Clone)]
 pub enum Patch {
     /// RFC 6902: a list of operations.

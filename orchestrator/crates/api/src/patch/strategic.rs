@@ -1,4 +1,4 @@
-//! The strategic merge.
+//! The strategic merge patch.
 //!
 //! Maps merge field by field and a null removes, as in RFC 7386. Lists replace unless the schema
 //! marks them `merge`: then lists of scalars are sets, and lists of objects are maps by their merge
@@ -14,8 +14,8 @@
 //! | `$deleteFromPrimitiveList/x: [1]` | these scalars leave the list `x` |
 //! | `$setElementOrder/x: [...]` | items of `x` are brought into this order |
 //!
-//! After a list was merged, the items the patch names stand in the order of the patch, and those
-//! only the server knew keep their places relative to them as far as that is possible.
+//! In a merged list, the items that the patch names follow the patch's order. Items that only the
+//! server had keep their positions relative to those as far as possible.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,13 +31,13 @@ const ORDER: &str = "$setElementOrder/";
 
 type Fields = Map<String, Value>;
 
-/// What the schema says of the value at hand. Without a definition, maps merge and lists replace.
+/// The schema of the current value. Without a definition, maps merge and lists replace.
 #[derive(Clone, Copy)]
 struct Type<'a> {
     definition: Option<&'a str>,
 }
 
-/// How one field merges.
+/// The patch strategy and merge key of one field.
 struct How<'a> {
     /// Type of the field's value, or of its items.
     inner: Type<'a>,
@@ -128,12 +128,12 @@ fn merge_map(of: Type<'_>, original: &mut Fields, mut patch: Fields) -> Result<(
     Ok(())
 }
 
-/// Whether a value only says what to do with a present one, so that it says nothing without it.
+/// Whether a value is a `$patch` directive, which means nothing without an existing value.
 fn is_directive(value: &Value) -> bool {
     value.get(PATCH).is_some()
 }
 
-/// Drops directives and nulls from what is new.
+/// Drops directives and nulls from a new value.
 fn plain(value: Value) -> Value {
     match value {
         Value::Object(fields) => Value::Object(plain_map(fields)),
@@ -222,7 +222,7 @@ fn set_orders(of: Type<'_>, original: &mut Fields, patch: &mut Fields) -> Result
     Ok(())
 }
 
-/// What tells an item from others: the value of the merge key, or a scalar itself, as JSON text.
+/// An item's identity as JSON text: the value of the merge key, or the scalar itself.
 fn identity(key: Option<&str>, item: &Value) -> Option<String> {
     match (key, item) {
         (Some(key), Value::Object(fields)) => fields.get(key).map(Value::to_string),
@@ -231,7 +231,7 @@ fn identity(key: Option<&str>, item: &Value) -> Option<String> {
     }
 }
 
-/// Where each item of a list stands, by its identity. Of twins the first counts.
+/// The index of each item of a list, by identity. Among duplicates the first counts.
 #[derive(Default)]
 struct Places(BTreeMap<String, usize>);
 
@@ -273,7 +273,7 @@ fn merge_list(
     Ok(in_order(how.key, merged, &order, &server_order))
 }
 
-/// Merges a list of objects by key; answers it with the order of the patch's items.
+/// Merges a list of objects by key. Returns it with the order of the patch's items.
 fn merge_objects(
     how: &How<'_>,
     mut original: Vec<Value>,
@@ -322,8 +322,8 @@ fn no_key(item: &Value, key: &str) -> Status {
     bad(format!("map: {item} does not contain declared merge key: {key}"))
 }
 
-/// Brings a list into order: items that `order` names stand in its order; the others keep their
-/// order of `server_order`, and go before a named item exactly if they did there.
+/// Sorts a list. Items in `order` follow that order; the others follow `server_order`, and precede
+/// an ordered item exactly if they did there.
 fn in_order(
     key: Option<&str>,
     list: Vec<Value>,

@@ -1,4 +1,4 @@
-//! What each standard forbids, in the order and the words in which Kubernetes tells it.
+//! The checks of the Pod Security Standards, with upstream's order and messages.
 
 use std::collections::BTreeSet;
 
@@ -60,11 +60,11 @@ const VOLUME_FIELDS: &[&str] = &[
     "secret",
 ];
 
-/// One thing that a pod does and may not: in short, and in detail.
+/// A failed check: its short reason and its detail.
 pub type Violation = (&'static str, String);
 
 impl Standard {
-    /// What a pod, or a template of pods, violates.
+    /// The violations of a pod or a pod template.
     pub fn violations(self, pod: &Value) -> Vec<Violation> {
         if self.level == Level::Privileged {
             return Vec::new();
@@ -108,7 +108,7 @@ struct Pod<'a> {
     minor: u32,
 }
 
-/// Who has forbidden values, and which.
+/// The containers, volumes or pod that set forbidden values, and those values.
 struct Offenders {
     /// `containers "a", "b"`.
     who: String,
@@ -179,7 +179,7 @@ impl<'a> Pod<'a> {
         Some(self.containers(|one| wrong(setting(one, field)).then(String::new))?.who)
     }
 
-    /// The pod itself and its containers, by a field of their security contexts.
+    /// The pod and the containers whose security context has a forbidden value in `field`.
     fn setters(
         &self,
         field: &str,

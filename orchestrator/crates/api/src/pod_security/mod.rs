@@ -16,14 +16,14 @@ const LEVELS: [(&str, Level); 3] = [
 ];
 const LATEST: u32 = u32::MAX;
 
-/// How much is forbidden.
+/// A level of the Pod Security Standards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Nothing.
+    /// No restrictions.
     Privileged,
-    /// The known ways out of a container.
+    /// Forbids known privilege escalations.
     Baseline,
-    /// All that a hardened program can do without.
+    /// Forbids everything that a hardened program can do without.
     Restricted,
 }
 
@@ -46,19 +46,19 @@ impl fmt::Display for Standard {
     }
 }
 
-/// What a namespace asks of its pods.
+/// The standards that a namespace's labels select for its pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Policy {
     /// Pods that violate it are refused.
     pub enforce: Standard,
     /// Violations are noted in the audit log.
     pub audit: Standard,
-    /// Violations are told to the writer.
+    /// Violations are returned to the client as warnings.
     pub warn: Standard,
 }
 
 impl Policy {
-    /// Reads the labels of a namespace. What cannot be read is enforced at the strictest.
+    /// Reads a namespace's labels. An invalid `enforce` label counts as the strictest setting.
     pub fn read(namespace: &Object, causes: &mut Causes) -> Self {
         let mut mode = |mode: &str, in_doubt| {
             let level = label(namespace, mode, level, in_doubt, causes);

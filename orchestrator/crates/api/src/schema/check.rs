@@ -1,11 +1,10 @@
-//! Checking an object against the schema of its kind, in the words of the Go decoder that clients
-//! know.
+//! Checks an object against the schema of its kind, with the error messages of Go's decoder.
 //!
-//! A value of a wrong type is always an error. A field the schema does not know is dropped, warned
-//! of or an error, as the writer wishes. A null is the same as no field, and so is an empty list or
-//! map that need not be there: Go reads and writes them alike, and who compares two objects must
-//! not see a difference that means nothing. For the same reason a value with many spellings (a
-//! quantity, a time, bytes) is left in the one that Go would write.
+//! A value of the wrong type is always an error. An unknown field is dropped, warned of or an
+//! error, according to `fieldValidation`. A null is the same as an absent field, and so is an empty
+//! optional list or map: Go treats them alike, and a comparison of two objects must not see a
+//! meaningless difference. For the same reason a quantity, a time or base64 is rewritten to the
+//! form that Go would write.
 
 use std::fmt::Write as _;
 
@@ -18,10 +17,10 @@ use crate::object::Object;
 use crate::status::Status;
 use crate::{bytes, quantity, time};
 
-/// Complaints kept of one object.
+/// How many unknown fields are reported for one object.
 const COMPLAINTS_MAX: usize = 100;
 
-/// Checks an object of a kind, and drops nulls and unknown fields. Answers warnings.
+/// Checks an object, and drops nulls and unknown fields. Returns warnings.
 pub fn check(
     kind: &Kind,
     object: &mut Object,
@@ -39,19 +38,19 @@ pub fn unknown_fields_of(kind: &Kind, object: &mut Value) -> Result<Vec<String>,
     own.unwrap_or_else(|| unknown_fields(&kind.definition, object))
 }
 
-/// Checks a value of a definition, and drops nulls and unknown fields. Answers the paths of the
-/// latter, or why a value is of a wrong type.
+/// Checks a value against a definition, and drops nulls and unknown fields. Returns the paths of
+/// the unknown fields, or the first type error.
 pub fn unknown_fields(definition_name: &str, value: &mut Value) -> Result<Vec<String>, String> {
     let walk = Walk::over(definition_name, value);
     walk.wrong.map_or(Ok(walk.unknown), Err)
 }
 
-/// The complaint about a field that the schema does not know.
+/// The message about an unknown field.
 pub fn unknown_field(path: &str) -> String {
     format!("unknown field {path:?}")
 }
 
-/// The refusal of an object that cannot be read as what it says it is.
+/// The 400 status for an object that cannot be decoded as its kind.
 pub fn refusal(version: &str, kind: &str, why: &str) -> Status {
     Status::bad_request(format!(
         "{kind} in version {version:?} cannot be handled as a {kind}: {why}"
@@ -59,7 +58,7 @@ pub fn refusal(version: &str, kind: &str, why: &str) -> Status {
 }
 
 impl FieldValidation {
-    /// What becomes of complaints about fields: warnings, nothing, or the reason for a refusal.
+    /// Turns messages about unknown or duplicate fields into warnings, nothing, or an error.
     pub fn judge(self, complaints: Vec<String>) -> Result<Vec<String>, String> {
         match self {
             Self::Ignore => Ok(Vec::new()),
@@ -70,14 +69,14 @@ impl FieldValidation {
     }
 }
 
-/// Drops from a stored value what is not of its type, so that the rest can be read. Answers what
-/// was wrong, if anything was.
+/// Drops mistyped fields from a stored value, so that the rest can be read. Returns the first type
+/// error, if any.
 pub fn salvage(definition_name: &str, value: &mut Value) -> Option<String> {
     Walk::over(definition_name, value).wrong
 }
 
-/// Reads a stored object into a type. One that an older version stored as it was sent, with a number for a
-/// quantity, is read like any other.
+/// Deserializes a stored object. Also accepts a number for a quantity, which older versions stored
+/// as it was sent.
 pub fn typed<T: DeserializeOwned>(
     definition_name: &str,
     object: &Object,
@@ -91,12 +90,12 @@ pub fn typed<T: DeserializeOwned>(
     })
 }
 
-/// Where the walk is: the way back to the root, put into words only for a complaint.
+/// The position in the object, as a linked list to the root. It is formatted only for an error.
 #[derive(Clone, Copy)]
 struct Place<'a> {
     above: Option<&'a Self>,
     step: Step<'a>,
-    /// Name of the innermost type, as messages say it.
+    /// Name of the innermost type, as error messages give it.
     owner: &'a str,
 }
 
@@ -154,7 +153,7 @@ impl Walk {
         walk
     }
 
-    /// Each of these answers whether the value may stay; one of a wrong type may not.
+    /// This method and those below return whether to keep the value; a mistyped one is dropped.
     fn object(&mut self, definition_name: &str, value: &mut Value, place: &Place<'_>) -> bool {
         let Some(definition) = super::get(definition_name) else { return true };
         if definition.opaque {
@@ -166,7 +165,7 @@ impl Walk {
         let owner = definition_name.rsplit('.').next().unwrap_or(definition_name);
         fields.retain(|name, value| match definition.fields.get(name) {
             Some(_) if value.is_null() => false,
-            // The one list that says something by being empty: see `Managers::sent`.
+            // An empty list is meaningful only here: see `Managers::from_request`.
             Some(field) if name == "managedFields" && is_empty(&field.shape, value) => true,
             Some(field) if is_empty(&field.shape, value) && !definition.required.contains(name) => {
                 false
@@ -212,7 +211,7 @@ impl Walk {
         }
     }
 
-    /// A value of a list or a map. There is no absence there: a null is the type's zero value.
+    /// Checks an element of a list or a map, where a null becomes the type's zero value.
     fn item(&mut self, shape: &Shape, value: &mut Value, place: &Place<'_>) -> bool {
         if value.is_null() {
             *value = zero(shape);
@@ -244,7 +243,7 @@ impl Walk {
     }
 }
 
-/// Whether a value says no more than its absence.
+/// Whether a value is an empty list or map.
 fn is_empty(shape: &Shape, value: &Value) -> bool {
     match (shape, value) {
         (Shape::List(_), Value::Array(items)) => items.is_empty(),
@@ -253,7 +252,7 @@ fn is_empty(shape: &Shape, value: &Value) -> bool {
     }
 }
 
-/// What Go makes of a null where there must be a value.
+/// Go's zero value, which a null element decodes to.
 fn zero(shape: &Shape) -> Value {
     match shape {
         Shape::Text | Shape::Bytes => json!(""),
@@ -266,13 +265,13 @@ fn zero(shape: &Shape) -> Value {
 }
 
 enum Wrong {
-    /// It is not of the type.
+    /// The value has the wrong JSON type.
     Type,
-    /// It is of the type, but its text cannot be read, for this reason.
+    /// The JSON type is right, but the text does not parse, for this reason.
     Text(String),
 }
 
-/// Checks a value without parts, and leaves it in the form Go would write.
+/// Checks a scalar, and rewrites it to the form that Go would write.
 fn canonical(shape: &Shape, value: &mut Value) -> Result<(), Wrong> {
     let small = |value: &Value| value.as_i64().is_some_and(|n| i32::try_from(n).is_ok());
     let fits = match shape {

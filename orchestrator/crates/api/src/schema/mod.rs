@@ -1,10 +1,10 @@
 //! The schema of every kind: which fields there are, of what type, and how lists are merged.
 //!
-//! The facts are data (`definitions.json.gz`, made by `make.py`), read once at first use. Only what
-//! the kinds of this server reach is kept in memory. The texts beside them (`published.json.gz`),
-//! which nobody needs but readers, are unpacked only when somebody asks for documents. From them
-//! follow the check of incoming objects ([`check()`]), what makes two of them equal ([`same()`]), the
-//! strategic merge ([`field`]), and the schemas that clients read.
+//! The definitions are data (`definitions.json.gz`, made by `make.py`), read at first use; only
+//! those that the served kinds refer to stay in memory. The descriptions (`published.json.gz`) are
+//! unpacked only when a client asks for OpenAPI documents. The schema drives the check of incoming
+//! objects ([`check()`]), semantic equality ([`same()`]), the strategic merge ([`field`]) and the
+//! published OpenAPI.
 
 mod check;
 mod published;
@@ -28,12 +28,12 @@ static DATA: &[u8] = include_bytes!("definitions.json.gz");
 
 /// The definition of the metadata of every object.
 pub const METADATA: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
-/// The definition of what the `scale` sub-resource takes and gives.
+/// The definition of the `scale` sub-resource's body.
 pub const SCALE: &str = "io.k8s.api.autoscaling.v1.Scale";
 /// The definition of the body of a deletion.
 pub const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
 
-/// Definitions that no kind refers to but requests and answers carry.
+/// Definitions that no kind refers to, but requests and responses carry.
 const ROOTS: [&str; 16] = [
     SCALE,
     "io.k8s.api.core.v1.Binding",
@@ -53,7 +53,7 @@ const ROOTS: [&str; 16] = [
     "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent",
 ];
 
-/// What becomes of fields the schema does not know.
+/// The `fieldValidation` parameter: what happens to unknown fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum FieldValidation {
     /// They are dropped.
@@ -105,11 +105,11 @@ pub struct Field {
     pub shape: Shape,
     /// How a strategic merge treats it: `merge`, `replace`, `retainKeys`, or two of them.
     pub patch_strategy: Option<String>,
-    /// The field by which a strategic merge tells the items of the list apart.
+    /// The key that identifies the list's items in a strategic merge.
     pub patch_merge_key: Option<String>,
     /// `atomic`, `set` or `map`.
     pub list_type: Option<String>,
-    /// The fields that tell the items of a `map` list apart.
+    /// The keys that identify the items of a `map` list.
     pub list_map_keys: Vec<String>,
     /// `atomic` or `granular`.
     pub map_type: Option<String>,
@@ -118,7 +118,7 @@ pub struct Field {
 /// One type of object.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Definition {
-    /// Its fields; none and `opaque` for anything.
+    /// Its fields; empty if it is `opaque`.
     pub fields: BTreeMap<String, Field>,
     /// Fields that must be there.
     pub required: Vec<String>,

@@ -1,7 +1,7 @@
-//! Whether two values of a type mean the same.
+//! Semantic equality of two values of a type, like upstream's `equality.Semantic`.
 //!
-//! `1Gi` and `1073741824` are one amount, and a field that is empty and one that is absent are one
-//! statement. Whoever decides by a difference (is this a change, must pods be replaced) asks here.
+//! `1Gi` equals `1073741824`, and an empty list or map equals an absent one. Use this wherever a
+//! difference triggers something, such as a new generation or the replacement of pods.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::time;
 
 static NOTHING: Value = Value::Null;
 
-/// Whether two values of a definition mean the same.
+/// Whether two values of a definition are semantically equal.
 pub fn same(definition_name: &str, one: Option<&Value>, other: Option<&Value>) -> bool {
     let (one, other) = (one.unwrap_or(&NOTHING), other.unwrap_or(&NOTHING));
     let Some(definition) = super::get(definition_name).filter(|found| !found.opaque) else {
@@ -27,7 +27,7 @@ pub fn same(definition_name: &str, one: Option<&Value>, other: Option<&Value>) -
     }
 }
 
-/// Whether one field of a definition means the same in two objects.
+/// Whether one field of a definition is semantically equal in two objects.
 pub fn same_field(
     definition_name: &str,
     field: &str,
@@ -61,7 +61,7 @@ fn equal(shape: &Shape, one: &Value, other: &Value) -> bool {
     }
 }
 
-/// Compares what two values say; what says nothing is equal to itself only.
+/// Compares two values after parsing; a value that does not parse equals only itself.
 fn read<T: PartialEq>(one: &Value, other: &Value, read: impl Fn(&Value) -> Option<T>) -> bool {
     one == other || read(one).is_some_and(|one| read(other) == Some(one))
 }

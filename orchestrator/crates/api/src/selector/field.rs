@@ -1,7 +1,7 @@
 //! Field selectors: `metadata.name=a,status.phase!=Running`.
 //!
-//! Only equality, and only on the fields each kind offers: those Kubernetes indexes, because
-//! clients rely on exactly these. Another field is refused, never ignored: a selector that
+//! Only equality is supported, and only on the fields that Kubernetes offers for each kind, because
+//! clients rely on exactly these. Any other field is an error, never ignored: a selector that
 //! silently selects everything deletes everything.
 
 use serde_json::Value;
@@ -15,7 +15,7 @@ struct Term {
     /// The field as the client writes it.
     field: String,
     pointer: String,
-    /// Its place among those that the kind offers.
+    /// The field's index among the kind's selectable fields.
     nth: usize,
     value: String,
     equal: bool,
@@ -44,7 +44,7 @@ impl FieldSelector {
         Self { terms: vec![term] }
     }
 
-    /// Whether nothing is left out.
+    /// Whether the selector matches every object.
     pub fn is_everything(&self) -> bool {
         self.terms.is_empty()
     }
@@ -78,7 +78,7 @@ impl FieldSelector {
     }
 }
 
-/// The fields that objects of a kind can be selected by, and where they stand.
+/// The selectable fields of a kind, each with its JSON pointer.
 fn selectable(kind: &Kind) -> impl Iterator<Item = (&str, &str)> {
     let custom = kind.strategy().custom().into_iter().flat_map(|one| one.selectable_fields());
     METADATA
@@ -88,7 +88,7 @@ fn selectable(kind: &Kind) -> impl Iterator<Item = (&str, &str)> {
         .chain(custom)
 }
 
-/// What an object says in each of them.
+/// An object's value for each selectable field.
 pub(super) fn values(kind: &Kind, object: &Object) -> Box<[Box<str>]> {
     selectable(kind).map(|(_, pointer)| said(object, pointer).into()).collect()
 }
@@ -100,7 +100,7 @@ fn said(object: &Object, pointer: &str) -> String {
         Some(Value::Null) | None => match pointer {
             "/spec/unschedulable" | "/spec/hostNetwork" => "false".into(),
             "/status/replicas" | "/status/succeeded" => "0".into(),
-            // Events of old reporters name themselves in one place, new ones in the other.
+            // Old event reporters set `source.component`, new ones `reportingComponent`.
             "/source/component" => {
                 object.text("/reportingComponent").unwrap_or_default().to_owned()
             }
@@ -110,7 +110,7 @@ fn said(object: &Object, pointer: &str) -> String {
     }
 }
 
-/// Splits at commas that no backslash hides; the backslashes stay.
+/// Splits at unescaped commas; the backslashes stay.
 fn split(text: &str) -> Vec<String> {
     let mut parts = vec![String::new()];
     let mut escaped = false;

@@ -45,12 +45,12 @@ pub struct Requirement {
     pub key: String,
     /// How it is compared.
     pub operator: Operator,
-    /// What with.
+    /// The values to compare with.
     #[serde(default, deserialize_with = "or_none")]
     pub values: Vec<String>,
 }
 
-/// Reads `null` as nothing.
+/// Reads `null` as the default value.
 fn or_none<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
@@ -58,7 +58,7 @@ fn or_none<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
 }
 
 impl Requirement {
-    /// Whether a label with this value, or its absence, fulfils the condition.
+    /// Whether a label with this value, or its absence, meets the requirement.
     pub fn holds(&self, value: Option<&str>) -> bool {
         let named = |value| self.values.iter().any(|one| one == value);
         match self.operator {
@@ -88,7 +88,7 @@ pub struct LabelSelector {
     pub requirements: Vec<Requirement>,
 }
 
-/// A selector as objects carry it.
+/// The JSON form, `metav1.LabelSelector`.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Written {
@@ -114,7 +114,7 @@ pub fn map_matches(selector: &BTreeMap<String, String>, labels: &BTreeMap<String
 }
 
 impl LabelSelector {
-    /// Whether nothing is left out.
+    /// Whether the selector matches every object.
     pub fn is_everything(&self) -> bool {
         self.requirements.is_empty()
     }
@@ -149,20 +149,20 @@ impl LabelSelector {
         Self { requirements: pairs.filter_map(equals).collect() }
     }
 
-    /// Reads `{"matchLabels": …, "matchExpressions": …}`. `None` when it cannot be understood;
-    /// validation has told the writer why.
+    /// Reads `{"matchLabels": …, "matchExpressions": …}`. `None` if it is malformed, which
+    /// validation reports to the client.
     pub fn from_json(selector: &Value) -> Option<Self> {
         Self::deserialize(selector).ok()
     }
 
-    /// The same, and the label must have this value.
+    /// Adds the requirement that a label has this value.
     #[must_use]
     pub fn and(mut self, key: &str, value: &str) -> Self {
         self.requirements.push(Requirement::equals(key, value));
         self
     }
 
-    /// The selector as objects carry it.
+    /// The JSON form, `metav1.LabelSelector`.
     pub fn to_json(&self) -> Value {
         let mut selector = json!({});
         for one in &self.requirements {
@@ -221,7 +221,7 @@ impl LabelSelector {
 }
 
 impl Operator {
-    /// The API's word, in a `matchExpressions`.
+    /// The operator's name in `matchExpressions`.
     fn word(self) -> &'static str {
         match self {
             Self::Equals | Self::In => "In",
@@ -253,7 +253,7 @@ impl Requirement {
     }
 }
 
-/// What no word contains.
+/// Characters that end an identifier.
 const SYMBOLS: [char; 7] = ['=', '!', '(', ')', ',', '<', '>'];
 
 /// A hand-written scanner: symbols `! = == != ( ) , < >` and words between them.

@@ -1,4 +1,4 @@
-//! Selectors: which objects a list, a watch or a controller is about.
+//! Label and field selectors, which filter lists and watches.
 
 mod field;
 mod label;
@@ -9,7 +9,7 @@ pub use self::label::{LabelSelector, Operator, Requirement, map_matches};
 use super::kinds::Kind;
 use super::object::Object;
 
-/// What a list or a watch is limited to. The default selects everything.
+/// The filter of a list or a watch. The default selects everything.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Selector {
     /// By labels.
@@ -18,7 +18,7 @@ pub struct Selector {
     pub fields: FieldSelector,
 }
 
-/// All that selectors look at of an object.
+/// The labels and selectable fields of an object, extracted for repeated matching.
 #[derive(Debug)]
 pub struct Selectable {
     labels: Box<[(Box<str>, Box<str>)]>,
@@ -26,7 +26,7 @@ pub struct Selectable {
 }
 
 impl Selectable {
-    /// Of an object of a kind, for selectors that were parsed for that kind.
+    /// Extracts them. Use the result only with selectors parsed for the same kind.
     pub fn of(kind: &Kind, object: &Object) -> Self {
         let labels = object.labels().map(|(key, value)| (key.into(), value.into())).collect();
         Self { labels, fields: field::values(kind, object) }
@@ -34,7 +34,7 @@ impl Selectable {
 }
 
 impl Selector {
-    /// Whether nothing is left out.
+    /// Whether the selector matches every object.
     pub fn is_everything(&self) -> bool {
         self.labels.is_everything() && self.fields.is_everything()
     }

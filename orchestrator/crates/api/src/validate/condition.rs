@@ -14,7 +14,7 @@ const REASON_TEXT: &str = "a condition reason must start with alphabetic charact
     character or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName',  or 'ReasonA,ReasonB',  or \
     'ReasonA:ReasonB', regex used for validation is '[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?')";
 
-/// What is wrong with the conditions of a status.
+/// Validates `status.conditions`.
 pub(crate) fn check_all(status: &Value, path: &Path, causes: &mut Causes) {
     let mut seen = BTreeSet::new();
     for (path, condition) in items(status, "conditions", path) {
@@ -69,7 +69,7 @@ fn is_reason(text: &str) -> bool {
         && bytes.iter().all(|byte| word(byte) || b",:".contains(byte))
 }
 
-/// What is asked of conditions that are older than `metav1.Condition`: a type, each its own.
+/// Validates conditions that predate `metav1.Condition`: each needs a unique type.
 pub(crate) fn check_types(object: &crate::Object, causes: &mut Causes) {
     let mut seen = BTreeSet::new();
     for (path, one) in items(&object.as_value()["status"], "conditions", &Path::root("status")) {

@@ -1,4 +1,4 @@
-//! Complaints about fields, in the words of `field.Error`.
+//! Field errors, with the messages of upstream's `field.Error`.
 
 use serde_json::Value;
 
@@ -6,13 +6,13 @@ use crate::object::Object;
 use crate::status::Cause;
 use crate::{Kind, Status};
 
-/// Complaints kept of one object; a broken object may have any number of them.
+/// How many errors are kept for one object; a broken object may have any number.
 const CAUSES_MAX: usize = 100;
 
 /// Protocols of ports.
 pub const PROTOCOLS: [&str; 3] = ["SCTP", "TCP", "UDP"];
 
-/// Where a field stands: `spec.containers[0].image`.
+/// The path of a field, like upstream's `field.Path`: `spec.containers[0].image`.
 #[derive(Debug, Clone)]
 pub struct Path(String);
 
@@ -55,23 +55,23 @@ fn cause(reason: &'static str, field: &str, message: String) -> Cause {
     Cause { reason, message, field: field.to_owned() }
 }
 
-/// The field must be there.
+/// A `Required value` error.
 pub fn required(field: &str, why: &str) -> Cause {
     let message =
         if why.is_empty() { "Required value".into() } else { format!("Required value: {why}") };
     cause("FieldValueRequired", field, message)
 }
 
-/// The field has a value it may not have.
+/// An `Invalid value` error.
 pub fn invalid_value(field: &str, value: &Value, why: &str) -> Cause {
     let message = format!("Invalid value: {}: {why}", show(value));
     cause("FieldValueInvalid", field, message)
 }
 
-/// Tells what is wrong with a name.
+/// Validates a name and returns the error messages.
 pub(crate) type NameForm = fn(&str) -> Vec<String>;
 
-/// Complaints as they come.
+/// Collects field errors, like upstream's `field.ErrorList`.
 #[derive(Debug, Default)]
 pub struct Causes(Vec<Cause>);
 
@@ -80,7 +80,7 @@ impl Causes {
         self.0
     }
 
-    /// The refusal of an object, if there is a complaint.
+    /// The 422 status for an object, if there are errors.
     pub fn into_result(self, kind: &Kind, name: &str) -> Result<(), Status> {
         if self.0.is_empty() { Ok(()) } else { Err(Status::invalid(kind, name, self.0)) }
     }
@@ -91,17 +91,17 @@ impl Causes {
         }
     }
 
-    /// How many there are so far.
+    /// The number of errors so far.
     pub fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether further ones are dropped.
+    /// Whether further errors are dropped.
     pub(crate) fn is_full(&self) -> bool {
         self.0.len() >= CAUSES_MAX
     }
 
-    /// Adds an explanation to the last one.
+    /// Appends a detail to the last error.
     pub fn explain(&mut self, why: &str) {
         if !self.is_full()
             && let Some(last) = self.0.last_mut()
@@ -118,7 +118,7 @@ impl Causes {
         self.push(invalid_value(&field.0, &value.into(), why));
     }
 
-    /// The value has another type or format than its schema says.
+    /// The value's type or format differs from its schema.
     pub(crate) fn mistyped(&mut self, field: &Path, value: &str, why: &str) {
         self.push(Cause {
             reason: "FieldValueTypeInvalid",
@@ -126,12 +126,12 @@ impl Causes {
         });
     }
 
-    /// The field as a whole is not as it must be.
+    /// An `Invalid value` error that does not show the value.
     pub fn wrong(&mut self, field: &Path, why: &str) {
         self.push(cause("FieldValueInvalid", &field.0, format!("Invalid value: {why}")));
     }
 
-    /// One complaint for each text.
+    /// One `Invalid value` error for each message.
     pub(crate) fn invalid_all(&mut self, field: &Path, value: &str, why: Vec<String>) {
         for why in why {
             self.invalid(field, value, &why);
@@ -162,7 +162,7 @@ impl Causes {
         self.push(cause("FieldValueTooMany", &field.0, message));
     }
 
-    /// The value must be one of some; absent is left to defaults and [`Causes::required`].
+    /// The value must be in `known`; absence is left to defaults and [`Causes::required`].
     pub fn supported(&mut self, field: &Path, value: Option<&Value>, known: &[&str]) {
         let Some(value) = value else { return };
         if !known.iter().any(|one| value == one) {
@@ -170,7 +170,7 @@ impl Causes {
         }
     }
 
-    /// The value is not one of those that there are.
+    /// An `Unsupported value` error that lists the `known` values.
     pub fn unsupported(&mut self, field: &Path, value: &Value, known: &[&str]) {
         let quoted: Vec<String> = known.iter().map(|one| format!("{one:?}")).collect();
         let message =
@@ -178,7 +178,7 @@ impl Causes {
         self.push(cause("FieldValueNotSupported", &field.0, message));
     }
 
-    /// The text must be there, and be one of some.
+    /// The string is required and must be in `known`.
     pub(crate) fn one_of(&mut self, field: &Path, value: &str, known: &[&str]) {
         match value {
             "" => self.required(field, ""),
@@ -186,7 +186,7 @@ impl Causes {
         }
     }
 
-    /// A field of `owner`, which stands at `path`, must be there and be a name of some form.
+    /// A field of `owner`, which is at `path`, is required and must be a name of this form.
     pub fn name(&mut self, owner: &Value, field: &str, path: &Path, form: NameForm) {
         match text(owner, field) {
             "" => self.required(&path.child(field), ""),
@@ -194,7 +194,7 @@ impl Causes {
         }
     }
 
-    /// The same of a field that may be missing.
+    /// Like [`Self::name`], for an optional field.
     pub(crate) fn optional_name(
         &mut self,
         owner: &Value,
@@ -239,7 +239,7 @@ impl Causes {
         }
     }
 
-    /// The same for a field that is told by another name.
+    /// Like [`Self::unchanged`], reported under the path `field`.
     pub(crate) fn unchanged_at(
         &mut self,
         before: &Object,
@@ -264,7 +264,7 @@ pub fn integer(value: &Value, field: &str) -> i64 {
     value[field].as_i64().unwrap_or(0)
 }
 
-/// The strings of a list, each with its path.
+/// The strings of the list at a field, each with its path.
 pub fn strings<'a>(
     value: &'a Value,
     field: &str,
@@ -273,12 +273,12 @@ pub fn strings<'a>(
     items(value, field, path).map(|(path, item)| (path, item.as_str().unwrap_or("")))
 }
 
-/// The items of a list; none of what is no list.
+/// The items of a list; empty for any other value.
 pub fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// The items of the list at a field, with their places.
+/// The items of the list at a field, each with its path.
 pub fn items<'a>(
     value: &'a Value,
     field: &str,
@@ -294,7 +294,7 @@ pub fn entries<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = (&'a S
     value.get(field).and_then(Value::as_object).into_iter().flatten()
 }
 
-/// What a check says of a value: field and message.
+/// The errors of a check on a value, each as `field: message`.
 #[cfg(test)]
 pub fn words(check: impl Fn(&Object, &mut Causes), value: Value) -> Vec<String> {
     let mut causes = Causes::default();
@@ -303,7 +303,7 @@ pub fn words(check: impl Fn(&Object, &mut Causes), value: Value) -> Vec<String> 
     causes.map(|cause| format!("{}: {}", cause.field, cause.message)).collect()
 }
 
-/// The fields that a check complains about.
+/// The fields for which a check reports errors.
 #[cfg(test)]
 pub fn fields(check: impl Fn(&Object, &mut Causes), value: Value) -> Vec<String> {
     let mut causes = Causes::default();

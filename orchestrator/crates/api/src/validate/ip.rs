@@ -1,8 +1,8 @@
-//! IP addresses and ranges of them in fields that are older than strict rules for them.
+//! Validation of IP addresses and CIDRs in fields that predate strict validation.
 //!
-//! Such a field once took IPv4 addresses with leading zeros, IPv4 addresses mapped to IPv6 and
-//! addresses within a range for the range. New ones are refused, because programs read them
-//! differently; stored ones may stay.
+//! Such fields once accepted IPv4 addresses with leading zeros, IPv4-mapped IPv6 addresses and
+//! CIDRs with host bits set. New values of these forms are rejected, because programs interpret
+//! them differently; stored ones may stay.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -23,7 +23,7 @@ fn is_mapped(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(address) if address.to_ipv4_mapped().is_some())
 }
 
-/// What is wrong with a new address.
+/// Validates a new address strictly, and returns the error message.
 pub(crate) fn complaint(text: &str) -> Option<&'static str> {
     let Some(address) = parse_sloppy(text) else {
         return Some("must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)");
@@ -34,7 +34,7 @@ pub(crate) fn complaint(text: &str) -> Option<&'static str> {
     is_mapped(address).then_some("must not be an IPv4-mapped IPv6 address")
 }
 
-/// What the writer of a valid address in unusual form should know.
+/// The warning about a valid address in non-canonical form.
 pub fn warning(field: &str, text: &str) -> Option<String> {
     let address = parse_sloppy(text)?;
     if complaint(text).is_some() {
@@ -82,7 +82,7 @@ impl Range {
         }
     }
 
-    /// Whether another range lies within this one and is smaller.
+    /// Whether another range is a strict subset of this one.
     pub(crate) fn has_within(self, other: Self) -> bool {
         let cut = Self { length: self.length, ..other };
         bits(self.address) == bits(other.address)
@@ -90,7 +90,7 @@ impl Range {
             && cut.first() == self.first()
     }
 
-    /// The usual text. An IPv4 range that is mapped to IPv6 is told as what it is.
+    /// The canonical text. An IPv4-mapped IPv6 range is written as IPv4.
     fn usual(self) -> String {
         let first = self.first();
         match first.to_canonical() {
@@ -111,7 +111,7 @@ fn is_plain(range: &str) -> bool {
     })
 }
 
-/// What is wrong with a new range.
+/// Validates a new CIDR strictly, and returns the error message.
 pub(crate) fn range_complaint(text: &str) -> Option<&'static str> {
     let Some(range) = Range::parse_sloppy(text) else {
         return Some("must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)");
@@ -125,7 +125,7 @@ pub(crate) fn range_complaint(text: &str) -> Option<&'static str> {
     (range.first() != range.address).then_some("must not have bits set beyond the prefix length")
 }
 
-/// What the writer of a valid range in unusual form should know.
+/// The warnings about a valid CIDR in non-canonical form.
 pub(crate) fn range_warnings(field: &str, text: &str) -> Vec<String> {
     let Some(range) = Range::parse_sloppy(text) else { return Vec::new() };
     let (usual, mut warnings) = (range.usual(), Vec::new());
@@ -148,17 +148,17 @@ pub(crate) fn range_warnings(field: &str, text: &str) -> Vec<String> {
     warnings
 }
 
-/// [`complaint`] as a format of names.
+/// [`complaint`] with the signature of a name validator.
 pub fn address(text: &str) -> Vec<String> {
     complaint(text).map(str::to_owned).into_iter().collect()
 }
 
-/// [`range_complaint`] as a format of names.
+/// [`range_complaint`] with the signature of a name validator.
 pub fn range(text: &str) -> Vec<String> {
     range_complaint(text).map(str::to_owned).into_iter().collect()
 }
 
-/// An address that is written in the one usual way.
+/// Validates an address that must be in canonical form.
 pub fn canonical(text: &str) -> Vec<String> {
     match text.parse::<IpAddr>().map(|address| address.to_string()) {
         Ok(usual) if usual != text => vec![format!("must be in canonical form ({usual:?})")],
@@ -175,7 +175,7 @@ pub(crate) fn one_per_family(all: &[&str]) -> bool {
     }
 }
 
-/// An address with the length of its network's prefix.
+/// Validates an interface address: an address with a prefix length.
 pub(crate) fn of_interface(text: &str) -> Vec<String> {
     match Range::parse_sloppy(text).map(|one| format!("{}/{}", one.address, one.length)) {
         None => vec![

@@ -1,4 +1,4 @@
-//! The metadata that every object has.
+//! Validation of `ObjectMeta` and of label selectors.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +10,11 @@ use crate::kinds::Kind;
 use crate::lifecycle::{FOREGROUND, ORPHAN};
 use crate::object::Object;
 
-/// All annotations of an object together, keys and values.
+/// The size limit of an object's annotations, keys and values together.
 pub(crate) const ANNOTATIONS_BYTES_MAX: usize = 256 << 10;
 const UNQUALIFIED: &str = "name is neither a standard finalizer name nor is it fully qualified";
 
-/// What is wrong with the metadata of an object.
+/// Validates the metadata of an object.
 pub fn check(kind: &Kind, object: &Object, causes: &mut Causes) {
     let path = Path::root("metadata");
     let name = path.child("name");
@@ -35,7 +35,7 @@ pub fn check(kind: &Kind, object: &Object, causes: &mut Causes) {
     owners(object, &path, causes);
 }
 
-/// A map of labels.
+/// Validates a map of labels.
 pub fn labels(owner: &Value, field: &str, path: &Path, causes: &mut Causes) {
     let path = path.child(field);
     for (key, value) in entries(owner, field) {
@@ -45,7 +45,7 @@ pub fn labels(owner: &Value, field: &str, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// The annotations of an object or of a template.
+/// Validates the annotations of an object or a template.
 pub fn annotations(metadata: &Value, path: &Path, causes: &mut Causes) {
     let path = path.child("annotations");
     let mut bytes = 0;
@@ -117,14 +117,14 @@ pub(crate) fn is_unqualified(finalizer: &str) -> bool {
     !finalizer.contains('/') && !["kubernetes", ORPHAN, FOREGROUND].contains(&finalizer)
 }
 
-/// What is wrong with a finalizer in the spec of a namespace.
+/// Validates a finalizer in the spec of a namespace.
 pub fn finalizer(name: &str) -> Vec<String> {
     let mut wrong = names::qualified_name(name);
     wrong.extend(is_unqualified(name).then(|| UNQUALIFIED.to_owned()));
     wrong
 }
 
-/// `generateName` is a name that may end with a dash.
+/// Validates `generateName`: a name that may end with a dash.
 pub(crate) fn name_prefix(kind: &Kind, object: &Object, causes: &mut Causes) {
     if let Some(prefix) = object.text("/metadata/generateName").filter(|prefix| !prefix.is_empty())
     {
@@ -138,7 +138,7 @@ pub(crate) fn name_prefix(kind: &Kind, object: &Object, causes: &mut Causes) {
     }
 }
 
-/// The metadata of a claim's template: labels and annotations only.
+/// Validates the metadata of a claim template, which may have labels and annotations only.
 pub fn of_template(template: &Value, path: &Path, causes: &mut Causes) {
     let path = path.child("metadata");
     annotations(&template["metadata"], &path, causes);
@@ -150,7 +150,7 @@ pub fn of_template(template: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// What a change of the metadata may not do.
+/// Validates an update of the metadata: a terminating object gets no new finalizers.
 pub(crate) fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
     if !before.is_deleting() {
         return;
@@ -168,7 +168,7 @@ pub(crate) fn check_change(before: &Object, after: &Object, causes: &mut Causes)
     }
 }
 
-/// A label selector as objects carry it: its keys, operators and values.
+/// Validates a `metav1.LabelSelector`: its keys, operators and values.
 pub fn selector(value: &Value, path: &Path, causes: &mut Causes) {
     labels(value, "matchLabels", path, causes);
     for (path, one) in super::error::items(value, "matchExpressions", path) {
@@ -183,7 +183,7 @@ pub fn selector(value: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// The operator of an expression and the number of its values. Numbers are compared on nodes only.
+/// Validates an expression's operator and number of values. `Gt` and `Lt` are for nodes only.
 pub fn expression(one: &Value, of_nodes: bool, path: &Path, causes: &mut Causes) {
     let values = one.get("values").and_then(Value::as_array).map_or(0, Vec::len);
     let field = path.child("values");

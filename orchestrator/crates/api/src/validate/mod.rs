@@ -1,8 +1,8 @@
-//! Validation: what an object must be beyond its schema.
+//! Validation of objects beyond their schema.
 //!
-//! Every complaint names a field and says what is wrong with it in Kubernetes' words; all of them
-//! are told at once. An update is judged twice: the new object by the rules of any object, and the
-//! change by what may not change.
+//! Every error names a field and has Kubernetes' message, and all errors are reported at once. An
+//! update is validated twice: the new object by the rules for any object, and the change by the
+//! rules of immutability.
 
 pub mod condition;
 pub mod error;
@@ -19,16 +19,16 @@ use super::lifecycle::Part;
 use super::object::Object;
 use super::status::Cause;
 
-/// What validation must know of the cluster.
+/// The cluster configuration that validation depends on.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Addresses of services.
+    /// The range of cluster IPs.
     pub service_cidr: Cidr,
-    /// Ports of services on nodes, first and last.
+    /// The first and last node port.
     pub node_ports: (u16, u16),
 }
 
-/// What is wrong with a new object.
+/// Validates a new object.
 pub fn create(kind: &Kind, object: &Object, limits: Limits) -> Vec<Cause> {
     let (strategy, mut causes) = (kind.strategy(), Causes::default());
     meta::check(kind, object, &mut causes);
@@ -38,8 +38,8 @@ pub fn create(kind: &Kind, object: &Object, limits: Limits) -> Vec<Cause> {
     causes.into_vec()
 }
 
-/// What is wrong with a change of a part of an object. What was wrong before and stays as it was is
-/// no reason to refuse: an older version may have stored it, and nobody could take a finalizer off.
+/// Validates an update to a part of an object. Errors that the stored object already had are
+/// ratcheted away: an older version may have stored it, and its finalizers must stay removable.
 pub fn update(
     kind: &Kind,
     part: Part,
@@ -95,7 +95,7 @@ fn ratchet(causes: &mut Vec<Cause>, known: Vec<Cause>) {
     });
 }
 
-/// What is wrong with a write in the version `kind`, beyond the rules of the stored version.
+/// Validates a write in the version `kind`, beyond the rules of the storage version.
 pub fn version(kind: &Kind, before: Option<&Object>, after: &Object) -> Vec<Cause> {
     let mut causes = Causes::default();
     kind.strategy().validate_version(before, after, &mut causes);

@@ -1,6 +1,6 @@
-//! What names, label keys and values may look like: DNS labels and subdomains, qualified names.
+//! Validation of names, label keys and label values: DNS labels, subdomains, qualified names.
 //!
-//! Each check answers the complaints in Kubernetes' words, none when all is well.
+//! Each function returns Kubernetes' error messages, none for a valid name.
 
 /// Longest DNS label.
 pub const LABEL_MAX: usize = 63;
@@ -69,7 +69,7 @@ fn is_word(text: &str) -> bool {
         && bytes.iter().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(b))
 }
 
-/// What is wrong with a name's length and with its characters. Allocates nothing for a good one.
+/// The errors for a name's length and characters. Allocates nothing for a valid name.
 fn complain(
     name: &str,
     max: usize,
@@ -124,7 +124,7 @@ pub fn search_domain(name: &str) -> Vec<String> {
     complain(name, SUBDOMAIN_MAX, too_long, name.split('.').all(fits), SEARCH_TEXT)
 }
 
-/// What is wrong with a name by `check`, as one complaint.
+/// The errors from `check`, joined into one message.
 pub fn joined(name: &str, check: fn(&str) -> Vec<String>, separator: &str) -> Vec<String> {
     let all = check(name);
     if all.is_empty() { all } else { vec![all.join(separator)] }

@@ -10,10 +10,10 @@ use crate::validate::names;
 
 const GROUP: &str = "certificates.k8s.io";
 const BY_SIGNER: &[(&str, &str)] = &[("spec.signerName", "/spec/signerName")];
-/// A domain, a slash, a namespace, a dot and a name.
+/// The longest signer name: a domain, a slash, a namespace, a dot and a name.
 const SIGNER_MAX: usize = 253 + 1 + 63 + 1 + 253;
 
-/// The signer that an object is about; empty for none.
+/// An object's `spec.signerName`; empty if unset.
 pub fn signer(object: &Object) -> &str {
     object.text("/spec/signerName").unwrap_or_default()
 }

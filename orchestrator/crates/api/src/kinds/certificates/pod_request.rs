@@ -125,12 +125,12 @@ impl Strategy for PodRequests {
     }
 }
 
-/// The condition with which the signer has answered.
+/// The signer's `Issued`, `Denied` or `Failed` condition.
 pub fn decision(request: &Object) -> Option<&Value> {
     DECISIONS.iter().find_map(|kind| request.condition(kind))
 }
 
-/// A time of the status, in seconds.
+/// A time field of the status, in Unix seconds.
 pub fn second(request: &Object, field: &str) -> Option<i64> {
     time::parse(text(&request.as_value()["status"], field)).map(Timestamp::as_second)
 }
@@ -229,7 +229,7 @@ fn check_issued(request: &Object, path: &Path, causes: &mut Causes) {
     );
 }
 
-/// The first and the last second of a chain that answers the request.
+/// Validates an issued chain against the request. Returns its `notBefore` and `notAfter`.
 fn validity(request: &Object, chain: &str) -> Result<(i64, i64), String> {
     let blocks = x509::blocks(chain.as_bytes())?;
     let first =

@@ -14,11 +14,11 @@ use crate::{Object, bytes, time};
 
 /// The signer of users' client certificates.
 pub const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
-/// That of the certificates with which nodes ask the API server.
+/// The signer of kubelets' client certificates.
 pub const NODE_CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
-/// That of the certificates with which they answer it.
+/// The signer of kubelets' serving certificates.
 pub const NODE_SERVER_SIGNER: &str = "kubernetes.io/kubelet-serving";
-/// Conditions that are true from the moment at which they appear.
+/// Conditions whose status can only be `True`.
 const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
 const USAGES: &[&str] = &[
     "any",

@@ -1,4 +1,4 @@
-//! `ClusterTrustBundles`: certificates of authorities, for pods to mount.
+//! `ClusterTrustBundles`: CA certificates for pods to mount.
 
 use std::collections::BTreeMap;
 
@@ -23,9 +23,8 @@ impl Strategy for TrustBundles {
         false
     }
 
-    /// The rest depends on the signer.
+    /// Accepts any name: the rule depends on the signer, so `validate` checks it.
     fn check_name(&self, _: &str) -> Vec<String> {
-        // It depends on the signer.
         Vec::new()
     }
 

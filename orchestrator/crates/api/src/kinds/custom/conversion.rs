@@ -1,5 +1,5 @@
-//! What a conversion webhook may make of objects: all but their metadata, of which it may change
-//! labels and annotations.
+//! Validation of a conversion webhook's response. It may change anything but the metadata, of which
+//! it may change labels and annotations.
 
 use serde_json::Value;
 

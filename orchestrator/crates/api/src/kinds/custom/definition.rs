@@ -1,4 +1,4 @@
-//! `CustomResourceDefinitions`: kinds that somebody adds to the API.
+//! `CustomResourceDefinitions`: kinds that users add to the API.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 const SELECTABLE_MAX: usize = 8;
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
 
-/// See the module's text.
+/// The strategy of `CustomResourceDefinition`.
 pub(in crate::kinds) struct Definitions;
 
 impl Strategy for Definitions {
@@ -212,7 +212,7 @@ fn stored_versions(definition: &Object, causes: &mut Causes) {
     }
 }
 
-/// Groups of the Kubernetes project say where their API was reviewed.
+/// A CRD in a group of the Kubernetes project needs the `api-approved` annotation.
 fn approval(definition: &Object, group: &str, causes: &mut Causes) {
     const KEY: &str = "api-approved.kubernetes.io";
     const SEE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";

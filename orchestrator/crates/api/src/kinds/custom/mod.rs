@@ -1,8 +1,8 @@
-//! Custom resources: kinds that the cluster learns at run time.
+//! Custom resources: kinds that are added at run time.
 //!
-//! A [`CustomResourceDefinition`](definition) names a kind and gives the schema of its objects, from
-//! which everything follows that a file in this folder says of a built-in kind. Each version that is
-//! served is a kind of its own; all are stored in the form of one.
+//! A [`CustomResourceDefinition`](definition) names a kind and gives the schema of its objects,
+//! from which [`Custom`] derives the strategy. Each served version is a kind of its own; all are
+//! stored in the storage version.
 
 pub mod conversion;
 mod rules;
@@ -31,7 +31,7 @@ use crate::validate::error::{Causes, Path, text};
 use crate::validate::{Limits, meta};
 use crate::{schema, time};
 
-/// The kinds that a definition adds, the one that is stored first.
+/// The kinds that a definition adds, the storage version first.
 pub fn kinds_of(definition: &Object) -> Vec<Kind> {
     let versions = definition.items("/spec/versions");
     let is = |version: &Value, flag: &str| version.get(flag).is_some_and(|set| set == true);
@@ -47,7 +47,7 @@ pub fn kinds_of(definition: &Object) -> Vec<Kind> {
     std::iter::once(first).chain(others).collect()
 }
 
-/// One version of a custom resource.
+/// The strategy of one version of a custom resource.
 #[derive(Debug)]
 pub struct Custom {
     /// `apiVersion` of all versions of its definition, served or not.
@@ -55,7 +55,7 @@ pub struct Custom {
     resource: Resource,
     structure: Arc<Structure>,
     columns: Vec<Column>,
-    /// The version that is stored, when it is not this one.
+    /// The storage version, if it is not this one.
     stored: Option<Kind>,
     scale: Option<Scale>,
     /// Compiled at the first write.
@@ -67,7 +67,7 @@ pub struct Custom {
 
 #[derive(Debug)]
 struct Column {
-    /// As clients read it.
+    /// The entry in `columnDefinitions`.
     definition: Value,
     form: String,
     path: Option<JsonPath>,
@@ -126,7 +126,7 @@ impl Custom {
         }
     }
 
-    /// What converts between its versions, unless they differ in name only.
+    /// The conversion webhook; `None` if the versions differ in name only.
     pub fn conversion_webhook(&self) -> Option<&Value> {
         self.conversion_webhook.as_ref()
     }
@@ -192,7 +192,7 @@ fn resource(definition: &Object, version: &str) -> Resource {
         ..Resource::new("", "", "")
     };
     if definition.is_deleting() {
-        // What ends takes nothing new.
+        // A terminating definition accepts no new objects.
         resource.verbs = super::kind::WITHOUT_CREATE;
     }
     Resource { group, kind, plural, ..resource }
@@ -215,7 +215,7 @@ fn deprecation(definition: &Object, version: &Value, resource: &Resource) -> Opt
     Some(format!("{group}/{version} {kind} is deprecated{advice}"))
 }
 
-/// Built-in kinds refuse such finalizers.
+/// Warns of finalizers without a domain, which built-in kinds reject.
 fn finalizer_warnings<'a>(added: impl Iterator<Item = &'a str>) -> Vec<String> {
     let warning = |name: &str| {
         let path = if name.contains('.') { " including a path (/)" } else { "" };
@@ -312,7 +312,7 @@ impl Strategy for Custom {
         self.stored.as_ref()
     }
 
-    /// The schema may have changed since the object was written.
+    /// Defaults and prunes again: the schema may have changed since the object was written.
     fn present(&self, mut object: Object) -> Object {
         let stored = self.stored.as_ref().and_then(|kind| kind.strategy().custom()).unwrap_or(self);
         if let Some(written) = [self, stored]
@@ -326,7 +326,7 @@ impl Strategy for Custom {
         object
     }
 
-    /// What a writer says of the status is dropped.
+    /// A status sent on create is dropped.
     fn first_status(&self, _: &Object) -> Option<Value> {
         Some(Value::Null)
     }

@@ -1,4 +1,4 @@
-//! Paths to values of an object, as columns of custom resources name them: `.spec.replicas`,
+//! JSONPath as the printer columns of custom resources use it: `.spec.replicas`,
 //! `.status.conditions[?(@.type=="Ready")].status`.
 
 use std::cmp::Ordering;
@@ -17,12 +17,12 @@ enum Step {
     Where(JsonPath, Option<(&'static str, Value)>),
 }
 
-/// See the module's text.
+/// A parsed JSONPath expression.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct JsonPath(Vec<Step>);
 
 impl JsonPath {
-    /// Reads a path. `None` for what is none, or asks for more than columns can.
+    /// Parses a path. `None` if it is malformed, or uses syntax that columns do not support.
     pub(super) fn parse(text: &str) -> Option<Self> {
         // A second descent would search the object once for each of its values.
         if text.matches("..").count() > 1 {
@@ -92,7 +92,7 @@ fn holds(left: &Value, operator: &str, right: &Value) -> bool {
     }
 }
 
-/// A field up to the next step. A dot within a name is hidden by a backslash.
+/// Parses a field up to the next step. A backslash escapes a dot within a name.
 fn field(text: &str) -> Option<(Step, &str)> {
     let mut name = String::new();
     let mut letters = text.char_indices();
@@ -115,7 +115,7 @@ fn field(text: &str) -> Option<(Step, &str)> {
     Some((step, &text[end..]))
 }
 
-/// What stands between brackets, and what follows them.
+/// Parses a step in brackets, and returns it with the remaining text.
 fn bracket(text: &str) -> Option<(Step, &str)> {
     if let Some(filter) = text.strip_prefix("?(") {
         let (filter, rest) = filter.split_once(")]")?;

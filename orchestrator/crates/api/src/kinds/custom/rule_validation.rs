@@ -1,4 +1,5 @@
-//! What the rules of a schema must be: well typed, and affordable on the largest object.
+//! Validation of a CRD's CEL rules: they must type-check, and fit the cost limits on the largest
+//! possible object.
 
 use serde_json::Value;
 
@@ -6,13 +7,13 @@ use super::rules::{DECLARED, RULES};
 use crate::cel::{Program, Type};
 use crate::validate::error::{Causes, Path, entries, items, text};
 
-/// The estimated cost of one rule at all its places, and of all rules of a schema.
+/// Limits on the estimated cost of one rule over all its occurrences, and of a whole schema.
 const RULE_COST_MAX: u64 = 10_000_000;
 const SCHEMA_COST_MAX: u64 = 100_000_000;
 const REASONS: [&str; 4] =
     ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
-/// What is wrong with the rules of a definition's schema.
+/// Validates the rules in a definition's schema.
 pub(super) fn validate(schema: &Value, path: &Path, causes: &mut Causes) {
     let mut walk = Walk { causes, costs: Vec::new() };
     walk.schema(schema, path, Place { is_root: true, count: Some(1), unkeyed: None });
@@ -32,9 +33,9 @@ pub(super) fn validate(schema: &Value, path: &Path, causes: &mut Causes) {
 #[derive(Clone, Copy)]
 struct Place<'a> {
     is_root: bool,
-    /// How often an object can have it, if all lists and maps above are bounded.
+    /// How often the value can occur in an object, if all enclosing lists and maps are bounded.
     count: Option<u64>,
-    /// The list above whose items have no old ones.
+    /// The enclosing list without keys, whose items cannot be correlated with old ones.
     unkeyed: Option<&'a Path>,
 }
 

@@ -1,8 +1,8 @@
 //! The validation rules of a schema, `x-kubernetes-validations`.
 //!
-//! A rule sees the value at its place as `self`. One that names `oldSelf` is a *transition rule*: it
-//! runs where an update has a value before and after. Any other *ratchets*: a value that does not
-//! change may go on breaking it.
+//! A rule sees the value that it is attached to as `self`. A rule that uses `oldSelf` is a
+//! *transition rule*: it runs where an update has both an old and a new value. Any other rule
+//! *ratchets*: an unchanged value may go on breaking it.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +15,12 @@ use crate::validate::error::{Causes, text};
 pub(super) const RULES: &str = "x-kubernetes-validations";
 pub(super) const DECLARED: [&str; 2] = ["self", "oldSelf"];
 
-/// The rules at one place of a schema and below it.
+/// The compiled rules of a schema node and its descendants.
 #[derive(Debug)]
 pub(super) struct Rules {
     own: Vec<Rule>,
     properties: Vec<(String, Self)>,
-    /// Of the items of a list, or the values of a map.
+    /// The rules for the items of a list, or the values of a map.
     each: Option<Box<Self>>,
 }
 
@@ -31,11 +31,11 @@ struct Rule {
     message: Option<Program>,
 }
 
-/// A value, and the same as expressions see it.
+/// A value as JSON and as CEL.
 type Seen<'v> = (&'v Value, &'v cel::Value);
 
 impl Rules {
-    /// `None` where there are none.
+    /// Compiles a schema's rules; `None` if it has none.
     pub(super) fn compile(schema: &Value) -> Option<Self> {
         let own: Vec<_> =
             schema[RULES].as_array().into_iter().flatten().map(Rule::compile).collect();
@@ -52,7 +52,7 @@ impl Rules {
         })
     }
 
-    /// Complains about each rule that an object breaks.
+    /// Reports each rule that an object breaks.
     pub(super) fn check(
         &self,
         schema: &Value,
@@ -96,7 +96,7 @@ impl Rules {
     }
 }
 
-/// Of the metadata, rules see the names.
+/// The object as rules see it: its metadata has only `name` and `generateName`.
 fn visible(object: &Value) -> Value {
     let mut object = object.clone();
     if let Some(metadata) = object["metadata"].as_object_mut() {
@@ -110,7 +110,7 @@ struct Place<'v> {
     path: String,
     new: Seen<'v>,
     old: Option<Seen<'v>>,
-    /// It, or something around it, is as before.
+    /// The value, or one that encloses it, is unchanged.
     unchanged: bool,
 }
 
@@ -127,7 +127,7 @@ impl<'v> Place<'v> {
         })
     }
 
-    /// The values of a map, or the items of a list, which have old ones only if they have keys.
+    /// The values of a map, or the items of a list. Items have old values only in a list with keys.
     fn parts(&self) -> Vec<Self> {
         if let Value::Object(fields) = self.new.0 {
             return fields

@@ -1,5 +1,6 @@
-//! What a definition's schema must be: *structural*. Every field has a type, stated outside `allOf`,
-//! `anyOf`, `oneOf` and `not`, so that pruning, defaults and merges need not choose between branches.
+//! Validation that a CRD's schema is *structural*: every field has a type, stated outside `allOf`,
+//! `anyOf`, `oneOf` and `not`, so that pruning, defaults and merges need not choose between
+//! branches.
 
 use serde_json::{Value, json};
 
@@ -20,14 +21,14 @@ const UNSUPPORTED: [&str; 7] = [
     "dependencies",
     "$ref",
 ];
-/// Keywords that a branch may not have, by what the complaint says that they must be.
+/// Keywords forbidden in a branch, grouped by the word that the error message uses.
 const NOT_IN_BRANCHES: [(&str, &[&str]); 3] = [
     ("empty", &["type", "title", "description", LIST_KEYS, "x-kubernetes-validations"]),
     ("undefined", &["additionalProperties", "default", LIST_TYPE, MAP_TYPE]),
     ("false", &["nullable", PRESERVE, EMBEDDED, INT_OR_STRING]),
 ];
 
-/// What is wrong with the schema of a version.
+/// Validates the schema of a version.
 pub(super) fn validate(schema: &Value, path: &Path, causes: &mut Causes) {
     if is_set(&schema["nullable"]) {
         causes.forbidden(&path.child("nullable"), "nullable cannot be true at the root");
@@ -72,7 +73,7 @@ fn is_set(value: &Value) -> bool {
     }
 }
 
-/// A keyword must have a value, on a condition that holds.
+/// Requires a keyword to have a value; `when` completes the error message.
 fn require(
     schema: &Value,
     (word, wanted): (&str, &str),
@@ -132,7 +133,7 @@ fn node(schema: &Value, place: &str, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// What holds in branches too.
+/// The checks that also apply inside branches.
 fn keywords(schema: &Value, path: &Path, causes: &mut Causes) {
     causes.supported(&path.child("type"), schema.get("type").filter(|one| is_set(one)), &TYPES);
     for word in UNSUPPORTED.into_iter().filter(|word| is_set(&schema[word])) {
@@ -177,7 +178,7 @@ fn embedded(schema: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// How lists and maps are merged.
+/// Validates the list type and the map type.
 fn topology(schema: &Value, path: &Path, causes: &mut Causes) {
     for (word, of, known) in [
         (MAP_TYPE, "object", &["atomic", "granular"][..]),
@@ -282,7 +283,7 @@ fn branch(schema: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// What a branch of the root mentions is declared outside it.
+/// Every field that a branch of the root mentions must be declared outside the branch.
 fn complete((schema, path): (&Value, &Path), (branch, at): (&Value, &Path), causes: &mut Causes) {
     if schema.is_null() {
         return causes.required(path, &format!("because it is defined in {}", at.as_str()));

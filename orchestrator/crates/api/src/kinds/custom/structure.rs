@@ -1,7 +1,6 @@
-//! The structure of custom objects: an OpenAPI schema, as their definition holds it.
+//! Pruning, defaulting and validation of custom objects by the OpenAPI schema in their CRD.
 //!
-//! Three things follow from it: which fields an object keeps, which it is given, and what their
-//! values may be. A schema is data of users: what it says wrongly or not at all forbids nothing.
+//! The schema is user input: a keyword that is malformed or absent forbids nothing.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,14 +18,14 @@ pub(super) const OF_ALL: [&str; 3] = ["apiVersion", "kind", "metadata"];
 pub(super) const EMBEDDED: &str = "x-kubernetes-embedded-resource";
 pub(super) const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 pub(super) const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
-/// Complaints kept of one object.
+/// How many unknown fields are reported for one object.
 const COMPLAINTS_MAX: usize = 100;
 
-/// See the module's text.
+/// The OpenAPI schema of one version, with a cache of its compiled patterns.
 #[derive(Debug)]
 pub(super) struct Structure {
     schema: Value,
-    /// Patterns by their text; those that cannot be read match everything.
+    /// Compiled patterns by their text; a pattern that does not compile matches everything.
     patterns: Mutex<BTreeMap<String, Option<Regex>>>,
 }
 
@@ -41,7 +40,7 @@ impl Structure {
         &self.schema
     }
 
-    /// Drops the fields that the schema does not know, and answers where they were.
+    /// Drops unknown fields, and returns their paths.
     pub(super) fn prune(&self, object: &mut Map<String, Value>) -> Vec<String> {
         let mut unknown = Vec::new();
         prune_fields(
@@ -55,18 +54,18 @@ impl Structure {
         unknown
     }
 
-    /// Fills in what the writer left open.
+    /// Sets the schema's defaults.
     pub(super) fn default(&self, object: &mut Map<String, Value>) {
         default_fields(&self.schema, object);
         object.values_mut().for_each(whole_numbers);
     }
 
-    /// Complains about values that the schema does not allow.
+    /// Reports values that the schema does not allow.
     pub(super) fn check(&self, object: &Value, causes: &mut Causes) {
         self.value(&self.schema, object, "", causes);
     }
 
-    /// Complains about a default that its own schema would prune or refuse.
+    /// Reports a default that its own schema would prune or reject.
     pub(super) fn check_default(schema: &Value, path: &Path, causes: &mut Causes) {
         let (default, mut unknown) = (&schema["default"], Vec::new());
         prune(Some(schema), &mut default.clone(), "", false, &mut unknown);
@@ -237,7 +236,7 @@ impl Structure {
     }
 }
 
-// ---- what a schema says ----
+// ---- schema keywords ----
 
 fn text<'a>(schema: &'a Value, name: &str) -> &'a str {
     schema.get(name).and_then(Value::as_str).unwrap_or("")
@@ -277,7 +276,7 @@ fn type_of(value: &Value) -> &'static str {
     }
 }
 
-/// The type that a value should have and does not.
+/// The expected type, if the value does not have it.
 fn wrong_type<'a>(schema: &'a Value, value: &Value) -> Option<&'a str> {
     let said = type_of(value);
     if flag(schema, INT_OR_STRING) {
@@ -353,10 +352,10 @@ fn whole_numbers(value: &mut Value) {
     }
 }
 
-// ---- which fields stay ----
+// ---- pruning ----
 
-/// Without a schema nothing is known, and all fields go. The items of a list that preserves unknown
-/// fields `preserve` them too.
+/// Without a schema all fields are pruned. The items of a list that preserves unknown fields
+/// `preserve` them too.
 fn prune(
     schema: Option<&Value>,
     value: &mut Value,
@@ -421,7 +420,7 @@ fn prune_fields(
     });
 }
 
-// ---- what is filled in ----
+// ---- defaulting ----
 
 fn default(schema: &Value, value: &mut Value) {
     if value.is_null() && !flag(schema, "nullable") {

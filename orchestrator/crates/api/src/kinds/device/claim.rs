@@ -1,4 +1,4 @@
-//! What a ResourceClaim may ask for, and what its status may say was given.
+//! Validation of a ResourceClaim's requests and of its allocation status.
 
 use std::collections::BTreeSet;
 
@@ -132,7 +132,7 @@ pub(super) fn check_status(before: &Object, after: &Object, causes: &mut Causes)
     let results = list(&status["allocation"]["devices"]["results"]);
     for (path, device) in set(status, "devices", usize::MAX, &ID, path, causes) {
         common::device_id(device, &path, causes);
-        // An entry that was there before is not judged again.
+        // An unchanged entry is not checked against the allocation again.
         if !list(&old["devices"]).iter().take(LIST_MAX).any(|one| one == device)
             && !results
                 .iter()

@@ -8,7 +8,7 @@ use crate::validate::{condition, names};
 
 pub(super) const LIST_MAX: usize = 32;
 pub(super) const EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
-/// Of an expression, and of a driver's own data.
+/// The size limit of a CEL expression, and of a driver's opaque data.
 const BYTES_MAX: usize = 10 << 10;
 const IDENTIFIER_TEXT: &str = "a valid C identifier must start with alphabetic character or '_', \
     followed by a string of alphanumeric characters or '_' (e.g. 'my_name',  or 'MY_NAME',  or \
@@ -61,7 +61,7 @@ pub(super) fn driver_data(owner: &Value, field: &str, path: &Path, causes: &mut 
     }
 }
 
-/// Those of `driver`, `pool` and `device` that are present.
+/// Validates those of `driver`, `pool` and `device` that are present.
 pub(super) fn device_id(owner: &Value, path: &Path, causes: &mut Causes) {
     if owner.get("driver").is_some() {
         driver_name(owner, "driver", path, causes);

@@ -107,7 +107,7 @@ impl Strategy for Devices {
         super::strategy::SPEC_AND_METADATA
     }
 
-    /// A claim that gives its devices back loses what their drivers have said of them.
+    /// A deallocated claim loses the device statuses that its drivers reported.
     fn prepare_status(&self, before: &Object, after: &mut Object, _: Timestamp) {
         if before.get("/status/allocation").is_some() && after.get("/status/allocation").is_none() {
             after.remove("/status/devices");

@@ -1,4 +1,4 @@
-//! What a ResourceSlice may offer.
+//! Validation of ResourceSlices.
 
 use std::sync::LazyLock;
 

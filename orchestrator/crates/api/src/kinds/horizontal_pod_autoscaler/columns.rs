@@ -1,4 +1,4 @@
-//! The row of an autoscaler: what it measures beside what it aims at.
+//! The table row of an autoscaler: current and target values of its metrics.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -8,7 +8,7 @@ use crate::kinds::workload::int;
 use crate::object::Object;
 use crate::table::{Column, Layout, age, column, name};
 
-/// Metrics that a row shows before it only counts.
+/// How many metrics a row lists before "+ N more".
 const SHOWN_MAX: usize = 2;
 
 const COLUMNS: &[Column] = &[
@@ -55,7 +55,7 @@ fn targets(autoscaler: &Object) -> String {
     }
 }
 
-/// What is measured and what is aimed at: `cpu: 40%/80%`.
+/// The current and the target value: `cpu: 40%/80%`.
 fn target(metric: &Value, measured: Option<&Value>) -> String {
     let source = match metric["type"].as_str() {
         Some("External") => "external",

@@ -1,7 +1,7 @@
-//! HorizontalPodAutoscalers: as many pods as their load asks for.
+//! HorizontalPodAutoscalers: scale a workload by its metrics.
 //!
-//! They have two versions, of which the newer one is stored. `v1` knows one measure only, the use of
-//! processors; there the rest stands in annotations (see [`v1`]).
+//! `v2` is the storage version. `v1` has fields for CPU utilization only, and keeps the rest in
+//! annotations (see [`v1`]).
 
 mod columns;
 mod v1;
@@ -16,7 +16,7 @@ use crate::table::Layout;
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path};
 
-/// The form that is stored.
+/// `autoscaling/v2`, the storage version.
 pub(super) struct HorizontalPodAutoscalers;
 
 fn resource() -> Resource {
@@ -71,10 +71,10 @@ impl Strategy for HorizontalPodAutoscalers {
     }
 }
 
-/// The share of the requested processors that pods use when nothing is said.
+/// The default target CPU utilization.
 const USE_PERCENT: i64 = 80;
 
-/// The metric for a share of the requested processors.
+/// The metric spec for a target CPU utilization.
 fn processor_use(percent: i64) -> Value {
     let target = json!({"type": "Utilization", "averageUtilization": percent});
     json!({"type": "Resource", "resource": {"name": "cpu", "target": target}})
@@ -85,7 +85,7 @@ fn rules(rules: &mut Fields, policies: Value) {
     fill(rules, "policies", policies);
 }
 
-/// The older form.
+/// `autoscaling/v1`.
 pub(super) struct HorizontalPodAutoscalersV1;
 
 impl Strategy for HorizontalPodAutoscalersV1 {

@@ -1,8 +1,8 @@
-//! The form of `autoscaling/v1`.
+//! Conversion between `autoscaling/v1` and `v2`.
 //!
-//! It has fields for one measure, the use of processors. All others, how to scale, and what the
-//! controller says of them stand in annotations, as JSON. So nothing is lost on the way, and who
-//! writes this form can say everything.
+//! `v1` has fields for CPU utilization only. Other metrics, the scaling behavior and their statuses
+//! are kept as JSON in annotations. So the round trip loses nothing, and a `v1` client can set
+//! everything.
 
 use serde_json::{Map, Value, json};
 
@@ -14,19 +14,19 @@ const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const STATUSES: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
-/// Of older versions.
+/// Annotations that older Kubernetes versions wrote.
 const TOLERANCES: [&str; 2] = [
     "autoscaling.alpha.kubernetes.io/scale-down-tolerance",
     "autoscaling.alpha.kubernetes.io/scale-up-tolerance",
 ];
 
-/// Where the fields of a metric stand in the two forms.
+/// The field mapping of one metric source between `v1` and `v2`.
 struct Source {
     /// The field for this type of metric.
     name: &'static str,
-    /// Each field here, and a pointer to it in the newer form.
+    /// Each `v1` field, and a pointer to it in `v2`.
     fields: &'static [(&'static str, &'static str)],
-    /// A quantity that is always there, zero when nothing is said.
+    /// A quantity that `v1` requires; zero if unset.
     always: Option<&'static str>,
 }
 
@@ -134,7 +134,7 @@ const MEASURED: [Source; 5] = [
     },
 ];
 
-/// From the form that is stored.
+/// Converts from the storage version.
 pub(super) fn from_v2(mut autoscaler: Object) -> Object {
     let mut take = |pointer: &str| match autoscaler.remove(pointer) {
         Some(Value::Array(items)) => items,
@@ -173,7 +173,7 @@ pub(super) fn from_v2(mut autoscaler: Object) -> Object {
     autoscaler
 }
 
-/// Into the form that is stored. An annotation that cannot be read says nothing.
+/// Converts to the storage version. A malformed annotation is ignored.
 pub(super) fn to_v2(mut autoscaler: Object) -> Object {
     let read = |name: &str| serde_json::from_str(autoscaler.annotation(name)?).ok();
     let metrics = read(METRICS).and_then(|all| newer_all(&all, &WISHES, "MetricSpec"));
@@ -214,7 +214,7 @@ pub(super) fn to_v2(mut autoscaler: Object) -> Object {
     autoscaler
 }
 
-/// The share in percent, if a metric is the one that this form has a field for.
+/// The utilization in percent, if the metric is the CPU metric that `v1` has a field for.
 fn use_of_processors<'a>(metric: &'a Value, place: &str) -> Option<&'a Value> {
     let is_cpu = metric.pointer("/resource/name").is_some_and(|name| name == "cpu");
     let percent = metric.pointer(place)?.get("averageUtilization");
@@ -236,7 +236,7 @@ fn forget_annotations(autoscaler: &mut Object) {
     }
 }
 
-/// A metric in the form of this version.
+/// Converts a metric to `v1`.
 fn older(metric: &Value, sources: &[Source]) -> Value {
     let mut made = json!({"type": metric["type"]});
     for source in sources {
@@ -253,7 +253,7 @@ fn older(metric: &Value, sources: &[Source]) -> Value {
     made
 }
 
-/// The metrics of an annotation in the form that is stored; nothing if one of them is none.
+/// Converts the metrics of an annotation to `v2`; `None` if any is malformed.
 fn newer_all(metrics: &Value, sources: &[Source], definition: &str) -> Option<Vec<Value>> {
     metrics.as_array()?.iter().map(|one| sound(newer(one, sources)?, definition)).collect()
 }
@@ -276,7 +276,7 @@ fn newer(metric: &Value, sources: &[Source]) -> Option<Value> {
     Some(made)
 }
 
-/// Says how a target is measured, which follows from the fields that it has.
+/// Sets `target.type`, which follows from the fields that the target has.
 fn complete_target(source: &str, metric: &mut Object) {
     let has = |field: &str| metric.get(&format!("/target/{field}")).is_some();
     let kind = match source {
@@ -286,21 +286,21 @@ fn complete_target(source: &str, metric: &mut Object) {
         _ => "AverageValue",
     };
     if source == "object" && has("averageValue") && metric.text("/target/value") == Some("0") {
-        // It stands there only because this form cannot leave it out.
+        // The zero is there only because `v1` cannot omit the field.
         metric.remove("/target/value");
     }
     metric.set("/target/type", kind);
 }
 
-/// A value of a definition of the newer form, unless it is of a wrong type.
+/// The value, if it fits a `v2` definition.
 fn sound(mut value: Value, definition: &str) -> Option<Value> {
     let definition = format!("io.k8s.api.autoscaling.v2.{definition}");
     schema::unknown_fields(&definition, &mut value).ok()?;
     Some(value)
 }
 
-/// The same with the first letter of every field changed: behaviour is annotated with the names that
-/// Kubernetes' own code has for it.
+/// Changes the case of every field's first letter: the behavior annotation uses the Go names of
+/// Kubernetes' internal type.
 fn recased(value: &Value, change: fn(&char) -> char) -> Value {
     match value {
         Value::Object(fields) => {

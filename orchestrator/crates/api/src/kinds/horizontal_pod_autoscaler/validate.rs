@@ -1,4 +1,4 @@
-//! What an autoscaler must be: what it scales, by which measures, and how fast.
+//! Validation of autoscalers: the scale target, the metrics and the behavior.
 
 use serde_json::Value;
 
@@ -20,18 +20,18 @@ const SOURCES: [(&str, &str); 5] = [
     ("Resource", "resource"),
 ];
 
-/// How strictly the version of a referred object is judged.
+/// How strictly the `apiVersion` of an object reference is validated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Version {
     /// It must name a group.
     Grouped,
-    /// It may be of the core, which has no name.
+    /// It may also be the core group.
     Any,
-    /// It was stored so, and may be wrong.
+    /// It is not validated, because the stored object already has it.
     Unchecked,
 }
 
-/// What is wrong with an autoscaler, given the stored one that it replaces.
+/// Validates an autoscaler; `before` is the stored one on update.
 pub(super) fn check(autoscaler: &Object, before: Option<&Object>, causes: &mut Causes) {
     let Some(spec) = autoscaler.get("/spec") else {
         causes.required(&Path::root("spec").child("maxReplicas"), "");
@@ -120,7 +120,7 @@ fn metrics(
         check_metric(metric, version, &path, causes);
     }
     if min == Some(0) && !of_others {
-        // Pods that are not there use nothing.
+        // Zero pods have no resource metrics to scale up on.
         let why = "must specify at least one Object or External metric to support scaling to zero \
                    replicas";
         causes.forbidden(&path.child("metrics"), why);
@@ -203,7 +203,7 @@ fn check_source(name: &str, source: &Value, version: Version, path: &Path, cause
     }
 }
 
-/// What is measured of the pods, or of one of their containers.
+/// Validates the resource, and the container, of a resource metric.
 fn measured_resource(name: &str, source: &Value, path: &Path, causes: &mut Causes) {
     let (resource, field) = (text(source, "name"), path.child("name"));
     if resource.is_empty() {

@@ -1,4 +1,4 @@
-//! Which class an Ingress is of, and what its writer should know.
+//! The class of an Ingress, and the warnings about Ingresses.
 //!
 //! The class decides which ingress controller serves it. Manifests older than the field
 //! `spec.ingressClassName` name it in an annotation.
@@ -43,7 +43,7 @@ pub fn unserved(ingress: &Object) -> String {
     format!("no ingress controller serves this Ingress yet: {why}")
 }
 
-/// Warns of addresses in a reported status that are not in their usual form.
+/// Warns of non-canonical addresses in the load balancer status.
 pub(in crate::kinds) fn status_warnings(ingress: &Object) -> Vec<String> {
     let all = ingress.items("/status/loadBalancer/ingress").iter().enumerate();
     let warning = |(nth, point): (usize, &Value)| {

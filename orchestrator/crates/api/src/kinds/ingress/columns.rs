@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::table::{Layout, age, column, name};
 
-/// Hosts that a row names before it only counts.
+/// How many hosts a row lists before "+ N more".
 const HOSTS_NAMED_MAX: usize = 3;
 
 pub(super) const LAYOUT: Layout = Layout {
@@ -35,7 +35,7 @@ fn field<'a>(value: &'a Value, name: &str) -> Option<&'a str> {
     value.get(name).and_then(Value::as_str).filter(|text| !text.is_empty())
 }
 
-/// Rules without a host are for every host. What is counted as more is rules, as upstream does.
+/// Rules without a host match every host. As upstream, "+ N more" counts rules, not hosts.
 fn hosts(rules: &[Value]) -> String {
     let mut named = Vec::new();
     let mut more = false;

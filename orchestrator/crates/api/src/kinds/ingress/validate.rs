@@ -1,4 +1,4 @@
-//! Ingress: which requests from outside go to which service.
+//! Validation of Ingresses.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::validate::error::{Causes, Path, items, text};
 use crate::validate::{ip, names};
 
 const PATH_TYPES: [&str; 3] = ["Exact", "ImplementationSpecific", "Prefix"];
-/// What a path that is compared as it stands must not hold, and not end with.
+/// Substrings and suffixes forbidden in an `Exact` or `Prefix` path.
 const PATH_PARTS_REFUSED: [&str; 5] = ["//", "/./", "/../", "%2f", "%2F"];
 const PATH_ENDS_REFUSED: [&str; 2] = ["/..", "/."];
 const POINTS: &str = "/status/loadBalancer/ingress";
@@ -38,7 +38,7 @@ impl Tolerated {
     }
 }
 
-/// What is wrong with an Ingress, given the stored one that it replaces.
+/// Validates an Ingress; `before` is the stored one on update.
 pub(super) fn check(ingress: &Object, before: Option<&Object>, causes: &mut Causes) {
     let tolerated = Tolerated::of(before);
     let path = Path::root("spec");
@@ -72,7 +72,7 @@ pub(super) fn check(ingress: &Object, before: Option<&Object>, causes: &mut Caus
     }
 }
 
-/// What only a new Ingress must not say: two different classes.
+/// On create only: the class annotation and the class field must agree.
 pub(super) fn check_new(ingress: &Object, causes: &mut Causes) {
     let named = ingress.text("/spec/ingressClassName");
     let annotated = ingress.annotation(CLASS_ANNOTATION);
@@ -84,7 +84,7 @@ pub(super) fn check_new(ingress: &Object, causes: &mut Causes) {
     }
 }
 
-/// What is wrong with the addresses that a controller reports.
+/// Validates the load balancer addresses in the status.
 pub(super) fn check_status(before: &Object, after: &Object, causes: &mut Causes) {
     let known: BTreeSet<&str> = before.items(POINTS).iter().map(|one| text(one, "ip")).collect();
     let path = Path::root("status").child("loadBalancer").child("ingress");

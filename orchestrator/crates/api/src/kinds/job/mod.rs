@@ -1,7 +1,7 @@
 //! Jobs: pods that run until enough of them have succeeded.
 //!
-//! A Job finds its pods by its own uid, which the server writes into selector and template unless
-//! the writer wants to select by hand.
+//! A Job finds its pods by its own uid, which the server writes into the selector and the template
+//! unless `manualSelector` is set.
 
 mod policy;
 mod spec;
@@ -56,7 +56,7 @@ impl Strategy for Jobs {
 
     fn default(&self, job: &mut Object) {
         let labels = job.get("/spec/template/metadata/labels").cloned();
-        // Not before there is a selector: the labels that are generated with it are the Job's too.
+        // Wait for the selector: the template labels generated with it are copied to the Job too.
         let selects = job.get("/spec/selector").is_some();
         if let Some(labels) = labels.filter(|_| selects && job.labels().next().is_none()) {
             job.set("/metadata/labels", labels);
@@ -102,7 +102,7 @@ impl Strategy for Jobs {
         name_warning(job).into_iter().collect()
     }
 
-    /// As it was before owners took along what they own, and never changed since.
+    /// For compatibility with clients that predate garbage collection, as upstream.
     fn orphans(&self) -> bool {
         true
     }
@@ -132,7 +132,7 @@ fn selects_by_hand(job: &Object) -> bool {
     job.get("/spec/manualSelector") == Some(&Value::Bool(true))
 }
 
-/// Labels that the writer chose may contradict those that the server would have written.
+/// The client's labels and selector must not contradict the generated ones.
 fn check_labels(job: &Object, causes: &mut Causes) {
     let path = Path::root("spec.template.metadata.labels");
     let template = job.get("/spec/template/metadata/labels").cloned().unwrap_or_default();
@@ -153,7 +153,7 @@ fn check_labels(job: &Object, causes: &mut Causes) {
     }
 }
 
-/// The name of an indexed pod's host is that of the Job and the index.
+/// The Job's name plus an index is the hostname of a pod, and must be a DNS label.
 fn name_leaves_room(job: &Object, causes: &mut Causes) {
     let completions = job.int("/spec/completions").unwrap_or(0);
     if job.text("/spec/completionMode") != Some("Indexed") || completions <= 0 {

@@ -1,4 +1,4 @@
-//! The policies by which a Job judges failures and success.
+//! Validation of a Job's `podFailurePolicy` and `successPolicy`.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ fn count(value: &Value, field: &str) -> usize {
     value.get(field).and_then(Value::as_array).map_or(0, Vec::len)
 }
 
-/// A text that must be there and be one of some.
+/// Validates a required string whose value must be in `known`.
 fn choice(owner: &Value, field: &str, known: &[&str], path: &Path, causes: &mut Causes) {
     let path = path.child(field);
     if text(owner, field).is_empty() {
@@ -31,7 +31,7 @@ fn choice(owner: &Value, field: &str, known: &[&str], path: &Path, causes: &mut 
     }
 }
 
-/// What is wrong with the policy for failed pods.
+/// Validates `podFailurePolicy`.
 pub(super) fn check_failure(spec: &Value, path: &Path, causes: &mut Causes) {
     let Some(policy) = spec.get("podFailurePolicy") else { return };
     if count(policy, "rules") > RULES_MAX {
@@ -103,7 +103,7 @@ fn check_codes(codes: &Value, containers: &BTreeSet<&str>, path: &Path, causes: 
     }
 }
 
-/// What is wrong with the policy for an early success of an indexed Job.
+/// Validates `successPolicy`.
 pub(super) fn check_success(spec: &Value, path: &Path, causes: &mut Causes) {
     let Some(policy) = spec.get("successPolicy") else { return };
     let rules = path.child("rules");

@@ -16,7 +16,7 @@ const COMPLETIONS_SOFT_MAX: i64 = 100_000;
 const HIGH_MAX: i64 = 10_000;
 const MANAGER_BYTES_MAX: usize = 63;
 
-/// Fills in what the writer left open.
+/// Sets the defaults of a Job's spec.
 pub(super) fn apply(spec: &mut Fields) {
     let open = |field: &str| spec.get(field).is_none_or(Value::is_null);
     let by_index = !open("backoffLimitPerIndex");
@@ -42,7 +42,7 @@ pub(in super::super) fn apply_parts(spec: &mut Fields) {
     default_template(spec);
 }
 
-/// What is wrong with a spec.
+/// Validates a Job's spec.
 pub(in super::super) fn check(spec: &Value, path: &Path, causes: &mut Causes) {
     let numbers = [
         "parallelism",
@@ -79,7 +79,7 @@ pub(in super::super) fn check(spec: &Value, path: &Path, causes: &mut Causes) {
         policy::check_success(spec, &path.child("successPolicy"), causes);
     }
     let replacement = path.child("podReplacementPolicy");
-    // Whoever judges failures must wait until there is something to judge.
+    // A pod failure policy needs the pod's final state, so replacement must wait for it.
     let known: &[&str] = match spec.get("podFailurePolicy") {
         Some(_) => &["Failed"],
         None => &["Failed", "TerminatingOrFailed"],
@@ -158,7 +158,7 @@ fn check_indexed(spec: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// What the writer of a valid spec should know.
+/// The warning about an Indexed Job that is too large to track.
 pub(in super::super) fn warnings(spec: &Value, path: &str) -> Option<String> {
     let number = |field: &str| spec.get(field).and_then(Value::as_i64).unwrap_or(0);
     let many = text(spec, "completionMode") == "Indexed"

@@ -1,7 +1,7 @@
-//! What a status of a Job may say. Other controllers than ours may look after a Job (`managedBy`),
-//! and clients rely on an end that stays the end and on counters that never fall.
+//! Validation of a Job's status. External controllers may manage a Job (`managedBy`), and clients
+//! rely on terminal conditions that stay and on counters that never fall.
 //!
-//! A rule is asked only when what it speaks of has changed, so that an older fault holds up nobody.
+//! A rule applies only when its fields have changed, so that an older fault blocks no update.
 
 use serde_json::Value;
 
@@ -11,7 +11,7 @@ use crate::object::Object;
 use crate::time;
 use crate::validate::error::{Causes, Path, items};
 
-/// What is wrong with a change of the status.
+/// Validates a status update.
 pub(super) fn check(before: &Object, after: &Object, causes: &mut Causes) {
     let change = Change { before, after };
     change.counters(causes);
@@ -219,7 +219,7 @@ impl Change<'_> {
         }
     }
 
-    /// A finished Job has nothing left that runs or waits to be counted.
+    /// A finished Job has no active, terminating or uncounted pods.
     fn rest_of_an_end(&self, causes: &mut Causes) {
         if !is_finished(self.after) {
             return;

@@ -1,5 +1,5 @@
-//! What a change of a Job may do. Its pods are made from the template, so that the template changes
-//! only while there are none: as long as the Job is suspended.
+//! Validation of Job updates. The pod template may change only while the Job is suspended and has
+//! no pods.
 
 use serde_json::Value;
 
@@ -11,7 +11,8 @@ use crate::validate::error::{Causes, Path};
 const TEMPLATE: &str = "io.k8s.api.core.v1.PodTemplateSpec";
 const SPEC: &str = "io.k8s.api.batch.v1.JobSpec";
 
-/// What says where pods run, and the metadata: what schedulers of Jobs change before they start one.
+/// The scheduling directives and metadata, which a queueing controller changes before it starts a
+/// Job.
 const DIRECTIVES: [&str; 6] = [
     "/spec/affinity/nodeAffinity",
     "/spec/nodeSelector",
@@ -21,7 +22,7 @@ const DIRECTIVES: [&str; 6] = [
     "/metadata/labels",
 ];
 
-/// What is wrong with a change.
+/// Validates an update.
 pub(super) fn check(before: &Object, after: &Object, causes: &mut Causes) {
     let path = Path::root("spec");
     check_completions(before, after, &path.child("completions"), causes);
@@ -45,7 +46,7 @@ pub(super) fn check(before: &Object, after: &Object, causes: &mut Causes) {
     }
 }
 
-/// An indexed Job can grow and shrink, together with what runs at once.
+/// An Indexed Job's `completions` may change only together with `parallelism`.
 fn check_completions(before: &Object, after: &Object, path: &Path, causes: &mut Causes) {
     let completions = |job: &Object| job.int("/spec/completions");
     if completions(before) == completions(after) {
@@ -84,7 +85,7 @@ fn check_template(before: &Object, after: &Object, path: &Path, causes: &mut Cau
     }
 }
 
-/// Makes the value at a pointer that of another template. An affinity without content is none.
+/// Copies the value at a pointer from `new` to `old`. A parent left empty is removed.
 fn take_over(old: &mut Value, new: &Value, pointer: &str) {
     let (owner, field) = pointer.rsplit_once('/').expect("a pointer begins with a slash");
     match new.pointer(pointer) {

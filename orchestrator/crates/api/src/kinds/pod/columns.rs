@@ -1,8 +1,8 @@
-//! The row of a pod: above all, one word for the state it is in.
+//! The table row of a pod, above all its STATUS column.
 //!
-//! The phase alone hides what people look for, such as a container that waits to be restarted. The
-//! word is the phase unless something more telling is known: a reason of the pod, what its init
-//! containers wait for, what its containers wait for or ended with, or that it is being deleted.
+//! The phase alone hides what people look for, such as a container that waits to be restarted.
+//! STATUS is the phase unless something more specific is known: the pod's reason, the state of its
+//! init containers, a container's waiting or termination reason, or that it is terminating.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -122,8 +122,8 @@ impl Summary {
         sum
     }
 
-    /// Goes through the init containers up to the first that is not done. Answers whether one is
-    /// not, and the restarts of those that run beside the containers.
+    /// Goes through the init containers up to the first unfinished one. Returns whether there is
+    /// one, and the restarts of the sidecars.
     fn init_containers(&mut self, pod: &Object, sidecars: &[&str]) -> (bool, Restarts) {
         let mut of_sidecars = Restarts::default();
         let count = pod.items("/spec/initContainers").len();

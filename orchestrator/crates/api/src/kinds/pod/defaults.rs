@@ -12,7 +12,7 @@ const FILE_MODE: i64 = 0o644;
 const GRACE_S: i64 = 30;
 const TOKEN_LIFE_S: i64 = 3600;
 
-/// Of a pod.
+/// Sets the defaults of a pod.
 pub(super) fn apply(pod: &mut Object) {
     if let Some(spec) = inner(pod.fields_mut(), "spec") {
         apply_pod_spec(spec);
@@ -22,20 +22,20 @@ pub(super) fn apply(pod: &mut Object) {
     }
 }
 
-/// Makes of the spec in a template that of the pods made from it.
+/// Applies a pod's defaults to a template's spec, giving the spec of the pods made from it.
 pub fn of_template(template: &mut Value) {
     if let Some(spec) = template.get_mut("spec").and_then(Value::as_object_mut) {
         apply_pod_spec(spec);
     }
 }
 
-/// Of the spec of a pod: what follows, and what a template goes without.
+/// The defaults of a pod's spec, including those that a template does not get.
 fn apply_pod_spec(spec: &mut Fields) {
     requests_from_limits(spec);
     if spec.get("hostNetwork") == Some(&Value::Bool(true)) {
         host_ports(spec);
     }
-    // A mistake from before it was checked: the shortest there is.
+    // A negative value predates validation, and means the shortest grace period.
     if spec.get("terminationGracePeriodSeconds").and_then(Value::as_i64).is_some_and(|s| s < 0) {
         spec.insert("terminationGracePeriodSeconds".into(), 1.into());
     }
@@ -43,7 +43,7 @@ fn apply_pod_spec(spec: &mut Fields) {
     apply_spec(spec);
 }
 
-/// Of the spec of a pod, in a pod or in a template.
+/// The defaults of a pod spec, in a pod or in a template.
 pub(in super::super) fn apply_spec(spec: &mut Fields) {
     fill(spec, "dnsPolicy", "ClusterFirst");
     fill(spec, "restartPolicy", "Always");
@@ -66,7 +66,7 @@ pub(in super::super) fn apply_spec(spec: &mut Fields) {
     service_account(spec);
 }
 
-/// The old name of the field is kept for old readers and says the same as the new one.
+/// Keeps the deprecated `serviceAccount` equal to `serviceAccountName`, for old clients.
 fn service_account(spec: &mut Fields) {
     if let Some(old) = spec.get("serviceAccount").cloned() {
         fill(spec, "serviceAccountName", old);
@@ -76,7 +76,7 @@ fn service_account(spec: &mut Fields) {
     }
 }
 
-/// The one address and the list of all say the same; where they differ the one is right.
+/// Keeps `podIP` and `podIPs` in step; where they differ, `podIP` wins.
 fn addresses(status: &mut Fields) {
     let one = status.get("podIP").and_then(Value::as_str).unwrap_or("").to_owned();
     let first = status.get("podIPs").and_then(|all| all.pointer("/0/ip")).and_then(Value::as_str);
@@ -147,7 +147,7 @@ fn apply_container(container: &mut Fields) {
     }
 }
 
-/// Amounts of resources are whole thousandths.
+/// Rounds the quantities of a resource list up to thousandths.
 pub(in crate::kinds) fn round(owner: &mut Fields, list: &str) {
     for (_, amount) in inner(owner, list).into_iter().flatten() {
         if let Some(text) = quantity::rounded_to_milli(amount) {

@@ -25,7 +25,7 @@ use crate::table::Layout;
 use crate::validate::error::{Causes, Path, items, text};
 use crate::validate::{Limits, ip};
 
-/// Grace of a pod that names none.
+/// The grace period of a pod that sets none.
 const GRACE_DEFAULT_S: i64 = 30;
 
 pub(super) struct Pods;
@@ -78,7 +78,7 @@ impl Strategy for Pods {
     }
 
     fn kept_by_status(&self) -> &'static [&'static str] {
-        // Old kubelets spoil the references, and with them the garbage collection.
+        // Old kubelets corrupt the owner references, which would break garbage collection.
         &["/spec", "/metadata/ownerReferences"]
     }
 
@@ -126,8 +126,8 @@ impl Strategy for Pods {
         pod.text("/spec/nodeName").filter(|node| !node.is_empty())
     }
 
-    /// Only a pod that may run somewhere has any, and a second delete can shorten it but not
-    /// lengthen it.
+    /// Only a scheduled pod that has not ended gets a grace period. A second delete can shorten it
+    /// but not extend it.
     fn grace(&self, pod: &Object, options: &DeleteOptions) -> i64 {
         let ended = matches!(pod.text("/status/phase"), Some("Succeeded" | "Failed"));
         if ended || self.node(pod).is_none() {
@@ -135,7 +135,7 @@ impl Strategy for Pods {
         }
         let own = pod.int("/spec/terminationGracePeriodSeconds").unwrap_or(GRACE_DEFAULT_S);
         let asked = match options.grace_period_seconds.unwrap_or(own) {
-            // A negative grace is a mistake from before it was checked: the shortest there is.
+            // A negative value predates validation, and means the shortest grace period.
             seconds if seconds < 0 => 1,
             seconds => seconds.min(GRACE_MAX_S),
         };

@@ -1,4 +1,4 @@
-//! What the server decides of a pod beyond defaults: once when it is created, and in its status.
+//! Fields of a pod that the server sets beyond defaults: on create, and on a status update.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -114,7 +114,7 @@ fn pod_level_resources(pod: &mut Object) {
     }
 }
 
-/// Keeps what a writer of the status may not know of.
+/// Keeps the status fields that an older client may not know of.
 pub(super) fn status(before: &Object, after: &mut Object) {
     let status = made(after.fields_mut(), "status");
     for field in

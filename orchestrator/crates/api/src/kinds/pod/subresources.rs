@@ -11,7 +11,7 @@ use crate::validate::error::{Causes, Path, entries, list, text};
 const EPHEMERAL: &str = "/spec/ephemeralContainers";
 const LISTS: [&str; 2] = ["containers", "initContainers"];
 
-/// The current pod with what the subresource may take from the wanted one.
+/// The current pod with the fields that the subresource may take from the client's pod.
 pub(super) fn merge(part: Part, current: &Object, wanted: &Object) -> Object {
     let mut next = current.clone();
     if part == Part::EphemeralContainers {
@@ -24,7 +24,7 @@ pub(super) fn merge(part: Part, current: &Object, wanted: &Object) -> Object {
     for at in LISTS.map(|name| format!("/spec/{name}")) {
         let (old, new) = (current.items(&at), wanted.items(&at));
         if old.iter().map(|one| &one["name"]).ne(new.iter().map(|one| &one["name"])) {
-            // For validation to refuse.
+            // Take the changed list whole, so that validation rejects it.
             next.copy(wanted, &at);
             continue;
         }
@@ -36,7 +36,7 @@ pub(super) fn merge(part: Part, current: &Object, wanted: &Object) -> Object {
     next
 }
 
-/// What is wrong with a change through a subresource.
+/// Validates an update through a subresource.
 pub(super) fn check(part: Part, before: &Object, after: &Object, causes: &mut Causes) {
     let mirror = before.annotation("kubernetes.io/config.mirror").is_some();
     let refusal = match part {

@@ -1,4 +1,4 @@
-//! What is valid in a pod or a template, but deprecated or probably not meant.
+//! Warnings about pods and templates that are valid, but deprecated or probably mistaken.
 
 use std::collections::BTreeSet;
 

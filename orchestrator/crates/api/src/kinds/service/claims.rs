@@ -1,4 +1,4 @@
-//! The address of a Service and its ports on nodes: which it holds, and which are to be chosen.
+//! The cluster IP and node ports of a Service: those allocated, and those still to allocate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -37,7 +37,7 @@ fn address(service: &Object) -> Option<Ipv4Addr> {
     service.text("/spec/clusterIP")?.parse().ok().filter(|_| has_address(service))
 }
 
-/// Whether it has neither an address nor a selector: its endpoints may be of any family.
+/// Whether the Service is headless and has no selector: its endpoints may be of any family.
 pub(super) fn is_manual(service: &Object) -> bool {
     service.text("/spec/clusterIP") == Some("None") && service.get("/spec/selector").is_none()
 }
@@ -55,7 +55,7 @@ pub(super) fn is_balanced(service: &Object) -> bool {
     kind_of(service) == "LoadBalancer"
 }
 
-/// Whether a load balancer must ask which nodes have endpoints.
+/// Whether the Service needs a `healthCheckNodePort`.
 pub(super) fn checks_health(service: &Object) -> bool {
     is_balanced(service) && service.text("/spec/externalTrafficPolicy") == Some("Local")
 }
@@ -74,7 +74,7 @@ fn node_port(port: &Value) -> Option<u16> {
     u16::try_from(number).ok().filter(|number| *number > 0)
 }
 
-/// What a Service holds.
+/// The cluster IP and node ports that a Service holds.
 pub(super) fn held(service: &Object) -> Vec<Claim> {
     let ports = service.items("/spec/ports").iter();
     let port = |port| Some(Claim::NodePort(protocol(port).to_owned(), node_port(port)?));
@@ -86,7 +86,7 @@ pub(super) fn held(service: &Object) -> Vec<Claim> {
         .collect()
 }
 
-/// What a Service leaves to the server.
+/// The fields for which the server must allocate a value.
 pub(super) fn open(service: &Object) -> Vec<Choice> {
     let mut open = Vec::new();
     if has_address(service) && service.text("/spec/clusterIP").is_none_or(str::is_empty) {
@@ -106,7 +106,7 @@ pub(super) fn open(service: &Object) -> Vec<Choice> {
     open
 }
 
-/// The list of addresses says what the one address does.
+/// Derives `clusterIPs` and the IP families from `clusterIP`.
 pub(super) fn complete(service: &mut Object) {
     if has_address(service)
         && let Some(value) = service.get("/spec/clusterIP").cloned()
@@ -124,7 +124,7 @@ pub(super) fn complete(service: &mut Object) {
     }
 }
 
-/// The complaint about an address or a port that another Service holds.
+/// The error for a cluster IP or node port that another Service holds.
 pub(super) fn refusal(service: &Object, claim: &Claim) -> Cause {
     match claim {
         Claim::ServiceAddress(address) => {
@@ -143,11 +143,11 @@ pub(super) fn refusal(service: &Object, claim: &Claim) -> Cause {
     }
 }
 
-/// What the client left out because it is the server's to choose stays what it was; what no longer
-/// fits a new type goes, unless the client changed it, which validation then refuses.
+/// On update, keeps the allocated values that the client omitted, and drops fields that do not
+/// apply to a new type. A field that the client changed stays, for validation to reject.
 pub(super) fn keep(current: &Object, wanted: &mut Object) {
     type Applies = fn(&Object) -> bool;
-    // Each with the services that have it, and whether the server chooses it.
+    // Each field, which Services have it, and whether the server allocates it.
     let fields: [(&str, Applies, bool); 9] = [
         ("clusterIP", has_address, true),
         ("clusterIPs", has_address, true),
@@ -190,7 +190,8 @@ pub(super) fn keep(current: &Object, wanted: &mut Object) {
     }
 }
 
-/// A port keeps the node port that its name had. All go with the type, unless one is new.
+/// A port keeps the node port that its name had. A change to a type without node ports drops them
+/// all, unless the client set a new one.
 fn keep_node_ports(current: &Object, wanted: &mut Object) {
     let numbers = |service: &Object| {
         service.items("/spec/ports").iter().filter_map(node_port).collect::<BTreeSet<_>>()

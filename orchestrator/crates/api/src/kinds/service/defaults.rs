@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::defaults::{each, fill, fill_unset, fill_zero, inner, made};
 use crate::object::Object;
 
-/// How long a client keeps its endpoint when it is to keep one: three hours.
+/// The default timeout of `ClientIP` session affinity: three hours.
 const AFFINITY_S: i64 = 10_800;
 
 pub(super) fn apply(service: &mut Object) {

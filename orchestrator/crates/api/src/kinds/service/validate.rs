@@ -1,4 +1,4 @@
-//! What a Service must be.
+//! Validation of Services.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -16,7 +16,7 @@ pub(super) const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hi
 pub(super) const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
-/// What is wrong with a service.
+/// Validates a Service.
 pub(super) fn check(object: &Object, limits: Limits, causes: &mut Causes) {
     let path = Path::root("spec");
     let empty = json!({});
@@ -192,7 +192,7 @@ fn addresses(spec: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// What a cluster with one range of IPv4 addresses cannot give.
+/// Rejects what a single-stack IPv4 cluster cannot allocate.
 fn families(service: &Object, path: &Path, limits: Limits, causes: &mut Causes) {
     let spec = &service.as_value()["spec"];
     let (all, field) = (cluster_ips(spec), path.child("clusterIPs"));
@@ -289,7 +289,7 @@ fn node_port(owner: &Value, field: &str, path: &Path, limits: Limits, causes: &m
     }
 }
 
-/// What a change of a service may not do.
+/// Validates an update.
 pub(super) fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
     let (was, spec, path) =
         (&before.as_value()["spec"], &after.as_value()["spec"], Path::root("spec"));

@@ -1,4 +1,4 @@
-//! What is valid in a Service, but deprecated or without effect.
+//! Warnings about Service fields that are valid, but deprecated or without effect.
 
 use super::validate::{TOPOLOGY_HINTS, TOPOLOGY_MODE};
 use crate::object::Object;

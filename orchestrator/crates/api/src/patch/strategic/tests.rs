@@ -1,4 +1,4 @@
-//! Patches and what they make of an object.
+//! Tests of the strategic merge patch.
 
 use serde_json::json;
 

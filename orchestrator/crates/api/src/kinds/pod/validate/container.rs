@@ -10,7 +10,7 @@ use crate::kinds::volume_source::no_backsteps;
 use crate::validate::error::{Causes, Path, entries, items, list, text};
 use crate::validate::names;
 
-/// What a container's rules depend on.
+/// The parts of the pod that a container's validation depends on.
 pub(super) struct Around<'a> {
     /// Names of the pod's volumes.
     pub volumes: &'a BTreeMap<&'a str, &'a Value>,
@@ -19,7 +19,7 @@ pub(super) struct Around<'a> {
     pub spec: &'a Value,
 }
 
-/// What is wrong with a container, whatever list it is in.
+/// Validates a regular, init or ephemeral container.
 pub(super) fn check(container: &Value, around: &Around<'_>, path: &Path, causes: &mut Causes) {
     let name = text(container, "name");
     if name.is_empty() {
@@ -75,7 +75,7 @@ fn ports(container: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// No two containers that run together may use one port of the node.
+/// No two containers that run together may use the same host port.
 pub(super) fn check_host_ports(
     container: &Value,
     path: &Path,
@@ -142,7 +142,7 @@ fn value_source(kind: &str, from: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// Complaints about the number of sources name the list and not the item, as in Kubernetes.
+/// As in Kubernetes, errors about the number of sources name the list and not the item.
 fn environment_from(container: &Value, path: &Path, causes: &mut Causes) {
     let list = path.child("envFrom");
     for (path, from) in items(container, "envFrom", path) {
@@ -218,7 +218,7 @@ fn recursive_read_only(mount: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// Block devices are claims, and share neither a volume nor a path with a mount.
+/// A block device must come from a PVC, and share neither a volume nor a path with a mount.
 fn devices(container: &Value, volumes: &BTreeMap<&str, &Value>, path: &Path, causes: &mut Causes) {
     if container.get("volumeDevices").is_none() {
         return;
@@ -312,7 +312,7 @@ pub(super) fn restarts(container: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// What an ephemeral container may not have.
+/// Forbids the fields that an ephemeral container may not have.
 pub(super) fn ephemeral(container: &Value, path: &Path, causes: &mut Causes) {
     const WHY: &str = "cannot be set for an Ephemeral Container";
     causes.absent(

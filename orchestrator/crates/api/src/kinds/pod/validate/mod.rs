@@ -1,4 +1,4 @@
-//! Pods, and the pods in templates.
+//! Validation of pods and pod templates.
 
 pub(super) mod annotations;
 mod container;
@@ -32,10 +32,10 @@ use crate::validate::{ip, meta, names};
 /// Limits of the C library's resolver.
 const NAMESERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
-/// Grace of a spec that does not say, which defaults have filled in.
+/// The default grace period, for a spec that has none.
 const GRACE_S: i64 = 30;
 
-/// What is wrong with a pod.
+/// Validates a pod.
 pub(super) fn check(pod: &Object, causes: &mut Causes) {
     let path = Path::root("spec");
     let spec = &pod.as_value()["spec"];
@@ -85,7 +85,7 @@ pub(super) fn all_containers<'a>(
         .flatten()
 }
 
-/// What is wrong with a new pod beyond that.
+/// The further checks that apply only on create.
 pub(super) fn check_new(pod: &Object, causes: &mut Causes) {
     annotations::match_fields(pod.as_value(), &Path::root("spec"), causes);
     if !pod.items("/spec/ephemeralContainers").is_empty() {
@@ -234,7 +234,7 @@ fn containers(around: &Around<'_>, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// On the node's network a port of the container is one of the node.
+/// With `hostNetwork`, a host port must equal its container port.
 fn same_ports(container: &Value, path: &Path, causes: &mut Causes) {
     for (path, port) in items(container, "ports", path) {
         let number = |field| port.get(field).and_then(Value::as_i64).unwrap_or(0);
@@ -245,7 +245,7 @@ fn same_ports(container: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// How the pod's programs find names.
+/// Validates `dnsPolicy`, `dnsConfig` and `hostAliases`.
 fn dns(spec: &Value, path: &Path, causes: &mut Causes) {
     let known = ["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"];
     causes.supported(&path.child("dnsPolicy"), spec.get("dnsPolicy"), &known);

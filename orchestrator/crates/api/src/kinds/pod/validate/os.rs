@@ -1,4 +1,4 @@
-//! What only the pods of one operating system may say.
+//! Validation of the fields that depend on `spec.os`.
 
 use serde_json::Value;
 

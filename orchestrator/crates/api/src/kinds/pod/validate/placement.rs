@@ -1,4 +1,4 @@
-//! Where a pod may go: tolerations, affinities and spread.
+//! Validation of scheduling constraints: tolerations, affinities and topology spread.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,7 +106,7 @@ fn node_affinity(affinity: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// Checks which nodes are asked for.
+/// Validates a node selector.
 pub(in crate::kinds) fn node_selector(selector: &Value, path: &Path, causes: &mut Causes) {
     let mut terms = items(selector, "nodeSelectorTerms", path).peekable();
     if terms.peek().is_none() {
@@ -223,7 +223,7 @@ fn label_keys(term: &Value, path: &Path, causes: &mut Causes) {
         );
     };
     fields.iter().for_each(|field| causes.format_each(term, field, path, names::qualified_name));
-    // In a pod the keys have been merged into the selector: only a second use is the writer's.
+    // In a pod the keys have been merged into the selector: only a second use is the client's.
     let mut seen: BTreeSet<&str> =
         entries(selector, "matchLabels").map(|(key, _)| key.as_str()).collect();
     let keys: BTreeMap<&str, usize> =

@@ -1,4 +1,4 @@
-//! What a variable or a file may take from the pod itself: its fields and its resources.
+//! Validation of the downward API: `fieldRef` and `resourceFieldRef`.
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use crate::quantity::Quantity;
 use crate::validate::error::{Causes, Path, text};
 use crate::validate::names;
 
-/// Every field that can be named at all; each place offers some of them.
+/// Every field that a `fieldRef` can name; variables and files each allow a subset.
 const FIELDS: [&str; 14] = [
     "metadata.annotations",
     "metadata.labels",
@@ -54,7 +54,7 @@ const RESOURCES: [&str; 6] = [
 const BYTES: [&str; 13] =
     ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
 
-/// A `fieldRef` in a place that offers some fields.
+/// Validates a `fieldRef` against the `offered` fields.
 pub(super) fn field(reference: &Value, offered: &[&str], path: &Path, causes: &mut Causes) {
     let at = path.child("fieldPath");
     let said = text(reference, "fieldPath");
@@ -78,7 +78,7 @@ pub(super) fn field(reference: &Value, offered: &[&str], path: &Path, causes: &m
             let why = refuse(format!("field label does not support subscript: {said}"));
             causes.invalid(&at, said, &why);
         }
-        // The name of `spec.nodeName` from before it had this one.
+        // The legacy name of `spec.nodeName`.
         None if said == "spec.host" && offered.contains(&"spec.nodeName") => {}
         None if !FIELDS.contains(&said) => {
             causes.invalid(&at, said, &refuse(format!("field label not supported: {said}")));

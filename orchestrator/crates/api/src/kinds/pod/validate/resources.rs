@@ -160,12 +160,12 @@ pub(super) fn of_pod(spec: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// Kubernetes' own.
+/// Whether a resource is defined by Kubernetes itself.
 pub(in crate::kinds) fn is_native(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
 
-/// Somebody else's, such as `example.com/gpu`: counted in whole pieces that are never shared.
+/// Whether it is an extended resource, such as `example.com/gpu`: whole units, never shared.
 pub(in crate::kinds) fn is_extended(name: &str) -> bool {
     let in_quota = format!("requests.{name}");
     !is_native(name)
@@ -173,7 +173,7 @@ pub(in crate::kinds) fn is_extended(name: &str) -> bool {
         && names::qualified_name(&in_quota).is_empty()
 }
 
-/// More may be promised than there is, so a request can be below its limit.
+/// Whether a resource can be overcommitted, so that a request may be below its limit.
 pub(in crate::kinds) fn overcommits(name: &str) -> bool {
     is_native(name) && !name.starts_with("hugepages-")
 }

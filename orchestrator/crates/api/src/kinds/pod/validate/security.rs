@@ -15,7 +15,7 @@ const SYSCTL_TEXT: &str = "must have at most 253 characters and match regex \
 /// Settings that belong to the pod's IPC namespace; those of the network begin with `net`.
 const SYSCTLS_OF_IPC: [&str; 4] = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."];
 
-/// Of a whole pod.
+/// Validates the pod's security context.
 pub(super) fn of_pod(spec: &Value, path: &Path, causes: &mut Causes) {
     let Some(context) = spec.get("securityContext") else { return };
     let path = path.child("securityContext");
@@ -36,7 +36,7 @@ pub(super) fn of_pod(spec: &Value, path: &Path, causes: &mut Causes) {
     profiles(context, &path, causes);
 }
 
-/// Of one container.
+/// Validates a container's security context.
 pub(super) fn of_container(container: &Value, own_users: bool, path: &Path, causes: &mut Causes) {
     let Some(context) = container.get("securityContext") else { return };
     let path = path.child("securityContext");
@@ -145,7 +145,7 @@ fn profiles(context: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// Which namespaces of the host a pod cannot share at once.
+/// Forbids conflicting combinations of host namespaces.
 pub(super) fn namespaces(spec: &Value, path: &Path, causes: &mut Causes) {
     const WHY: &str = "when `hostUsers` is false";
     if spec["hostPID"] == true && spec["shareProcessNamespace"] == true {

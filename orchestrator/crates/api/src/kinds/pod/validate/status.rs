@@ -1,4 +1,4 @@
-//! What the status of a pod may say, and how it may change.
+//! Validation of a pod's status and its transitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What a change of a pod may do: very little, since its containers already run.
+//! Validation of pod updates. Very little may change, since the containers already run.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ const UPDATE_TEXT: &str = "pod updates may not change fields other than \
     `spec.tolerations` (only additions to existing tolerations),\
     `spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
-/// What is wrong with a change of a pod.
+/// Validates an update.
 pub(in super::super) fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
     super::annotations::check_change(before, after, causes);
     let (Some(old), Some(new)) = (before.get("/spec"), after.get("/spec")) else { return };
@@ -45,7 +45,7 @@ pub(in super::super) fn check_change(before: &Object, after: &Object, causes: &m
         node_affinity(old, new, causes);
         put_back_node_affinity(old, &mut rest);
     }
-    // What still differs may not.
+    // Any remaining difference is forbidden.
     if !schema::same(POD_SPEC, Some(old), Some(&rest)) {
         causes.forbidden(&Path::root("spec"), UPDATE_TEXT);
     }
@@ -85,7 +85,7 @@ fn deadline(old: &Value, new: &Value, causes: &mut Causes) {
     }
 }
 
-/// A toleration may be added, and one that is there may last longer or shorter.
+/// Tolerations may be added; of an existing one only `tolerationSeconds` may change.
 fn tolerations(old: &Value, new: &Value, causes: &mut Causes) {
     let facts = |one: &Value| ["key", "operator", "value", "effect"].map(|f| one.get(f).cloned());
     let path = Path::root("spec");
@@ -96,7 +96,7 @@ fn tolerations(old: &Value, new: &Value, causes: &mut Causes) {
     }
 }
 
-/// Gates are only ever taken away.
+/// Scheduling gates can only be removed.
 fn gates(old: &Value, new: &Value, causes: &mut Causes) {
     let path = Path::root("spec");
     let had: BTreeSet<&str> =
@@ -110,7 +110,7 @@ fn gates(old: &Value, new: &Value, causes: &mut Causes) {
     }
 }
 
-/// Whoever holds a pod back by a gate may still narrow down its nodes.
+/// While a pod is gated, its node selector may be narrowed.
 fn node_selector(old: &Value, new: &Value, causes: &mut Causes) {
     let now = new.get("nodeSelector");
     let kept = |(key, value): (&String, &Value)| now.and_then(|now| now.get(key)) == Some(value);
@@ -121,7 +121,7 @@ fn node_selector(old: &Value, new: &Value, causes: &mut Causes) {
     }
 }
 
-/// The same by affinity: each of the alternatives may be given further requirements.
+/// While a pod is gated, each node affinity term may get further requirements.
 fn node_affinity(old: &Value, new: &Value, causes: &mut Causes) {
     let path = Path::root("spec").child(&TERMS[1..].replace('/', "."));
     let (was, is) = (list(old, TERMS), list(new, TERMS));
@@ -137,7 +137,7 @@ fn node_affinity(old: &Value, new: &Value, causes: &mut Causes) {
     }
 }
 
-/// Whether a term has all the requirements that it had. One without any matches no node, and stays so.
+/// Whether a term keeps all its requirements. An empty term matches no node and must stay empty.
 fn only_adds(was: &Value, is: &Value) -> bool {
     const LISTS: [&str; 2] = ["/matchExpressions", "/matchFields"];
     let matches_nothing = |term: &Value| LISTS.iter().all(|name| list(term, name).is_empty());

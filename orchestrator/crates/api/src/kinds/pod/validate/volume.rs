@@ -161,7 +161,7 @@ fn key_path(item: &Value, path: &Path, causes: &mut Causes) {
     mode(item, "mode", path, causes);
 }
 
-/// The complaint names the volume and not the file, as in Kubernetes.
+/// As in Kubernetes, errors name the volume and not the file.
 fn downward_file(file: &Value, path: &Path, causes: &mut Causes) {
     causes.needs(file, &["path"], path);
     inside(text(file, "path"), &path.child("path"), causes);
@@ -184,7 +184,7 @@ fn downward_file(file: &Value, path: &Path, causes: &mut Causes) {
     mode(file, "mode", path, causes);
 }
 
-/// A path that leads out of the volume would write over what others own.
+/// The path must stay inside the volume, or it could overwrite other files.
 fn inside(file: &str, path: &Path, causes: &mut Causes) {
     descending(file, path, causes);
     if file.starts_with("..") && !file.starts_with("../") {
@@ -192,7 +192,7 @@ fn inside(file: &str, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// A path below something: relative and without steps back.
+/// The path must be relative and have no `..`.
 pub(super) fn descending(file: &str, path: &Path, causes: &mut Causes) {
     if file.starts_with('/') {
         causes.invalid(path, file, "must be a relative path");
@@ -290,7 +290,7 @@ fn certificate(source: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// The files that a source makes, each with what it is where a source has several sorts.
+/// The file paths of a source, each with a label where the source has several sorts of files.
 pub(in super::super) fn paths(source: &Value) -> impl Iterator<Item = (&'static str, &str)> {
     let own = [
         ("path", ""),
