@@ -63,10 +63,12 @@ fn about(kind: &Kind, name: &str) -> Details {
 }
 
 impl Status {
+    /// An error without details.
     pub fn new(code: u16, reason: &'static str, message: impl Into<String>) -> Self {
         Self { code, reason, message: message.into(), details: None, continue_token: None }
     }
 
+    /// Sets the details.
     pub fn with(mut self, details: Details) -> Self {
         self.details = Some(Box::new(details));
         self

@@ -32,18 +32,22 @@ pub struct Column {
     priority: u8,
 }
 
+/// A string column.
 pub const fn column(name: &'static str) -> Column {
     Column { name, form: "string", priority: 0 }
 }
 
+/// An integer column.
 pub const fn number(name: &'static str) -> Column {
     Column { name, form: "integer", priority: 0 }
 }
 
+/// A boolean column.
 pub const fn flag(name: &'static str) -> Column {
     Column { name, form: "boolean", priority: 0 }
 }
 
+/// A string column that only `-o wide` shows.
 pub const fn wide(name: &'static str) -> Column {
     Column { name, form: "string", priority: 1 }
 }
@@ -51,7 +55,9 @@ pub const fn wide(name: &'static str) -> Column {
 /// The columns of a kind and how an object fills them.
 #[derive(Debug, Clone, Copy)]
 pub struct Layout {
+    /// The columns.
     pub columns: &'static [Column],
+    /// Computes an object's cells at a given time.
     pub cells: fn(&Object, Timestamp) -> Vec<Value>,
 }
 
@@ -123,10 +129,12 @@ pub fn partial(object: &Object) -> Value {
 
 // ---- cells that many kinds share ----
 
+/// The `Name` cell.
 pub fn name(object: &Object) -> Value {
     object.name().into()
 }
 
+/// The `Age` cell.
 pub fn age(object: &Object, now: Timestamp) -> Value {
     match object.creation_timestamp() {
         Some(since) => time::age(since, now).into(),
@@ -139,6 +147,7 @@ pub(crate) fn or_none(text: Option<&str>) -> Value {
     text.filter(|text| !text.is_empty()).unwrap_or("<none>").into()
 }
 
+/// The parts joined by commas, or `empty` if there are none.
 pub fn joined(parts: &[String], empty: &str) -> Value {
     if parts.is_empty() { empty.into() } else { parts.join(",").into() }
 }

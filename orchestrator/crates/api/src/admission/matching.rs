@@ -8,7 +8,9 @@ use crate::{Kind, LabelSelector};
 /// The attributes of a request that admission rules match on.
 #[derive(Debug, Clone, Copy)]
 pub struct Attributes<'a> {
+    /// The kind of the requested resource.
     pub kind: &'a Kind,
+    /// Empty for the main resource.
     pub subresource: &'a str,
     /// `CREATE`, `UPDATE`, `DELETE` or `CONNECT`.
     pub operation: &'static str,
@@ -24,7 +26,9 @@ pub struct Criteria {
     excluded: Vec<Value>,
     /// `matchPolicy: Equivalent`: a rule for one version of a kind matches all its versions.
     equivalent: bool,
+    /// The `namespaceSelector`.
     pub namespaces: LabelSelector,
+    /// The `objectSelector`.
     pub objects: LabelSelector,
 }
 

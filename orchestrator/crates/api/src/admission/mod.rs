@@ -33,6 +33,7 @@ pub struct Hook {
     pub fails_open: bool,
     /// `reinvocationPolicy: IfNeeded`: the hook runs again if a later hook changed the object.
     pub reinvoked: bool,
+    /// The webhook call or the policy to run.
     pub action: Action,
 }
 

@@ -30,10 +30,15 @@ pub fn declared(spec: &Value) -> Vec<&'static str> {
 pub struct Input<'a> {
     /// An `AdmissionRequest` without its objects.
     pub request: &'a Value,
+    /// The new object; `None` on delete.
     pub object: Option<&'a Object>,
+    /// The stored object; `None` on create.
     pub old: Option<&'a Object>,
+    /// The object's Namespace.
     pub namespace: Option<&'a Object>,
+    /// The binding's parameter object.
     pub params: Option<&'a Object>,
+    /// The request's authorization checks.
     pub authorizer: &'a Authorizer,
 }
 
@@ -95,8 +100,11 @@ impl Conditions {
 /// A validating or a mutating admission policy.
 #[derive(Debug)]
 pub struct Policy {
+    /// The policy's name.
     pub name: String,
+    /// The policy's `spec`.
     pub spec: Value,
+    /// Its compiled `matchConditions`.
     pub conditions: Conditions,
     variables: Vec<(String, Program)>,
     /// Each with its `messageExpression`.
@@ -112,8 +120,11 @@ type Annotation<'a> = Result<(&'a str, String), String>;
 /// A policy's reason for denying a request.
 #[derive(Debug)]
 pub struct Denial {
+    /// The message for the client.
     pub message: String,
+    /// The HTTP status code.
     pub code: u16,
+    /// The status reason, such as `Invalid`.
     pub reason: &'static str,
     /// An expression failed, so that the failure policy decides.
     pub is_error: bool,
@@ -122,6 +133,7 @@ pub struct Denial {
 }
 
 impl Denial {
+    /// The denial for an expression that failed to evaluate.
     pub fn error(message: String) -> Self {
         Self { message, code: 422, reason: "Invalid", is_error: true, index: 0 }
     }

@@ -44,6 +44,7 @@ impl Authorizer {
         self.checks().iter().find(|(_, answer)| answer.is_none()).map(|(check, _)| check.clone())
     }
 
+    /// Records the decision for a check.
     pub fn answer(&self, check: Check, allowed: bool, reason: String) {
         self.checks().insert(check, Some((allowed, reason)));
     }

@@ -14,6 +14,7 @@ const DEPTH_MAX: usize = 250;
 /// A compiled expression.
 #[derive(Debug)]
 pub struct Program {
+    /// The source text, trimmed.
     pub text: String,
     /// A compile error is kept here and returned on evaluation.
     pub(super) root: Result<Node, String>,

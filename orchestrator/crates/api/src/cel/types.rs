@@ -46,10 +46,12 @@ impl Type {
         1 + self.params.iter().map(Self::parts).sum::<usize>()
     }
 
+    /// An object type with these fields.
     pub fn object(fields: BTreeMap<String, Self>) -> Self {
         Self { fields: Some(Arc::new(fields)), ..Self::plain("object") }
     }
 
+    /// The optional of this type.
     pub fn optional(self) -> Self {
         Self::generic("optional_type", vec![self])
     }

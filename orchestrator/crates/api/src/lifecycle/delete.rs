@@ -126,6 +126,7 @@ fn set_propagation(object: &mut Object, propagation: Propagation) {
     }
 }
 
+/// Sets the `deletionTimestamp` and grace period, or shortens those of an earlier delete.
 pub fn mark(object: &mut Object, grace: i64, now: Timestamp) {
     let running = object.int("/metadata/deletionGracePeriodSeconds").unwrap_or(0).min(GRACE_MAX_S);
     match object.deletion_timestamp() {

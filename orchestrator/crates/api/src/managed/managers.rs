@@ -18,9 +18,11 @@ const UPDATERS_MAX: usize = 10;
 /// The identity of a field manager's entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Manager {
+    /// The field manager's name.
     pub name: String,
     /// The API version of an updater. `None` for an applier, which is the same in all versions.
     pub updates: Option<String>,
+    /// The subresource that it wrote; empty for the main resource.
     pub subresource: String,
 }
 
@@ -31,6 +33,7 @@ pub struct Entry {
     pub api_version: String,
     /// When it last changed something; empty if it never did.
     pub time: String,
+    /// The owned fields.
     pub fields: FieldSet,
 }
 

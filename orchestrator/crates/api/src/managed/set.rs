@@ -21,6 +21,7 @@ pub struct FieldSet {
 }
 
 impl FieldSet {
+    /// Whether the set has no members.
     pub fn is_empty(&self) -> bool {
         !self.member && self.children.is_empty()
     }
@@ -31,6 +32,7 @@ impl FieldSet {
         }
     }
 
+    /// Adds the members of `other`.
     pub fn extend(&mut self, other: Self) {
         self.member |= other.member;
         if self.children.is_empty() {
@@ -54,6 +56,7 @@ impl FieldSet {
         }
     }
 
+    /// The members of both sets.
     pub fn intersection(&self, other: &Self) -> Self {
         let mut both = Self { member: self.member && other.member, ..Self::default() };
         for (element, theirs) in &other.children {

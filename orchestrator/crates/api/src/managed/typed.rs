@@ -14,6 +14,7 @@ use super::topology::Type;
 pub struct Comparison {
     /// Added or modified.
     pub changed: FieldSet,
+    /// Present only in the old value.
     pub removed: FieldSet,
 }
 

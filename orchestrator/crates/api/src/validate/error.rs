@@ -23,22 +23,27 @@ impl std::fmt::Display for Path {
 }
 
 impl Path {
+    /// The path of a top-level field.
     pub fn root(name: &str) -> Self {
         Self(name.to_owned())
     }
 
+    /// The path of a field of this struct.
     pub fn child(&self, name: &str) -> Self {
         if self.0.is_empty() { Self::root(name) } else { Self(format!("{}.{name}", self.0)) }
     }
 
+    /// The path of an item of this list.
     pub fn item(&self, nth: usize) -> Self {
         Self(format!("{}[{nth}]", self.0))
     }
 
+    /// The path of an entry of this map.
     pub fn key(&self, key: &str) -> Self {
         Self(format!("{}[{key}]", self.0))
     }
 
+    /// The path as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -76,6 +81,7 @@ pub(crate) type NameForm = fn(&str) -> Vec<String>;
 pub struct Causes(Vec<Cause>);
 
 impl Causes {
+    /// The errors, in the order in which they were added.
     pub fn into_vec(self) -> Vec<Cause> {
         self.0
     }
@@ -110,10 +116,12 @@ impl Causes {
         }
     }
 
+    /// Adds a `Required value` error.
     pub fn required(&mut self, field: &Path, why: &str) {
         self.push(required(&field.0, why));
     }
 
+    /// Adds an `Invalid value` error.
     pub fn invalid(&mut self, field: &Path, value: impl Into<Value>, why: &str) {
         self.push(invalid_value(&field.0, &value.into(), why));
     }
@@ -138,6 +146,7 @@ impl Causes {
         }
     }
 
+    /// Adds a `Forbidden` error.
     pub fn forbidden(&mut self, field: &Path, why: &str) {
         let message = if why.is_empty() { "Forbidden".into() } else { format!("Forbidden: {why}") };
         self.push(cause("FieldValueForbidden", &field.0, message));
@@ -148,10 +157,12 @@ impl Causes {
         self.push(cause("FieldValueDuplicate", &field.0, message));
     }
 
+    /// Adds a `Not found` error.
     pub fn not_found(&mut self, field: &Path, value: &str) {
         self.push(cause("FieldValueNotFound", &field.0, format!("Not found: {value:?}")));
     }
 
+    /// Adds a `Too long` error.
     pub fn too_long(&mut self, field: &Path, bytes_max: usize) {
         let message = format!("Too long: may not be more than {bytes_max} bytes");
         self.push(cause("FieldValueTooLong", &field.0, message));
