@@ -3,58 +3,51 @@
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
-/// An IPv4 range such as `10.96.0.0/12`.
+use ipnet::Ipv4Net;
+
+/// An IPv4 range such as `10.96.0.0/12`, without host bits. Ordered by address, then by prefix.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
 )]
 #[serde(into = "String", try_from = "String")]
-pub struct Cidr {
-    base: u32,
-    prefix: u32,
-}
+pub struct Cidr(Ipv4Net);
 
 impl Cidr {
-    /// Reads a range as people write it in lists: with blanks, with host bits, or as one address.
+    /// Parses a range that may have blanks or host bits, or be a single address.
     pub fn lenient(text: &str) -> Option<Self> {
         let (address, prefix) = text.split_once('/').unwrap_or((text, "32"));
-        let base = u32::from(address.trim().parse::<Ipv4Addr>().ok()?);
-        let prefix = prefix.trim().parse().ok().filter(|bits| *bits <= 32)?;
-        Some(Self { base: base & Self { base, prefix }.mask(), prefix })
-    }
-
-    fn mask(self) -> u32 {
-        u32::MAX.checked_shl(32 - self.prefix).unwrap_or(0)
+        Some(Self(parse_parts(address.trim(), prefix.trim())?.trunc()))
     }
 
     /// First address.
     pub fn network(self) -> Ipv4Addr {
-        self.base.into()
+        self.0.network()
     }
 
     /// Last address.
     pub fn last(self) -> Ipv4Addr {
-        (self.base | !self.mask()).into()
+        self.0.broadcast()
     }
 
     /// Bits that all addresses share.
     pub fn prefix_length(self) -> u8 {
-        u8::try_from(self.prefix).expect("parsing admits at most 32")
+        self.0.prefix_len()
     }
 
     /// How many addresses there are.
     pub fn size(self) -> u64 {
-        1 << (32 - self.prefix)
+        1 << (32 - self.prefix_length())
     }
 
     /// The nth address.
     pub fn nth(self, n: u64) -> Option<Ipv4Addr> {
         let offset = u32::try_from(n).ok().filter(|_| n < self.size())?;
-        Some((self.base + offset).into())
+        Some((u32::from(self.network()) + offset).into())
     }
 
     /// Whether an address is in the range.
     pub fn contains(self, address: Ipv4Addr) -> bool {
-        u32::from(address) & self.mask() == self.base
+        self.0.contains(&address)
     }
 
     /// Whether two ranges share an address.
@@ -63,19 +56,22 @@ impl Cidr {
     }
 }
 
+/// Parses with `std`, because `Ipv4Net`'s parser accepts other inputs, such as `010.0.0.0/8`.
+fn parse_parts(address: &str, prefix: &str) -> Option<Ipv4Net> {
+    Ipv4Net::new(address.parse().ok()?, prefix.parse().ok()?).ok()
+}
+
 impl FromStr for Cidr {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let bad = || format!("{text:?} is not an IPv4 range such as 10.96.0.0/12");
         let (address, prefix) = text.split_once('/').ok_or_else(bad)?;
-        let base: Ipv4Addr = address.parse().map_err(|_| bad())?;
-        let prefix = prefix.parse().ok().filter(|bits| *bits <= 32).ok_or_else(bad)?;
-        let range = Self { base: base.into(), prefix };
-        if range.base & range.mask() != range.base {
+        let range = parse_parts(address, prefix).ok_or_else(bad)?;
+        if range != range.trunc() {
             return Err(format!("{text:?} is not a range: bits are set after the prefix"));
         }
-        Ok(range)
+        Ok(Self(range))
     }
 }
 
@@ -95,7 +91,7 @@ impl TryFrom<String> for Cidr {
 
 impl std::fmt::Display for Cidr {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "{}/{}", self.network(), self.prefix)
+        write!(formatter, "{}/{}", self.network(), self.prefix_length())
     }
 }
 
@@ -114,6 +110,16 @@ mod tests {
         assert!(!range.contains(Ipv4Addr::new(10, 112, 0, 0)));
         let all: Cidr = "0.0.0.0/0".parse().expect("valid");
         assert!(all.overlaps(range) && range.overlaps(all));
+    }
+
+    #[test]
+    fn spellings_and_order_are_ours() {
+        let strict = |text: &str| text.parse::<Cidr>().ok();
+        assert_eq!(strict("010.0.0.0/8"), None);
+        assert_eq!(strict("10.0.0.0/008"), strict("10.0.0.0/8"));
+        assert_eq!(Cidr::lenient(" 10.1.2.3 / 8 "), strict("10.0.0.0/8"));
+        assert_eq!(Cidr::lenient("10.1.2.3").map(Cidr::last), Some(Ipv4Addr::new(10, 1, 2, 3)));
+        assert!(["9.0.0.0/24", "10.0.0.0/8", "10.0.0.0/16"].map(strict).is_sorted());
     }
 
     #[test]
