@@ -13,6 +13,7 @@ pub mod claim;
 pub mod cluster_dns;
 pub mod decode;
 pub mod defaults;
+mod deprecated;
 pub mod indexes;
 pub mod kinds;
 pub mod lifecycle;

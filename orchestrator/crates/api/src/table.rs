@@ -7,7 +7,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::kinds::{Kind, Strategy};
+use super::kinds::Kind;
 use super::{Object, time};
 
 /// The `includeObject` parameter: how much of each object goes with its row.
@@ -85,11 +85,10 @@ pub fn render(
     columns: bool,
     now: Timestamp,
 ) -> Value {
-    let strategy = kind.strategy();
-    let rows: Vec<Value> = objects.iter().map(|one| row(strategy, one, include, now)).collect();
+    let rows: Vec<Value> = objects.iter().map(|one| row(kind, one, include, now)).collect();
     json!({
         "kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {},
-        "columnDefinitions": columns.then(|| strategy.columns()),
+        "columnDefinitions": columns.then(|| kind.table_convertor().column_definitions()),
         "rows": rows,
     })
 }
@@ -105,14 +104,14 @@ impl Column {
     }
 }
 
-fn row(strategy: &dyn Strategy, object: &Object, include: Include, now: Timestamp) -> Value {
-    let mut row = json!({"cells": strategy.cells(object, now)});
+fn row(kind: &Kind, object: &Object, include: Include, now: Timestamp) -> Value {
+    let mut row = json!({"cells": kind.table_convertor().cells(object, now)});
     match include {
         Include::None => {}
         Include::Metadata => row["object"] = partial(object),
         Include::Object => row["object"] = object.as_value().clone(),
     }
-    if let Some(reason) = strategy.ended(object) {
+    if let Some(reason) = kind.scheme().terminal_phase(object) {
         row["conditions"] = json!([{
             "type": "Completed", "status": "True", "reason": reason,
             "message": "The pod has ended and will not run again.",

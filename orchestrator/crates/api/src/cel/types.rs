@@ -154,7 +154,7 @@ impl Type {
 
     /// The type of a kind's objects, with all their metadata.
     pub(crate) fn of_kind(kind: &crate::Kind) -> Self {
-        let Some(custom) = kind.strategy().custom() else {
+        let Some(custom) = kind.scheme().custom_resource() else {
             return Self::of_definition(&kind.definition, &[]);
         };
         let own = Self::of_properties(custom.schema(), true).fields.unwrap_or_default();

@@ -4,8 +4,12 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
+use super::Resource;
+use super::strategy::{
+    KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy, Validation,
+    impl_defaults,
+};
 use super::webhook::{self, GROUP};
-use super::{Resource, Strategy};
 use crate::defaults::{each, fill_unset, inner, made};
 use crate::table::{Layout, age, column, name, number};
 use crate::validate::error::{Causes, Path, items, list, text};
@@ -26,7 +30,7 @@ fn resource(kind: &'static str, plural: &'static str) -> Resource {
     Resource::new(GROUP, kind, plural).category("api-extensions").cluster_wide().with_generation()
 }
 
-impl Strategy for Policies {
+impl KindStrategy for Policies {
     fn resource(&self) -> Resource {
         match self {
             Self::Mutating => resource("MutatingAdmissionPolicy", "mutatingadmissionpolicies"),
@@ -35,17 +39,27 @@ impl Strategy for Policies {
             }
         }
     }
+}
 
-    fn default(&self, policy: &mut Object) {
+impl Scheme for Policies {
+    fn set_defaults(&self, policy: &mut Object) {
         let spec = made(policy.fields_mut(), "spec");
         fill_unset(spec, "failurePolicy", "Fail");
         inner(spec, "matchConstraints").map(default_resources);
     }
+}
 
-    fn updates_unconditionally(&self) -> bool {
+impl UpdateStrategy for Policies {
+    fn allow_unconditional_update(&self) -> bool {
         false
     }
 
+    fn status_reset_fields(&self) -> &'static [&'static str] {
+        SPEC_AND_METADATA
+    }
+}
+
+impl Validation for Policies {
     fn validate(&self, policy: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let (spec, path) = (&policy.as_value()["spec"], Path::root("spec"));
         causes.supported(
@@ -75,7 +89,7 @@ impl Strategy for Policies {
         }
     }
 
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         condition::check_all(&after.as_value()["status"], &Path::root("status"), causes);
         for (path, one) in items(
             &after.as_value()["status"]["typeChecking"],
@@ -85,11 +99,9 @@ impl Strategy for Policies {
             causes.needs(one, &["fieldRef", "warning"], &path);
         }
     }
+}
 
-    fn kept_by_status(&self) -> &'static [&'static str] {
-        super::strategy::SPEC_AND_METADATA
-    }
-
+impl TableConvertor for Policies {
     fn layout(&self) -> Layout {
         let columns = match self {
             Self::Mutating => {
@@ -117,6 +129,8 @@ impl Strategy for Policies {
         }
     }
 }
+
+impl_defaults!(Policies: CreateStrategy, DeleteStrategy, Allocation);
 
 /// Checks the expression in a field of a value.
 type Expression<'a> = &'a dyn Fn(&Value, &str, &Path, &mut Causes);
@@ -212,7 +226,7 @@ fn mutations(spec: &Value, path: &Path, expression: Expression<'_>, causes: &mut
     one_of(spec, "reinvocationPolicy", &["IfNeeded", "Never"], path, causes);
 }
 
-impl Strategy for Bindings {
+impl KindStrategy for Bindings {
     fn resource(&self) -> Resource {
         match self.0 {
             Policies::Mutating => {
@@ -223,15 +237,21 @@ impl Strategy for Bindings {
             }
         }
     }
+}
 
-    fn default(&self, binding: &mut Object) {
+impl Scheme for Bindings {
+    fn set_defaults(&self, binding: &mut Object) {
         inner(made(binding.fields_mut(), "spec"), "matchResources").map(default_resources);
     }
+}
 
-    fn updates_unconditionally(&self) -> bool {
+impl UpdateStrategy for Bindings {
+    fn allow_unconditional_update(&self) -> bool {
         false
     }
+}
 
+impl Validation for Bindings {
     fn validate(&self, binding: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let (spec, path) = (&binding.as_value()["spec"], Path::root("spec"));
         match text(spec, "policyName") {
@@ -248,7 +268,9 @@ impl Strategy for Bindings {
             actions(spec, &path, causes);
         }
     }
+}
 
+impl TableConvertor for Bindings {
     fn layout(&self) -> Layout {
         Layout {
             columns: &const { [column("Name"), column("PolicyName"), column("ParamRef"), column("Age")] },
@@ -270,6 +292,8 @@ impl Strategy for Bindings {
         }
     }
 }
+
+impl_defaults!(Bindings: CreateStrategy, DeleteStrategy, Allocation);
 
 fn parameters(reference: &Value, path: &Path, causes: &mut Causes) {
     match (text(reference, "name"), reference.get("selector")) {

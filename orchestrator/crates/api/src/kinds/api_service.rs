@@ -2,7 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::{Resource, Strategy, webhook};
+use super::strategy::{
+    CreateStrategy, KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy,
+    Validation, impl_defaults,
+};
+use super::{Resource, webhook};
 use crate::Object;
 use crate::defaults::{fill, inner, made};
 use crate::table::{Layout, age, column, name};
@@ -22,7 +26,7 @@ pub fn is_remote(api: &Object) -> bool {
 
 pub(super) struct ApiServices;
 
-impl Strategy for ApiServices {
+impl KindStrategy for ApiServices {
     fn resource(&self) -> Resource {
         Resource {
             definition: "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIService".into(),
@@ -33,14 +37,18 @@ impl Strategy for ApiServices {
                 .with_status()
         }
     }
+}
 
-    fn default(&self, api: &mut Object) {
+impl Scheme for ApiServices {
+    fn set_defaults(&self, api: &mut Object) {
         if let Some(service) = inner(made(api.fields_mut(), "spec"), "service") {
             fill(service, "port", 443);
         }
     }
+}
 
-    fn first_status(&self, api: &Object) -> Option<Value> {
+impl CreateStrategy for ApiServices {
+    fn initial_status(&self, api: &Object) -> Option<Value> {
         let available = json!({
             "type": "Available", "status": "True", "reason": LOCAL.0, "message": LOCAL.1,
             "lastTransitionTime": api.get("/metadata/creationTimestamp"),
@@ -51,16 +59,20 @@ impl Strategy for ApiServices {
             json!({"conditions": [available]})
         })
     }
+}
 
-    fn kept_by_status(&self) -> &'static [&'static str] {
-        super::strategy::SPEC_AND_METADATA
+impl UpdateStrategy for ApiServices {
+    fn status_reset_fields(&self) -> &'static [&'static str] {
+        SPEC_AND_METADATA
     }
 
-    fn updates_unconditionally(&self) -> bool {
+    fn allow_unconditional_update(&self) -> bool {
         false
     }
+}
 
-    fn check_name(&self, name: &str) -> Vec<String> {
+impl Validation for ApiServices {
+    fn validate_name(&self, name: &str) -> Vec<String> {
         names::path_segment(name)
     }
 
@@ -110,7 +122,7 @@ impl Strategy for ApiServices {
         }
     }
 
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         for (path, one) in items(&after.as_value()["status"], "conditions", &Path::root("status")) {
             causes.supported(
                 &path.child("status"),
@@ -119,11 +131,15 @@ impl Strategy for ApiServices {
             );
         }
     }
+}
 
+impl TableConvertor for ApiServices {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(ApiServices: DeleteStrategy, Allocation);
 
 const LAYOUT: Layout = Layout {
     columns: &[column("Name"), column("Service"), column("Available"), column("Age")],

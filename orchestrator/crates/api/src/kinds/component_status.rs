@@ -2,7 +2,8 @@
 
 use std::sync::LazyLock;
 
-use super::{Kind, Resource, Strategy};
+use super::strategy::{KindStrategy, TableConvertor, Validation, impl_defaults};
+use super::{Kind, Resource};
 use crate::table::{Layout, column, name};
 use crate::validate::error::text;
 
@@ -11,20 +12,28 @@ pub static COMPONENT_STATUS: LazyLock<Kind> = LazyLock::new(|| Kind::new(Compone
 
 struct ComponentStatuses;
 
-impl Strategy for ComponentStatuses {
+impl KindStrategy for ComponentStatuses {
     fn resource(&self) -> Resource {
         let resource = Resource::new("", "ComponentStatus", "componentstatuses");
         Resource { verbs: &["get", "list"], ..resource.short("cs").cluster_wide() }
     }
+}
 
-    fn deprecation(&self) -> Option<&str> {
+impl Validation for ComponentStatuses {
+    fn deprecation_warning(&self) -> Option<&str> {
         Some("v1 ComponentStatus is deprecated in v1.19+")
     }
+}
 
+impl TableConvertor for ComponentStatuses {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(
+    ComponentStatuses: Scheme, CreateStrategy, UpdateStrategy, DeleteStrategy, Allocation
+);
 
 const LAYOUT: Layout = Layout {
     columns: &[column("Name"), column("Status"), column("Message"), column("Error")],

@@ -1,7 +1,8 @@
 //! ConfigMaps: configuration that is not secret.
 
+use super::Resource;
 use super::data::{self, check_immutable, count};
-use super::{Resource, Strategy};
+use super::strategy::{KindStrategy, TableConvertor, Validation, impl_defaults};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name};
 use crate::validate::error::{Causes, Path, entries};
@@ -9,11 +10,13 @@ use crate::validate::{Limits, names};
 
 pub(super) struct ConfigMaps;
 
-impl Strategy for ConfigMaps {
+impl KindStrategy for ConfigMaps {
     fn resource(&self) -> Resource {
         Resource::new("", "ConfigMap", "configmaps").short("cm")
     }
+}
 
+impl Validation for ConfigMaps {
     fn validate(&self, map: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(map, causes);
     }
@@ -21,11 +24,15 @@ impl Strategy for ConfigMaps {
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         check_immutable(before, after, causes);
     }
+}
 
+impl TableConvertor for ConfigMaps {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(ConfigMaps: Scheme, CreateStrategy, UpdateStrategy, DeleteStrategy, Allocation);
 
 const LAYOUT: Layout = Layout {
     columns: &[column("Name"), column("Data"), column("Age")],

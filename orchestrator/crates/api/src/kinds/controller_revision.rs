@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-use super::{Resource, Strategy};
+use super::Resource;
+use super::strategy::{KindStrategy, TableConvertor, Validation, impl_defaults};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name};
 use crate::validate::Limits;
@@ -10,11 +11,13 @@ use crate::validate::error::{Causes, Path};
 
 pub(super) struct ControllerRevisions;
 
-impl Strategy for ControllerRevisions {
+impl KindStrategy for ControllerRevisions {
     fn resource(&self) -> Resource {
         Resource::new("apps", "ControllerRevision", "controllerrevisions")
     }
+}
 
+impl Validation for ControllerRevisions {
     fn validate(&self, revision: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         causes.not_negative(&Path::root("revision"), revision.get("/revision"));
     }
@@ -31,11 +34,17 @@ impl Strategy for ControllerRevisions {
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         causes.unchanged(before, after, "/data");
     }
+}
 
+impl TableConvertor for ControllerRevisions {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(
+    ControllerRevisions: Scheme, CreateStrategy, UpdateStrategy, DeleteStrategy, Allocation
+);
 
 const LAYOUT: Layout = Layout {
     columns: &[column("Name"), column("Controller"), column("Revision"), column("Age")],

@@ -3,8 +3,11 @@
 use serde_json::Value;
 
 use super::job::{apply_parts, check_spec, job_warnings};
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 use super::workload::{containers, counts, name_warning, selector, spec};
-use super::{Resource, Strategy, pod};
+use super::{Resource, pod};
 use crate::defaults::{fill, inner};
 use crate::object::Object;
 use crate::schedule::{self, Schedule};
@@ -20,7 +23,7 @@ const POLICIES: [&str; 3] = ["Allow", "Forbid", "Replace"];
 
 pub(super) struct CronJobs;
 
-impl Strategy for CronJobs {
+impl KindStrategy for CronJobs {
     fn resource(&self) -> Resource {
         Resource::new("batch", "CronJob", "cronjobs")
             .short("cj")
@@ -28,8 +31,10 @@ impl Strategy for CronJobs {
             .with_generation()
             .with_status()
     }
+}
 
-    fn default(&self, cron: &mut Object) {
+impl Scheme for CronJobs {
+    fn set_defaults(&self, cron: &mut Object) {
         let Some(spec) = inner(cron.fields_mut(), "spec") else { return };
         fill(spec, "concurrencyPolicy", "Allow");
         fill(spec, "suspend", false);
@@ -39,7 +44,15 @@ impl Strategy for CronJobs {
             apply_parts(job);
         }
     }
+}
 
+impl CreateStrategy for CronJobs {
+    fn warnings_on_create(&self, cron: &Object) -> Vec<String> {
+        name_warning(cron).into_iter().collect()
+    }
+}
+
+impl Validation for CronJobs {
     fn validate(&self, cron: &Object, before: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(cron, before, causes);
     }
@@ -51,20 +64,20 @@ impl Strategy for CronJobs {
         }
     }
 
-    fn warnings(&self, cron: &Object) -> Vec<String> {
-        name_warning(cron).into_iter().collect()
-    }
-
     fn spec_warnings(&self, object: &Object) -> Vec<String> {
         let job = &object.as_value()["spec"]["jobTemplate"]["spec"];
         let many = job_warnings(job, "spec.jobTemplate.spec");
         many.into_iter().chain(pod::warnings(object, "/spec/jobTemplate/spec/template")).collect()
     }
+}
 
+impl TableConvertor for CronJobs {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(CronJobs: UpdateStrategy, DeleteStrategy, Allocation);
 
 fn check(cron: &Object, before: Option<&Object>, causes: &mut Causes) {
     let (spec, path) = (spec(cron), Path::root("spec"));
@@ -185,7 +198,7 @@ mod tests {
         let mut value = json!({"spec": {"schedule": "*/5 * * * *", "jobTemplate": job}});
         json_patch::merge(&mut value["spec"], more);
         let mut cron = Object::from_value(value).expect("an object");
-        CronJobs.default(&mut cron);
+        CronJobs.set_defaults(&mut cron);
         cron.into_value()
     }
 

@@ -4,9 +4,13 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use super::Resource;
 use super::storage::{INACTIVE, driver_name};
 use super::storage_class::parameters;
-use super::{Resource, Strategy};
+use super::strategy::{
+    CreateStrategy, KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy,
+    Validation, impl_defaults,
+};
 use super::{node_label, persistent_volume};
 use crate::defaults::{fill, fill_unset, made};
 use crate::object::Object;
@@ -25,12 +29,14 @@ const TOKEN_LIFE_S: (i64, i64) = (600, 1 << 32);
 /// `CSIDriver`: the capabilities and requirements of a driver.
 pub(super) struct Drivers;
 
-impl Strategy for Drivers {
+impl KindStrategy for Drivers {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "CSIDriver", "csidrivers").cluster_wide().returned_when_deleted()
     }
+}
 
-    fn default(&self, driver: &mut Object) {
+impl Scheme for Drivers {
+    fn set_defaults(&self, driver: &mut Object) {
         let spec = made(driver.fields_mut(), "spec");
         fill(spec, "attachRequired", true);
         for field in [
@@ -47,17 +53,10 @@ impl Strategy for Drivers {
             spec.insert("volumeLifecycleModes".into(), vec!["Persistent"].into());
         }
     }
+}
 
-    fn validate(&self, driver: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        check_driver(driver, causes);
-    }
-
-    fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
-        causes.unchanged_at(before, after, "/spec/attachRequired", "spec.attachedRequired");
-        causes.unchanged(before, after, "/spec/volumeLifecycleModes");
-    }
-
-    fn warnings(&self, driver: &Object) -> Vec<String> {
+impl CreateStrategy for Drivers {
+    fn warnings_on_create(&self, driver: &Object) -> Vec<String> {
         let why = "spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, \
                    set to true to prevent possible logging of tokens in volume attributes";
         let unset = driver.get("/spec/serviceAccountTokenInSecrets").is_none();
@@ -68,11 +67,26 @@ impl Strategy for Drivers {
             .into_iter()
             .collect()
     }
+}
 
-    fn updates_unconditionally(&self) -> bool {
+impl UpdateStrategy for Drivers {
+    fn allow_unconditional_update(&self) -> bool {
         false
     }
+}
 
+impl Validation for Drivers {
+    fn validate(&self, driver: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        check_driver(driver, causes);
+    }
+
+    fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        causes.unchanged_at(before, after, "/spec/attachRequired", "spec.attachedRequired");
+        causes.unchanged(before, after, "/spec/volumeLifecycleModes");
+    }
+}
+
+impl TableConvertor for Drivers {
     fn layout(&self) -> Layout {
         const LAYOUT: Layout = Layout {
             columns: &[
@@ -105,6 +119,8 @@ impl Strategy for Drivers {
         LAYOUT
     }
 }
+
+impl_defaults!(Drivers: DeleteStrategy, Allocation);
 
 fn check_driver(driver: &Object, causes: &mut Causes) {
     let (path, Some(spec)) = (Path::root("spec"), driver.get("/spec")) else { return };
@@ -147,14 +163,26 @@ fn check_driver(driver: &Object, causes: &mut Causes) {
 /// `CSINode`: the drivers installed on a node.
 pub(super) struct Nodes;
 
-impl Strategy for Nodes {
+impl KindStrategy for Nodes {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "CSINode", "csinodes")
             .cluster_wide()
             .with_status()
             .returned_when_deleted()
     }
+}
 
+impl UpdateStrategy for Nodes {
+    fn allow_unconditional_update(&self) -> bool {
+        false
+    }
+
+    fn status_reset_fields(&self) -> &'static [&'static str] {
+        SPEC_AND_METADATA
+    }
+}
+
+impl Validation for Nodes {
     fn validate(&self, node: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check_node(node, causes);
     }
@@ -173,15 +201,9 @@ impl Strategy for Nodes {
             }
         }
     }
+}
 
-    fn updates_unconditionally(&self) -> bool {
-        false
-    }
-
-    fn kept_by_status(&self) -> &'static [&'static str] {
-        super::strategy::SPEC_AND_METADATA
-    }
-
+impl TableConvertor for Nodes {
     fn layout(&self) -> Layout {
         const LAYOUT: Layout = Layout {
             columns: &[column("Name"), number("Drivers"), column("Age")],
@@ -192,6 +214,8 @@ impl Strategy for Nodes {
         LAYOUT
     }
 }
+
+impl_defaults!(Nodes: Scheme, CreateStrategy, DeleteStrategy, Allocation);
 
 fn check_node(node: &Object, causes: &mut Causes) {
     let Some(spec) = node.get("/spec") else { return };
@@ -226,12 +250,20 @@ fn check_node(node: &Object, causes: &mut Causes) {
 /// `CSIStorageCapacity`: the free capacity of a storage class in a topology segment.
 pub(super) struct Capacities;
 
-impl Strategy for Capacities {
+impl KindStrategy for Capacities {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "CSIStorageCapacity", "csistoragecapacities")
     }
+}
 
-    fn inactive(&self) -> Option<&'static str> {
+impl UpdateStrategy for Capacities {
+    fn allow_unconditional_update(&self) -> bool {
+        false
+    }
+}
+
+impl Validation for Capacities {
+    fn inactive_reason(&self) -> Option<&'static str> {
         Some(INACTIVE)
     }
 
@@ -265,11 +297,9 @@ impl Strategy for Capacities {
         }
         all
     }
+}
 
-    fn updates_unconditionally(&self) -> bool {
-        false
-    }
-
+impl TableConvertor for Capacities {
     fn layout(&self) -> Layout {
         const LAYOUT: Layout = Layout {
             columns: &[column("Name"), column("StorageClassName"), column("Capacity")],
@@ -284,21 +314,37 @@ impl Strategy for Capacities {
     }
 }
 
+impl_defaults!(Capacities: Scheme, CreateStrategy, DeleteStrategy, Allocation);
+
 /// `VolumeAttachment`: the intent to attach a volume to a node, and its state.
 pub(super) struct Attachments;
 
-impl Strategy for Attachments {
+impl KindStrategy for Attachments {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "VolumeAttachment", "volumeattachments")
             .cluster_wide()
             .returned_when_deleted()
             .with_status()
     }
+}
 
-    fn first_status(&self, _: &Object) -> Option<Value> {
+impl CreateStrategy for Attachments {
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         Some(json!({"attached": false}))
     }
+}
 
+impl UpdateStrategy for Attachments {
+    fn status_reset_fields(&self) -> &'static [&'static str] {
+        SPEC_AND_METADATA
+    }
+
+    fn allow_unconditional_update(&self) -> bool {
+        false
+    }
+}
+
+impl Validation for Attachments {
     fn validate(&self, attachment: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check_attachment(attachment, causes);
     }
@@ -307,15 +353,7 @@ impl Strategy for Attachments {
         causes.immutable(before, after, "/spec");
     }
 
-    fn kept_by_status(&self) -> &'static [&'static str] {
-        super::strategy::SPEC_AND_METADATA
-    }
-
-    fn updates_unconditionally(&self) -> bool {
-        false
-    }
-
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         for field in ["attachError", "detachError"] {
             let (error, path) =
                 (&after.as_value()["status"][field], Path::root("status").child(field));
@@ -323,7 +361,9 @@ impl Strategy for Attachments {
             causes.between(error, "errorCode", &path, 0..=i32::MAX.into());
         }
     }
+}
 
+impl TableConvertor for Attachments {
     fn layout(&self) -> Layout {
         const LAYOUT: Layout = Layout {
             columns: &[
@@ -349,6 +389,8 @@ impl Strategy for Attachments {
         LAYOUT
     }
 }
+
+impl_defaults!(Attachments: Scheme, DeleteStrategy, Allocation);
 
 fn check_attachment(attachment: &Object, causes: &mut Causes) {
     let (path, none) = (Path::root("spec"), Value::Null);
@@ -379,15 +421,17 @@ fn check_attachment(attachment: &Object, causes: &mut Causes) {
 /// `VolumeAttributesClass`: volume properties that can change while in use.
 pub(super) struct AttributesClasses;
 
-impl Strategy for AttributesClasses {
+impl KindStrategy for AttributesClasses {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "VolumeAttributesClass", "volumeattributesclasses")
             .short("vac")
             .cluster_wide()
             .returned_when_deleted()
     }
+}
 
-    fn inactive(&self) -> Option<&'static str> {
+impl Validation for AttributesClasses {
+    fn inactive_reason(&self) -> Option<&'static str> {
         Some(INACTIVE)
     }
 
@@ -414,7 +458,9 @@ impl Strategy for AttributesClasses {
             }
         }
     }
+}
 
+impl TableConvertor for AttributesClasses {
     fn layout(&self) -> Layout {
         const LAYOUT: Layout = Layout {
             columns: &[column("Name"), column("DriverName"), column("Age")],
@@ -427,6 +473,10 @@ impl Strategy for AttributesClasses {
     }
 }
 
+impl_defaults!(
+    AttributesClasses: Scheme, CreateStrategy, UpdateStrategy, DeleteStrategy, Allocation
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -437,7 +487,7 @@ mod tests {
     #[test]
     fn a_driver_says_what_it_needs() {
         let mut driver = Object::from_value(json!({})).expect("an object");
-        Drivers.default(&mut driver);
+        Drivers.set_defaults(&mut driver);
         assert!(words(check_driver, driver.as_value().clone()).is_empty());
         assert_eq!(
             shown(&kinds::CSI_DRIVER, driver.into_value()),

@@ -2,11 +2,14 @@
 
 use serde_json::{Value, json};
 
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 use super::workload::{
     check_status, containers, counts, default_template, endless, int, is_none, selector,
     selector_and_template, share, spec,
 };
-use super::{Resource, Strategy, pod};
+use super::{Resource, pod};
 use crate::defaults::{fill, inner, made};
 use crate::object::Object;
 use crate::schema;
@@ -20,7 +23,7 @@ const TEMPLATE: &str = "io.k8s.api.core.v1.PodTemplateSpec";
 
 pub(super) struct DaemonSets;
 
-impl Strategy for DaemonSets {
+impl KindStrategy for DaemonSets {
     fn resource(&self) -> Resource {
         Resource::new("apps", "DaemonSet", "daemonsets")
             .short("ds")
@@ -28,13 +31,10 @@ impl Strategy for DaemonSets {
             .with_generation()
             .with_status()
     }
+}
 
-    fn prepare_create(&self, set: &mut Object) {
-        let given = set.annotation(GENERATION).and_then(|text| text.parse::<i64>().ok());
-        set.set_annotation(GENERATION, &given.unwrap_or(1).max(1).to_string());
-    }
-
-    fn default(&self, set: &mut Object) {
+impl Scheme for DaemonSets {
+    fn set_defaults(&self, set: &mut Object) {
         if set.annotation(GENERATION).is_none() {
             set.set_annotation(GENERATION, "0");
         }
@@ -49,8 +49,27 @@ impl Strategy for DaemonSets {
         fill(spec, "revisionHistoryLimit", 10);
         default_template(spec);
     }
+}
 
-    fn prepare_update(&self, before: &Object, after: &mut Object) {
+impl CreateStrategy for DaemonSets {
+    fn prepare_for_create(&self, set: &mut Object) {
+        let given = set.annotation(GENERATION).and_then(|text| text.parse::<i64>().ok());
+        set.set_annotation(GENERATION, &given.unwrap_or(1).max(1).to_string());
+    }
+
+    fn initial_status(&self, _: &Object) -> Option<Value> {
+        let fields = [
+            "currentNumberScheduled",
+            "numberMisscheduled",
+            "desiredNumberScheduled",
+            "numberReady",
+        ];
+        Some(fields.iter().map(|field| ((*field).to_owned(), json!(0))).collect())
+    }
+}
+
+impl UpdateStrategy for DaemonSets {
+    fn prepare_for_update(&self, before: &Object, after: &mut Object) {
         let count = before.annotation(GENERATION).and_then(|text| text.parse::<i64>().ok());
         let template = |set: &Object| {
             let mut template = set.get("/spec").cloned().unwrap_or_default();
@@ -64,17 +83,9 @@ impl Strategy for DaemonSets {
         let count = count.unwrap_or(1) + i64::from(changed);
         after.set_annotation(GENERATION, &count.to_string());
     }
+}
 
-    fn first_status(&self, _: &Object) -> Option<Value> {
-        let fields = [
-            "currentNumberScheduled",
-            "numberMisscheduled",
-            "desiredNumberScheduled",
-            "numberReady",
-        ];
-        Some(fields.iter().map(|field| ((*field).to_owned(), json!(0))).collect())
-    }
-
+impl Validation for DaemonSets {
     fn validate(&self, set: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(set, causes);
     }
@@ -83,18 +94,22 @@ impl Strategy for DaemonSets {
         causes.unchanged(before, after, "/spec/selector");
     }
 
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         check_status(before, after, "readyReplicas", causes);
     }
 
     fn spec_warnings(&self, object: &Object) -> Vec<String> {
         pod::warnings(object, "/spec/template")
     }
+}
 
+impl TableConvertor for DaemonSets {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(DaemonSets: DeleteStrategy, Allocation);
 
 fn check(set: &Object, causes: &mut Causes) {
     let spec = spec(set);
@@ -182,8 +197,8 @@ mod tests {
         let mut value = json!({"spec": {"selector": selector, "template": template}});
         json_patch::merge(&mut value, more);
         let mut set = Object::from_value(value).expect("an object");
-        DaemonSets.prepare_create(&mut set);
-        DaemonSets.default(&mut set);
+        DaemonSets.prepare_for_create(&mut set);
+        DaemonSets.set_defaults(&mut set);
         set
     }
 
@@ -211,11 +226,11 @@ mod tests {
         assert_eq!(before.annotation(GENERATION), Some("1"));
         let mut same = before.clone();
         same.remove("/metadata/annotations");
-        DaemonSets.prepare_update(&before, &mut same);
+        DaemonSets.prepare_for_update(&before, &mut same);
         assert_eq!(same.annotation(GENERATION), Some("1"));
         let mut other = before.clone();
         other.set("/spec/template/spec/containers/0/image", "j");
-        DaemonSets.prepare_update(&before, &mut other);
+        DaemonSets.prepare_for_update(&before, &mut other);
         assert_eq!(other.annotation(GENERATION), Some("2"));
     }
 }

@@ -2,11 +2,14 @@
 
 use serde_json::Value;
 
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 use super::workload::{
     check_status, containers, counts, default_template, endless, int, is_none, name_warning,
     selector, selector_and_template, share, spec,
 };
-use super::{Resource, Strategy, pod};
+use super::{Resource, pod};
 use crate::defaults::{fill, inner, made};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, wide};
@@ -15,7 +18,7 @@ use crate::validate::error::{Causes, Path, text};
 
 pub(super) struct Deployments;
 
-impl Strategy for Deployments {
+impl KindStrategy for Deployments {
     fn resource(&self) -> Resource {
         Resource::new("apps", "Deployment", "deployments")
             .short("deploy")
@@ -24,8 +27,10 @@ impl Strategy for Deployments {
             .with_scale()
             .with_status()
     }
+}
 
-    fn default(&self, deployment: &mut Object) {
+impl Scheme for Deployments {
+    fn set_defaults(&self, deployment: &mut Object) {
         let Some(spec) = inner(deployment.fields_mut(), "spec") else { return };
         fill(spec, "replicas", 1);
         fill(spec, "revisionHistoryLimit", 10);
@@ -39,17 +44,27 @@ impl Strategy for Deployments {
         }
         default_template(spec);
     }
+}
 
+impl CreateStrategy for Deployments {
+    fn warnings_on_create(&self, object: &Object) -> Vec<String> {
+        name_warning(object).into_iter().collect()
+    }
+}
+
+impl UpdateStrategy for Deployments {
     /// A status update cannot change the labels.
-    fn kept_by_status(&self) -> &'static [&'static str] {
+    fn status_reset_fields(&self) -> &'static [&'static str] {
         &["/spec", "/metadata/labels"]
     }
 
     /// Annotations are copied to the ReplicaSets, so the controller has work to do.
-    fn wishes_by_metadata(&self, before: &Object, after: &Object) -> bool {
+    fn metadata_bumps_generation(&self, before: &Object, after: &Object) -> bool {
         before.get("/metadata/annotations") != after.get("/metadata/annotations")
     }
+}
 
+impl Validation for Deployments {
     fn validate(&self, deployment: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(deployment, causes);
     }
@@ -58,22 +73,22 @@ impl Strategy for Deployments {
         causes.unchanged(before, after, "/spec/selector");
     }
 
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         check_status(before, after, "readyReplicas", causes);
-    }
-
-    fn warnings(&self, object: &Object) -> Vec<String> {
-        name_warning(object).into_iter().collect()
     }
 
     fn spec_warnings(&self, object: &Object) -> Vec<String> {
         pod::warnings(object, "/spec/template")
     }
+}
 
+impl TableConvertor for Deployments {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(Deployments: DeleteStrategy, Allocation);
 
 fn check(object: &Object, causes: &mut Causes) {
     let spec = spec(object);
@@ -208,7 +223,7 @@ mod tests {
     #[test]
     fn a_bare_deployment_rolls() {
         let mut object = Object::from_value(json!({"spec": {"replicas": 0}})).expect("an object");
-        Deployments.default(&mut object);
+        Deployments.set_defaults(&mut object);
         let wanted = json!({"spec": {
             "replicas": 0, "revisionHistoryLimit": 10, "progressDeadlineSeconds": 600,
             "strategy": {
@@ -223,7 +238,7 @@ mod tests {
     fn a_deployment_that_recreates_has_no_rolling_update() {
         let value = json!({"spec": {"strategy": {"type": "Recreate"}}});
         let mut object = Object::from_value(value).expect("an object");
-        Deployments.default(&mut object);
+        Deployments.set_defaults(&mut object);
         assert_eq!(object.get("/spec/strategy"), Some(&json!({"type": "Recreate"})));
     }
 

@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use super::Resource;
 use super::endpoints::reachable;
-use super::{Resource, Strategy};
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 use crate::defaults::{each, fill, fill_unset};
 use crate::object::Object;
 use crate::table::{Layout, age, column, joined, name, texts};
@@ -21,12 +24,14 @@ const NAMED_MAX: usize = 3;
 
 pub(super) struct EndpointSlices;
 
-impl Strategy for EndpointSlices {
+impl KindStrategy for EndpointSlices {
     fn resource(&self) -> Resource {
         Resource::new("discovery.k8s.io", "EndpointSlice", "endpointslices").with_generation()
     }
+}
 
-    fn default(&self, slice: &mut Object) {
+impl Scheme for EndpointSlices {
+    fn set_defaults(&self, slice: &mut Object) {
         for port in each(slice.fields_mut(), "ports") {
             fill(port, "name", "");
             fill_unset(port, "protocol", "TCP");
@@ -34,7 +39,25 @@ impl Strategy for EndpointSlices {
         each(slice.fields_mut(), "endpoints")
             .for_each(|one| drop(one.remove("deprecatedTopology")));
     }
+}
 
+impl CreateStrategy for EndpointSlices {
+    fn warnings_on_create(&self, slice: &Object) -> Vec<String> {
+        let has_names = slice.text("/addressType") == Some("FQDN");
+        has_names
+            .then(|| "spec.addressType: FQDN endpoints are deprecated".into())
+            .into_iter()
+            .collect()
+    }
+}
+
+impl UpdateStrategy for EndpointSlices {
+    fn metadata_bumps_generation(&self, before: &Object, after: &Object) -> bool {
+        before.labels().ne(after.labels())
+    }
+}
+
+impl Validation for EndpointSlices {
     fn validate(&self, slice: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(slice, causes);
     }
@@ -42,23 +65,15 @@ impl Strategy for EndpointSlices {
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         causes.immutable(before, after, "/addressType");
     }
+}
 
-    fn wishes_by_metadata(&self, before: &Object, after: &Object) -> bool {
-        before.labels().ne(after.labels())
-    }
-
-    fn warnings(&self, slice: &Object) -> Vec<String> {
-        let has_names = slice.text("/addressType") == Some("FQDN");
-        has_names
-            .then(|| "spec.addressType: FQDN endpoints are deprecated".into())
-            .into_iter()
-            .collect()
-    }
-
+impl TableConvertor for EndpointSlices {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(EndpointSlices: DeleteStrategy, Allocation);
 
 /// Validates an EndpointSlice.
 fn check(object: &Object, causes: &mut Causes) {

@@ -4,7 +4,10 @@ use std::net::IpAddr;
 
 use serde_json::Value;
 
-use super::{Resource, Strategy};
+use super::Resource;
+use super::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 use crate::defaults::{each, fill};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name};
@@ -16,21 +19,27 @@ pub const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
 
 pub(super) struct Endpoints;
 
-impl Strategy for Endpoints {
+impl KindStrategy for Endpoints {
     fn resource(&self) -> Resource {
         Resource::new("", "Endpoints", "endpoints").short("ep").stored_at("services/endpoints")
     }
+}
 
-    fn default(&self, endpoints: &mut Object) {
+impl Scheme for Endpoints {
+    fn set_defaults(&self, endpoints: &mut Object) {
         for subset in each(endpoints.fields_mut(), "subsets") {
             each(subset, "ports").for_each(|port| fill(port, "protocol", "TCP"));
         }
     }
+}
 
-    fn creates_on_update(&self) -> bool {
+impl UpdateStrategy for Endpoints {
+    fn allow_create_on_update(&self) -> bool {
         true
     }
+}
 
+impl Validation for Endpoints {
     fn validate(&self, endpoints: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         for (nth, subset) in endpoints.items("/subsets").iter().enumerate() {
             let path = Path::root("subsets").item(nth);
@@ -61,14 +70,18 @@ impl Strategy for Endpoints {
             .collect()
     }
 
-    fn deprecation(&self) -> Option<&str> {
+    fn deprecation_warning(&self) -> Option<&str> {
         Some("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice")
     }
+}
 
+impl TableConvertor for Endpoints {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(Endpoints: CreateStrategy, DeleteStrategy, Allocation);
 
 fn address(address: &Value, path: &Path, causes: &mut Causes) {
     causes.format(address, "ip", path, reachable);

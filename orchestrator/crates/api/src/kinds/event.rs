@@ -8,7 +8,10 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{EVENT, Kind, Resource, Strategy};
+use super::strategy::{
+    DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
+use super::{EVENT, Kind, Resource};
 use crate::object::Object;
 use crate::table::{Layout, column, name, wide};
 use crate::time;
@@ -29,32 +32,14 @@ const NAMES: [(&str, &str); 7] = [
 /// Core `v1` Events, the storage version.
 pub(super) struct Events;
 
-impl Strategy for Events {
+impl KindStrategy for Events {
     fn resource(&self) -> Resource {
         Resource::new("", "Event", "events").short("ev")
     }
+}
 
-    fn creates_on_update(&self) -> bool {
-        true
-    }
-
-    fn validate(&self, event: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        check(event, causes);
-    }
-
-    fn check_name(&self, name: &str) -> Vec<String> {
-        names::path_segment(name)
-    }
-
-    fn validate_version(&self, _: Option<&Object>, event: &Object, causes: &mut Causes) {
-        check_reporter(event.as_value(), "reportingComponent", causes);
-    }
-
-    fn expires(&self) -> bool {
-        true
-    }
-
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
+impl Scheme for Events {
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
         &[
             ("involvedObject.kind", "/involvedObject/kind"),
             ("involvedObject.namespace", "/involvedObject/namespace"),
@@ -69,33 +54,65 @@ impl Strategy for Events {
             ("type", "/type"),
         ]
     }
+}
 
+impl UpdateStrategy for Events {
+    fn allow_create_on_update(&self) -> bool {
+        true
+    }
+}
+
+impl DeleteStrategy for Events {
+    fn has_ttl(&self) -> bool {
+        true
+    }
+}
+
+impl Validation for Events {
+    fn validate(&self, event: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        check(event, causes);
+    }
+
+    fn validate_name(&self, name: &str) -> Vec<String> {
+        names::path_segment(name)
+    }
+
+    fn validate_version(&self, _: Option<&Object>, event: &Object, causes: &mut Causes) {
+        check_reporter(event.as_value(), "reportingComponent", causes);
+    }
+}
+
+impl TableConvertor for Events {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
 
+impl_defaults!(Events: CreateStrategy, Allocation);
+
 /// `events.k8s.io/v1` Events.
 pub(super) struct EventsV1;
 
-impl Strategy for EventsV1 {
+impl KindStrategy for EventsV1 {
     fn resource(&self) -> Resource {
         Resource::new("events.k8s.io", "Event", "events").short("ev")
     }
+}
 
-    fn stored(&self) -> Option<&Kind> {
+impl Scheme for EventsV1 {
+    fn storage_kind(&self) -> Option<&Kind> {
         Some(&EVENT)
     }
 
-    fn present(&self, event: Object) -> Object {
+    fn convert_from_storage(&self, event: Object) -> Object {
         rename(event, "events.k8s.io/v1", NAMES.into_iter())
     }
 
-    fn to_stored(&self, event: Object) -> Object {
+    fn convert_to_storage(&self, event: Object) -> Object {
         rename(event, "v1", NAMES.into_iter().map(|(stored, own)| (own, stored)))
     }
 
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
         &[
             ("regarding.kind", "/regarding/kind"),
             ("regarding.namespace", "/regarding/namespace"),
@@ -109,7 +126,9 @@ impl Strategy for EventsV1 {
             ("type", "/type"),
         ]
     }
+}
 
+impl Validation for EventsV1 {
     fn validate_version(&self, before: Option<&Object>, after: &Object, causes: &mut Causes) {
         check_reporter(after.as_value(), "reportingController", causes);
         match before {
@@ -126,11 +145,15 @@ impl Strategy for EventsV1 {
             causes.needs(series, &["lastObservedTime"], &Path::root("series"));
         }
     }
+}
 
+impl TableConvertor for EventsV1 {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(EventsV1: CreateStrategy, UpdateStrategy, DeleteStrategy, Allocation);
 
 fn rename(
     mut event: Object,
@@ -290,10 +313,10 @@ mod tests {
             "involvedObject": {"kind": "Pod"}, "count": 2,
         });
         let stored = Object::from_value(event).expect("an object");
-        let shown = EventsV1.present(stored.clone());
+        let shown = EventsV1.convert_from_storage(stored.clone());
         assert_eq!(shown.text("/note"), Some("hello"));
         assert_eq!(shown.api_version(), "events.k8s.io/v1");
-        assert_eq!(EventsV1.to_stored(shown), stored);
+        assert_eq!(EventsV1.convert_to_storage(shown), stored);
     }
 
     #[test]

@@ -2,7 +2,11 @@
 
 use serde_json::Value;
 
-use super::{Resource, Strategy};
+use super::Resource;
+use super::strategy::{
+    KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy, Validation,
+    impl_defaults,
+};
 use crate::defaults::{fill, fill_zero, inner, made};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, or_none};
@@ -23,17 +27,27 @@ fn resource(kind: &'static str, plural: &'static str) -> Resource {
 
 pub(super) struct FlowSchemas;
 
-impl Strategy for FlowSchemas {
+impl KindStrategy for FlowSchemas {
     fn resource(&self) -> Resource {
         resource("FlowSchema", "flowschemas")
     }
+}
 
-    fn inactive(&self) -> Option<&'static str> {
-        Some(INACTIVE)
-    }
-
-    fn default(&self, schema: &mut Object) {
+impl Scheme for FlowSchemas {
+    fn set_defaults(&self, schema: &mut Object) {
         fill_zero(made(schema.fields_mut(), "spec"), "matchingPrecedence", 1000);
+    }
+}
+
+impl UpdateStrategy for FlowSchemas {
+    fn status_reset_fields(&self) -> &'static [&'static str] {
+        SPEC_AND_METADATA
+    }
+}
+
+impl Validation for FlowSchemas {
+    fn inactive_reason(&self) -> Option<&'static str> {
+        Some(INACTIVE)
     }
 
     fn validate(&self, schema: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
@@ -59,18 +73,18 @@ impl Strategy for FlowSchemas {
         items(spec, "rules", &path).for_each(|(path, one)| rule(one, &path, causes));
     }
 
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         condition::check_types(after, causes);
     }
+}
 
-    fn kept_by_status(&self) -> &'static [&'static str] {
-        super::strategy::SPEC_AND_METADATA
-    }
-
+impl TableConvertor for FlowSchemas {
     fn layout(&self) -> Layout {
         SCHEMAS
     }
 }
+
+impl_defaults!(FlowSchemas: CreateStrategy, DeleteStrategy, Allocation);
 
 fn number<'a>(
     owner: &Value,
@@ -214,16 +228,14 @@ const SCHEMAS: Layout = Layout {
 
 pub(super) struct PriorityLevels;
 
-impl Strategy for PriorityLevels {
+impl KindStrategy for PriorityLevels {
     fn resource(&self) -> Resource {
         resource("PriorityLevelConfiguration", "prioritylevelconfigurations")
     }
+}
 
-    fn inactive(&self) -> Option<&'static str> {
-        Some(INACTIVE)
-    }
-
-    fn default(&self, level: &mut Object) {
+impl Scheme for PriorityLevels {
+    fn set_defaults(&self, level: &mut Object) {
         for (field, shares) in [(EXEMPT, 0), ("limited", 30)] {
             let Some(own) = inner(made(level.fields_mut(), "spec"), field) else { continue };
             fill(own, "nominalConcurrencyShares", shares);
@@ -235,6 +247,18 @@ impl Strategy for PriorityLevels {
                 fill_zero(queuing, "queueLengthLimit", 50);
             }
         }
+    }
+}
+
+impl UpdateStrategy for PriorityLevels {
+    fn status_reset_fields(&self) -> &'static [&'static str] {
+        SPEC_AND_METADATA
+    }
+}
+
+impl Validation for PriorityLevels {
+    fn inactive_reason(&self) -> Option<&'static str> {
+        Some(INACTIVE)
     }
 
     fn validate(&self, level: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
@@ -272,18 +296,18 @@ impl Strategy for PriorityLevels {
         }
     }
 
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         condition::check_types(after, causes);
     }
+}
 
-    fn kept_by_status(&self) -> &'static [&'static str] {
-        super::strategy::SPEC_AND_METADATA
-    }
-
+impl TableConvertor for PriorityLevels {
     fn layout(&self) -> Layout {
         LEVELS
     }
 }
+
+impl_defaults!(PriorityLevels: CreateStrategy, DeleteStrategy, Allocation);
 
 fn response(response: &Value, path: &Path, causes: &mut Causes) {
     causes.one_of(&path.child("type"), text(response, "type"), &["Queue", "Reject"]);

@@ -2,8 +2,9 @@
 
 use serde_json::Value;
 
+use super::Resource;
 use super::ingress::{self, is_default};
-use super::{Resource, Strategy};
+use super::strategy::{KindStrategy, Scheme, TableConvertor, Validation, impl_defaults};
 use crate::defaults::inner;
 use crate::object::Object;
 use crate::table::{Layout, age, column, or_none};
@@ -14,21 +15,25 @@ const CONTROLLER_BYTES_MAX: usize = 250;
 
 pub(super) struct IngressClasses;
 
-impl Strategy for IngressClasses {
+impl KindStrategy for IngressClasses {
     fn resource(&self) -> Resource {
         Resource::new("networking.k8s.io", "IngressClass", "ingressclasses")
             .cluster_wide()
             .with_generation()
     }
+}
 
+impl Scheme for IngressClasses {
     /// Only an absent scope has a default: an empty one is refused.
-    fn default(&self, class: &mut Object) {
+    fn set_defaults(&self, class: &mut Object) {
         let spec = inner(class.fields_mut(), "spec");
         if let Some(parameters) = spec.and_then(|spec| inner(spec, "parameters")) {
             parameters.entry("scope").or_insert_with(|| "Cluster".into());
         }
     }
+}
 
+impl Validation for IngressClasses {
     fn validate(&self, class: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(class, causes);
     }
@@ -36,11 +41,15 @@ impl Strategy for IngressClasses {
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         causes.unchanged(before, after, "/spec/controller");
     }
+}
 
+impl TableConvertor for IngressClasses {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(IngressClasses: CreateStrategy, UpdateStrategy, DeleteStrategy, Allocation);
 
 fn check(class: &Object, causes: &mut Causes) {
     let path = Path::root("spec");
@@ -234,7 +243,7 @@ mod tests {
         ];
         for (spec, wanted) in cases {
             let mut class = Object::from_value(json!({"spec": spec})).expect("an object");
-            IngressClasses.default(&mut class);
+            IngressClasses.set_defaults(&mut class);
             assert_eq!(class.get("/spec"), Some(&wanted));
         }
     }

@@ -4,38 +4,78 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::strategy::Strategy;
+use super::strategy::{
+    Allocation, CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor,
+    UpdateStrategy, Validation,
+};
 
 /// One kind of object. A cheap handle, so that a kind can be removed while it is still in use.
 #[derive(Clone)]
-pub struct Kind(Arc<Known>);
+pub struct Kind(Arc<Inner>);
 
-struct Known {
+struct Inner {
     resource: Resource,
-    strategy: Box<dyn Strategy>,
+    strategy: Box<dyn KindStrategy>,
 }
 
 impl Kind {
     /// Creates a kind from its strategy.
-    pub fn new(strategy: impl Strategy) -> Self {
+    pub fn new(strategy: impl KindStrategy) -> Self {
         let resource = strategy.resource();
-        Self(Arc::new(Known { resource, strategy: Box::new(strategy) }))
+        Self(Arc::new(Inner { resource, strategy: Box::new(strategy) }))
     }
 
-    /// What is particular about its objects.
-    pub fn strategy(&self) -> &dyn Strategy {
+    /// The kind's defaulting, conversion and schema.
+    pub fn scheme(&self) -> &dyn Scheme {
         &*self.0.strategy
+    }
+
+    /// The kind's behaviour on create.
+    pub fn create_strategy(&self) -> &dyn CreateStrategy {
+        &*self.0.strategy
+    }
+
+    /// The kind's behaviour on update.
+    pub fn update_strategy(&self) -> &dyn UpdateStrategy {
+        &*self.0.strategy
+    }
+
+    /// The kind's behaviour on delete.
+    pub fn delete_strategy(&self) -> &dyn DeleteStrategy {
+        &*self.0.strategy
+    }
+
+    /// The kind's validation rules.
+    pub fn validation(&self) -> &dyn Validation {
+        &*self.0.strategy
+    }
+
+    /// The kind's cluster IPs and node ports.
+    pub fn allocation(&self) -> &dyn Allocation {
+        &*self.0.strategy
+    }
+
+    /// The kind's table columns.
+    pub fn table_convertor(&self) -> &dyn TableConvertor {
+        &*self.0.strategy
+    }
+
+    /// All concerns as one trait, under the old method names.
+    #[deprecated(note = "use the accessor of the concern, such as `validation`")]
+    #[expect(deprecated, reason = "it returns the deprecated trait")]
+    pub fn strategy(&self) -> &dyn super::Strategy {
+        &self.0.strategy
     }
 
     /// The kind's storage version: itself, unless it is served by conversion from another.
     pub fn stored(&self) -> &Self {
-        self.strategy().stored().unwrap_or(self)
+        self.scheme().storage_kind().unwrap_or(self)
     }
 
     /// The version whose rules apply to its objects: the storage version of a built-in kind, while
     /// each version of a custom resource has its own schema.
     pub fn hub(&self) -> &Self {
-        if self.strategy().custom().is_some() { self } else { self.stored() }
+        if self.scheme().custom_resource().is_some() { self } else { self.stored() }
     }
 
     /// Whether both are the same handle. The kinds of an updated CRD are equal to the old ones, but
@@ -56,7 +96,7 @@ impl Kind {
         ];
         let is_lenient =
             lenient.contains(&self.group.trim_end_matches(".k8s.io")) || self.kind == "Event";
-        !is_lenient && self.strategy().custom().is_none()
+        !is_lenient && self.scheme().custom_resource().is_none()
     }
 
     fn identity(&self) -> (&str, &str, &str) {

@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-use super::{Resource, Strategy};
+use super::Resource;
+use super::strategy::{KindStrategy, TableConvertor, UpdateStrategy, Validation, impl_defaults};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name};
 use crate::validate::Limits;
@@ -10,19 +11,23 @@ use crate::validate::error::{Causes, Path};
 
 pub(super) struct Leases;
 
-impl Strategy for Leases {
+impl KindStrategy for Leases {
     fn resource(&self) -> Resource {
         Resource::new("coordination.k8s.io", "Lease", "leases")
     }
+}
 
-    fn creates_on_update(&self) -> bool {
+impl UpdateStrategy for Leases {
+    fn allow_create_on_update(&self) -> bool {
         true
     }
 
-    fn updates_unconditionally(&self) -> bool {
+    fn allow_unconditional_update(&self) -> bool {
         false
     }
+}
 
+impl Validation for Leases {
     fn validate(&self, lease: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let Some(spec) = lease.get("/spec") else { return };
         let path = Path::root("spec");
@@ -33,11 +38,15 @@ impl Strategy for Leases {
         }
         causes.not_negative(&path.child("leaseTransitions"), spec.get("leaseTransitions"));
     }
+}
 
+impl TableConvertor for Leases {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(Leases: Scheme, CreateStrategy, DeleteStrategy, Allocation);
 
 const LAYOUT: Layout = Layout {
     columns: &[column("Name"), column("Holder"), column("Age")],

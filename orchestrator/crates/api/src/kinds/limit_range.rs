@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{Resource, Strategy, pod, resource_quota};
+use super::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
+use super::{Resource, pod, resource_quota};
 use crate::defaults::{Fields, each, inner, made};
 use crate::object::Object;
 use crate::quantity::Quantity;
@@ -16,13 +19,15 @@ const AMOUNTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimit
 
 pub(super) struct LimitRanges;
 
-impl Strategy for LimitRanges {
+impl KindStrategy for LimitRanges {
     fn resource(&self) -> Resource {
         Resource::new("", "LimitRange", "limitranges").short("limits")
     }
+}
 
+impl Scheme for LimitRanges {
     /// The default limit defaults to the maximum, and the default request to the default limit.
-    fn default(&self, range: &mut Object) {
+    fn set_defaults(&self, range: &mut Object) {
         let Some(spec) = inner(range.fields_mut(), "spec") else { return };
         for limit in each(spec, "limits") {
             AMOUNTS.iter().for_each(|amounts| pod::round(limit, amounts));
@@ -35,19 +40,27 @@ impl Strategy for LimitRanges {
             }
         }
     }
+}
 
+impl UpdateStrategy for LimitRanges {
+    fn allow_create_on_update(&self) -> bool {
+        true
+    }
+}
+
+impl Validation for LimitRanges {
     fn validate(&self, range: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(range, causes);
     }
+}
 
-    fn creates_on_update(&self) -> bool {
-        true
-    }
-
+impl TableConvertor for LimitRanges {
     fn layout(&self) -> Layout {
         CREATED
     }
 }
+
+impl_defaults!(LimitRanges: CreateStrategy, DeleteStrategy, Allocation);
 
 fn complete(limit: &mut Fields, field: &str, from: &str) {
     let Some(Value::Object(from)) = limit.get(from).cloned() else { return };
@@ -193,7 +206,7 @@ mod tests {
         let limit = json!({"type": "Container", "max": {"cpu": "2"}, "min": {"memory": "1Mi"}});
         let mut range =
             Object::from_value(json!({"spec": {"limits": [limit]}})).expect("an object");
-        LimitRanges.default(&mut range);
+        LimitRanges.set_defaults(&mut range);
         assert_eq!(range.get("/spec/limits/0/default"), Some(&json!({"cpu": "2"})));
         let requests = json!({"cpu": "2", "memory": "1Mi"});
         assert_eq!(range.get("/spec/limits/0/defaultRequest"), Some(&requests));

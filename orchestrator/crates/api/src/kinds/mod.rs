@@ -54,7 +54,7 @@ mod stateful_set;
 pub mod storage;
 mod storage_class;
 mod storage_version_migration;
-mod strategy;
+pub mod strategy;
 pub mod usage;
 mod volume_source;
 mod webhook;
@@ -67,8 +67,10 @@ pub use self::kind::{Kind, Resource, Subresource, group_version, maturity, quali
 pub use self::pod::of_template as pod_of_template;
 pub use self::scale::SCALE;
 pub use self::set::Kinds;
-pub use self::strategy::{ClassChoice, Strategy};
+pub use self::strategy::ClassChoice;
 pub use self::webhook::GROUP as ADMISSION_GROUP;
+#[expect(deprecated, reason = "a released path")]
+pub use crate::deprecated::Strategy;
 
 /// Declares a static for each built-in kind.
 macro_rules! built_in {
@@ -190,7 +192,7 @@ mod tests {
         let named: std::collections::BTreeSet<&str> =
             row.split(|letter: char| !letter.is_alphanumeric()).collect();
         for kind in built_in() {
-            let inactive = kind.stored().strategy().inactive().is_some();
+            let inactive = kind.stored().validation().inactive_reason().is_some();
             assert_eq!(named.contains(kind.kind.as_str()), inactive, "{}", kind.kind);
         }
     }

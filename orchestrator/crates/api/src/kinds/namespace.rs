@@ -2,7 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::{Resource, Strategy};
+use super::Resource;
+use super::strategy::{
+    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy,
+    Validation, impl_defaults,
+};
 use crate::defaults::{fill, made};
 use crate::object::Object;
 use crate::pod_security::Policy;
@@ -17,7 +21,7 @@ const FINALIZER: &str = "kubernetes";
 
 pub(super) struct Namespaces;
 
-impl Strategy for Namespaces {
+impl KindStrategy for Namespaces {
     fn resource(&self) -> Resource {
         Resource::new("", "Namespace", "namespaces")
             .short("ns")
@@ -27,8 +31,10 @@ impl Strategy for Namespaces {
             .with_status()
             .part("finalize", "Namespace", &["update"])
     }
+}
 
-    fn default(&self, namespace: &mut Object) {
+impl Scheme for Namespaces {
+    fn set_defaults(&self, namespace: &mut Object) {
         fill(made(namespace.fields_mut(), "status"), "phase", "Active");
         let name = namespace.name().to_owned();
         if !name.is_empty() {
@@ -36,42 +42,50 @@ impl Strategy for Namespaces {
         }
     }
 
-    fn first_status(&self, _: &Object) -> Option<Value> {
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
+        &[("status.phase", "/status/phase")]
+    }
+}
+
+impl CreateStrategy for Namespaces {
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         Some(json!({"phase": "Active"}))
     }
 
-    fn prepare_create(&self, namespace: &mut Object) {
+    fn prepare_for_create(&self, namespace: &mut Object) {
         let mut all = namespace.items("/spec/finalizers").to_vec();
         if !all.iter().any(|one| one == FINALIZER) {
             all.push(FINALIZER.into());
             namespace.set("/spec/finalizers", all);
         }
     }
+}
 
+impl UpdateStrategy for Namespaces {
     /// `spec.finalizers` changes only through the `finalize` subresource.
-    fn prepare_update(&self, before: &Object, after: &mut Object) {
+    fn prepare_for_update(&self, before: &Object, after: &mut Object) {
         after.copy(before, "/spec");
     }
+}
 
-    fn check_name(&self, name: &str) -> Vec<String> {
-        names::dns_label(name)
-    }
-
-    fn undeletable(&self, namespace: &Object) -> Option<&'static str> {
+impl DeleteStrategy for Namespaces {
+    fn deletion_forbidden(&self, namespace: &Object) -> Option<&'static str> {
         IMMORTAL.contains(&namespace.name()).then_some("this namespace may not be deleted")
     }
 
-    fn is_held(&self, namespace: &Object) -> bool {
+    fn is_removal_blocked(&self, namespace: &Object) -> bool {
         !namespace.items("/spec/finalizers").is_empty()
     }
 
-    fn mark_deleted(&self, namespace: &mut Object) {
+    fn mark_terminating(&self, namespace: &mut Object) {
         namespace.set("/status/phase", "Terminating");
         namespace.remove("/metadata/deletionGracePeriodSeconds");
     }
+}
 
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
-        &[("status.phase", "/status/phase")]
+impl Validation for Namespaces {
+    fn validate_name(&self, name: &str) -> Vec<String> {
+        names::dns_label(name)
     }
 
     fn validate(&self, namespace: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
@@ -81,7 +95,7 @@ impl Strategy for Namespaces {
         }
     }
 
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         let (phase, when) =
             if after.is_deleting() { ("Terminating", "not empty") } else { ("Active", "empty") };
         if after.text("/status/phase") != Some(phase) {
@@ -89,11 +103,15 @@ impl Strategy for Namespaces {
             causes.invalid(&Path::root("status.Phase"), after.text("/status/phase"), &why);
         }
     }
+}
 
+impl TableConvertor for Namespaces {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(Namespaces: Allocation);
 
 const LAYOUT: Layout = Layout {
     columns: &[column("Name"), column("Status"), column("Age")],
@@ -110,7 +128,7 @@ mod tests {
     #[test]
     fn namespaces_name_themselves() {
         let mut object = Object::new(&kinds::NAMESPACE, &Key::cluster("a"));
-        Namespaces.default(&mut object);
+        Namespaces.set_defaults(&mut object);
         assert_eq!(object.label("kubernetes.io/metadata.name"), Some("a"));
     }
 }

@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-use super::{Resource, Strategy};
+use super::Resource;
+use super::strategy::{KindStrategy, Scheme, TableConvertor, Validation, impl_defaults};
 use crate::LabelSelector;
 use crate::defaults::{each, fill_unset, made};
 use crate::object::Object;
@@ -15,14 +16,16 @@ const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
 
 pub(super) struct NetworkPolicies;
 
-impl Strategy for NetworkPolicies {
+impl KindStrategy for NetworkPolicies {
     fn resource(&self) -> Resource {
         Resource::new("networking.k8s.io", "NetworkPolicy", "networkpolicies")
             .short("netpol")
             .with_generation()
     }
+}
 
-    fn default(&self, policy: &mut Object) {
+impl Scheme for NetworkPolicies {
+    fn set_defaults(&self, policy: &mut Object) {
         let spec = made(policy.fields_mut(), "spec");
         made(spec, "podSelector");
         for (rules, _) in DIRECTIONS {
@@ -37,7 +40,9 @@ impl Strategy for NetworkPolicies {
             spec.insert("policyTypes".into(), said.into());
         }
     }
+}
 
+impl Validation for NetworkPolicies {
     fn validate(&self, policy: &Object, before: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(policy, before, causes);
     }
@@ -46,11 +51,15 @@ impl Strategy for NetworkPolicies {
         let all = blocks(policy).flat_map(|(path, block)| ranges(&path, block));
         all.flat_map(|(path, range)| ip::range_warnings(path.as_str(), range)).collect()
     }
+}
 
+impl TableConvertor for NetworkPolicies {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(NetworkPolicies: CreateStrategy, UpdateStrategy, DeleteStrategy, Allocation);
 
 /// The `ipBlock` peers of a policy.
 fn blocks(policy: &Object) -> impl Iterator<Item = (Path, &Value)> {
@@ -197,12 +206,12 @@ mod tests {
         ];
         for (spec, wanted) in cases {
             let mut policy = Object::from_value(json!({"spec": spec})).expect("an object");
-            NetworkPolicies.default(&mut policy);
+            NetworkPolicies.set_defaults(&mut policy);
             assert_eq!(policy.get("/spec/policyTypes"), Some(&wanted), "{spec}");
         }
         let rule = json!({"spec": {"ingress": [{"ports": [{"port": 80}]}]}});
         let mut policy = Object::from_value(rule).expect("an object");
-        NetworkPolicies.default(&mut policy);
+        NetworkPolicies.set_defaults(&mut policy);
         assert_eq!(policy.text("/spec/ingress/0/ports/0/protocol"), Some("TCP"));
     }
 

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::{Resource, Strategy};
+use super::Resource;
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 use super::{pod, resource_quota};
 use crate::defaults::made;
 use crate::object::Object;
@@ -14,7 +17,7 @@ use crate::validate::{Limits, ip, names};
 
 pub(super) struct Nodes;
 
-impl Strategy for Nodes {
+impl KindStrategy for Nodes {
     fn resource(&self) -> Resource {
         Resource::new("", "Node", "nodes")
             .short("no")
@@ -23,8 +26,10 @@ impl Strategy for Nodes {
             .with_status()
             .with_proxy("NodeProxyOptions")
     }
+}
 
-    fn default(&self, node: &mut Object) {
+impl Scheme for Nodes {
+    fn set_defaults(&self, node: &mut Object) {
         let spec = made(node.fields_mut(), "spec");
         spec.remove("configSource");
         // Where the two disagree the older field wins, which is all that older clients know.
@@ -45,11 +50,19 @@ impl Strategy for Nodes {
         }
     }
 
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
+        &[("spec.unschedulable", "/spec/unschedulable")]
+    }
+}
+
+impl CreateStrategy for Nodes {
     /// A kubelet registers its node with a status, which is kept.
-    fn first_status(&self, _: &Object) -> Option<Value> {
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         None
     }
+}
 
+impl Validation for Nodes {
     fn validate(&self, node: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(node, causes);
         check_status(node, causes);
@@ -76,7 +89,7 @@ impl Strategy for Nodes {
         }
     }
 
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         check_status(after, causes);
         causes.unique(&after.as_value()["status"], "addresses", &Path::root("status"), &[]);
     }
@@ -87,15 +100,15 @@ impl Strategy for Nodes {
         let ranges = ranges.flat_map(|(path, range)| ip::range_warnings(path.as_str(), range));
         node.get("/spec/externalID").map(|_| unused.into()).into_iter().chain(ranges).collect()
     }
+}
 
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
-        &[("spec.unschedulable", "/spec/unschedulable")]
-    }
-
+impl TableConvertor for Nodes {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(Nodes: UpdateStrategy, DeleteStrategy, Allocation);
 
 fn check(node: &Object, causes: &mut Causes) {
     let (spec, path, mut seen) = (&node.as_value()["spec"], Path::root("spec"), BTreeSet::new());

@@ -8,8 +8,11 @@ use super::storage::{
     self, CLASS_ANNOTATION, access_modes, class_name, or_unset, phase, positive, short_modes,
     volume_mode,
 };
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 use super::volume_source::{self, Owner};
-use super::{Resource, Strategy, pod};
+use super::{Resource, pod};
 use crate::defaults::{fill, fill_unset, made};
 use crate::object::Object;
 use crate::quantity;
@@ -47,7 +50,7 @@ const RECLAIM_POLICIES: [&str; 3] = ["Delete", "Recycle", "Retain"];
 
 pub(super) struct PersistentVolumes;
 
-impl Strategy for PersistentVolumes {
+impl KindStrategy for PersistentVolumes {
     fn resource(&self) -> Resource {
         Resource::new("", "PersistentVolume", "persistentvolumes")
             .short("pv")
@@ -55,8 +58,10 @@ impl Strategy for PersistentVolumes {
             .returned_when_deleted()
             .with_status()
     }
+}
 
-    fn default(&self, volume: &mut Object) {
+impl Scheme for PersistentVolumes {
+    fn set_defaults(&self, volume: &mut Object) {
         fill(made(volume.fields_mut(), "status"), "phase", "Pending");
         let spec = made(volume.fields_mut(), "spec");
         fill(spec, "persistentVolumeReclaimPolicy", "Retain");
@@ -64,16 +69,34 @@ impl Strategy for PersistentVolumes {
         volume_source::default(spec);
         pod::round(spec, "capacity");
     }
+}
 
-    fn first_status(&self, volume: &Object) -> Option<Value> {
+impl CreateStrategy for PersistentVolumes {
+    fn initial_status(&self, volume: &Object) -> Option<Value> {
         let since = volume.get("/metadata/creationTimestamp");
         Some(json!({"phase": "Pending", "lastPhaseTransitionTime": since}))
     }
 
-    fn prepare_create(&self, volume: &mut Object) {
+    fn prepare_for_create(&self, volume: &mut Object) {
         volume.add_finalizer(storage::VOLUME_PROTECTION);
     }
+}
 
+impl UpdateStrategy for PersistentVolumes {
+    fn prepare_for_status_update(&self, before: &Object, after: &mut Object, now: Timestamp) {
+        const SINCE: &str = "/status/lastPhaseTransitionTime";
+        if after.get(SINCE).is_none() {
+            after.copy(before, SINCE);
+        }
+        if before.get("/status/phase") != after.get("/status/phase")
+            && before.get(SINCE) == after.get(SINCE)
+        {
+            after.set(SINCE, time::seconds(now));
+        }
+    }
+}
+
+impl Validation for PersistentVolumes {
     fn validate(&self, volume: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(volume, causes);
     }
@@ -112,23 +135,15 @@ impl Strategy for PersistentVolumes {
         }
         warnings
     }
+}
 
-    fn prepare_status(&self, before: &Object, after: &mut Object, now: Timestamp) {
-        const SINCE: &str = "/status/lastPhaseTransitionTime";
-        if after.get(SINCE).is_none() {
-            after.copy(before, SINCE);
-        }
-        if before.get("/status/phase") != after.get("/status/phase")
-            && before.get(SINCE) == after.get(SINCE)
-        {
-            after.set(SINCE, time::seconds(now));
-        }
-    }
-
+impl TableConvertor for PersistentVolumes {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(PersistentVolumes: DeleteStrategy, Allocation);
 
 fn check(volume: &Object, causes: &mut Causes) {
     let (path, none) = (Path::root("spec"), Value::Null);
@@ -307,7 +322,7 @@ mod tests {
         let fields = spec.as_object_mut().expect("an object");
         fields.extend(change.as_object().expect("an object").clone());
         let mut volume = Object::from_value(json!({"spec": spec})).expect("an object");
-        PersistentVolumes.default(&mut volume);
+        PersistentVolumes.set_defaults(&mut volume);
         volume
     }
 

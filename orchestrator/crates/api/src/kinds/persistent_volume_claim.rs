@@ -7,7 +7,10 @@ use super::storage::{
     self, CLASS_ANNOTATION, access_modes, class_name, or_unset, phase, positive, short_modes,
     volume_mode,
 };
-use super::{ClassChoice, Resource, STORAGE_CLASS, Strategy, storage_class};
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
+use super::{ClassChoice, Resource, STORAGE_CLASS, storage_class};
 use crate::defaults::{Fields, fill, fill_unset, inner, made};
 use crate::object::Object;
 use crate::quantity::{self, Quantity};
@@ -19,15 +22,17 @@ const SIZE: &str = "/spec/resources/requests/storage";
 
 pub(super) struct PersistentVolumeClaims;
 
-impl Strategy for PersistentVolumeClaims {
+impl KindStrategy for PersistentVolumeClaims {
     fn resource(&self) -> Resource {
         Resource::new("", "PersistentVolumeClaim", "persistentvolumeclaims")
             .short("pvc")
             .returned_when_deleted()
             .with_status()
     }
+}
 
-    fn default(&self, claim: &mut Object) {
+impl Scheme for PersistentVolumeClaims {
+    fn set_defaults(&self, claim: &mut Object) {
         let fields = claim.fields_mut();
         fill(made(fields, "status"), "phase", "Pending");
         for amounts in ["capacity", "allocatedResources"] {
@@ -35,27 +40,33 @@ impl Strategy for PersistentVolumeClaims {
         }
         default_spec(fields);
     }
+}
 
-    fn first_status(&self, _: &Object) -> Option<Value> {
+impl CreateStrategy for PersistentVolumeClaims {
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         Some(json!({"phase": "Pending"}))
     }
 
-    fn class(&self, claim: &Object) -> Option<ClassChoice> {
+    fn default_class(&self, claim: &Object) -> Option<ClassChoice> {
         let named = claim.get("/spec/storageClassName").is_some();
         let named = named || claim.annotation(CLASS_ANNOTATION).is_some();
         let (field, is_default) = ("/spec/storageClassName", storage_class::is_default);
         (!named).then_some(ClassChoice { of: &STORAGE_CLASS, field, is_default })
     }
 
-    fn prepare_create(&self, claim: &mut Object) {
+    fn prepare_for_create(&self, claim: &mut Object) {
         claim.fields_mut().get_mut("spec").and_then(Value::as_object_mut).map(one_source);
         claim.add_finalizer(storage::CLAIM_PROTECTION);
     }
+}
 
-    fn prepare_update(&self, _: &Object, after: &mut Object) {
+impl UpdateStrategy for PersistentVolumeClaims {
+    fn prepare_for_update(&self, _: &Object, after: &mut Object) {
         after.fields_mut().get_mut("spec").and_then(Value::as_object_mut).map(one_source);
     }
+}
 
+impl Validation for PersistentVolumeClaims {
     fn validate(&self, claim: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let none = Value::Null;
         check_spec(claim.get("/spec").unwrap_or(&none), &Path::root("spec"), causes);
@@ -77,14 +88,18 @@ impl Strategy for PersistentVolumeClaims {
         warnings
     }
 
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         check_status(&after.as_value()["status"], &Path::root("status"), causes);
     }
+}
 
+impl TableConvertor for PersistentVolumeClaims {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(PersistentVolumeClaims: DeleteStrategy, Allocation);
 
 /// Sets the defaults of a claim's spec, in a claim or in a template.
 pub(super) fn default_spec(owner: &mut Fields) {
@@ -376,12 +391,12 @@ mod tests {
             json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"});
         for field in ["dataSource", "dataSourceRef"] {
             let mut claim = claim(json!({field: snapshot}));
-            PersistentVolumeClaims.prepare_create(&mut claim);
+            PersistentVolumeClaims.prepare_for_create(&mut claim);
             assert_eq!(claim.get("/spec/dataSource"), Some(&snapshot));
             assert_eq!(claim.get("/spec/dataSourceRef"), Some(&snapshot));
         }
         let mut unknown = claim(json!({"dataSource": {"kind": "Tape", "name": "t"}}));
-        PersistentVolumeClaims.prepare_create(&mut unknown);
+        PersistentVolumeClaims.prepare_for_create(&mut unknown);
         assert_eq!(unknown.get("/spec/dataSource"), None);
     }
 

@@ -2,8 +2,11 @@
 
 use serde_json::Value;
 
+use super::Resource;
+use super::strategy::{
+    CreateStrategy, KindStrategy, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 use super::workload::{int, share};
-use super::{Resource, Strategy};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, number};
 use crate::validate::error::{Causes, Path};
@@ -11,29 +14,35 @@ use crate::validate::{Limits, condition, meta, names};
 
 pub(super) struct PodDisruptionBudgets;
 
-impl Strategy for PodDisruptionBudgets {
+impl KindStrategy for PodDisruptionBudgets {
     fn resource(&self) -> Resource {
         Resource::new("policy", "PodDisruptionBudget", "poddisruptionbudgets")
             .short("pdb")
             .with_generation()
             .with_status()
     }
+}
 
+impl CreateStrategy for PodDisruptionBudgets {
     /// The counters start at zero instead of absent.
-    fn first_status(&self, _: &Object) -> Option<Value> {
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         Some(COUNTS.iter().map(|field| ((*field).to_owned(), Value::from(0))).collect())
     }
+}
 
+impl UpdateStrategy for PodDisruptionBudgets {
     /// Two writers that do not know of each other could allow the same disruption twice.
-    fn updates_unconditionally(&self) -> bool {
+    fn allow_unconditional_update(&self) -> bool {
         false
     }
+}
 
+impl Validation for PodDisruptionBudgets {
     fn validate(&self, budget: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(budget, causes);
     }
 
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         let Some(status) = after.get("/status") else { return };
         let path = Path::root("status");
         condition::check_all(status, &path, causes);
@@ -42,14 +51,18 @@ impl Strategy for PodDisruptionBudgets {
         }
     }
 
-    fn check_name(&self, name: &str) -> Vec<String> {
+    fn validate_name(&self, name: &str) -> Vec<String> {
         names::path_segment(name)
     }
+}
 
+impl TableConvertor for PodDisruptionBudgets {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(PodDisruptionBudgets: Scheme, DeleteStrategy, Allocation);
 
 const COUNTS: [&str; 4] =
     ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"];

@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-use super::{Resource, Strategy, pod};
+use super::strategy::{KindStrategy, Scheme, TableConvertor, Validation, impl_defaults};
+use super::{Resource, pod};
 use crate::LabelSelector;
 use crate::defaults::inner;
 use crate::object::Object;
@@ -12,18 +13,22 @@ use crate::validate::error::{Causes, Path, text};
 
 pub(super) struct PodTemplates;
 
-impl Strategy for PodTemplates {
+impl KindStrategy for PodTemplates {
     fn resource(&self) -> Resource {
         Resource::new("", "PodTemplate", "podtemplates").with_generation().returned_when_deleted()
     }
+}
 
-    fn default(&self, template: &mut Object) {
+impl Scheme for PodTemplates {
+    fn set_defaults(&self, template: &mut Object) {
         let template = inner(template.fields_mut(), "template");
         if let Some(spec) = template.and_then(|template| inner(template, "spec")) {
             pod::apply_spec(spec);
         }
     }
+}
 
+impl Validation for PodTemplates {
     fn validate(&self, template: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let none = Value::Null;
         pod::check_template(
@@ -36,11 +41,15 @@ impl Strategy for PodTemplates {
     fn spec_warnings(&self, object: &Object) -> Vec<String> {
         pod::warnings(object, "/template")
     }
+}
 
+impl TableConvertor for PodTemplates {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(PodTemplates: CreateStrategy, UpdateStrategy, DeleteStrategy, Allocation);
 
 const LAYOUT: Layout = Layout {
     columns: &[column("Name"), column("Containers"), column("Images"), column("Pod Labels")],

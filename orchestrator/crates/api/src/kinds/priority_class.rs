@@ -2,7 +2,10 @@
 
 use serde_json::Value;
 
-use super::{Resource, Strategy};
+use super::Resource;
+use super::strategy::{
+    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 use crate::defaults::{fill, fill_unset};
 use crate::object::Object;
 use crate::table::{Layout, age, column, flag, name, number};
@@ -31,19 +34,36 @@ pub const SYSTEM: [(&str, i64, &str); 2] = [
 
 pub(super) struct PriorityClasses;
 
-impl Strategy for PriorityClasses {
+impl KindStrategy for PriorityClasses {
     fn resource(&self) -> Resource {
         Resource::new("scheduling.k8s.io", "PriorityClass", "priorityclasses")
             .short("pc")
             .cluster_wide()
     }
+}
 
-    fn default(&self, class: &mut Object) {
+impl Scheme for PriorityClasses {
+    fn set_defaults(&self, class: &mut Object) {
         let fields = class.fields_mut();
         fill(fields, "value", 0);
         fill_unset(fields, "preemptionPolicy", "PreemptLowerPriority");
     }
+}
 
+impl CreateStrategy for PriorityClasses {
+    fn prepare_for_create(&self, class: &mut Object) {
+        class.set("/metadata/generation", 1);
+    }
+}
+
+impl DeleteStrategy for PriorityClasses {
+    fn deletion_forbidden(&self, class: &Object) -> Option<&'static str> {
+        let is_system = SYSTEM.iter().any(|(name, ..)| *name == class.name());
+        is_system.then_some("this is a system priority class and cannot be deleted")
+    }
+}
+
+impl Validation for PriorityClasses {
     fn validate(&self, class: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(class, causes);
     }
@@ -54,20 +74,15 @@ impl Strategy for PriorityClasses {
         }
         causes.unchanged(before, after, "/preemptionPolicy");
     }
+}
 
-    fn undeletable(&self, class: &Object) -> Option<&'static str> {
-        let is_system = SYSTEM.iter().any(|(name, ..)| *name == class.name());
-        is_system.then_some("this is a system priority class and cannot be deleted")
-    }
-
-    fn prepare_create(&self, class: &mut Object) {
-        class.set("/metadata/generation", 1);
-    }
-
+impl TableConvertor for PriorityClasses {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(PriorityClasses: UpdateStrategy, Allocation);
 
 /// Whether pods that name no class are of this one.
 pub(super) fn is_default(class: &Object) -> bool {

@@ -2,11 +2,14 @@
 
 use serde_json::{Value, json};
 
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 use super::workload::{
     check_status, containers, counts, default_template, endless, int, name_warning, selector,
     selector_and_template, spec,
 };
-use super::{Resource, Strategy, pod};
+use super::{Resource, pod};
 use crate::defaults::{fill, inner};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, number, wide};
@@ -15,7 +18,7 @@ use crate::validate::error::{Causes, Path};
 
 pub(super) struct ReplicaSets;
 
-impl Strategy for ReplicaSets {
+impl KindStrategy for ReplicaSets {
     fn resource(&self) -> Resource {
         Resource::new("apps", "ReplicaSet", "replicasets")
             .short("rs")
@@ -24,17 +27,31 @@ impl Strategy for ReplicaSets {
             .with_scale()
             .with_status()
     }
+}
 
-    fn default(&self, set: &mut Object) {
+impl Scheme for ReplicaSets {
+    fn set_defaults(&self, set: &mut Object) {
         let Some(spec) = inner(set.fields_mut(), "spec") else { return };
         fill(spec, "replicas", 1);
         default_template(spec);
     }
 
-    fn first_status(&self, _: &Object) -> Option<Value> {
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
+        &[("status.replicas", "/status/replicas")]
+    }
+}
+
+impl CreateStrategy for ReplicaSets {
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         Some(json!({"replicas": 0}))
     }
 
+    fn warnings_on_create(&self, object: &Object) -> Vec<String> {
+        name_warning(object).into_iter().collect()
+    }
+}
+
+impl Validation for ReplicaSets {
     fn validate(&self, set: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let spec = spec(set);
         let path = Path::root("spec");
@@ -47,26 +64,22 @@ impl Strategy for ReplicaSets {
         causes.unchanged(before, after, "/spec/selector");
     }
 
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
-        &[("status.replicas", "/status/replicas")]
-    }
-
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         check_status(before, after, "readyReplicas", causes);
-    }
-
-    fn warnings(&self, object: &Object) -> Vec<String> {
-        name_warning(object).into_iter().collect()
     }
 
     fn spec_warnings(&self, object: &Object) -> Vec<String> {
         pod::warnings(object, "/spec/template")
     }
+}
 
+impl TableConvertor for ReplicaSets {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(ReplicaSets: UpdateStrategy, DeleteStrategy, Allocation);
 
 const LAYOUT: Layout = Layout {
     columns: &[

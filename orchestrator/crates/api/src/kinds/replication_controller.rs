@@ -2,10 +2,14 @@
 
 use serde_json::{Value, json};
 
+use super::strategy::{
+    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy,
+    Validation, impl_defaults,
+};
 use super::workload::{
     check_status, containers, counts, default_template, endless, int, name_warning, selected, spec,
 };
-use super::{Resource, Strategy, pod};
+use super::{Resource, pod};
 use crate::LabelSelector;
 use crate::defaults::{fill, inner};
 use crate::object::Object;
@@ -15,7 +19,7 @@ use crate::validate::error::{Causes, Path};
 
 pub(super) struct ReplicationControllers;
 
-impl Strategy for ReplicationControllers {
+impl KindStrategy for ReplicationControllers {
     fn resource(&self) -> Resource {
         Resource::new("", "ReplicationController", "replicationcontrollers")
             .short("rc")
@@ -25,8 +29,10 @@ impl Strategy for ReplicationControllers {
             .with_scale()
             .with_status()
     }
+}
 
-    fn default(&self, controller: &mut Object) {
+impl Scheme for ReplicationControllers {
+    fn set_defaults(&self, controller: &mut Object) {
         let labels = controller.get("/spec/template/metadata/labels").cloned();
         for pointer in ["/spec/selector", "/metadata/labels"] {
             let given = controller.get(pointer).and_then(Value::as_object);
@@ -40,43 +46,55 @@ impl Strategy for ReplicationControllers {
         default_template(spec);
     }
 
-    fn first_status(&self, _: &Object) -> Option<Value> {
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
+        &[("status.replicas", "/status/replicas")]
+    }
+}
+
+impl CreateStrategy for ReplicationControllers {
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         Some(json!({"replicas": 0}))
     }
 
-    fn selector_text(&self, controller: &Object) -> String {
+    fn warnings_on_create(&self, controller: &Object) -> Vec<String> {
+        name_warning(controller).into_iter().collect()
+    }
+}
+
+impl UpdateStrategy for ReplicationControllers {
+    fn scale_selector(&self, controller: &Object) -> String {
         selector(controller).to_text()
     }
+}
 
+impl DeleteStrategy for ReplicationControllers {
+    /// For compatibility with clients that predate garbage collection, as upstream.
+    fn orphans_by_default(&self) -> bool {
+        true
+    }
+}
+
+impl Validation for ReplicationControllers {
     fn validate(&self, controller: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(controller, causes);
     }
 
-    fn warnings(&self, controller: &Object) -> Vec<String> {
-        name_warning(controller).into_iter().collect()
-    }
-
-    /// For compatibility with clients that predate garbage collection, as upstream.
-    fn orphans(&self) -> bool {
-        true
-    }
-
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
-        &[("status.replicas", "/status/replicas")]
-    }
-
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         check_status(before, after, "readyReplicas", causes);
     }
 
     fn spec_warnings(&self, object: &Object) -> Vec<String> {
         pod::warnings(object, "/spec/template")
     }
+}
 
+impl TableConvertor for ReplicationControllers {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(ReplicationControllers: Allocation);
 
 fn selector(controller: &Object) -> LabelSelector {
     controller.get("/spec/selector").map(LabelSelector::from_map).unwrap_or_default()
@@ -134,7 +152,7 @@ mod tests {
         let mut value = json!({"spec": {"template": template}});
         json_patch::merge(&mut value, more);
         let mut controller = Object::from_value(value).expect("an object");
-        ReplicationControllers.default(&mut controller);
+        ReplicationControllers.set_defaults(&mut controller);
         controller.into_value()
     }
 

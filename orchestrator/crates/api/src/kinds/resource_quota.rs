@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use super::Resource;
 use super::pod;
-use super::{Resource, Strategy};
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 use crate::defaults::made;
 use crate::object::Object;
 use crate::quantity::{self, Quantity};
@@ -54,42 +57,25 @@ const OPPOSITES: [(&str, &str); 2] =
 
 pub(super) struct ResourceQuotas;
 
-impl Strategy for ResourceQuotas {
+impl KindStrategy for ResourceQuotas {
     fn resource(&self) -> Resource {
         Resource::new("", "ResourceQuota", "resourcequotas")
             .short("quota")
             .returned_when_deleted()
             .with_status()
     }
+}
 
-    fn validate(&self, quota: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        check(quota, causes);
-    }
-
-    fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
-        let scopes = |quota: &Object| {
-            let all = quota.items("/spec/scopes").iter();
-            all.filter_map(|one| Some(one.as_str()?.to_owned())).collect::<BTreeSet<_>>()
-        };
-        if scopes(before) != scopes(after) {
-            causes.unchanged(before, after, "/spec/scopes");
-        }
-    }
-
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
-        let Some(status) = after.get("/status") else { return };
-        for field in ["hard", "used"] {
-            amounts(status, field, &Path::root("status"), causes);
-        }
-    }
-
-    fn default(&self, quota: &mut Object) {
+impl Scheme for ResourceQuotas {
+    fn set_defaults(&self, quota: &mut Object) {
         for (part, amounts) in [("spec", "hard"), ("status", "hard"), ("status", "used")] {
             pod::round(made(quota.fields_mut(), part), amounts);
         }
     }
+}
 
-    fn warnings(&self, quota: &Object) -> Vec<String> {
+impl CreateStrategy for ResourceQuotas {
+    fn warnings_on_create(&self, quota: &Object) -> Vec<String> {
         let hard = &quota.as_value()["spec"]["hard"];
         let warning = |resource: &str| {
             let (mut request, limit) =
@@ -104,11 +90,38 @@ impl Strategy for ResourceQuotas {
         };
         ["cpu", "memory", "storage", "ephemeral-storage"].into_iter().filter_map(warning).collect()
     }
+}
 
+impl Validation for ResourceQuotas {
+    fn validate(&self, quota: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        check(quota, causes);
+    }
+
+    fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        let scopes = |quota: &Object| {
+            let all = quota.items("/spec/scopes").iter();
+            all.filter_map(|one| Some(one.as_str()?.to_owned())).collect::<BTreeSet<_>>()
+        };
+        if scopes(before) != scopes(after) {
+            causes.unchanged(before, after, "/spec/scopes");
+        }
+    }
+
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
+        let Some(status) = after.get("/status") else { return };
+        for field in ["hard", "used"] {
+            amounts(status, field, &Path::root("status"), causes);
+        }
+    }
+}
+
+impl TableConvertor for ResourceQuotas {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(ResourceQuotas: UpdateStrategy, DeleteStrategy, Allocation);
 
 /// Validates a resource name, which need not be a container resource.
 pub(super) fn resource_name(name: &str) -> Vec<String> {

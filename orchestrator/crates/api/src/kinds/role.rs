@@ -2,7 +2,10 @@
 
 use serde_json::Value;
 
-use super::{Resource, Strategy};
+use super::Resource;
+use super::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 use crate::object::Object;
 use crate::table::{CREATED, Layout};
 use crate::validate::error::{Causes, Path, items};
@@ -14,49 +17,65 @@ pub(super) const GROUP: &str = "rbac.authorization.k8s.io";
 /// The strategy of `Role`.
 pub(super) struct Roles;
 
-impl Strategy for Roles {
+impl KindStrategy for Roles {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "Role", "roles")
     }
+}
 
-    fn default(&self, role: &mut Object) {
+impl Scheme for Roles {
+    fn set_defaults(&self, role: &mut Object) {
         show_rules(role);
     }
+}
 
-    fn creates_on_update(&self) -> bool {
+impl UpdateStrategy for Roles {
+    fn allow_create_on_update(&self) -> bool {
         true
     }
+}
 
-    fn check_name(&self, name: &str) -> Vec<String> {
+impl Validation for Roles {
+    fn validate_name(&self, name: &str) -> Vec<String> {
         names::path_segment(name)
     }
 
     fn validate(&self, role: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         rules(role, true, causes);
     }
+}
 
+impl TableConvertor for Roles {
     fn layout(&self) -> Layout {
         CREATED
     }
 }
 
+impl_defaults!(Roles: CreateStrategy, DeleteStrategy, Allocation);
+
 /// The strategy of `ClusterRole`, which covers all namespaces and cluster-scoped resources.
 pub(super) struct ClusterRoles;
 
-impl Strategy for ClusterRoles {
+impl KindStrategy for ClusterRoles {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "ClusterRole", "clusterroles").cluster_wide()
     }
+}
 
-    fn default(&self, role: &mut Object) {
+impl Scheme for ClusterRoles {
+    fn set_defaults(&self, role: &mut Object) {
         show_rules(role);
     }
+}
 
-    fn creates_on_update(&self) -> bool {
+impl UpdateStrategy for ClusterRoles {
+    fn allow_create_on_update(&self) -> bool {
         true
     }
+}
 
-    fn check_name(&self, name: &str) -> Vec<String> {
+impl Validation for ClusterRoles {
+    fn validate_name(&self, name: &str) -> Vec<String> {
         names::path_segment(name)
     }
 
@@ -76,11 +95,15 @@ impl Strategy for ClusterRoles {
             }
         }
     }
+}
 
+impl TableConvertor for ClusterRoles {
     fn layout(&self) -> Layout {
         CREATED
     }
 }
+
+impl_defaults!(ClusterRoles: CreateStrategy, DeleteStrategy, Allocation);
 
 /// A role without rules has an explicit `rules: null`.
 fn show_rules(role: &mut Object) {

@@ -3,8 +3,11 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
+use super::Resource;
 use super::role::GROUP;
-use super::{Resource, Strategy};
+use super::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 use crate::defaults::{each, fill, made};
 use crate::object::Object;
 use crate::table::{Column, Layout, age, column, name, wide};
@@ -14,20 +17,26 @@ use crate::validate::{Limits, names};
 /// The strategy of `RoleBinding`.
 pub(super) struct RoleBindings;
 
-impl Strategy for RoleBindings {
+impl KindStrategy for RoleBindings {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "RoleBinding", "rolebindings")
     }
+}
 
-    fn default(&self, binding: &mut Object) {
+impl Scheme for RoleBindings {
+    fn set_defaults(&self, binding: &mut Object) {
         name_groups(binding);
     }
+}
 
-    fn creates_on_update(&self) -> bool {
+impl UpdateStrategy for RoleBindings {
+    fn allow_create_on_update(&self) -> bool {
         true
     }
+}
 
-    fn check_name(&self, name: &str) -> Vec<String> {
+impl Validation for RoleBindings {
+    fn validate_name(&self, name: &str) -> Vec<String> {
         names::path_segment(name)
     }
 
@@ -38,30 +47,40 @@ impl Strategy for RoleBindings {
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         causes.unchanged(before, after, "/roleRef");
     }
+}
 
+impl TableConvertor for RoleBindings {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
 
+impl_defaults!(RoleBindings: CreateStrategy, DeleteStrategy, Allocation);
+
 /// The strategy of `ClusterRoleBinding`, which covers all namespaces and cluster-scoped resources.
 pub(super) struct ClusterRoleBindings;
 
-impl Strategy for ClusterRoleBindings {
+impl KindStrategy for ClusterRoleBindings {
     fn resource(&self) -> Resource {
         let resource = Resource::new(GROUP, "ClusterRoleBinding", "clusterrolebindings");
         resource.cluster_wide()
     }
+}
 
-    fn default(&self, binding: &mut Object) {
+impl Scheme for ClusterRoleBindings {
+    fn set_defaults(&self, binding: &mut Object) {
         name_groups(binding);
     }
+}
 
-    fn creates_on_update(&self) -> bool {
+impl UpdateStrategy for ClusterRoleBindings {
+    fn allow_create_on_update(&self) -> bool {
         true
     }
+}
 
-    fn check_name(&self, name: &str) -> Vec<String> {
+impl Validation for ClusterRoleBindings {
+    fn validate_name(&self, name: &str) -> Vec<String> {
         names::path_segment(name)
     }
 
@@ -72,11 +91,15 @@ impl Strategy for ClusterRoleBindings {
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         causes.unchanged(before, after, "/roleRef");
     }
+}
 
+impl TableConvertor for ClusterRoleBindings {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(ClusterRoleBindings: CreateStrategy, DeleteStrategy, Allocation);
 
 fn name_groups(binding: &mut Object) {
     let fields = binding.fields_mut();

@@ -1,7 +1,8 @@
 //! `RuntimeClasses`: which runtime runs a pod, where, and at what cost.
 
 use super::node_label;
-use super::{Resource, Strategy, pod};
+use super::strategy::{KindStrategy, TableConvertor, UpdateStrategy, Validation, impl_defaults};
+use super::{Resource, pod};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name};
 use crate::validate::error::{Causes, Path, entries};
@@ -9,19 +10,23 @@ use crate::validate::{Limits, names};
 
 pub(super) struct RuntimeClasses;
 
-impl Strategy for RuntimeClasses {
+impl KindStrategy for RuntimeClasses {
     fn resource(&self) -> Resource {
         Resource::new("node.k8s.io", "RuntimeClass", "runtimeclasses").cluster_wide()
     }
+}
 
-    fn creates_on_update(&self) -> bool {
+impl UpdateStrategy for RuntimeClasses {
+    fn allow_create_on_update(&self) -> bool {
         true
     }
 
-    fn updates_unconditionally(&self) -> bool {
+    fn allow_unconditional_update(&self) -> bool {
         false
     }
+}
 
+impl Validation for RuntimeClasses {
     fn validate(&self, class: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         match class.text("/handler").unwrap_or("") {
             "" => causes.required(&Path::root("handler"), ""),
@@ -48,11 +53,15 @@ impl Strategy for RuntimeClasses {
             .map(|why| format!("scheduling.nodeSelector: {why}"))
             .collect()
     }
+}
 
+impl TableConvertor for RuntimeClasses {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(RuntimeClasses: Scheme, CreateStrategy, DeleteStrategy, Allocation);
 
 const LAYOUT: Layout = Layout {
     columns: &[column("Name"), column("Handler"), column("Age")],

@@ -2,8 +2,9 @@
 
 use std::sync::LazyLock;
 
+use super::strategy::{KindStrategy, TableConvertor, impl_defaults};
 use super::workload::int;
-use super::{Kind, Resource, Strategy};
+use super::{Kind, Resource};
 use crate::table::{Layout, age, column, name, number};
 
 /// The number of replicas of an object.
@@ -11,15 +12,21 @@ pub static SCALE: LazyLock<Kind> = LazyLock::new(|| Kind::new(Scales));
 
 struct Scales;
 
-impl Strategy for Scales {
+impl KindStrategy for Scales {
     fn resource(&self) -> Resource {
         Resource::new("autoscaling", "Scale", "scales")
     }
+}
 
+impl TableConvertor for Scales {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(
+    Scales: Scheme, CreateStrategy, UpdateStrategy, DeleteStrategy, Validation, Allocation
+);
 
 const LAYOUT: Layout = Layout {
     columns: &[column("Name"), number("Desired"), number("Available"), column("Age")],

@@ -2,8 +2,9 @@
 
 use serde_json::Value;
 
+use super::Resource;
 use super::data::{self, check_immutable, count};
-use super::{Resource, Strategy};
+use super::strategy::{KindStrategy, Scheme, TableConvertor, Validation, impl_defaults};
 use crate::bytes;
 use crate::defaults::{fill, made};
 use crate::object::Object;
@@ -20,13 +21,15 @@ pub const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 
 pub(super) struct Secrets;
 
-impl Strategy for Secrets {
+impl KindStrategy for Secrets {
     fn resource(&self) -> Resource {
         Resource::new("", "Secret", "secrets")
     }
+}
 
+impl Scheme for Secrets {
     /// `stringData` is for people to write; only `data` is kept.
-    fn default(&self, secret: &mut Object) {
+    fn set_defaults(&self, secret: &mut Object) {
         let fields = secret.fields_mut();
         if let Some(Value::Object(plain)) = fields.remove("stringData") {
             let data = made(fields, "data");
@@ -38,6 +41,12 @@ impl Strategy for Secrets {
         fill(fields, "type", "Opaque");
     }
 
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
+        &[("type", "/type")]
+    }
+}
+
+impl Validation for Secrets {
     fn validate(&self, secret: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(secret, causes);
     }
@@ -47,15 +56,15 @@ impl Strategy for Secrets {
         check_immutable(before, after, causes);
         causes.unchanged(before, after, "/type");
     }
+}
 
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
-        &[("type", "/type")]
-    }
-
+impl TableConvertor for Secrets {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(Secrets: CreateStrategy, UpdateStrategy, DeleteStrategy, Allocation);
 
 const LAYOUT: Layout = Layout {
     columns: &[column("Name"), column("Type"), column("Data"), column("Age")],
@@ -144,7 +153,7 @@ mod tests {
     fn plain_secrets_are_encoded() {
         let value = json!({"stringData": {"a": "hello"}, "data": {"b": "eA=="}});
         let mut object = Object::from_value(value).expect("an object");
-        Secrets.default(&mut object);
+        Secrets.set_defaults(&mut object);
         let wanted = json!({"data": {"a": "aGVsbG8=", "b": "eA=="}, "type": "Opaque"});
         assert_eq!(object.as_value(), &wanted);
     }

@@ -1,29 +1,28 @@
 //! ServiceAccounts: identities for the processes of pods.
 
-use super::{Resource, Strategy};
+use super::Resource;
+use super::strategy::{CreateStrategy, KindStrategy, UpdateStrategy, impl_defaults};
 use crate::defaults::each;
 use crate::object::Object;
 
 pub(super) struct ServiceAccounts;
 
-impl Strategy for ServiceAccounts {
+impl KindStrategy for ServiceAccounts {
     fn resource(&self) -> Resource {
         Resource::new("", "ServiceAccount", "serviceaccounts")
             .short("sa")
             .returned_when_deleted()
             .action("token", "authentication.k8s.io", "TokenRequest")
     }
+}
 
-    fn prepare_create(&self, account: &mut Object) {
+impl CreateStrategy for ServiceAccounts {
+    fn prepare_for_create(&self, account: &mut Object) {
         each(account.fields_mut(), "secrets")
             .for_each(|secret| secret.retain(|field, _| field == "name"));
     }
 
-    fn prepare_update(&self, _: &Object, after: &mut Object) {
-        self.prepare_create(after);
-    }
-
-    fn warnings(&self, account: &Object) -> Vec<String> {
+    fn warnings_on_create(&self, account: &Object) -> Vec<String> {
         let key = "kubernetes.io/enforce-mountable-secrets";
         let why =
             "deprecated in v1.32+; prefer separate namespaces to isolate access to mounted secrets";
@@ -34,3 +33,11 @@ impl Strategy for ServiceAccounts {
             .collect()
     }
 }
+
+impl UpdateStrategy for ServiceAccounts {
+    fn prepare_for_update(&self, _: &Object, after: &mut Object) {
+        self.prepare_for_create(after);
+    }
+}
+
+impl_defaults!(ServiceAccounts: Scheme, DeleteStrategy, Validation, Allocation, TableConvertor);

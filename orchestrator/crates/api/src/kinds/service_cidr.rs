@@ -2,7 +2,10 @@
 
 use std::net::IpAddr;
 
-use super::{Resource, Strategy, qualified};
+use super::strategy::{
+    KindStrategy, SPEC_AND_METADATA, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
+use super::{Resource, qualified};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, texts};
 use crate::validate::error::{Causes, Path, text};
@@ -12,12 +15,20 @@ const GROUP: &str = "networking.k8s.io";
 
 pub(super) struct ServiceCidrs;
 
-impl Strategy for ServiceCidrs {
+impl KindStrategy for ServiceCidrs {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "ServiceCIDR", "servicecidrs").cluster_wide().with_status()
     }
+}
 
-    fn inactive(&self) -> Option<&'static str> {
+impl UpdateStrategy for ServiceCidrs {
+    fn status_reset_fields(&self) -> &'static [&'static str] {
+        SPEC_AND_METADATA
+    }
+}
+
+impl Validation for ServiceCidrs {
+    fn inactive_reason(&self) -> Option<&'static str> {
         Some("Services take their addresses from the range of --service-cidr alone")
     }
 
@@ -46,15 +57,15 @@ impl Strategy for ServiceCidrs {
             causes.unchanged(before, after, "/spec/cidrs");
         }
     }
+}
 
-    fn kept_by_status(&self) -> &'static [&'static str] {
-        super::strategy::SPEC_AND_METADATA
-    }
-
+impl TableConvertor for ServiceCidrs {
     fn layout(&self) -> Layout {
         RANGES
     }
 }
+
+impl_defaults!(ServiceCidrs: Scheme, CreateStrategy, DeleteStrategy, Allocation);
 
 const RANGES: Layout = Layout {
     columns: &[column("Name"), column("CIDRs"), column("Age")],
@@ -65,16 +76,18 @@ const RANGES: Layout = Layout {
 
 pub(super) struct IpAddresses;
 
-impl Strategy for IpAddresses {
+impl KindStrategy for IpAddresses {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "IPAddress", "ipaddresses").short("ip").cluster_wide()
     }
+}
 
-    fn inactive(&self) -> Option<&'static str> {
+impl Validation for IpAddresses {
+    fn inactive_reason(&self) -> Option<&'static str> {
         Some("the addresses of Services are recorded elsewhere, and this one is not reserved")
     }
 
-    fn check_name(&self, name: &str) -> Vec<String> {
+    fn validate_name(&self, name: &str) -> Vec<String> {
         let canonical = name.parse::<IpAddr>().ok().map(|address| address.to_string());
         let other = canonical
             .filter(|own| own != name)
@@ -94,11 +107,15 @@ impl Strategy for IpAddresses {
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         causes.immutable(before, after, "/spec/parentRef");
     }
+}
 
+impl TableConvertor for IpAddresses {
     fn layout(&self) -> Layout {
         ADDRESSES
     }
 }
+
+impl_defaults!(IpAddresses: Scheme, CreateStrategy, UpdateStrategy, DeleteStrategy, Allocation);
 
 const ADDRESSES: Layout = Layout {
     columns: &[column("Name"), column("ParentRef"), column("Age")],

@@ -2,11 +2,14 @@
 
 use serde_json::{Value, json};
 
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 use super::workload::{
     check_status, containers, counts, default_template, endless, int, is_none,
     selector_and_template, share, spec,
 };
-use super::{Resource, Strategy, persistent_volume_claim, pod};
+use super::{Resource, persistent_volume_claim, pod};
 use crate::defaults::{each, fill, inner, made};
 use crate::object::Object;
 use crate::schema;
@@ -18,7 +21,7 @@ const SPEC: &str = "io.k8s.api.apps.v1.StatefulSetSpec";
 
 pub(super) struct StatefulSets;
 
-impl Strategy for StatefulSets {
+impl KindStrategy for StatefulSets {
     fn resource(&self) -> Resource {
         Resource::new("apps", "StatefulSet", "statefulsets")
             .short("sts")
@@ -27,13 +30,10 @@ impl Strategy for StatefulSets {
             .with_scale()
             .with_status()
     }
+}
 
-    /// Names of its pods are host names.
-    fn check_name(&self, name: &str) -> Vec<String> {
-        names::dns_label(name)
-    }
-
-    fn default(&self, set: &mut Object) {
+impl Scheme for StatefulSets {
+    fn set_defaults(&self, set: &mut Object) {
         let Some(spec) = inner(set.fields_mut(), "spec") else { return };
         fill(spec, "podManagementPolicy", "OrderedReady");
         let strategy = made(spec, "updateStrategy");
@@ -60,9 +60,18 @@ impl Strategy for StatefulSets {
         }
         default_template(spec);
     }
+}
 
-    fn first_status(&self, _: &Object) -> Option<Value> {
+impl CreateStrategy for StatefulSets {
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         Some(json!({"replicas": 0, "availableReplicas": 0}))
+    }
+}
+
+impl Validation for StatefulSets {
+    /// Names of its pods are host names.
+    fn validate_name(&self, name: &str) -> Vec<String> {
+        names::dns_label(name)
     }
 
     fn validate(&self, set: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
@@ -106,14 +115,18 @@ impl Strategy for StatefulSets {
         all
     }
 
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         check_status(before, after, "status.readyReplicas", causes);
     }
+}
 
+impl TableConvertor for StatefulSets {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(StatefulSets: UpdateStrategy, DeleteStrategy, Allocation);
 
 fn check(set: &Object, causes: &mut Causes) {
     let spec = with_volumes(spec(set));
@@ -212,7 +225,7 @@ mod tests {
         }});
         json_patch::merge(&mut value, more);
         let mut set = Object::from_value(value).expect("an object");
-        StatefulSets.default(&mut set);
+        StatefulSets.set_defaults(&mut set);
         set
     }
 

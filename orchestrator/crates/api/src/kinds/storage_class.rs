@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use super::Resource;
 use super::node_label;
-use super::{Resource, Strategy};
+use super::strategy::{KindStrategy, Scheme, TableConvertor, Validation, impl_defaults};
 use crate::defaults::fill_unset;
 use crate::object::Object;
 use crate::table::{Layout, age, column};
@@ -22,19 +23,23 @@ const PARAMETERS_BYTES_MAX: usize = 256 << 10;
 
 pub(super) struct StorageClasses;
 
-impl Strategy for StorageClasses {
+impl KindStrategy for StorageClasses {
     fn resource(&self) -> Resource {
         Resource::new("storage.k8s.io", "StorageClass", "storageclasses")
             .short("sc")
             .cluster_wide()
             .returned_when_deleted()
     }
+}
 
-    fn default(&self, class: &mut Object) {
+impl Scheme for StorageClasses {
+    fn set_defaults(&self, class: &mut Object) {
         fill_unset(class.fields_mut(), "reclaimPolicy", "Delete");
         fill_unset(class.fields_mut(), "volumeBindingMode", "Immediate");
     }
+}
 
+impl Validation for StorageClasses {
     fn validate(&self, class: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(class, causes);
     }
@@ -53,11 +58,15 @@ impl Strategy for StorageClasses {
         })
         .collect()
     }
+}
 
+impl TableConvertor for StorageClasses {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(StorageClasses: CreateStrategy, UpdateStrategy, DeleteStrategy, Allocation);
 
 /// Whether claims that name no class are of this one.
 pub(super) fn is_default(class: &Object) -> bool {
@@ -169,7 +178,7 @@ mod tests {
     #[test]
     fn a_class_names_who_makes_its_volumes() {
         let mut class = Object::from_value(json!({"provisioner": "a.b/c"})).expect("an object");
-        StorageClasses.default(&mut class);
+        StorageClasses.set_defaults(&mut class);
         assert!(words(check, class.as_value().clone()).is_empty());
         let wrong = json!({
             "reclaimPolicy": "Recycle",

@@ -1,6 +1,9 @@
 //! `StorageVersionMigrations`: requests to rewrite all objects of a kind in the storage version.
 
-use super::{Resource, Strategy, qualified};
+use super::strategy::{
+    KindStrategy, SPEC_AND_METADATA, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
+use super::{Resource, qualified};
 use crate::object::Object;
 use crate::table::{Layout, column, name};
 use crate::validate::error::{Causes, Path, text};
@@ -8,7 +11,7 @@ use crate::validate::{Limits, condition, names};
 
 pub(super) struct Migrations;
 
-impl Strategy for Migrations {
+impl KindStrategy for Migrations {
     fn resource(&self) -> Resource {
         Resource::new(
             "storagemigration.k8s.io",
@@ -18,11 +21,19 @@ impl Strategy for Migrations {
         .cluster_wide()
         .with_status()
     }
+}
 
-    fn updates_unconditionally(&self) -> bool {
+impl UpdateStrategy for Migrations {
+    fn allow_unconditional_update(&self) -> bool {
         false
     }
 
+    fn status_reset_fields(&self) -> &'static [&'static str] {
+        SPEC_AND_METADATA
+    }
+}
+
+impl Validation for Migrations {
     fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let (resource, path) =
             (&object.as_value()["spec"]["resource"], Path::root("spec.resource"));
@@ -34,7 +45,7 @@ impl Strategy for Migrations {
         causes.unchanged(before, after, "/spec");
     }
 
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         condition::check_all(&after.as_value()["status"], &Path::root("status"), causes);
         if before.text("/status/resourceVersion").is_some_and(|version| !version.is_empty()) {
             causes.unchanged(before, after, "/status/resourceVersion");
@@ -51,15 +62,15 @@ impl Strategy for Migrations {
             }
         }
     }
+}
 
-    fn kept_by_status(&self) -> &'static [&'static str] {
-        super::strategy::SPEC_AND_METADATA
-    }
-
+impl TableConvertor for Migrations {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(Migrations: Scheme, CreateStrategy, DeleteStrategy, Allocation);
 
 fn holds(object: &Object, kind: &str) -> bool {
     object.condition(kind).is_some_and(|one| one["status"] == "True")

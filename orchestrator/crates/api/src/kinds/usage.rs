@@ -17,7 +17,7 @@ const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
 
 /// Whether a quota can limit the objects of a kind.
 pub fn is_counted(kind: &Kind) -> bool {
-    kind.namespaced && !kind.strategy().expires()
+    kind.namespaced && !kind.delete_strategy().has_ttl()
 }
 
 /// The names under which each object of a kind counts as one.
@@ -82,7 +82,7 @@ fn count(number: usize) -> Quantity {
 fn of_pod(pod: &Object, now: Timestamp) -> Amounts {
     let grace = pod.int("/metadata/deletionGracePeriodSeconds").unwrap_or(0);
     let stuck = pod.deletion_timestamp().is_some_and(|at| now.as_second() - at.as_second() > grace);
-    if stuck || POD.strategy().ended(pod).is_some() {
+    if stuck || POD.scheme().terminal_phase(pod).is_some() {
         return Amounts::new();
     }
     let (resources, mut usage) =

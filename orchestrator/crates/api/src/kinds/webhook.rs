@@ -6,7 +6,10 @@ use std::collections::BTreeSet;
 use http::Uri;
 use serde_json::{Value, json};
 
-use super::{Resource, Strategy};
+use super::Resource;
+use super::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 use crate::admission::declared;
 use crate::admission::review::VERSIONS as REVIEWS;
 use crate::cel::Program;
@@ -29,7 +32,7 @@ pub(super) enum Webhooks {
     Validating,
 }
 
-impl Strategy for Webhooks {
+impl KindStrategy for Webhooks {
     fn resource(&self) -> Resource {
         let (kind, plural) = match self {
             Self::Mutating => ("MutatingWebhookConfiguration", "mutatingwebhookconfigurations"),
@@ -42,8 +45,10 @@ impl Strategy for Webhooks {
             .cluster_wide()
             .with_generation()
     }
+}
 
-    fn default(&self, configuration: &mut Object) {
+impl Scheme for Webhooks {
+    fn set_defaults(&self, configuration: &mut Object) {
         for hook in each(configuration.fields_mut(), "webhooks") {
             fill_unset(hook, "failurePolicy", "Fail");
             fill_unset(hook, "matchPolicy", "Equivalent");
@@ -59,19 +64,27 @@ impl Strategy for Webhooks {
             }
         }
     }
+}
 
+impl UpdateStrategy for Webhooks {
+    fn allow_unconditional_update(&self) -> bool {
+        false
+    }
+}
+
+impl Validation for Webhooks {
     fn validate(&self, hooks: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(hooks, causes);
     }
+}
 
-    fn updates_unconditionally(&self) -> bool {
-        false
-    }
-
+impl TableConvertor for Webhooks {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(Webhooks: CreateStrategy, DeleteStrategy, Allocation);
 
 fn check(configuration: &Object, causes: &mut Causes) {
     let mut seen = BTreeSet::new();
@@ -339,7 +352,7 @@ mod tests {
         let fields = hook.as_object_mut().expect("an object");
         fields.extend(change.as_object().expect("an object").clone());
         let mut hooks = Object::from_value(json!({"webhooks": [hook]})).expect("an object");
-        Webhooks::Mutating.default(&mut hooks);
+        Webhooks::Mutating.set_defaults(&mut hooks);
         let all = words(check, hooks.into_value());
         all.iter().map(|one| one.replace("webhooks[0].", "")).collect()
     }

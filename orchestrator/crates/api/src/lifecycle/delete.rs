@@ -94,23 +94,24 @@ pub fn decide(
     now: Timestamp,
 ) -> Result<Deletion, Status> {
     options.preconditions.check(kind, current)?;
-    let strategy = kind.strategy();
-    if let Some(why) = strategy.undeletable(current) {
+    if let Some(why) = kind.delete_strategy().deletion_forbidden(current) {
         return Err(Status::forbidden(kind, current.name(), why));
     }
     let mut next = current.clone();
-    if strategy.expires() {
+    if kind.delete_strategy().has_ttl() {
         // Objects with a TTL have no dependents, so nothing would remove a propagation finalizer.
         set_propagation(&mut next, Propagation::Background);
     } else if let Some(propagation) = options.propagation {
         set_propagation(&mut next, propagation);
-    } else if strategy.orphans() && !next.has_finalizer(FOREGROUND) {
+    } else if kind.delete_strategy().orphans_by_default() && !next.has_finalizer(FOREGROUND) {
         next.add_finalizer(ORPHAN);
     }
-    let grace = strategy.grace(current, options);
+    let grace = kind.delete_strategy().grace_period_seconds(current, options);
     mark(&mut next, grace, now);
-    strategy.mark_deleted(&mut next);
-    let waits = grace > 0 || next.finalizers().next().is_some() || strategy.is_held(&next);
+    kind.delete_strategy().mark_terminating(&mut next);
+    let waits = grace > 0
+        || next.finalizers().next().is_some()
+        || kind.delete_strategy().is_removal_blocked(&next);
     Ok(match waits {
         false => Deletion::Remove,
         true if next == *current => Deletion::Wait,

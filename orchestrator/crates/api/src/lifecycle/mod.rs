@@ -96,13 +96,12 @@ pub fn begin(kind: &Kind, object: &mut Object, uid: &str, now: Timestamp) -> Res
     if kind.has_generation {
         object.set("/metadata/generation", 1);
     }
-    let strategy = kind.strategy();
-    match strategy.first_status(object).filter(|_| kind.has_status()) {
+    match kind.create_strategy().initial_status(object).filter(|_| kind.has_status()) {
         Some(Value::Null) => drop(object.remove("/status")),
         Some(status) => object.set("/status", status),
         None => {}
     }
-    strategy.prepare_create(object);
+    kind.create_strategy().prepare_for_create(object);
     Ok(())
 }
 
@@ -117,20 +116,26 @@ pub fn merge(kind: &Kind, part: Part, current: &Object, wanted: Object) -> Objec
             }
             next
         }
-        Part::Status if kind.strategy().custom().is_some() => {
+        Part::Status if kind.scheme().custom_resource().is_some() => {
             let mut next = current.clone();
             next.copy(&wanted, "/status");
             next
         }
         Part::Status => {
             let mut next = wanted;
-            kind.strategy().kept_by_status().iter().for_each(|field| next.copy(current, field));
+            kind.update_strategy()
+                .status_reset_fields()
+                .iter()
+                .for_each(|field| next.copy(current, field));
             next
         }
         Part::Scale => {
             let mut next = current.clone();
             // Go clients omit a zero.
-            next.set(kind.strategy().replicas().0, wanted.int("/spec/replicas").unwrap_or(0));
+            next.set(
+                kind.update_strategy().replicas_paths().0,
+                wanted.int("/spec/replicas").unwrap_or(0),
+            );
             next
         }
         Part::Approval => {
@@ -140,7 +145,7 @@ pub fn merge(kind: &Kind, part: Part, current: &Object, wanted: Object) -> Objec
             next
         }
         Part::EphemeralContainers | Part::Resize => {
-            kind.strategy().merge_part(part, current, &wanted)
+            kind.update_strategy().merge_subresource(part, current, &wanted)
         }
         Part::Finalize => {
             let mut next = wanted;
@@ -178,7 +183,7 @@ fn keep_server_fields(next: &mut Object, current: &Object) {
 
 /// Whether the desired state differs: for most kinds, anything outside metadata and status.
 fn wish_changed(kind: &Kind, before: &Object, after: &Object) -> bool {
-    if kind.strategy().wishes_by_metadata(before, after) {
+    if kind.update_strategy().metadata_bumps_generation(before, after) {
         return true;
     }
     let (before, after) = (before.fields(), after.fields());
@@ -197,13 +202,13 @@ pub fn ends_with_update(kind: &Kind, object: &Object) -> bool {
     object.is_deleting()
         && object.finalizers().next().is_none()
         && object.int("/metadata/deletionGracePeriodSeconds").unwrap_or(0) == 0
-        && !kind.strategy().is_held(object)
+        && !kind.delete_strategy().is_removal_blocked(object)
 }
 
 /// The Scale of an object that has replicas.
 pub fn scale(kind: &Kind, object: &Object) -> Object {
-    let selector = kind.strategy().selector_text(object);
-    let (wanted, present) = kind.strategy().replicas();
+    let selector = kind.update_strategy().scale_selector(object);
+    let (wanted, present) = kind.update_strategy().replicas_paths();
     let metadata = |field: &str| object.get(&format!("/metadata/{field}")).cloned();
     let mut scale = json!({
         "apiVersion": "autoscaling/v1", "kind": "Scale",

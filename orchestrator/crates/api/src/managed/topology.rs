@@ -37,7 +37,7 @@ pub(super) struct Child<'a, 'v> {
 impl<'a> Type<'a> {
     /// The type of the objects of a kind.
     pub fn of(kind: &'a Kind) -> Self {
-        match kind.strategy().custom() {
+        match kind.scheme().custom_resource() {
             Some(custom) => Self::custom(custom.schema(), true, false),
             None => Self::definition(&kind.definition),
         }

@@ -34,7 +34,7 @@ pub fn check(
 
 /// The same as [`unknown_fields`] for an object of a kind, which may bring a schema of its own.
 pub fn unknown_fields_of(kind: &Kind, object: &mut Value) -> Result<Vec<String>, String> {
-    let own = kind.strategy().unknown_fields(object);
+    let own = kind.scheme().prune_unknown_fields(object);
     own.unwrap_or_else(|| unknown_fields(&kind.definition, object))
 }
 

@@ -80,10 +80,11 @@ impl FieldSelector {
 
 /// The selectable fields of a kind, each with its JSON pointer.
 fn selectable(kind: &Kind) -> impl Iterator<Item = (&str, &str)> {
-    let custom = kind.strategy().custom().into_iter().flat_map(|one| one.selectable_fields());
+    let custom =
+        kind.scheme().custom_resource().into_iter().flat_map(|one| one.selectable_fields());
     METADATA
         .iter()
-        .chain(kind.strategy().selectable())
+        .chain(kind.scheme().field_selectors())
         .map(|(name, pointer)| (&**name, &**pointer))
         .chain(custom)
 }
@@ -164,7 +165,9 @@ fn term(kind: &Kind, part: &str) -> Result<Term, Status> {
     let value = unescape(if equal { right.strip_prefix('=').unwrap_or(right) } else { right })?;
     let known = selectable(kind).enumerate().find(|(_, (name, _))| *name == field);
     let offered = |name: &str| {
-        kind.namespaced || kind.strategy().selectable().is_empty() || name != "metadata.namespace"
+        kind.namespaced
+            || kind.scheme().field_selectors().is_empty()
+            || name != "metadata.namespace"
     };
     match known {
         Some((nth, (name, pointer))) if offered(name) => {
@@ -175,7 +178,9 @@ fn term(kind: &Kind, part: &str) -> Result<Term, Status> {
 }
 
 fn unsupported(kind: &Kind, field: &str) -> Status {
-    let message = if kind.strategy().selectable().is_empty() && kind.strategy().custom().is_none() {
+    let message = if kind.scheme().field_selectors().is_empty()
+        && kind.scheme().custom_resource().is_none()
+    {
         format!(
             "{field:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\""
         )

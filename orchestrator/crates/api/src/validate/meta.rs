@@ -21,7 +21,7 @@ pub fn check(kind: &Kind, object: &Object, causes: &mut Causes) {
     if object.name().is_empty() {
         causes.required(&name, "name or generateName is required");
     } else {
-        causes.invalid_all(&name, object.name(), kind.strategy().check_name(object.name()));
+        causes.invalid_all(&name, object.name(), kind.validation().validate_name(object.name()));
     }
     let Some(metadata) = object.get("/metadata") else { return };
     if let Some(namespace) = object.namespace().filter(|_| kind.namespaced) {
@@ -133,7 +133,7 @@ pub(crate) fn name_prefix(kind: &Kind, object: &Object, causes: &mut Causes) {
         causes.invalid_all(
             &Path::root("metadata.generateName"),
             prefix,
-            kind.strategy().check_name(&name),
+            kind.validation().validate_name(&name),
         );
     }
 }

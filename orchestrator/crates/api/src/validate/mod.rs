@@ -30,11 +30,11 @@ pub struct Limits {
 
 /// Validates a new object.
 pub fn create(kind: &Kind, object: &Object, limits: Limits) -> Vec<Cause> {
-    let (strategy, mut causes) = (kind.strategy(), Causes::default());
+    let mut causes = Causes::default();
     meta::check(kind, object, &mut causes);
     meta::name_prefix(kind, object, &mut causes);
-    strategy.validate(object, None, limits, &mut causes);
-    strategy.validate_create(object, &mut causes);
+    kind.validation().validate(object, None, limits, &mut causes);
+    kind.validation().validate_create(object, &mut causes);
     causes.into_vec()
 }
 
@@ -47,19 +47,19 @@ pub fn update(
     after: &Object,
     limits: Limits,
 ) -> Vec<Cause> {
-    let (strategy, mut causes) = (kind.strategy(), Causes::default());
+    let mut causes = Causes::default();
     meta::check(kind, after, &mut causes);
     meta::check_change(before, after, &mut causes);
     match part {
         Part::Main | Part::Scale => {
-            strategy.validate(after, Some(before), limits, &mut causes);
-            strategy.validate_update(before, after, &mut causes);
+            kind.validation().validate(after, Some(before), limits, &mut causes);
+            kind.validation().validate_update(before, after, &mut causes);
         }
-        Part::Status => strategy.validate_status(before, after, &mut causes),
-        Part::Approval => strategy.validate_approval(before, after, &mut causes),
+        Part::Status => kind.validation().validate_status_update(before, after, &mut causes),
+        Part::Approval => kind.validation().validate_approval(before, after, &mut causes),
         Part::EphemeralContainers | Part::Resize => {
-            strategy.validate(after, Some(before), limits, &mut causes);
-            strategy.validate_part(part, before, after, &mut causes);
+            kind.validation().validate(after, Some(before), limits, &mut causes);
+            kind.validation().validate_subresource(part, before, after, &mut causes);
         }
 
         Part::Finalize => {
@@ -74,7 +74,7 @@ pub fn update(
     if !causes.is_empty() {
         let mut known = Causes::default();
         meta::check(kind, before, &mut known);
-        strategy.validate(before, None, limits, &mut known);
+        kind.validation().validate(before, None, limits, &mut known);
         ratchet(&mut causes, known.into_vec());
     }
     causes
@@ -98,7 +98,7 @@ fn ratchet(causes: &mut Vec<Cause>, known: Vec<Cause>) {
 /// Validates a write in the version `kind`, beyond the rules of the storage version.
 pub fn version(kind: &Kind, before: Option<&Object>, after: &Object) -> Vec<Cause> {
     let mut causes = Causes::default();
-    kind.strategy().validate_version(before, after, &mut causes);
+    kind.validation().validate_version(before, after, &mut causes);
     causes.into_vec()
 }
 
@@ -122,7 +122,7 @@ mod tests {
                 "metadata": metadata, "spec": {"containers": [container]},
             }))
             .expect("an object");
-            kinds::POD.strategy().default(&mut pod);
+            kinds::POD.scheme().set_defaults(&mut pod);
             pod
         };
         let old = pod(&["example.com/hold"], "a");

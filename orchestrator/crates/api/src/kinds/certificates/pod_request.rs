@@ -7,7 +7,10 @@ use x509_parser::public_key::PublicKey;
 
 use super::{GROUP, check_signer, signer};
 use crate::defaults::{fill, made};
-use crate::kinds::{Resource, Strategy};
+use crate::kinds::Resource;
+use crate::kinds::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 use crate::table::{Layout, column, joined, name};
 use crate::validate::error::{Causes, Path, entries, text};
 use crate::validate::{condition, names};
@@ -26,20 +29,32 @@ const ISSUED_FIELDS: [&str; 4] = ["certificateChain", "notBefore", "notAfter", "
 
 pub(in crate::kinds) struct PodRequests;
 
-impl Strategy for PodRequests {
+impl KindStrategy for PodRequests {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "PodCertificateRequest", "podcertificaterequests").with_status()
     }
+}
 
-    fn default(&self, request: &mut Object) {
+impl Scheme for PodRequests {
+    fn set_defaults(&self, request: &mut Object) {
         fill(made(request.fields_mut(), "spec"), "maxExpirationSeconds", 24 * HOUR);
     }
 
-    fn updates_unconditionally(&self) -> bool {
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
+        &[
+            ("spec.signerName", "/spec/signerName"),
+            ("spec.podName", "/spec/podName"),
+            ("spec.nodeName", "/spec/nodeName"),
+        ]
+    }
+}
+
+impl UpdateStrategy for PodRequests {
+    fn allow_unconditional_update(&self) -> bool {
         false
     }
 
-    fn kept_by_status(&self) -> &'static [&'static str] {
+    fn status_reset_fields(&self) -> &'static [&'static str] {
         &[
             "/spec",
             "/metadata/labels",
@@ -48,7 +63,9 @@ impl Strategy for PodRequests {
             "/metadata/ownerReferences",
         ]
     }
+}
 
+impl Validation for PodRequests {
     fn validate_create(&self, request: &Object, causes: &mut Causes) {
         let (spec, path) = (&request.as_value()["spec"], Path::root("spec"));
         check_signer(signer(request), causes);
@@ -82,7 +99,7 @@ impl Strategy for PodRequests {
         causes.unchanged(before, after, "/spec");
     }
 
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         let (status, path) = (&after.as_value()["status"], Path::root("status"));
         for (nth, one) in after.items("/status/conditions").iter().enumerate() {
             // With upstream's dot before the index.
@@ -111,19 +128,15 @@ impl Strategy for PodRequests {
         };
         causes.wrong(&path, why);
     }
+}
 
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
-        &[
-            ("spec.signerName", "/spec/signerName"),
-            ("spec.podName", "/spec/podName"),
-            ("spec.nodeName", "/spec/nodeName"),
-        ]
-    }
-
+impl TableConvertor for PodRequests {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(PodRequests: CreateStrategy, DeleteStrategy, Allocation);
 
 /// The signer's `Issued`, `Denied` or `Failed` condition.
 pub fn decision(request: &Object) -> Option<&Value> {

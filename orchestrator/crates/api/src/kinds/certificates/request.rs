@@ -5,7 +5,10 @@ use serde_json::Value;
 
 use super::{BY_SIGNER, GROUP, check_signer, signer};
 use crate::defaults::{each, fill, made};
-use crate::kinds::{Resource, Strategy};
+use crate::kinds::Resource;
+use crate::kinds::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 use crate::table::{Layout, age, column, name, or_none};
 use crate::validate::error::{Causes, Path, items, text};
 use crate::validate::{Limits, condition, names};
@@ -62,7 +65,7 @@ fn decoded(object: &Object, field: &str) -> Vec<u8> {
 
 pub(in crate::kinds) struct SigningRequests;
 
-impl Strategy for SigningRequests {
+impl KindStrategy for SigningRequests {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "CertificateSigningRequest", "certificatesigningrequests")
             .short("csr")
@@ -70,12 +73,20 @@ impl Strategy for SigningRequests {
             .with_status()
             .with_part("approval")
     }
+}
 
-    fn prepare_update(&self, before: &Object, after: &mut Object) {
+impl Scheme for SigningRequests {
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
+        BY_SIGNER
+    }
+}
+
+impl UpdateStrategy for SigningRequests {
+    fn prepare_for_update(&self, before: &Object, after: &mut Object) {
         after.copy(before, "/spec");
     }
 
-    fn prepare_status(&self, before: &Object, after: &mut Object, now: Timestamp) {
+    fn prepare_for_status_update(&self, before: &Object, after: &mut Object, now: Timestamp) {
         let now = Value::from(time::seconds(now));
         for one in each(made(after.fields_mut(), "status"), "conditions") {
             let old = one.get("type").and_then(|kind| before.condition(kind.as_str()?));
@@ -85,8 +96,10 @@ impl Strategy for SigningRequests {
             }
         }
     }
+}
 
-    fn check_name(&self, name: &str) -> Vec<String> {
+impl Validation for SigningRequests {
+    fn validate_name(&self, name: &str) -> Vec<String> {
         names::path_segment(name)
     }
 
@@ -141,7 +154,7 @@ impl Strategy for SigningRequests {
         }
     }
 
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         self.validate_approval(before, after, causes);
         for kind in ["Approved", "Denied"] {
             let verb = match (before.condition(kind), after.condition(kind)) {
@@ -166,15 +179,15 @@ impl Strategy for SigningRequests {
             causes.invalid(&field, "<certificate data>", &why);
         }
     }
+}
 
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
-        BY_SIGNER
-    }
-
+impl TableConvertor for SigningRequests {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(SigningRequests: CreateStrategy, DeleteStrategy, Allocation);
 
 fn check_chain(text: &[u8]) -> Result<(), String> {
     let blocks = x509::blocks(text)?;

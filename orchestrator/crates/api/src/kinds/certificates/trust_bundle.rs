@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use super::{BY_SIGNER, GROUP, check_signer, signer};
 use crate::Object;
-use crate::kinds::{Resource, Strategy};
+use crate::kinds::Resource;
+use crate::kinds::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 use crate::table::{Layout, column, name, or_none};
 use crate::validate::error::{Causes, Path};
 use crate::validate::{Limits, names};
@@ -14,17 +17,27 @@ const BYTES_MAX: usize = 1 << 20;
 
 pub(in crate::kinds) struct TrustBundles;
 
-impl Strategy for TrustBundles {
+impl KindStrategy for TrustBundles {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "ClusterTrustBundle", "clustertrustbundles").cluster_wide()
     }
+}
 
-    fn updates_unconditionally(&self) -> bool {
+impl Scheme for TrustBundles {
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
+        BY_SIGNER
+    }
+}
+
+impl UpdateStrategy for TrustBundles {
+    fn allow_unconditional_update(&self) -> bool {
         false
     }
+}
 
+impl Validation for TrustBundles {
     /// Accepts any name: the rule depends on the signer, so `validate` checks it.
-    fn check_name(&self, _: &str) -> Vec<String> {
+    fn validate_name(&self, _: &str) -> Vec<String> {
         Vec::new()
     }
 
@@ -49,15 +62,15 @@ impl Strategy for TrustBundles {
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         causes.unchanged(before, after, "/spec/signerName");
     }
+}
 
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
-        BY_SIGNER
-    }
-
+impl TableConvertor for TrustBundles {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(TrustBundles: CreateStrategy, DeleteStrategy, Allocation);
 
 fn check_anchors(text: &str) -> Result<(), String> {
     let (blocks, mut seen) = (x509::blocks(text.as_bytes())?, BTreeMap::new());

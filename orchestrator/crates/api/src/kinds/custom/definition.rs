@@ -5,7 +5,11 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use crate::defaults::{fill, inner, made};
-use crate::kinds::{Resource, Strategy, webhook};
+use crate::kinds::strategy::{
+    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy,
+    Validation, impl_defaults,
+};
+use crate::kinds::{Resource, webhook};
 use crate::object::Object;
 use crate::table::{CREATED, Layout};
 use crate::validate::error::{Causes, Path, items, list, text};
@@ -19,7 +23,7 @@ const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string
 /// The strategy of `CustomResourceDefinition`.
 pub(in crate::kinds) struct Definitions;
 
-impl Strategy for Definitions {
+impl KindStrategy for Definitions {
     fn resource(&self) -> Resource {
         let (group, plural) = ("apiextensions.k8s.io", "customresourcedefinitions");
         Resource {
@@ -36,8 +40,10 @@ impl Strategy for Definitions {
                 .with_status()
         }
     }
+}
 
-    fn default(&self, definition: &mut Object) {
+impl Scheme for Definitions {
+    fn set_defaults(&self, definition: &mut Object) {
         let Some(spec) = inner(definition.fields_mut(), "spec") else { return };
         let kind = spec.get("names").map_or("", |names| text(names, "kind")).to_owned();
         let names = made(spec, "names");
@@ -52,8 +58,10 @@ impl Strategy for Definitions {
             fill(service, "port", 443);
         }
     }
+}
 
-    fn first_status(&self, definition: &Object) -> Option<Value> {
+impl CreateStrategy for Definitions {
+    fn initial_status(&self, definition: &Object) -> Option<Value> {
         let versions = definition.items("/spec/versions").iter();
         let stored = versions.filter(|one| one.get("storage").is_some_and(|set| set == true));
         let stored: Vec<&str> = stored.map(|one| text(one, "name")).collect();
@@ -61,8 +69,16 @@ impl Strategy for Definitions {
             "acceptedNames": {"kind": "", "plural": ""}, "conditions": [], "storedVersions": stored,
         }))
     }
+}
 
-    fn mark_deleted(&self, definition: &mut Object) {
+impl UpdateStrategy for Definitions {
+    fn allow_unconditional_update(&self) -> bool {
+        false
+    }
+}
+
+impl DeleteStrategy for Definitions {
+    fn mark_terminating(&self, definition: &mut Object) {
         if definition.condition("Terminating").is_none() {
             definition.add_finalizer(FINALIZER);
             definition.set_condition(json!({
@@ -72,11 +88,9 @@ impl Strategy for Definitions {
             }));
         }
     }
+}
 
-    fn updates_unconditionally(&self) -> bool {
-        false
-    }
-
+impl Validation for Definitions {
     fn validate(&self, definition: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(definition, causes);
     }
@@ -91,11 +105,15 @@ impl Strategy for Definitions {
             causes.unchanged(before, after, field);
         }
     }
+}
 
+impl TableConvertor for Definitions {
     fn layout(&self) -> Layout {
         CREATED
     }
 }
+
+impl_defaults!(Definitions: Allocation);
 
 /// Whether objects of the kind are served.
 pub fn is_established(definition: &Object) -> bool {
@@ -385,7 +403,7 @@ mod tests {
         let mut value = definition();
         change(&mut value);
         let mut definition = Object::from_value(value).expect("an object");
-        Definitions.default(&mut definition);
+        Definitions.set_defaults(&mut definition);
         words(check, definition.into_value())
     }
 

@@ -23,7 +23,10 @@ pub use self::definition::{FINALIZER, is_established};
 use self::path::JsonPath;
 use self::rules::Rules;
 use self::structure::Structure;
-use super::{Kind, Resource, Strategy, maturity};
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
+use super::{Kind, Resource, maturity};
 use crate::LabelSelector;
 use crate::object::Object;
 use crate::schema::METADATA;
@@ -271,16 +274,18 @@ impl Column {
     }
 }
 
-impl Strategy for Custom {
+impl KindStrategy for Custom {
     fn resource(&self) -> Resource {
         self.resource.clone()
     }
+}
 
-    fn custom(&self) -> Option<&Self> {
+impl Scheme for Custom {
+    fn custom_resource(&self) -> Option<&Self> {
         Some(self)
     }
 
-    fn unknown_fields(&self, value: &mut Value) -> Option<Result<Vec<String>, String>> {
+    fn prune_unknown_fields(&self, value: &mut Value) -> Option<Result<Vec<String>, String>> {
         let fields = value.as_object_mut()?;
         let mut unknown = self.structure.prune(fields);
         let metadata = fields.get_mut("metadata");
@@ -292,7 +297,7 @@ impl Strategy for Custom {
         }))
     }
 
-    fn openapi(&self) -> Option<Value> {
+    fn openapi_schema(&self) -> Option<Value> {
         let mut schema = self.structure.schema().clone();
         if !self.selectable.is_empty() {
             let fields = self.selectable.iter().map(|(name, _)| json!({"fieldPath": name}));
@@ -304,33 +309,68 @@ impl Strategy for Custom {
         Some(schema)
     }
 
-    fn default(&self, object: &mut Object) {
+    fn set_defaults(&self, object: &mut Object) {
         self.structure.default(object.fields_mut());
     }
 
-    fn stored(&self) -> Option<&Kind> {
+    fn storage_kind(&self) -> Option<&Kind> {
         self.stored.as_ref()
     }
 
     /// Defaults and prunes again: the schema may have changed since the object was written.
-    fn present(&self, mut object: Object) -> Object {
-        let stored = self.stored.as_ref().and_then(|kind| kind.strategy().custom()).unwrap_or(self);
+    fn convert_from_storage(&self, mut object: Object) -> Object {
+        let stored =
+            self.stored.as_ref().and_then(|kind| kind.scheme().custom_resource()).unwrap_or(self);
         if let Some(written) = [self, stored]
             .into_iter()
             .find(|one| one.resource.api_version() == object.api_version())
         {
-            written.default(&mut object);
+            written.set_defaults(&mut object);
         }
         self.structure.prune(object.fields_mut());
         object.set("/apiVersion", self.resource.api_version());
         object
     }
+}
 
+impl CreateStrategy for Custom {
     /// A status sent on create is dropped.
-    fn first_status(&self, _: &Object) -> Option<Value> {
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         Some(Value::Null)
     }
 
+    fn warnings_on_create(&self, object: &Object) -> Vec<String> {
+        finalizer_warnings(object.finalizers())
+    }
+}
+
+impl UpdateStrategy for Custom {
+    fn warnings_on_update(&self, before: &Object, after: &Object) -> Vec<String> {
+        finalizer_warnings(after.finalizers().filter(|name| !before.has_finalizer(name)))
+    }
+
+    fn allow_unconditional_update(&self) -> bool {
+        false
+    }
+
+    fn replicas_paths(&self) -> (&str, &str) {
+        let scale = self.scale.as_ref();
+        scale.map_or(("", ""), |scale| (&scale.wanted, &scale.present))
+    }
+
+    fn scale_selector(&self, object: &Object) -> String {
+        let pointer = self.scale.as_ref().and_then(|scale| scale.selector.as_deref());
+        match pointer.and_then(|pointer| object.get(pointer)) {
+            Some(Value::String(text)) => text.clone(),
+            Some(selector) => {
+                LabelSelector::from_json(selector).map_or_else(String::new, |one| one.to_text())
+            }
+            None => String::new(),
+        }
+    }
+}
+
+impl Validation for Custom {
     fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         self.check(object, causes);
     }
@@ -343,44 +383,18 @@ impl Strategy for Custom {
         self.check_rules(Some(before), after, causes);
     }
 
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         self.check_rules(Some(before), after, causes);
         self.check(after, causes);
     }
 
-    fn warnings(&self, object: &Object) -> Vec<String> {
-        finalizer_warnings(object.finalizers())
-    }
-
-    fn update_warnings(&self, before: &Object, after: &Object) -> Vec<String> {
-        finalizer_warnings(after.finalizers().filter(|name| !before.has_finalizer(name)))
-    }
-
-    fn deprecation(&self) -> Option<&str> {
+    fn deprecation_warning(&self) -> Option<&str> {
         self.deprecation.as_deref()
     }
+}
 
-    fn updates_unconditionally(&self) -> bool {
-        false
-    }
-
-    fn replicas(&self) -> (&str, &str) {
-        let scale = self.scale.as_ref();
-        scale.map_or(("", ""), |scale| (&scale.wanted, &scale.present))
-    }
-
-    fn selector_text(&self, object: &Object) -> String {
-        let pointer = self.scale.as_ref().and_then(|scale| scale.selector.as_deref());
-        match pointer.and_then(|pointer| object.get(pointer)) {
-            Some(Value::String(text)) => text.clone(),
-            Some(selector) => {
-                LabelSelector::from_json(selector).map_or_else(String::new, |one| one.to_text())
-            }
-            None => String::new(),
-        }
-    }
-
-    fn columns(&self) -> Vec<Value> {
+impl TableConvertor for Custom {
+    fn column_definitions(&self) -> Vec<Value> {
         let name = json!({
             "name": "Name", "type": "string", "format": "name", "description": "", "priority": 0,
         });
@@ -392,3 +406,5 @@ impl Strategy for Custom {
         std::iter::once(object.name().into()).chain(others).collect()
     }
 }
+
+impl_defaults!(Custom: DeleteStrategy, Allocation);

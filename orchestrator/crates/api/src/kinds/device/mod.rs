@@ -10,7 +10,11 @@ mod slice;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::{Resource, Strategy, pod};
+use super::strategy::{
+    KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy, Validation,
+    impl_defaults,
+};
+use super::{Resource, pod};
 use crate::defaults::{Fields, each, fill, fill_zero, inner, made};
 use crate::object::Object;
 use crate::table::{Layout, PLAIN, age, column, name};
@@ -27,7 +31,7 @@ pub(super) enum Devices {
     Slices,
 }
 
-impl Strategy for Devices {
+impl KindStrategy for Devices {
     fn resource(&self) -> Resource {
         let within =
             |kind, plural| Resource::new("resource.k8s.io", kind, plural).returned_when_deleted();
@@ -43,18 +47,65 @@ impl Strategy for Devices {
             Self::Slices => wide("ResourceSlice", "resourceslices"),
         }
     }
+}
 
-    fn inactive(&self) -> Option<&'static str> {
-        Some("no device is allocated")
-    }
-
-    fn default(&self, object: &mut Object) {
+impl Scheme for Devices {
+    fn set_defaults(&self, object: &mut Object) {
         let spec = made(object.fields_mut(), "spec");
         match self {
             Self::Claims => default_claim(spec),
             Self::ClaimTemplates => default_claim(made(spec, "spec")),
             Self::Classes | Self::TaintRules | Self::Slices => {}
         }
+    }
+
+    fn set_time_defaults(&self, object: &mut Object, now: Timestamp) {
+        let added = |taint: &mut Fields| fill(taint, "timeAdded", time::seconds(now));
+        let spec = made(object.fields_mut(), "spec");
+        inner(spec, "taint").into_iter().for_each(added);
+        each(spec, "devices").flat_map(|device| each(device, "taints")).for_each(added);
+    }
+
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
+        match self {
+            Self::Slices => &[
+                ("spec.nodeName", "/spec/nodeName"),
+                ("spec.driver", "/spec/driver"),
+                ("spec.pool.name", "/spec/pool/name"),
+            ],
+            _ => &[],
+        }
+    }
+}
+
+impl UpdateStrategy for Devices {
+    fn status_reset_fields(&self) -> &'static [&'static str] {
+        SPEC_AND_METADATA
+    }
+
+    /// A deallocated claim loses the device statuses that its drivers reported.
+    fn prepare_for_status_update(&self, before: &Object, after: &mut Object, _: Timestamp) {
+        if before.get("/status/allocation").is_some() && after.get("/status/allocation").is_none() {
+            after.remove("/status/devices");
+        }
+    }
+
+    fn prepare_for_update(&self, before: &Object, after: &mut Object) {
+        // A new effect counts from now.
+        let same = |field: &str| before.get(field) == after.get(field);
+        if !same("/spec/taint/effect") && same("/spec/taint/timeAdded") {
+            after.remove("/spec/taint/timeAdded");
+        }
+    }
+
+    fn allow_unconditional_update(&self) -> bool {
+        !matches!(self, Self::TaintRules)
+    }
+}
+
+impl Validation for Devices {
+    fn inactive_reason(&self) -> Option<&'static str> {
+        Some("no device is allocated")
     }
 
     fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
@@ -103,54 +154,15 @@ impl Strategy for Devices {
         fixed.iter().for_each(|field| causes.unchanged(before, after, field));
     }
 
-    fn kept_by_status(&self) -> &'static [&'static str] {
-        super::strategy::SPEC_AND_METADATA
-    }
-
-    /// A deallocated claim loses the device statuses that its drivers reported.
-    fn prepare_status(&self, before: &Object, after: &mut Object, _: Timestamp) {
-        if before.get("/status/allocation").is_some() && after.get("/status/allocation").is_none() {
-            after.remove("/status/devices");
-        }
-    }
-
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         match self {
             Self::Claims => claim::check_status(before, after, causes),
             _ => common::conditions(&after.as_value()["status"], &Path::root("status"), causes),
         }
     }
+}
 
-    fn default_times(&self, object: &mut Object, now: Timestamp) {
-        let added = |taint: &mut Fields| fill(taint, "timeAdded", time::seconds(now));
-        let spec = made(object.fields_mut(), "spec");
-        inner(spec, "taint").into_iter().for_each(added);
-        each(spec, "devices").flat_map(|device| each(device, "taints")).for_each(added);
-    }
-
-    fn prepare_update(&self, before: &Object, after: &mut Object) {
-        // A new effect counts from now.
-        let same = |field: &str| before.get(field) == after.get(field);
-        if !same("/spec/taint/effect") && same("/spec/taint/timeAdded") {
-            after.remove("/spec/taint/timeAdded");
-        }
-    }
-
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
-        match self {
-            Self::Slices => &[
-                ("spec.nodeName", "/spec/nodeName"),
-                ("spec.driver", "/spec/driver"),
-                ("spec.pool.name", "/spec/pool/name"),
-            ],
-            _ => &[],
-        }
-    }
-
-    fn updates_unconditionally(&self) -> bool {
-        !matches!(self, Self::TaintRules)
-    }
-
+impl TableConvertor for Devices {
     fn layout(&self) -> Layout {
         match self {
             Self::Claims => CLAIMS,
@@ -160,6 +172,8 @@ impl Strategy for Devices {
         }
     }
 }
+
+impl_defaults!(Devices: CreateStrategy, DeleteStrategy, Allocation);
 
 fn default_claim(spec: &mut Fields) {
     let one = |request: &mut Fields| {

@@ -9,7 +9,10 @@ mod validate;
 
 use serde_json::{Value, json};
 
-use super::{HORIZONTAL_POD_AUTOSCALER, Kind, Resource, Strategy};
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
+use super::{HORIZONTAL_POD_AUTOSCALER, Kind, Resource};
 use crate::defaults::{Fields, fill, fill_unset, inner, made};
 use crate::object::Object;
 use crate::table::Layout;
@@ -26,12 +29,14 @@ fn resource() -> Resource {
         .with_generation()
 }
 
-impl Strategy for HorizontalPodAutoscalers {
+impl KindStrategy for HorizontalPodAutoscalers {
     fn resource(&self) -> Resource {
         resource().version("v2").with_status()
     }
+}
 
-    fn default(&self, autoscaler: &mut Object) {
+impl Scheme for HorizontalPodAutoscalers {
+    fn set_defaults(&self, autoscaler: &mut Object) {
         let Some(spec) = inner(autoscaler.fields_mut(), "spec") else { return };
         fill(spec, "minReplicas", 1);
         if spec.get("metrics").and_then(Value::as_array).is_none_or(Vec::is_empty) {
@@ -46,16 +51,20 @@ impl Strategy for HorizontalPodAutoscalers {
             rules(made(behavior, "scaleDown"), json!([double]));
         }
     }
+}
 
-    fn first_status(&self, _: &Object) -> Option<Value> {
+impl CreateStrategy for HorizontalPodAutoscalers {
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         Some(json!({"desiredReplicas": 0, "currentMetrics": null}))
     }
+}
 
+impl Validation for HorizontalPodAutoscalers {
     fn validate(&self, scaler: &Object, before: Option<&Object>, _: Limits, causes: &mut Causes) {
         validate::check(scaler, before, causes);
     }
 
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         let path = Path::root("status");
         for (nth, condition) in after.items("/status/conditions").iter().enumerate() {
             let path = path.child("conditions").item(nth).child("observedGeneration");
@@ -65,11 +74,15 @@ impl Strategy for HorizontalPodAutoscalers {
             causes.not_negative(&path.child(field), after.get(&format!("/status/{field}")));
         }
     }
+}
 
+impl TableConvertor for HorizontalPodAutoscalers {
     fn layout(&self) -> Layout {
         columns::LAYOUT
     }
 }
+
+impl_defaults!(HorizontalPodAutoscalers: UpdateStrategy, DeleteStrategy, Allocation);
 
 /// The default target CPU utilization.
 const USE_PERCENT: i64 = 80;
@@ -88,33 +101,41 @@ fn rules(rules: &mut Fields, policies: Value) {
 /// `autoscaling/v1`.
 pub(super) struct HorizontalPodAutoscalersV1;
 
-impl Strategy for HorizontalPodAutoscalersV1 {
+impl KindStrategy for HorizontalPodAutoscalersV1 {
     fn resource(&self) -> Resource {
         resource().with_status()
     }
+}
 
-    fn stored(&self) -> Option<&Kind> {
+impl Scheme for HorizontalPodAutoscalersV1 {
+    fn storage_kind(&self) -> Option<&Kind> {
         Some(&HORIZONTAL_POD_AUTOSCALER)
     }
 
-    fn present(&self, autoscaler: Object) -> Object {
+    fn convert_from_storage(&self, autoscaler: Object) -> Object {
         v1::from_v2(autoscaler)
     }
 
-    fn to_stored(&self, autoscaler: Object) -> Object {
+    fn convert_to_storage(&self, autoscaler: Object) -> Object {
         v1::to_v2(autoscaler)
     }
 
-    fn default(&self, autoscaler: &mut Object) {
+    fn set_defaults(&self, autoscaler: &mut Object) {
         if let Some(spec) = inner(autoscaler.fields_mut(), "spec") {
             fill(spec, "minReplicas", 1);
         }
     }
+}
 
+impl TableConvertor for HorizontalPodAutoscalersV1 {
     fn layout(&self) -> Layout {
         columns::LAYOUT_V1
     }
 }
+
+impl_defaults!(
+    HorizontalPodAutoscalersV1: CreateStrategy, UpdateStrategy, DeleteStrategy, Validation, Allocation
+);
 
 #[cfg(test)]
 mod tests {
@@ -124,7 +145,7 @@ mod tests {
     fn what_is_open_is_filled_in_as_kubernetes_does() {
         let spec = json!({"maxReplicas": 3, "behavior": {"scaleDown": {"selectPolicy": "Min"}}});
         let mut autoscaler = Object::from_value(json!({"spec": spec})).expect("an object");
-        HorizontalPodAutoscalers.default(&mut autoscaler);
+        HorizontalPodAutoscalers.set_defaults(&mut autoscaler);
         let double = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
         let wanted = json!({
             "minReplicas": 1, "maxReplicas": 3, "metrics": [processor_use(80)],

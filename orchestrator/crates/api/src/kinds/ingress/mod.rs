@@ -10,7 +10,10 @@ use serde_json::{Value, json};
 pub(super) use self::class::status_warnings;
 pub use self::class::{CLASS_ANNOTATION, DEFAULT_ANNOTATION, class, is_default, unserved};
 pub(super) use self::validate::reference;
-use super::{ClassChoice, INGRESS_CLASS, Resource, Strategy};
+use super::strategy::{
+    CreateStrategy, KindStrategy, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
+use super::{ClassChoice, INGRESS_CLASS, Resource};
 use crate::object::Object;
 use crate::table::Layout;
 use crate::validate::Limits;
@@ -18,7 +21,7 @@ use crate::validate::error::Causes;
 
 pub(super) struct Ingresses;
 
-impl Strategy for Ingresses {
+impl KindStrategy for Ingresses {
     fn resource(&self) -> Resource {
         Resource::new("networking.k8s.io", "Ingress", "ingresses")
             .short("ing")
@@ -26,17 +29,31 @@ impl Strategy for Ingresses {
             .with_generation()
             .with_status()
     }
+}
 
-    fn first_status(&self, _: &Object) -> Option<Value> {
+impl CreateStrategy for Ingresses {
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         Some(json!({"loadBalancer": {}}))
     }
 
-    fn class(&self, ingress: &Object) -> Option<ClassChoice> {
+    fn default_class(&self, ingress: &Object) -> Option<ClassChoice> {
         let field = "/spec/ingressClassName";
         let choice = ClassChoice { of: &INGRESS_CLASS, field, is_default };
         class(ingress).is_none().then_some(choice)
     }
 
+    fn warnings_on_create(&self, ingress: &Object) -> Vec<String> {
+        class::deprecation(ingress).into_iter().collect()
+    }
+}
+
+impl UpdateStrategy for Ingresses {
+    fn warnings_on_status_update(&self, ingress: &Object) -> Vec<String> {
+        status_warnings(ingress)
+    }
+}
+
+impl Validation for Ingresses {
     fn validate(&self, ingress: &Object, before: Option<&Object>, _: Limits, causes: &mut Causes) {
         validate::check(ingress, before, causes);
     }
@@ -45,19 +62,15 @@ impl Strategy for Ingresses {
         validate::check_new(ingress, causes);
     }
 
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         validate::check_status(before, after, causes);
     }
+}
 
-    fn warnings(&self, ingress: &Object) -> Vec<String> {
-        class::deprecation(ingress).into_iter().collect()
-    }
-
-    fn status_warnings(&self, ingress: &Object) -> Vec<String> {
-        status_warnings(ingress)
-    }
-
+impl TableConvertor for Ingresses {
     fn layout(&self) -> Layout {
         columns::LAYOUT
     }
 }
+
+impl_defaults!(Ingresses: Scheme, DeleteStrategy, Allocation);

@@ -11,8 +11,11 @@ mod update;
 use serde_json::Value;
 
 pub(super) use self::spec::{apply_parts, check as check_spec, warnings as job_warnings};
+use super::strategy::{
+    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 use super::workload::{containers, int, name_warning, selected, selector, spec};
-use super::{Resource, Strategy, pod};
+use super::{Resource, pod};
 use crate::lifecycle::DeleteOptions;
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, wide};
@@ -31,12 +34,33 @@ const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 
 pub(super) struct Jobs;
 
-impl Strategy for Jobs {
+impl KindStrategy for Jobs {
     fn resource(&self) -> Resource {
         Resource::new("batch", "Job", "jobs").category("all").with_generation().with_status()
     }
+}
 
-    fn prepare_create(&self, job: &mut Object) {
+impl Scheme for Jobs {
+    fn set_defaults(&self, job: &mut Object) {
+        let labels = job.get("/spec/template/metadata/labels").cloned();
+        // Wait for the selector: the template labels generated with it are copied to the Job too.
+        let selects = job.get("/spec/selector").is_some();
+        if let Some(labels) = labels.filter(|_| selects && job.labels().next().is_none()) {
+            job.set("/metadata/labels", labels);
+        }
+        if let Some(spec) = crate::defaults::inner(job.fields_mut(), "spec") {
+            spec::apply(spec);
+            crate::defaults::fill(spec, "manualSelector", false);
+        }
+    }
+
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
+        &[("status.successful", "/status/succeeded")]
+    }
+}
+
+impl CreateStrategy for Jobs {
+    fn prepare_for_create(&self, job: &mut Object) {
         if selects_by_hand(job) {
             return;
         }
@@ -54,19 +78,26 @@ impl Strategy for Jobs {
         }
     }
 
-    fn default(&self, job: &mut Object) {
-        let labels = job.get("/spec/template/metadata/labels").cloned();
-        // Wait for the selector: the template labels generated with it are copied to the Job too.
-        let selects = job.get("/spec/selector").is_some();
-        if let Some(labels) = labels.filter(|_| selects && job.labels().next().is_none()) {
-            job.set("/metadata/labels", labels);
-        }
-        if let Some(spec) = crate::defaults::inner(job.fields_mut(), "spec") {
-            spec::apply(spec);
-            crate::defaults::fill(spec, "manualSelector", false);
-        }
+    fn warnings_on_create(&self, job: &Object) -> Vec<String> {
+        name_warning(job).into_iter().collect()
+    }
+}
+
+impl DeleteStrategy for Jobs {
+    /// For compatibility with clients that predate garbage collection, as upstream.
+    fn orphans_by_default(&self) -> bool {
+        true
     }
 
+    fn warning_on_delete(&self, options: &DeleteOptions) -> Option<&'static str> {
+        options.propagation.is_none().then_some(
+"child pods are preserved by default when jobs are deleted; set \
+             propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress \
+             this warning")
+    }
+}
+
+impl Validation for Jobs {
     fn validate(&self, job: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let (spec, path) = (spec(job), Path::root("spec"));
         check_spec(&spec, &path, causes);
@@ -94,39 +125,23 @@ impl Strategy for Jobs {
         update::check(before, after, causes);
     }
 
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         status::check(before, after, causes);
-    }
-
-    fn warnings(&self, job: &Object) -> Vec<String> {
-        name_warning(job).into_iter().collect()
-    }
-
-    /// For compatibility with clients that predate garbage collection, as upstream.
-    fn orphans(&self) -> bool {
-        true
-    }
-
-    fn delete_warning(&self, options: &DeleteOptions) -> Option<&'static str> {
-        options.propagation.is_none().then_some(
-"child pods are preserved by default when jobs are deleted; set \
-             propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress \
-             this warning")
-    }
-
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
-        &[("status.successful", "/status/succeeded")]
     }
 
     fn spec_warnings(&self, object: &Object) -> Vec<String> {
         let many = job_warnings(&object.as_value()["spec"], "spec");
         many.into_iter().chain(pod::warnings(object, "/spec/template")).collect()
     }
+}
 
+impl TableConvertor for Jobs {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(Jobs: UpdateStrategy, Allocation);
 
 fn selects_by_hand(job: &Object) -> bool {
     job.get("/spec/manualSelector") == Some(&Value::Bool(true))
@@ -241,7 +256,7 @@ mod tests {
         let mut job = Object::from_value(value).expect("an object");
         let now = jiff::Timestamp::UNIX_EPOCH;
         lifecycle::begin(&kinds::JOB, &mut job, "u1", now).expect("valid");
-        Jobs.default(&mut job);
+        Jobs.set_defaults(&mut job);
         let mut causes = Causes::default();
         let limits = Limits {
             service_cidr: "10.96.0.0/16".parse().expect("a range"),

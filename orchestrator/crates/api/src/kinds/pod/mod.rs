@@ -18,7 +18,11 @@ pub(super) use self::validate::{
 };
 pub(super) use self::warnings::warnings;
 use super::priority_class::is_default;
-use super::{ClassChoice, PRIORITY_CLASS, Resource, Strategy};
+use super::strategy::{
+    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy,
+    Validation, impl_defaults,
+};
+use super::{ClassChoice, PRIORITY_CLASS, Resource};
 use crate::lifecycle::{DeleteOptions, GRACE_MAX_S, Part};
 use crate::object::Object;
 use crate::table::Layout;
@@ -30,7 +34,7 @@ const GRACE_DEFAULT_S: i64 = 30;
 
 pub(super) struct Pods;
 
-impl Strategy for Pods {
+impl KindStrategy for Pods {
     fn resource(&self) -> Resource {
         Resource::new("", "Pod", "pods")
             .short("po")
@@ -48,72 +52,79 @@ impl Strategy for Pods {
             .part("portforward", "PodPortForwardOptions", &["create", "get"])
             .with_proxy("PodProxyOptions")
     }
+}
 
-    fn default(&self, pod: &mut Object) {
+impl Scheme for Pods {
+    fn set_defaults(&self, pod: &mut Object) {
         defaults::apply(pod);
     }
 
-    fn first_status(&self, _: &Object) -> Option<Value> {
+    fn node_name<'a>(&self, pod: &'a Object) -> Option<&'a str> {
+        pod.text("/spec/nodeName").filter(|node| !node.is_empty())
+    }
+
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
+        &[
+            ("spec.nodeName", "/spec/nodeName"),
+            ("spec.restartPolicy", "/spec/restartPolicy"),
+            ("spec.schedulerName", "/spec/schedulerName"),
+            ("spec.serviceAccountName", "/spec/serviceAccountName"),
+            ("spec.hostNetwork", "/spec/hostNetwork"),
+            ("status.phase", "/status/phase"),
+            ("status.podIP", "/status/podIP"),
+            ("status.nominatedNodeName", "/status/nominatedNodeName"),
+        ]
+    }
+
+    fn terminal_phase<'a>(&self, pod: &'a Object) -> Option<&'a str> {
+        pod.text("/status/phase").filter(|phase| matches!(*phase, "Succeeded" | "Failed"))
+    }
+}
+
+impl CreateStrategy for Pods {
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         Some(json!({"phase": "Pending"}))
     }
 
-    fn prepare_create(&self, pod: &mut Object) {
+    fn prepare_for_create(&self, pod: &mut Object) {
         prepare::create(pod);
     }
 
-    fn prepare_update(&self, before: &Object, after: &mut Object) {
-        if after.get("/spec/resources").is_none() {
-            after.copy(before, "/spec/resources");
-        }
-    }
-
-    fn prepare_status(&self, before: &Object, after: &mut Object, _: Timestamp) {
-        prepare::status(before, after);
-    }
-
-    fn class(&self, pod: &Object) -> Option<ClassChoice> {
+    fn default_class(&self, pod: &Object) -> Option<ClassChoice> {
         let named = pod.text("/spec/priorityClassName").is_some_and(|class| !class.is_empty());
         let (field, is_default) = ("/spec/priorityClassName", is_default as fn(&Object) -> bool);
         (!named).then_some(ClassChoice { of: &PRIORITY_CLASS, field, is_default })
     }
 
-    fn kept_by_status(&self) -> &'static [&'static str] {
-        // Old kubelets corrupt the owner references, which would break garbage collection.
-        &["/spec", "/metadata/ownerReferences"]
-    }
-
-    fn validate(&self, pod: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        validate::check(pod, causes);
-    }
-
-    fn validate_create(&self, pod: &Object, causes: &mut Causes) {
-        validate::check_new(pod, causes);
-    }
-
-    fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
-        validate::check_change(before, after, causes);
-    }
-
-    fn merge_part(&self, part: Part, current: &Object, wanted: &Object) -> Object {
-        subresources::merge(part, current, wanted)
-    }
-
-    fn validate_part(&self, part: Part, before: &Object, after: &Object, causes: &mut Causes) {
-        subresources::check(part, before, after, causes);
-    }
-
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
-        validate::status::check(before, after, causes);
-    }
-
-    fn warnings(&self, pod: &Object) -> Vec<String> {
+    fn warnings_on_create(&self, pod: &Object) -> Vec<String> {
         super::workload::label_warning(pod, "the Pod's hostname")
             .into_iter()
             .chain(warnings(pod, ""))
             .collect()
     }
+}
 
-    fn status_warnings(&self, pod: &Object) -> Vec<String> {
+impl UpdateStrategy for Pods {
+    fn prepare_for_update(&self, before: &Object, after: &mut Object) {
+        if after.get("/spec/resources").is_none() {
+            after.copy(before, "/spec/resources");
+        }
+    }
+
+    fn prepare_for_status_update(&self, before: &Object, after: &mut Object, _: Timestamp) {
+        prepare::status(before, after);
+    }
+
+    fn status_reset_fields(&self) -> &'static [&'static str] {
+        // Old kubelets corrupt the owner references, which would break garbage collection.
+        &["/spec", "/metadata/ownerReferences"]
+    }
+
+    fn merge_subresource(&self, part: Part, current: &Object, wanted: &Object) -> Object {
+        subresources::merge(part, current, wanted)
+    }
+
+    fn warnings_on_status_update(&self, pod: &Object) -> Vec<String> {
         let all = ["podIPs", "hostIPs"]
             .map(|field| items(&pod.as_value()["status"], field, &Path::root("status")));
         all.into_iter()
@@ -121,16 +132,14 @@ impl Strategy for Pods {
             .filter_map(|(path, one)| ip::warning(path.child("ip").as_str(), text(one, "ip")))
             .collect()
     }
+}
 
-    fn node<'a>(&self, pod: &'a Object) -> Option<&'a str> {
-        pod.text("/spec/nodeName").filter(|node| !node.is_empty())
-    }
-
+impl DeleteStrategy for Pods {
     /// Only a scheduled pod that has not ended gets a grace period. A second delete can shorten it
     /// but not extend it.
-    fn grace(&self, pod: &Object, options: &DeleteOptions) -> i64 {
+    fn grace_period_seconds(&self, pod: &Object, options: &DeleteOptions) -> i64 {
         let ended = matches!(pod.text("/status/phase"), Some("Succeeded" | "Failed"));
-        if ended || self.node(pod).is_none() {
+        if ended || self.node_name(pod).is_none() {
             return 0;
         }
         let own = pod.int("/spec/terminationGracePeriodSeconds").unwrap_or(GRACE_DEFAULT_S);
@@ -148,28 +157,43 @@ impl Strategy for Pods {
         }
     }
 
-    fn is_graceful(&self) -> bool {
+    fn supports_graceful_delete(&self) -> bool {
         true
     }
+}
 
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
-        &[
-            ("spec.nodeName", "/spec/nodeName"),
-            ("spec.restartPolicy", "/spec/restartPolicy"),
-            ("spec.schedulerName", "/spec/schedulerName"),
-            ("spec.serviceAccountName", "/spec/serviceAccountName"),
-            ("spec.hostNetwork", "/spec/hostNetwork"),
-            ("status.phase", "/status/phase"),
-            ("status.podIP", "/status/podIP"),
-            ("status.nominatedNodeName", "/status/nominatedNodeName"),
-        ]
+impl Validation for Pods {
+    fn validate(&self, pod: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        validate::check(pod, causes);
     }
 
+    fn validate_create(&self, pod: &Object, causes: &mut Causes) {
+        validate::check_new(pod, causes);
+    }
+
+    fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        validate::check_change(before, after, causes);
+    }
+
+    fn validate_subresource(
+        &self,
+        part: Part,
+        before: &Object,
+        after: &Object,
+        causes: &mut Causes,
+    ) {
+        subresources::check(part, before, after, causes);
+    }
+
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        validate::status::check(before, after, causes);
+    }
+}
+
+impl TableConvertor for Pods {
     fn layout(&self) -> Layout {
         columns::LAYOUT
     }
-
-    fn ended<'a>(&self, pod: &'a Object) -> Option<&'a str> {
-        pod.text("/status/phase").filter(|phase| matches!(*phase, "Succeeded" | "Failed"))
-    }
 }
+
+impl_defaults!(Pods: Allocation);

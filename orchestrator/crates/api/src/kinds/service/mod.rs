@@ -8,7 +8,11 @@ mod warnings;
 
 use serde_json::{Value, json};
 
-use super::{Resource, Strategy};
+use super::Resource;
+use super::strategy::{
+    Allocation, CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation,
+    impl_defaults,
+};
 use crate::claim::{Choice, Claim};
 use crate::object::Object;
 use crate::status::Cause;
@@ -18,7 +22,7 @@ use crate::validate::{Limits, names};
 
 pub(super) struct Services;
 
-impl Strategy for Services {
+impl KindStrategy for Services {
     fn resource(&self) -> Resource {
         Resource::new("", "Service", "services")
             .short("svc")
@@ -28,20 +32,40 @@ impl Strategy for Services {
             .with_status()
             .with_proxy("ServiceProxyOptions")
     }
+}
 
-    fn default(&self, service: &mut Object) {
+impl Scheme for Services {
+    fn set_defaults(&self, service: &mut Object) {
         defaults::apply(service);
     }
 
-    fn first_status(&self, _: &Object) -> Option<Value> {
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
+        &[("spec.clusterIP", "/spec/clusterIP"), ("spec.type", "/spec/type")]
+    }
+}
+
+impl CreateStrategy for Services {
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         Some(json!({"loadBalancer": {}}))
     }
+}
 
-    fn prepare_update(&self, before: &Object, after: &mut Object) {
+impl UpdateStrategy for Services {
+    fn prepare_for_update(&self, before: &Object, after: &mut Object) {
         claims::keep(before, after);
     }
 
-    fn check_name(&self, name: &str) -> Vec<String> {
+    fn warnings_on_status_update(&self, service: &Object) -> Vec<String> {
+        super::ingress::status_warnings(service)
+    }
+
+    fn allow_create_on_update(&self) -> bool {
+        true
+    }
+}
+
+impl Validation for Services {
+    fn validate_name(&self, name: &str) -> Vec<String> {
         names::dns_label(name)
     }
 
@@ -53,46 +77,40 @@ impl Strategy for Services {
         validate::check_change(before, after, causes);
     }
 
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         validate::check_status(after, causes);
     }
 
     fn spec_warnings(&self, service: &Object) -> Vec<String> {
         warnings::of(service)
     }
+}
 
-    fn status_warnings(&self, service: &Object) -> Vec<String> {
-        super::ingress::status_warnings(service)
-    }
-
-    fn claims(&self, service: &Object) -> Vec<Claim> {
+impl Allocation for Services {
+    fn allocated(&self, service: &Object) -> Vec<Claim> {
         claims::held(service)
     }
 
-    fn choices(&self, service: &Object) -> Vec<Choice> {
+    fn to_allocate(&self, service: &Object) -> Vec<Choice> {
         claims::open(service)
     }
 
-    fn complete_claims(&self, service: &mut Object) {
+    fn finish_allocation(&self, service: &mut Object) {
         claims::complete(service);
         if !claims::is_balanced(service) {
             service.set("/status/loadBalancer", json!({}));
         }
     }
 
-    fn already_claimed(&self, service: &Object, claim: &Claim) -> Cause {
+    fn already_allocated(&self, service: &Object, claim: &Claim) -> Cause {
         claims::refusal(service, claim)
     }
+}
 
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
-        &[("spec.clusterIP", "/spec/clusterIP"), ("spec.type", "/spec/type")]
-    }
-
-    fn creates_on_update(&self) -> bool {
-        true
-    }
-
+impl TableConvertor for Services {
     fn layout(&self) -> Layout {
         columns::LAYOUT
     }
 }
+
+impl_defaults!(Services: DeleteStrategy);
