@@ -25,17 +25,17 @@ pub fn decode(text: &str) -> Result<Vec<u8>, Corrupt> {
     let mut rest = text.bytes().enumerate().filter(|(_, byte)| !matches!(byte, b'\n' | b'\r'));
     loop {
         let mut group = 0_u32;
-        for place in 0..4 {
+        for position in 0..4 {
             let Some((at, byte)) = rest.next() else {
                 // A truncated group is reported at its first byte.
-                return if place == 0 {
+                return if position == 0 {
                     Ok(bytes)
                 } else {
-                    Err(Corrupt { at: text.len() - place })
+                    Err(Corrupt { at: text.len() - position })
                 };
             };
-            if byte == b'=' && place >= 2 {
-                finish(group, place, text.len(), &mut rest, &mut bytes)?;
+            if byte == b'=' && position >= 2 {
+                finish(group, position, text.len(), &mut rest, &mut bytes)?;
                 return Ok(bytes);
             }
             group = group << 6 | sextet(byte).ok_or(Corrupt { at })?;
@@ -47,12 +47,12 @@ pub fn decode(text: &str) -> Result<Vec<u8>, Corrupt> {
 /// The last group, at its first `=`: two or three characters came before it.
 fn finish(
     group: u32,
-    place: usize,
+    position: usize,
     end: usize,
     rest: &mut impl Iterator<Item = (usize, u8)>,
     bytes: &mut Vec<u8>,
 ) -> Result<(), Corrupt> {
-    if place == 2 {
+    if position == 2 {
         match rest.next() {
             Some((_, b'=')) => {}
             Some((next, _)) => return Err(Corrupt { at: next - 1 }),
@@ -62,8 +62,8 @@ fn finish(
     if let Some((at, _)) = rest.next() {
         return Err(Corrupt { at });
     }
-    let group = group << (6 * (4 - place));
-    bytes.extend_from_slice(&group.to_be_bytes()[1..place]);
+    let group = group << (6 * (4 - position));
+    bytes.extend_from_slice(&group.to_be_bytes()[1..position]);
     Ok(())
 }
 
@@ -106,8 +106,8 @@ mod tests {
             ("eHg=x", 4),
             ("é", 0),
         ] {
-            let told = decode(text).map_or_else(|error| error.at, |_| usize::MAX);
-            assert_eq!(told, at, "{text}");
+            let reported = decode(text).map_or_else(|error| error.at, |_| usize::MAX);
+            assert_eq!(reported, at, "{text}");
         }
     }
 }

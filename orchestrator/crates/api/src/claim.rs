@@ -5,6 +5,9 @@
 
 use std::net::Ipv4Addr;
 
+#[expect(deprecated, reason = "old names")]
+pub use crate::deprecated::Choice;
+
 /// A cluster IP or node port that is allocated to one object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
@@ -25,7 +28,7 @@ pub enum Pool {
 
 /// A field for which the server must allocate a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Choice {
+pub struct AllocationRequest {
     /// The range to allocate from.
     pub pool: Pool,
     /// JSON pointer to the field that will hold it.

@@ -242,11 +242,11 @@ mod tests {
 
     #[test]
     fn json_and_yaml_give_the_same_object() {
-        let wanted = json!({"a": [1, {"b": "x"}], "c": null, "d": 1.5, "e": true});
+        let expected = json!({"a": [1, {"b": "x"}], "c": null, "d": 1.5, "e": true});
         let from_json = read(Format::Json, r#"{"a":[1,{"b":"x"}],"c":null,"d":1.5,"e":true}"#);
         let from_yaml = read(Format::Yaml, "a:\n- 1\n- b: x\nc:\nd: 1.5\ne: true\n");
-        assert_eq!(from_json, Ok((wanted.clone(), Vec::new())));
-        assert_eq!(from_yaml, Ok((wanted, Vec::new())));
+        assert_eq!(from_json, Ok((expected.clone(), Vec::new())));
+        assert_eq!(from_yaml, Ok((expected, Vec::new())));
     }
 
     #[test]

@@ -35,7 +35,7 @@ pub fn inner<'a>(fields: &'a mut Fields, name: &str) -> Option<&'a mut Fields> {
 }
 
 /// The object at a field, created if absent.
-pub fn made<'a>(fields: &'a mut Fields, name: &str) -> &'a mut Fields {
+pub fn ensure<'a>(fields: &'a mut Fields, name: &str) -> &'a mut Fields {
     let value = fields.entry(name).or_insert(Value::Null);
     if !value.is_object() {
         *value = json!({});
@@ -54,4 +54,9 @@ pub(crate) fn fill_unset(fields: &mut Fields, name: &str, value: impl Into<Value
     if fields.get(name).is_none_or(Value::is_null) {
         fields.insert(name.to_owned(), value.into());
     }
+}
+
+#[deprecated(note = "renamed to `ensure`")] // TEMPORARY
+pub fn made<'a>(fields: &'a mut Fields, name: &str) -> &'a mut Fields {
+    ensure(fields, name)
 }

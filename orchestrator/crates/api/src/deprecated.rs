@@ -2,22 +2,267 @@
 
 #![expect(deprecated, reason = "this file defines the deprecated items")]
 
-use jiff::Timestamp;
-use serde_json::Value;
+use std::net::IpAddr;
 
-use crate::claim::{Choice, Claim};
+use jiff::Timestamp;
+use serde_json::{Map, Value};
+
+use crate::claim::{AllocationRequest, Claim};
+use crate::indexes::Indexes;
 use crate::kinds::custom::Custom;
 use crate::kinds::strategy::{
     Allocation, CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor,
     UpdateStrategy, Validation, impl_defaults,
 };
-use crate::kinds::{ClassChoice, Kind, Resource};
-use crate::lifecycle::{DeleteOptions, Part};
+use crate::kinds::{self, ClassChoice, Kind, Resource};
+use crate::lifecycle::{self, DeleteOptions, Deletion, Part};
 use crate::object::Object;
-use crate::status::Cause;
+use crate::resources::{ContainerStatusResources, PodResources, ResourceList, Resources};
+use crate::schema::{self, FieldValidation};
+use crate::selector::Requirement;
+use crate::status::{Cause, Status};
 use crate::table::{Layout, PLAIN};
 use crate::validate::Limits;
 use crate::validate::error::Causes;
+
+#[deprecated(note = "renamed to `before_create`")]
+pub fn begin(kind: &Kind, object: &mut Object, uid: &str, now: Timestamp) -> Result<(), Status> {
+    lifecycle::before_create(kind, object, uid, now)
+}
+
+#[deprecated(note = "renamed to `before_delete`")]
+pub fn decide(
+    kind: &Kind,
+    current: &Object,
+    options: &DeleteOptions,
+    now: Timestamp,
+) -> Result<Deletion, Status> {
+    lifecycle::before_delete(kind, current, options, now)
+}
+
+#[deprecated(note = "renamed to `dedup_owner_references`")]
+pub fn drop_repeated_owners(object: &mut Object) -> Option<String> {
+    lifecycle::dedup_owner_references(object)
+}
+
+#[deprecated(note = "renamed to `should_delete_during_update`")]
+pub fn ends_with_update(kind: &Kind, object: &Object) -> bool {
+    lifecycle::should_delete_during_update(kind, object)
+}
+
+#[deprecated(note = "renamed to `decoding_error`")]
+pub fn refusal(version: &str, kind: &str, why: &str) -> Status {
+    schema::decoding_error(version, kind, why)
+}
+
+#[deprecated(note = "renamed to `semantic_eq`")]
+pub fn same(definition_name: &str, one: Option<&Value>, other: Option<&Value>) -> bool {
+    schema::semantic_eq(definition_name, one, other)
+}
+
+#[deprecated(note = "renamed to `semantic_eq_field`")]
+pub fn same_field(
+    definition_name: &str,
+    field: &str,
+    one: &Map<String, Value>,
+    other: &Map<String, Value>,
+) -> bool {
+    schema::semantic_eq_field(definition_name, field, one, other)
+}
+
+#[deprecated(note = "renamed to `version_priority`")]
+pub fn maturity(version: &str) -> Option<(u8, u32, u32)> {
+    kinds::version_priority(version)
+}
+
+#[deprecated(note = "renamed to `validate_endpoint_ip`")]
+pub fn unfit(address: IpAddr) -> Option<String> {
+    kinds::endpoints::validate_endpoint_ip(address)
+}
+
+#[deprecated(note = "renamed to `matches_resource`")]
+pub fn is_about(name: &str, kind: &Kind) -> bool {
+    kinds::usage::matches_resource(name, kind)
+}
+
+#[deprecated(note = "renamed to `missing_constraints`")]
+pub fn unstated(pod: &Object, hard: &ResourceList) -> Vec<String> {
+    kinds::usage::missing_constraints(pod, hard)
+}
+
+#[deprecated(note = "renamed to `status_time`")]
+pub fn second(request: &Object, field: &str) -> Option<i64> {
+    kinds::certificates::pod_request::status_time(request, field)
+}
+
+#[deprecated(note = "renamed to `mark_as_deleting`")] // TEMPORARY
+pub fn mark(object: &mut Object, grace: i64, now: Timestamp) {
+    lifecycle::mark_as_deleting(object, grace, now)
+}
+
+#[deprecated(note = "renamed to `ResourceList`")]
+pub type Amounts = ResourceList;
+
+#[deprecated(note = "renamed to `ContainerStatusResources`")]
+pub type Granted = ContainerStatusResources;
+
+#[deprecated(note = "renamed to `AllocationRequest`")]
+pub type Choice = AllocationRequest;
+
+impl Resource {
+    #[deprecated(note = "renamed to `cluster_scoped`")]
+    pub fn cluster_wide(self) -> Self {
+        self.cluster_scoped()
+    }
+
+    #[deprecated(note = "renamed to `without_delete_collection`")]
+    pub fn deleted_one_by_one(self) -> Self {
+        self.without_delete_collection()
+    }
+
+    #[deprecated(note = "renamed to `with_core_subresource`")]
+    pub fn part(
+        self,
+        name: &'static str,
+        kind: &'static str,
+        verbs: &'static [&'static str],
+    ) -> Self {
+        self.with_core_subresource(name, kind, verbs)
+    }
+
+    #[deprecated(note = "renamed to `with_subresource`")]
+    pub fn with_part(self, name: &'static str) -> Self {
+        self.with_subresource(name)
+    }
+
+    #[deprecated(note = "renamed to `with_create_subresource`")]
+    pub fn action(self, name: &'static str, group: &'static str, kind: &'static str) -> Self {
+        self.with_create_subresource(name, group, kind)
+    }
+}
+
+impl Status {
+    #[deprecated(note = "renamed to `missing_name`")]
+    pub fn nameless(name: &str) -> Self {
+        Self::missing_name(name)
+    }
+}
+
+impl FieldValidation {
+    #[deprecated(note = "renamed to `enforce`")]
+    pub fn judge(self, errors: Vec<String>) -> Result<Vec<String>, String> {
+        self.enforce(errors)
+    }
+}
+
+impl PodResources {
+    #[deprecated(note = "renamed to `effective`")]
+    pub fn held(self, granted: &[ContainerStatusResources]) -> Resources {
+        self.effective(granted)
+    }
+
+    #[deprecated(note = "renamed to `effective_of`")]
+    pub fn held_by(pod: &Object) -> Resources {
+        Self::effective_of(pod)
+    }
+}
+
+impl Requirement {
+    #[deprecated(note = "renamed to `matches`")]
+    pub fn holds(&self, value: Option<&str>) -> bool {
+        self.matches(value)
+    }
+}
+
+impl Indexes {
+    #[deprecated(note = "renamed to `union`")]
+    pub fn or(&self, other: &Self) -> Self {
+        self.union(other)
+    }
+
+    #[deprecated(note = "renamed to `intersection`")]
+    pub fn and(&self, other: &Self) -> Self {
+        self.intersection(other)
+    }
+}
+
+impl crate::admission::Conditions {
+    #[deprecated(note = "renamed to `matches`")] // TEMPORARY
+    pub fn hold(&self, input: crate::admission::Input<'_>) -> Result<bool, String> {
+        self.matches(input)
+    }
+}
+
+impl crate::admission::Criteria {
+    #[deprecated(note = "renamed to `may_match`")] // TEMPORARY
+    pub fn concerns(&self, request: &crate::admission::Attributes<'_>) -> bool {
+        self.may_match(request)
+    }
+}
+
+impl crate::cel::Authorizer {
+    #[deprecated(note = "renamed to `pending_check`")] // TEMPORARY
+    pub fn open(&self) -> Option<crate::cel::Check> {
+        self.pending_check()
+    }
+
+    #[deprecated(note = "renamed to `record_decision`")] // TEMPORARY
+    pub fn answer(&self, check: crate::cel::Check, allowed: bool, reason: String) {
+        self.record_decision(check, allowed, reason)
+    }
+}
+
+impl crate::managed::Managers {
+    #[deprecated(note = "renamed to `from_request`")] // TEMPORARY
+    pub fn sent(object: &Object) -> Option<Self> {
+        Self::from_request(object)
+    }
+}
+
+impl Causes {
+    #[deprecated(note = "renamed to `require_fields`")] // TEMPORARY
+    pub fn needs(&mut self, owner: &Value, fields: &[&str], path: &crate::validate::error::Path) {
+        self.require_fields(owner, fields, path)
+    }
+
+    #[deprecated(note = "renamed to `forbid_fields`")] // TEMPORARY
+    pub fn absent(
+        &mut self,
+        owner: &Value,
+        fields: &[&str],
+        path: &crate::validate::error::Path,
+        why: &str,
+    ) {
+        self.forbid_fields(owner, fields, path, why)
+    }
+
+    #[deprecated(note = "renamed to `supported_field`")] // TEMPORARY
+    pub fn choice(
+        &mut self,
+        owner: &Value,
+        field: &str,
+        path: &crate::validate::error::Path,
+        known: &[&str],
+    ) {
+        self.supported_field(owner, field, path, known)
+    }
+
+    #[deprecated(note = "renamed to `invalid_field`")] // TEMPORARY
+    pub fn reject(
+        &mut self,
+        owner: &Value,
+        field: &str,
+        path: &crate::validate::error::Path,
+        why: &str,
+    ) {
+        self.invalid_field(owner, field, path, why)
+    }
+
+    #[deprecated(note = "renamed to `invalid_without_value`")] // TEMPORARY
+    pub fn wrong(&mut self, field: &crate::validate::error::Path, why: &str) {
+        self.invalid_without_value(field, why)
+    }
+}
 
 /// Lends the default methods of the concerns to [`Strategy`], so that both have the same defaults.
 struct Defaults(Layout);
@@ -156,7 +401,7 @@ flat_strategy! {
     }
     Allocation {
         claims => allocated(&self, object: &Object) -> Vec<Claim>;
-        choices => to_allocate(&self, object: &Object) -> Vec<Choice>;
+        choices => to_allocate(&self, object: &Object) -> Vec<AllocationRequest>;
         complete_claims => finish_allocation(&self, object: &mut Object);
         already_claimed => already_allocated(&self, object: &Object, claim: &Claim) -> Cause;
     }

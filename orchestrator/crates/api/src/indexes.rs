@@ -47,7 +47,7 @@ impl Indexes {
 
     /// The union of two sets.
     #[must_use]
-    pub fn or(&self, other: &Self) -> Self {
+    pub fn union(&self, other: &Self) -> Self {
         Self::of([self.0.as_slice(), &other.0].concat())
     }
 
@@ -69,7 +69,7 @@ impl Indexes {
 
     /// The intersection of two sets.
     #[must_use]
-    pub fn and(&self, other: &Self) -> Self {
+    pub fn intersection(&self, other: &Self) -> Self {
         let (mut one, mut two) = (self.0.iter().peekable(), other.0.iter().peekable());
         let mut both = Vec::new();
         while let (Some((first, last)), Some((begin, end))) = (one.peek(), two.peek()) {
@@ -173,8 +173,8 @@ mod tests {
         assert_eq!(members, [1, 3, 4, 5, 9]);
         assert_eq!(one.missing(8).collect::<Vec<_>>(), [0, 2, 6, 7]);
         assert_eq!(one.missing(11).collect::<Vec<_>>(), [0, 2, 6, 7, 8, 10]);
-        assert_eq!(one.and(&set("0-4,9,11")), set("1,3,4,9"));
-        assert_eq!(one.or(&set("2,6-8")), set("1-9"));
+        assert_eq!(one.intersection(&set("0-4,9,11")), set("1,3,4,9"));
+        assert_eq!(one.union(&set("2,6-8")), set("1-9"));
         assert_eq!(Indexes::default().missing(2).collect::<Vec<_>>(), [0, 1]);
     }
 
@@ -187,8 +187,8 @@ mod tests {
             ("2,1", "non-increasing order, previous: 2, current: 1"),
             ("2-2", "non-increasing order, previous: 2, current: 2"),
         ] {
-            let said = Indexes::parse(text, 5).expect_err("no set");
-            assert!(said.starts_with(why), "{said}");
+            let actual = Indexes::parse(text, 5).expect_err("no set");
+            assert!(actual.starts_with(why), "{actual}");
         }
         assert_eq!(Indexes::below("0,x,2-9,12", 5), set("0,2-4"));
     }

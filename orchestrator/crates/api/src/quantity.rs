@@ -302,9 +302,9 @@ mod tests {
     #[test]
     fn numbers_are_read_like_text() {
         for (value, text) in [(json!(1), "1"), (json!(0.5), "500m"), (json!("1000m"), "1")] {
-            let wanted = Quantity::parse(text);
-            assert_eq!(Quantity::from_json(&value), wanted);
-            assert_eq!(serde_json::from_value(value).ok(), wanted);
+            let expected = Quantity::parse(text);
+            assert_eq!(Quantity::from_json(&value), expected);
+            assert_eq!(serde_json::from_value(value).ok(), expected);
         }
     }
 

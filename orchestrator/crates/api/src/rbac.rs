@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn what_covers_what() {
-        for (held, wanted, covered) in [
+        for (held, requested, covered) in [
             ("get pods", "get pods a", true),
             ("get pods a", "get pods", false),
             ("get pods ,a", "get pods", false),
@@ -246,8 +246,8 @@ mod tests {
             ("get /a/*", "get /a/b,/a/c*", true),
             ("get /a/*", "get /a", false),
         ] {
-            let missing = uncovered(&[rule(held)], &[rule(wanted)]).expect("few");
-            assert_eq!(missing.is_empty(), covered, "{held} over {wanted}");
+            let missing = uncovered(&[rule(held)], &[rule(requested)]).expect("few");
+            assert_eq!(missing.is_empty(), covered, "{held} over {requested}");
         }
     }
 

@@ -12,14 +12,17 @@ use serde::{Deserialize, Deserializer};
 use super::object::Object;
 use super::quantity::Quantity;
 
+#[expect(deprecated, reason = "old names")]
+pub use crate::deprecated::{Amounts, Granted};
+
 /// Quantities by resource name.
-pub type Amounts = BTreeMap<String, Quantity>;
+pub type ResourceList = BTreeMap<String, Quantity>;
 
 /// The resources of a running container that can be changed.
 pub const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
 /// An amount as messages give it: millicores for CPU, whole units for anything else.
-pub fn scalar(amounts: &Amounts, name: &str) -> i64 {
+pub fn scalar(amounts: &ResourceList, name: &str) -> i64 {
     amounts.get(name).map_or(0, |one| if name == "cpu" { one.milli() } else { one.units() })
 }
 
@@ -29,10 +32,10 @@ pub fn scalar(amounts: &Amounts, name: &str) -> i64 {
 pub struct Resources {
     /// The reserved amounts.
     #[serde(deserialize_with = "or_none")]
-    pub requests: Amounts,
+    pub requests: ResourceList,
     /// The maximum amounts.
     #[serde(deserialize_with = "or_none")]
-    pub limits: Amounts,
+    pub limits: ResourceList,
 }
 
 /// The resource fields of a container.
@@ -50,9 +53,9 @@ pub struct Container {
 /// The resource fields of a container's status.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Granted {
+pub struct ContainerStatusResources {
     /// The requests that the kubelet has admitted.
-    pub allocated_resources: Amounts,
+    pub allocated_resources: ResourceList,
     /// The requests and limits applied to the running container.
     pub resources: Resources,
 }
@@ -69,7 +72,7 @@ pub struct PodResources {
     pub containers: Vec<Container>,
     /// The overhead of the pod's runtime.
     #[serde(deserialize_with = "or_none")]
-    pub overhead: Amounts,
+    pub overhead: ResourceList,
     /// Pod-level resources, which replace the sum over the containers.
     #[serde(deserialize_with = "or_none")]
     pub resources: Resources,
@@ -119,7 +122,7 @@ fn or_none<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
 }
 
 /// Reads the quantities of a JSON object, skipping invalid ones.
-pub fn read(map: &serde_json::Value) -> Amounts {
+pub fn read(map: &serde_json::Value) -> ResourceList {
     let entries = map.as_object().into_iter().flatten();
     entries
         .filter_map(|(name, amount)| Some((name.clone(), Quantity::from_json(amount)?)))
@@ -127,7 +130,7 @@ pub fn read(map: &serde_json::Value) -> Amounts {
 }
 
 /// Adds amounts to a sum.
-pub fn add(sum: &mut Amounts, more: &Amounts) {
+pub fn add(sum: &mut ResourceList, more: &ResourceList) {
     for (name, amount) in more {
         let entry = sum.entry(name.clone()).or_default();
         *entry = entry.plus(*amount);
@@ -135,7 +138,7 @@ pub fn add(sum: &mut Amounts, more: &Amounts) {
 }
 
 /// Raises each amount to that of `floor`.
-pub fn raise(sum: &mut Amounts, floor: &Amounts) {
+pub fn raise(sum: &mut ResourceList, floor: &ResourceList) {
     for (name, amount) in floor {
         let entry = sum.entry(name.clone()).or_default();
         *entry = (*entry).max(*amount);
@@ -144,7 +147,7 @@ pub fn raise(sum: &mut Amounts, floor: &Amounts) {
 
 impl Resources {
     /// The requests; a limit without a request also counts as the request.
-    pub fn requested(&self) -> Amounts {
+    pub fn requested(&self) -> ResourceList {
         let mut all = self.limits.clone();
         all.extend(self.requests.iter().map(|(name, amount)| (name.clone(), *amount)));
         all
@@ -153,7 +156,7 @@ impl Resources {
     fn qos_class(&self) -> QosClass {
         let requests = self.requested();
         let class = |name: &str| {
-            let of = |amounts: &Amounts| amounts.get(name).copied().unwrap_or_default();
+            let of = |amounts: &ResourceList| amounts.get(name).copied().unwrap_or_default();
             match (of(&requests), of(&self.limits)) {
                 (request, limit) if request != limit => QosClass::Burstable,
                 (request, _) if request.is_zero() => QosClass::BestEffort,
@@ -201,7 +204,7 @@ impl From<&v1::PodSpec> for PodResources {
 }
 
 /// Converts the quantities of a `k8s-openapi` object.
-fn amounts(typed: Option<&BTreeMap<String, resource::Quantity>>) -> Amounts {
+fn amounts(typed: Option<&BTreeMap<String, resource::Quantity>>) -> ResourceList {
     let read = |(name, amount): (&String, &resource::Quantity)| {
         Some((name.clone(), Quantity::parse(amount.0.trim())?))
     };
@@ -214,22 +217,27 @@ impl PodResources {
         pod.get("/spec").and_then(|spec| Self::deserialize(spec).ok()).unwrap_or_default()
     }
 
-    /// [`Self::held`] for a pod object, from its spec and container statuses.
-    pub fn held_by(pod: &Object) -> Resources {
+    /// [`Self::effective`] for a pod object, from its spec and container statuses.
+    pub fn effective_of(pod: &Object) -> Resources {
         let both = |one, other| pod.items(one).iter().chain(pod.items(other));
         let mut statuses: BTreeMap<_, _> =
             both("/status/containerStatuses", "/status/initContainerStatuses")
-                .map(|one| (one["name"].as_str(), Granted::deserialize(one).unwrap_or_default()))
+                .map(|one| {
+                    (
+                        one["name"].as_str(),
+                        ContainerStatusResources::deserialize(one).unwrap_or_default(),
+                    )
+                })
                 .collect();
         let granted = both("/spec/containers", "/spec/initContainers")
             .map(|one| statuses.remove(&one["name"].as_str()).unwrap_or_default());
-        Self::of(pod).held(&granted.collect::<Vec<_>>())
+        Self::of(pod).effective(&granted.collect::<Vec<_>>())
     }
 
     /// The resources that the pod is accounted for: the maximum of its spec, what the kubelet has
-    /// admitted and what is applied, so that a resize frees nothing until it is done. `statuses`
+    /// admitted and what is applied, so that a resize frees nothing until it is done. `granted`
     /// lists the containers, then the init containers.
-    pub fn held(mut self, granted: &[Granted]) -> Resources {
+    pub fn effective(mut self, granted: &[ContainerStatusResources]) -> Resources {
         let mut most = Resources { requests: self.requests(), limits: self.limits() };
         for in_force in [false, true] {
             let containers = self.containers.iter_mut().chain(&mut self.init_containers);
@@ -249,7 +257,7 @@ impl PodResources {
 
     /// What the pod requests of its node: the larger of what its containers request together and
     /// what any init container requests while it runs beside the sidecars before it, plus overhead.
-    pub fn requests(&self) -> Amounts {
+    pub fn requests(&self) -> ResourceList {
         let mut running = self.of_containers(Resources::requested);
         let counts = |(name, _): &(&String, &Quantity)| Resources::counts_for_the_pod(name);
         for (name, amount) in self.resources.limits.iter().filter(counts) {
@@ -263,7 +271,7 @@ impl PodResources {
     }
 
     /// The pod's limits, summed like its requests over the containers that have a limit.
-    pub fn limits(&self) -> Amounts {
+    pub fn limits(&self) -> ResourceList {
         let mut all = self.of_containers(|own| own.limits.clone());
         all.extend(self.resources.limits.clone());
         for (name, amount) in &mut all {
@@ -272,8 +280,8 @@ impl PodResources {
         all
     }
 
-    pub(crate) fn of_containers(&self, side: fn(&Resources) -> Amounts) -> Amounts {
-        let (mut starting, mut sidecars) = (Amounts::new(), Amounts::new());
+    pub(crate) fn of_containers(&self, side: fn(&Resources) -> ResourceList) -> ResourceList {
+        let (mut starting, mut sidecars) = (ResourceList::new(), ResourceList::new());
         for container in &self.init_containers {
             let mut own = side(&container.resources);
             if container.restart_policy == "Always" {

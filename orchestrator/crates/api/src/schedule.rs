@@ -303,8 +303,8 @@ mod tests {
                 "provided bad location Mars/Crater: unknown time zone Mars/Crater",
             ),
         ] {
-            let said = Schedule::parse(text, TimeZone::UTC).expect_err("no schedule");
-            assert_eq!(said, why);
+            let actual = Schedule::parse(text, TimeZone::UTC).expect_err("no schedule");
+            assert_eq!(actual, why);
         }
     }
 }

@@ -80,7 +80,7 @@ impl Status {
     }
 
     /// 400: the body of an update to the object `name` has no name.
-    pub fn nameless(name: &str) -> Self {
+    pub fn missing_name(name: &str) -> Self {
         Self::bad_request(format!(
             "the name of the object ({name} based on URL) was undeterminable: name must be provided"
         ))
@@ -206,19 +206,19 @@ impl Status {
     }
 
     /// 422: the options of a request, such as `ListOptions`, are invalid.
-    pub fn invalid_options(options: &str, complain: impl FnOnce(&mut Causes)) -> Self {
+    pub fn invalid_options(options: &str, report: impl FnOnce(&mut Causes)) -> Self {
         let mut causes = Causes::default();
-        complain(&mut causes);
+        report(&mut causes);
         Self::invalid_as("meta.k8s.io", options, "", causes.into_vec())
     }
 
     /// Like [`Self::invalid`], with the group and kind given by name.
     pub fn invalid_as(group: &str, kind: &str, name: &str, causes: Vec<Cause>) -> Self {
-        let said: Vec<String> =
+        let messages: Vec<String> =
             causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
-        let said = aggregate(&said);
+        let messages = aggregate(&messages);
         let message =
-            format!("{} {name:?} is invalid: {said}", super::kinds::qualified(kind, group));
+            format!("{} {name:?} is invalid: {messages}", super::kinds::qualified(kind, group));
         let details = Details {
             name: name.to_owned(),
             group: group.to_owned(),
@@ -277,7 +277,7 @@ impl Status {
     }
 
     /// 504: a revision that does not exist yet.
-    pub fn too_large_revision(asked: i64, current: i64) -> Self {
+    pub fn too_large_revision(requested: i64, current: i64) -> Self {
         let cause = Cause {
             reason: "ResourceVersionTooLarge",
             message: "Too large resource version".into(),
@@ -288,7 +288,7 @@ impl Status {
         Self::new(
             504,
             "Timeout",
-            format!("Timeout: Too large resource version: {asked}, current: {current}"),
+            format!("Timeout: Too large resource version: {requested}, current: {current}"),
         )
         .with(details)
     }

@@ -82,7 +82,7 @@ impl Request {
             ..Self::default()
         };
         let extensions = info.iter_attributes().flat_map(|one| match one.parsed_attribute() {
-            ParsedCriAttribute::ExtensionRequest(asked) => asked.extensions.as_slice(),
+            ParsedCriAttribute::ExtensionRequest(requested) => requested.extensions.as_slice(),
             _ => &[],
         });
         for extension in extensions {

@@ -49,8 +49,10 @@ impl Criteria {
     }
 
     /// A cheap first test: whether any rule names the request's resource and operation.
-    pub fn concerns(&self, request: &Attributes<'_>) -> bool {
-        self.rules.as_ref().is_none_or(|rules| rules.iter().any(|rule| concerns(rule, request)))
+    pub fn may_match(&self, request: &Attributes<'_>) -> bool {
+        self.rules.as_ref().is_none_or(|rules| {
+            rules.iter().any(|rule| names_resource_and_operation(rule, request))
+        })
     }
 
     /// The version in which the rules match a request: its own, or another of `versions`.
@@ -69,7 +71,7 @@ impl Criteria {
     }
 }
 
-fn concerns(rule: &Value, request: &Attributes<'_>) -> bool {
+fn names_resource_and_operation(rule: &Value, request: &Attributes<'_>) -> bool {
     let names_resource = |named: &str| {
         let (resource, subresource) = named.split_once('/').unwrap_or((named, ""));
         ["*", &request.kind.plural].contains(&resource)
@@ -81,7 +83,7 @@ fn concerns(rule: &Value, request: &Attributes<'_>) -> bool {
 
 fn matches(rule: &Value, request: &Attributes<'_>, kind: &Kind) -> bool {
     let names = list(&rule["resourceNames"]);
-    concerns(rule, request)
+    names_resource_and_operation(rule, request)
         && has(&rule["apiGroups"], &kind.group)
         && has(&rule["apiVersions"], &kind.version)
         && rule["scope"] != if kind.namespaced { "Cluster" } else { "Namespaced" }

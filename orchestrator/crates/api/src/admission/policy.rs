@@ -80,14 +80,14 @@ impl Conditions {
     }
 
     /// Whether all conditions are true. A false condition outweighs errors in the others.
-    pub fn hold(&self, input: Input<'_>) -> Result<bool, String> {
+    pub fn matches(&self, input: Input<'_>) -> Result<bool, String> {
         if self.0.is_empty() {
             return Ok(true);
         }
         let (mut evaluator, mut errors) =
             (input.evaluator(cel::CONDITIONS_BUDGET, &[]), Vec::new());
         for condition in &self.0 {
-            match evaluator.holds(condition) {
+            match evaluator.eval_bool(condition) {
                 Ok(true) => {}
                 Ok(false) => return Ok(false),
                 Err(error) => errors.push(failure(condition, &error)),
@@ -168,7 +168,7 @@ impl Policy {
 
     /// Runs the validations. Returns the denials and the audit annotations.
     pub fn validate(&self, input: Input<'_>) -> (Vec<Denial>, Vec<Annotation<'_>>) {
-        match self.conditions.hold(input) {
+        match self.conditions.matches(input) {
             Ok(true) => {}
             other => return (other.err().map(Denial::error).into_iter().collect(), Vec::new()),
         }
@@ -177,7 +177,7 @@ impl Policy {
         for (index, ((program, message), spec)) in
             self.validations.iter().zip(list(&self.spec["validations"])).enumerate()
         {
-            let denial = match evaluator.holds(program) {
+            let denial = match evaluator.eval_bool(program) {
                 Ok(true) => continue,
                 Ok(false) => denial(spec, evaluator.message(message.as_ref())),
                 Err(error) => Denial::error(failure(program, &error)),

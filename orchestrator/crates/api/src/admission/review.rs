@@ -46,17 +46,15 @@ pub fn new(group: &str, kind: &str, versions: &Value, request: Value) -> Value {
 }
 
 /// Extracts a review's `response`. Only `v1` requires a matching uid, group, version and kind.
-pub fn response(asked: &Value, answer: &Value) -> Result<Value, String> {
-    let response = answer
-        .get("response")
-        .filter(|one| one.is_object())
-        .ok_or("webhook response was absent")?;
-    let gvk = |review| format!("{}, Kind={}", text(review, "apiVersion"), text(review, "kind"));
-    let (expected, got) = (text(&asked["request"], "uid"), text(response, "uid"));
-    if is_strict(asked) && expected != got {
+pub fn response(review: &Value, reply: &Value) -> Result<Value, String> {
+    let response =
+        reply.get("response").filter(|one| one.is_object()).ok_or("webhook response was absent")?;
+    let gvk = |of| format!("{}, Kind={}", text(of, "apiVersion"), text(of, "kind"));
+    let (expected, got) = (text(&review["request"], "uid"), text(response, "uid"));
+    if is_strict(review) && expected != got {
         Err(format!("expected response.uid={expected:?}, got {got:?}"))
-    } else if is_strict(asked) && gvk(asked) != gvk(answer) {
-        Err(format!("expected webhook response of {}, got {}", gvk(asked), gvk(answer)))
+    } else if is_strict(review) && gvk(review) != gvk(reply) {
+        Err(format!("expected webhook response of {}, got {}", gvk(review), gvk(reply)))
     } else {
         Ok(response.clone())
     }
@@ -67,11 +65,11 @@ fn is_strict(review: &Value) -> bool {
 }
 
 /// The operations of the JSON patch in an admission response.
-pub fn patch(asked: &Value, response: &Value, mutating: bool) -> Result<Vec<Value>, String> {
+pub fn patch(review: &Value, response: &Value, mutating: bool) -> Result<Vec<Value>, String> {
     let encoded = text(response, "patch");
     // A faulty patch must not turn a denial into a call failure, which may be ignored.
     let refuses = response["allowed"] != true;
-    if is_strict(asked) {
+    if is_strict(review) {
         match (mutating, !encoded.is_empty(), response["patchType"].as_str()) {
             (_, false, None) | (true, true, Some("JSONPatch")) => Ok(()),
             (true, true, Some(_)) if refuses => Ok(()),
@@ -91,7 +89,7 @@ pub fn patch(asked: &Value, response: &Value, mutating: bool) -> Result<Vec<Valu
 }
 
 /// The status that the client gets when a webhook denies its request.
-pub fn refusal(webhook: &str, status: &Value) -> Status {
+pub fn denied_status(webhook: &str, status: &Value) -> Status {
     let why =
         [text(status, "message"), text(status, "reason")].into_iter().find(|why| !why.is_empty());
     let why = why.map_or_else(|| " without explanation".into(), |why| format!(": {why}"));
@@ -116,19 +114,24 @@ fn reason(of: &Value) -> &'static str {
     REASONS.into_iter().find(|known| of["reason"] == *known).unwrap_or("")
 }
 
+#[deprecated(note = "renamed to `denied_status`")] // TEMPORARY
+pub fn refusal(webhook: &str, status: &Value) -> Status {
+    denied_status(webhook, status)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn the_patch_of_a_refusal_is_not_read() {
-        let asked = json!({"apiVersion": "admission.k8s.io/v1"});
+        let review = json!({"apiVersion": "admission.k8s.io/v1"});
         for (kind, allowed) in
             [("JSONPatch", true), ("JSONPatch", false), ("x", true), ("x", false)]
         {
             let response =
                 json!({"allowed": allowed, "patchType": kind, "patch": bytes::encode(b"{}")});
-            assert_eq!(patch(&asked, &response, true).is_err(), allowed, "{response}");
+            assert_eq!(patch(&review, &response, true).is_err(), allowed, "{response}");
         }
     }
 }

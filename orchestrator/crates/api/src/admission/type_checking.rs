@@ -19,8 +19,8 @@ pub fn type_checking(spec: &Value, kinds: &Kinds) -> Value {
     let mut expressions = Vec::new();
     for (path, validation) in items(spec, "validations", &Path::root("spec")) {
         for field in ["expression", "messageExpression"] {
-            let said = Some(text(validation, field)).filter(|said| !said.is_empty());
-            expressions.extend(said.map(|said| (path.child(field), compile(said), Vec::new())));
+            let given = Some(text(validation, field)).filter(|given| !given.is_empty());
+            expressions.extend(given.map(|given| (path.child(field), compile(given), Vec::new())));
         }
     }
     for kind in kinds.iter().filter(|kind| is_named(spec, kind)).take(KINDS_MAX) {

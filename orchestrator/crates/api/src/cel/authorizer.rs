@@ -40,12 +40,15 @@ pub struct Authorizer(Mutex<BTreeMap<Check, Option<(bool, String)>>>);
 
 impl Authorizer {
     /// A check that has no decision yet.
-    pub fn open(&self) -> Option<Check> {
-        self.checks().iter().find(|(_, answer)| answer.is_none()).map(|(check, _)| check.clone())
+    pub fn pending_check(&self) -> Option<Check> {
+        self.checks()
+            .iter()
+            .find(|(_, recorded)| recorded.is_none())
+            .map(|(check, _)| check.clone())
     }
 
     /// Records the decision for a check.
-    pub fn answer(&self, check: Check, allowed: bool, reason: String) {
+    pub fn record_decision(&self, check: Check, allowed: bool, reason: String) {
         self.checks().insert(check, Some((allowed, reason)));
     }
 
@@ -105,10 +108,10 @@ impl<'a> Evaluator<'a> {
             return Ok(Value::Opaque(Arc::new(next)));
         }
         self.charge(CHECK_COST)?;
-        let answer =
+        let recorded =
             self.authorizer.and_then(|one| one.checks().entry(next.check).or_default().clone());
         let (allowed, reason) =
-            answer.ok_or_else(|| Error::Failed("too many authorization checks".into()))?;
+            recorded.ok_or_else(|| Error::Failed("too many authorization checks".into()))?;
         let decision = [
             ("allowed", allowed.into()),
             ("reason", reason.into()),

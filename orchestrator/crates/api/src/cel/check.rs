@@ -18,7 +18,7 @@ const MAP: Count = Saturating(30);
 
 /// The inferred type, cost and size of an expression.
 #[derive(Debug, Clone)]
-struct Known {
+struct Estimate {
     of: Type,
     cost: Count,
     /// The most items or bytes.
@@ -27,7 +27,7 @@ struct Known {
     in_schema: bool,
 }
 
-impl Known {
+impl Estimate {
     fn computed(of: Type, cost: Count, size: Count) -> Self {
         Self { of, cost, size, in_schema: false }
     }
@@ -39,7 +39,7 @@ impl Known {
     }
 }
 
-type Checked<T = Known> = Result<T, String>;
+type Checked<T = Estimate> = Result<T, String>;
 
 impl Program {
     /// Returns the type and worst-case cost, or the compile error. Unlisted variables are `dyn`.
@@ -48,31 +48,37 @@ impl Program {
         let scope = variables.iter().map(|&(name, of)| {
             (
                 name,
-                Known { of: of.clone(), cost: ONE, size: Saturating(of.size_max), in_schema: true },
+                Estimate {
+                    of: of.clone(),
+                    cost: ONE,
+                    size: Saturating(of.size_max),
+                    in_schema: true,
+                },
             )
         });
-        let known = stacker::grow(16 << 20, || Scope(scope.collect()).node(root));
-        known
-            .map(|known| (known.of, known.cost.0))
+        let estimate = stacker::grow(16 << 20, || Scope(scope.collect()).node(root));
+        estimate
+            .map(|estimate| (estimate.of, estimate.cost.0))
             .map_err(|why| format!("compilation failed: {why}"))
     }
 }
 
 /// Variables, the innermost last.
-struct Scope<'a>(Vec<(&'a str, Known)>);
+struct Scope<'a>(Vec<(&'a str, Estimate)>);
 
 impl<'a> Scope<'a> {
     fn node(&mut self, node: &'a Node) -> Checked {
         match node {
             Node::Literal(value) => Ok(literal(value)),
             Node::Variable(name) => Ok(match self.0.iter().rfind(|(one, _)| one == name) {
-                Some((_, known)) => known.clone(),
-                None => Known::computed(Type::DYN, ONE, ZERO),
+                Some((_, estimate)) => estimate.clone(),
+                None => Estimate::computed(Type::DYN, ONE, ZERO),
             }),
             Node::Select(of, name) => select(&self.node(of)?, name, false),
             Node::Has(of, name) => {
                 let of = self.node(of)?;
-                select(&of, name, false).map(|_| Known::computed(Type::plain("bool"), of.cost, ONE))
+                select(&of, name, false)
+                    .map(|_| Estimate::computed(Type::plain("bool"), of.cost, ONE))
             }
             Node::Matches(text, _, pattern) => {
                 call("matches", true, &[self.node(text)?, literal(pattern)])
@@ -89,7 +95,7 @@ impl<'a> Scope<'a> {
             },
             Node::List(items) => {
                 let each = self.elements(items.iter().map(|(item, optional)| (item, *optional)))?;
-                Ok(Known::computed(
+                Ok(Estimate::computed(
                     Type::generic("list", vec![each.of]),
                     each.cost + LIST,
                     each.size,
@@ -100,7 +106,7 @@ impl<'a> Scope<'a> {
                 let values =
                     self.elements(entries.iter().map(|(_, value, optional)| (value, *optional)))?;
                 let of = Type::generic("map", vec![keys.of, values.of]);
-                Ok(Known::computed(of, keys.cost + values.cost + MAP, keys.size))
+                Ok(Estimate::computed(of, keys.cost + values.cost + MAP, keys.size))
             }
             Node::Comprehension(comprehension) => self.comprehension(comprehension),
         }
@@ -108,13 +114,13 @@ impl<'a> Scope<'a> {
 
     /// The common type, the cost and the number of the elements of a literal.
     fn elements(&mut self, nodes: impl Iterator<Item = (&'a Node, bool)>) -> Checked {
-        let mut all = Known::computed(Type::DYN, ZERO, ZERO);
+        let mut all = Estimate::computed(Type::DYN, ZERO, ZERO);
         for (node, optional) in nodes {
             let one = self.node(node)?;
             let of = if optional { one.of.content() } else { &one.of };
             let of =
                 if all.size == ZERO { of.clone() } else { all.of.unify(of).unwrap_or(Type::DYN) };
-            all = Known::computed(of, all.cost + one.cost, all.size + ONE);
+            all = Estimate::computed(of, all.cost + one.cost, all.size + ONE);
         }
         Ok(all)
     }
@@ -159,11 +165,11 @@ impl<'a> Scope<'a> {
         let step = filter.map_or(ZERO, |filter| filter.cost) + body.cost + Saturating(overhead);
         let steps = if once { ONE } else { range.size };
         let size = if of.name == "bool" { ONE } else { steps };
-        Ok(Known::computed(of, range.cost + steps * step + ONE, size))
+        Ok(Estimate::computed(of, range.cost + steps * step + ONE, size))
     }
 }
 
-fn literal(value: &Value) -> Known {
+fn literal(value: &Value) -> Estimate {
     let (name, size) = match value {
         Value::String(text) => ("string", text.chars().count()),
         Value::Bytes(bytes) => ("bytes", bytes.len()),
@@ -174,15 +180,15 @@ fn literal(value: &Value) -> Known {
         Value::Null => ("null", 1),
         _ => ("type", 0),
     };
-    Known::computed(Type::plain(name), ZERO, Saturating(size as u64))
+    Estimate::computed(Type::plain(name), ZERO, Saturating(size as u64))
 }
 
-fn boolean(known: &Known) -> Checked<Type> {
-    let fits = known.of.may_be("bool").then_some(Type::plain("bool"));
-    fits.ok_or_else(|| format!("expected type 'bool' but found '{}'", known.of))
+fn boolean(estimate: &Estimate) -> Checked<Type> {
+    let fits = estimate.of.may_be("bool").then_some(Type::plain("bool"));
+    fits.ok_or_else(|| format!("expected type 'bool' but found '{}'", estimate.of))
 }
 
-fn select(from: &Known, name: &str, optional: bool) -> Checked {
+fn select(from: &Estimate, name: &str, optional: bool) -> Checked {
     let owner = from.of.content();
     let field = match (&owner.fields, owner.name) {
         (Some(fields), _) => {
@@ -194,39 +200,39 @@ fn select(from: &Known, name: &str, optional: bool) -> Checked {
         _ => return Err(format!("type '{owner}' does not support field selection")),
     };
     Ok(if optional || from.of.name == "optional_type" {
-        Known::computed(field.clone().optional(), from.cost + Saturating(optional.into()), ZERO)
+        Estimate::computed(field.clone().optional(), from.cost + Saturating(optional.into()), ZERO)
     } else {
         from.part(field, from.cost + Saturating((owner.name != "dyn").into()))
     })
 }
 
-fn call(name: &str, method: bool, args: &[Known]) -> Checked {
+fn call(name: &str, method: bool, args: &[Estimate]) -> Checked {
     let cost = args.iter().fold(ZERO, |sum, arg| sum + arg.cost);
     let types: Vec<&Type> = args.iter().map(|arg| &arg.of).collect();
     let of = overloads::resolve(name, method, &types)?;
     Ok(match (name, args) {
         ("_&&_" | "_||_", [a, b]) => {
-            Known::computed(boolean(a).and_then(|_| boolean(b))?, cost, ONE)
+            Estimate::computed(boolean(a).and_then(|_| boolean(b))?, cost, ONE)
         }
         ("_?_:_", [test, a, b]) => {
-            Known::computed(of, test.cost + a.cost.max(b.cost), a.size.max(b.size))
+            Estimate::computed(of, test.cost + a.cost.max(b.cost), a.size.max(b.size))
         }
         ("_[_]", [from, _]) => from.part(&of, cost + ONE),
         _ => {
             let (price, size) = price(name, args);
             let is_scalar =
                 ["bool", "int", "uint", "double", "duration", "timestamp"].contains(&of.name);
-            Known::computed(of, cost + price, if is_scalar { ONE } else { size })
+            Estimate::computed(of, cost + price, if is_scalar { ONE } else { size })
         }
     })
 }
 
 /// The cost of a call without its arguments, and the size of its result.
-fn price(name: &str, args: &[Known]) -> (Count, Count) {
+fn price(name: &str, args: &[Estimate]) -> (Count, Count) {
     let scan = |size: Count| Saturating(size.0.div_ceil(10));
-    let is_text = |one: &Known| matches!(one.of.name, "string" | "bytes");
-    let item = |list: &Known| list.of.params.first().map(|item| list.part(item, ZERO));
-    let item_bytes = |list: &Known| item(list).filter(is_text).map_or(ZERO, |item| item.size);
+    let is_text = |one: &Estimate| matches!(one.of.name, "string" | "bytes");
+    let item = |list: &Estimate| list.of.params.first().map(|item| list.part(item, ZERO));
+    let item_bytes = |list: &Estimate| item(list).filter(is_text).map_or(ZERO, |item| item.size);
     match (name, args) {
         ("_==_" | "_!=_", [a, b]) => (scan(a.size.min(b.size)), ZERO),
         ("_<_" | "_<=_" | "_>_" | "_>=_", [a, b]) if is_text(a) => (scan(a.size.min(b.size)), ZERO),

@@ -55,7 +55,7 @@ impl<'a> Evaluator<'a> {
         self.charge(0).and(outcome)
     }
 
-    pub(crate) fn holds(&mut self, program: &'a Program) -> Outcome<bool> {
+    pub(crate) fn eval_bool(&mut self, program: &'a Program) -> Outcome<bool> {
         truth(&self.run(program)?).map_err(|_| Error::Failed("must evaluate to bool".into()))
     }
 

@@ -43,10 +43,10 @@ fn parse(text: &'static str, instance: &'static str) -> Type {
 pub(super) fn resolve(name: &str, method: bool, args: &[&Type]) -> Result<Type, String> {
     let listed = if method { format!(".{name}") } else { name.to_owned() };
     let Some(overloads) = OVERLOADS.get(listed.as_str()) else { return Ok(Type::DYN) };
-    let results = overloads.iter().filter_map(|(result, wanted)| {
+    let results = overloads.iter().filter_map(|(result, expected)| {
         let mut bound = Bindings::new();
-        let fits = wanted.len() == args.len()
-            && wanted.iter().zip(args).all(|(one, arg)| bind(one, arg, &mut bound));
+        let fits = expected.len() == args.len()
+            && expected.iter().zip(args).all(|(one, arg)| bind(one, arg, &mut bound));
         fits.then(|| substitute(result, &bound))
     });
     results.reduce(|one, other| one.unify(&other).unwrap_or(Type::DYN)).ok_or_else(|| {
@@ -59,15 +59,16 @@ pub(super) fn resolve(name: &str, method: bool, args: &[&Type]) -> Result<Type, 
     })
 }
 
-fn bind(wanted: &Type, given: &Type, bound: &mut Bindings) -> bool {
-    if matches!(wanted.name, "A" | "B") {
-        let general = bound.get(wanted.name).unwrap_or(given).unify(given);
-        return general.map(|one| bound.insert(wanted.name, one)).is_some();
+fn bind(expected: &Type, given: &Type, bound: &mut Bindings) -> bool {
+    if matches!(expected.name, "A" | "B") {
+        let general = bound.get(expected.name).unwrap_or(given).unify(given);
+        return general.map(|one| bound.insert(expected.name, one)).is_some();
     }
-    if wanted.name == given.name {
-        return wanted.params.iter().zip(&given.params).all(|(one, arg)| bind(one, arg, bound));
+    if expected.name == given.name {
+        return expected.params.iter().zip(&given.params).all(|(one, arg)| bind(one, arg, bound));
     }
-    wanted.unify(given).is_some() && wanted.params.iter().all(|one| bind(one, &Type::DYN, bound))
+    expected.unify(given).is_some()
+        && expected.params.iter().all(|one| bind(one, &Type::DYN, bound))
 }
 
 fn substitute(result: &Type, bound: &Bindings) -> Type {

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 
-fn holds(text: &str) -> Outcome<bool> {
+fn eval_bool(text: &str) -> Outcome<bool> {
     let schema = json!({"properties": {
         "set": {"x-kubernetes-list-type": "set"}, "at": {"format": "date-time"}, "n": {"type": "number"},
         "span": {"format": "duration"},
@@ -17,7 +17,7 @@ fn holds(text: &str) -> Outcome<bool> {
     let mut evaluator = Evaluator::new(BUDGET, &[]);
     let object = evaluator.import(&object, &schema);
     evaluator.bind("self", object);
-    evaluator.holds(&program)
+    evaluator.eval_bool(&program)
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn true_expressions() {
         "self.span == duration('170h') && duration('1000µs') == duration('1ms')",
         "type(ip('::1')) == net.IP",
         "Object{spec: Object.spec{a: 1}} == {'spec': {'a': 1}}",
-    ].into_iter().map(|text| (text, holds(text))).filter(|(_, outcome)| *outcome != Ok(true)).collect();
+    ].into_iter().map(|text| (text, eval_bool(text))).filter(|(_, outcome)| *outcome != Ok(true)).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
@@ -70,7 +70,7 @@ fn failing_expressions() {
         (&format!("1{}", "+1".repeat(5000)), "max recursion depth exceeded"),
         (&format!("{}1{}", "(".repeat(500), ")".repeat(500)), "compilation failed"),
     ] {
-        let outcome = holds(text);
+        let outcome = eval_bool(text);
         assert!(
             outcome.as_ref().is_err_and(|error| error.to_string().contains(why)),
             "{text}: {outcome:?}"
@@ -87,7 +87,7 @@ fn types_are_checked_and_costs_estimated() {
         "map": {"type": "object", "maxProperties": 2, "additionalProperties": word},
     }});
     let this = Type::of_schema(&schema, true);
-    for (text, wanted) in [
+    for (text, expected) in [
         ("self.n > 1.5 && self.port == 'a'", "bool 6"),
         ("self.words.all(w, w.matches('^a+$'))", "bool 153"),
         ("self.map.map(k, self.map[k].size())", "list(int) 37"),
@@ -100,7 +100,7 @@ fn types_are_checked_and_costs_estimated() {
         (&format!("[1]{}.size()", ".map(x, {x: x})".repeat(60)), "int 2711"),
     ] {
         let checked = Program::compile(text, &["self"]).check(&[("self", &this)]);
-        let said = checked.map_or_else(|why| why, |(of, cost)| format!("{of} {cost}"));
-        assert!(said.ends_with(wanted), "{text}: {said}");
+        let actual = checked.map_or_else(|why| why, |(of, cost)| format!("{of} {cost}"));
+        assert!(actual.ends_with(expected), "{text}: {actual}");
     }
 }

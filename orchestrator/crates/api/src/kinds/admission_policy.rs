@@ -10,7 +10,7 @@ use super::strategy::{
     impl_defaults,
 };
 use super::webhook::{self, GROUP};
-use crate::defaults::{each, fill_unset, inner, made};
+use crate::defaults::{each, ensure, fill_unset, inner};
 use crate::table::{Layout, age, column, name, number};
 use crate::validate::error::{Causes, Path, items, list, text};
 use crate::validate::{Limits, condition, meta, names};
@@ -27,7 +27,7 @@ pub(super) enum Policies {
 pub(super) struct Bindings(pub(super) Policies);
 
 fn resource(kind: &'static str, plural: &'static str) -> Resource {
-    Resource::new(GROUP, kind, plural).category("api-extensions").cluster_wide().with_generation()
+    Resource::new(GROUP, kind, plural).category("api-extensions").cluster_scoped().with_generation()
 }
 
 impl KindStrategy for Policies {
@@ -43,7 +43,7 @@ impl KindStrategy for Policies {
 
 impl Scheme for Policies {
     fn set_defaults(&self, policy: &mut Object) {
-        let spec = made(policy.fields_mut(), "spec");
+        let spec = ensure(policy.fields_mut(), "spec");
         fill_unset(spec, "failurePolicy", "Fail");
         inner(spec, "matchConstraints").map(default_resources);
     }
@@ -96,7 +96,7 @@ impl Validation for Policies {
             "expressionWarnings",
             &Path::root("status.typeChecking"),
         ) {
-            causes.needs(one, &["fieldRef", "warning"], &path);
+            causes.require_fields(one, &["fieldRef", "warning"], &path);
         }
     }
 }
@@ -196,7 +196,7 @@ fn validations(policy: &Object, path: &Path, expression: Expression<'_>, causes:
         }
     }
     if keys.len() > ANNOTATIONS_MAX {
-        causes.wrong(
+        causes.invalid_without_value(
             &path.child("auditAnnotations"),
             &format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations"),
         );
@@ -241,7 +241,7 @@ impl KindStrategy for Bindings {
 
 impl Scheme for Bindings {
     fn set_defaults(&self, binding: &mut Object) {
-        inner(made(binding.fields_mut(), "spec"), "matchResources").map(default_resources);
+        inner(ensure(binding.fields_mut(), "spec"), "matchResources").map(default_resources);
     }
 }
 
@@ -330,15 +330,15 @@ const RULES: [&str; 2] = ["resourceRules", "excludeResourceRules"];
 
 fn default_resources(matched: &mut Map<String, Value>) {
     fill_unset(matched, "matchPolicy", "Equivalent");
-    made(matched, "namespaceSelector");
-    made(matched, "objectSelector");
+    ensure(matched, "namespaceSelector");
+    ensure(matched, "objectSelector");
     for field in RULES {
         each(matched, field).for_each(|rule| fill_unset(rule, "scope", "*"));
     }
 }
 
 fn resources(matched: &Value, path: &Path, of: &Policies, causes: &mut Causes) {
-    causes.choice(matched, "matchPolicy", path, &["Equivalent", "Exact"]);
+    causes.supported_field(matched, "matchPolicy", path, &["Equivalent", "Exact"]);
     for field in ["namespaceSelector", "objectSelector"] {
         meta::selector(&matched[field], &path.child(field), causes);
     }

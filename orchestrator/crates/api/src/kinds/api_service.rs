@@ -8,7 +8,7 @@ use super::strategy::{
 };
 use super::{Resource, webhook};
 use crate::Object;
-use crate::defaults::{fill, inner, made};
+use crate::defaults::{ensure, fill, inner};
 use crate::table::{Layout, age, column, name};
 use crate::validate::error::{Causes, Path, items, text};
 use crate::validate::{Limits, names};
@@ -32,7 +32,7 @@ impl KindStrategy for ApiServices {
             definition: "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIService".into(),
             ..Resource::new(GROUP, "APIService", "apiservices")
                 .category("api-extensions")
-                .cluster_wide()
+                .cluster_scoped()
                 .stored_at("apiregistration.k8s.io/apiservices")
                 .with_status()
         }
@@ -41,7 +41,7 @@ impl KindStrategy for ApiServices {
 
 impl Scheme for ApiServices {
     fn set_defaults(&self, api: &mut Object) {
-        if let Some(service) = inner(made(api.fields_mut(), "spec"), "service") {
+        if let Some(service) = inner(ensure(api.fields_mut(), "spec"), "service") {
             fill(service, "port", 443);
         }
     }
@@ -106,9 +106,10 @@ impl Validation for ApiServices {
             (!text(spec, "caBundle").is_empty(), path.child("insecureSkipTLSVerify"));
         match spec.get("service") {
             Some(service) => webhook::service(service, &path.child("service"), causes),
-            None if has_bundle => {
-                causes.wrong(&path.child("caBundle"), "local APIServices may not have a caBundle")
-            }
+            None if has_bundle => causes.invalid_without_value(
+                &path.child("caBundle"),
+                "local APIServices may not have a caBundle",
+            ),
             None => {}
         }
         match (spec["insecureSkipTLSVerify"] == true, spec.get("service")) {

@@ -15,7 +15,7 @@ struct ComponentStatuses;
 impl KindStrategy for ComponentStatuses {
     fn resource(&self) -> Resource {
         let resource = Resource::new("", "ComponentStatus", "componentstatuses");
-        Resource { verbs: &["get", "list"], ..resource.short("cs").cluster_wide() }
+        Resource { verbs: &["get", "list"], ..resource.short("cs").cluster_scoped() }
     }
 }
 

@@ -6,7 +6,7 @@ use super::job::{apply_parts, check_spec, job_warnings};
 use super::strategy::{
     CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
 };
-use super::workload::{containers, counts, name_warning, selector, spec};
+use super::workload::{containers, name_warning, selector, spec, validate_non_negative};
 use super::{Resource, pod};
 use crate::defaults::{fill, inner};
 use crate::object::Object;
@@ -86,7 +86,7 @@ fn check(cron: &Object, before: Option<&Object>, causes: &mut Causes) {
     if let Some(name) = zone(cron).filter(|_| before.and_then(zone) != zone(cron)) {
         check_zone(&name, &path.child("timeZone"), causes);
     }
-    counts(
+    validate_non_negative(
         &spec,
         &path,
         &["startingDeadlineSeconds", "successfulJobsHistoryLimit", "failedJobsHistoryLimit"],
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     fn cron(more: &Value) -> Value {
         let pod = json!({"containers": [{"name": "c", "image": "i"}], "restartPolicy": "Never"});
@@ -202,13 +202,13 @@ mod tests {
         cron.into_value()
     }
 
-    fn said(more: &Value) -> Vec<String> {
-        words(|cron, causes| check(cron, None, causes), cron(more))
+    fn errors(more: &Value) -> Vec<String> {
+        messages(|cron, causes| check(cron, None, causes), cron(more))
     }
 
     #[test]
     fn a_bare_cron_job_keeps_some_history() {
-        assert_eq!(said(&json!({})), Vec::<String>::new());
+        assert_eq!(errors(&json!({})), Vec::<String>::new());
         let spec = &cron(&json!({}))["spec"];
         let kept = (&spec["successfulJobsHistoryLimit"], &spec["failedJobsHistoryLimit"]);
         assert_eq!(kept, (&json!(3), &json!(1)));
@@ -221,21 +221,21 @@ mod tests {
 
     #[test]
     fn schedules_and_zones_must_be_known() {
-        assert!(said(&json!({"schedule": "@daily", "timeZone": "Europe/Berlin"})).is_empty());
+        assert!(errors(&json!({"schedule": "@daily", "timeZone": "Europe/Berlin"})).is_empty());
         assert_eq!(
-            said(&json!({"schedule": "5 * * *"})),
+            errors(&json!({"schedule": "5 * * *"})),
             [
                 "spec.schedule: Invalid value: \"5 * * *\": expected exactly 5 fields, found 4: [5 * * *]"
             ]
         );
-        assert_eq!(said(&json!({"schedule": "TZ=UTC 0 * * * *"})).len(), 1);
+        assert_eq!(errors(&json!({"schedule": "TZ=UTC 0 * * * *"})).len(), 1);
         for zone in ["", "Europe//Berlin", "Mars/Crater", "../etc", "local"] {
-            assert_eq!(said(&json!({"timeZone": zone})).len(), 1, "{zone}");
+            assert_eq!(errors(&json!({"timeZone": zone})).len(), 1, "{zone}");
         }
         let before = Object::from_value(json!({"spec": {"schedule": "TZ=UTC 1 * * * *"}}));
         let after = cron(&json!({"schedule": "TZ=UTC 2 * * * *"}));
         let update = |cron: &Object, causes: &mut Causes| check(cron, before.as_ref(), causes);
-        assert!(words(update, after).is_empty(), "it has always been so");
+        assert!(messages(update, after).is_empty(), "it has always been so");
     }
 
     #[test]

@@ -12,7 +12,7 @@ use super::strategy::{
     Validation, impl_defaults,
 };
 use super::{node_label, persistent_volume};
-use crate::defaults::{fill, fill_unset, made};
+use crate::defaults::{ensure, fill, fill_unset};
 use crate::object::Object;
 use crate::quantity::{self, Quantity};
 use crate::table::{Layout, age, column, flag, joined, name, number, texts};
@@ -31,13 +31,13 @@ pub(super) struct Drivers;
 
 impl KindStrategy for Drivers {
     fn resource(&self) -> Resource {
-        Resource::new(GROUP, "CSIDriver", "csidrivers").cluster_wide().returned_when_deleted()
+        Resource::new(GROUP, "CSIDriver", "csidrivers").cluster_scoped().returned_when_deleted()
     }
 }
 
 impl Scheme for Drivers {
     fn set_defaults(&self, driver: &mut Object) {
-        let spec = made(driver.fields_mut(), "spec");
+        let spec = ensure(driver.fields_mut(), "spec");
         fill(spec, "attachRequired", true);
         for field in [
             "podInfoOnMount",
@@ -154,9 +154,9 @@ fn check_driver(driver: &Object, causes: &mut Causes) {
         let why = "must be greater than or equal to 10 seconds";
         causes.invalid(&path.child("nodeAllocatableUpdatePeriodSeconds"), seconds, why);
     }
-    if let Some(said) = spec.get("serviceAccountTokenInSecrets").filter(|_| seen.is_empty()) {
+    if let Some(given) = spec.get("serviceAccountTokenInSecrets").filter(|_| seen.is_empty()) {
         let why = "serviceAccountTokenInSecrets is set but no tokenRequests are specified";
-        causes.invalid(&path.child("serviceAccountTokenInSecrets"), said.clone(), why);
+        causes.invalid(&path.child("serviceAccountTokenInSecrets"), given.clone(), why);
     }
 }
 
@@ -166,7 +166,7 @@ pub(super) struct Nodes;
 impl KindStrategy for Nodes {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "CSINode", "csinodes")
-            .cluster_wide()
+            .cluster_scoped()
             .with_status()
             .returned_when_deleted()
     }
@@ -322,7 +322,7 @@ pub(super) struct Attachments;
 impl KindStrategy for Attachments {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "VolumeAttachment", "volumeattachments")
-            .cluster_wide()
+            .cluster_scoped()
             .returned_when_deleted()
             .with_status()
     }
@@ -425,7 +425,7 @@ impl KindStrategy for AttributesClasses {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "VolumeAttributesClass", "volumeattributesclasses")
             .short("vac")
-            .cluster_wide()
+            .cluster_scoped()
             .returned_when_deleted()
     }
 }
@@ -482,20 +482,20 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     #[test]
     fn a_driver_says_what_it_needs() {
         let mut driver = Object::from_value(json!({})).expect("an object");
         Drivers.set_defaults(&mut driver);
-        assert!(words(check_driver, driver.as_value().clone()).is_empty());
+        assert!(messages(check_driver, driver.as_value().clone()).is_empty());
         assert_eq!(
             shown(&kinds::CSI_DRIVER, driver.into_value()),
             json!(["x", true, false, false, "<unset>", false, "Persistent", "5m"])
         );
         let requests = json!([{"audience": "a", "expirationSeconds": 5}, {"audience": "a"}]);
         assert_eq!(
-            words(check_driver, json!({"spec": {"tokenRequests": requests}})),
+            messages(check_driver, json!({"spec": {"tokenRequests": requests}})),
             [
                 "spec.tokenRequests[0].expirationSeconds: Invalid value: 5: may not specify a \
                  duration less than 10 minutes",
@@ -510,28 +510,28 @@ mod tests {
             let driver = json!({"name": "d", "nodeID": id, "allocatable": {"count": count}});
             Object::from_value(json!({"spec": {"drivers": [driver]}})).expect("an object")
         };
-        let said = |before: &Object, after: &Object| {
+        let errors = |before: &Object, after: &Object| {
             let mut causes = Causes::default();
             Nodes.validate_update(before, after, &mut causes);
             causes.into_vec().len()
         };
         assert_eq!(
-            (said(&node("a", 1), &node("a", 2)), said(&node("a", 1), &node("b", 1))),
+            (errors(&node("a", 1), &node("a", 2)), errors(&node("a", 1), &node("b", 1))),
             (0, 1)
         );
-        assert!(words(check_node, node("a", 1).into_value()).is_empty());
-        assert_eq!(words(check_node, node("", -1).into_value()).len(), 2);
+        assert!(messages(check_node, node("a", 1).into_value()).is_empty());
+        assert_eq!(messages(check_node, node("", -1).into_value()).len(), 2);
     }
 
     #[test]
     fn an_attachment_is_of_one_volume() {
-        let said = |source: Value| {
+        let errors = |source: Value| {
             let spec = json!({"attacher": "d", "nodeName": "n", "source": source});
-            words(check_attachment, json!({"spec": spec}))
+            messages(check_attachment, json!({"spec": spec}))
         };
-        assert!(said(json!({"persistentVolumeName": "v"})).is_empty());
+        assert!(errors(json!({"persistentVolumeName": "v"})).is_empty());
         assert_eq!(
-            said(json!({})),
+            errors(json!({})),
             ["spec.source: Required value: must specify exactly one of inlineVolumeSpec and \
               persistentVolumeName"]
         );

@@ -6,11 +6,12 @@ use super::strategy::{
     CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
 };
 use super::workload::{
-    check_status, containers, counts, default_template, endless, int, is_none, selector,
-    selector_and_template, share, spec,
+    check_status, containers, default_template, int, is_zero_or_unset, selector, spec,
+    validate_int_or_percent, validate_non_negative, validate_restart_always,
+    validate_selector_and_template,
 };
 use super::{Resource, pod};
-use crate::defaults::{fill, inner, made};
+use crate::defaults::{ensure, fill, inner};
 use crate::object::Object;
 use crate::schema;
 use crate::table::{Layout, age, column, joined, name, number, wide};
@@ -39,10 +40,10 @@ impl Scheme for DaemonSets {
             set.set_annotation(GENERATION, "0");
         }
         let Some(spec) = inner(set.fields_mut(), "spec") else { return };
-        let strategy = made(spec, "updateStrategy");
+        let strategy = ensure(spec, "updateStrategy");
         fill(strategy, "type", "RollingUpdate");
         if strategy["type"] == "RollingUpdate" {
-            let rolling = made(strategy, "rollingUpdate");
+            let rolling = ensure(strategy, "rollingUpdate");
             fill(rolling, "maxUnavailable", 1);
             fill(rolling, "maxSurge", 0);
         }
@@ -79,7 +80,7 @@ impl UpdateStrategy for DaemonSets {
             template.get("template").cloned()
         };
         let (old, new) = (template(before), template(after));
-        let changed = !schema::same(TEMPLATE, old.as_ref(), new.as_ref());
+        let changed = !schema::semantic_eq(TEMPLATE, old.as_ref(), new.as_ref());
         let count = count.unwrap_or(1) + i64::from(changed);
         after.set_annotation(GENERATION, &count.to_string());
     }
@@ -114,9 +115,9 @@ impl_defaults!(DaemonSets: DeleteStrategy, Allocation);
 fn check(set: &Object, causes: &mut Causes) {
     let spec = spec(set);
     let path = Path::root("spec");
-    selector_and_template(&spec, &path, "daemonset", causes);
-    endless(&spec, &path, "DaemonSet", causes);
-    counts(&spec, &path, &["minReadySeconds", "revisionHistoryLimit"], causes);
+    validate_selector_and_template(&spec, &path, "daemonset", causes);
+    validate_restart_always(&spec, &path, "DaemonSet", causes);
+    validate_non_negative(&spec, &path, &["minReadySeconds", "revisionHistoryLimit"], causes);
     let (path, empty) = (path.child("updateStrategy"), json!({}));
     let strategy = spec.get("updateStrategy").unwrap_or(&empty);
     match (text(strategy, "type"), strategy.get("rollingUpdate")) {
@@ -132,13 +133,13 @@ fn check(set: &Object, causes: &mut Causes) {
 /// Exactly one of `maxSurge` and `maxUnavailable` must be non-zero.
 fn check_rolling(rolling: &Value, path: &Path, causes: &mut Causes) {
     let (unavailable, surge) = (rolling.get("maxUnavailable"), rolling.get("maxSurge"));
-    share(unavailable, &path.child("maxUnavailable"), true, causes);
-    share(surge, &path.child("maxSurge"), true, causes);
-    match (is_none(unavailable), is_none(surge)) {
+    validate_int_or_percent(unavailable, &path.child("maxUnavailable"), true, causes);
+    validate_int_or_percent(surge, &path.child("maxSurge"), true, causes);
+    match (is_zero_or_unset(unavailable), is_zero_or_unset(surge)) {
         (false, false) => {
-            let said = surge.cloned().unwrap_or_default();
+            let given = surge.cloned().unwrap_or_default();
             let why = "may not be set when maxUnavailable is non-zero";
-            causes.invalid(&path.child("maxSurge"), said, why);
+            causes.invalid(&path.child("maxSurge"), given, why);
         }
         (true, true) => {
             causes.required(&path.child("maxUnavailable"), "cannot be 0 when maxSurge is 0");
@@ -186,7 +187,7 @@ const LAYOUT: Layout = Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     fn set(more: &Value) -> Object {
         let labels = json!({"app": "log"});
@@ -204,17 +205,17 @@ mod tests {
 
     #[test]
     fn a_pod_goes_before_or_after_the_next_but_not_both() {
-        let said = |unavailable: Value, surge: Value| {
+        let errors = |unavailable: Value, surge: Value| {
             let rolling = json!({"maxUnavailable": unavailable, "maxSurge": surge});
             let strategy = json!({"type": "RollingUpdate", "rollingUpdate": rolling});
             let set = set(&json!({"spec": {"updateStrategy": strategy}}));
-            words(check, set.as_value().clone())
+            messages(check, set.as_value().clone())
         };
-        assert_eq!(said(json!(1), json!(0)), Vec::<String>::new());
-        assert!(said(json!(0), json!("10%")).is_empty());
-        assert_eq!(said(json!(1), json!(1)).len(), 1);
+        assert_eq!(errors(json!(1), json!(0)), Vec::<String>::new());
+        assert!(errors(json!(0), json!("10%")).is_empty());
+        assert_eq!(errors(json!(1), json!(1)).len(), 1);
         assert_eq!(
-            said(json!(0), json!("0%")),
+            errors(json!(0), json!("0%")),
             ["spec.updateStrategy.rollingUpdate.maxUnavailable: Required value: cannot be 0 when \
               maxSurge is 0"]
         );

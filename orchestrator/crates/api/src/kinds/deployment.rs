@@ -6,11 +6,12 @@ use super::strategy::{
     CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
 };
 use super::workload::{
-    check_status, containers, counts, default_template, endless, int, is_none, name_warning,
-    selector, selector_and_template, share, spec,
+    check_status, containers, default_template, int, is_zero_or_unset, name_warning, selector,
+    spec, validate_int_or_percent, validate_non_negative, validate_restart_always,
+    validate_selector_and_template,
 };
 use super::{Resource, pod};
-use crate::defaults::{fill, inner, made};
+use crate::defaults::{ensure, fill, inner};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, wide};
 use crate::validate::Limits;
@@ -35,10 +36,10 @@ impl Scheme for Deployments {
         fill(spec, "replicas", 1);
         fill(spec, "revisionHistoryLimit", 10);
         fill(spec, "progressDeadlineSeconds", 600);
-        let strategy = made(spec, "strategy");
+        let strategy = ensure(spec, "strategy");
         fill(strategy, "type", "RollingUpdate");
         if strategy["type"] == "RollingUpdate" {
-            let rolling = made(strategy, "rollingUpdate");
+            let rolling = ensure(strategy, "rollingUpdate");
             fill(rolling, "maxUnavailable", "25%");
             fill(rolling, "maxSurge", "25%");
         }
@@ -93,9 +94,14 @@ impl_defaults!(Deployments: DeleteStrategy, Allocation);
 fn check(object: &Object, causes: &mut Causes) {
     let spec = spec(object);
     let path = Path::root("spec");
-    counts(&spec, &path, &["replicas", "minReadySeconds", "revisionHistoryLimit"], causes);
-    selector_and_template(&spec, &path, "deployment", causes);
-    endless(&spec, &path, "ReplicaSet", causes);
+    validate_non_negative(
+        &spec,
+        &path,
+        &["replicas", "minReadySeconds", "revisionHistoryLimit"],
+        causes,
+    );
+    validate_selector_and_template(&spec, &path, "deployment", causes);
+    validate_restart_always(&spec, &path, "ReplicaSet", causes);
     if let Some(strategy) = spec.get("strategy") {
         check_strategy(strategy, &path.child("strategy"), causes);
     }
@@ -128,11 +134,11 @@ fn check_strategy(strategy: &Value, path: &Path, causes: &mut Causes) {
 
 fn check_rolling(rolling: &Value, path: &Path, causes: &mut Causes) {
     let (unavailable, surge) = (rolling.get("maxUnavailable"), rolling.get("maxSurge"));
-    share(unavailable, &path.child("maxUnavailable"), true, causes);
-    share(surge, &path.child("maxSurge"), false, causes);
-    if is_none(unavailable) && is_none(surge) {
-        let said = unavailable.cloned().unwrap_or(Value::Null);
-        causes.invalid(&path.child("maxUnavailable"), said, "may not be 0 when `maxSurge` is 0");
+    validate_int_or_percent(unavailable, &path.child("maxUnavailable"), true, causes);
+    validate_int_or_percent(surge, &path.child("maxSurge"), false, causes);
+    if is_zero_or_unset(unavailable) && is_zero_or_unset(surge) {
+        let given = unavailable.cloned().unwrap_or(Value::Null);
+        causes.invalid(&path.child("maxUnavailable"), given, "may not be 0 when `maxSurge` is 0");
     }
 }
 
@@ -170,10 +176,10 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
-    fn said(spec: Value) -> Vec<String> {
-        words(check, json!({"spec": spec}))
+    fn errors(spec: Value) -> Vec<String> {
+        messages(check, json!({"spec": spec}))
     }
 
     fn template(app: &str) -> Value {
@@ -187,15 +193,15 @@ mod tests {
     fn the_selector_must_match_the_template() {
         let selector = json!({"matchLabels": {"app": "web"}});
         let good = json!({"selector": selector.clone(), "template": template("web")});
-        assert!(said(good).is_empty());
+        assert!(errors(good).is_empty());
         assert_eq!(
-            said(json!({"selector": selector, "template": template("db")})),
+            errors(json!({"selector": selector, "template": template("db")})),
             [
                 "spec.template.metadata.labels: Invalid value: {\"app\":\"db\"}: `selector` does not \
               match template `labels`"
             ]
         );
-        let neither = said(json!({"template": template("web")}));
+        let neither = errors(json!({"template": template("web")}));
         assert_eq!(neither[0], "spec.selector: Required value");
         assert!(neither[1].ends_with("`selector` does not match template `labels`"));
     }
@@ -203,7 +209,7 @@ mod tests {
     #[test]
     fn a_rolling_update_must_be_able_to_roll() {
         let rolling = |unavailable: Value, surge: Value| {
-            said(json!({
+            errors(json!({
                 "selector": {"matchLabels": {"app": "web"}}, "template": template("web"),
                 "strategy": {"type": "RollingUpdate", "rollingUpdate": {
                     "maxUnavailable": unavailable, "maxSurge": surge,
@@ -224,14 +230,14 @@ mod tests {
     fn a_bare_deployment_rolls() {
         let mut object = Object::from_value(json!({"spec": {"replicas": 0}})).expect("an object");
         Deployments.set_defaults(&mut object);
-        let wanted = json!({"spec": {
+        let expected = json!({"spec": {
             "replicas": 0, "revisionHistoryLimit": 10, "progressDeadlineSeconds": 600,
             "strategy": {
                 "type": "RollingUpdate",
                 "rollingUpdate": {"maxUnavailable": "25%", "maxSurge": "25%"},
             },
         }});
-        assert_eq!(object.as_value(), &wanted);
+        assert_eq!(object.as_value(), &expected);
     }
 
     #[test]

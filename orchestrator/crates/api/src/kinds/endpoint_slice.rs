@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::Resource;
-use super::endpoints::reachable;
+use super::endpoints::validate_endpoint_address;
 use super::strategy::{
     CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
 };
@@ -142,7 +142,7 @@ fn endpoint_addresses(endpoint: &Value, kind: &str, path: &Path, causes: &mut Ca
         causes.invalid_all(
             &path,
             address,
-            if wrong.is_empty() { reachable(address) } else { wrong },
+            if wrong.is_empty() { validate_endpoint_address(address) } else { wrong },
         );
     }
 }

@@ -14,6 +14,9 @@ use crate::table::{Layout, age, column, name};
 use crate::validate::error::{Causes, PROTOCOLS, Path, items, list, text};
 use crate::validate::{Limits, ip, names};
 
+#[expect(deprecated, reason = "old names")]
+pub use crate::deprecated::unfit;
+
 /// The label of Endpoints from which no slices are made.
 pub const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
 
@@ -84,9 +87,9 @@ impl TableConvertor for Endpoints {
 impl_defaults!(Endpoints: CreateStrategy, DeleteStrategy, Allocation);
 
 fn address(address: &Value, path: &Path, causes: &mut Causes) {
-    causes.format(address, "ip", path, reachable);
+    causes.format(address, "ip", path, validate_endpoint_address);
     if ip::parse_sloppy(text(address, "ip")).is_none() {
-        causes.reject(address, "ip", path, "must be a valid IP address");
+        causes.invalid_field(address, "ip", path, "must be a valid IP address");
     }
     causes.optional_name(address, "hostname", path, names::dns_label);
     causes.format_if_set(address, "nodeName", path, names::dns_subdomain);
@@ -94,7 +97,7 @@ fn address(address: &Value, path: &Path, causes: &mut Causes) {
 
 /// The error for an address that cannot be an endpoint, because it means a different machine on
 /// every node.
-pub fn unfit(address: IpAddr) -> Option<String> {
+pub fn validate_endpoint_ip(address: IpAddr) -> Option<String> {
     let (unicast, multicast) = match address {
         IpAddr::V4(own) => (own.is_link_local(), own.octets()[..3] == [224, 0, 0]),
         IpAddr::V6(own) => (own.is_unicast_link_local(), own.segments()[0] & 0xff0f == 0xff02),
@@ -142,10 +145,10 @@ const LAYOUT: Layout = Layout {
 };
 
 /// Validates an address to which the traffic of a Service goes.
-pub(super) fn reachable(address: &str) -> Vec<String> {
-    ip::complaint(address)
+pub(super) fn validate_endpoint_address(address: &str) -> Vec<String> {
+    ip::address_error(address)
         .map(str::to_owned)
-        .or_else(|| unfit(address.parse().ok()?))
+        .or_else(|| validate_endpoint_ip(address.parse().ok()?))
         .into_iter()
         .collect()
 }

@@ -142,7 +142,7 @@ impl Validation for EventsV1 {
             if integer(series, "count") < 2 {
                 causes.invalid(&Path::root("series.count"), "", "should be at least 2");
             }
-            causes.needs(series, &["lastObservedTime"], &Path::root("series"));
+            causes.require_fields(series, &["lastObservedTime"], &Path::root("series"));
         }
     }
 }
@@ -196,7 +196,7 @@ fn check_reporter(event: &Value, controller: &str, causes: &mut Causes) {
         causes.required(&path, "");
     }
     causes.invalid_all(&path, name, names::qualified_name(name));
-    causes.needs(event, &["reportingInstance", "action", "reason"], &Path::root(""));
+    causes.require_fields(event, &["reportingInstance", "action", "reason"], &Path::root(""));
     for (field, max) in
         [("reportingInstance", 128), ("action", 128), ("reason", 128), ("message", 1024)]
     {
@@ -209,7 +209,7 @@ fn check_reporter(event: &Value, controller: &str, causes: &mut Causes) {
 /// In `events.k8s.io` a new event has none of the deprecated fields.
 fn check_new(event: &Value, causes: &mut Causes) {
     causes.optional_name(&event["metadata"], "name", &Path::root("metadata"), names::dns_subdomain);
-    causes.needs(event, &["eventTime"], &Path::root(""));
+    causes.require_fields(event, &["eventTime"], &Path::root(""));
     let kind = text(event, "type");
     if kind != "Normal" && kind != "Warning" {
         causes.invalid(&Path::root("type"), "", &format!("has invalid value: {kind}"));
@@ -253,8 +253,8 @@ const LAYOUT: Layout = Layout {
 /// The table cells for either version of an event.
 fn cells(event: &Object, now: Timestamp) -> Vec<Value> {
     let text = |older: &str, newer: &str| {
-        let said = |pointer| event.text(pointer).filter(|text| !text.is_empty());
-        said(older).or_else(|| said(newer)).unwrap_or("").to_owned()
+        let given = |pointer| event.text(pointer).filter(|text| !text.is_empty());
+        given(older).or_else(|| given(newer)).unwrap_or("").to_owned()
     };
     let involved =
         |field: &str| text(&format!("/involvedObject/{field}"), &format!("/regarding/{field}"));

@@ -7,7 +7,7 @@ use super::strategy::{
     KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy, Validation,
     impl_defaults,
 };
-use crate::defaults::{fill, fill_zero, inner, made};
+use crate::defaults::{ensure, fill, fill_zero, inner};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, or_none};
 use crate::validate::error::{Causes, Path, integer, items, list, text};
@@ -20,7 +20,7 @@ const VERBS: &[&str] =
 
 fn resource(kind: &'static str, plural: &'static str) -> Resource {
     Resource::new("flowcontrol.apiserver.k8s.io", kind, plural)
-        .cluster_wide()
+        .cluster_scoped()
         .with_generation()
         .with_status()
 }
@@ -35,7 +35,7 @@ impl KindStrategy for FlowSchemas {
 
 impl Scheme for FlowSchemas {
     fn set_defaults(&self, schema: &mut Object) {
-        fill_zero(made(schema.fields_mut(), "spec"), "matchingPrecedence", 1000);
+        fill_zero(ensure(schema.fields_mut(), "spec"), "matchingPrecedence", 1000);
     }
 }
 
@@ -178,7 +178,7 @@ fn choice(
 fn subject(subject: &Value, path: &Path, causes: &mut Causes) {
     let kinds = [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")];
     if !kinds.iter().any(|(kind, _)| subject["kind"] == *kind) {
-        return causes.choice(subject, "kind", path, &kinds.map(|(kind, _)| kind));
+        return causes.supported_field(subject, "kind", path, &kinds.map(|(kind, _)| kind));
     }
     for (kind, field) in kinds {
         let path = path.child(field);
@@ -237,7 +237,7 @@ impl KindStrategy for PriorityLevels {
 impl Scheme for PriorityLevels {
     fn set_defaults(&self, level: &mut Object) {
         for (field, shares) in [(EXEMPT, 0), ("limited", 30)] {
-            let Some(own) = inner(made(level.fields_mut(), "spec"), field) else { continue };
+            let Some(own) = inner(ensure(level.fields_mut(), "spec"), field) else { continue };
             fill(own, "nominalConcurrencyShares", shares);
             fill(own, "lendablePercent", 0);
             if let Some(queuing) = inner(own, "limitResponse").and_then(|own| inner(own, "queuing"))
@@ -322,7 +322,7 @@ fn response(response: &Value, path: &Path, causes: &mut Causes) {
     }
     let queues = queuing["queues"].as_i64().unwrap_or(0);
     if queues > 10_000_000 {
-        causes.reject(queuing, "queues", &path, "must not be greater than 10000000");
+        causes.invalid_field(queuing, "queues", &path, "must not be greater than 10000000");
     }
     let hand = integer(queuing, "handSize");
     let deals = u32::try_from(hand).ok().and_then(|hand| queues.checked_pow(hand));
@@ -331,7 +331,7 @@ fn response(response: &Value, path: &Path, causes: &mut Causes) {
             "required entropy bits of deckSize {queues} and handSize {hand} should not be greater \
              than 60"
         );
-        causes.reject(queuing, "handSize", &path, &why);
+        causes.invalid_field(queuing, "handSize", &path, &why);
     }
     let why = format!("should not be greater than queues ({queues})");
     number(queuing, "handSize", &path, causes, |own| (own > queues).then_some(why.as_str()));

@@ -18,7 +18,7 @@ pub(super) struct IngressClasses;
 impl KindStrategy for IngressClasses {
     fn resource(&self) -> Resource {
         Resource::new("networking.k8s.io", "IngressClass", "ingressclasses")
-            .cluster_wide()
+            .cluster_scoped()
             .with_generation()
     }
 }
@@ -65,19 +65,19 @@ fn check(class: &Object, causes: &mut Causes) {
 }
 
 /// A path below a domain, such as `acme.io/foo`.
-fn domain_prefixed_path(said: &str, field: &Path, causes: &mut Causes) {
-    if said.is_empty() {
+fn domain_prefixed_path(given: &str, field: &Path, causes: &mut Causes) {
+    if given.is_empty() {
         causes.required(field, "");
         return;
     }
-    match said.split_once('/') {
+    match given.split_once('/') {
         Some((domain, path)) if !domain.is_empty() && !path.is_empty() => {
             causes.invalid_all(field, domain, names::dns_subdomain(domain));
             causes.invalid_all(field, path, names::http_path(path));
         }
         _ => {
             let why = "must be a domain-prefixed path (such as \"acme.io/foo\")";
-            causes.invalid(field, said, why);
+            causes.invalid(field, given, why);
         }
     }
 }
@@ -134,7 +134,7 @@ mod tests {
     use crate::kinds;
     use crate::table::shown_with_names;
 
-    fn said(spec: Value) -> Vec<String> {
+    fn errors(spec: Value) -> Vec<String> {
         let mut causes = Causes::default();
         check(&Object::from_value(json!({"spec": spec})).expect("an object"), &mut causes);
         let causes = causes.into_vec();
@@ -165,12 +165,12 @@ mod tests {
             ),
             (&long, &["Too long: may not be more than 250 bytes"]),
         ];
-        for (controller, wanted) in cases {
-            let wanted: Vec<String> =
-                wanted.iter().map(|why| format!("spec.controller: {why}")).collect();
-            assert_eq!(said(json!({"controller": controller})), wanted, "{controller}");
+        for (controller, expected) in cases {
+            let expected: Vec<String> =
+                expected.iter().map(|why| format!("spec.controller: {why}")).collect();
+            assert_eq!(errors(json!({"controller": controller})), expected, "{controller}");
         }
-        assert_eq!(said(json!({"controller": "A/b"})).len(), 1, "the domain is a subdomain");
+        assert_eq!(errors(json!({"controller": "A/b"})).len(), 1, "the domain is a subdomain");
     }
 
     #[test]
@@ -197,14 +197,14 @@ mod tests {
                 &["kind: Required value", "name: Invalid value: \"a/b\": may not contain '/'"],
             ),
         ];
-        for (fields, wanted) in cases {
+        for (fields, expected) in cases {
             let mut parameters = json!({"kind": "K", "name": "n"});
             let all = parameters.as_object_mut().expect("an object");
             all.extend(fields.as_object().expect("an object").clone());
-            let wanted: Vec<String> =
-                wanted.iter().map(|why| format!("spec.parameters.{why}")).collect();
+            let expected: Vec<String> =
+                expected.iter().map(|why| format!("spec.parameters.{why}")).collect();
             let spec = json!({"controller": "a.b/c", "parameters": parameters});
-            assert_eq!(said(spec), wanted, "{fields}");
+            assert_eq!(errors(spec), expected, "{fields}");
         }
     }
 
@@ -229,8 +229,8 @@ mod tests {
             (with(json!({"kind": "K", "name": "n"})), row("x", "K/n")),
             (with(json!({"kind": "K", "name": "n", "apiGroup": "a.b"})), row("x", "K.a.b/n")),
         ];
-        for (class, wanted) in cases {
-            assert_eq!(shown_with_names(&kinds::INGRESS_CLASS, class), wanted);
+        for (class, expected) in cases {
+            assert_eq!(shown_with_names(&kinds::INGRESS_CLASS, class), expected);
         }
     }
 
@@ -241,10 +241,10 @@ mod tests {
             (json!({"parameters": {}}), json!({"parameters": {"scope": "Cluster"}})),
             (json!({"parameters": {"scope": ""}}), json!({"parameters": {"scope": ""}})),
         ];
-        for (spec, wanted) in cases {
+        for (spec, expected) in cases {
             let mut class = Object::from_value(json!({"spec": spec})).expect("an object");
             IngressClasses.set_defaults(&mut class);
-            assert_eq!(class.get("/spec"), Some(&wanted));
+            assert_eq!(class.get("/spec"), Some(&expected));
         }
     }
 }

@@ -194,7 +194,8 @@ pub struct Subresource {
 const ALL_VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 /// Some kinds have no `deletecollection`, as in Kubernetes.
-const ONE_BY_ONE: &[&str] = &["create", "delete", "get", "list", "patch", "update", "watch"];
+const WITHOUT_DELETE_COLLECTION: &[&str] =
+    &["create", "delete", "get", "list", "patch", "update", "watch"];
 /// The verbs of a custom resource whose definition is terminating.
 pub(super) const WITHOUT_CREATE: &[&str] =
     &["delete", "deletecollection", "get", "list", "patch", "update", "watch"];
@@ -234,7 +235,7 @@ impl Resource {
 
     /// Makes the kind cluster-scoped.
     #[must_use]
-    pub fn cluster_wide(self) -> Self {
+    pub fn cluster_scoped(self) -> Self {
         Self { namespaced: false, ..self }
     }
 
@@ -272,13 +273,13 @@ impl Resource {
 
     /// Removes the verb `deletecollection`.
     #[must_use]
-    pub fn deleted_one_by_one(self) -> Self {
-        Self { verbs: ONE_BY_ONE, ..self }
+    pub fn without_delete_collection(self) -> Self {
+        Self { verbs: WITHOUT_DELETE_COLLECTION, ..self }
     }
 
     /// Adds a subresource whose body is a kind of the core group.
     #[must_use]
-    pub fn part(
+    pub fn with_core_subresource(
         self,
         name: &'static str,
         kind: &'static str,
@@ -290,7 +291,12 @@ impl Resource {
 
     /// Adds a create-only subresource whose body is a kind of another group.
     #[must_use]
-    pub fn action(self, name: &'static str, group: &'static str, kind: &'static str) -> Self {
+    pub fn with_create_subresource(
+        self,
+        name: &'static str,
+        group: &'static str,
+        kind: &'static str,
+    ) -> Self {
         let (group, version, kind) = (group.into(), "v1".into(), kind.into());
         self.with(Subresource { name, group, version, kind, verbs: &["create"] })
     }
@@ -298,12 +304,12 @@ impl Resource {
     /// Adds the `status` subresource, which becomes the only way to write the status.
     #[must_use]
     pub fn with_status(self) -> Self {
-        self.with_part("status")
+        self.with_subresource("status")
     }
 
     /// Adds a subresource that is read and written as a whole object of the kind.
     #[must_use]
-    pub fn with_part(self, name: &'static str) -> Self {
+    pub fn with_subresource(self, name: &'static str) -> Self {
         let (group, version) = (self.group.clone(), self.version.clone());
         let (kind, verbs) = (self.kind.clone(), GET_PATCH_UPDATE);
         self.with(Subresource { name, group, version, kind, verbs })
@@ -311,7 +317,11 @@ impl Resource {
 
     /// Adds the `proxy` subresource; `options` is the kind of its parameters.
     pub fn with_proxy(self, options: &'static str) -> Self {
-        self.part("proxy", options, &["create", "delete", "get", "patch", "update"])
+        self.with_core_subresource(
+            "proxy",
+            options,
+            &["create", "delete", "get", "patch", "update"],
+        )
     }
 
     /// Adds the `scale` subresource.
@@ -365,7 +375,7 @@ pub fn qualified(name: &str, group: &str) -> String {
 }
 
 /// Orders versions: `v2`, `v1`, `v2beta1`, `v1alpha2`, `v1alpha1`, and last those of another form.
-pub fn maturity(version: &str) -> Option<(u8, u32, u32)> {
+pub fn version_priority(version: &str) -> Option<(u8, u32, u32)> {
     let numbers = version.strip_prefix('v')?;
     let staged = [(0, "alpha"), (1, "beta")]
         .into_iter()

@@ -8,7 +8,7 @@ use super::strategy::{
     KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
 };
 use super::{Resource, pod, resource_quota};
-use crate::defaults::{Fields, each, inner, made};
+use crate::defaults::{Fields, each, ensure, inner};
 use crate::object::Object;
 use crate::quantity::Quantity;
 use crate::table::{CREATED, Layout};
@@ -64,7 +64,7 @@ impl_defaults!(LimitRanges: CreateStrategy, DeleteStrategy, Allocation);
 
 fn complete(limit: &mut Fields, field: &str, from: &str) {
     let Some(Value::Object(from)) = limit.get(from).cloned() else { return };
-    let amounts = made(limit, field);
+    let amounts = ensure(limit, field);
     for (name, amount) in from {
         amounts.entry(name).or_insert(amount);
     }
@@ -119,9 +119,9 @@ fn check_limit(limit: &Value, kind: &str, path: &Path, causes: &mut Causes) {
 
 /// The amounts of one resource must fit each other.
 fn compare(limit: &Value, resource: &str, path: &Path, causes: &mut Causes) {
-    let said = |field: &str| limit.get(field)?.get(resource);
-    let amount = |field: &str| said(field).and_then(Quantity::from_json);
-    let words = |field: &str| match said(field) {
+    let given = |field: &str| limit.get(field)?.get(resource);
+    let amount = |field: &str| given(field).and_then(Quantity::from_json);
+    let formatted = |field: &str| match given(field) {
         Some(Value::String(text)) => text.clone(),
         other => other.map(Value::to_string).unwrap_or_default(),
     };
@@ -159,37 +159,45 @@ fn compare(limit: &Value, resource: &str, path: &Path, causes: &mut Causes) {
         if let (Some(smaller), Some(larger)) = (amount(small), amount(large))
             && smaller > larger
         {
-            let why = format!("{first} {} is greater than {second} {}", words(small), words(large));
-            causes.invalid(&path.child(field).key(resource), words(shown), &why);
+            let why = format!(
+                "{first} {} is greater than {second} {}",
+                formatted(small),
+                formatted(large)
+            );
+            causes.invalid(&path.child(field).key(resource), formatted(shown), &why);
         }
     }
     let field = path.child("maxLimitRequestRatio").key(resource);
-    ratio(amount, &words("maxLimitRequestRatio"), &field, causes);
+    ratio(amount, &formatted("maxLimitRequestRatio"), &field, causes);
     if !pod::overcommits(resource)
         && let (Some(default), Some(request)) = (amount("default"), amount("defaultRequest"))
         && default != request
     {
         let why = format!(
             "default value {} must equal to defaultRequest value {} in {resource}",
-            words("default"),
-            words("defaultRequest")
+            formatted("default"),
+            formatted("defaultRequest")
         );
-        causes.invalid(&path.child("defaultRequest").key(resource), words("defaultRequest"), &why);
+        causes.invalid(
+            &path.child("defaultRequest").key(resource),
+            formatted("defaultRequest"),
+            &why,
+        );
     }
 }
 
 /// Validates `maxLimitRequestRatio`.
-fn ratio(amount: impl Fn(&str) -> Option<Quantity>, said: &str, path: &Path, causes: &mut Causes) {
+fn ratio(amount: impl Fn(&str) -> Option<Quantity>, given: &str, path: &Path, causes: &mut Causes) {
     let Some(ratio) = amount("maxLimitRequestRatio") else { return };
     if ratio < Quantity::from_units(1) {
-        causes.invalid(path, said, &format!("ratio {said} is less than 1"));
+        causes.invalid(path, given, &format!("ratio {given} is less than 1"));
     }
     if let (Some(min), Some(max)) = (amount("min"), amount("max")) {
         #[expect(clippy::cast_precision_loss, reason = "amounts are compared as upstream does")]
         let [ratio, min, max] = [ratio, min, max].map(|amount| amount.milli() as f64);
         if ratio / 1000.0 > max / min {
-            let why = format!("ratio {said} is greater than max/min = {:.6}", max / min);
-            causes.invalid(path, said, &why);
+            let why = format!("ratio {given} is greater than max/min = {:.6}", max / min);
+            causes.invalid(path, given, &why);
         }
     }
 }
@@ -199,7 +207,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     #[test]
     fn defaults_follow_from_bounds() {
@@ -214,18 +222,18 @@ mod tests {
 
     #[test]
     fn bounds_fit_each_other() {
-        let said = |limit: Value| {
-            let all = words(check, json!({"spec": {"limits": [limit]}}));
+        let errors = |limit: Value| {
+            let all = messages(check, json!({"spec": {"limits": [limit]}}));
             all.iter().map(|one| one.replace("spec.limits[0].", "")).collect::<Vec<_>>()
         };
         let fine = json!({"type": "Pod", "min": {"cpu": "1"}, "max": {"cpu": "2"}});
-        assert!(said(fine).is_empty());
+        assert!(errors(fine).is_empty());
         assert_eq!(
-            said(json!({"type": "Container", "min": {"cpu": "2"}, "max": {"cpu": "1"}})),
+            errors(json!({"type": "Container", "min": {"cpu": "2"}, "max": {"cpu": "1"}})),
             ["min[cpu]: Invalid value: \"2\": min value 2 is greater than max value 1"]
         );
         assert_eq!(
-            said(
+            errors(
                 json!({"type": "Pod", "default": {"cpu": "1"}, "maxLimitRequestRatio": {"cpu": "0"}})
             ),
             [
@@ -234,12 +242,12 @@ mod tests {
             ]
         );
         assert_eq!(
-            said(json!({"type": "PersistentVolumeClaim"})),
+            errors(json!({"type": "PersistentVolumeClaim"})),
             ["limits: Required value: either minimum or maximum storage value is required, but \
               neither was provided"]
         );
         assert_eq!(
-            said(json!({"type": "Pod", "min": {"cpu": "1"}, "max": {"cpu": "2"},
+            errors(json!({"type": "Pod", "min": {"cpu": "1"}, "max": {"cpu": "2"},
                 "maxLimitRequestRatio": {"cpu": "3"}})),
             ["maxLimitRequestRatio[cpu]: Invalid value: \"3\": ratio 3 is greater than max/min = \
               2.000000"]

@@ -63,14 +63,14 @@ mod workload;
 use std::sync::LazyLock;
 
 pub use self::component_status::COMPONENT_STATUS;
-pub use self::kind::{Kind, Resource, Subresource, group_version, maturity, qualified};
+pub use self::kind::{Kind, Resource, Subresource, group_version, qualified, version_priority};
 pub use self::pod::of_template as pod_of_template;
 pub use self::scale::SCALE;
 pub use self::set::Kinds;
 pub use self::strategy::ClassChoice;
 pub use self::webhook::GROUP as ADMISSION_GROUP;
-#[expect(deprecated, reason = "a released path")]
-pub use crate::deprecated::Strategy;
+#[expect(deprecated, reason = "old names")]
+pub use crate::deprecated::{Strategy, maturity};
 
 /// Declares a static for each built-in kind.
 macro_rules! built_in {
@@ -182,7 +182,7 @@ mod tests {
         }
     }
 
-    /// Goal: nobody relies on a kind that changes nothing without having been told.
+    /// Goal: the README warns of every kind that is stored without effect.
     #[test]
     fn the_readme_names_every_kind_without_effect() {
         let readme = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../README.md");

@@ -7,7 +7,7 @@ use super::strategy::{
     CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy,
     Validation, impl_defaults,
 };
-use crate::defaults::{fill, made};
+use crate::defaults::{ensure, fill};
 use crate::object::Object;
 use crate::pod_security::Policy;
 use crate::table::{Layout, age, column, name};
@@ -25,17 +25,17 @@ impl KindStrategy for Namespaces {
     fn resource(&self) -> Resource {
         Resource::new("", "Namespace", "namespaces")
             .short("ns")
-            .cluster_wide()
-            .deleted_one_by_one()
+            .cluster_scoped()
+            .without_delete_collection()
             .returned_when_deleted()
             .with_status()
-            .part("finalize", "Namespace", &["update"])
+            .with_core_subresource("finalize", "Namespace", &["update"])
     }
 }
 
 impl Scheme for Namespaces {
     fn set_defaults(&self, namespace: &mut Object) {
-        fill(made(namespace.fields_mut(), "status"), "phase", "Active");
+        fill(ensure(namespace.fields_mut(), "status"), "phase", "Active");
         let name = namespace.name().to_owned();
         if !name.is_empty() {
             namespace.set_label("kubernetes.io/metadata.name", &name);

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::Resource;
 use super::strategy::{KindStrategy, Scheme, TableConvertor, Validation, impl_defaults};
 use crate::LabelSelector;
-use crate::defaults::{each, fill_unset, made};
+use crate::defaults::{each, ensure, fill_unset};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, or_none};
 use crate::validate::error::{Causes, Path, items, text};
@@ -26,8 +26,8 @@ impl KindStrategy for NetworkPolicies {
 
 impl Scheme for NetworkPolicies {
     fn set_defaults(&self, policy: &mut Object) {
-        let spec = made(policy.fields_mut(), "spec");
-        made(spec, "podSelector");
+        let spec = ensure(policy.fields_mut(), "spec");
+        ensure(spec, "podSelector");
         for (rules, _) in DIRECTIONS {
             for rule in each(spec, rules) {
                 each(rule, "ports").for_each(|port| fill_unset(port, "protocol", "TCP"));
@@ -36,8 +36,8 @@ impl Scheme for NetworkPolicies {
         let length = |field: &str| spec.get(field).and_then(Value::as_array).map_or(0, Vec::len);
         if length("policyTypes") == 0 {
             let all = ["Ingress", "Egress"];
-            let said = if length("egress") == 0 { &all[..1] } else { &all[..] };
-            spec.insert("policyTypes".into(), said.into());
+            let given = if length("egress") == 0 { &all[..1] } else { &all[..] };
+            spec.insert("policyTypes".into(), given.into());
         }
     }
 }
@@ -164,7 +164,7 @@ fn block(block: &Value, known: &[&str], path: &Path, causes: &mut Causes) {
     }
     let outer = ip::Range::parse_sloppy(whole);
     for (nth, (path, range)) in ranges(path, block).enumerate() {
-        if let Some(why) = ip::range_complaint(range).filter(|_| !known.contains(&range)) {
+        if let Some(why) = ip::cidr_error(range).filter(|_| !known.contains(&range)) {
             causes.invalid(&path, range, why);
         }
         let (Some(outer), Some(inner)) = (outer, ip::Range::parse_sloppy(range)) else { continue };
@@ -190,11 +190,11 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
-    fn said(rule: Value) -> Vec<String> {
+    fn errors(rule: Value) -> Vec<String> {
         let check = |policy: &Object, causes: &mut Causes| check(policy, None, causes);
-        words(check, json!({"spec": {"podSelector": {}, "ingress": [rule]}}))
+        messages(check, json!({"spec": {"podSelector": {}, "ingress": [rule]}}))
     }
 
     #[test]
@@ -204,10 +204,10 @@ mod tests {
             (json!({"podSelector": {}, "egress": [{}]}), json!(["Ingress", "Egress"])),
             (json!({"podSelector": {}, "policyTypes": ["Egress"]}), json!(["Egress"])),
         ];
-        for (spec, wanted) in cases {
+        for (spec, expected) in cases {
             let mut policy = Object::from_value(json!({"spec": spec})).expect("an object");
             NetworkPolicies.set_defaults(&mut policy);
-            assert_eq!(policy.get("/spec/policyTypes"), Some(&wanted), "{spec}");
+            assert_eq!(policy.get("/spec/policyTypes"), Some(&expected), "{spec}");
         }
         let rule = json!({"spec": {"ingress": [{"ports": [{"port": 80}]}]}});
         let mut policy = Object::from_value(rule).expect("an object");
@@ -239,12 +239,12 @@ mod tests {
                 ],
             ),
         ];
-        for (peer, wanted) in cases {
-            let wanted = wanted.iter().map(|why| {
+        for (peer, expected) in cases {
+            let expected = expected.iter().map(|why| {
                 let dot = if why.starts_with('.') { "" } else { ": " };
                 format!("spec.ingress[0].from[0]{dot}{why}")
             });
-            assert_eq!(said(json!({"from": [peer]})), wanted.collect::<Vec<_>>(), "{peer}");
+            assert_eq!(errors(json!({"from": [peer]})), expected.collect::<Vec<_>>(), "{peer}");
         }
     }
 
@@ -278,10 +278,10 @@ mod tests {
                 vec!["port: Invalid value: 0: must be between 1 and 65535, inclusive"],
             ),
         ];
-        for (port, wanted) in cases {
-            let wanted: Vec<String> =
-                wanted.iter().map(|why| format!("spec.ingress[0].ports[0].{why}")).collect();
-            assert_eq!(said(json!({"ports": [port]})), wanted, "{port}");
+        for (port, expected) in cases {
+            let expected: Vec<String> =
+                expected.iter().map(|why| format!("spec.ingress[0].ports[0].{why}")).collect();
+            assert_eq!(errors(json!({"ports": [port]})), expected, "{port}");
         }
     }
 

@@ -9,7 +9,7 @@ use super::strategy::{
     CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
 };
 use super::{pod, resource_quota};
-use crate::defaults::made;
+use crate::defaults::ensure;
 use crate::object::Object;
 use crate::table::{Layout, age, column, joined, name, or_none, wide};
 use crate::validate::error::{Causes, Path, entries, items, list, strings, text};
@@ -21,7 +21,7 @@ impl KindStrategy for Nodes {
     fn resource(&self) -> Resource {
         Resource::new("", "Node", "nodes")
             .short("no")
-            .cluster_wide()
+            .cluster_scoped()
             .stored_at("minions")
             .with_status()
             .with_proxy("NodeProxyOptions")
@@ -30,7 +30,7 @@ impl KindStrategy for Nodes {
 
 impl Scheme for Nodes {
     fn set_defaults(&self, node: &mut Object) {
-        let spec = made(node.fields_mut(), "spec");
+        let spec = ensure(node.fields_mut(), "spec");
         spec.remove("configSource");
         // Where the two disagree the older field wins, which is all that older clients know.
         match (spec.get("podCIDR").cloned(), spec.get("podCIDRs").map(|all| all[0].clone())) {
@@ -41,7 +41,7 @@ impl Scheme for Nodes {
             _ => {}
         }
         for amounts in ["capacity", "allocatable"] {
-            pod::round(made(node.fields_mut(), "status"), amounts);
+            pod::round(ensure(node.fields_mut(), "status"), amounts);
         }
         if let Some(capacity) = node.get("/status/capacity").cloned()
             && node.get("/status/allocatable").is_none()
@@ -130,7 +130,7 @@ fn check(node: &Object, causes: &mut Causes) {
     causes.format_each(spec, "podCIDRs", &path, ip::range);
     let ranges: Vec<&str> = list(&spec["podCIDRs"]).iter().filter_map(Value::as_str).collect();
     if !ip::one_per_family(&ranges) {
-        causes.reject(
+        causes.invalid_field(
             spec,
             "podCIDRs",
             &path,

@@ -13,7 +13,7 @@ use super::strategy::{
 };
 use super::volume_source::{self, Owner};
 use super::{Resource, pod};
-use crate::defaults::{fill, fill_unset, made};
+use crate::defaults::{ensure, fill, fill_unset};
 use crate::object::Object;
 use crate::quantity;
 use crate::table::{Layout, age, column, name, wide};
@@ -54,7 +54,7 @@ impl KindStrategy for PersistentVolumes {
     fn resource(&self) -> Resource {
         Resource::new("", "PersistentVolume", "persistentvolumes")
             .short("pv")
-            .cluster_wide()
+            .cluster_scoped()
             .returned_when_deleted()
             .with_status()
     }
@@ -62,8 +62,8 @@ impl KindStrategy for PersistentVolumes {
 
 impl Scheme for PersistentVolumes {
     fn set_defaults(&self, volume: &mut Object) {
-        fill(made(volume.fields_mut(), "status"), "phase", "Pending");
-        let spec = made(volume.fields_mut(), "spec");
+        fill(ensure(volume.fields_mut(), "status"), "phase", "Pending");
+        let spec = ensure(volume.fields_mut(), "spec");
         fill(spec, "persistentVolumeReclaimPolicy", "Retain");
         fill_unset(spec, "volumeMode", "Filesystem");
         volume_source::default(spec);
@@ -155,8 +155,8 @@ fn check(volume: &Object, causes: &mut Causes) {
         causes.required(&field, "");
     }
     if !matches!(capacity[..], [(name, _)] if name == "storage") {
-        let said = spec.get("capacity").cloned().unwrap_or_default();
-        causes.supported(&field, Some(&said), &["storage"]);
+        let given = spec.get("capacity").cloned().unwrap_or_default();
+        causes.supported(&field, Some(&given), &["storage"]);
     }
     for (name, amount) in capacity {
         storage::not_negative(amount, &field.key(name), causes);
@@ -194,7 +194,7 @@ fn source(spec: &Value, name: &str, path: &Path, causes: &mut Causes) {
 /// Checks the spec that a VolumeAttachment holds in place of a volume's name.
 pub(super) fn check_inline(spec: &Value, path: &Path, causes: &mut Causes) {
     let why = |what: &str| format!("{what} in the context of inline volumes");
-    causes.absent(
+    causes.forbid_fields(
         spec,
         &["claimRef", "capacity", "nodeAffinity", "storageClassName"],
         path,
@@ -209,7 +209,7 @@ pub(super) fn check_inline(spec: &Value, path: &Path, causes: &mut Causes) {
         ("volumeMode", "Filesystem", "may not specify volumeMode other than"),
     ] {
         if spec[field] != only {
-            causes.absent(spec, &[field], path, &why(&format!("{what} {only}")));
+            causes.forbid_fields(spec, &[field], path, &why(&format!("{what} {only}")));
         }
     }
     source(spec, "", path, causes);
@@ -247,16 +247,16 @@ fn attributes_class(spec: &Value, path: &Path, causes: &mut Causes) {
 }
 
 fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
-    let place = |volume: &Object| {
+    let sources = |volume: &Object| {
         let parts = SOURCES.iter().map(|name| volume.get(&format!("/spec/{name}")).cloned());
         parts.collect::<Vec<_>>()
     };
-    let (old, mut new) = (place(before), after.clone());
+    let (old, mut new) = (sources(before), after.clone());
     if before.get("/spec/csi").is_some_and(|csi| csi.get("controllerExpandSecretRef").is_none()) {
         // It may be added to a volume that was created before the field existed.
         new.remove("/spec/csi/controllerExpandSecretRef");
     }
-    if old != place(&new) {
+    if old != sources(&new) {
         let why = "spec.persistentvolumesource is immutable after creation";
         causes.forbidden(&Path::root("spec.persistentvolumesource"), why);
     }
@@ -315,7 +315,7 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     fn volume(change: Value) -> Object {
         let mut spec = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}});
@@ -328,22 +328,22 @@ mod tests {
 
     #[test]
     fn a_volume_is_in_one_place() {
-        let said = |change| words(check, volume(change).into_value());
-        assert!(said(json!({"hostPath": {"path": "/data"}})).is_empty());
-        assert_eq!(said(json!({})), ["spec: Required value: must specify a volume type"]);
+        let errors = |change| messages(check, volume(change).into_value());
+        assert!(errors(json!({"hostPath": {"path": "/data"}})).is_empty());
+        assert_eq!(errors(json!({})), ["spec: Required value: must specify a volume type"]);
         assert_eq!(
-            said(json!({"nfs": {"server": "s", "path": "a"}, "csi": {"driver": "d"}})),
+            errors(json!({"nfs": {"server": "s", "path": "a"}, "csi": {"driver": "d"}})),
             [
                 "spec.csi: Forbidden: may not specify more than 1 volume type",
                 "spec.nfs.path: Invalid value: \"a\": must be an absolute path",
             ]
         );
         assert_eq!(
-            said(json!({"local": {"path": "/disk"}})),
+            errors(json!({"local": {"path": "/disk"}})),
             ["spec.nodeAffinity: Required value: Local volume requires node affinity"]
         );
         assert_eq!(
-            said(json!({"csi": {"driver": "d", "controllerExpandSecretRef": {"name": "s"}}})),
+            errors(json!({"csi": {"driver": "d", "controllerExpandSecretRef": {"name": "s"}}})),
             [
                 "spec.csi.volumeHandle: Required value",
                 "spec.csi.controllerExpandSecretRef.namespace: Required value",
@@ -354,12 +354,12 @@ mod tests {
     #[test]
     fn a_volume_stays_where_it_is() {
         let at = |path: &str| volume(json!({"hostPath": {"path": path}}));
-        let said = |before: &Object, after: &Object| {
+        let errors = |before: &Object, after: &Object| {
             let mut causes = Causes::default();
             check_change(before, after, &mut causes);
             causes.into_vec().len()
         };
-        assert_eq!((said(&at("/a"), &at("/a")), said(&at("/a"), &at("/b"))), (0, 1));
+        assert_eq!((errors(&at("/a"), &at("/a")), errors(&at("/a"), &at("/b"))), (0, 1));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use super::strategy::{
     CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
 };
 use super::{ClassChoice, Resource, STORAGE_CLASS, storage_class};
-use crate::defaults::{Fields, fill, fill_unset, inner, made};
+use crate::defaults::{Fields, ensure, fill, fill_unset, inner};
 use crate::object::Object;
 use crate::quantity::{self, Quantity};
 use crate::table::{Layout, age, column, name, wide};
@@ -34,9 +34,9 @@ impl KindStrategy for PersistentVolumeClaims {
 impl Scheme for PersistentVolumeClaims {
     fn set_defaults(&self, claim: &mut Object) {
         let fields = claim.fields_mut();
-        fill(made(fields, "status"), "phase", "Pending");
+        fill(ensure(fields, "status"), "phase", "Pending");
         for amounts in ["capacity", "allocatedResources"] {
-            pod::round(made(fields, "status"), amounts);
+            pod::round(ensure(fields, "status"), amounts);
         }
         default_spec(fields);
     }
@@ -55,14 +55,14 @@ impl CreateStrategy for PersistentVolumeClaims {
     }
 
     fn prepare_for_create(&self, claim: &mut Object) {
-        claim.fields_mut().get_mut("spec").and_then(Value::as_object_mut).map(one_source);
+        claim.fields_mut().get_mut("spec").and_then(Value::as_object_mut).map(sync_data_sources);
         claim.add_finalizer(storage::CLAIM_PROTECTION);
     }
 }
 
 impl UpdateStrategy for PersistentVolumeClaims {
     fn prepare_for_update(&self, _: &Object, after: &mut Object) {
-        after.fields_mut().get_mut("spec").and_then(Value::as_object_mut).map(one_source);
+        after.fields_mut().get_mut("spec").and_then(Value::as_object_mut).map(sync_data_sources);
     }
 }
 
@@ -103,7 +103,7 @@ impl_defaults!(PersistentVolumeClaims: DeleteStrategy, Allocation);
 
 /// Sets the defaults of a claim's spec, in a claim or in a template.
 pub(super) fn default_spec(owner: &mut Fields) {
-    let spec = made(owner, "spec");
+    let spec = ensure(owner, "spec");
     fill_unset(spec, "volumeMode", "Filesystem");
     if let Some(resources) = inner(spec, "resources") {
         pod::round(resources, "requests");
@@ -112,7 +112,7 @@ pub(super) fn default_spec(owner: &mut Fields) {
 }
 
 /// Keeps `dataSource` and `dataSourceRef` in step, since a client may know only one of them.
-fn one_source(spec: &mut Fields) {
+fn sync_data_sources(spec: &mut Fields) {
     // Sources in other namespaces are behind a feature gate that is off.
     if spec.get("dataSourceRef").is_some_and(|source| !text(source, "namespace").is_empty()) {
         spec.remove("dataSourceRef");
@@ -333,7 +333,7 @@ mod tests {
         Object::from_value(claim).expect("an object")
     }
 
-    fn said(check: impl Fn(&mut Causes)) -> Vec<String> {
+    fn errors(check: impl Fn(&mut Causes)) -> Vec<String> {
         let mut causes = Causes::default();
         check(&mut causes);
         let causes = causes.into_vec().into_iter();
@@ -345,7 +345,7 @@ mod tests {
         let wrong = |change| {
             let claim = claim(change);
             let spec = claim.get("/spec").expect("a spec");
-            said(|causes| check_spec(spec, &Path::root("spec"), causes))
+            errors(|causes| check_spec(spec, &Path::root("spec"), causes))
         };
         assert!(wrong(json!({})).is_empty());
         assert_eq!(
@@ -363,15 +363,15 @@ mod tests {
     fn only_a_bound_claim_grows() {
         let larger = json!({"resources": {"requests": {"storage": "2Gi"}}});
         let (before, after) = (claim(json!({})), claim(larger.clone()));
-        assert_eq!(said(|causes| check_change(&before, &after, causes)).len(), 1);
+        assert_eq!(errors(|causes| check_change(&before, &after, causes)).len(), 1);
         let bound = |mut claim: Object| {
             claim.set("/status", json!({"phase": "Bound", "capacity": {"storage": "1Gi"}}));
             claim
         };
         let (before, after) = (bound(before), bound(after));
-        assert!(said(|causes| check_change(&before, &after, causes)).is_empty());
+        assert!(errors(|causes| check_change(&before, &after, causes)).is_empty());
         assert_eq!(
-            said(|causes| check_change(&after, &before, causes)).len(),
+            errors(|causes| check_change(&after, &before, causes)).len(),
             1,
             "it never shrinks"
         );
@@ -380,9 +380,9 @@ mod tests {
     #[test]
     fn a_claim_gets_volume_and_class_once() {
         let given = claim(json!({"volumeName": "v", "storageClassName": "fast"}));
-        assert!(said(|causes| check_change(&claim(json!({})), &given, causes)).is_empty());
+        assert!(errors(|causes| check_change(&claim(json!({})), &given, causes)).is_empty());
         let other = claim(json!({"volumeName": "w", "storageClassName": "fast"}));
-        assert_eq!(said(|causes| check_change(&given, &other, causes)).len(), 1);
+        assert_eq!(errors(|causes| check_change(&given, &other, causes)).len(), 1);
     }
 
     #[test]

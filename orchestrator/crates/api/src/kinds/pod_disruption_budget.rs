@@ -6,7 +6,7 @@ use super::Resource;
 use super::strategy::{
     CreateStrategy, KindStrategy, TableConvertor, UpdateStrategy, Validation, impl_defaults,
 };
-use super::workload::{int, share};
+use super::workload::{int, validate_int_or_percent};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, number};
 use crate::validate::error::{Causes, Path};
@@ -75,7 +75,7 @@ fn check(budget: &Object, causes: &mut Causes) {
         causes.invalid(&path, spec.clone(), "minAvailable and maxUnavailable cannot be both set");
     }
     for field in bounds {
-        share(spec.get(field), &path.child(field), true, causes);
+        validate_int_or_percent(spec.get(field), &path.child(field), true, causes);
     }
     if let Some(selector) = spec.get("selector") {
         meta::selector(selector, &path.child("selector"), causes);
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     #[test]
     fn a_budget_has_one_bound() {
@@ -148,8 +148,8 @@ mod tests {
                 ],
             ),
         ];
-        for (spec, wanted) in cases {
-            assert_eq!(words(check, json!({"spec": spec})), wanted);
+        for (spec, expected) in cases {
+            assert_eq!(messages(check, json!({"spec": spec})), expected);
         }
     }
 

@@ -38,7 +38,7 @@ impl KindStrategy for PriorityClasses {
     fn resource(&self) -> Resource {
         Resource::new("scheduling.k8s.io", "PriorityClass", "priorityclasses")
             .short("pc")
-            .cluster_wide()
+            .cluster_scoped()
     }
 }
 
@@ -92,7 +92,7 @@ pub(super) fn is_default(class: &Object) -> bool {
 fn check(class: &Object, causes: &mut Causes) {
     let value = class.int("/value").unwrap_or(0);
     if class.name().starts_with(SYSTEM_PREFIX) {
-        if let Some(why) = system_complaint(class.name(), value, is_default(class)) {
+        if let Some(why) = system_class_error(class.name(), value, is_default(class)) {
             let why = format!(
                 "priority class names with '{SYSTEM_PREFIX}' prefix are reserved for system use \
                  only. error: {why}"
@@ -109,7 +109,7 @@ fn check(class: &Object, causes: &mut Causes) {
     }
 }
 
-fn system_complaint(name: &str, value: i64, is_default: bool) -> Option<String> {
+fn system_class_error(name: &str, value: i64, is_default: bool) -> Option<String> {
     let Some((_, known, _)) = SYSTEM.iter().find(|(one, ..)| *one == name) else {
         return Some(format!("{name} is not a known system priority class"));
     };
@@ -143,23 +143,23 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     #[test]
     fn the_highest_priorities_are_the_systems() {
-        let said = |name: &str, value: i64| {
-            words(check, json!({"metadata": {"name": name}, "value": value}))
+        let errors = |name: &str, value: i64| {
+            messages(check, json!({"metadata": {"name": name}, "value": value}))
         };
         for (name, value, _) in SYSTEM {
-            assert!(said(name, value).is_empty());
+            assert!(errors(name, value).is_empty());
         }
-        assert!(said("gold", USER_MAX).is_empty());
+        assert!(errors("gold", USER_MAX).is_empty());
         assert_eq!(
-            said("gold", USER_MAX + 1),
+            errors("gold", USER_MAX + 1),
             ["value: Forbidden: maximum allowed value of a user defined priority is 1000000000"]
         );
         assert_eq!(
-            said("system-gold", 1),
+            errors("system-gold", 1),
             ["metadata.name: Forbidden: priority class names with 'system-' prefix are reserved \
               for system use only. error: system-gold is not a known system priority class"]
         );

@@ -6,8 +6,8 @@ use super::strategy::{
     CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
 };
 use super::workload::{
-    check_status, containers, counts, default_template, endless, int, name_warning, selector,
-    selector_and_template, spec,
+    check_status, containers, default_template, int, name_warning, selector, spec,
+    validate_non_negative, validate_restart_always, validate_selector_and_template,
 };
 use super::{Resource, pod};
 use crate::defaults::{fill, inner};
@@ -55,9 +55,9 @@ impl Validation for ReplicaSets {
     fn validate(&self, set: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let spec = spec(set);
         let path = Path::root("spec");
-        counts(&spec, &path, &["replicas", "minReadySeconds"], causes);
-        selector_and_template(&spec, &path, "deployment", causes);
-        endless(&spec, &path, "ReplicaSet", causes);
+        validate_non_negative(&spec, &path, &["replicas", "minReadySeconds"], causes);
+        validate_selector_and_template(&spec, &path, "deployment", causes);
+        validate_restart_always(&spec, &path, "ReplicaSet", causes);
     }
 
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {

@@ -7,7 +7,8 @@ use super::strategy::{
     Validation, impl_defaults,
 };
 use super::workload::{
-    check_status, containers, counts, default_template, endless, int, name_warning, selected, spec,
+    check_status, containers, default_template, int, name_warning, spec, validate_non_negative,
+    validate_restart_always, validate_selector_matches,
 };
 use super::{Resource, pod};
 use crate::LabelSelector;
@@ -102,16 +103,16 @@ fn selector(controller: &Object) -> LabelSelector {
 
 fn check(controller: &Object, causes: &mut Causes) {
     let (spec, path) = (spec(controller), Path::root("spec"));
-    counts(&spec, &path, &["replicas", "minReadySeconds"], causes);
+    validate_non_negative(&spec, &path, &["replicas", "minReadySeconds"], causes);
     let selector = selector(controller);
     if selector.is_everything() {
         causes.required(&path.child("selector"), "");
     }
     let field = path.child("template");
     let Some(template) = spec.get("template") else { return causes.required(&field, "") };
-    selected(Some(&selector.to_json()), template, &field, causes);
+    validate_selector_matches(Some(&selector.to_json()), template, &field, causes);
     pod::check_template(template, &field, causes);
-    endless(&spec, &path, "ReplicationController", causes);
+    validate_restart_always(&spec, &path, "ReplicationController", causes);
 }
 
 const LAYOUT: Layout = Layout {
@@ -144,7 +145,7 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     fn controller(more: &Value) -> Value {
         let pod = json!({"containers": [{"name": "c", "image": "i"}]});
@@ -159,7 +160,7 @@ mod tests {
     #[test]
     fn labels_of_the_template_are_the_selector() {
         let bare = controller(&json!({}));
-        assert_eq!(words(check, bare.clone()), Vec::<String>::new());
+        assert_eq!(messages(check, bare.clone()), Vec::<String>::new());
         assert_eq!(bare["spec"]["selector"], json!({"app": "web"}));
         assert_eq!(bare["metadata"]["labels"], json!({"app": "web"}));
         let cells = shown(&kinds::REPLICATION_CONTROLLER, bare);
@@ -169,19 +170,19 @@ mod tests {
     #[test]
     fn pods_must_be_selected() {
         let other = controller(&json!({"spec": {"selector": {"app": "db"}}}));
-        assert!(words(check, other)[0].ends_with("`selector` does not match template `labels`"));
+        assert!(messages(check, other)[0].ends_with("`selector` does not match template `labels`"));
         let bare = controller(&json!({"spec": {"template": {"metadata": null}}}));
-        assert_eq!(words(check, bare)[0], "spec.selector: Required value");
+        assert_eq!(messages(check, bare)[0], "spec.selector: Required value");
     }
 
     #[test]
     fn parts_are_no_more_than_the_whole() {
-        let said = words(
+        let errors = messages(
             |one, causes| check_status(one, one, "readyReplicas", causes),
             json!({"status": {"replicas": 1, "readyReplicas": 2}}),
         );
         assert_eq!(
-            said,
+            errors,
             ["status.readyReplicas: Invalid value: 2: cannot be greater than status.replicas"]
         );
     }

@@ -9,7 +9,7 @@ use super::pod;
 use super::strategy::{
     CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
 };
-use crate::defaults::made;
+use crate::defaults::ensure;
 use crate::object::Object;
 use crate::quantity::{self, Quantity};
 use crate::table::{Layout, age, column, name};
@@ -69,7 +69,7 @@ impl KindStrategy for ResourceQuotas {
 impl Scheme for ResourceQuotas {
     fn set_defaults(&self, quota: &mut Object) {
         for (part, amounts) in [("spec", "hard"), ("status", "hard"), ("status", "used")] {
-            pod::round(made(quota.fields_mut(), part), amounts);
+            pod::round(ensure(quota.fields_mut(), part), amounts);
         }
     }
 }
@@ -83,9 +83,11 @@ impl CreateStrategy for ResourceQuotas {
             if hard.get(&request).is_none() && !resource.ends_with("storage") {
                 resource.clone_into(&mut request);
             }
-            let (asked, allowed) = (text(hard, &request), text(hard, &limit));
-            (Quantity::parse(asked)? > Quantity::parse(allowed)?).then(|| {
-                format!("ResourceQuota {request} ({asked}) should be less than {limit} ({allowed})")
+            let (requested, allowed) = (text(hard, &request), text(hard, &limit));
+            (Quantity::parse(requested)? > Quantity::parse(allowed)?).then(|| {
+                format!(
+                    "ResourceQuota {request} ({requested}) should be less than {limit} ({allowed})"
+                )
             })
         };
         ["cpu", "memory", "storage", "ephemeral-storage"].into_iter().filter_map(warning).collect()
@@ -139,26 +141,26 @@ fn is_quota(name: &str) -> bool {
 }
 
 fn amounts(owner: &Value, field: &str, path: &Path, causes: &mut Causes) {
-    for (name, said) in entries(owner, field) {
+    for (name, given) in entries(owner, field) {
         let path = path.child(field).key(name);
         causes.invalid_all(&path, name, resource_name(name));
         if !name.contains('/') && !is_quota(name) {
             causes.invalid(&path, name.as_str(), "must be a standard resource for quota");
         }
-        amount(name, said, &path, causes);
+        amount(name, given, &path, causes);
     }
 }
 
 /// Validates a quantity of the resource `name`: counts must be integers.
-pub(super) fn amount(name: &str, said: &Value, path: &Path, causes: &mut Causes) {
-    let Some(amount) = Quantity::from_json(said) else { return };
+pub(super) fn amount(name: &str, given: &Value, path: &Path, causes: &mut Causes) {
+    let Some(amount) = Quantity::from_json(given) else { return };
     if amount.is_negative() {
-        causes.invalid(path, said.clone(), "must be greater than or equal to 0");
+        causes.invalid(path, given.clone(), "must be greater than or equal to 0");
     }
     if Quantity::from_units(amount.units()) != amount
         && (COUNTED.contains(&name) || pod::is_extended(name))
     {
-        causes.invalid(path, said.clone(), "must be an integer");
+        causes.invalid(path, given.clone(), "must be an integer");
     }
 }
 
@@ -168,18 +170,18 @@ fn check(quota: &Object, causes: &mut Causes) {
     let limited: Vec<&str> = entries(spec, "hard").map(|(name, _)| name.as_str()).collect();
     let fits = |scope: &str| limited.iter().filter(|name| !applies(scope, name)).count();
 
-    let (said, field) = (json!(quota.items("/spec/scopes")), path.child("scopes"));
+    let (given, field) = (json!(quota.items("/spec/scopes")), path.child("scopes"));
     let mut scopes: Vec<&str> =
         quota.items("/spec/scopes").iter().filter_map(Value::as_str).collect();
     for scope in &scopes {
         if !SCOPES.contains(scope) {
-            causes.invalid(&field, said.clone(), "unsupported scope");
+            causes.invalid(&field, given.clone(), "unsupported scope");
         }
         for _ in 0..fits(scope) {
-            causes.invalid(&field, said.clone(), "unsupported scope applied to resource");
+            causes.invalid(&field, given.clone(), "unsupported scope applied to resource");
         }
     }
-    conflicts(&scopes, &said, &field, causes);
+    conflicts(&scopes, &given, &field, causes);
 
     let Some(selector) = spec.get("scopeSelector") else { return };
     let field = path.child("scopeSelector").child("matchExpressions");
@@ -195,7 +197,7 @@ fn check(quota: &Object, causes: &mut Causes) {
         }
         expression(one, &field, causes);
     }
-    conflicts(&scopes, &said, &field, causes);
+    conflicts(&scopes, &given, &field, causes);
 }
 
 /// Whether the objects in a scope use a resource at all.
@@ -210,10 +212,10 @@ fn applies(scope: &str, resource: &str) -> bool {
     }
 }
 
-fn conflicts(scopes: &[&str], said: &Value, path: &Path, causes: &mut Causes) {
+fn conflicts(scopes: &[&str], given: &Value, path: &Path, causes: &mut Causes) {
     for (one, other) in OPPOSITES {
         if scopes.contains(&one) && scopes.contains(&other) {
-            causes.invalid(path, said.clone(), "conflicting scopes");
+            causes.invalid(path, given.clone(), "conflicting scopes");
         }
     }
 }
@@ -268,16 +270,16 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     #[test]
     fn a_quota_limits_what_its_scope_uses() {
-        let said = |spec: Value| words(check, json!({"spec": spec}));
+        let errors = |spec: Value| messages(check, json!({"spec": spec}));
         let fine = json!({"hard": {"pods": "4", "requests.cpu": "1", "example.com/gpu": "1",
             "count/jobs.batch": "3"}});
-        assert!(said(fine).is_empty());
+        assert!(errors(fine).is_empty());
         assert_eq!(
-            said(json!({"hard": {"pods": "500m", "storage": "1Gi", "cats": "1"}})),
+            errors(json!({"hard": {"pods": "500m", "storage": "1Gi", "cats": "1"}})),
             [
                 "spec.hard[cats]: Invalid value: \"cats\": must be a standard resource type or \
                  fully qualified",
@@ -288,7 +290,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            said(json!({"hard": {"cpu": "1"}, "scopes": ["BestEffort", "NotBestEffort"]})),
+            errors(json!({"hard": {"cpu": "1"}, "scopes": ["BestEffort", "NotBestEffort"]})),
             [
                 "spec.scopes: Invalid value: [\"BestEffort\",\"NotBestEffort\"]: unsupported scope \
                  applied to resource",
@@ -297,7 +299,8 @@ mod tests {
         );
         let by_class = |operator: &str, values: &[&str]| {
             let one = json!({"scopeName": "PriorityClass", "operator": operator, "values": values});
-            said(json!({"hard": {"pods": "1"}, "scopeSelector": {"matchExpressions": [one]}})).len()
+            errors(json!({"hard": {"pods": "1"}, "scopeSelector": {"matchExpressions": [one]}}))
+                .len()
         };
         assert_eq!(
             (by_class("In", &["high"]), by_class("In", &[]), by_class("Is", &[])),

@@ -58,7 +58,7 @@ pub(super) struct ClusterRoles;
 
 impl KindStrategy for ClusterRoles {
     fn resource(&self) -> Resource {
-        Resource::new(GROUP, "ClusterRole", "clusterroles").cluster_wide()
+        Resource::new(GROUP, "ClusterRole", "clusterroles").cluster_scoped()
     }
 }
 
@@ -113,18 +113,18 @@ fn show_rules(role: &mut Object) {
 fn rules(role: &Object, within_namespace: bool, causes: &mut Causes) {
     for (nth, rule) in role.items("/rules").iter().enumerate() {
         let path = Path::root("rules").item(nth);
-        let said = |field: &str| {
+        let has = |field: &str| {
             rule.get(field).and_then(Value::as_array).filter(|all| !all.is_empty()).is_some()
         };
-        if !said("verbs") {
+        if !has("verbs") {
             causes.required(&path.child("verbs"), "");
         }
-        if !said("nonResourceURLs") {
-            if !said("apiGroups") {
+        if !has("nonResourceURLs") {
+            if !has("apiGroups") {
                 let why = "resource rules must supply at least one api group";
                 causes.required(&path.child("apiGroups"), why);
             }
-            if !said("resources") {
+            if !has("resources") {
                 let why = "resource rules must supply at least one resource";
                 causes.required(&path.child("resources"), why);
             }
@@ -135,7 +135,7 @@ fn rules(role: &Object, within_namespace: bool, causes: &mut Causes) {
             let why = "namespaced rules cannot apply to non-resource URLs";
             causes.invalid(&field, urls.clone(), why);
         }
-        if ["apiGroups", "resources", "resourceNames"].into_iter().any(said) {
+        if ["apiGroups", "resources", "resourceNames"].into_iter().any(has) {
             let why = "rules cannot apply to both regular resources and non-resource URLs";
             causes.invalid(&field, urls.clone(), why);
         }
@@ -147,23 +147,23 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     #[test]
     fn a_rule_is_about_objects_or_paths() {
-        let said = |rule: Value, within| {
-            words(|role, causes| rules(role, within, causes), json!({"rules": [rule]}))
+        let errors = |rule: Value, within| {
+            messages(|role, causes| rules(role, within, causes), json!({"rules": [rule]}))
         };
         let pods = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]});
         let paths = json!({"verbs": ["get"], "nonResourceURLs": ["/healthz"]});
-        assert!(said(pods, true).is_empty() && said(paths.clone(), false).is_empty());
+        assert!(errors(pods, true).is_empty() && errors(paths.clone(), false).is_empty());
         assert_eq!(
-            said(paths, true),
+            errors(paths, true),
             ["rules[0].nonResourceURLs: Invalid value: [\"/healthz\"]: namespaced rules cannot \
               apply to non-resource URLs"]
         );
         assert_eq!(
-            said(json!({}), true),
+            errors(json!({}), true),
             [
                 "rules[0].verbs: Required value",
                 "rules[0].apiGroups: Required value: resource rules must supply at least one api \
@@ -173,6 +173,6 @@ mod tests {
             ]
         );
         let both = json!({"verbs": ["get"], "nonResourceURLs": ["/"], "resources": ["pods"]});
-        assert_eq!(said(both, false).len(), 1);
+        assert_eq!(errors(both, false).len(), 1);
     }
 }

@@ -8,7 +8,7 @@ use super::role::GROUP;
 use super::strategy::{
     KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
 };
-use crate::defaults::{each, fill, made};
+use crate::defaults::{each, ensure, fill};
 use crate::object::Object;
 use crate::table::{Column, Layout, age, column, name, wide};
 use crate::validate::error::{Causes, Path, text};
@@ -25,7 +25,7 @@ impl KindStrategy for RoleBindings {
 
 impl Scheme for RoleBindings {
     fn set_defaults(&self, binding: &mut Object) {
-        name_groups(binding);
+        default_api_groups(binding);
     }
 }
 
@@ -63,13 +63,13 @@ pub(super) struct ClusterRoleBindings;
 impl KindStrategy for ClusterRoleBindings {
     fn resource(&self) -> Resource {
         let resource = Resource::new(GROUP, "ClusterRoleBinding", "clusterrolebindings");
-        resource.cluster_wide()
+        resource.cluster_scoped()
     }
 }
 
 impl Scheme for ClusterRoleBindings {
     fn set_defaults(&self, binding: &mut Object) {
-        name_groups(binding);
+        default_api_groups(binding);
     }
 }
 
@@ -101,9 +101,9 @@ impl TableConvertor for ClusterRoleBindings {
 
 impl_defaults!(ClusterRoleBindings: CreateStrategy, DeleteStrategy, Allocation);
 
-fn name_groups(binding: &mut Object) {
+fn default_api_groups(binding: &mut Object) {
     let fields = binding.fields_mut();
-    fill(made(fields, "roleRef"), "apiGroup", GROUP);
+    fill(ensure(fields, "roleRef"), "apiGroup", GROUP);
     for subject in each(fields, "subjects") {
         if matches!(subject.get("kind").and_then(Value::as_str), Some("User" | "Group")) {
             fill(subject, "apiGroup", GROUP);
@@ -132,8 +132,8 @@ fn subject(subject: &Value, within_namespace: bool, path: &Path, causes: &mut Ca
         causes.required(&field, "");
     }
     let group = |known, causes: &mut Causes| {
-        let said = text(subject, "apiGroup").into();
-        causes.supported(&path.child("apiGroup"), Some(&said), &[known]);
+        let given = text(subject, "apiGroup").into();
+        causes.supported(&path.child("apiGroup"), Some(&given), &[known]);
     };
     match text(subject, "kind") {
         "ServiceAccount" => {
@@ -168,11 +168,11 @@ fn cells(binding: &Object, now: Timestamp) -> Vec<Value> {
     let role = |field| binding.text(&format!("/roleRef/{field}")).unwrap_or("");
     let subjects = |kind: &str| {
         let all = binding.items("/subjects").iter().filter(|one| text(one, "kind") == kind);
-        let said = all.map(|one| match kind {
+        let given = all.map(|one| match kind {
             "ServiceAccount" => format!("{}/{}", text(one, "namespace"), text(one, "name")),
             _ => text(one, "name").to_owned(),
         });
-        Value::from(said.collect::<Vec<_>>().join(", "))
+        Value::from(given.collect::<Vec<_>>().join(", "))
     };
     vec![
         name(binding),
@@ -191,13 +191,13 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     fn binding(subject: Value) -> Value {
         let role = json!({"kind": "ClusterRole", "name": "view"});
         let value = json!({"roleRef": role, "subjects": [subject]});
         let mut binding = Object::from_value(value).expect("an object");
-        name_groups(&mut binding);
+        default_api_groups(&mut binding);
         binding.into_value()
     }
 
@@ -225,12 +225,12 @@ mod tests {
                 ],
             ),
         ];
-        for (subject, wanted) in cases {
+        for (subject, expected) in cases {
             let everywhere =
                 |one: &Object, causes: &mut Causes| check(one, &["ClusterRole"], causes);
-            assert_eq!(words(everywhere, binding(subject)), wanted);
+            assert_eq!(messages(everywhere, binding(subject)), expected);
         }
-        let none = words(|one, causes| check(one, &["Role"], causes), json!({}));
+        let none = messages(|one, causes| check(one, &["Role"], causes), json!({}));
         assert_eq!(none.len(), 3, "a binding has a role: {none:?}");
     }
 

@@ -12,7 +12,7 @@ pub(super) struct RuntimeClasses;
 
 impl KindStrategy for RuntimeClasses {
     fn resource(&self) -> Resource {
-        Resource::new("node.k8s.io", "RuntimeClass", "runtimeclasses").cluster_wide()
+        Resource::new("node.k8s.io", "RuntimeClass", "runtimeclasses").cluster_scoped()
     }
 }
 

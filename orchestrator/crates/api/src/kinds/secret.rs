@@ -6,7 +6,7 @@ use super::Resource;
 use super::data::{self, check_immutable, count};
 use super::strategy::{KindStrategy, Scheme, TableConvertor, Validation, impl_defaults};
 use crate::bytes;
-use crate::defaults::{fill, made};
+use crate::defaults::{ensure, fill};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name};
 use crate::validate::error::{Causes, Path, entries};
@@ -32,7 +32,7 @@ impl Scheme for Secrets {
     fn set_defaults(&self, secret: &mut Object) {
         let fields = secret.fields_mut();
         if let Some(Value::Object(plain)) = fields.remove("stringData") {
-            let data = made(fields, "data");
+            let data = ensure(fields, "data");
             for (key, value) in plain {
                 let text = value.as_str().unwrap_or("");
                 data.insert(key, bytes::encode(text.as_bytes()).into());
@@ -154,7 +154,7 @@ mod tests {
         let value = json!({"stringData": {"a": "hello"}, "data": {"b": "eA=="}});
         let mut object = Object::from_value(value).expect("an object");
         Secrets.set_defaults(&mut object);
-        let wanted = json!({"data": {"a": "aGVsbG8=", "b": "eA=="}, "type": "Opaque"});
-        assert_eq!(object.as_value(), &wanted);
+        let expected = json!({"data": {"a": "aGVsbG8=", "b": "eA=="}, "type": "Opaque"});
+        assert_eq!(object.as_value(), &expected);
     }
 }

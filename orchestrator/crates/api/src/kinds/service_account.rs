@@ -12,7 +12,7 @@ impl KindStrategy for ServiceAccounts {
         Resource::new("", "ServiceAccount", "serviceaccounts")
             .short("sa")
             .returned_when_deleted()
-            .action("token", "authentication.k8s.io", "TokenRequest")
+            .with_create_subresource("token", "authentication.k8s.io", "TokenRequest")
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) struct ServiceCidrs;
 
 impl KindStrategy for ServiceCidrs {
     fn resource(&self) -> Resource {
-        Resource::new(GROUP, "ServiceCIDR", "servicecidrs").cluster_wide().with_status()
+        Resource::new(GROUP, "ServiceCIDR", "servicecidrs").cluster_scoped().with_status()
     }
 }
 
@@ -35,7 +35,7 @@ impl Validation for ServiceCidrs {
     fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let (field, ranges) = (Path::root("spec.cidrs"), texts(object.items("/spec/cidrs")));
         for (nth, range) in ranges.iter().enumerate() {
-            if let Some(why) = ip::range_complaint(range) {
+            if let Some(why) = ip::cidr_error(range) {
                 causes.invalid(&field.item(nth), range.as_str(), why);
             }
         }
@@ -78,7 +78,7 @@ pub(super) struct IpAddresses;
 
 impl KindStrategy for IpAddresses {
     fn resource(&self) -> Resource {
-        Resource::new(GROUP, "IPAddress", "ipaddresses").short("ip").cluster_wide()
+        Resource::new(GROUP, "IPAddress", "ipaddresses").short("ip").cluster_scoped()
     }
 }
 
@@ -92,7 +92,7 @@ impl Validation for IpAddresses {
         let other = canonical
             .filter(|own| own != name)
             .map(|own| format!("must be in canonical form ({own:?})"));
-        ip::complaint(name).map(str::to_owned).or(other).into_iter().collect()
+        ip::address_error(name).map(str::to_owned).or(other).into_iter().collect()
     }
 
     fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {

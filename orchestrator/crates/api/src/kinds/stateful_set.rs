@@ -6,11 +6,12 @@ use super::strategy::{
     CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
 };
 use super::workload::{
-    check_status, containers, counts, default_template, endless, int, is_none,
-    selector_and_template, share, spec,
+    check_status, containers, default_template, int, is_zero_or_unset, spec,
+    validate_int_or_percent, validate_non_negative, validate_restart_always,
+    validate_selector_and_template,
 };
 use super::{Resource, persistent_volume_claim, pod};
-use crate::defaults::{each, fill, inner, made};
+use crate::defaults::{each, ensure, fill, inner};
 use crate::object::Object;
 use crate::schema;
 use crate::table::{Layout, age, column, name, wide};
@@ -36,10 +37,10 @@ impl Scheme for StatefulSets {
     fn set_defaults(&self, set: &mut Object) {
         let Some(spec) = inner(set.fields_mut(), "spec") else { return };
         fill(spec, "podManagementPolicy", "OrderedReady");
-        let strategy = made(spec, "updateStrategy");
+        let strategy = ensure(spec, "updateStrategy");
         if strategy.get("type").is_none_or(|kind| kind == "" || kind.is_null()) {
             fill(strategy, "type", "RollingUpdate");
-            made(strategy, "rollingUpdate");
+            ensure(strategy, "rollingUpdate");
         }
         if strategy["type"] == "RollingUpdate"
             && let Some(rolling) = inner(strategy, "rollingUpdate")
@@ -47,7 +48,7 @@ impl Scheme for StatefulSets {
             fill(rolling, "partition", 0);
             fill(rolling, "maxUnavailable", 1);
         }
-        let retention = made(spec, "persistentVolumeClaimRetentionPolicy");
+        let retention = ensure(spec, "persistentVolumeClaimRetentionPolicy");
         fill(retention, "whenDeleted", "Retain");
         fill(retention, "whenScaled", "Retain");
         fill(spec, "replicas", 1);
@@ -56,7 +57,7 @@ impl Scheme for StatefulSets {
             fill(claim, "apiVersion", "v1");
             fill(claim, "kind", "PersistentVolumeClaim");
             persistent_volume_claim::default_spec(claim);
-            fill(made(claim, "status"), "phase", "Pending");
+            fill(ensure(claim, "status"), "phase", "Pending");
         }
         default_template(spec);
     }
@@ -94,7 +95,7 @@ impl Validation for StatefulSets {
         let (before, after) = (spec(before), spec(after));
         let (Value::Object(before), Value::Object(after)) = (before, after) else { return };
         for field in ["selector", "volumeClaimTemplates", "serviceName", "podManagementPolicy"] {
-            if !schema::same_field(SPEC, field, &before, &after) {
+            if !schema::semantic_eq_field(SPEC, field, &before, &after) {
                 let value = after.get(field).cloned().unwrap_or_default();
                 causes.invalid(&Path::root("spec").child(field), value, "field is immutable");
             }
@@ -143,10 +144,10 @@ fn check(set: &Object, causes: &mut Causes) {
             causes.supported(&path.child(field), policy.get(field), &["Retain", "Delete"]);
         }
     }
-    counts(&spec, &path, &["replicas", "minReadySeconds"], causes);
+    validate_non_negative(&spec, &path, &["replicas", "minReadySeconds"], causes);
     causes.not_negative(&path.child("ordinals.start"), spec.pointer("/ordinals/start"));
-    selector_and_template(&spec, &path, "statefulset", causes);
-    endless(&spec, &path, "StatefulSet", causes);
+    validate_selector_and_template(&spec, &path, "statefulset", causes);
+    validate_restart_always(&spec, &path, "StatefulSet", causes);
 }
 
 /// The spec with the template as pods will have it: with a volume for each claim, and with names
@@ -178,8 +179,8 @@ fn check_strategy(spec: &Value, path: &Path, causes: &mut Causes) {
         ("RollingUpdate", Some(rolling)) => {
             causes.not_negative(&field.child("partition"), rolling.get("partition"));
             let (path, most) = (field.child("maxUnavailable"), rolling.get("maxUnavailable"));
-            share(most, &path, true, causes);
-            if let Some(most) = most.filter(|most| is_none(Some(most))) {
+            validate_int_or_percent(most, &path, true, causes);
+            if let Some(most) = most.filter(|most| is_zero_or_unset(Some(most))) {
                 causes.invalid(&path, most.clone(), "cannot be 0");
             }
         }
@@ -211,7 +212,7 @@ const LAYOUT: Layout = Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     fn set(more: &Value) -> Object {
         let labels = json!({"app": "db"});
@@ -229,13 +230,13 @@ mod tests {
         set
     }
 
-    fn said(more: &Value) -> Vec<String> {
-        words(check, set(more).as_value().clone())
+    fn errors(more: &Value) -> Vec<String> {
+        messages(check, set(more).as_value().clone())
     }
 
     #[test]
     fn a_bare_set_rolls_in_order_and_keeps_its_disks() {
-        assert_eq!(said(&json!({})), Vec::<String>::new(), "the claim is a volume");
+        assert_eq!(errors(&json!({})), Vec::<String>::new(), "the claim is a volume");
         let set = set(&json!({}));
         let strategy = json!({
             "type": "RollingUpdate", "rollingUpdate": {"partition": 0, "maxUnavailable": 1},
@@ -252,12 +253,12 @@ mod tests {
     #[test]
     fn a_strategy_that_never_replaces_a_pod_is_refused() {
         let rolling = |most: Value| {
-            said(&json!({"spec": {"updateStrategy": {
+            errors(&json!({"spec": {"updateStrategy": {
                 "type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": most}}}}))
         };
         assert!(rolling(json!("50%")).is_empty());
         assert_eq!(rolling(json!(0)).len(), 1);
-        assert_eq!(said(&json!({"spec": {"updateStrategy": {"type": "Recreate"}}})).len(), 1);
+        assert_eq!(errors(&json!({"spec": {"updateStrategy": {"type": "Recreate"}}})).len(), 1);
     }
 
     #[test]

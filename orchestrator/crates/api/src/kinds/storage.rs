@@ -126,9 +126,11 @@ pub(super) fn not_negative(amount: &Value, path: &Path, causes: &mut Causes) {
 
 /// The warning about an amount of bytes that is not whole.
 pub(super) fn fractional_bytes(amounts: &Value, resource: &str, path: &Path) -> Option<String> {
-    let said = &amounts[resource];
-    Quantity::from_json(said).filter(|amount| Quantity::from_units(amount.units()) != *amount)?;
-    Some(format!("{path}[{resource}]: fractional byte value {said} is invalid, must be an integer"))
+    let given = &amounts[resource];
+    Quantity::from_json(given).filter(|amount| Quantity::from_units(amount.units()) != *amount)?;
+    Some(format!(
+        "{path}[{resource}]: fractional byte value {given} is invalid, must be an integer"
+    ))
 }
 
 #[cfg(test)]
@@ -139,17 +141,17 @@ mod tests {
 
     #[test]
     fn one_pod_alone_is_no_mode_among_others() {
-        let said = |modes: Value| {
+        let errors = |modes: Value| {
             let mut causes = Causes::default();
             access_modes(&json!({"accessModes": modes}), &Path::root("s"), "", &mut causes);
             causes.into_vec().into_iter().map(|cause| cause.message).collect::<Vec<_>>()
         };
-        assert!(said(json!(["ReadWriteOnce", "ReadOnlyMany"])).is_empty());
-        assert_eq!(said(json!([])), ["Required value"]);
+        assert!(errors(json!(["ReadWriteOnce", "ReadOnlyMany"])).is_empty());
+        assert_eq!(errors(json!([])), ["Required value"]);
         assert_eq!(
-            said(json!(["ReadWriteOncePod", "ReadWriteOnce"])),
+            errors(json!(["ReadWriteOncePod", "ReadWriteOnce"])),
             ["Forbidden: may not use ReadWriteOncePod with other access modes"]
         );
-        assert_eq!(said(json!(["ReadWriteOncePod", "Any"])).len(), 1);
+        assert_eq!(errors(json!(["ReadWriteOncePod", "Any"])).len(), 1);
     }
 }

@@ -27,7 +27,7 @@ impl KindStrategy for StorageClasses {
     fn resource(&self) -> Resource {
         Resource::new("storage.k8s.io", "StorageClass", "storageclasses")
             .short("sc")
-            .cluster_wide()
+            .cluster_scoped()
             .returned_when_deleted()
     }
 }
@@ -173,19 +173,19 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     #[test]
     fn a_class_names_who_makes_its_volumes() {
         let mut class = Object::from_value(json!({"provisioner": "a.b/c"})).expect("an object");
         StorageClasses.set_defaults(&mut class);
-        assert!(words(check, class.as_value().clone()).is_empty());
+        assert!(messages(check, class.as_value().clone()).is_empty());
         let wrong = json!({
             "reclaimPolicy": "Recycle",
             "allowedTopologies": [{"matchLabelExpressions": [{"key": "a", "values": []}]}],
         });
         assert_eq!(
-            words(check, wrong),
+            messages(check, wrong),
             [
                 "provisioner: Required value",
                 "reclaimPolicy: Unsupported value: \"Recycle\": supported values: \"Delete\", \

@@ -18,7 +18,7 @@ impl KindStrategy for Migrations {
             "StorageVersionMigration",
             "storageversionmigrations",
         )
-        .cluster_wide()
+        .cluster_scoped()
         .with_status()
     }
 }

@@ -8,9 +8,12 @@ use super::{
     SERVICE,
 };
 use crate::quantity::Format;
-use crate::resources::{Amounts, PodResources, QosClass};
+use crate::resources::{PodResources, QosClass, ResourceList};
 use crate::validate::error::{list, text};
 use crate::{Object, Quantity};
+
+#[expect(deprecated, reason = "old names")]
+pub use crate::deprecated::{is_about, unstated};
 
 const COMPUTE: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
@@ -35,7 +38,7 @@ fn count_names(kind: &Kind) -> impl Iterator<Item = String> {
 }
 
 /// Whether a resource name in a quota applies to the objects of a kind.
-pub fn is_about(name: &str, kind: &Kind) -> bool {
+pub fn matches_resource(name: &str, kind: &Kind) -> bool {
     let particular = match (kind.group.as_str(), kind.plural.as_str()) {
         ("", "pods") => {
             let requested = name.strip_prefix("requests.");
@@ -53,12 +56,12 @@ pub fn is_about(name: &str, kind: &Kind) -> bool {
 }
 
 /// The quota usage of one object.
-pub fn of(kind: &Kind, object: &Object, now: Timestamp) -> Amounts {
+pub fn of(kind: &Kind, object: &Object, now: Timestamp) -> ResourceList {
     let mut usage = match (kind.group.as_str(), kind.plural.as_str()) {
         ("", "pods") => of_pod(object, now),
         ("", "services") => of_service(object),
         ("", "persistentvolumeclaims") => of_claim(object),
-        _ => Amounts::new(),
+        _ => ResourceList::new(),
     };
     usage.extend(count_names(kind).map(|name| (name, count(1))));
     usage
@@ -79,23 +82,23 @@ fn count(number: usize) -> Quantity {
 }
 
 /// A pod uses nothing once it has ended, or is stuck terminating past its grace period.
-fn of_pod(pod: &Object, now: Timestamp) -> Amounts {
+fn of_pod(pod: &Object, now: Timestamp) -> ResourceList {
     let grace = pod.int("/metadata/deletionGracePeriodSeconds").unwrap_or(0);
     let stuck = pod.deletion_timestamp().is_some_and(|at| now.as_second() - at.as_second() > grace);
     if stuck || POD.scheme().terminal_phase(pod).is_some() {
-        return Amounts::new();
+        return ResourceList::new();
     }
     let (resources, mut usage) =
-        (PodResources::held_by(pod), Amounts::from([("pods".into(), count(1))]));
+        (PodResources::effective_of(pod), ResourceList::from([("pods".into(), count(1))]));
     for (name, amount) in resources.requests {
         usage.extend([(format!("requests.{name}"), amount), (name, amount)]);
     }
     usage.extend(resources.limits.iter().map(|(name, amount)| (format!("limits.{name}"), *amount)));
-    usage.retain(|name, _| is_about(name, &POD));
+    usage.retain(|name, _| matches_resource(name, &POD));
     usage
 }
 
-fn of_service(service: &Object) -> Amounts {
+fn of_service(service: &Object) -> ResourceList {
     let (ports, kind) = (service.items("/spec/ports"), service.text("/spec/type").unwrap_or(""));
     let on_nodes = match (kind, service.get("/spec/allocateLoadBalancerNodePorts")) {
         ("LoadBalancer", Some(Value::Bool(false))) => {
@@ -104,17 +107,17 @@ fn of_service(service: &Object) -> Amounts {
         ("LoadBalancer" | "NodePort", _) => ports.len(),
         _ => 0,
     };
-    Amounts::from([
+    ResourceList::from([
         ("services.nodeports".into(), count(on_nodes)),
         ("services.loadbalancers".into(), count((kind == "LoadBalancer").into())),
     ])
 }
 
-fn of_claim(claim: &Object) -> Amounts {
+fn of_claim(claim: &Object) -> ResourceList {
     let sizes = ["/spec/resources/requests/storage", "/status/allocatedResources/storage"];
     let size = sizes.iter().filter_map(|field| Quantity::from_json(claim.get(field)?)).max();
     let size = Quantity::from_units(size.unwrap_or_default().units());
-    let mut usage = Amounts::from([("requests.storage".into(), size)]);
+    let mut usage = ResourceList::from([("requests.storage".into(), size)]);
     let class = claim.annotation("volume.beta.kubernetes.io/storage-class");
     if let Some(class) = class.or_else(|| claim.text("/spec/storageClassName")) {
         usage.insert(format!("{class}{OF_CLASS}requests.storage"), size);
@@ -171,7 +174,7 @@ fn crosses_namespaces(pod: &Object) -> bool {
 }
 
 /// The requests and limits that a quota requires of a pod's containers and that they lack.
-pub fn unstated(pod: &Object, hard: &Amounts) -> Vec<String> {
+pub fn missing_constraints(pod: &Object, hard: &ResourceList) -> Vec<String> {
     if !PodResources::of(pod).resources.requested().is_empty() {
         return Vec::new();
     }
@@ -208,7 +211,7 @@ mod tests {
 
     fn shown(kind: &Kind, object: &Object) -> String {
         let usage = of(kind, object, Timestamp::UNIX_EPOCH);
-        assert!(usage.keys().all(|name| is_about(name, kind)), "{usage:?}");
+        assert!(usage.keys().all(|name| matches_resource(name, kind)), "{usage:?}");
         let parts = usage.iter().map(|(name, amount)| format!("{name}={}", show(name, *amount)));
         parts.collect::<Vec<_>>().join(" ")
     }

@@ -111,21 +111,21 @@ pub(super) fn check(
 ) {
     let source = &volume[kind];
     let path = &parent.child(if kind == "gcePersistentDisk" { "persistentDisk" } else { kind });
-    causes.needs(source, required(kind), path);
+    causes.require_fields(source, required(kind), path);
     match kind {
         "hostPath" | "local" if !text(source, "path").is_empty() => {
             causes.format(source, "path", path, no_backsteps);
-            causes.choice(source, "type", path, &HOST_PATH_TYPES);
+            causes.supported_field(source, "type", path, &HOST_PATH_TYPES);
         }
         "nfs" if !text(source, "path").starts_with('/') => {
-            causes.reject(source, "path", path, "must be an absolute path")
+            causes.invalid_field(source, "path", path, "must be an absolute path")
         }
         "awsElasticBlockStore" | "gcePersistentDisk" => {
             causes.between(source, "partition", path, 1..=255)
         }
         "azureDisk" => azure_disk(source, path, causes),
         "azureFile" if source["secretNamespace"] == "" => {
-            causes.needs(source, &["secretNamespace"], path)
+            causes.require_fields(source, &["secretNamespace"], path)
         }
         "cinder" | "storageos" => {
             causes.optional_name(source, "volumeName", path, names::dns_label);
@@ -133,7 +133,7 @@ pub(super) fn check(
             if let Some(secret) = source.get("secretRef") {
                 let fields: &[&str] =
                     if matches!(owner, Owner::Pod(_)) { &["name"] } else { &["name", "namespace"] };
-                causes.needs(secret, fields, &path.child("secretRef"));
+                causes.require_fields(secret, fields, &path.child("secretRef"));
             }
         }
         "csi" => csi(source, owner, path, causes),
@@ -166,7 +166,7 @@ fn csi(source: &Value, owner: Owner<'_>, path: &Path, causes: &mut Causes) {
     driver_name(source, "driver", path, causes);
     let of_pod = matches!(owner, Owner::Pod(_));
     if !of_pod {
-        causes.needs(source, &["volumeHandle"], path);
+        causes.require_fields(source, &["volumeHandle"], path);
     }
     for field in [
         "controllerPublishSecretRef",
@@ -175,7 +175,7 @@ fn csi(source: &Value, owner: Owner<'_>, path: &Path, causes: &mut Causes) {
         "nodeExpandSecretRef",
     ] {
         let (Some(secret), within) = (source.get(field), &path.child(field)) else { continue };
-        causes.needs(secret, &["name"], within);
+        causes.require_fields(secret, &["name"], within);
         causes.optional_name(
             secret,
             "name",
@@ -207,10 +207,10 @@ fn iscsi(source: &Value, owner: Owner<'_>, parent: &Path, causes: &mut Causes) {
     }
     causes.between(source, "lun", path, 0..=255);
     if source["chapAuthDiscovery"] == true || source["chapAuthSession"] == true {
-        causes.needs(source, &["secretRef"], path);
+        causes.require_fields(source, &["secretRef"], path);
     }
     if let Some(secret) = source.get("secretRef").filter(|_| !of_pod) {
-        causes.needs(secret, &["name"], &path.child("secretRef"));
+        causes.require_fields(secret, &["name"], &path.child("secretRef"));
     }
     let (Owner::Pod(name) | Owner::PersistentVolume(name), portal) =
         (owner, text(source, "targetPortal"));
@@ -231,7 +231,7 @@ fn fibre_channel(source: &Value, path: &Path, causes: &mut Causes) {
     if has("targetWWNs") {
         if has("wwids") {
             let why = "targetWWNs and wwids can not be specified simultaneously";
-            causes.reject(source, "targetWWNs", path, why);
+            causes.invalid_field(source, "targetWWNs", path, why);
         }
         if !has("lun") {
             causes.required(&path.child("lun"), "lun is required if targetWWNs is specified");
@@ -263,7 +263,7 @@ fn flocker(source: &Value, path: &Path, causes: &mut Causes) {
         _ => {}
     }
     if text(source, "datasetName").contains('/') {
-        causes.reject(source, "datasetName", path, "must not contain '/'");
+        causes.invalid_field(source, "datasetName", path, "must not contain '/'");
     }
 }
 
@@ -278,7 +278,7 @@ fn quobyte(source: &Value, path: &Path, causes: &mut Causes) {
         let why = "must be a UUID and may not exceed a length of 64 characters";
         causes.required(&path.child("tenant"), why);
     } else if !text(source, "registry").split(',').all(is_pair) {
-        causes.reject(source, "registry", path, why);
+        causes.invalid_field(source, "registry", path, why);
     }
 }
 
@@ -286,12 +286,12 @@ fn azure_disk(source: &Value, path: &Path, causes: &mut Causes) {
     const MANAGED: &str =
         "{sub-id}/resourcegroups/{group-name}/providers/microsoft.compute/disks/{disk-id}";
     const BLOB: &str = "{account-name}.blob.core.windows.net/{container-name}/{disk-name}.vhd";
-    causes.choice(source, "cachingMode", path, &["None", "ReadOnly", "ReadWrite"]);
-    causes.choice(source, "kind", path, &["Dedicated", "Managed", "Shared"]);
+    causes.supported_field(source, "cachingMode", path, &["None", "ReadOnly", "ReadWrite"]);
+    causes.supported_field(source, "kind", path, &["Dedicated", "Managed", "Shared"]);
     let (prefix, rest) =
         if source["kind"] == "Managed" { ("/subscriptions/", MANAGED) } else { ("https://", BLOB) };
     if !text(source, "diskURI").starts_with(prefix) {
-        causes.choice(source, "diskURI", path, &[&format!("{prefix}{rest}")]);
+        causes.supported_field(source, "diskURI", path, &[&format!("{prefix}{rest}")]);
     }
 }
 

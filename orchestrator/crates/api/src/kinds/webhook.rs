@@ -13,7 +13,7 @@ use super::strategy::{
 use crate::admission::declared;
 use crate::admission::review::VERSIONS as REVIEWS;
 use crate::cel::Program;
-use crate::defaults::{each, fill, fill_unset, inner, made};
+use crate::defaults::{each, ensure, fill, fill_unset, inner};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, number};
 use crate::validate::error::{Causes, Path, items, text};
@@ -42,7 +42,7 @@ impl KindStrategy for Webhooks {
         };
         Resource::new(GROUP, kind, plural)
             .category("api-extensions")
-            .cluster_wide()
+            .cluster_scoped()
             .with_generation()
     }
 }
@@ -53,8 +53,8 @@ impl Scheme for Webhooks {
             fill_unset(hook, "failurePolicy", "Fail");
             fill_unset(hook, "matchPolicy", "Equivalent");
             fill(hook, "timeoutSeconds", 10);
-            made(hook, "namespaceSelector");
-            made(hook, "objectSelector");
+            ensure(hook, "namespaceSelector");
+            ensure(hook, "objectSelector");
             if matches!(self, Self::Mutating) {
                 fill_unset(hook, "reinvocationPolicy", "Never");
             }
@@ -191,11 +191,11 @@ pub(super) fn reviews(versions: &Value, path: &Path, causes: &mut Causes) {
         return;
     }
     for (nth, version) in versions.iter().enumerate() {
-        let (field, said) = (path.item(nth), version.as_str().unwrap_or(""));
+        let (field, given) = (path.item(nth), version.as_str().unwrap_or(""));
         if versions[..nth].contains(version) {
-            causes.invalid(&field, said, "duplicate version");
+            causes.invalid(&field, given, "duplicate version");
         } else {
-            causes.invalid_all(&field, said, names::dns_1035_label(said));
+            causes.invalid_all(&field, given, names::dns_1035_label(given));
         }
     }
     if !versions.iter().any(|version| REVIEWS.iter().any(|one| version == one)) {
@@ -235,8 +235,8 @@ pub(super) fn rule(rule: &Value, path: &Path, causes: &mut Causes) {
 
 /// Validates resources and subresources: `pods`, `pods/status`, `*/scale`, `*/*`.
 fn resources(rule: &Value, path: &Path, causes: &mut Causes) {
-    let said = rule.get("resources").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-    let all: Vec<&str> = said.iter().map(|one| one.as_str().unwrap_or("")).collect();
+    let given = rule.get("resources").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+    let all: Vec<&str> = given.iter().map(|one| one.as_str().unwrap_or("")).collect();
     if all.is_empty() {
         causes.required(path, "");
     }
@@ -254,12 +254,12 @@ fn resources(rule: &Value, path: &Path, causes: &mut Causes) {
     }
     if all.len() > 1 && all.contains(&"*/*") {
         let why = "if '*/*' is present, must not specify other resources";
-        causes.invalid(path, said.to_vec(), why);
+        causes.invalid(path, given.to_vec(), why);
     }
     // Upstream looks only at the last one.
     if all.contains(&"*") && all.iter().rfind(|one| !one.contains('/')) != Some(&"*") {
         let why = "if '*' is present, must not specify other resources without subresources";
-        causes.invalid(path, said.to_vec(), why);
+        causes.invalid(path, given.to_vec(), why);
     }
 }
 
@@ -272,10 +272,10 @@ pub(super) fn address(to: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-fn url(said: &str, path: &Path, causes: &mut Causes) {
-    let (address, fragment) = said.split_once('#').unwrap_or((said, ""));
+fn url(given: &str, path: &Path, causes: &mut Causes) {
+    let (address, fragment) = given.split_once('#').unwrap_or((given, ""));
     let Ok(parsed) = address.parse::<Uri>() else {
-        let why = format!("url must be a valid URL: {said:?} cannot be read{URL_FORM}");
+        let why = format!("url must be a valid URL: {given:?} cannot be read{URL_FORM}");
         return causes.required(path, &why);
     };
     let scheme = parsed.scheme_str().unwrap_or("");
@@ -309,21 +309,21 @@ pub(super) fn service(service: &Value, path: &Path, causes: &mut Causes) {
         let why = "port is not valid: must be between 1 and 65535, inclusive";
         causes.invalid(&path.child("port"), port, why);
     }
-    let (said, field) = (text(service, "path"), path.child("path"));
-    if said.is_empty() || said == "/" {
+    let (given, field) = (text(service, "path"), path.child("path"));
+    if given.is_empty() || given == "/" {
         return;
     }
-    if !said.starts_with('/') {
-        causes.invalid(&field, said, "must start with a '/'");
+    if !given.starts_with('/') {
+        causes.invalid(&field, given, "must start with a '/'");
     }
-    let steps = said.strip_prefix('/').unwrap_or(said);
+    let steps = given.strip_prefix('/').unwrap_or(given);
     for (nth, step) in steps.strip_suffix('/').unwrap_or(steps).split('/').enumerate() {
         if step.is_empty() {
-            causes.invalid(&field, said, &format!("segment[{nth}] may not be empty"));
+            causes.invalid(&field, given, &format!("segment[{nth}] may not be empty"));
             continue;
         }
         for why in names::dns_subdomain(step) {
-            causes.invalid(&field, said, &format!("segment[{nth}]: {why}"));
+            causes.invalid(&field, given, &format!("segment[{nth}]: {why}"));
         }
     }
 }
@@ -338,9 +338,9 @@ const LAYOUT: Layout = Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
-    fn said(change: Value) -> Vec<String> {
+    fn errors(change: Value) -> Vec<String> {
         let mut hook = json!({
             "name": "a.b.c", "sideEffects": "None", "admissionReviewVersions": ["v1"],
             "clientConfig": {"service": {"name": "s", "namespace": "n", "path": "/check"}},
@@ -353,13 +353,13 @@ mod tests {
         fields.extend(change.as_object().expect("an object").clone());
         let mut hooks = Object::from_value(json!({"webhooks": [hook]})).expect("an object");
         Webhooks::Mutating.set_defaults(&mut hooks);
-        let all = words(check, hooks.into_value());
+        let all = messages(check, hooks.into_value());
         all.iter().map(|one| one.replace("webhooks[0].", "")).collect()
     }
 
     #[test]
     fn a_webhook_says_what_it_is_asked_and_where() {
-        assert!(said(json!({})).is_empty());
+        assert!(errors(json!({})).is_empty());
         let cases = [
             (
                 json!({"name": "a.b"}),
@@ -408,8 +408,8 @@ mod tests {
                 ],
             ),
         ];
-        for (change, wanted) in cases {
-            assert_eq!(said(change), wanted);
+        for (change, expected) in cases {
+            assert_eq!(errors(change), expected);
         }
     }
 
@@ -420,7 +420,7 @@ mod tests {
                 "operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"],
                 "resources": resources,
             });
-            said(json!({"rules": [rule]})).len()
+            errors(json!({"rules": [rule]})).len()
         };
         assert_eq!(of(&["*", "pods/status"]), 0);
         assert_eq!(

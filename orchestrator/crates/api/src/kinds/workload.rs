@@ -23,14 +23,24 @@ pub(super) fn spec(object: &Object) -> Value {
 }
 
 /// Validates that these fields are not negative.
-pub(super) fn counts(spec: &Value, path: &Path, fields: &[&str], causes: &mut Causes) {
+pub(super) fn validate_non_negative(
+    spec: &Value,
+    path: &Path,
+    fields: &[&str],
+    causes: &mut Causes,
+) {
     for field in fields {
         causes.not_negative(&path.child(field), spec.get(*field));
     }
 }
 
 /// Validates the selector and the template, which the selector must match.
-pub(super) fn selector_and_template(spec: &Value, path: &Path, kind: &str, causes: &mut Causes) {
+pub(super) fn validate_selector_and_template(
+    spec: &Value,
+    path: &Path,
+    kind: &str,
+    causes: &mut Causes,
+) {
     let field = path.child("selector");
     let selector = spec.get("selector");
     match selector {
@@ -57,12 +67,12 @@ pub(super) fn selector_and_template(spec: &Value, path: &Path, kind: &str, cause
         causes.required(&path, "");
         return;
     };
-    selected(selector, template, &path, causes);
+    validate_selector_matches(selector, template, &path, causes);
     pod::check_template(template, &path, causes);
 }
 
 /// The template must have `restartPolicy: Always` and no deadline. `owner` is the workload's kind.
-pub(super) fn endless(spec: &Value, path: &Path, owner: &str, causes: &mut Causes) {
+pub(super) fn validate_restart_always(spec: &Value, path: &Path, owner: &str, causes: &mut Causes) {
     let path = path.child("template").child("spec");
     let Some(spec) = spec.pointer("/template/spec") else { return };
     if text(spec, "restartPolicy") != "Always" {
@@ -75,7 +85,7 @@ pub(super) fn endless(spec: &Value, path: &Path, owner: &str, causes: &mut Cause
 }
 
 /// The selector must match the template's labels. An absent selector matches nothing.
-pub(super) fn selected(
+pub(super) fn validate_selector_matches(
     selector: Option<&Value>,
     template: &Value,
     path: &Path,
@@ -86,14 +96,19 @@ pub(super) fn selected(
         LabelSelector::from_json(selector).is_none_or(|selector| selector.matches_labels(labels))
     });
     if !matched {
-        let said = labels.cloned().unwrap_or(Value::Null);
+        let given = labels.cloned().unwrap_or(Value::Null);
         let why = "`selector` does not match template `labels`";
-        causes.invalid(&path.child("metadata").child("labels"), said, why);
+        causes.invalid(&path.child("metadata").child("labels"), given, why);
     }
 }
 
 /// Validates a number of pods or a percentage, which if `bounded` may not exceed 100%.
-pub(super) fn share(value: Option<&Value>, path: &Path, bounded: bool, causes: &mut Causes) {
+pub(super) fn validate_int_or_percent(
+    value: Option<&Value>,
+    path: &Path,
+    bounded: bool,
+    causes: &mut Causes,
+) {
     match value {
         Some(Value::String(text)) if percent(text).is_none() => {
             let why = "a valid percent string must be a numeric string followed by an ending \
@@ -108,7 +123,7 @@ pub(super) fn share(value: Option<&Value>, path: &Path, bounded: bool, causes: &
 }
 
 /// Whether a number or percentage is zero or absent.
-pub(super) fn is_none(value: Option<&Value>) -> bool {
+pub(super) fn is_zero_or_unset(value: Option<&Value>) -> bool {
     match value {
         Some(Value::String(text)) => percent(text) == Some(0),
         Some(number) => number.as_i64() == Some(0),
@@ -128,11 +143,11 @@ pub(super) fn name_warning(object: &Object) -> Option<String> {
 }
 
 /// The warning about a name that is used in `used_in` and is not a DNS label.
-pub(super) fn label_warning(object: &Object, place: &str) -> Option<String> {
+pub(super) fn label_warning(object: &Object, used_in: &str) -> Option<String> {
     let why = names::dns_label(object.name());
     (!why.is_empty()).then(|| {
         format!(
-            "metadata.name: this is used in {place}, which can result in \
+            "metadata.name: this is used in {used_in}, which can result in \
              surprising behavior; a DNS label is recommended: [{}]",
             why.join(" ")
         )

@@ -87,7 +87,7 @@ impl Preconditions {
 }
 
 /// Decides what a delete of `current` does.
-pub fn decide(
+pub fn before_delete(
     kind: &Kind,
     current: &Object,
     options: &DeleteOptions,
@@ -107,7 +107,7 @@ pub fn decide(
         next.add_finalizer(ORPHAN);
     }
     let grace = kind.delete_strategy().grace_period_seconds(current, options);
-    mark(&mut next, grace, now);
+    mark_as_deleting(&mut next, grace, now);
     kind.delete_strategy().mark_terminating(&mut next);
     let waits = grace > 0
         || next.finalizers().next().is_some()
@@ -128,7 +128,7 @@ fn set_propagation(object: &mut Object, propagation: Propagation) {
 }
 
 /// Sets the `deletionTimestamp` and grace period, or shortens those of an earlier delete.
-pub fn mark(object: &mut Object, grace: i64, now: Timestamp) {
+pub fn mark_as_deleting(object: &mut Object, grace: i64, now: Timestamp) {
     let running = object.int("/metadata/deletionGracePeriodSeconds").unwrap_or(0).min(GRACE_MAX_S);
     match object.deletion_timestamp() {
         Some(end) if grace < running => {
@@ -171,7 +171,7 @@ mod tests {
     }
 
     fn run(kind: &Kind, object: &Object, options: &DeleteOptions) -> Deletion {
-        decide(kind, object, options, at(1000)).expect("allowed")
+        before_delete(kind, object, options, at(1000)).expect("allowed")
     }
 
     fn marked(deletion: Deletion) -> Object {
@@ -191,7 +191,7 @@ mod tests {
         let shorter = DeleteOptions { grace_period_seconds: Some(5), ..Default::default() };
         let second = marked(run(&kinds::POD, &first, &shorter));
         assert_eq!(second.deletion_timestamp(), Some(at(1005)));
-        let late = marked(decide(&kinds::POD, &first, &shorter, at(1020)).expect("allowed"));
+        let late = marked(before_delete(&kinds::POD, &first, &shorter, at(1020)).expect("allowed"));
         assert_eq!(late.deletion_timestamp(), Some(at(1020)), "never in the past");
         let longer = DeleteOptions { grace_period_seconds: Some(60), ..Default::default() };
         assert_eq!(run(&kinds::POD, &first, &longer), Deletion::Wait);
@@ -243,11 +243,12 @@ mod tests {
     fn preconditions_and_immortals() {
         let other = Preconditions { uid: Some("2".into()), resource_version: None };
         let options = DeleteOptions { preconditions: other, ..Default::default() };
-        let refused = decide(&kinds::POD, &pod("n1"), &options, at(0)).expect_err("another pod");
+        let refused =
+            before_delete(&kinds::POD, &pod("n1"), &options, at(0)).expect_err("another pod");
         assert_eq!(refused.reason, "Conflict");
         let default =
             Object::from_value(json!({"metadata": {"name": "default"}})).expect("an object");
-        let refused = decide(&kinds::NAMESPACE, &default, &DeleteOptions::default(), at(0))
+        let refused = before_delete(&kinds::NAMESPACE, &default, &DeleteOptions::default(), at(0))
             .expect_err("immortal");
         assert_eq!(
             refused.message,

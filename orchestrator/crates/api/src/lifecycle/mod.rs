@@ -16,14 +16,20 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 pub(crate) use self::delete::GRACE_MAX_S;
-pub use self::delete::mark;
+pub use self::delete::mark_as_deleting;
 pub use self::delete::{
-    DeleteOptions, Deletion, FOREGROUND, ORPHAN, Preconditions, Propagation, decide,
+    DeleteOptions, Deletion, FOREGROUND, ORPHAN, Preconditions, Propagation, before_delete,
 };
 use super::kinds::{Kind, SCALE};
 use super::object::Object;
 use super::status::Status;
 use super::{schema, time};
+
+#[expect(deprecated, reason = "old names")]
+pub use crate::deprecated::{begin, decide, drop_repeated_owners, ends_with_update};
+
+#[expect(deprecated, reason = "old names")] // TEMPORARY
+pub use crate::deprecated::mark;
 
 /// The target of a write: the main resource or one of its subresources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -80,7 +86,12 @@ pub fn generated_name(prefix: &str, suffix: &str) -> String {
 }
 
 /// Sets the server-owned fields of a new object: uid, timestamps, generation and status.
-pub fn begin(kind: &Kind, object: &mut Object, uid: &str, now: Timestamp) -> Result<(), Status> {
+pub fn before_create(
+    kind: &Kind,
+    object: &mut Object,
+    uid: &str,
+    now: Timestamp,
+) -> Result<(), Status> {
     if object.text("/metadata/resourceVersion").is_some_and(|version| !matches!(version, "" | "0"))
     {
         return Err(Status::bad_request(
@@ -107,10 +118,10 @@ pub fn begin(kind: &Kind, object: &mut Object, uid: &str, now: Timestamp) -> Res
 
 /// Combines the client's object with the stored one: everything outside the part being written
 /// comes from `current`.
-pub fn merge(kind: &Kind, part: Part, current: &Object, wanted: Object) -> Object {
+pub fn merge(kind: &Kind, part: Part, current: &Object, desired: Object) -> Object {
     let mut next = match part {
         Part::Main => {
-            let mut next = wanted;
+            let mut next = desired;
             if kind.has_status() {
                 next.copy(current, "/status");
             }
@@ -118,11 +129,11 @@ pub fn merge(kind: &Kind, part: Part, current: &Object, wanted: Object) -> Objec
         }
         Part::Status if kind.scheme().custom_resource().is_some() => {
             let mut next = current.clone();
-            next.copy(&wanted, "/status");
+            next.copy(&desired, "/status");
             next
         }
         Part::Status => {
-            let mut next = wanted;
+            let mut next = desired;
             kind.update_strategy()
                 .status_reset_fields()
                 .iter()
@@ -134,21 +145,21 @@ pub fn merge(kind: &Kind, part: Part, current: &Object, wanted: Object) -> Objec
             // Go clients omit a zero.
             next.set(
                 kind.update_strategy().replicas_paths().0,
-                wanted.int("/spec/replicas").unwrap_or(0),
+                desired.int("/spec/replicas").unwrap_or(0),
             );
             next
         }
         Part::Approval => {
-            let mut next = wanted;
+            let mut next = desired;
             next.copy(current, "/spec");
             next.copy(current, "/status/certificate");
             next
         }
         Part::EphemeralContainers | Part::Resize => {
-            kind.update_strategy().merge_subresource(part, current, &wanted)
+            kind.update_strategy().merge_subresource(part, current, &desired)
         }
         Part::Finalize => {
-            let mut next = wanted;
+            let mut next = desired;
             next.copy(current, "/status");
             next
         }
@@ -159,7 +170,7 @@ pub fn merge(kind: &Kind, part: Part, current: &Object, wanted: Object) -> Objec
     }
     // The deployment controller sets the revision annotation in a status update, which must not
     // bump the generation.
-    if kind.has_generation && part != Part::Status && wish_changed(kind, current, &next) {
+    if kind.has_generation && part != Part::Status && desired_state_changed(kind, current, &next) {
         next.set("/metadata/generation", current.generation() + 1);
     }
     next
@@ -182,7 +193,7 @@ fn keep_server_fields(next: &mut Object, current: &Object) {
 }
 
 /// Whether the desired state differs: for most kinds, anything outside metadata and status.
-fn wish_changed(kind: &Kind, before: &Object, after: &Object) -> bool {
+fn desired_state_changed(kind: &Kind, before: &Object, after: &Object) -> bool {
     if kind.update_strategy().metadata_bumps_generation(before, after) {
         return true;
     }
@@ -192,13 +203,13 @@ fn wish_changed(kind: &Kind, before: &Object, after: &Object) -> bool {
         "status" => !kind.has_status(),
         _ => true,
     };
-    let mut wishes = before.keys().chain(after.keys()).filter(outside);
-    !wishes.all(|field| schema::same_field(&kind.definition, field, before, after))
+    let mut fields = before.keys().chain(after.keys()).filter(outside);
+    !fields.all(|field| schema::semantic_eq_field(&kind.definition, field, before, after))
 }
 
 /// Whether an update leaves a terminating object with nothing to wait for, so that it is deleted
 /// instead of written.
-pub fn ends_with_update(kind: &Kind, object: &Object) -> bool {
+pub fn should_delete_during_update(kind: &Kind, object: &Object) -> bool {
     object.is_deleting()
         && object.finalizers().next().is_none()
         && object.int("/metadata/deletionGracePeriodSeconds").unwrap_or(0) == 0
@@ -208,12 +219,12 @@ pub fn ends_with_update(kind: &Kind, object: &Object) -> bool {
 /// The Scale of an object that has replicas.
 pub fn scale(kind: &Kind, object: &Object) -> Object {
     let selector = kind.update_strategy().scale_selector(object);
-    let (wanted, present) = kind.update_strategy().replicas_paths();
+    let (desired, present) = kind.update_strategy().replicas_paths();
     let metadata = |field: &str| object.get(&format!("/metadata/{field}")).cloned();
     let mut scale = json!({
         "apiVersion": "autoscaling/v1", "kind": "Scale",
         "metadata": {},
-        "spec": {"replicas": object.int(wanted).unwrap_or(0)},
+        "spec": {"replicas": object.int(desired).unwrap_or(0)},
         "status": {"replicas": object.int(present).unwrap_or(0)},
     });
     if !selector.is_empty() {
@@ -228,7 +239,7 @@ pub fn scale(kind: &Kind, object: &Object) -> Object {
 }
 
 /// Drops owner references that repeat an earlier one, and returns the warning about them.
-pub fn drop_repeated_owners(object: &mut Object) -> Option<String> {
+pub fn dedup_owner_references(object: &mut Object) -> Option<String> {
     let owners = object
         .as_value_mut()
         .get_mut("metadata")?
@@ -265,18 +276,18 @@ mod tests {
 
     #[test]
     fn a_wish_raises_the_generation_and_a_status_does_not() {
-        let mut wanted = deployment();
-        wanted.set("/spec/replicas", 2);
-        wanted.set("/status/replicas", 9);
-        wanted.set("/metadata/uid", "forged");
-        let next = merge(&kinds::DEPLOYMENT, Part::Main, &deployment(), wanted.clone());
+        let mut desired = deployment();
+        desired.set("/spec/replicas", 2);
+        desired.set("/status/replicas", 9);
+        desired.set("/metadata/uid", "forged");
+        let next = merge(&kinds::DEPLOYMENT, Part::Main, &deployment(), desired.clone());
         assert_eq!(next.generation(), 4);
         assert_eq!(next.int("/status/replicas"), Some(1));
         assert_eq!(next.uid(), "1");
 
         // The controller sets its revision annotation this way; the desired state is unchanged.
-        wanted.set_annotation("a", "b");
-        let next = merge(&kinds::DEPLOYMENT, Part::Status, &deployment(), wanted);
+        desired.set_annotation("a", "b");
+        let next = merge(&kinds::DEPLOYMENT, Part::Status, &deployment(), desired);
         assert_eq!((next.generation(), next.annotation("a")), (3, Some("b")));
         assert_eq!(next.int("/spec/replicas"), Some(1));
         assert_eq!(next.int("/status/replicas"), Some(9));
@@ -291,10 +302,10 @@ mod tests {
             });
             Object::from_value(value).expect("an object")
         };
-        let (current, wanted) = (value("x", "old", "h"), value("y", "new", "g"));
-        let next = merge(&kinds::INGRESS, Part::Status, &current, wanted.clone());
+        let (current, desired) = (value("x", "old", "h"), value("y", "new", "g"));
+        let next = merge(&kinds::INGRESS, Part::Status, &current, desired.clone());
         assert_eq!(next, value("x", "new", "g"));
-        let mut next = merge(&kinds::INGRESS, Part::Main, &current, wanted);
+        let mut next = merge(&kinds::INGRESS, Part::Main, &current, desired);
         assert_eq!(next.generation(), 3);
         next.set("/metadata/generation", 2);
         assert_eq!(next, value("y", "new", "h"));
@@ -302,20 +313,20 @@ mod tests {
 
     #[test]
     fn labels_alone_leave_the_generation() {
-        let mut wanted = deployment();
-        wanted.set_label("a", "b");
-        let next = merge(&kinds::DEPLOYMENT, Part::Main, &deployment(), wanted.clone());
+        let mut desired = deployment();
+        desired.set_label("a", "b");
+        let next = merge(&kinds::DEPLOYMENT, Part::Main, &deployment(), desired.clone());
         assert_eq!(next.generation(), 3);
-        wanted.set_annotation("a", "b");
-        let next = merge(&kinds::DEPLOYMENT, Part::Main, &deployment(), wanted);
+        desired.set_annotation("a", "b");
+        let next = merge(&kinds::DEPLOYMENT, Part::Main, &deployment(), desired);
         assert_eq!(next.generation(), 4);
     }
 
     #[test]
     fn scaling_changes_replicas_only() {
-        let mut wanted = scale(&kinds::DEPLOYMENT, &deployment());
-        wanted.set("/spec/replicas", 5);
-        let next = merge(&kinds::DEPLOYMENT, Part::Scale, &deployment(), wanted);
+        let mut desired = scale(&kinds::DEPLOYMENT, &deployment());
+        desired.set("/spec/replicas", 5);
+        let next = merge(&kinds::DEPLOYMENT, Part::Scale, &deployment(), desired);
         assert_eq!((next.int("/spec/replicas"), next.generation()), (Some(5), 4));
     }
 
@@ -329,12 +340,14 @@ mod tests {
     fn a_new_object_starts_without_claims() {
         let mut object = deployment();
         object.set("/metadata/deletionTimestamp", "2026-01-01T00:00:00Z");
-        begin(&kinds::DEPLOYMENT, &mut object, "u", Timestamp::UNIX_EPOCH).expect("valid");
+        before_create(&kinds::DEPLOYMENT, &mut object, "u", Timestamp::UNIX_EPOCH).expect("valid");
         assert!(!object.is_deleting());
         assert_eq!((object.generation(), object.uid()), (1, "u"));
         assert_eq!(object.get("/status"), Some(&json!({})));
         object.set_resource_version(7);
-        assert!(begin(&kinds::DEPLOYMENT, &mut object, "u", Timestamp::UNIX_EPOCH).is_err());
+        assert!(
+            before_create(&kinds::DEPLOYMENT, &mut object, "u", Timestamp::UNIX_EPOCH).is_err()
+        );
     }
 
     #[test]
@@ -343,7 +356,7 @@ mod tests {
         let pod =
             json!({"metadata": {"name": "p"}, "spec": {"containers": [{"resources": limits}]}});
         let mut pod = Object::from_value(pod).expect("an object");
-        begin(&kinds::POD, &mut pod, "u", Timestamp::UNIX_EPOCH).expect("valid");
+        before_create(&kinds::POD, &mut pod, "u", Timestamp::UNIX_EPOCH).expect("valid");
         assert_eq!(pod.text("/status/qosClass"), Some("Guaranteed"));
     }
 }

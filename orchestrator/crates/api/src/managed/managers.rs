@@ -49,7 +49,7 @@ impl Managers {
 
     /// The entries that a client sent to replace the stored ones. A client unaware of managed
     /// fields sends none, so clearing them takes an empty list or one empty entry.
-    pub fn sent(object: &Object) -> Option<Self> {
+    pub fn from_request(object: &Object) -> Option<Self> {
         match object.get(MANAGED_FIELDS)?.as_array()?.as_slice() {
             [one] if *one == json!({}) => Some(Self::default()),
             _ => Self::read(object),

@@ -37,36 +37,36 @@ fn step(document: &mut Value, operation: &Value, copied_bytes: &mut usize) -> Re
         fits.then_some(value).ok_or("the patched object is nested too deeply")
     };
     match name {
-        "add" => place(document, name, path)?.add(fitting(value())?).map_err(failed),
-        "remove" => place(document, name, path)?.remove().map(drop).map_err(failed),
+        "add" => locate(document, name, path)?.add(fitting(value())?).map_err(failed),
+        "remove" => locate(document, name, path)?.remove().map(drop).map_err(failed),
         "replace" if path.is_empty() => {
             *document = value();
             Ok(())
         }
-        "replace" => place(document, name, path)?.set(fitting(value())?).map_err(failed),
+        "replace" => locate(document, name, path)?.set(fitting(value())?).map_err(failed),
         "move" => {
             let from = needed("from")?;
-            let mut moved = place(document, name, from)?.remove().map_err(failed)?;
+            let mut moved = locate(document, name, from)?.remove().map_err(failed)?;
             if depth(path) > depth(from) {
                 // Finding its depth takes as long as a copy.
                 charge(copied_bytes, size(&moved))?;
                 moved = fitting(moved)?;
             }
-            place(document, name, path)?.add(moved).map_err(failed)
+            locate(document, name, path)?.add(moved).map_err(failed)
         }
         "copy" => {
-            let copied = place(document, name, needed("from")?)?.get().map_err(failed)?;
+            let copied = locate(document, name, needed("from")?)?.get().map_err(failed)?;
             charge(copied_bytes, copied.map_or(0, size))?;
             let copy = fitting(copied.cloned().unwrap_or_default())?;
-            place(document, name, path)?.add(copy).map_err(failed)
+            locate(document, name, path)?.add(copy).map_err(failed)
         }
         "test" => {
             let found = match path {
                 "" => Some(&*document),
-                _ => place(document, name, path)?.get().map_err(failed)?,
+                _ => locate(document, name, path)?.get().map_err(failed)?,
             };
-            let wanted = operation.get("value").unwrap_or(&Value::Null);
-            let same = found.unwrap_or(&Value::Null) == wanted;
+            let expected = operation.get("value").unwrap_or(&Value::Null);
+            let same = found.unwrap_or(&Value::Null) == expected;
             if same { Ok(()) } else { Err(format!("testing value {path} failed: test failed")) }
         }
         other => Err(format!("Unexpected kind: {other}")),
@@ -85,13 +85,13 @@ fn charge(copied_bytes: &mut usize, more: usize) -> Result<(), String> {
 }
 
 /// The field or list item that a path points to, which need not exist.
-enum Place<'a> {
+enum Location<'a> {
     Field(&'a mut Map<String, Value>, String),
     Item(&'a mut Vec<Value>, String),
 }
 
 /// Follows a path to the object or list that its last part is in.
-fn place<'a>(document: &'a mut Value, name: &str, path: &str) -> Result<Place<'a>, String> {
+fn locate<'a>(document: &'a mut Value, name: &str, path: &str) -> Result<Location<'a>, String> {
     let missing = || format!("{name} operation does not apply: doc is missing path: {path:?}");
     let mut parts = path.split('/').skip(1).map(|part| part.replace("~1", "/").replace("~0", "~"));
     let mut key = parts.next().ok_or_else(missing)?;
@@ -108,8 +108,8 @@ fn place<'a>(document: &'a mut Value, name: &str, path: &str) -> Result<Place<'a
         key = next;
     }
     match within {
-        Value::Object(fields) => Ok(Place::Field(fields, key)),
-        Value::Array(items) => Ok(Place::Item(items, key)),
+        Value::Object(fields) => Ok(Location::Field(fields, key)),
+        Value::Array(items) => Ok(Location::Item(items, key)),
         _ => Err(missing()),
     }
 }
@@ -124,7 +124,7 @@ fn index(key: &str, length: usize) -> Result<usize, String> {
     index.ok_or_else(|| format!("Unable to access invalid index: {given}"))
 }
 
-impl<'a> Place<'a> {
+impl<'a> Location<'a> {
     fn get(self) -> Result<Option<&'a Value>, String> {
         Ok(match self {
             Self::Field(fields, key) => fields.get(&key),
@@ -205,15 +205,15 @@ mod tests {
             {"op": "move", "from": "/a/b", "path": "/c"},
             {"op": "copy", "from": "/c", "path": "/d"},
         ]));
-        let wanted = json!({"a": {"x/y": 2, "new": true}, "list": [9, 2, 3, 5], "c": 1, "d": 1});
-        assert_eq!(done, Ok(wanted));
+        let expected = json!({"a": {"x/y": 2, "new": true}, "list": [9, 2, 3, 5], "c": 1, "d": 1});
+        assert_eq!(done, Ok(expected));
         let whole = json!([{"op": "replace", "path": "", "value": {}}, {"op": "test", "path": "", "value": {}}]);
         assert_eq!(run(&whole), Ok(json!({})));
     }
 
     #[test]
     fn what_does_not_apply_is_told() {
-        for (operation, wanted) in [
+        for (operation, expected) in [
             (json!({"op": "remove", "path": "/a/z"}), "Unable to remove nonexistent key: z"),
             (json!({"op": "remove", "path": "/list/3"}), "Unable to access invalid index: 3"),
             (
@@ -229,7 +229,7 @@ mod tests {
             (json!({"op": "upset", "path": "/a"}), "Unexpected kind: upset"),
         ] {
             let why = run(&json!([operation])).expect_err("does not apply");
-            assert!(why.contains(wanted), "{operation}: {why}");
+            assert!(why.contains(expected), "{operation}: {why}");
         }
     }
 

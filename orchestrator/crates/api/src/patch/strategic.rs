@@ -38,7 +38,7 @@ struct Type<'a> {
 }
 
 /// The patch strategy and merge key of one field.
-struct How<'a> {
+struct MergeRule<'a> {
     /// Type of the field's value, or of its items.
     inner: Type<'a>,
     merge: bool,
@@ -47,21 +47,21 @@ struct How<'a> {
 }
 
 impl<'a> Type<'a> {
-    fn field(self, name: &str) -> How<'a> {
+    fn field(self, name: &str) -> MergeRule<'a> {
         let field = self.definition.and_then(|definition| schema::field(definition, name));
         let Some(field) = field else {
             let inner = Type { definition: None };
-            return How { inner, merge: false, replace: false, key: None };
+            return MergeRule { inner, merge: false, replace: false, key: None };
         };
-        let has = |wanted| {
-            field.patch_strategy.as_deref().is_some_and(|all| all.split(',').any(|s| s == wanted))
+        let has = |expected| {
+            field.patch_strategy.as_deref().is_some_and(|all| all.split(',').any(|s| s == expected))
         };
         let definition = match &field.shape {
             Shape::Ref(name) => Some(name.as_str()),
             Shape::List(items) => items.reference(),
             _ => None,
         };
-        How {
+        MergeRule {
             inner: Type { definition },
             merge: has("merge"),
             replace: has("replace"),
@@ -106,15 +106,15 @@ fn merge_map(of: Type<'_>, original: &mut Fields, mut patch: Fields) -> Result<(
             original.remove(&name);
             continue;
         }
-        let how = of.field(&name);
+        let rule = of.field(&name);
         match (original.get_mut(&name), value) {
             (Some(Value::Object(present)), Value::Object(value))
-                if !how.replace || value.contains_key(PATCH) =>
+                if !rule.replace || value.contains_key(PATCH) =>
             {
-                merge_map(how.inner, present, value)?;
+                merge_map(rule.inner, present, value)?;
             }
-            (Some(Value::Array(present)), Value::Array(items)) if how.merge => {
-                let merged = merge_list(&how, std::mem::take(present), items)?;
+            (Some(Value::Array(present)), Value::Array(items)) if rule.merge => {
+                let merged = merge_list(&rule, std::mem::take(present), items)?;
                 *present = merged;
             }
             (_, value) if is_directive(&value) => {
@@ -193,7 +193,7 @@ fn set_orders(of: Type<'_>, original: &mut Fields, patch: &mut Fields) -> Result
         let Some(Value::Array(order)) = order else {
             return Err(bad("invalid patch format of setElementOrder list"));
         };
-        let how = of.field(&name);
+        let rule = of.field(&name);
         let items = match patch.remove(&name) {
             None => None,
             Some(Value::Array(items)) => Some(items),
@@ -207,16 +207,16 @@ fn set_orders(of: Type<'_>, original: &mut Fields, patch: &mut Fields) -> Result
             Some(Value::Array(present)) => Some(std::mem::take(present)),
             _ => None,
         };
-        let server_order = Places::of(how.key, present.as_deref().unwrap_or_default());
+        let server_order = Positions::of(rule.key, present.as_deref().unwrap_or_default());
         let merged = match (present, items) {
             (None, None) => continue,
             (Some(present), None) => present,
             // Not merged with each other: ports of two protocols have one merge key.
             (None, Some(items)) => plain_list(items),
-            (Some(present), Some(items)) => merge_list(&how, present, items)?,
+            (Some(present), Some(items)) => merge_list(&rule, present, items)?,
         };
-        let order = Places::of(how.key, &order);
-        let ordered = in_order(how.key, merged, &order, &server_order);
+        let order = Positions::of(rule.key, &order);
+        let ordered = in_order(rule.key, merged, &order, &server_order);
         original.insert(name, Value::Array(ordered));
     }
     Ok(())
@@ -233,15 +233,15 @@ fn identity(key: Option<&str>, item: &Value) -> Option<String> {
 
 /// The index of each item of a list, by identity. Among duplicates the first counts.
 #[derive(Default)]
-struct Places(BTreeMap<String, usize>);
+struct Positions(BTreeMap<String, usize>);
 
-impl Places {
+impl Positions {
     fn of(key: Option<&str>, list: &[Value]) -> Self {
-        let mut places = Self::default();
+        let mut positions = Self::default();
         for (nth, item) in list.iter().enumerate() {
-            places.add(key, item, nth);
+            positions.add(key, item, nth);
         }
-        places
+        positions
     }
 
     fn add(&mut self, key: Option<&str>, item: &Value, nth: usize) {
@@ -256,35 +256,35 @@ impl Places {
 }
 
 fn merge_list(
-    how: &How<'_>,
+    rule: &MergeRule<'_>,
     original: Vec<Value>,
     patch: Vec<Value>,
 ) -> Result<Vec<Value>, Status> {
-    let server_order = Places::of(how.key, &original);
+    let server_order = Positions::of(rule.key, &original);
     let (merged, order) = if patch.iter().chain(&original).any(Value::is_object) {
-        merge_objects(how, original, patch)?
+        merge_objects(rule, original, patch)?
     } else {
-        let order = Places::of(how.key, &patch);
+        let order = Positions::of(rule.key, &patch);
         let mut merged = original;
         let mut known: BTreeSet<String> = merged.iter().map(Value::to_string).collect();
         merged.extend(patch.into_iter().filter(|item| known.insert(item.to_string())));
         (merged, order)
     };
-    Ok(in_order(how.key, merged, &order, &server_order))
+    Ok(in_order(rule.key, merged, &order, &server_order))
 }
 
 /// Merges a list of objects by key. Returns it with the order of the patch's items.
 fn merge_objects(
-    how: &How<'_>,
+    rule: &MergeRule<'_>,
     mut original: Vec<Value>,
     patch: Vec<Value>,
-) -> Result<(Vec<Value>, Places), Status> {
-    let Some(key) = how.key else {
+) -> Result<(Vec<Value>, Positions), Status> {
+    let Some(key) = rule.key else {
         return Err(bad("unable to merge a list of objects without a merge key"));
     };
     let (directives, items): (Vec<Value>, Vec<Value>) =
         patch.into_iter().partition(|item| item.get(PATCH).is_some());
-    let order = Places::of(Some(key), &items);
+    let order = Positions::of(Some(key), &items);
     let mut gone = BTreeSet::new();
     for directive in &directives {
         match directive[PATCH].as_str() {
@@ -298,19 +298,19 @@ fn merge_objects(
     if !gone.is_empty() {
         original.retain(|item| identity(Some(key), item).is_none_or(|own| !gone.contains(&own)));
     }
-    let mut places = Places::of(Some(key), &original);
+    let mut positions = Positions::of(Some(key), &original);
     for item in items {
         if identity(Some(key), &item).is_none() {
             return Err(no_key(&item, key));
         }
-        match places.find(Some(key), &item) {
+        match positions.find(Some(key), &item) {
             Some(nth) => {
                 if let (Value::Object(present), Value::Object(item)) = (&mut original[nth], item) {
-                    merge_map(how.inner, present, item)?;
+                    merge_map(rule.inner, present, item)?;
                 }
             }
             None => {
-                places.add(Some(key), &item, original.len());
+                positions.add(Some(key), &item, original.len());
                 original.push(plain(item));
             }
         }
@@ -327,8 +327,8 @@ fn no_key(item: &Value, key: &str) -> Status {
 fn in_order(
     key: Option<&str>,
     list: Vec<Value>,
-    order: &Places,
-    server_order: &Places,
+    order: &Positions,
+    server_order: &Positions,
 ) -> Vec<Value> {
     let (mut named, mut others): (Vec<Value>, Vec<Value>) =
         list.into_iter().partition(|item| order.find(key, item).is_some());

@@ -200,7 +200,7 @@ impl<'a> Pod<'a> {
     }
 
     /// Containers that neither set a field nor inherit it.
-    fn silent(&self, field: &str) -> Option<String> {
+    fn containers_without(&self, field: &str) -> Option<String> {
         self.containers_where(field, |own| own.is_null() && setting(self.spec, field).is_null())
     }
 
@@ -359,7 +359,8 @@ impl<'a> Pod<'a> {
     }
 
     fn no_seccomp(&self) -> Option<Violation> {
-        let (who, types) = (self.silent("seccompProfile")?, r#""RuntimeDefault" or "Localhost""#);
+        let (who, types) =
+            (self.containers_without("seccompProfile")?, r#""RuntimeDefault" or "Localhost""#);
         let why = format!("pod or {who} must set securityContext.seccompProfile.type to {types}");
         Some(("seccompProfile", why))
     }
@@ -379,7 +380,7 @@ impl<'a> Pod<'a> {
     fn non_root(&self) -> Option<Violation> {
         const REASON: &str = "runAsNonRoot != true";
         self.must_not_set(REASON, "runAsNonRoot", false).or_else(|| {
-            let who = self.silent("runAsNonRoot")?;
+            let who = self.containers_without("runAsNonRoot")?;
             Some((REASON, format!("pod or {who} must set securityContext.runAsNonRoot=true")))
         })
     }

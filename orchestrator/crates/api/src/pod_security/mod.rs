@@ -87,9 +87,8 @@ fn label<T>(
 ) -> Option<T> {
     let key = format!("{LABEL}{name}");
     let value = namespace.label(&key)?;
-    let complain =
-        |why: &&str| causes.invalid(&Path::root("metadata.labels").key(&key), value, why);
-    Some(parse(value).inspect_err(complain).unwrap_or(in_doubt))
+    let report = |why: &&str| causes.invalid(&Path::root("metadata.labels").key(&key), value, why);
+    Some(parse(value).inspect_err(report).unwrap_or(in_doubt))
 }
 
 fn level(text: &str) -> Result<Level, &'static str> {

@@ -18,7 +18,7 @@ use crate::status::Status;
 use crate::{bytes, quantity, time};
 
 /// How many unknown fields are reported for one object.
-const COMPLAINTS_MAX: usize = 100;
+const UNKNOWN_FIELDS_MAX: usize = 100;
 
 /// Checks an object, and drops nulls and unknown fields. Returns warnings.
 pub fn check(
@@ -26,10 +26,10 @@ pub fn check(
     object: &mut Object,
     validation: FieldValidation,
 ) -> Result<Vec<String>, Status> {
-    let refuse = |why: String| refusal(&kind.version, &kind.kind, &why);
+    let refuse = |why: String| decoding_error(&kind.version, &kind.kind, &why);
     let unknown = unknown_fields_of(kind, object.as_value_mut()).map_err(refuse)?;
-    let complaints = unknown.iter().map(|path| unknown_field(path)).collect();
-    validation.judge(complaints).map_err(refuse)
+    let errors = unknown.iter().map(|path| unknown_field(path)).collect();
+    validation.enforce(errors).map_err(refuse)
 }
 
 /// The same as [`unknown_fields`] for an object of a kind, which may bring a schema of its own.
@@ -42,7 +42,7 @@ pub fn unknown_fields_of(kind: &Kind, object: &mut Value) -> Result<Vec<String>,
 /// the unknown fields, or the first type error.
 pub fn unknown_fields(definition_name: &str, value: &mut Value) -> Result<Vec<String>, String> {
     let walk = Walk::over(definition_name, value);
-    walk.wrong.map_or(Ok(walk.unknown), Err)
+    walk.error.map_or(Ok(walk.unknown), Err)
 }
 
 /// The message about an unknown field.
@@ -51,7 +51,7 @@ pub fn unknown_field(path: &str) -> String {
 }
 
 /// The 400 status for an object that cannot be decoded as its kind.
-pub fn refusal(version: &str, kind: &str, why: &str) -> Status {
+pub fn decoding_error(version: &str, kind: &str, why: &str) -> Status {
     Status::bad_request(format!(
         "{kind} in version {version:?} cannot be handled as a {kind}: {why}"
     ))
@@ -59,12 +59,12 @@ pub fn refusal(version: &str, kind: &str, why: &str) -> Status {
 
 impl FieldValidation {
     /// Turns messages about unknown or duplicate fields into warnings, nothing, or an error.
-    pub fn judge(self, complaints: Vec<String>) -> Result<Vec<String>, String> {
+    pub fn enforce(self, errors: Vec<String>) -> Result<Vec<String>, String> {
         match self {
             Self::Ignore => Ok(Vec::new()),
-            Self::Warn => Ok(complaints),
-            Self::Strict if complaints.is_empty() => Ok(complaints),
-            Self::Strict => Err(format!("strict decoding error: {}", complaints.join(", "))),
+            Self::Warn => Ok(errors),
+            Self::Strict if errors.is_empty() => Ok(errors),
+            Self::Strict => Err(format!("strict decoding error: {}", errors.join(", "))),
         }
     }
 }
@@ -72,7 +72,7 @@ impl FieldValidation {
 /// Drops mistyped fields from a stored value, so that the rest can be read. Returns the first type
 /// error, if any.
 pub fn salvage(definition_name: &str, value: &mut Value) -> Option<String> {
-    Walk::over(definition_name, value).wrong
+    Walk::over(definition_name, value).error
 }
 
 /// Deserializes a stored object. Also accepts a number for a quantity, which older versions stored
@@ -92,7 +92,7 @@ pub fn typed<T: DeserializeOwned>(
 
 /// The position in the object, as a linked list to the root. It is formatted only for an error.
 #[derive(Clone, Copy)]
-struct Place<'a> {
+struct Location<'a> {
     above: Option<&'a Self>,
     step: Step<'a>,
     /// Name of the innermost type, as error messages give it.
@@ -107,7 +107,7 @@ enum Step<'a> {
     Item(usize),
 }
 
-impl<'a> Place<'a> {
+impl<'a> Location<'a> {
     fn below(&'a self, step: Step<'a>) -> Self {
         Self { above: Some(self), step, owner: self.owner }
     }
@@ -142,25 +142,30 @@ impl<'a> Place<'a> {
 struct Walk {
     unknown: Vec<String>,
     /// The first value of a wrong type.
-    wrong: Option<String>,
+    error: Option<String>,
 }
 
 impl Walk {
     fn over(definition_name: &str, value: &mut Value) -> Self {
-        let mut walk = Self { unknown: Vec::new(), wrong: None };
+        let mut walk = Self { unknown: Vec::new(), error: None };
         let owner = definition_name.rsplit('.').next().unwrap_or(definition_name);
-        walk.object(definition_name, value, &Place { above: None, step: Step::Root, owner });
+        walk.object(definition_name, value, &Location { above: None, step: Step::Root, owner });
         walk
     }
 
     /// This method and those below return whether to keep the value; a mistyped one is dropped.
-    fn object(&mut self, definition_name: &str, value: &mut Value, place: &Place<'_>) -> bool {
+    fn object(
+        &mut self,
+        definition_name: &str,
+        value: &mut Value,
+        location: &Location<'_>,
+    ) -> bool {
         let Some(definition) = super::get(definition_name) else { return true };
         if definition.opaque {
             return true;
         }
         let Value::Object(fields) = value else {
-            return self.mismatch(value, place, &go_name(definition_name));
+            return self.mismatch(value, location, &go_name(definition_name));
         };
         let owner = definition_name.rsplit('.').next().unwrap_or(definition_name);
         fields.retain(|name, value| match definition.fields.get(name) {
@@ -170,12 +175,14 @@ impl Walk {
             Some(field) if is_empty(&field.shape, value) && !definition.required.contains(name) => {
                 false
             }
-            Some(field) => {
-                self.value(&field.shape, value, &Place { owner, ..place.below(Step::Field(name)) })
-            }
+            Some(field) => self.value(
+                &field.shape,
+                value,
+                &Location { owner, ..location.below(Step::Field(name)) },
+            ),
             None => {
-                if self.unknown.len() < COMPLAINTS_MAX {
-                    self.unknown.push(place.below(Step::Field(name)).path());
+                if self.unknown.len() < UNKNOWN_FIELDS_MAX {
+                    self.unknown.push(location.below(Step::Field(name)).path());
                 }
                 false
             }
@@ -183,28 +190,29 @@ impl Walk {
         true
     }
 
-    fn value(&mut self, shape: &Shape, value: &mut Value, place: &Place<'_>) -> bool {
+    fn value(&mut self, shape: &Shape, value: &mut Value, location: &Location<'_>) -> bool {
         match (shape, value) {
             (Shape::Any, _) => true,
-            (Shape::Ref(name), value) => self.object(name, value, place),
+            (Shape::Ref(name), value) => self.object(name, value, location),
             (Shape::List(items), Value::Array(values)) => {
                 let mut nth = 0;
                 values.retain_mut(|value| {
                     let step = Step::Item(nth);
                     nth += 1;
-                    self.item(items, value, &place.below(step))
+                    self.item(items, value, &location.below(step))
                 });
                 true
             }
             (Shape::Map(items), Value::Object(fields)) => {
-                fields.retain(|key, value| self.item(items, value, &place.below(Step::Key(key))));
+                fields
+                    .retain(|key, value| self.item(items, value, &location.below(Step::Key(key))));
                 true
             }
             (shape, value) => match canonical(shape, value) {
                 Ok(()) => true,
-                Err(Wrong::Type) => self.mismatch(value, place, &go_type(shape)),
-                Err(Wrong::Text(why)) => {
-                    self.wrong.get_or_insert(why);
+                Err(ScalarError::Type) => self.mismatch(value, location, &go_type(shape)),
+                Err(ScalarError::Text(why)) => {
+                    self.error.get_or_insert(why);
                     false
                 }
             },
@@ -212,21 +220,21 @@ impl Walk {
     }
 
     /// Checks an element of a list or a map, where a null becomes the type's zero value.
-    fn item(&mut self, shape: &Shape, value: &mut Value, place: &Place<'_>) -> bool {
+    fn item(&mut self, shape: &Shape, value: &mut Value, location: &Location<'_>) -> bool {
         if value.is_null() {
             *value = zero(shape);
         }
-        self.value(shape, value, place)
+        self.value(shape, value, location)
     }
 
-    fn mismatch(&mut self, value: &Value, place: &Place<'_>, wanted: &str) -> bool {
-        if self.wrong.is_some() {
+    fn mismatch(&mut self, value: &Value, location: &Location<'_>, expected: &str) -> bool {
+        if self.error.is_some() {
             return false;
         }
-        let said = match value {
+        let actual = match value {
             Value::Null => "null".into(),
             Value::Bool(_) => "bool".into(),
-            Value::Number(number) if wanted.starts_with("int") && !number.is_i64() => {
+            Value::Number(number) if expected.starts_with("int") && !number.is_i64() => {
                 format!("number {number}")
             }
             Value::Number(_) => "number".to_owned(),
@@ -234,10 +242,10 @@ impl Walk {
             Value::Array(_) => "array".into(),
             Value::Object(_) => "object".into(),
         };
-        self.wrong = Some(format!(
-            "json: cannot unmarshal {said} into Go struct field {}.{} of type {wanted}",
-            place.owner,
-            place.go_path()
+        self.error = Some(format!(
+            "json: cannot unmarshal {actual} into Go struct field {}.{} of type {expected}",
+            location.owner,
+            location.go_path()
         ));
         false
     }
@@ -264,7 +272,7 @@ fn zero(shape: &Shape) -> Value {
     }
 }
 
-enum Wrong {
+enum ScalarError {
     /// The value has the wrong JSON type.
     Type,
     /// The JSON type is right, but the text does not parse, for this reason.
@@ -272,7 +280,7 @@ enum Wrong {
 }
 
 /// Checks a scalar, and rewrites it to the form that Go would write.
-fn canonical(shape: &Shape, value: &mut Value) -> Result<(), Wrong> {
+fn canonical(shape: &Shape, value: &mut Value) -> Result<(), ScalarError> {
     let small = |value: &Value| value.as_i64().is_some_and(|n| i32::try_from(n).is_ok());
     let fits = match shape {
         Shape::Text => value.is_string(),
@@ -286,30 +294,30 @@ fn canonical(shape: &Shape, value: &mut Value) -> Result<(), Wrong> {
         Shape::Quantity => {
             *value = match quantity::canonical(value) {
                 Some(text) => text.into(),
-                None => return Err(value.as_str().map_or(Wrong::Type, bad_quantity)),
+                None => return Err(value.as_str().map_or(ScalarError::Type, bad_quantity)),
             };
             true
         }
         Shape::Time | Shape::MicroTime => {
-            let text = value.as_str().ok_or(Wrong::Type)?;
+            let text = value.as_str().ok_or(ScalarError::Type)?;
             let at = time::parse(text).ok_or_else(|| bad_time(text))?;
             let write = if *shape == Shape::Time { time::seconds } else { time::micros };
             *value = write(at).into();
             true
         }
         Shape::Bytes => {
-            let text = value.as_str().ok_or(Wrong::Type)?;
-            let read = bytes::decode(text).map_err(|error| Wrong::Text(error.to_string()))?;
+            let text = value.as_str().ok_or(ScalarError::Type)?;
+            let read = bytes::decode(text).map_err(|error| ScalarError::Text(error.to_string()))?;
             *value = bytes::encode(&read).into();
             true
         }
     };
-    if fits { Ok(()) } else { Err(Wrong::Type) }
+    if fits { Ok(()) } else { Err(ScalarError::Type) }
 }
 
-fn bad_quantity(text: &str) -> Wrong {
+fn bad_quantity(text: &str) -> ScalarError {
     let number = text.trim().trim_start_matches(['+', '-']);
-    Wrong::Text(if number.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
+    ScalarError::Text(if number.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
         "unable to parse quantity's suffix".into()
     } else {
         "quantities must match the regular expression \
@@ -318,9 +326,11 @@ fn bad_quantity(text: &str) -> Wrong {
     })
 }
 
-fn bad_time(text: &str) -> Wrong {
+fn bad_time(text: &str) -> ScalarError {
     let layout = "2006-01-02T15:04:05Z07:00";
-    Wrong::Text(format!("parsing time {text:?} as {layout:?}: cannot parse {text:?} as \"2006\""))
+    ScalarError::Text(format!(
+        "parsing time {text:?} as {layout:?}: cannot parse {text:?} as \"2006\""
+    ))
 }
 
 /// The Go type of a definition as the decoder names it: `v1.Container`.
@@ -358,17 +368,17 @@ mod tests {
 
     fn run(value: Value, validation: FieldValidation) -> (Value, Result<Vec<String>, String>) {
         let mut object = Object::from_value(value).expect("an object");
-        let said = check(&kinds::POD, &mut object, validation).map_err(|status| status.message);
-        (object.into_value(), said)
+        let actual = check(&kinds::POD, &mut object, validation).map_err(|status| status.message);
+        (object.into_value(), actual)
     }
 
     #[test]
     fn unknown_fields_are_dropped_warned_of_or_refused() {
         let pod = || json!({"spec": {"foo": 1, "containers": [{"name": "a", "imag": "b"}]}});
-        let (left, said) = run(pod(), FieldValidation::Warn);
+        let (left, actual) = run(pod(), FieldValidation::Warn);
         assert_eq!(left, json!({"spec": {"containers": [{"name": "a"}]}}));
         assert_eq!(
-            said,
+            actual,
             Ok(vec![
                 "unknown field \"spec.containers[0].imag\"".into(),
                 "unknown field \"spec.foo\"".into()
@@ -409,9 +419,9 @@ mod tests {
                  '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'",
             ),
         ] {
-            let said = run(json!({"spec": spec}), FieldValidation::Ignore).1;
+            let actual = run(json!({"spec": spec}), FieldValidation::Ignore).1;
             let prefix = "Pod in version \"v1\" cannot be handled as a Pod: ";
-            assert_eq!(said, Err(format!("{prefix}{why}")));
+            assert_eq!(actual, Err(format!("{prefix}{why}")));
         }
     }
 
@@ -424,8 +434,8 @@ mod tests {
             }),
             FieldValidation::Strict,
         );
-        let wanted = json!({"metadata": {}, "spec": {"containers": [], "securityContext": {}}});
-        assert_eq!(left, wanted);
+        let expected = json!({"metadata": {}, "spec": {"containers": [], "securityContext": {}}});
+        assert_eq!(left, expected);
     }
 
     #[test]
@@ -460,12 +470,12 @@ mod tests {
         let spec = json!({
             "containers": [null, {"args": ["a", null], "resources": {"limits": {"cpu": null}}}],
         });
-        let (left, said) = run(json!({"spec": spec}), FieldValidation::Strict);
-        assert_eq!(said, Ok(Vec::new()));
-        let wanted = json!({"containers": [
+        let (left, actual) = run(json!({"spec": spec}), FieldValidation::Strict);
+        assert_eq!(actual, Ok(Vec::new()));
+        let expected = json!({"containers": [
             {}, {"args": ["a", ""], "resources": {"limits": {"cpu": "0"}}},
         ]});
-        assert_eq!(left, json!({"spec": wanted}));
+        assert_eq!(left, json!({"spec": expected}));
     }
 
     #[test]
@@ -476,11 +486,11 @@ mod tests {
         });
         let why = salvage(&kinds::POD.definition, &mut pod).expect("three values are wrong");
         assert!(why.contains("cannot unmarshal number into Go struct field ObjectMeta"), "{why}");
-        let wanted = json!({
+        let expected = json!({
             "metadata": {"name": "p", "labels": {"a": "b"}, "ownerReferences": [{"uid": "u"}]},
             "spec": {"nodeName": "n", "containers": [{"name": "a"}]},
         });
-        assert_eq!(pod, wanted);
+        assert_eq!(pod, expected);
     }
 
     #[test]

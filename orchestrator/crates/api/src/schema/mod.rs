@@ -3,7 +3,7 @@
 //! The definitions are data (`definitions.json.gz`, made by `make.py`), read at first use; only
 //! those that the served kinds refer to stay in memory. The descriptions (`published.json.gz`) are
 //! unpacked only when a client asks for OpenAPI documents. The schema drives the check of incoming
-//! objects ([`check()`]), semantic equality ([`same()`]), the strategic merge ([`field`]) and the
+//! objects ([`check()`]), semantic equality ([`semantic_eq()`]), the strategic merge ([`field`]) and the
 //! published OpenAPI.
 
 mod check;
@@ -18,11 +18,14 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub use self::check::{
-    check, refusal, salvage, typed, unknown_field, unknown_fields, unknown_fields_of,
+    check, decoding_error, salvage, typed, unknown_field, unknown_fields, unknown_fields_of,
 };
 pub use self::published::Published;
-pub use self::same::{same, same_field};
+pub use self::same::{semantic_eq, semantic_eq_field};
 use super::kinds;
+
+#[expect(deprecated, reason = "old names")]
+pub use crate::deprecated::{refusal, same, same_field};
 
 static DATA: &[u8] = include_bytes!("definitions.json.gz");
 

@@ -14,7 +14,7 @@ use crate::time;
 static NOTHING: Value = Value::Null;
 
 /// Whether two values of a definition are semantically equal.
-pub fn same(definition_name: &str, one: Option<&Value>, other: Option<&Value>) -> bool {
+pub fn semantic_eq(definition_name: &str, one: Option<&Value>, other: Option<&Value>) -> bool {
     let (one, other) = (one.unwrap_or(&NOTHING), other.unwrap_or(&NOTHING));
     let Some(definition) = super::get(definition_name).filter(|found| !found.opaque) else {
         return one == other;
@@ -28,7 +28,7 @@ pub fn same(definition_name: &str, one: Option<&Value>, other: Option<&Value>) -
 }
 
 /// Whether one field of a definition is semantically equal in two objects.
-pub fn same_field(
+pub fn semantic_eq_field(
     definition_name: &str,
     field: &str,
     one: &Map<String, Value>,
@@ -44,7 +44,7 @@ fn shape_of<'a>(definition: &'a Definition, field: &str) -> &'a Shape {
 
 fn equal(shape: &Shape, one: &Value, other: &Value) -> bool {
     match (shape, one, other) {
-        (Shape::Ref(name), ..) => same(name, Some(one), Some(other)),
+        (Shape::Ref(name), ..) => semantic_eq(name, Some(one), Some(other)),
         (Shape::List(items), Value::Array(one), Value::Array(other)) => {
             one.len() == other.len()
                 && one.iter().zip(other).all(|(one, other)| equal(items, one, other))
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     fn spec(one: &Value, other: &Value) -> bool {
-        same("io.k8s.api.core.v1.PodSpec", Some(one), Some(other))
+        semantic_eq("io.k8s.api.core.v1.PodSpec", Some(one), Some(other))
     }
 
     #[test]

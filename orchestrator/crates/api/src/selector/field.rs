@@ -74,7 +74,9 @@ impl FieldSelector {
 
     /// Whether every term holds.
     pub fn matches(&self, object: &Object) -> bool {
-        self.terms.iter().all(|term| (said(object, &term.pointer) == term.value) == term.equal)
+        self.terms
+            .iter()
+            .all(|term| (field_value(object, &term.pointer) == term.value) == term.equal)
     }
 }
 
@@ -91,11 +93,11 @@ fn selectable(kind: &Kind) -> impl Iterator<Item = (&str, &str)> {
 
 /// An object's value for each selectable field.
 pub(super) fn values(kind: &Kind, object: &Object) -> Box<[Box<str>]> {
-    selectable(kind).map(|(_, pointer)| said(object, pointer).into()).collect()
+    selectable(kind).map(|(_, pointer)| field_value(object, pointer).into()).collect()
 }
 
 /// A field as text, the way selectors compare it.
-fn said(object: &Object, pointer: &str) -> String {
+fn field_value(object: &Object, pointer: &str) -> String {
     match object.get(pointer) {
         Some(Value::String(text)) => text.clone(),
         Some(Value::Null) | None => match pointer {

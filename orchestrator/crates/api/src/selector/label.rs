@@ -59,7 +59,7 @@ fn or_none<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
 
 impl Requirement {
     /// Whether a label with this value, or its absence, meets the requirement.
-    pub fn holds(&self, value: Option<&str>) -> bool {
+    pub fn matches(&self, value: Option<&str>) -> bool {
         let named = |value| self.values.iter().any(|one| one == value);
         match self.operator {
             Operator::Equals | Operator::In => value.is_some_and(named),
@@ -121,24 +121,24 @@ impl LabelSelector {
 
     /// Whether the object's labels fulfil every condition.
     pub fn matches(&self, object: &Object) -> bool {
-        self.requirements.iter().all(|one| one.holds(object.label(&one.key)))
+        self.requirements.iter().all(|one| one.matches(object.label(&one.key)))
     }
 
     /// Whether the labels that a function looks up are selected.
     pub(super) fn matches_by<'a>(&self, label: impl Fn(&str) -> Option<&'a str>) -> bool {
-        self.requirements.iter().all(|one| one.holds(label(&one.key)))
+        self.requirements.iter().all(|one| one.matches(label(&one.key)))
     }
 
     /// Whether some labels fulfil every condition.
     pub fn matches_map(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.requirements.iter().all(|one| one.holds(labels.get(&one.key).map(String::as_str)))
+        self.requirements.iter().all(|one| one.matches(labels.get(&one.key).map(String::as_str)))
     }
 
     /// Whether a JSON map of labels fulfils every condition.
     pub fn matches_labels(&self, labels: Option<&Value>) -> bool {
-        self.requirements
-            .iter()
-            .all(|one| one.holds(labels.and_then(|all| all.get(&one.key)).and_then(Value::as_str)))
+        self.requirements.iter().all(|one| {
+            one.matches(labels.and_then(|all| all.get(&one.key)).and_then(Value::as_str))
+        })
     }
 
     /// Selects by a plain map of labels, as a Service does.
@@ -171,7 +171,7 @@ impl LabelSelector {
                     selector["matchLabels"][&one.key] = value.as_str().into();
                 }
                 (_, values) => {
-                    let mut expression = json!({"key": one.key, "operator": one.operator.word()});
+                    let mut expression = json!({"key": one.key, "operator": one.operator.name()});
                     if !values.is_empty() {
                         expression["values"] = json!(values);
                     }
@@ -222,7 +222,7 @@ impl LabelSelector {
 
 impl Operator {
     /// The operator's name in `matchExpressions`.
-    fn word(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Self::Equals | Self::In => "In",
             Self::NotEquals | Self::NotIn => "NotIn",
@@ -448,7 +448,7 @@ mod tests {
         ] {
             let text = json!({"key": "k", "operator": operator, "values": values});
             let requirement = Requirement::deserialize(&text).expect("a known operator");
-            assert_eq!(requirement.holds(value), expected, "{text} {value:?}");
+            assert_eq!(requirement.matches(value), expected, "{text} {value:?}");
         }
         let near = json!({"key": "k", "operator": "Near"});
         assert!(Requirement::deserialize(near).is_err(), "guessing would select wrongly");

@@ -89,17 +89,17 @@ mod tests {
 
     #[test]
     fn a_condition_says_what_since_when_and_why() {
-        let said = |conditions: Value| {
+        let errors = |conditions: Value| {
             let mut causes = Causes::default();
             check_all(&json!({"conditions": conditions}), &Path::root("s"), &mut causes);
             causes.into_vec().into_iter().map(|cause| cause.field).collect::<Vec<_>>()
         };
         let good = json!({"type": "Ready", "status": "True", "reason": "Up",
             "lastTransitionTime": "2026-01-01T00:00:00Z"});
-        assert!(said(json!([good])).is_empty());
-        assert_eq!(said(json!([good, good])), ["s.conditions[1]"]);
+        assert!(errors(json!([good])).is_empty());
+        assert_eq!(errors(json!([good, good])), ["s.conditions[1]"]);
         let fields = ["type", "status", "lastTransitionTime", "reason"];
-        assert_eq!(said(json!([{}])), fields.map(|field| format!("s.conditions[0].{field}")));
+        assert_eq!(errors(json!([{}])), fields.map(|field| format!("s.conditions[0].{field}")));
         assert!(is_reason("A,b:c_") && !is_reason("1a") && !is_reason("a:") && !is_reason("a b"));
     }
 }

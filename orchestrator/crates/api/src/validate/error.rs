@@ -127,7 +127,7 @@ impl Causes {
     }
 
     /// The value's type or format differs from its schema.
-    pub(crate) fn mistyped(&mut self, field: &Path, value: &str, why: &str) {
+    pub(crate) fn type_invalid(&mut self, field: &Path, value: &str, why: &str) {
         self.push(Cause {
             reason: "FieldValueTypeInvalid",
             ..invalid_value(&field.0, &value.into(), why)
@@ -135,7 +135,7 @@ impl Causes {
     }
 
     /// An `Invalid value` error that does not show the value.
-    pub fn wrong(&mut self, field: &Path, why: &str) {
+    pub fn invalid_without_value(&mut self, field: &Path, why: &str) {
         self.push(cause("FieldValueInvalid", &field.0, format!("Invalid value: {why}")));
     }
 
@@ -307,7 +307,7 @@ pub fn entries<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = (&'a S
 
 /// The errors of a check on a value, each as `field: message`.
 #[cfg(test)]
-pub fn words(check: impl Fn(&Object, &mut Causes), value: Value) -> Vec<String> {
+pub fn messages(check: impl Fn(&Object, &mut Causes), value: Value) -> Vec<String> {
     let mut causes = Causes::default();
     check(&Object::from_value(value).expect("an object"), &mut causes);
     let causes = causes.into_vec().into_iter();
@@ -341,9 +341,9 @@ mod tests {
         causes.not_found(&path, "v");
         causes.too_many(&path, 3, 2);
         assert_eq!(path.0, "spec.ports[0]");
-        let said: Vec<String> = causes.into_vec().into_iter().map(|c| c.message).collect();
+        let errors: Vec<String> = causes.into_vec().into_iter().map(|c| c.message).collect();
         assert_eq!(
-            said,
+            errors,
             [
                 "Required value",
                 "Invalid value: 0: must be between 1 and 65535, inclusive",

@@ -9,14 +9,14 @@ use super::error::{Causes, NameForm, Path, items, list, strings, text};
 
 impl Causes {
     /// Each of the fields is present and not empty.
-    pub fn needs(&mut self, owner: &Value, fields: &[&str], path: &Path) {
+    pub fn require_fields(&mut self, owner: &Value, fields: &[&str], path: &Path) {
         for field in fields.iter().filter(|field| owner[field].is_null() || owner[field] == "") {
             self.required(&path.child(field), "");
         }
     }
 
     /// None of the fields is present.
-    pub fn absent(&mut self, owner: &Value, fields: &[&str], path: &Path, why: &str) {
+    pub fn forbid_fields(&mut self, owner: &Value, fields: &[&str], path: &Path, why: &str) {
         for field in fields.iter().filter(|field| !owner[field].is_null()) {
             self.forbidden(&path.child(field), why);
         }
@@ -50,21 +50,21 @@ impl Causes {
     }
 
     /// The value, if present, is one of `known`.
-    pub fn choice(&mut self, owner: &Value, field: &str, path: &Path, known: &[&str]) {
+    pub fn supported_field(&mut self, owner: &Value, field: &str, path: &Path, known: &[&str]) {
         if let Some(value) = owner.get(field) {
             self.supported(&path.child(field), Some(value), known);
         }
     }
 
     /// The value is invalid.
-    pub fn reject(&mut self, owner: &Value, field: &str, path: &Path, why: &str) {
+    pub fn invalid_field(&mut self, owner: &Value, field: &str, path: &Path, why: &str) {
         self.invalid(&path.child(field), owner[field].clone(), why);
     }
 
     /// The number, if present, is at least `min`.
     pub fn at_least(&mut self, owner: &Value, field: &str, path: &Path, min: i64, why: &str) {
         if owner[field].as_i64().is_some_and(|number| number < min) {
-            self.reject(owner, field, path, why);
+            self.invalid_field(owner, field, path, why);
         }
     }
 
@@ -77,7 +77,7 @@ impl Causes {
     pub fn between(&mut self, owner: &Value, field: &str, path: &Path, range: RangeInclusive<i64>) {
         if owner[field].as_i64().is_some_and(|number| !range.contains(&number)) {
             let why = format!("must be between {} and {}, inclusive", range.start(), range.end());
-            self.reject(owner, field, path, &why);
+            self.invalid_field(owner, field, path, &why);
         }
     }
 

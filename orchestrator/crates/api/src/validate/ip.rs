@@ -24,7 +24,7 @@ fn is_mapped(address: IpAddr) -> bool {
 }
 
 /// Validates a new address strictly, and returns the error message.
-pub(crate) fn complaint(text: &str) -> Option<&'static str> {
+pub(crate) fn address_error(text: &str) -> Option<&'static str> {
     let Some(address) = parse_sloppy(text) else {
         return Some("must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)");
     };
@@ -37,7 +37,7 @@ pub(crate) fn complaint(text: &str) -> Option<&'static str> {
 /// The warning about a valid address in non-canonical form.
 pub fn warning(field: &str, text: &str) -> Option<String> {
     let address = parse_sloppy(text)?;
-    if complaint(text).is_some() {
+    if address_error(text).is_some() {
         let usual = address.to_canonical().to_string();
         return Some(format!(
             "{field}: non-standard IP address {text:?} is invalid: use {usual:?}"
@@ -112,7 +112,7 @@ fn is_plain(range: &str) -> bool {
 }
 
 /// Validates a new CIDR strictly, and returns the error message.
-pub(crate) fn range_complaint(text: &str) -> Option<&'static str> {
+pub(crate) fn cidr_error(text: &str) -> Option<&'static str> {
     let Some(range) = Range::parse_sloppy(text) else {
         return Some("must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)");
     };
@@ -148,14 +148,14 @@ pub(crate) fn range_warnings(field: &str, text: &str) -> Vec<String> {
     warnings
 }
 
-/// [`complaint`] with the signature of a name validator.
+/// [`address_error`] with the signature of a name validator.
 pub fn address(text: &str) -> Vec<String> {
-    complaint(text).map(str::to_owned).into_iter().collect()
+    address_error(text).map(str::to_owned).into_iter().collect()
 }
 
-/// [`range_complaint`] with the signature of a name validator.
+/// [`cidr_error`] with the signature of a name validator.
 pub fn range(text: &str) -> Vec<String> {
-    range_complaint(text).map(str::to_owned).into_iter().collect()
+    cidr_error(text).map(str::to_owned).into_iter().collect()
 }
 
 /// Validates an address that must be in canonical form.
@@ -204,8 +204,8 @@ mod tests {
             ("1.2.3.+4", Some(invalid)),
             ("example.com", Some(invalid)),
         ];
-        for (text, wanted) in cases {
-            assert_eq!(complaint(text), wanted, "{text}");
+        for (text, expected) in cases {
+            assert_eq!(address_error(text), expected, "{text}");
         }
     }
 
@@ -227,8 +227,8 @@ mod tests {
             ("10.0.0.0", Some(invalid)),
             ("", Some(invalid)),
         ];
-        for (text, wanted) in cases {
-            assert_eq!(range_complaint(text), wanted, "{text}");
+        for (text, expected) in cases {
+            assert_eq!(cidr_error(text), expected, "{text}");
         }
     }
 
@@ -252,8 +252,8 @@ mod tests {
                    (\"fd00::/64\")"],
             ),
         ];
-        for (text, wanted) in cases {
-            assert_eq!(range_warnings("f", text), wanted, "{text}");
+        for (text, expected) in cases {
+            assert_eq!(range_warnings("f", text), expected, "{text}");
         }
     }
 

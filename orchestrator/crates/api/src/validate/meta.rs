@@ -86,7 +86,12 @@ fn owners(object: &Object, path: &Path, causes: &mut Causes) {
         }
         let version = text(owner, "apiVersion");
         if version.ends_with('/') || version.matches('/').count() > 1 {
-            causes.reject(owner, "apiVersion", &item, "must be <group>/<version> or <version>");
+            causes.invalid_field(
+                owner,
+                "apiVersion",
+                &item,
+                "must be <group>/<version> or <version>",
+            );
         }
         if version == "v1" && owner["kind"] == "Event" {
             causes.invalid(

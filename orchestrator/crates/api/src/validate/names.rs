@@ -70,7 +70,7 @@ fn is_word(text: &str) -> bool {
 }
 
 /// The errors for a name's length and characters. Allocates nothing for a valid name.
-fn complain(
+fn length_and_format_errors(
     name: &str,
     max: usize,
     long: fn(usize) -> String,
@@ -86,14 +86,20 @@ fn complain(
 
 /// Names of most objects.
 pub fn dns_subdomain(name: &str) -> Vec<String> {
-    complain(name, SUBDOMAIN_MAX, too_long, name.split('.').all(is_label), SUBDOMAIN_TEXT)
+    length_and_format_errors(
+        name,
+        SUBDOMAIN_MAX,
+        too_long,
+        name.split('.').all(is_label),
+        SUBDOMAIN_TEXT,
+    )
 }
 
 /// Hosts of which the first label is `*`.
 pub fn wildcard_subdomain(host: &str) -> Vec<String> {
     let below = host.strip_prefix("*.");
     let fits = below.is_some_and(|below| below.split('.').all(is_label));
-    complain(host, SUBDOMAIN_MAX, too_long, fits, WILDCARD_TEXT)
+    length_and_format_errors(host, SUBDOMAIN_MAX, too_long, fits, WILDCARD_TEXT)
 }
 
 /// Names that fit into a path as one step.
@@ -115,13 +121,13 @@ pub fn http_path(path: &str) -> Vec<String> {
 /// Names of namespaces, services and containers.
 pub fn dns_label(name: &str) -> Vec<String> {
     let why = if name.split('.').all(is_label) { "must not contain dots" } else { LABEL_TEXT };
-    complain(name, LABEL_MAX, too_long, is_label(name), why)
+    length_and_format_errors(name, LABEL_MAX, too_long, is_label(name), why)
 }
 
 /// A domain of a resolver's search list, in which underscores may stand.
 pub fn search_domain(name: &str) -> Vec<String> {
     let fits = |label: &str| is_label(&label.strip_prefix('_').unwrap_or(label).replace('_', "-"));
-    complain(name, SUBDOMAIN_MAX, too_long, name.split('.').all(fits), SEARCH_TEXT)
+    length_and_format_errors(name, SUBDOMAIN_MAX, too_long, name.split('.').all(fits), SEARCH_TEXT)
 }
 
 /// The errors from `check`, joined into one message.
@@ -133,7 +139,13 @@ pub fn joined(name: &str, check: fn(&str) -> Vec<String>, separator: &str) -> Ve
 /// Labels that begin with a letter, such as versions.
 pub fn dns_1035_label(name: &str) -> Vec<String> {
     let is_letter = name.as_bytes().first().is_some_and(u8::is_ascii_lowercase);
-    complain(name, LABEL_MAX, too_long, is_letter && is_label(name), LABEL_1035_TEXT)
+    length_and_format_errors(
+        name,
+        LABEL_MAX,
+        too_long,
+        is_letter && is_label(name),
+        LABEL_1035_TEXT,
+    )
 }
 
 /// Keys of labels and annotations, names of finalizers and resources: `[prefix/]name`.
@@ -151,43 +163,48 @@ pub fn qualified_name(name: &str) -> Vec<String> {
             )];
         }
     };
-    let mut complaints = Vec::new();
+    let mut errors = Vec::new();
     match prefix {
-        Some("") => complaints.push("prefix part must be non-empty".into()),
+        Some("") => errors.push("prefix part must be non-empty".into()),
         Some(prefix) => {
-            complaints
-                .extend(dns_subdomain(prefix).into_iter().map(|c| format!("prefix part {c}")));
+            errors.extend(dns_subdomain(prefix).into_iter().map(|c| format!("prefix part {c}")));
         }
         None => {}
     }
     if word.is_empty() {
-        complaints.push("name part must be non-empty".into());
+        errors.push("name part must be non-empty".into());
     } else if word.len() > LABEL_MAX {
-        complaints.push(format!("name part {}", bytes_too_long(LABEL_MAX)));
+        errors.push(format!("name part {}", bytes_too_long(LABEL_MAX)));
     }
     if !is_word(word) {
-        complaints.push(QUALIFIED_TEXT.into());
+        errors.push(QUALIFIED_TEXT.into());
     }
-    complaints
+    errors
 }
 
 /// Values of labels.
 pub fn label_value(value: &str) -> Vec<String> {
-    complain(value, LABEL_MAX, bytes_too_long, value.is_empty() || is_word(value), VALUE_TEXT)
+    length_and_format_errors(
+        value,
+        LABEL_MAX,
+        bytes_too_long,
+        value.is_empty() || is_word(value),
+        VALUE_TEXT,
+    )
 }
 
 /// Keys in the data of ConfigMaps and Secrets.
 pub fn config_key(key: &str) -> Vec<String> {
     let legal = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
     let fits = !key.is_empty() && key.bytes().all(legal);
-    let mut complaints = complain(key, SUBDOMAIN_MAX, too_long, fits, CONFIG_KEY_TEXT);
+    let mut errors = length_and_format_errors(key, SUBDOMAIN_MAX, too_long, fits, CONFIG_KEY_TEXT);
     match key {
-        "." => complaints.push("must not be '.'".into()),
-        ".." => complaints.push("must not be '..'".into()),
-        _ if key.starts_with("..") => complaints.push("must not start with '..'".into()),
+        "." => errors.push("must not be '.'".into()),
+        ".." => errors.push("must not be '..'".into()),
+        _ if key.starts_with("..") => errors.push("must not start with '..'".into()),
         _ => {}
     }
-    complaints
+    errors
 }
 
 /// Names of ports of containers.
@@ -200,10 +217,10 @@ pub fn port_name(name: &str) -> Vec<String> {
         name.contains("--"),
         name.starts_with('-') || name.ends_with('-'),
     ];
-    let mut complaints = if name.len() > MAX { vec![too_long(MAX)] } else { Vec::new() };
+    let mut errors = if name.len() > MAX { vec![too_long(MAX)] } else { Vec::new() };
     let texts = wrong.into_iter().zip(PORT_NAME_TEXT);
-    complaints.extend(texts.filter(|(wrong, _)| *wrong).map(|(_, text)| text.to_owned()));
-    complaints
+    errors.extend(texts.filter(|(wrong, _)| *wrong).map(|(_, text)| text.to_owned()));
+    errors
 }
 
 /// Names of environment variables: anything printable but `=`.

@@ -6,7 +6,7 @@ use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate, X509Certi
 use x509_parser::public_key::PublicKey;
 
 use super::{GROUP, check_signer, signer};
-use crate::defaults::{fill, made};
+use crate::defaults::{ensure, fill};
 use crate::kinds::Resource;
 use crate::kinds::strategy::{
     KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
@@ -16,6 +16,9 @@ use crate::validate::error::{Causes, Path, entries, text};
 use crate::validate::{condition, names};
 use crate::x509::{self, CERTIFICATE, Request};
 use crate::{Object, bytes, time};
+
+#[expect(deprecated, reason = "old names")]
+pub use crate::deprecated::second;
 
 const HOUR: i64 = 3600;
 /// The least time between the refresh of a certificate and either end of its life.
@@ -37,7 +40,7 @@ impl KindStrategy for PodRequests {
 
 impl Scheme for PodRequests {
     fn set_defaults(&self, request: &mut Object) {
-        fill(made(request.fields_mut(), "spec"), "maxExpirationSeconds", 24 * HOUR);
+        fill(ensure(request.fields_mut(), "spec"), "maxExpirationSeconds", 24 * HOUR);
     }
 
     fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
@@ -126,7 +129,7 @@ impl Validation for PodRequests {
                 r#"status is immutable unless transitioning to "Issued", "Denied", or "Failed""#
             }
         };
-        causes.wrong(&path, why);
+        causes.invalid_without_value(&path, why);
     }
 }
 
@@ -144,7 +147,7 @@ pub fn decision(request: &Object) -> Option<&Value> {
 }
 
 /// A time field of the status, in Unix seconds.
-pub fn second(request: &Object, field: &str) -> Option<i64> {
+pub fn status_time(request: &Object, field: &str) -> Option<i64> {
     time::parse(text(&request.as_value()["status"], field)).map(Timestamp::as_second)
 }
 
@@ -174,7 +177,7 @@ fn check_annotations(spec: &Value, path: &Path, causes: &mut Causes) {
 fn check_stub(der: &[u8], path: &Path, causes: &mut Causes) {
     let field = path.child("stubPKCS10Request");
     if der.is_empty() {
-        return causes.wrong(
+        return causes.invalid_without_value(
             path,
             "exactly one of (stubPKCS10Request) or (pkixPublicKey, proofOfPossession) must be set",
         );
@@ -183,7 +186,7 @@ fn check_stub(der: &[u8], path: &Path, causes: &mut Causes) {
         return causes.too_long(&field, REQUEST_MAX);
     }
     let Ok((_, parsed)) = X509CertificationRequest::from_der(der) else {
-        return causes.wrong(&field, "must be a valid PKCS#10 CSR");
+        return causes.invalid_without_value(&field, "must be a valid PKCS#10 CSR");
     };
     match parsed.certification_request_info.subject_pki.parsed() {
         Ok(PublicKey::RSA(key)) if ![3072, 4096].contains(&key.key_size()) => {
@@ -191,9 +194,11 @@ fn check_stub(der: &[u8], path: &Path, causes: &mut Causes) {
             causes.invalid(&field, format!("{}-bit modulus", key.key_size()), why);
         }
         Ok(PublicKey::EC(point)) if ![256, 384].contains(&point.key_size()) => {
-            causes.wrong(&field, "elliptic public keys must use curve P256 or P384; P521 is not supported by this server");
+            causes.invalid_without_value(&field, "elliptic public keys must use curve P256 or P384; P521 is not supported by this server");
         }
-        _ if Request::from_der(der).is_err() => causes.wrong(&field, "invalid signature"),
+        _ if Request::from_der(der).is_err() => {
+            causes.invalid_without_value(&field, "invalid signature")
+        }
         _ => {}
     }
 }
@@ -208,14 +213,15 @@ fn check_issued(request: &Object, path: &Path, causes: &mut Causes) {
         Ok(validity) => validity,
         Err(why) => return causes.invalid(&field, chain, &why),
     };
-    for (name, wanted, encoded) in [("notBefore", from, "NotBefore"), ("notAfter", to, "NotAfter")]
+    for (name, expected, encoded) in
+        [("notBefore", from, "NotBefore"), ("notAfter", to, "NotAfter")]
     {
-        match second(request, name) {
+        match status_time(request, name) {
             None => causes.required(
                 &path.child(name),
                 "must be present and consistent with the issued certificate",
             ),
-            Some(said) if said == wanted => {}
+            Some(given) if given == expected => {}
             Some(_) => {
                 let why =
                     format!("must be set to the {encoded} time encoded in the leaf certificate");
@@ -224,7 +230,7 @@ fn check_issued(request: &Object, path: &Path, causes: &mut Causes) {
         }
     }
     let field = path.child("beginRefreshAt");
-    let bound = match second(request, "beginRefreshAt") {
+    let bound = match status_time(request, "beginRefreshAt") {
         None => {
             return causes.required(
                 &field,

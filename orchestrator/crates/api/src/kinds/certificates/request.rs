@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{BY_SIGNER, GROUP, check_signer, signer};
-use crate::defaults::{each, fill, made};
+use crate::defaults::{each, ensure, fill};
 use crate::kinds::Resource;
 use crate::kinds::strategy::{
     KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
@@ -69,9 +69,9 @@ impl KindStrategy for SigningRequests {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "CertificateSigningRequest", "certificatesigningrequests")
             .short("csr")
-            .cluster_wide()
+            .cluster_scoped()
             .with_status()
-            .with_part("approval")
+            .with_subresource("approval")
     }
 }
 
@@ -88,7 +88,7 @@ impl UpdateStrategy for SigningRequests {
 
     fn prepare_for_status_update(&self, before: &Object, after: &mut Object, now: Timestamp) {
         let now = Value::from(time::seconds(now));
-        for one in each(made(after.fields_mut(), "status"), "conditions") {
+        for one in each(ensure(after.fields_mut(), "status"), "conditions") {
             let old = one.get("type").and_then(|kind| before.condition(kind.as_str()?));
             let old = old.filter(|old| old.get("status") == one.get("status"));
             for field in ["lastUpdateTime", "lastTransitionTime"] {

@@ -19,7 +19,7 @@ pub(in crate::kinds) struct TrustBundles;
 
 impl KindStrategy for TrustBundles {
     fn resource(&self) -> Resource {
-        Resource::new(GROUP, "ClusterTrustBundle", "clustertrustbundles").cluster_wide()
+        Resource::new(GROUP, "ClusterTrustBundle", "clustertrustbundles").cluster_scoped()
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::defaults::{fill, inner, made};
+use crate::defaults::{ensure, fill, inner};
 use crate::kinds::strategy::{
     CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy,
     Validation, impl_defaults,
@@ -34,7 +34,7 @@ impl KindStrategy for Definitions {
                 .short("crd")
                 .short("crds")
                 .category("api-extensions")
-                .cluster_wide()
+                .cluster_scoped()
                 .stored_at("apiextensions.k8s.io/customresourcedefinitions")
                 .with_generation()
                 .with_status()
@@ -46,12 +46,12 @@ impl Scheme for Definitions {
     fn set_defaults(&self, definition: &mut Object) {
         let Some(spec) = inner(definition.fields_mut(), "spec") else { return };
         let kind = spec.get("names").map_or("", |names| text(names, "kind")).to_owned();
-        let names = made(spec, "names");
+        let names = ensure(spec, "names");
         if !kind.is_empty() {
             fill(names, "singular", kind.to_lowercase());
             fill(names, "listKind", format!("{kind}List"));
         }
-        let conversion = made(spec, "conversion");
+        let conversion = ensure(spec, "conversion");
         fill(conversion, "strategy", "None");
         let client = inner(conversion, "webhook").and_then(|hook| inner(hook, "clientConfig"));
         if let Some(service) = client.and_then(|client| inner(client, "service")) {
@@ -174,7 +174,7 @@ fn versions(spec: &Value, path: &Path, causes: &mut Causes) {
             causes.invalid(&path.child("name"), name, &wrong.join(","));
         }
         if version["deprecated"] != true && version["deprecationWarning"].is_string() {
-            causes.reject(
+            causes.invalid_field(
                 version,
                 "deprecationWarning",
                 &path,
@@ -192,10 +192,10 @@ fn versions(spec: &Value, path: &Path, causes: &mut Causes) {
             }
         }
         for (path, column) in items(version, "additionalPrinterColumns", &path) {
-            printed(column, &path, causes);
+            validate_printer_column(column, &path, causes);
         }
         if let Some(scale) = version.pointer("/subresources/scale") {
-            scaled(scale, &path.child("subresources").child("scale"), causes);
+            validate_scale(scale, &path.child("subresources").child("scale"), causes);
         }
     }
     let all = spec.get("versions").cloned().unwrap_or_default();
@@ -241,11 +241,12 @@ fn approval(definition: &Object, group: &str, causes: &mut Causes) {
     let why = format!("protected groups must have approval annotation {KEY:?}");
     match definition.annotation(KEY).unwrap_or("") {
         "" => causes.required(&field, &format!("{why}, {SEE}")),
-        said if said.starts_with("unapproved")
-            || url::Url::parse(said).is_ok_and(|url| url.has_host()) => {}
-        said => {
+        given
+            if given.starts_with("unapproved")
+                || url::Url::parse(given).is_ok_and(|url| url.has_host()) => {}
+        given => {
             let with = r#"with either a URL or a reason starting with "unapproved""#;
-            causes.invalid(&field, said, &format!("{why} {with}, {SEE}"));
+            causes.invalid(&field, given, &format!("{why} {with}, {SEE}"));
         }
     }
 }
@@ -253,24 +254,24 @@ fn approval(definition: &Object, group: &str, causes: &mut Causes) {
 fn selectable(version: &Value, schema: &Value, path: &Path, causes: &mut Causes) {
     let mut seen = BTreeSet::new();
     for (path, field) in items(version, "selectableFields", path) {
-        let (said, path) = (text(field, "jsonPath"), path.child("jsonPath"));
-        let names = said.strip_prefix('.').filter(|names| !names.contains(['[', '/']));
+        let (given, path) = (text(field, "jsonPath"), path.child("jsonPath"));
+        let names = given.strip_prefix('.').filter(|names| !names.contains(['[', '/']));
         let found =
             names.and_then(|names| names.split('.').try_fold(schema, super::structure::property));
         match found.map(|found| text(found, "type")) {
-            _ if said.is_empty() => causes.required(&path, ""),
+            _ if given.is_empty() => causes.required(&path, ""),
             None => {
-                causes.invalid(&path, said, "is an invalid path: does not refer to a valid field")
+                causes.invalid(&path, given, "is an invalid path: does not refer to a valid field")
             }
-            _ if said.starts_with(".metadata.") => {
-                causes.invalid(&path, said, "must not point to fields in metadata")
+            _ if given.starts_with(".metadata.") => {
+                causes.invalid(&path, given, "must not point to fields in metadata")
             }
-            _ if !seen.insert(said) => causes.duplicate(&path, said),
+            _ if !seen.insert(given) => causes.duplicate(&path, given),
             Some("string" | "boolean" | "integer") => {}
             Some(_) => {
                 let why = "must point to a field of type string, boolean or integer. Enum string \
                            fields and strings with formats are allowed.";
-                causes.invalid(&path, said, why);
+                causes.invalid(&path, given, why);
             }
         }
     }
@@ -279,7 +280,7 @@ fn selectable(version: &Value, schema: &Value, path: &Path, causes: &mut Causes)
     }
 }
 
-fn printed(column: &Value, path: &Path, causes: &mut Causes) {
+fn validate_printer_column(column: &Value, path: &Path, causes: &mut Causes) {
     if text(column, "name").is_empty() {
         causes.required(&path.child("name"), "");
     }
@@ -297,10 +298,10 @@ fn printed(column: &Value, path: &Path, causes: &mut Causes) {
     match text(column, "jsonPath") {
         "" => causes.required(&path.child("jsonPath"), ""),
         // A path that cannot be read leaves its cells empty.
-        said if !said.starts_with('.') => {
+        given if !given.starts_with('.') => {
             causes.invalid(
                 &path.child("jsonPath"),
-                said,
+                given,
                 "must be a simple json path starting with .",
             );
         }
@@ -308,37 +309,38 @@ fn printed(column: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-fn scaled(scale: &Value, path: &Path, causes: &mut Causes) {
+fn validate_scale(scale: &Value, path: &Path, causes: &mut Causes) {
     for (field, below) in [
         ("specReplicasPath", ".spec."),
         ("statusReplicasPath", ".status."),
         ("labelSelectorPath", ".s"),
     ] {
-        let said = text(scale, field);
-        if said.is_empty() && field != "labelSelectorPath" {
+        let given = text(scale, field);
+        if given.is_empty() && field != "labelSelectorPath" {
             causes.required(&path.child(field), "");
-        } else if !said.is_empty() && !said.starts_with(below) {
+        } else if !given.is_empty() && !given.starts_with(below) {
             let below =
                 if below == ".s" { ".spec or .status" } else { below.trim_end_matches('.') };
             let why = format!("should be a json path under {below}");
-            causes.invalid(&path.child(field), said, &why);
+            causes.invalid(&path.child(field), given, &why);
         }
     }
 }
 
 fn check_names(all: &Value, path: &Path, causes: &mut Causes) {
     for field in ["plural", "singular", "kind", "listKind"] {
-        let (said, path) = (text(all, field), path.child(field));
-        if said.is_empty() {
+        let (given, path) = (text(all, field), path.child(field));
+        if given.is_empty() {
             causes.required(&path, "");
             continue;
         }
         let is_kind = matches!(field, "kind" | "listKind");
-        let wrong = names::dns_1035_label(&if is_kind { said.to_lowercase() } else { said.into() });
+        let wrong =
+            names::dns_1035_label(&if is_kind { given.to_lowercase() } else { given.into() });
         if !wrong.is_empty() {
             let why =
                 format!("may have mixed case, but should otherwise match: {}", wrong.join(","));
-            causes.invalid(&path, said, if is_kind { &why } else { &wrong[0] });
+            causes.invalid(&path, given, if is_kind { &why } else { &wrong[0] });
         }
     }
     if text(all, "kind") == text(all, "listKind") && !text(all, "kind").is_empty() {
@@ -347,8 +349,8 @@ fn check_names(all: &Value, path: &Path, causes: &mut Causes) {
     }
     for field in ["shortNames", "categories"] {
         for (path, one) in items(all, field, path) {
-            let said = one.as_str().unwrap_or("");
-            causes.invalid_all(&path, said, names::dns_1035_label(said));
+            let given = one.as_str().unwrap_or("");
+            causes.invalid_all(&path, given, names::dns_1035_label(given));
         }
     }
 }
@@ -383,7 +385,7 @@ fn conversion(spec: &Value, path: &Path, causes: &mut Causes) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     fn definition() -> Value {
         json!({
@@ -399,34 +401,34 @@ mod tests {
         })
     }
 
-    fn said(change: impl Fn(&mut Value)) -> Vec<String> {
+    fn errors(change: impl Fn(&mut Value)) -> Vec<String> {
         let mut value = definition();
         change(&mut value);
         let mut definition = Object::from_value(value).expect("an object");
         Definitions.set_defaults(&mut definition);
-        words(check, definition.into_value())
+        messages(check, definition.into_value())
     }
 
     #[test]
     fn a_definition_names_a_kind_and_a_version_to_store() {
-        assert!(said(|_| {}).is_empty());
-        let other = said(|value| value["metadata"]["name"] = json!("crontabs"));
+        assert!(errors(|_| {}).is_empty());
+        let other = errors(|value| value["metadata"]["name"] = json!("crontabs"));
         assert_eq!(
             other,
             [
                 "metadata.name: Invalid value: \"crontabs\": must be spec.names.plural+\".\"+spec.group"
             ]
         );
-        let unstored = said(|value| value["spec"]["versions"][0]["storage"] = json!(false));
+        let unstored = errors(|value| value["spec"]["versions"][0]["storage"] = json!(false));
         assert!(unstored[0].ends_with("must have exactly one version marked as storage version"));
-        let bare = said(|value| value["spec"] = json!({}));
+        let bare = errors(|value| value["spec"] = json!({}));
         assert!(bare.contains(&"spec.group: Required value".to_owned()), "{bare:?}");
     }
 
     #[test]
     fn columns_are_paths_of_known_types() {
         let column = json!({"name": "A", "type": "text", "jsonPath": "spec"});
-        let wrong = said(|value| {
+        let wrong = errors(|value| {
             value["spec"]["versions"][0]["additionalPrinterColumns"] = json!([column]);
         });
         assert_eq!(wrong.len(), 2, "{wrong:?}");

@@ -26,7 +26,7 @@ use self::structure::Structure;
 use super::strategy::{
     CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
 };
-use super::{Kind, Resource, maturity};
+use super::{Kind, Resource, version_priority};
 use crate::LabelSelector;
 use crate::object::Object;
 use crate::schema::METADATA;
@@ -79,8 +79,8 @@ struct Column {
 /// JSON pointers to the numbers of replicas and to the selector.
 #[derive(Debug)]
 struct Scale {
-    wanted: String,
-    present: String,
+    spec_replicas: String,
+    status_replicas: String,
     selector: Option<String>,
 }
 
@@ -91,8 +91,8 @@ impl Custom {
             let pointer = |field: &str| text(scale, field).replace('.', "/");
             let selector = Some(pointer("labelSelectorPath")).filter(|path| !path.is_empty());
             Scale {
-                wanted: pointer("specReplicasPath"),
-                present: pointer("statusReplicasPath"),
+                spec_replicas: pointer("specReplicasPath"),
+                status_replicas: pointer("statusReplicasPath"),
                 selector,
             }
         });
@@ -142,7 +142,9 @@ impl Custom {
     /// Checks the schema, and that the numbers of replicas fit a Scale.
     fn check(&self, object: &Object, causes: &mut Causes) {
         self.structure.check(object.as_value(), causes);
-        for pointer in self.scale.iter().flat_map(|scale| [&scale.wanted, &scale.present]) {
+        for pointer in
+            self.scale.iter().flat_map(|scale| [&scale.spec_replicas, &scale.status_replicas])
+        {
             let Some(value) = object.get(pointer).filter(|value| !value.is_null()) else {
                 continue;
             };
@@ -212,8 +214,8 @@ fn deprecation(definition: &Object, version: &Value, resource: &Resource) -> Opt
     let Resource { group, version, kind, .. } = resource;
     let all = definition.items("/spec/versions").iter();
     let usable = all.filter(|one| one["served"] == true && one["deprecated"] != true);
-    let best = usable.map(|one| text(one, "name")).max_by_key(|name| maturity(name));
-    let newer = best.filter(|name| maturity(name) > maturity(version));
+    let best = usable.map(|one| text(one, "name")).max_by_key(|name| version_priority(name));
+    let newer = best.filter(|name| version_priority(name) > version_priority(version));
     let advice = newer.map(|name| format!("; use {group}/{name} {kind}")).unwrap_or_default();
     Some(format!("{group}/{version} {kind} is deprecated{advice}"))
 }
@@ -233,11 +235,12 @@ fn finalizer_warnings<'a>(added: impl Iterator<Item = &'a str>) -> Vec<String> {
 fn columns(version: &Value) -> Vec<Column> {
     let column = |one: &Value| {
         let path = text(one, "jsonPath");
-        let told = format!("Custom resource definition column (in JSONPath format): {path}");
+        let default_description =
+            format!("Custom resource definition column (in JSONPath format): {path}");
         let description = Some(text(one, "description")).filter(|text| !text.is_empty());
         let definition = json!({
             "name": text(one, "name"), "type": text(one, "type"), "format": text(one, "format"),
-            "description": description.unwrap_or(&told),
+            "description": description.unwrap_or(&default_description),
             "priority": one.get("priority").and_then(Value::as_i64).unwrap_or(0),
         });
         Column { definition, form: text(one, "type").to_owned(), path: JsonPath::parse(path) }
@@ -355,7 +358,7 @@ impl UpdateStrategy for Custom {
 
     fn replicas_paths(&self) -> (&str, &str) {
         let scale = self.scale.as_ref();
-        scale.map_or(("", ""), |scale| (&scale.wanted, &scale.present))
+        scale.map_or(("", ""), |scale| (&scale.spec_replicas, &scale.status_replicas))
     }
 
     fn scale_selector(&self, object: &Object) -> String {

@@ -179,7 +179,7 @@ mod tests {
                 {"type": "Synced", "status": "False"}, {"type": "Ready", "status": "True", "n": 1},
             ]},
         });
-        for (path, wanted) in [
+        for (path, expected) in [
             (".spec.replicas", Some(json!(3))),
             ("$.spec.hosts[1]", Some(json!("y"))),
             (".spec.hosts[-2]", Some(json!("x"))),
@@ -192,7 +192,7 @@ mod tests {
             (".spec.missing.field", None),
         ] {
             let parsed = JsonPath::parse(path).expect(path);
-            assert_eq!(parsed.first(&object).cloned(), wanted, "{path}");
+            assert_eq!(parsed.first(&object).cloned(), expected, "{path}");
         }
         for bad in ["spec", ".", ".a[", ".a[b]", ".a[?(@.b=1)]", "..a..b"] {
             assert_eq!(JsonPath::parse(bad), None, "{bad}");

@@ -16,7 +16,7 @@ const REASONS: [&str; 4] =
 /// Validates the rules in a definition's schema.
 pub(super) fn validate(schema: &Value, path: &Path, causes: &mut Causes) {
     let mut walk = Walk { causes, costs: Vec::new() };
-    walk.schema(schema, path, Place { is_root: true, count: Some(1), unkeyed: None });
+    walk.schema(schema, path, SchemaContext { is_root: true, count: Some(1), unkeyed: None });
     let Walk { causes, mut costs } = walk;
     let total = costs.iter().map(|(cost, _)| *cost).fold(0, u64::saturating_add);
     if total > SCHEMA_COST_MAX {
@@ -31,7 +31,7 @@ pub(super) fn validate(schema: &Value, path: &Path, causes: &mut Causes) {
 }
 
 #[derive(Clone, Copy)]
-struct Place<'a> {
+struct SchemaContext<'a> {
     is_root: bool,
     /// How often the value can occur in an object, if all enclosing lists and maps are bounded.
     count: Option<u64>,
@@ -45,12 +45,12 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    fn schema(&mut self, schema: &Value, path: &Path, at: Place<'_>) {
+    fn schema(&mut self, schema: &Value, path: &Path, at: SchemaContext<'_>) {
         if schema.get(RULES).is_some() {
             let this = Type::of_schema(schema, at.is_root);
             items(schema, RULES, path).for_each(|(path, rule)| self.rule(rule, &this, &path, at));
         }
-        let at = Place { is_root: false, ..at };
+        let at = SchemaContext { is_root: false, ..at };
         let times = |bound: &str| Some(at.count?.saturating_mul(schema[bound].as_u64()?));
         for (name, schema) in entries(schema, "properties") {
             self.schema(schema, &path.child("properties").key(name), at);
@@ -59,7 +59,7 @@ impl Walk<'_> {
             self.schema(
                 values,
                 &path.child("additionalProperties"),
-                Place { count: times("maxProperties"), ..at },
+                SchemaContext { count: times("maxProperties"), ..at },
             );
         }
         if let Some(items) = schema.get("items") {
@@ -67,14 +67,14 @@ impl Walk<'_> {
             self.schema(
                 items,
                 &path.child("items"),
-                Place { count: times("maxItems"), unkeyed: at.unkeyed.or(this), ..at },
+                SchemaContext { count: times("maxItems"), unkeyed: at.unkeyed.or(this), ..at },
             );
         }
     }
 
-    fn rule(&mut self, rule: &Value, this: &Type, path: &Path, at: Place<'_>) {
-        let (said, message) = (text(rule, "rule"), text(rule, "message"));
-        if said.trim().is_empty() {
+    fn rule(&mut self, rule: &Value, this: &Type, path: &Path, at: SchemaContext<'_>) {
+        let (given, message) = (text(rule, "rule"), text(rule, "message"));
+        if given.trim().is_empty() {
             return self.causes.required(&path.child("rule"), "rule is not specified");
         }
         if message.trim().contains(['\n', '\r']) {
@@ -85,7 +85,7 @@ impl Walk<'_> {
             if rule["optionalOldSelf"] == true { this.clone().optional() } else { this.clone() };
         let variables = [("self", this), ("oldSelf", &old)];
         let (program, count) =
-            (Program::compile(said, &DECLARED), at.count.unwrap_or_else(|| this.count_max()));
+            (Program::compile(given, &DECLARED), at.count.unwrap_or_else(|| this.count_max()));
         let checked = match program.check(&variables) {
             Ok((of, _)) if !of.may_be("bool") => {
                 Err("cel expression must evaluate to a bool".into())
@@ -111,7 +111,11 @@ impl Walk<'_> {
             (true, Some(list), _) => {
                 let why =
                     "oldSelf cannot be used on the uncorrelatable portion of the schema within";
-                self.causes.invalid(&path.child("rule"), said, &format!("{why} {}", list.as_str()));
+                self.causes.invalid(
+                    &path.child("rule"),
+                    given,
+                    &format!("{why} {}", list.as_str()),
+                );
             }
             (false, _, Some(optional)) => {
                 let why = "may not be set if oldSelf is not used in rule";

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::structure::{below, place, property};
+use super::structure::{below, error_path, property};
 use crate::cel::{self, Error, Evaluator, Program};
 use crate::validate::error::{Causes, text};
 
@@ -32,7 +32,7 @@ struct Rule {
 }
 
 /// A value as JSON and as CEL.
-type Seen<'v> = (&'v Value, &'v cel::Value);
+type JsonAndCel<'v> = (&'v Value, &'v cel::Value);
 
 impl Rules {
     /// Compiles a schema's rules; `None` if it has none.
@@ -62,13 +62,13 @@ impl Rules {
     ) {
         let mut evaluator = Evaluator::new(cel::BUDGET, &[]);
         let (new, old) = (visible(new), old.map(visible));
-        let seen = evaluator.import(&new, schema);
-        let seen_old = old.as_ref().map(|old| evaluator.import(old, schema));
-        let at = Place {
+        let imported = evaluator.import(&new, schema);
+        let imported_old = old.as_ref().map(|old| evaluator.import(old, schema));
+        let at = Cursor {
             schema,
             path: String::new(),
-            new: (&new, &seen),
-            old: old.as_ref().zip(seen_old.as_ref()),
+            new: (&new, &imported),
+            old: old.as_ref().zip(imported_old.as_ref()),
             unchanged: false,
         };
         self.walk(at, &mut evaluator, causes);
@@ -77,7 +77,7 @@ impl Rules {
     /// `None` when a cost limit ends all validation.
     fn walk<'a>(
         &'a self,
-        mut at: Place<'_>,
+        mut at: Cursor<'_>,
         evaluator: &mut Evaluator<'a>,
         causes: &mut Causes,
     ) -> Option<()> {
@@ -105,18 +105,19 @@ fn visible(object: &Value) -> Value {
     object
 }
 
-struct Place<'v> {
+struct Cursor<'v> {
     schema: &'v Value,
     path: String,
-    new: Seen<'v>,
-    old: Option<Seen<'v>>,
+    new: JsonAndCel<'v>,
+    old: Option<JsonAndCel<'v>>,
     /// The value, or one that encloses it, is unchanged.
     unchanged: bool,
 }
 
-impl<'v> Place<'v> {
+impl<'v> Cursor<'v> {
     fn field(&self, name: &str, path: String) -> Option<Self> {
-        let field = |(json, seen): Seen<'v>| json.get(name).zip(cel::field(seen, name));
+        let field =
+            |(json, imported): JsonAndCel<'v>| json.get(name).zip(cel::field(imported, name));
         let (new, old) = (field(self.new)?, self.old.and_then(field));
         Some(Self {
             schema: property(self.schema, name)?,
@@ -135,8 +136,10 @@ impl<'v> Place<'v> {
                 .filter_map(|key| self.field(key, format!("{}[{key}]", self.path)))
                 .collect();
         }
-        let items = |list: Seen<'v>| match list {
-            (Value::Array(json), cel::Value::List(seen)) => json.iter().zip(seen.iter()).collect(),
+        let items = |list: JsonAndCel<'v>| match list {
+            (Value::Array(json), cel::Value::List(imported)) => {
+                json.iter().zip(imported.iter()).collect()
+            }
             _ => Vec::new(),
         };
         let key = |item: &Value| {
@@ -145,7 +148,7 @@ impl<'v> Place<'v> {
         };
         let old = self.old.into_iter().flat_map(items);
         let old: BTreeMap<_, _> = old.filter_map(|item| Some((key(item.0)?, item))).collect();
-        let part = |(nth, new): (usize, Seen<'v>)| Self {
+        let part = |(nth, new): (usize, JsonAndCel<'v>)| Self {
             schema: &self.schema["items"],
             path: format!("{}[{nth}]", self.path),
             new,
@@ -169,7 +172,7 @@ impl Rule {
 
     fn check<'a>(
         &'a self,
-        at: &Place<'_>,
+        at: &Cursor<'_>,
         evaluator: &mut Evaluator<'a>,
         causes: &mut Causes,
     ) -> Option<()> {
@@ -184,12 +187,12 @@ impl Rule {
         evaluator.bind("oldSelf", old.into());
         let message = Some(text(&self.spec, "message").trim()).filter(|text| !text.is_empty());
         let rule = message.unwrap_or(&self.program.text);
-        let error = match evaluator.holds(&self.program) {
+        let error = match evaluator.eval_bool(&self.program) {
             Ok(true) => return Some(()),
             Ok(false) => {
                 let why =
                     evaluator.message(self.message.as_ref()).or_else(|| message.map(str::to_owned));
-                self.complain(at, &why.unwrap_or_else(|| format!("failed rule: {rule}")), causes);
+                self.report(at, &why.unwrap_or_else(|| format!("failed rule: {rule}")), causes);
                 return Some(());
             }
             Err(error) => error,
@@ -206,18 +209,19 @@ impl Rule {
             ),
             Error::Budget => error.to_string(),
         };
-        causes.invalid(&place(&at.path), text(at.schema, "type"), &why);
+        causes.invalid(&error_path(&at.path), text(at.schema, "type"), &why);
         matches!(error, Error::Failed(_) | Error::Overload).then_some(())
     }
 
-    fn complain(&self, at: &Place<'_>, why: &str, causes: &mut Causes) {
+    fn report(&self, at: &Cursor<'_>, why: &str, causes: &mut Causes) {
         let further = text(&self.spec, "fieldPath").replace("['", "[").replace("']", "]");
-        let (path, value) = (place((at.path.clone() + &further).trim_start_matches('.')), at.new.0);
+        let (path, value) =
+            (error_path((at.path.clone() + &further).trim_start_matches('.')), at.new.0);
         match text(&self.spec, "reason") {
             "FieldValueForbidden" => causes.forbidden(&path, why),
             "FieldValueRequired" => causes.required(&path, why),
             "FieldValueDuplicate" => causes.duplicate(&path, value.clone()),
-            _ if value.is_object() || value.is_array() => causes.wrong(&path, why),
+            _ if value.is_object() || value.is_array() => causes.invalid_without_value(&path, why),
             _ => causes.invalid(&path, value.clone(), why),
         }
     }

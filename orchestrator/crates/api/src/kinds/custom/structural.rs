@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 
-use super::structure::{EMBEDDED, INT_OR_STRING, OF_ALL, PRESERVE, Structure};
+use super::structure::{EMBEDDED, INT_OR_STRING, PRESERVE, RESOURCE_FIELDS, Structure};
 use crate::pattern;
 use crate::validate::error::{Causes, Path, entries, items, list, text};
 
@@ -49,7 +49,7 @@ pub(super) fn validate(schema: &Value, path: &Path, causes: &mut Causes) {
         let why = "must not specify anything other than name and generateName, but metadata is implicitly specified";
         causes.forbidden(&field.key("metadata"), why);
     }
-    for name in OF_ALL.into_iter().filter(|name| !properties[name]["default"].is_null()) {
+    for name in RESOURCE_FIELDS.into_iter().filter(|name| !properties[name]["default"].is_null()) {
         causes.forbidden(
             &field.key(name).child("default"),
             &format!("must not be set in top-level {name}"),
@@ -76,27 +76,27 @@ fn is_set(value: &Value) -> bool {
 /// Requires a keyword to have a value; `when` completes the error message.
 fn require(
     schema: &Value,
-    (word, wanted): (&str, &str),
+    (word, expected): (&str, &str),
     when: &str,
     path: &Path,
     causes: &mut Causes,
 ) {
-    let why = format!("must be {wanted} {when}");
+    let why = format!("must be {expected} {when}");
     match text(schema, word) {
         "" => causes.required(&path.child(word), &why),
-        said if said != wanted => causes.invalid(&path.child(word), said, &why),
+        given if given != expected => causes.invalid(&path.child(word), given, &why),
         _ => {}
     }
 }
 
-fn node(schema: &Value, place: &str, path: &Path, causes: &mut Causes) {
+fn node(schema: &Value, position: &str, path: &Path, causes: &mut Causes) {
     let has = |word: &str| is_set(&schema[word]);
     keywords(schema, path, causes);
     topology(schema, path, causes);
     if has(EMBEDDED) {
         embedded(schema, path, causes);
     } else if !has("type") && !has(INT_OR_STRING) && !has(PRESERVE) {
-        causes.required(&path.child("type"), &format!("must not be empty {place}"));
+        causes.required(&path.child("type"), &format!("must not be empty {position}"));
     }
     for word in [PRESERVE, EMBEDDED].into_iter().filter(|word| has(word) && has(INT_OR_STRING)) {
         causes.invalid(
@@ -154,11 +154,12 @@ fn keywords(schema: &Value, path: &Path, causes: &mut Causes) {
 }
 
 fn resource(schema: &Value, path: &Path, causes: &mut Causes) {
-    for (name, wanted) in OF_ALL.into_iter().zip(["string", "string", "object"]) {
-        if let Some(field) = schema["properties"].get(name).filter(|field| field["type"] != wanted)
+    for (name, expected) in RESOURCE_FIELDS.into_iter().zip(["string", "string", "object"]) {
+        if let Some(field) =
+            schema["properties"].get(name).filter(|field| field["type"] != expected)
         {
             let path = path.child("properties").key(name).child("type");
-            causes.invalid(&path, text(field, "type"), &format!("must be {wanted}"));
+            causes.invalid(&path, text(field, "type"), &format!("must be {expected}"));
         }
     }
 }
@@ -264,9 +265,9 @@ fn branches<'a>(schema: &'a Value, path: &Path) -> Vec<(Path, &'a Value)> {
 /// A branch validates values and says nothing of their structure.
 fn branch(schema: &Value, path: &Path, causes: &mut Causes) {
     keywords(schema, path, causes);
-    for (wanted, words) in NOT_IN_BRANCHES {
+    for (expected, words) in NOT_IN_BRANCHES {
         for word in words.iter().filter(|word| is_set(&schema[**word])) {
-            causes.forbidden(&path.child(word), &format!("must be {wanted} to be structural"));
+            causes.forbidden(&path.child(word), &format!("must be {expected} to be structural"));
         }
     }
     if schema["properties"].get("metadata").is_some() {

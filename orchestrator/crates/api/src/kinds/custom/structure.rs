@@ -14,12 +14,12 @@ use crate::validate::error::{Causes, Path};
 use crate::validate::meta;
 
 /// Fields that every object and every embedded object has.
-pub(super) const OF_ALL: [&str; 3] = ["apiVersion", "kind", "metadata"];
+pub(super) const RESOURCE_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 pub(super) const EMBEDDED: &str = "x-kubernetes-embedded-resource";
 pub(super) const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 pub(super) const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 /// How many unknown fields are reported for one object.
-const COMPLAINTS_MAX: usize = 100;
+const UNKNOWN_FIELDS_MAX: usize = 100;
 
 /// The OpenAPI schema of one version, with a cache of its compiled patterns.
 #[derive(Debug)]
@@ -80,10 +80,10 @@ impl Structure {
         if value.is_null() && flag(schema, "nullable") {
             return;
         }
-        if let Some(wanted) = wrong_type(schema, value) {
-            let said = type_of(value);
-            let why = format!("{path} in body must be of type {wanted}: {said:?}");
-            causes.mistyped(&place(path), said, &why);
+        if let Some(expected) = wrong_type(schema, value) {
+            let actual = type_of(value);
+            let why = format!("{path} in body must be of type {expected}: {actual:?}");
+            causes.type_invalid(&error_path(path), actual, &why);
             return;
         }
         self.of_any_type(schema, value, path, causes);
@@ -110,14 +110,14 @@ impl Structure {
             let word = |one: &Value| one.as_str().map_or_else(|| one.to_string(), str::to_owned);
             let words: Vec<String> = known.iter().map(word).collect();
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
-            causes.unsupported(&place(path), value, &words);
+            causes.unsupported(&error_path(path), value, &words);
         }
         several("allOf").into_iter().flatten().for_each(|one| self.value(one, value, path, causes));
         let passing =
             |all: &Vec<Value>| all.iter().filter(|one| self.passes(one, value, path)).count();
         if several("anyOf").is_some_and(|all| passing(all) == 0) {
             let why = format!("{path:?} must validate at least one schema (anyOf)");
-            causes.invalid(&place(path), "", &why);
+            causes.invalid(&error_path(path), "", &why);
         }
         if let Some(valid) = several("oneOf").map(passing).filter(|valid| *valid != 1) {
             let found = if valid == 0 {
@@ -126,11 +126,11 @@ impl Structure {
                 format!("Found {valid} valid alternatives")
             };
             let why = format!("{path:?} must validate one and only one schema (oneOf). {found}");
-            causes.invalid(&place(path), "", &why);
+            causes.invalid(&error_path(path), "", &why);
         }
         if schema.get("not").is_some_and(|not| self.passes(not, value, path)) {
             let why = format!("{path:?} must not validate the schema (not)");
-            causes.invalid(&place(path), "", &why);
+            causes.invalid(&error_path(path), "", &why);
         }
     }
 
@@ -138,34 +138,34 @@ impl Structure {
         for name in schema.get("required").and_then(Value::as_array).into_iter().flatten() {
             let name = name.as_str().unwrap_or("");
             if !fields.contains_key(name) {
-                causes.required(&place(&below(path, name)), "");
+                causes.required(&error_path(&below(path, name)), "");
             }
         }
         for name in ["apiVersion", "kind"].into_iter().filter(|_| flag(schema, EMBEDDED)) {
-            let field = place(&below(path, name));
+            let field = error_path(&below(path, name));
             match fields.get(name) {
                 None => causes.required(&field, ""),
-                Some(said) if said == "" => causes.invalid(&field, "", "must not be empty"),
+                Some(actual) if actual == "" => causes.invalid(&field, "", "must not be empty"),
                 Some(Value::String(_)) => {}
                 Some(other) => causes.invalid(&field, other.clone(), "must be a string"),
             }
         }
         if let Some(metadata) = fields.get("metadata").filter(|_| flag(schema, EMBEDDED)) {
-            let field = place(&below(path, "metadata"));
+            let field = error_path(&below(path, "metadata"));
             meta::labels(metadata, "labels", &field, causes);
             meta::annotations(metadata, &field, causes);
         }
         let count = fields.len();
         if let Some(max) = bound(schema, "maxProperties").filter(|max| count > *max) {
-            causes.too_many(&place(path), count, max);
+            causes.too_many(&error_path(path), count, max);
         }
         if let Some(min) = bound(schema, "minProperties").filter(|min| count < *min) {
             let why = format!("{path} in body should have at least {min} properties");
-            causes.invalid(&place(path), count, &why);
+            causes.invalid(&error_path(path), count, &why);
         }
         for (name, value) in fields {
             let is_implicit = path.is_empty()
-                && OF_ALL.contains(&name.as_str())
+                && RESOURCE_FIELDS.contains(&name.as_str())
                 && schema["properties"].get(name).is_none();
             if let Some(schema) = property(schema, name).filter(|_| !is_implicit) {
                 self.value(schema, value, &below(path, name), causes);
@@ -176,11 +176,11 @@ impl Structure {
     fn items(&self, schema: &Value, items: &[Value], path: &str, causes: &mut Causes) {
         let count = items.len();
         if let Some(max) = bound(schema, "maxItems").filter(|max| count > *max) {
-            causes.too_many(&place(path), count, max);
+            causes.too_many(&error_path(path), count, max);
         }
         if let Some(min) = bound(schema, "minItems").filter(|min| count < *min) {
             let why = format!("{path} in body should have at least {min} items");
-            causes.invalid(&place(path), count, &why);
+            causes.invalid(&error_path(path), count, &why);
         }
         let keys = schema.get("x-kubernetes-list-map-keys").and_then(Value::as_array);
         let identity = |item: &Value| match (text(schema, "x-kubernetes-list-type"), keys) {
@@ -195,7 +195,7 @@ impl Structure {
         for (nth, item) in items.iter().enumerate() {
             let path = format!("{path}[{nth}]");
             if let Some(identity) = identity(item).filter(|one| !seen.insert(one.to_string())) {
-                causes.duplicate(&place(&path), identity);
+                causes.duplicate(&error_path(&path), identity);
             }
             if let Some(schema) = schema.get("items") {
                 self.value(schema, item, &path, causes);
@@ -203,36 +203,36 @@ impl Structure {
         }
     }
 
-    fn text(&self, schema: &Value, said: &str, path: &str, causes: &mut Causes) {
-        let length = said.chars().count();
+    fn text(&self, schema: &Value, actual: &str, path: &str, causes: &mut Causes) {
+        let length = actual.chars().count();
         if let Some(max) = bound(schema, "maxLength").filter(|max| length > *max) {
-            causes.too_long(&place(path), max);
+            causes.too_long(&error_path(path), max);
         }
         if let Some(min) = bound(schema, "minLength").filter(|min| length < *min) {
             let why = format!("{path} in body should be at least {min} chars long");
-            causes.invalid(&place(path), said, &why);
+            causes.invalid(&error_path(path), actual, &why);
         }
         let format = text(schema, "format");
-        if !super::formats::allows(format, said) {
-            causes.mistyped(
-                &place(path),
-                said,
-                &format!("{path} in body must be of type {format}: {said:?}"),
+        if !super::formats::allows(format, actual) {
+            causes.type_invalid(
+                &error_path(path),
+                actual,
+                &format!("{path} in body must be of type {format}: {actual:?}"),
             );
         }
         let pattern = text(schema, "pattern");
-        if !pattern.is_empty() && !self.matches(pattern, said) {
+        if !pattern.is_empty() && !self.matches(pattern, actual) {
             let why = format!("{path} in body should match '{pattern}'");
-            causes.invalid(&place(path), said, &why);
+            causes.invalid(&error_path(path), actual, &why);
         }
     }
 
-    fn matches(&self, pattern: &str, said: &str) -> bool {
+    fn matches(&self, pattern: &str, actual: &str) -> bool {
         let mut patterns = self.patterns.lock().unwrap_or_else(PoisonError::into_inner);
         let known = patterns
             .entry(pattern.to_owned())
             .or_insert_with(|| crate::pattern::compile(pattern).ok());
-        known.as_ref().is_none_or(|pattern| pattern.is_match(said))
+        known.as_ref().is_none_or(|pattern| pattern.is_match(actual))
     }
 }
 
@@ -260,7 +260,7 @@ pub(super) fn below(path: &str, name: &str) -> String {
     if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
 }
 
-pub(super) fn place(path: &str) -> Path {
+pub(super) fn error_path(path: &str) -> Path {
     Path::root(if path.is_empty() { "<nil>" } else { path })
 }
 
@@ -278,32 +278,32 @@ fn type_of(value: &Value) -> &'static str {
 
 /// The expected type, if the value does not have it.
 fn wrong_type<'a>(schema: &'a Value, value: &Value) -> Option<&'a str> {
-    let said = type_of(value);
+    let actual = type_of(value);
     if flag(schema, INT_OR_STRING) {
-        return (!matches!(said, "integer" | "string")).then_some("integer,string");
+        return (!matches!(actual, "integer" | "string")).then_some("integer,string");
     }
-    let wanted = text(schema, "type");
+    let expected = text(schema, "type");
     let whole = value.as_f64().is_some_and(|number| number.fract() == 0.0);
-    let fits = match wanted {
+    let fits = match expected {
         "" => true,
-        "number" => matches!(said, "number" | "integer"),
-        "integer" => said == "integer" || whole,
-        _ => said == wanted,
+        "number" => matches!(actual, "number" | "integer"),
+        "integer" => actual == "integer" || whole,
+        _ => actual == expected,
     };
-    (!fits).then_some(wanted)
+    (!fits).then_some(expected)
 }
 
 fn number(schema: &Value, value: &Value, path: &str, causes: &mut Causes) {
-    let Some(said) = value.as_f64() else { return };
+    let Some(actual) = value.as_f64() else { return };
     let (kind, format) = (text(schema, "type"), text(schema, "format"));
     let fits = match (kind, format) {
-        ("integer", "int32") => (f64::from(i32::MIN)..=f64::from(i32::MAX)).contains(&said),
-        ("number", "float") => said.abs() <= f64::from(f32::MAX),
+        ("integer", "int32") => (f64::from(i32::MIN)..=f64::from(i32::MAX)).contains(&actual),
+        ("number", "float") => actual.abs() <= f64::from(f32::MAX),
         _ => true,
     };
     if !fits {
         causes.invalid(
-            &place(""),
+            &error_path(""),
             "",
             &format!("Checked value must be of type {kind} with format {format} in {path}"),
         );
@@ -315,18 +315,18 @@ fn number(schema: &Value, value: &Value, path: &str, causes: &mut Causes) {
     for (name, exclusive, beyond, words) in limits {
         let Some(limit) = schema.get(name) else { continue };
         let (Some(bound), exclusive) = (limit.as_f64(), flag(schema, exclusive)) else { continue };
-        let order = said.partial_cmp(&bound);
+        let order = actual.partial_cmp(&bound);
         if order == Some(beyond) || (exclusive && order == Some(Ordering::Equal)) {
             let or_equal = if exclusive { "" } else { " or equal to" };
             let why = format!("{path} in body should be {words}{or_equal} {limit}");
-            causes.invalid(&place(path), value.clone(), &why);
+            causes.invalid(&error_path(path), value.clone(), &why);
         }
     }
     if let Some(factor) = schema.get("multipleOf").and_then(Value::as_f64)
-        && !is_multiple(said, factor)
+        && !is_multiple(actual, factor)
     {
         let why = format!("{path} in body should be a multiple of {factor}");
-        causes.invalid(&place(path), value.clone(), &why);
+        causes.invalid(&error_path(path), value.clone(), &why);
     }
 }
 
@@ -370,7 +370,7 @@ fn prune(
             prune_fields(schema, fields, path, embedded, preserve, unknown);
             if let Some(metadata) = fields.get_mut("metadata").filter(|_| embedded) {
                 let more = unknown_fields(METADATA, metadata).unwrap_or_default();
-                let more = more.iter().take(COMPLAINTS_MAX.saturating_sub(unknown.len()));
+                let more = more.iter().take(UNKNOWN_FIELDS_MAX.saturating_sub(unknown.len()));
                 unknown.extend(more.map(|field| format!("{path}.metadata.{field}")));
             }
         }
@@ -393,7 +393,7 @@ fn prune_fields(
     unknown: &mut Vec<String>,
 ) {
     fields.retain(|name, value| {
-        if is_object && OF_ALL.contains(&name.as_str()) {
+        if is_object && RESOURCE_FIELDS.contains(&name.as_str()) {
             return true;
         }
         let path = below(path, name);
@@ -411,7 +411,7 @@ fn prune_fields(
                 true
             }
             None => {
-                if unknown.len() < COMPLAINTS_MAX {
+                if unknown.len() < UNKNOWN_FIELDS_MAX {
                     unknown.push(path);
                 }
                 false
@@ -441,8 +441,8 @@ fn default(schema: &Value, value: &mut Value) {
 fn default_fields(schema: &Value, fields: &mut Map<String, Value>) {
     let known = schema.get("properties").and_then(Value::as_object);
     for (name, schema) in known.into_iter().flatten() {
-        if let Some(wanted) = schema.get("default") {
-            fields.entry(name).or_insert_with(|| wanted.clone());
+        if let Some(expected) = schema.get("default") {
+            fields.entry(name).or_insert_with(|| expected.clone());
         }
     }
     for (name, value) in fields.iter_mut() {
@@ -474,7 +474,7 @@ mod tests {
         }}}))
     }
 
-    fn said(spec: Value) -> Vec<String> {
+    fn errors(spec: Value) -> Vec<String> {
         let mut causes = Causes::default();
         structure().check(&json!({"spec": spec}), &mut causes);
         let causes = causes.into_vec().into_iter();
@@ -484,7 +484,8 @@ mod tests {
     #[test]
     fn values_are_what_the_schema_allows() {
         assert!(
-            said(json!({"schedule": "a", "port": "http", "policy": "A", "tags": ["a"]})).is_empty()
+            errors(json!({"schedule": "a", "port": "http", "policy": "A", "tags": ["a"]}))
+                .is_empty()
         );
         let cases = [
             (json!({}), "spec.schedule: Required value"),
@@ -512,8 +513,8 @@ mod tests {
             ),
             (json!({"schedule": "a", "tags": ["a", "a"]}), "spec.tags[1]: Duplicate value: \"a\""),
         ];
-        for (spec, wanted) in cases {
-            assert_eq!(said(spec), [wanted]);
+        for (spec, expected) in cases {
+            assert_eq!(errors(spec), [expected]);
         }
     }
 
@@ -545,13 +546,13 @@ mod tests {
         let schema = json!({"type": "object", "properties": {"a": {
             "oneOf": [{"required": ["b"]}, {"required": ["c"]}],
         }}});
-        let said = |a: Value| {
+        let errors = |a: Value| {
             let mut causes = Causes::default();
             Structure::new(schema.clone()).check(&json!({"a": a}), &mut causes);
             causes.into_vec().len()
         };
         assert_eq!(
-            (said(json!({"b": 1})), said(json!({})), said(json!({"b": 1, "c": 1}))),
+            (errors(json!({"b": 1})), errors(json!({})), errors(json!({"b": 1, "c": 1}))),
             (0, 1, 1)
         );
     }

@@ -44,10 +44,10 @@ fn exact_request(request: &Value, path: &Path, causes: &mut Causes) {
     match text(request, "allocationMode") {
         "All" if request.get("count").is_some() => {
             let why = "must not be specified when allocationMode is 'All'";
-            causes.reject(request, "count", path, why);
+            causes.invalid_field(request, "count", path, why);
         }
         "ExactCount" => causes.positive(request, "count", path),
-        _ => causes.choice(request, "allocationMode", path, &["All", "ExactCount"]),
+        _ => causes.supported_field(request, "allocationMode", path, &["All", "ExactCount"]),
     }
     tolerations(request, path, causes);
 }
@@ -57,12 +57,12 @@ fn tolerations(owner: &Value, path: &Path, causes: &mut Causes) {
         causes.optional_name(one, "key", &path, names::qualified_name);
         match text(one, "operator") {
             "Exists" if one.get("value").is_some() => {
-                causes.reject(one, "value", &path, "must be empty for operator `Exists`")
+                causes.invalid_field(one, "value", &path, "must be empty for operator `Exists`")
             }
             "Equal" => causes.format(one, "value", &path, names::label_value),
-            _ => causes.choice(one, "operator", &path, &["Equal", "Exists"]),
+            _ => causes.supported_field(one, "operator", &path, &["Equal", "Exists"]),
         }
-        causes.choice(one, "effect", &path, &EFFECTS);
+        causes.supported_field(one, "effect", &path, &EFFECTS);
     }
 }
 
@@ -78,7 +78,7 @@ fn constraint(constraint: &Value, path: &Path, causes: &mut Causes) {
     common::attribute_name(text(constraint, field), field, path, causes);
     if !text(constraint, field).contains('/') {
         let why = "a fully qualified name must be a domain and a name separated by a slash";
-        causes.reject(constraint, field, path, why);
+        causes.invalid_field(constraint, field, path, why);
     }
 }
 
@@ -122,7 +122,7 @@ pub(super) fn check_status(before: &Object, after: &Object, causes: &mut Causes)
     let (old, status, path) =
         (&before.as_value()["status"], &after.as_value()["status"], &Path::root("status"));
     for (item, user) in set(status, "reservedFor", 256, &["uid"], path, causes) {
-        causes.needs(user, &["resource", "name", "uid"], &item);
+        causes.require_fields(user, &["resource", "name", "uid"], &item);
         if after.is_deleting() && !list(&old["reservedFor"]).contains(user) {
             let why = "new entries may not be added while `deallocationRequested` or \
                        `deletionTimestamp` are set";
@@ -146,7 +146,7 @@ pub(super) fn check_status(before: &Object, after: &Object, causes: &mut Causes)
         network(&device["networkData"], &path.child("networkData"), causes);
     }
     match (old.get("allocation"), status.get("allocation")) {
-        (_, None) => causes.absent(
+        (_, None) => causes.forbid_fields(
             status,
             &["reservedFor"],
             path,

@@ -31,7 +31,7 @@ pub(super) fn set<'a>(
 pub(super) fn selectors(owner: &Value, path: &Path, causes: &mut Causes) {
     causes.max_items(owner, "selectors", path, LIST_MAX);
     for (path, selector) in items(owner, "selectors", path) {
-        causes.needs(selector, &["cel"], &path);
+        causes.require_fields(selector, &["cel"], &path);
         causes.max_bytes(&selector["cel"], "expression", &path.child("cel"), BYTES_MAX);
     }
 }
@@ -39,11 +39,11 @@ pub(super) fn selectors(owner: &Value, path: &Path, causes: &mut Causes) {
 pub(super) fn configuration(owner: &Value, max: usize, path: &Path, causes: &mut Causes) {
     causes.max_items(owner, "config", path, max);
     for (path, config) in items(owner, "config", path) {
-        causes.needs(config, &["opaque"], &path);
+        causes.require_fields(config, &["opaque"], &path);
         if let Some(opaque) = config.get("opaque") {
             let path = path.child("opaque");
             driver_name(opaque, "driver", &path, causes);
-            causes.needs(opaque, &["parameters"], &path);
+            causes.require_fields(opaque, &["parameters"], &path);
             driver_data(opaque, "parameters", &path, causes);
         }
     }
@@ -130,7 +130,12 @@ pub(super) fn binding_conditions(owner: &Value, path: &Path, causes: &mut Causes
             }
         }
         if owner[field].is_null() && !owner[other].is_null() {
-            causes.reject(owner, field, path, &format!("{field} are required to use {other}"));
+            causes.invalid_field(
+                owner,
+                field,
+                path,
+                &format!("{field} are required to use {other}"),
+            );
         }
     }
 }

@@ -15,7 +15,7 @@ use super::strategy::{
     impl_defaults,
 };
 use super::{Resource, pod};
-use crate::defaults::{Fields, each, fill, fill_zero, inner, made};
+use crate::defaults::{Fields, each, ensure, fill, fill_zero, inner};
 use crate::object::Object;
 use crate::table::{Layout, PLAIN, age, column, name};
 use crate::time;
@@ -35,7 +35,7 @@ impl KindStrategy for Devices {
     fn resource(&self) -> Resource {
         let within =
             |kind, plural| Resource::new("resource.k8s.io", kind, plural).returned_when_deleted();
-        let wide = |kind, plural| within(kind, plural).cluster_wide().with_generation();
+        let wide = |kind, plural| within(kind, plural).cluster_scoped().with_generation();
         match self {
             Self::Classes => wide("DeviceClass", "deviceclasses"),
             Self::TaintRules => Resource {
@@ -51,17 +51,17 @@ impl KindStrategy for Devices {
 
 impl Scheme for Devices {
     fn set_defaults(&self, object: &mut Object) {
-        let spec = made(object.fields_mut(), "spec");
+        let spec = ensure(object.fields_mut(), "spec");
         match self {
             Self::Claims => default_claim(spec),
-            Self::ClaimTemplates => default_claim(made(spec, "spec")),
+            Self::ClaimTemplates => default_claim(ensure(spec, "spec")),
             Self::Classes | Self::TaintRules | Self::Slices => {}
         }
     }
 
     fn set_time_defaults(&self, object: &mut Object, now: Timestamp) {
         let added = |taint: &mut Fields| fill(taint, "timeAdded", time::seconds(now));
-        let spec = made(object.fields_mut(), "spec");
+        let spec = ensure(object.fields_mut(), "spec");
         inner(spec, "taint").into_iter().for_each(added);
         each(spec, "devices").flat_map(|device| each(device, "taints")).for_each(added);
     }
@@ -117,7 +117,7 @@ impl Validation for Devices {
                 if spec["extendedResourceName"].as_str().is_some_and(|name| !pod::is_extended(name))
                 {
                     let why = "must be a valid extended resource name";
-                    causes.reject(spec, "extendedResourceName", path, why);
+                    causes.invalid_field(spec, "extendedResourceName", path, why);
                 }
             }
             Self::TaintRules => {
@@ -183,7 +183,7 @@ fn default_claim(spec: &mut Fields) {
             fill_zero(request, "count", 1);
         }
     };
-    for request in each(made(spec, "devices"), "requests") {
+    for request in each(ensure(spec, "devices"), "requests") {
         inner(request, "exactly").into_iter().for_each(one);
         each(request, "firstAvailable").for_each(one);
     }

@@ -38,7 +38,7 @@ pub(super) fn check(spec: &Value, path: &Path, causes: &mut Causes) {
         spec.get("nodeSelector").filter(|one| list(&one["nodeSelectorTerms"]).len() != 1)
     {
         let why = "must have exactly one node selector term";
-        causes.reject(selector, "nodeSelectorTerms", &path.child("nodeSelector"), why);
+        causes.invalid_field(selector, "nodeSelectorTerms", &path.child("nodeSelector"), why);
     }
     if spec.get("sharedCounters").is_some() && spec.get("devices").is_some() {
         causes.invalid(path, "", "only one of `sharedCounters` or `devices` is allowed");
@@ -65,9 +65,9 @@ fn nodes(owner: &Value, if_empty: &str, path: &Path, causes: &mut Causes) -> Vec
         match &owner[field] {
             Value::Null => {}
             Value::Bool(false) => {
-                causes.reject(owner, field, path, "must be either unset or set to true")
+                causes.invalid_field(owner, field, path, "must be either unset or set to true")
             }
-            value if value == "" => causes.reject(owner, field, path, if_empty),
+            value if value == "" => causes.invalid_field(owner, field, path, if_empty),
             _ => used.push(field),
         }
     }
@@ -141,7 +141,7 @@ fn attribute(attribute: &Value, path: &Path, causes: &mut Causes) {
     causes.max_bytes(attribute, "version", path, 64);
     if attribute["version"].as_str().is_some_and(|version| !SEMVER.is_match(version)) {
         let why = "must be a string compatible with semver.org spec 2.0.0";
-        causes.reject(attribute, "version", path, why);
+        causes.invalid_field(attribute, "version", path, why);
     }
     match attribute.as_object().map_or(0, serde_json::Map::len) {
         1 => {}

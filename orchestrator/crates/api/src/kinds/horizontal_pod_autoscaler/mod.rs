@@ -13,7 +13,7 @@ use super::strategy::{
     CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
 };
 use super::{HORIZONTAL_POD_AUTOSCALER, Kind, Resource};
-use crate::defaults::{Fields, fill, fill_unset, inner, made};
+use crate::defaults::{Fields, ensure, fill, fill_unset, inner};
 use crate::object::Object;
 use crate::table::Layout;
 use crate::validate::Limits;
@@ -40,15 +40,15 @@ impl Scheme for HorizontalPodAutoscalers {
         let Some(spec) = inner(autoscaler.fields_mut(), "spec") else { return };
         fill(spec, "minReplicas", 1);
         if spec.get("metrics").and_then(Value::as_array).is_none_or(Vec::is_empty) {
-            spec.insert("metrics".into(), json!([processor_use(USE_PERCENT)]));
+            spec.insert("metrics".into(), json!([cpu_utilization_metric(DEFAULT_CPU_UTILIZATION)]));
         }
         if let Some(behavior) = inner(spec, "behavior") {
             let pods = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
             let double = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
-            let up = made(behavior, "scaleUp");
+            let up = ensure(behavior, "scaleUp");
             fill(up, "stabilizationWindowSeconds", 0);
             rules(up, json!([pods, double]));
-            rules(made(behavior, "scaleDown"), json!([double]));
+            rules(ensure(behavior, "scaleDown"), json!([double]));
         }
     }
 }
@@ -85,10 +85,10 @@ impl TableConvertor for HorizontalPodAutoscalers {
 impl_defaults!(HorizontalPodAutoscalers: UpdateStrategy, DeleteStrategy, Allocation);
 
 /// The default target CPU utilization.
-const USE_PERCENT: i64 = 80;
+const DEFAULT_CPU_UTILIZATION: i64 = 80;
 
 /// The metric spec for a target CPU utilization.
-fn processor_use(percent: i64) -> Value {
+fn cpu_utilization_metric(percent: i64) -> Value {
     let target = json!({"type": "Utilization", "averageUtilization": percent});
     json!({"type": "Resource", "resource": {"name": "cpu", "target": target}})
 }
@@ -134,7 +134,8 @@ impl TableConvertor for HorizontalPodAutoscalersV1 {
 }
 
 impl_defaults!(
-    HorizontalPodAutoscalersV1: CreateStrategy, UpdateStrategy, DeleteStrategy, Validation, Allocation
+    HorizontalPodAutoscalersV1: CreateStrategy, UpdateStrategy, DeleteStrategy, Validation,
+    Allocation
 );
 
 #[cfg(test)]
@@ -147,8 +148,8 @@ mod tests {
         let mut autoscaler = Object::from_value(json!({"spec": spec})).expect("an object");
         HorizontalPodAutoscalers.set_defaults(&mut autoscaler);
         let double = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
-        let wanted = json!({
-            "minReplicas": 1, "maxReplicas": 3, "metrics": [processor_use(80)],
+        let expected = json!({
+            "minReplicas": 1, "maxReplicas": 3, "metrics": [cpu_utilization_metric(80)],
             "behavior": {
                 "scaleUp": {
                     "stabilizationWindowSeconds": 0, "selectPolicy": "Max",
@@ -157,6 +158,6 @@ mod tests {
                 "scaleDown": {"selectPolicy": "Min", "policies": [double]},
             },
         });
-        assert_eq!(autoscaler.get("/spec"), Some(&wanted));
+        assert_eq!(autoscaler.get("/spec"), Some(&expected));
     }
 }

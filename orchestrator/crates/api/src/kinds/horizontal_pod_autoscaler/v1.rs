@@ -6,7 +6,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{USE_PERCENT, processor_use};
+use super::{DEFAULT_CPU_UTILIZATION, cpu_utilization_metric};
 use crate::object::{Object, escape};
 use crate::schema;
 
@@ -30,7 +30,7 @@ struct Source {
     always: Option<&'static str>,
 }
 
-const WISHES: [Source; 5] = [
+const SPEC_SOURCES: [Source; 5] = [
     Source {
         name: "object",
         fields: &[
@@ -82,7 +82,7 @@ const WISHES: [Source; 5] = [
     },
 ];
 
-const MEASURED: [Source; 5] = [
+const STATUS_SOURCES: [Source; 5] = [
     Source {
         name: "object",
         fields: &[
@@ -143,21 +143,25 @@ pub(super) fn from_v2(mut autoscaler: Object) -> Object {
     let (metrics, statuses) = (take("/spec/metrics"), take("/status/currentMetrics"));
     let conditions = take("/status/conditions");
     let behavior = autoscaler.remove("/spec/behavior");
-    forget_annotations(&mut autoscaler);
+    drop_annotations(&mut autoscaler);
     autoscaler.set("/apiVersion", "autoscaling/v1");
 
-    let wished = |metric: &Value| use_of_processors(metric, "/resource/target").cloned();
-    if let Some(percent) = metrics.iter().find_map(wished) {
+    let cpu_target = |metric: &Value| cpu_utilization(metric, "/resource/target").cloned();
+    if let Some(percent) = metrics.iter().find_map(cpu_target) {
         autoscaler.set("/spec/targetCPUUtilizationPercentage", percent);
     }
-    let others = metrics.iter().filter(|metric| wished(metric).is_none());
-    annotate(&mut autoscaler, METRICS, others.map(|metric| older(metric, &WISHES)).collect());
+    let others = metrics.iter().filter(|metric| cpu_target(metric).is_none());
+    annotate(
+        &mut autoscaler,
+        METRICS,
+        others.map(|metric| metric_to_v1(metric, &SPEC_SOURCES)).collect(),
+    );
     if let Some(behavior) = behavior {
         autoscaler
             .set_annotation(BEHAVIOR, &recased(&behavior, char::to_ascii_uppercase).to_string());
     }
     if autoscaler.get("/status").is_some() {
-        let measured = |metric| use_of_processors(metric, "/resource/current").cloned();
+        let measured = |metric| cpu_utilization(metric, "/resource/current").cloned();
         if let Some(percent) = statuses.iter().rev().find_map(measured) {
             autoscaler.set("/status/currentCPUUtilizationPercentage", percent);
         }
@@ -167,7 +171,7 @@ pub(super) fn from_v2(mut autoscaler: Object) -> Object {
             }
         }
     }
-    let statuses = statuses.iter().map(|metric| older(metric, &MEASURED)).collect();
+    let statuses = statuses.iter().map(|metric| metric_to_v1(metric, &STATUS_SOURCES)).collect();
     annotate(&mut autoscaler, STATUSES, statuses);
     annotate(&mut autoscaler, CONDITIONS, conditions);
     autoscaler
@@ -176,25 +180,26 @@ pub(super) fn from_v2(mut autoscaler: Object) -> Object {
 /// Converts to the storage version. A malformed annotation is ignored.
 pub(super) fn to_v2(mut autoscaler: Object) -> Object {
     let read = |name: &str| serde_json::from_str(autoscaler.annotation(name)?).ok();
-    let metrics = read(METRICS).and_then(|all| newer_all(&all, &WISHES, "MetricSpec"));
-    let statuses = read(STATUSES).and_then(|all| newer_all(&all, &MEASURED, "MetricStatus"));
+    let metrics = read(METRICS).and_then(|all| metrics_to_v2(&all, &SPEC_SOURCES, "MetricSpec"));
+    let statuses =
+        read(STATUSES).and_then(|all| metrics_to_v2(&all, &STATUS_SOURCES, "MetricStatus"));
     let conditions = read(CONDITIONS).and_then(|all: Value| {
         let all = all.as_array()?.iter();
-        all.map(|one| sound(one.clone(), "HorizontalPodAutoscalerCondition")).collect()
+        all.map(|one| well_typed(one.clone(), "HorizontalPodAutoscalerCondition")).collect()
     });
     let behavior = read(BEHAVIOR).and_then(|all: Value| {
         let behavior = recased(&all, char::to_ascii_lowercase);
-        sound(behavior, "HorizontalPodAutoscalerBehavior").filter(|all| *all != json!({}))
+        well_typed(behavior, "HorizontalPodAutoscalerBehavior").filter(|all| *all != json!({}))
     });
-    forget_annotations(&mut autoscaler);
+    drop_annotations(&mut autoscaler);
     autoscaler.set("/apiVersion", "autoscaling/v2");
 
     let percent = autoscaler.remove("/spec/targetCPUUtilizationPercentage");
     let percent = percent.as_ref().and_then(Value::as_i64);
     let mut metrics: Vec<Value> = metrics.unwrap_or_default();
-    metrics.extend(percent.map(processor_use));
+    metrics.extend(percent.map(cpu_utilization_metric));
     if metrics.is_empty() {
-        metrics.push(processor_use(USE_PERCENT));
+        metrics.push(cpu_utilization_metric(DEFAULT_CPU_UTILIZATION));
     }
     autoscaler.set("/spec/metrics", metrics);
     if let Some(behavior) = behavior {
@@ -215,9 +220,9 @@ pub(super) fn to_v2(mut autoscaler: Object) -> Object {
 }
 
 /// The utilization in percent, if the metric is the CPU metric that `v1` has a field for.
-fn use_of_processors<'a>(metric: &'a Value, place: &str) -> Option<&'a Value> {
+fn cpu_utilization<'a>(metric: &'a Value, pointer: &str) -> Option<&'a Value> {
     let is_cpu = metric.pointer("/resource/name").is_some_and(|name| name == "cpu");
-    let percent = metric.pointer(place)?.get("averageUtilization");
+    let percent = metric.pointer(pointer)?.get("averageUtilization");
     percent.filter(|_| is_cpu && metric["type"] == "Resource")
 }
 
@@ -227,7 +232,7 @@ fn annotate(autoscaler: &mut Object, name: &str, items: Vec<Value>) {
     }
 }
 
-fn forget_annotations(autoscaler: &mut Object) {
+fn drop_annotations(autoscaler: &mut Object) {
     for name in [METRICS, STATUSES, CONDITIONS, BEHAVIOR].into_iter().chain(TOLERANCES) {
         autoscaler.remove(&format!("/metadata/annotations/{}", escape(name)));
     }
@@ -237,13 +242,13 @@ fn forget_annotations(autoscaler: &mut Object) {
 }
 
 /// Converts a metric to `v1`.
-fn older(metric: &Value, sources: &[Source]) -> Value {
+fn metric_to_v1(metric: &Value, sources: &[Source]) -> Value {
     let mut made = json!({"type": metric["type"]});
     for source in sources {
-        let Some(said) = metric.get(source.name) else { continue };
+        let Some(given) = metric.get(source.name) else { continue };
         let fields = source.fields.iter();
-        let fields =
-            fields.filter_map(|(own, place)| Some(((*own).into(), said.pointer(place)?.clone())));
+        let fields = fields
+            .filter_map(|(own, pointer)| Some(((*own).into(), given.pointer(pointer)?.clone())));
         let mut fields: Map<String, Value> = fields.collect();
         if let Some(always) = source.always {
             fields.entry(always).or_insert_with(|| "0".into());
@@ -254,18 +259,22 @@ fn older(metric: &Value, sources: &[Source]) -> Value {
 }
 
 /// Converts the metrics of an annotation to `v2`; `None` if any is malformed.
-fn newer_all(metrics: &Value, sources: &[Source], definition: &str) -> Option<Vec<Value>> {
-    metrics.as_array()?.iter().map(|one| sound(newer(one, sources)?, definition)).collect()
+fn metrics_to_v2(metrics: &Value, sources: &[Source], definition: &str) -> Option<Vec<Value>> {
+    metrics
+        .as_array()?
+        .iter()
+        .map(|one| well_typed(metric_to_v2(one, sources)?, definition))
+        .collect()
 }
 
-fn newer(metric: &Value, sources: &[Source]) -> Option<Value> {
+fn metric_to_v2(metric: &Value, sources: &[Source]) -> Option<Value> {
     let mut made = json!({"type": metric.get("type")?});
     for source in sources {
-        let Some(said) = metric.get(source.name) else { continue };
+        let Some(given) = metric.get(source.name) else { continue };
         let mut newer = Object::from_value(json!({}))?;
-        for (own, place) in source.fields {
-            if let Some(value) = said.get(own) {
-                newer.set(place, value.clone());
+        for (own, pointer) in source.fields {
+            if let Some(value) = given.get(own) {
+                newer.set(pointer, value.clone());
             }
         }
         if newer.get("/target").is_some() {
@@ -293,7 +302,7 @@ fn complete_target(source: &str, metric: &mut Object) {
 }
 
 /// The value, if it fits a `v2` definition.
-fn sound(mut value: Value, definition: &str) -> Option<Value> {
+fn well_typed(mut value: Value, definition: &str) -> Option<Value> {
     let definition = format!("io.k8s.api.autoscaling.v2.{definition}");
     schema::unknown_fields(&definition, &mut value).ok()?;
     Some(value)
@@ -354,7 +363,7 @@ mod tests {
                     {"type": "External", "external": {
                         "metric": named, "target": {"type": "Value", "value": "30"},
                     }},
-                    processor_use(50),
+                    cpu_utilization_metric(50),
                 ],
                 "behavior": {"scaleDown": {"policies": [{"type": "Pods", "value": 1, "periodSeconds": 60}]}},
             },
@@ -385,7 +394,7 @@ mod tests {
             older.set_annotation(METRICS, text);
             older.set_annotation(BEHAVIOR, text);
             let newer = to_v2(older);
-            assert_eq!(newer.items("/spec/metrics"), [processor_use(80)], "{text}");
+            assert_eq!(newer.items("/spec/metrics"), [cpu_utilization_metric(80)], "{text}");
             assert_eq!(newer.get("/spec/behavior"), None);
             assert_eq!(newer.get("/metadata/annotations"), None);
         }

@@ -64,7 +64,7 @@ pub(super) fn check(autoscaler: &Object, before: Option<&Object>, causes: &mut C
     };
     let none = Value::Null;
     let reference = spec.get("scaleTargetRef").unwrap_or(&none);
-    refers(reference, version, &path.child("scaleTargetRef"), causes);
+    validate_reference(reference, version, &path.child("scaleTargetRef"), causes);
     metrics(spec, min, before, &path, causes);
     for direction in ["scaleUp", "scaleDown"] {
         if let Some(rules) = spec.get("behavior").and_then(|behavior| behavior.get(direction)) {
@@ -73,28 +73,28 @@ pub(super) fn check(autoscaler: &Object, before: Option<&Object>, causes: &mut C
     }
 }
 
-fn refers(reference: &Value, version: Version, path: &Path, causes: &mut Causes) {
+fn validate_reference(reference: &Value, version: Version, path: &Path, causes: &mut Causes) {
     for field in ["kind", "name"] {
-        let said = text(reference, field);
-        if said.is_empty() {
+        let given = text(reference, field);
+        if given.is_empty() {
             causes.required(&path.child(field), "");
         }
-        causes.invalid_all(&path.child(field), said, names::path_segment(said));
+        causes.invalid_all(&path.child(field), given, names::path_segment(given));
     }
-    let said = text(reference, "apiVersion");
-    if let Some(why) = version_complaint(said, version) {
-        causes.invalid(&path.child("apiVersion"), said, &why);
+    let given = text(reference, "apiVersion");
+    if let Some(why) = api_version_error(given, version) {
+        causes.invalid(&path.child("apiVersion"), given, &why);
     }
 }
 
-fn version_complaint(said: &str, version: Version) -> Option<String> {
-    match said.split('/').collect::<Vec<_>>()[..] {
+fn api_version_error(given: &str, version: Version) -> Option<String> {
+    match given.split('/').collect::<Vec<_>>()[..] {
         _ if version == Version::Unchecked => None,
         [_] | ["", _] if version == Version::Grouped => {
             Some("apiVersion must specify API group".into())
         }
         [_] | [_, _] => None,
-        _ => Some(format!("unexpected GroupVersion string: {said}")),
+        _ => Some(format!("unexpected GroupVersion string: {given}")),
     }
 }
 
@@ -109,7 +109,7 @@ fn metrics(
         let object =
             metric.pointer("/object/describedObject").filter(|_| metric["type"] == "Object");
         object.is_some_and(|object| {
-            version_complaint(text(object, "apiVersion"), Version::Any).is_some()
+            api_version_error(text(object, "apiVersion"), Version::Any).is_some()
         })
     };
     let had_wrong = before.is_some_and(|old| old.items("/spec/metrics").iter().any(is_wrong));
@@ -157,7 +157,7 @@ fn check_source(name: &str, source: &Value, version: Version, path: &Path, cause
     let none = Value::Null;
     if name == "object" {
         let object = source.get("describedObject").unwrap_or(&none);
-        refers(object, version, &path.child("describedObject"), causes);
+        validate_reference(object, version, &path.child("describedObject"), causes);
     }
     if name.ends_with("esource") {
         measured_resource(name, source, path, causes);
@@ -231,9 +231,9 @@ fn check_target(target: &Value, path: &Path, causes: &mut Causes) {
         causes.invalid(&field, kind, "must be either Utilization, Value, or AverageValue");
     }
     for field in ["value", "averageValue"] {
-        let Some(said) = target.get(field) else { continue };
-        if Quantity::from_json(said).is_some_and(|amount| amount <= Quantity::ZERO) {
-            causes.invalid(&path.child(field), said.clone(), "must be positive");
+        let Some(given) = target.get(field) else { continue };
+        if Quantity::from_json(given).is_some_and(|amount| amount <= Quantity::ZERO) {
+            causes.invalid(&path.child(field), given.clone(), "must be positive");
         }
     }
     if let Some(percent) = target.get("averageUtilization").and_then(Value::as_i64)
@@ -287,21 +287,21 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
-    fn said(change: Value) -> Vec<String> {
+    fn errors(change: Value) -> Vec<String> {
         let mut spec = json!({
             "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"},
             "minReplicas": 1, "maxReplicas": 3,
         });
         let fields = spec.as_object_mut().expect("an object");
         fields.extend(change.as_object().expect("an object").clone());
-        words(|scaler, causes| check(scaler, None, causes), json!({"spec": spec}))
+        messages(|scaler, causes| check(scaler, None, causes), json!({"spec": spec}))
     }
 
     #[test]
     fn bounds_and_target() {
-        assert!(said(json!({})).is_empty());
+        assert!(errors(json!({})).is_empty());
         let cases = [
             (
                 json!({"maxReplicas": 0}),
@@ -334,8 +334,8 @@ mod tests {
                 ],
             ),
         ];
-        for (change, wanted) in cases {
-            assert_eq!(said(change), wanted);
+        for (change, expected) in cases {
+            assert_eq!(errors(change), expected);
         }
     }
 
@@ -344,7 +344,7 @@ mod tests {
         let resource =
             json!({"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 5}});
         let wrong = |metric: Value| {
-            let all = said(json!({"metrics": [metric]}));
+            let all = errors(json!({"metrics": [metric]}));
             all.iter().map(|one| one.replace("spec.metrics[0].", "")).collect::<Vec<_>>()
         };
         assert!(wrong(json!({"type": "Resource", "resource": resource})).is_empty());
@@ -379,7 +379,7 @@ mod tests {
     fn rules_of_scaling_are_bounded() {
         let policy = |kind: &str, value: i64, period: i64| json!({"type": kind, "value": value, "periodSeconds": period});
         let wrong = |rules: Value| {
-            let all = said(json!({"behavior": {"scaleUp": rules}}));
+            let all = errors(json!({"behavior": {"scaleUp": rules}}));
             all.iter().map(|one| one.replace("spec.behavior.scaleUp.", "")).collect::<Vec<_>>()
         };
         assert!(wrong(json!({"policies": [policy("Pods", 1, 1800)]})).is_empty());

@@ -81,9 +81,9 @@ mod tests {
             (None, Some("b"), Some("b"), None),
             (Some("a"), Some("b"), Some("b"), None),
         ];
-        for (annotation, field, wanted, warning) in cases {
+        for (annotation, field, expected, warning) in cases {
             let ingress = ingress(annotation, field);
-            assert_eq!(class(&ingress), wanted, "{ingress:?}");
+            assert_eq!(class(&ingress), expected, "{ingress:?}");
             assert_eq!(deprecation(&ingress).as_deref(), warning, "{ingress:?}");
         }
     }

@@ -95,8 +95,8 @@ mod tests {
                 row("<none>", "a,b,c + 2 more...", "", "80"),
             ),
         ];
-        for (ingress, wanted) in cases {
-            assert_eq!(shown(&kinds::INGRESS, ingress), wanted);
+        for (ingress, expected) in cases {
+            assert_eq!(shown(&kinds::INGRESS, ingress), expected);
         }
     }
 }

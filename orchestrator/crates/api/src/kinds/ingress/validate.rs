@@ -93,7 +93,7 @@ pub(super) fn check_status(before: &Object, after: &Object, causes: &mut Causes)
         let (address, host) = (text(point, "ip"), text(point, "hostname"));
         if !address.is_empty()
             && !known.contains(address)
-            && let Some(why) = ip::complaint(address)
+            && let Some(why) = ip::address_error(address)
         {
             causes.invalid(&path.child("ip"), address, why);
         }
@@ -142,18 +142,18 @@ fn http_path(one: &Value, path: &Path, causes: &mut Causes) {
         causes.required(&path.child("pathType"), "pathType must be specified");
         return;
     };
-    let (said, field) = (text(one, "path"), path.child("path"));
+    let (given, field) = (text(one, "path"), path.child("path"));
     let compared = kind == "Exact" || kind == "Prefix";
-    let free = kind == "ImplementationSpecific" && !said.is_empty();
-    if (compared || free) && !said.starts_with('/') {
-        causes.invalid(&field, said, "must be an absolute path");
+    let free = kind == "ImplementationSpecific" && !given.is_empty();
+    if (compared || free) && !given.starts_with('/') {
+        causes.invalid(&field, given, "must be an absolute path");
     }
     if compared {
-        for part in PATH_PARTS_REFUSED.into_iter().filter(|part| said.contains(part)) {
-            causes.invalid(&field, said, &format!("must not contain '{part}'"));
+        for part in PATH_PARTS_REFUSED.into_iter().filter(|part| given.contains(part)) {
+            causes.invalid(&field, given, &format!("must not contain '{part}'"));
         }
-        for end in PATH_ENDS_REFUSED.into_iter().filter(|end| said.ends_with(end)) {
-            causes.invalid(&field, said, &format!("cannot end with '{end}'"));
+        for end in PATH_ENDS_REFUSED.into_iter().filter(|end| given.ends_with(end)) {
+            causes.invalid(&field, given, &format!("cannot end with '{end}'"));
         }
     }
     causes.supported(&path.child("pathType"), Some(kind), &PATH_TYPES);
@@ -195,11 +195,11 @@ pub(in super::super) fn reference(reference: &Value, path: &Path, causes: &mut C
         causes.invalid_all(&path.child("apiGroup"), group, names::dns_subdomain(group));
     }
     for field in ["kind", "name"] {
-        let said = text(reference, field);
-        if said.is_empty() {
+        let given = text(reference, field);
+        if given.is_empty() {
             causes.required(&path.child(field), "");
         } else {
-            causes.invalid_all(&path.child(field), said, names::path_segment(said));
+            causes.invalid_all(&path.child(field), given, names::path_segment(given));
         }
     }
 }
@@ -212,15 +212,15 @@ mod tests {
         Object::from_value(json!({"spec": spec})).expect("an object")
     }
 
-    fn words(causes: Causes) -> Vec<String> {
+    fn messages(causes: Causes) -> Vec<String> {
         let causes = causes.into_vec();
         causes.into_iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect()
     }
 
-    fn said(spec: Value, before: Option<Value>) -> Vec<String> {
+    fn errors(spec: Value, before: Option<Value>) -> Vec<String> {
         let mut causes = Causes::default();
         check(&ingress(spec), before.map(ingress).as_ref(), &mut causes);
-        words(causes)
+        messages(causes)
     }
 
     fn web() -> Value {
@@ -244,12 +244,12 @@ mod tests {
             ),
             (json!({"rules": [{"http": {}}]}), &["spec.rules[0].http.paths: Required value"]),
         ];
-        for (spec, wanted) in cases {
+        for (spec, expected) in cases {
             let whole = |text: &&str| {
                 if text.ends_with(": ") { format!("{text}{none}") } else { (*text).to_owned() }
             };
-            let wanted: Vec<String> = wanted.iter().map(whole).collect();
-            assert_eq!(said(spec.clone(), None), wanted, "{spec}");
+            let expected: Vec<String> = expected.iter().map(whole).collect();
+            assert_eq!(errors(spec.clone(), None), expected, "{spec}");
         }
     }
 
@@ -260,8 +260,8 @@ mod tests {
             "rules": [{"host": "a.*"}],
             "tls": [{"hosts": ["a.b", "*.a.b", "*"], "secretName": "A"}, {"secretName": ""}],
         });
-        let said = said(spec, None);
-        let fields: Vec<&str> = said.iter().filter_map(|one| one.split(": ").next()).collect();
+        let errors = errors(spec, None);
+        let fields: Vec<&str> = errors.iter().filter_map(|one| one.split(": ").next()).collect();
         assert_eq!(
             fields,
             [
@@ -272,7 +272,7 @@ mod tests {
             ]
         );
         let wildcard = "\"a.*\": a wildcard DNS-1123 subdomain must start with '*.', followed by";
-        assert!(said[0].contains(wildcard), "{}", said[0]);
+        assert!(errors[0].contains(wildcard), "{}", errors[0]);
     }
 
     #[test]
@@ -292,12 +292,13 @@ mod tests {
             ),
             ("Prefix", "/a/.", &["\"/a/.\": cannot end with '/.'"]),
         ];
-        for (kind, path, wanted) in cases {
+        for (kind, path, expected) in cases {
             let path = json!({"pathType": kind, "path": path, "backend": web()});
             let spec = json!({"rules": [{"http": {"paths": [path]}}]});
             let field = "spec.rules[0].http.paths[0].path: Invalid value: ";
-            let wanted: Vec<String> = wanted.iter().map(|why| format!("{field}{why}")).collect();
-            assert_eq!(said(spec.clone(), None), wanted, "{spec}");
+            let expected: Vec<String> =
+                expected.iter().map(|why| format!("{field}{why}")).collect();
+            assert_eq!(errors(spec.clone(), None), expected, "{spec}");
         }
         let cases = [
             (json!({}), "Required value: pathType must be specified"),
@@ -307,10 +308,10 @@ mod tests {
                  \"ImplementationSpecific\", \"Prefix\"",
             ),
         ];
-        for (path, wanted) in cases {
+        for (path, expected) in cases {
             let spec = json!({"rules": [{"http": {"paths": [path]}}]});
-            let wanted = format!("spec.rules[0].http.paths[0].pathType: {wanted}");
-            assert_eq!(said(spec, None), [wanted]);
+            let expected = format!("spec.rules[0].http.paths[0].pathType: {expected}");
+            assert_eq!(errors(spec, None), [expected]);
         }
     }
 
@@ -345,10 +346,10 @@ mod tests {
                    inclusive"],
             ),
         ];
-        for (backend, wanted) in cases {
-            let wanted: Vec<String> =
-                wanted.iter().map(|why| format!("spec.defaultBackend{why}")).collect();
-            assert_eq!(said(json!({"defaultBackend": backend}), None), wanted, "{backend}");
+        for (backend, expected) in cases {
+            let expected: Vec<String> =
+                expected.iter().map(|why| format!("spec.defaultBackend{why}")).collect();
+            assert_eq!(errors(json!({"defaultBackend": backend}), None), expected, "{backend}");
         }
     }
 
@@ -357,26 +358,26 @@ mod tests {
         let secret = json!({"defaultBackend": web(), "tls": [{"secretName": "A_B"}]});
         let wildcard = json!({"rules": [{"host": "*.a.b", "http": {}}]});
         for faulty in [secret, wildcard] {
-            assert_eq!(said(faulty.clone(), None).len(), 1, "{faulty}");
-            assert_eq!(said(faulty.clone(), Some(json!({}))).len(), 1, "{faulty}");
-            assert!(said(faulty.clone(), Some(faulty.clone())).is_empty(), "{faulty}");
+            assert_eq!(errors(faulty.clone(), None).len(), 1, "{faulty}");
+            assert_eq!(errors(faulty.clone(), Some(json!({}))).len(), 1, "{faulty}");
+            assert!(errors(faulty.clone(), Some(faulty.clone())).is_empty(), "{faulty}");
         }
     }
 
     #[test]
     fn the_annotation_must_match_the_class() {
         let mut both = ingress(json!({"ingressClassName": "a"}));
-        for (annotation, wanted) in [("a", None), ("b", Some("b"))] {
+        for (annotation, expected) in [("a", None), ("b", Some("b"))] {
             both.set_annotation(CLASS_ANNOTATION, annotation);
             let mut causes = Causes::default();
             check_new(&both, &mut causes);
-            let wanted = wanted.map(|said| {
+            let expected = expected.map(|class| {
                 format!(
-                    "annotations.kubernetes.io/ingress.class: Invalid value: {said:?}: must match \
+                    "annotations.kubernetes.io/ingress.class: Invalid value: {class:?}: must match \
                      `ingressClassName` when both are specified"
                 )
             });
-            assert_eq!(words(causes), wanted.into_iter().collect::<Vec<_>>());
+            assert_eq!(messages(causes), expected.into_iter().collect::<Vec<_>>());
         }
     }
 
@@ -393,7 +394,7 @@ mod tests {
         let mut causes = Causes::default();
         check_status(&report(json!([{"ip": "010.0.0.1"}])), &after, &mut causes);
         assert_eq!(
-            words(causes),
+            messages(causes),
             [
                 "status.loadBalancer.ingress[2].ip: Invalid value: \"011.0.0.1\": must not have \
                  leading 0s",

@@ -14,7 +14,7 @@ pub(super) use self::spec::{apply_parts, check as check_spec, warnings as job_wa
 use super::strategy::{
     CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
 };
-use super::workload::{containers, int, name_warning, selected, selector, spec};
+use super::workload::{containers, int, name_warning, selector, spec, validate_selector_matches};
 use super::{Resource, pod};
 use crate::lifecycle::DeleteOptions;
 use crate::object::Object;
@@ -61,7 +61,7 @@ impl Scheme for Jobs {
 
 impl CreateStrategy for Jobs {
     fn prepare_for_create(&self, job: &mut Object) {
-        if selects_by_hand(job) {
+        if has_manual_selector(job) {
             return;
         }
         for (label, pointer) in LABELS {
@@ -106,17 +106,17 @@ impl Validation for Jobs {
             None => causes.required(&path.child("selector"), ""),
             Some(selector) => meta::selector(selector, &path.child("selector"), causes),
         }
-        selected(
+        validate_selector_matches(
             selector,
             spec.get("template").unwrap_or(&Value::Null),
             &path.child("template"),
             causes,
         );
-        name_leaves_room(job, causes);
+        validate_indexed_name(job, causes);
     }
 
     fn validate_create(&self, job: &Object, causes: &mut Causes) {
-        if !selects_by_hand(job) {
+        if !has_manual_selector(job) {
             check_labels(job, causes);
         }
     }
@@ -143,7 +143,7 @@ impl TableConvertor for Jobs {
 
 impl_defaults!(Jobs: UpdateStrategy, Allocation);
 
-fn selects_by_hand(job: &Object) -> bool {
+fn has_manual_selector(job: &Object) -> bool {
     job.get("/spec/manualSelector") == Some(&Value::Bool(true))
 }
 
@@ -152,24 +152,24 @@ fn check_labels(job: &Object, causes: &mut Causes) {
     let path = Path::root("spec.template.metadata.labels");
     let template = job.get("/spec/template/metadata/labels").cloned().unwrap_or_default();
     for (label, pointer) in LABELS {
-        let wanted = job.text(pointer).unwrap_or("");
-        if template.get(label).and_then(Value::as_str) != Some(wanted) {
-            causes.invalid(&path.key(label), template.clone(), &format!("must be '{wanted}'"));
+        let expected = job.text(pointer).unwrap_or("");
+        if template.get(label).and_then(Value::as_str) != Some(expected) {
+            causes.invalid(&path.key(label), template.clone(), &format!("must be '{expected}'"));
         }
     }
     let own: serde_json::Map<String, Value> = LABELS
         .iter()
         .map(|(label, pointer)| ((*label).to_owned(), job.text(pointer).into()))
         .collect();
-    let said = job.get("/spec/selector").cloned().unwrap_or_default();
-    let selector = crate::LabelSelector::from_json(&said);
+    let given = job.get("/spec/selector").cloned().unwrap_or_default();
+    let selector = crate::LabelSelector::from_json(&given);
     if selector.is_some_and(|selector| !selector.matches_labels(Some(&Value::Object(own)))) {
-        causes.invalid(&Path::root("spec.selector"), said, "`selector` not auto-generated");
+        causes.invalid(&Path::root("spec.selector"), given, "`selector` not auto-generated");
     }
 }
 
 /// The Job's name plus an index is the hostname of a pod, and must be a DNS label.
-fn name_leaves_room(job: &Object, causes: &mut Causes) {
+fn validate_indexed_name(job: &Object, causes: &mut Causes) {
     let completions = job.int("/spec/completions").unwrap_or(0);
     if job.text("/spec/completionMode") != Some("Indexed") || completions <= 0 {
         return;
@@ -203,7 +203,7 @@ const LAYOUT: Layout = Layout {
             .map(|start| time::age(start, at("/status/completionTime").unwrap_or(now)));
         vec![
             name(job),
-            word(job).into(),
+            status_cell(job).into(),
             completions(job).into(),
             duration.unwrap_or_default().into(),
             age(job, now),
@@ -214,7 +214,7 @@ const LAYOUT: Layout = Layout {
     },
 };
 
-fn word(job: &Object) -> &'static str {
+fn status_cell(job: &Object) -> &'static str {
     let ended = ["Complete", "Failed"].into_iter().find(|one| is_true(job, one));
     let underway = ["Suspended", "FailureTarget", "SuccessCriteriaMet"];
     match ended {
@@ -255,7 +255,7 @@ mod tests {
     fn created(value: Value) -> (Object, Vec<String>) {
         let mut job = Object::from_value(value).expect("an object");
         let now = jiff::Timestamp::UNIX_EPOCH;
-        lifecycle::begin(&kinds::JOB, &mut job, "u1", now).expect("valid");
+        lifecycle::before_create(&kinds::JOB, &mut job, "u1", now).expect("valid");
         Jobs.set_defaults(&mut job);
         let mut causes = Causes::default();
         let limits = Limits {

@@ -62,11 +62,14 @@ pub(super) fn check_failure(spec: &Value, path: &Path, causes: &mut Causes) {
             choice(pattern, "status", &STATUSES, &path, causes);
         }
         match (codes.is_some(), conditions > 0) {
-            (true, true) => causes
-                .wrong(&path, "specifying both OnExitCodes and OnPodConditions is not supported"),
-            (false, false) => {
-                causes.wrong(&path, "specifying one of OnExitCodes and OnPodConditions is required")
-            }
+            (true, true) => causes.invalid_without_value(
+                &path,
+                "specifying both OnExitCodes and OnPodConditions is not supported",
+            ),
+            (false, false) => causes.invalid_without_value(
+                &path,
+                "specifying one of OnExitCodes and OnPodConditions is required",
+            ),
             _ => {}
         }
     }
@@ -79,10 +82,10 @@ fn check_codes(codes: &Value, containers: &BTreeSet<&str>, path: &Path, causes: 
         let why = "must be one of the container or initContainer names in the pod template";
         causes.invalid(&path.child("containerName"), name, why);
     }
-    let said = || codes.get("values").cloned().unwrap_or_default();
+    let given = || codes.get("values").cloned().unwrap_or_default();
     let values = path.child("values");
     match count(codes, "values") {
-        0 => causes.invalid(&values, said(), "at least one value is required"),
+        0 => causes.invalid(&values, given(), "at least one value is required"),
         many if many > CODES_MAX => causes.too_many(&values, many, CODES_MAX),
         _ => {}
     }
@@ -99,7 +102,7 @@ fn check_codes(codes: &Value, containers: &BTreeSet<&str>, path: &Path, causes: 
         }
     }
     if !ordered {
-        causes.invalid(&values, said(), "must be ordered");
+        causes.invalid(&values, given(), "must be ordered");
     }
 }
 
@@ -157,7 +160,7 @@ mod tests {
 
     use super::*;
 
-    fn said(check: fn(&Value, &Path, &mut Causes), spec: &Value) -> Vec<String> {
+    fn errors(check: fn(&Value, &Path, &mut Causes), spec: &Value) -> Vec<String> {
         let mut causes = Causes::default();
         check(spec, &Path::root("p"), &mut causes);
         let causes = causes.into_vec().into_iter();
@@ -169,7 +172,7 @@ mod tests {
         let rule = |rule: Value| {
             let template = json!({"spec": {"containers": [{"name": "c"}]}});
             let policy = json!({"rules": [rule]});
-            said(check_failure, &json!({"template": template, "podFailurePolicy": policy}))
+            errors(check_failure, &json!({"template": template, "podFailurePolicy": policy}))
         };
         let codes = |values: Value| json!({"operator": "In", "values": values});
         assert!(
@@ -196,7 +199,7 @@ mod tests {
     fn success_is_counted_among_the_completions() {
         let rule = |rule: Value| {
             let policy = json!({"rules": [rule]});
-            said(check_success, &json!({"completions": 5, "successPolicy": policy}))
+            errors(check_success, &json!({"completions": 5, "successPolicy": policy}))
         };
         assert!(rule(json!({"succeededIndexes": "0,2-4", "succeededCount": 4})).is_empty());
         assert_eq!(

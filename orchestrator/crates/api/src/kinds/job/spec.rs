@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::policy;
 use crate::defaults::{Fields, each, fill, fill_unset, inner};
 use crate::kinds::pod;
-use crate::kinds::workload::{counts, default_template};
+use crate::kinds::workload::{default_template, validate_non_negative};
 use crate::validate::error::{Causes, Path, text};
 use crate::validate::names;
 
@@ -53,7 +53,7 @@ pub(in super::super) fn check(spec: &Value, path: &Path, causes: &mut Causes) {
         "backoffLimitPerIndex",
         "maxFailedIndexes",
     ];
-    counts(spec, path, &numbers, causes);
+    validate_non_negative(spec, path, &numbers, causes);
     if spec.get("maxFailedIndexes").is_some() && spec.get("backoffLimitPerIndex").is_none() {
         let why = "when maxFailedIndexes is specified";
         causes.required(&path.child("backoffLimitPerIndex"), why);
@@ -179,7 +179,7 @@ mod tests {
 
     use super::*;
 
-    fn said(more: Value) -> Vec<String> {
+    fn errors(more: Value) -> Vec<String> {
         let pod = json!({"containers": [{"name": "c", "image": "i"}], "restartPolicy": "Never"});
         let mut spec = json!({"template": {"spec": pod}});
         json_patch::merge(&mut spec, &more);
@@ -192,8 +192,9 @@ mod tests {
 
     #[test]
     fn pods_of_a_job_must_be_able_to_end() {
-        assert_eq!(said(json!({})), Vec::<String>::new());
-        let policy = |policy: &str| said(json!({"template": {"spec": {"restartPolicy": policy}}}));
+        assert_eq!(errors(json!({})), Vec::<String>::new());
+        let policy =
+            |policy: &str| errors(json!({"template": {"spec": {"restartPolicy": policy}}}));
         assert_eq!(
             policy("Always"),
             ["spec.template.spec.restartPolicy: Required value: valid values: \"OnFailure\", \
@@ -205,8 +206,8 @@ mod tests {
     #[test]
     fn indexes_need_their_mode() {
         let fields = |more: Value| {
-            let said = said(more).into_iter();
-            said.map(|one| one.split(": ").next().unwrap_or("").to_owned()).collect::<Vec<_>>()
+            let errors = errors(more).into_iter();
+            errors.map(|one| one.split(": ").next().unwrap_or("").to_owned()).collect::<Vec<_>>()
         };
         assert_eq!(fields(json!({"backoffLimitPerIndex": 1})), ["spec.backoffLimitPerIndex"]);
         let indexed = |mut more: Value| {
@@ -229,7 +230,7 @@ mod tests {
 
     #[test]
     fn a_manager_has_a_domain() {
-        assert!(said(json!({"managedBy": "acme.io/jobs"})).is_empty());
-        assert_eq!(said(json!({"managedBy": "jobs"})).len(), 1);
+        assert!(errors(json!({"managedBy": "acme.io/jobs"})).is_empty());
+        assert_eq!(errors(json!({"managedBy": "jobs"})).len(), 1);
     }
 }

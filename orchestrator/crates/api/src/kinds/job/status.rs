@@ -18,7 +18,7 @@ pub(super) fn check(before: &Object, after: &Object, causes: &mut Causes) {
     change.conditions(causes);
     change.times(causes);
     change.indexes(causes);
-    change.rest_of_an_end(causes);
+    change.finished_pods(causes);
 }
 
 struct Change<'a> {
@@ -44,16 +44,16 @@ impl Change<'_> {
     }
 
     /// Whether a field of the status differs.
-    fn moved(&self, field: &str) -> bool {
+    fn changed(&self, field: &str) -> bool {
         let pointer = format!("/status/{field}");
         self.before.get(&pointer) != self.after.get(&pointer)
     }
 
-    fn turned(&self, condition: &str) -> bool {
+    fn flipped(&self, condition: &str) -> bool {
         is_true(self.before, condition) != is_true(self.after, condition)
     }
 
-    fn ended(&self) -> bool {
+    fn finished_changed(&self) -> bool {
         is_finished(self.before) != is_finished(self.after)
     }
 
@@ -75,7 +75,9 @@ impl Change<'_> {
                 causes.invalid(&status(field), self.int(field), &why);
             }
         }
-        if (self.moved("ready") || self.moved("active")) && self.int("ready") > self.int("active") {
+        if (self.changed("ready") || self.changed("active"))
+            && self.int("ready") > self.int("active")
+        {
             let why = "cannot set more ready pods than active";
             causes.invalid(&status("ready"), self.int("ready"), why);
         }
@@ -97,29 +99,29 @@ impl Change<'_> {
     fn conditions(&self, causes: &mut Causes) {
         let is = |condition: &str| is_true(self.after, condition);
         let was = |condition: &str| is_true(self.before, condition);
-        let turned = |one: &str, other: &str| self.turned(one) || self.turned(other);
+        let flipped = |one: &str, other: &str| self.flipped(one) || self.flipped(other);
         let (complete, failed) = (is("Complete"), is("Failed"));
         let (met, target) = (is("SuccessCriteriaMet"), is("FailureTarget"));
         let lost = ["Failed", "Complete", "FailureTarget"].into_iter();
         for condition in lost.filter(|one| was(one) && !is(one)) {
             let why = format!("cannot disable the terminal {condition}=True condition");
-            causes.wrong(&status("conditions"), &why);
+            causes.invalid_without_value(&status("conditions"), &why);
         }
         let rules = [
             (
-                turned("Complete", "Failed") && complete && failed,
+                flipped("Complete", "Failed") && complete && failed,
                 "cannot set Complete=True and Failed=true conditions",
             ),
             (
-                turned("Complete", "FailureTarget") && complete && target,
+                flipped("Complete", "FailureTarget") && complete && target,
                 "cannot set Complete=True and FailureTarget=true conditions",
             ),
             (
-                (self.turned("Failed") || self.moved("failedIndexes")) && failed && !target,
+                (self.flipped("Failed") || self.changed("failedIndexes")) && failed && !target,
                 "cannot set Failed=True condition without the FailureTarget=true condition",
             ),
             (
-                turned("Complete", "SuccessCriteriaMet") && complete && !met,
+                flipped("Complete", "SuccessCriteriaMet") && complete && !met,
                 "cannot set Complete=True condition without the SuccessCriteriaMet=true condition",
             ),
             (met && failed, "cannot set SuccessCriteriaMet=True and Failed=true conditions"),
@@ -134,14 +136,14 @@ impl Change<'_> {
             ),
         ];
         for (_, why) in rules.iter().filter(|(broken, _)| *broken) {
-            causes.wrong(&status("conditions"), why);
+            causes.invalid_without_value(&status("conditions"), why);
         }
     }
 
     fn times(&self, causes: &mut Causes) {
         let (start, end) = (self.text("startTime"), self.text("completionTime"));
         let complete = is_true(self.after, "Complete");
-        if self.turned("Complete") || self.moved("completionTime") {
+        if self.flipped("Complete") || self.changed("completionTime") {
             match end {
                 Some(end) if !complete => {
                     let why = "cannot set completionTime when there is no Complete=True condition";
@@ -157,13 +159,13 @@ impl Change<'_> {
         let at = |text: Option<&str>| text.and_then(time::parse);
         if let (Some(from), Some(to)) = (at(start), at(end))
             && to < from
-            && (self.moved("startTime") || self.moved("completionTime"))
+            && (self.changed("startTime") || self.changed("completionTime"))
         {
             let why = "must be equal to or after `startTime`";
             causes.invalid(&status("completionTime"), end, why);
         }
         if end.is_some()
-            && self.moved("completionTime")
+            && self.changed("completionTime")
             && self.before.text("/status/completionTime").is_some()
         {
             causes.invalid(&status("completionTime"), end, "field is immutable");
@@ -171,14 +173,14 @@ impl Change<'_> {
         let suspended = self.after.get("/spec/suspend") == Some(&Value::Bool(true));
         let resumes = is_true(self.before, "Suspended") && !is_true(self.after, "Suspended");
         let started = self.before.text("/status/startTime").is_some();
-        if started && self.moved("startTime") && !suspended && !resumes {
+        if started && self.changed("startTime") && !suspended && !resumes {
             let why = "field is immutable for unsuspended job once set";
             causes.invalid(&status("startTime"), start, why);
         }
         let nothing_to_do = suspended && self.after.int("/spec/completions") == Some(0);
         if start.is_none()
             && is_finished(self.after)
-            && (self.ended() || self.moved("startTime"))
+            && (self.finished_changed() || self.changed("startTime"))
             && !nothing_to_do
         {
             causes.required(&status("startTime"), "startTime is required for finished job");
@@ -192,41 +194,41 @@ impl Change<'_> {
             let Some(text) = self.text(field) else { continue };
             match Indexes::parse(text, completions) {
                 Ok(indexes) => read.push(indexes),
-                Err(why) if self.moved(field) => {
+                Err(why) if self.changed(field) => {
                     causes.invalid(&status(field), text, &format!("error parsing {field}: {why}"));
                 }
                 Err(_) => {}
             }
         }
-        let shared = |one: &Indexes, other: &Indexes| one.and(other).first();
+        let shared = |one: &Indexes, other: &Indexes| one.intersection(other).first();
         if let [completed, failed] = &read[..]
             && let Some(index) = shared(completed, failed)
-            && (self.moved("completedIndexes") || self.moved("failedIndexes"))
+            && (self.changed("completedIndexes") || self.changed("failedIndexes"))
         {
             let why = format!("failedIndexes and completedIndexes overlap at index: {index}");
             causes.invalid(&status("failedIndexes"), self.text("failedIndexes"), &why);
         }
         let completed = self.text("completedIndexes").filter(|text| !text.is_empty());
-        if completed.is_some() && !self.is_indexed() && self.moved("completedIndexes") {
+        if completed.is_some() && !self.is_indexed() && self.changed("completedIndexes") {
             let why = "cannot set non-empty completedIndexes when non-indexed completion mode";
             causes.invalid(&status("completedIndexes"), completed, why);
         }
         let failed = self.text("failedIndexes");
         let by_index = self.after.get("/spec/backoffLimitPerIndex").is_some();
-        if failed.is_some() && !by_index && self.moved("failedIndexes") {
+        if failed.is_some() && !by_index && self.changed("failedIndexes") {
             let why = "cannot set non-null failedIndexes when backoffLimitPerIndex is null";
             causes.invalid(&status("failedIndexes"), failed, why);
         }
     }
 
     /// A finished Job has no active, terminating or uncounted pods.
-    fn rest_of_an_end(&self, causes: &mut Causes) {
+    fn finished_pods(&self, causes: &mut Causes) {
         if !is_finished(self.after) {
             return;
         }
         for field in ["active", "terminating"] {
             let left = self.int(field);
-            if left > 0 && (self.ended() || self.moved(field)) {
+            if left > 0 && (self.finished_changed() || self.changed(field)) {
                 let why = format!("{field}>0 is invalid for finished job");
                 causes.invalid(&status(field), left, &why);
             }
@@ -234,9 +236,9 @@ impl Change<'_> {
         let field = "uncountedTerminatedPods";
         let left = ["succeeded", "failed"].into_iter();
         let mut left = left.map(|list| self.after.items(&format!("/status/{field}/{list}")));
-        if left.any(|list| !list.is_empty()) && (self.ended() || self.moved(field)) {
-            let said = self.after.get(&format!("/status/{field}")).cloned().unwrap_or_default();
-            causes.invalid(&status(field), said, "must be empty for finished job");
+        if left.any(|list| !list.is_empty()) && (self.finished_changed() || self.changed(field)) {
+            let given = self.after.get(&format!("/status/{field}")).cloned().unwrap_or_default();
+            causes.invalid(&status(field), given, "must be empty for finished job");
         }
     }
 }
@@ -247,7 +249,7 @@ mod tests {
 
     use super::*;
 
-    fn said(before: Value, after: Value) -> Vec<String> {
+    fn errors(before: Value, after: Value) -> Vec<String> {
         let job = |status: Value| {
             let spec = json!({"completions": 3, "parallelism": 1, "completionMode": "Indexed"});
             Object::from_value(json!({"spec": spec, "status": status})).expect("an object")
@@ -267,24 +269,24 @@ mod tests {
         let target = json!({"startTime": start, "conditions": conditions(&["FailureTarget"])});
         let failed =
             json!({"startTime": start, "conditions": conditions(&["FailureTarget", "Failed"])});
-        assert!(said(target.clone(), failed.clone()).is_empty());
+        assert!(errors(target.clone(), failed.clone()).is_empty());
         assert_eq!(
-            said(failed.clone(), target),
+            errors(failed.clone(), target),
             ["Invalid value: cannot disable the terminal Failed=True condition"]
         );
         let sudden = json!({"startTime": start, "conditions": conditions(&["Failed"])});
-        assert_eq!(said(json!({"startTime": start}), sudden).len(), 1);
+        assert_eq!(errors(json!({"startTime": start}), sudden).len(), 1);
         let mut busy = failed;
         busy["active"] = 1.into();
-        assert!(said(json!({"startTime": start}), busy)[0].contains("active>0 is invalid"));
+        assert!(errors(json!({"startTime": start}), busy)[0].contains("active>0 is invalid"));
     }
 
     #[test]
     fn counters_never_fall_and_indexes_are_apart() {
-        assert_eq!(said(json!({"failed": 2}), json!({"failed": 1})).len(), 1);
-        assert_eq!(said(json!({}), json!({"ready": 1})).len(), 1);
+        assert_eq!(errors(json!({"failed": 2}), json!({"failed": 1})).len(), 1);
+        assert_eq!(errors(json!({}), json!({"ready": 1})).len(), 1);
         let overlap = json!({"completedIndexes": "0-1", "failedIndexes": "1"});
-        assert!(said(json!({}), overlap)[0].contains("overlap at index: 1"));
-        assert!(said(json!({}), json!({"completedIndexes": "0,2"})).is_empty());
+        assert!(errors(json!({}), overlap)[0].contains("overlap at index: 1"));
+        assert!(errors(json!({}), json!({"completedIndexes": "0,2"})).is_empty());
     }
 }

@@ -39,7 +39,7 @@ pub(super) fn check(before: &Object, after: &Object, causes: &mut Causes) {
         "managedBy",
         "successPolicy",
     ] {
-        if !schema::same_field(SPEC, field, &old, &new) {
+        if !schema::semantic_eq_field(SPEC, field, &old, &new) {
             let value = new.get(field).cloned().unwrap_or_default();
             causes.invalid(&path.child(field), value, "field is immutable");
         }
@@ -78,7 +78,7 @@ fn check_template(before: &Object, after: &Object, path: &Path, causes: &mut Cau
             }
         }
     }
-    if !schema::same(TEMPLATE, Some(&old), Some(&new)) {
+    if !schema::semantic_eq(TEMPLATE, Some(&old), Some(&new)) {
         let (path, value) =
             if is_mutable { (&path.child("spec"), &new["spec"]) } else { (path, &new) };
         causes.invalid(path, value.clone(), "field is immutable");
@@ -116,7 +116,7 @@ mod tests {
         Object::from_value(value).expect("an object")
     }
 
-    fn said(before: Value, change: &Value) -> Vec<String> {
+    fn errors(before: Value, change: &Value) -> Vec<String> {
         let mut after = before.clone();
         json_patch::merge(&mut after, change);
         let mut causes = Causes::default();
@@ -127,27 +127,27 @@ mod tests {
     #[test]
     fn a_running_job_keeps_its_template() {
         let placed = json!({"spec": {"template": {"spec": {"nodeSelector": {"a": "b"}}}}});
-        assert_eq!(said(json!({}), &placed), ["spec.template"]);
+        assert_eq!(errors(json!({}), &placed), ["spec.template"]);
         let suspended = json!({"spec": {"suspend": true}});
-        assert!(said(suspended.clone(), &placed).is_empty());
+        assert!(errors(suspended.clone(), &placed).is_empty());
         let affinity = json!({"spec": {"template": {"spec": {"affinity": {"nodeAffinity": {
             "preferredDuringSchedulingIgnoredDuringExecution": []}}}}}});
-        assert!(said(suspended.clone(), &affinity).is_empty());
+        assert!(errors(suspended.clone(), &affinity).is_empty());
         let cpu = json!([{"name": "c", "image": "i", "resources": {"limits": {"cpu": "1"}}}]);
         let resources = json!({"spec": {"template": {"spec": {"containers": cpu}}}});
-        assert!(said(suspended.clone(), &resources).is_empty());
+        assert!(errors(suspended.clone(), &resources).is_empty());
         let image = json!({"spec": {"template": {"spec": {"containers": [{"name": "c"}]}}}});
-        assert_eq!(said(suspended, &image), ["spec.template.spec"]);
+        assert_eq!(errors(suspended, &image), ["spec.template.spec"]);
         let started = json!({"spec": {"suspend": true}, "status": {"startTime": "t", "active": 1}});
-        assert_eq!(said(started, &placed), ["spec.template"]);
+        assert_eq!(errors(started, &placed), ["spec.template"]);
     }
 
     #[test]
     fn only_an_indexed_job_is_elastic() {
         let more = json!({"spec": {"completions": 5, "parallelism": 5}});
-        assert_eq!(said(json!({}), &more), ["spec.completions"]);
+        assert_eq!(errors(json!({}), &more), ["spec.completions"]);
         let indexed = json!({"spec": {"completionMode": "Indexed"}});
-        assert!(said(indexed.clone(), &more).is_empty());
-        assert_eq!(said(indexed, &json!({"spec": {"completions": 5}})), ["spec.completions"]);
+        assert!(errors(indexed.clone(), &more).is_empty());
+        assert_eq!(errors(indexed, &json!({"spec": {"completions": 5}})), ["spec.completions"]);
     }
 }

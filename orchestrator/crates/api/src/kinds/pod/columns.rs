@@ -31,7 +31,7 @@ fn cells(pod: &Object, now: Timestamp) -> Vec<Value> {
     vec![
         name(pod),
         format!("{}/{}", sum.ready, sum.total).into(),
-        sum.word(pod).into(),
+        sum.status_cell(pod).into(),
         sum.restarts.text(now).into(),
         age(pod, now),
         or_none(pod.text("/status/podIPs/0/ip").or_else(|| pod.text("/status/podIP"))),
@@ -85,7 +85,7 @@ fn is_true(pod: &Object, condition: &str) -> bool {
 }
 
 /// How a container ended, in one word.
-fn ending(terminated: &Value) -> String {
+fn termination_reason(terminated: &Value) -> String {
     let number = |field: &str| terminated.get(field).and_then(Value::as_i64).unwrap_or(0);
     match (text(terminated, "/reason"), number("signal")) {
         (Some(reason), _) => reason.to_owned(),
@@ -142,7 +142,7 @@ impl Summary {
                 continue;
             }
             self.reason = match (terminated, text(status, "/state/waiting/reason")) {
-                (Some(end), _) => format!("Init:{}", ending(end)),
+                (Some(end), _) => format!("Init:{}", termination_reason(end)),
                 (None, Some(why)) if why != "PodInitializing" => format!("Init:{why}"),
                 _ => format!("Init:{nth}/{count}"),
             };
@@ -158,7 +158,7 @@ impl Summary {
             if let Some(why) = text(status, "/state/waiting/reason") {
                 why.clone_into(&mut self.reason);
             } else if let Some(end) = status.pointer("/state/terminated") {
-                self.reason = ending(end);
+                self.reason = termination_reason(end);
             } else if flag(status, "ready") && status.pointer("/state/running").is_some() {
                 running = true;
                 self.ready += 1;
@@ -170,7 +170,7 @@ impl Summary {
         }
     }
 
-    fn word<'a>(&'a self, pod: &'a Object) -> &'a str {
+    fn status_cell<'a>(&'a self, pod: &'a Object) -> &'a str {
         if !pod.is_deleting() {
             return &self.reason;
         }

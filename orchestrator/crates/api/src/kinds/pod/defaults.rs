@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::defaults::{Fields, each, fill, fill_zero, inner, made};
+use crate::defaults::{Fields, each, ensure, fill, fill_zero, inner};
 use crate::kinds::{persistent_volume_claim, volume_source};
 use crate::object::Object;
 use crate::quantity;
@@ -92,7 +92,7 @@ fn requests_from_limits(spec: &mut Fields) {
         for container in each(spec, list) {
             let Some(resources) = inner(container, "resources") else { continue };
             let Some(limits) = inner(resources, "limits").cloned() else { continue };
-            let requests = made(resources, "requests");
+            let requests = ensure(resources, "requests");
             for (name, amount) in limits {
                 fill(requests, &name, amount);
             }
@@ -252,7 +252,7 @@ mod tests {
         }});
         let mut pod = Object::from_value(value).expect("an object");
         apply(&mut pod);
-        let wanted = json!({"spec": {
+        let expected = json!({"spec": {
             "containers": [{
                 "name": "a", "image": "web", "imagePullPolicy": "Always",
                 "ports": [{"containerPort": 80, "protocol": "TCP"}],
@@ -275,9 +275,9 @@ mod tests {
             "schedulerName": "default-scheduler", "terminationGracePeriodSeconds": 30,
             "securityContext": {},
         }});
-        assert_eq!(pod.as_value(), &wanted);
+        assert_eq!(pod.as_value(), &expected);
         apply(&mut pod);
-        assert_eq!(pod.as_value(), &wanted);
+        assert_eq!(pod.as_value(), &expected);
     }
 
     #[test]
@@ -290,9 +290,9 @@ mod tests {
         apply(&mut pod);
         assert_eq!(pod.int("/spec/terminationGracePeriodSeconds"), Some(1));
         let probe = pod.get("/spec/containers/0/livenessProbe").expect("it is there");
-        let wanted = json!({"failureThreshold": 3, "initialDelaySeconds": 0, "periodSeconds": 10,
+        let expected = json!({"failureThreshold": 3, "initialDelaySeconds": 0, "periodSeconds": 10,
             "successThreshold": 1, "timeoutSeconds": 1});
-        assert_eq!(probe, &wanted);
+        assert_eq!(probe, &expected);
     }
 
     #[test]
@@ -326,7 +326,7 @@ mod tests {
 
     #[test]
     fn the_tag_decides_when_to_pull() {
-        for (image, wanted) in [
+        for (image, expected) in [
             ("web", Some("latest")),
             ("web:1", Some("1")),
             ("host:5000/web", Some("latest")),
@@ -334,7 +334,7 @@ mod tests {
             ("web@sha256:0", None),
             ("web:3@sha256:0", Some("3")),
         ] {
-            assert_eq!(tag(image), wanted, "{image}");
+            assert_eq!(tag(image), expected, "{image}");
         }
     }
 }

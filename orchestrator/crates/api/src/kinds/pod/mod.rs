@@ -42,14 +42,14 @@ impl KindStrategy for Pods {
             .with_generation()
             .returned_when_deleted()
             .with_status()
-            .with_part("ephemeralcontainers")
-            .with_part("resize")
-            .part("attach", "PodAttachOptions", &["create", "get"])
-            .part("binding", "Binding", &["create"])
-            .action("eviction", "policy", "Eviction")
-            .part("exec", "PodExecOptions", &["create", "get"])
-            .part("log", "Pod", &["get"])
-            .part("portforward", "PodPortForwardOptions", &["create", "get"])
+            .with_subresource("ephemeralcontainers")
+            .with_subresource("resize")
+            .with_core_subresource("attach", "PodAttachOptions", &["create", "get"])
+            .with_core_subresource("binding", "Binding", &["create"])
+            .with_create_subresource("eviction", "policy", "Eviction")
+            .with_core_subresource("exec", "PodExecOptions", &["create", "get"])
+            .with_core_subresource("log", "Pod", &["get"])
+            .with_core_subresource("portforward", "PodPortForwardOptions", &["create", "get"])
             .with_proxy("PodProxyOptions")
     }
 }
@@ -120,8 +120,8 @@ impl UpdateStrategy for Pods {
         &["/spec", "/metadata/ownerReferences"]
     }
 
-    fn merge_subresource(&self, part: Part, current: &Object, wanted: &Object) -> Object {
-        subresources::merge(part, current, wanted)
+    fn merge_subresource(&self, part: Part, current: &Object, desired: &Object) -> Object {
+        subresources::merge(part, current, desired)
     }
 
     fn warnings_on_status_update(&self, pod: &Object) -> Vec<String> {
@@ -143,17 +143,17 @@ impl DeleteStrategy for Pods {
             return 0;
         }
         let own = pod.int("/spec/terminationGracePeriodSeconds").unwrap_or(GRACE_DEFAULT_S);
-        let asked = match options.grace_period_seconds.unwrap_or(own) {
+        let requested = match options.grace_period_seconds.unwrap_or(own) {
             // A negative value predates validation, and means the shortest grace period.
             seconds if seconds < 0 => 1,
             seconds => seconds.min(GRACE_MAX_S),
         };
         match pod.int("/metadata/deletionGracePeriodSeconds") {
             Some(running) if pod.is_deleting() => match options.grace_period_seconds {
-                Some(_) => asked.min(running),
+                Some(_) => requested.min(running),
                 None => running,
             },
-            _ => asked,
+            _ => requested,
         }
     }
 

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::validate::annotations::{APPARMOR, profile};
 use super::validate::{PREFERRED, REQUIRED, overcommits};
-use crate::defaults::{Fields, each, fill, inner, made};
+use crate::defaults::{Fields, each, ensure, fill, inner};
 use crate::kinds::usage;
 use crate::object::Object;
 use crate::resources::{PodResources, Resources};
@@ -26,7 +26,7 @@ pub(super) fn create(pod: &mut Object) {
         }));
     }
     let metadata = pod.remove("/metadata").unwrap_or_default();
-    let spec = made(pod.fields_mut(), "spec");
+    let spec = ensure(pod.fields_mut(), "spec");
     let merge = |term: &mut Fields| merge_label_keys(term, &metadata["labels"]);
     each(spec, "topologySpreadConstraints").for_each(merge);
     for kind in ["podAffinity", "podAntiAffinity"] {
@@ -71,7 +71,7 @@ fn apparmor_fields(spec: &mut Fields, annotations: &Value) {
             if let Some(own) =
                 own.filter(|own| Some(own) != inherited.as_ref() && own["localhostProfile"] != "")
             {
-                fill(made(container, "securityContext"), "appArmorProfile", own);
+                fill(ensure(container, "securityContext"), "appArmorProfile", own);
             }
         }
     }
@@ -87,7 +87,7 @@ fn pod_level_resources(pod: &mut Object) {
         all.of_containers(|own| own.requests.clone()),
         all.of_containers(|own| own.limits.clone()),
     );
-    let own = made(made(pod.fields_mut(), "spec"), "resources");
+    let own = ensure(ensure(pod.fields_mut(), "spec"), "resources");
     let named: BTreeSet<&String> = requested.keys().chain(all.resources.limits.keys()).collect();
     for name in named.into_iter().filter(|name| Resources::counts_for_the_pod(name)) {
         let (mut request, mut limit) =
@@ -108,7 +108,7 @@ fn pod_level_resources(pod: &mut Object) {
         }
         for (side, amount) in [("requests", request), ("limits", limit)] {
             if let Some(amount) = amount {
-                fill(made(own, side), name, usage::show(name, *amount));
+                fill(ensure(own, side), name, usage::show(name, *amount));
             }
         }
     }
@@ -116,7 +116,7 @@ fn pod_level_resources(pod: &mut Object) {
 
 /// Keeps the status fields that an older client may not know of.
 pub(super) fn status(before: &Object, after: &mut Object) {
-    let status = made(after.fields_mut(), "status");
+    let status = ensure(after.fields_mut(), "status");
     for field in
         ["qosClass", "observedGeneration", "resourceClaimStatuses", "extendedResourceClaimStatus"]
     {

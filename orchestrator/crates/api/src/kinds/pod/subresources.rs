@@ -12,25 +12,25 @@ const EPHEMERAL: &str = "/spec/ephemeralContainers";
 const LISTS: [&str; 2] = ["containers", "initContainers"];
 
 /// The current pod with the fields that the subresource may take from the client's pod.
-pub(super) fn merge(part: Part, current: &Object, wanted: &Object) -> Object {
+pub(super) fn merge(part: Part, current: &Object, desired: &Object) -> Object {
     let mut next = current.clone();
     if part == Part::EphemeralContainers {
-        next.copy(wanted, EPHEMERAL);
+        next.copy(desired, EPHEMERAL);
         return next;
     }
-    if wanted.get("/spec/resources").is_some() {
-        next.copy(wanted, "/spec/resources");
+    if desired.get("/spec/resources").is_some() {
+        next.copy(desired, "/spec/resources");
     }
     for at in LISTS.map(|name| format!("/spec/{name}")) {
-        let (old, new) = (current.items(&at), wanted.items(&at));
+        let (old, new) = (current.items(&at), desired.items(&at));
         if old.iter().map(|one| &one["name"]).ne(new.iter().map(|one| &one["name"])) {
             // Take the changed list whole, so that validation rejects it.
-            next.copy(wanted, &at);
+            next.copy(desired, &at);
             continue;
         }
         for nth in 0..old.len() {
-            next.copy(wanted, &format!("{at}/{nth}/resources"));
-            next.copy(wanted, &format!("{at}/{nth}/resizePolicy"));
+            next.copy(desired, &format!("{at}/{nth}/resources"));
+            next.copy(desired, &format!("{at}/{nth}/resizePolicy"));
         }
     }
     next
@@ -52,7 +52,7 @@ pub(super) fn check(part: Part, before: &Object, after: &Object, causes: &mut Ca
 fn check_ephemeral(before: &Object, after: &Object, causes: &mut Causes) {
     for old in before.items(EPHEMERAL) {
         let new = after.items(EPHEMERAL).iter().find(|new| new["name"] == old["name"]);
-        if !schema::same("io.k8s.api.core.v1.EphemeralContainer", Some(old), new) {
+        if !schema::semantic_eq("io.k8s.api.core.v1.EphemeralContainer", Some(old), new) {
             let (name, fate) = (text(old, "name"), new.map_or("removed", |_| "changed"));
             let why = format!("existing ephemeral containers {name:?} may not be {fate}\n");
             causes.forbidden(&Path::root("spec.ephemeralContainers"), &why);
@@ -101,7 +101,7 @@ fn check_container(old: &Value, new: &Value, init: bool, path: &Path, causes: &m
         }
     }
     let restarts = policies.iter().any(|policy| policy["restartPolicy"] == "RestartContainer");
-    let changed = !schema::same("io.k8s.api.core.v1.Container", Some(old), Some(new));
+    let changed = !schema::semantic_eq("io.k8s.api.core.v1.Container", Some(old), Some(new));
     if init && new["restartPolicy"] != "Always" && restarts && changed {
         let why = "non-sidecar init containers with a resize policy of RestartContainer cannot be \
                    resized";

@@ -169,7 +169,7 @@ fn ports(spec: &Value, path: &Path, all: &mut Vec<String>) {
                  ContainerPort:{number} Protocol:{protocol} HostIP:{address}}}"
             ));
         }
-        for (place, other) in earlier {
+        for (other_path, other) in earlier {
             let same = |field: &str| port[field] == other[field];
             let one_lacks = |field: &str| port[field].is_null() || other[field].is_null();
             let what = match (same("containerPort") && same("protocol"), same("hostPort")) {
@@ -178,7 +178,7 @@ fn ports(spec: &Value, path: &Path, all: &mut Vec<String>) {
                 (true, true) if one_lacks("hostIP") => "dangerously ambiguous",
                 _ => continue,
             };
-            all.push(format!("{path}: {what} port definition with {place}"));
+            all.push(format!("{path}: {what} port definition with {other_path}"));
         }
         if let Some((first, _)) = earlier.iter().find(|(_, other)| other["name"] == name) {
             all.push(format!(

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::defaults::{each, fill, fill_unset, fill_zero, inner, made};
+use crate::defaults::{each, ensure, fill, fill_unset, fill_zero, inner};
 use crate::object::Object;
 
 /// The default timeout of `ClientIP` session affinity: three hours.
@@ -15,7 +15,7 @@ pub(super) fn apply(service: &mut Object) {
     if spec["sessionAffinity"] == "None" {
         spec.remove("sessionAffinityConfig");
     } else if spec["sessionAffinity"] == "ClientIP" {
-        let client = made(made(spec, "sessionAffinityConfig"), "clientIP");
+        let client = ensure(ensure(spec, "sessionAffinityConfig"), "clientIP");
         fill(client, "timeoutSeconds", AFFINITY_S);
     }
     let kind = spec["type"].as_str().unwrap_or("").to_owned();
@@ -57,7 +57,7 @@ mod tests {
         let value = json!({"spec": {"ports": ports}});
         let mut service = Object::from_value(value).expect("an object");
         apply(&mut service);
-        let wanted = json!({"spec": {
+        let expected = json!({"spec": {
         "ports": [
             {"port": 80, "protocol": "TCP", "targetPort": 80},
             {"port": 81, "protocol": "TCP", "targetPort": "web"},
@@ -65,6 +65,6 @@ mod tests {
         ],
         "type": "ClusterIP", "sessionAffinity": "None", "internalTrafficPolicy": "Cluster",
         }});
-        assert_eq!(service.as_value(), &wanted);
+        assert_eq!(service.as_value(), &expected);
     }
 }

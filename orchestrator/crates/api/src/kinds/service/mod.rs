@@ -13,7 +13,7 @@ use super::strategy::{
     Allocation, CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation,
     impl_defaults,
 };
-use crate::claim::{Choice, Claim};
+use crate::claim::{AllocationRequest, Claim};
 use crate::object::Object;
 use crate::status::Cause;
 use crate::table::Layout;
@@ -52,7 +52,7 @@ impl CreateStrategy for Services {
 
 impl UpdateStrategy for Services {
     fn prepare_for_update(&self, before: &Object, after: &mut Object) {
-        claims::keep(before, after);
+        claims::keep_allocated(before, after);
     }
 
     fn warnings_on_status_update(&self, service: &Object) -> Vec<String> {
@@ -88,22 +88,22 @@ impl Validation for Services {
 
 impl Allocation for Services {
     fn allocated(&self, service: &Object) -> Vec<Claim> {
-        claims::held(service)
+        claims::allocated(service)
     }
 
-    fn to_allocate(&self, service: &Object) -> Vec<Choice> {
-        claims::open(service)
+    fn to_allocate(&self, service: &Object) -> Vec<AllocationRequest> {
+        claims::to_allocate(service)
     }
 
     fn finish_allocation(&self, service: &mut Object) {
         claims::complete(service);
-        if !claims::is_balanced(service) {
+        if !claims::is_load_balancer(service) {
             service.set("/status/loadBalancer", json!({}));
         }
     }
 
     fn already_allocated(&self, service: &Object, claim: &Claim) -> Cause {
-        claims::refusal(service, claim)
+        claims::already_allocated(service, claim)
     }
 }
 

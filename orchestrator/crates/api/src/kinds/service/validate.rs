@@ -5,7 +5,9 @@ use std::net::Ipv4Addr;
 
 use serde_json::{Value, json};
 
-use super::claims::{checks_health, is_balanced, is_external, is_manual};
+use super::claims::{
+    is_external, is_headless_selectorless, is_load_balancer, needs_health_check_port,
+};
 use crate::kinds::{endpoints, pod};
 use crate::object::Object;
 use crate::validate::error::{Causes, PROTOCOLS, Path, items, list, strings, text};
@@ -51,7 +53,7 @@ pub(super) fn check(object: &Object, limits: Limits, causes: &mut Causes) {
         affinity_time(spec, &path, causes);
     }
     for (path, address) in strings(spec, "externalIPs", &path) {
-        causes.invalid_all(&path, address, endpoints::reachable(address));
+        causes.invalid_all(&path, address, endpoints::validate_endpoint_address(address));
     }
     load_balancer(object, &path, causes);
     traffic(object, &path, limits, causes);
@@ -60,20 +62,20 @@ pub(super) fn check(object: &Object, limits: Limits, causes: &mut Causes) {
 fn traffic(service: &Object, path: &Path, limits: Limits, causes: &mut Causes) {
     let spec = &service.as_value()["spec"];
     if is_external(service) {
-        causes.choice(spec, "externalTrafficPolicy", path, &["Cluster", "Local"]);
+        causes.supported_field(spec, "externalTrafficPolicy", path, &["Cluster", "Local"]);
     } else if spec.get("externalTrafficPolicy").is_some() {
         let why = "may only be set for externally-accessible services";
-        causes.reject(spec, "externalTrafficPolicy", path, why);
+        causes.invalid_field(spec, "externalTrafficPolicy", path, why);
     }
-    if checks_health(service) {
+    if needs_health_check_port(service) {
         node_port(spec, "healthCheckNodePort", path, limits, causes);
     } else if spec.get("healthCheckNodePort").is_some() {
         let why =
             "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
-        causes.reject(spec, "healthCheckNodePort", path, why);
+        causes.invalid_field(spec, "healthCheckNodePort", path, why);
     }
-    causes.choice(spec, "internalTrafficPolicy", path, &["Cluster", "Local"]);
-    causes.choice(
+    causes.supported_field(spec, "internalTrafficPolicy", path, &["Cluster", "Local"]);
+    causes.supported_field(
         spec,
         "trafficDistribution",
         path,
@@ -91,10 +93,15 @@ fn traffic(service: &Object, path: &Path, limits: Limits, causes: &mut Causes) {
 fn load_balancer(service: &Object, path: &Path, causes: &mut Causes) {
     const WHY: &str = "may only be used when `type` is 'LoadBalancer'";
     let spec = &service.as_value()["spec"];
-    if is_balanced(service) {
+    if is_load_balancer(service) {
         causes.format_if_set(spec, "loadBalancerClass", path, names::qualified_name);
     } else {
-        causes.absent(spec, &["allocateLoadBalancerNodePorts", "loadBalancerClass"], path, WHY);
+        causes.forbid_fields(
+            spec,
+            &["allocateLoadBalancerNodePorts", "loadBalancerClass"],
+            path,
+            WHY,
+        );
     }
     let mut check =
         |path: &Path, range: &str| causes.invalid_all(path, range.trim(), ip::range(range.trim()));
@@ -113,7 +120,7 @@ fn load_balancer(service: &Object, path: &Path, causes: &mut Causes) {
     } else {
         return;
     };
-    if !is_balanced(service) {
+    if !is_load_balancer(service) {
         causes.forbidden(&field, WHY);
     }
 }
@@ -142,7 +149,7 @@ fn external_name(spec: &Value, path: &Path, causes: &mut Causes) {
     if !cluster_ips(spec).is_empty() {
         causes.forbidden(&path.child("clusterIPs"), why);
     }
-    causes.absent(spec, &["ipFamilies", "ipFamilyPolicy"], path, why);
+    causes.forbid_fields(spec, &["ipFamilies", "ipFamilyPolicy"], path, why);
 }
 
 /// `clusterIPs`, for which `clusterIP` alone may stand.
@@ -157,7 +164,7 @@ fn addresses(spec: &Value, path: &Path, causes: &mut Causes) {
     items(spec, "ipFamilies", path)
         .for_each(|(path, family)| causes.supported(&path, Some(family), &["IPv4", "IPv6"]));
     causes.unique(spec, "ipFamilies", path, &[]);
-    causes.choice(
+    causes.supported_field(
         spec,
         "ipFamilyPolicy",
         path,
@@ -183,7 +190,7 @@ fn addresses(spec: &Value, path: &Path, causes: &mut Causes) {
         .for_each(|(_, why)| causes.invalid(&field, json!(all), why));
     for (nth, address) in all.iter().copied().enumerate().filter(|one| *one != (0, "None")) {
         let other = if address.contains(':') { "IPv4" } else { "IPv6" };
-        if let Some(why) = ip::complaint(address) {
+        if let Some(why) = ip::address_error(address) {
             causes.invalid(&field.item(nth), address, why);
         } else if spec["ipFamilies"][nth] == other {
             let why = format!("expected an {other} value as indicated by `ipFamilies[{nth}]`");
@@ -196,8 +203,9 @@ fn addresses(spec: &Value, path: &Path, causes: &mut Causes) {
 fn families(service: &Object, path: &Path, limits: Limits, causes: &mut Causes) {
     let spec = &service.as_value()["spec"];
     let (all, field) = (cluster_ips(spec), path.child("clusterIPs"));
-    let is_single =
-        spec.get("ipFamilyPolicy").map_or_else(|| !is_manual(service), |own| own == "SingleStack");
+    let is_single = spec
+        .get("ipFamilyPolicy")
+        .map_or_else(|| !is_headless_selectorless(service), |own| own == "SingleStack");
     for (count, what) in
         [(all.len(), "cluster IPs"), (list(&spec["ipFamilies"]).len(), "IP families")]
     {
@@ -208,12 +216,12 @@ fn families(service: &Object, path: &Path, limits: Limits, causes: &mut Causes) 
             return causes.invalid(&path.child("ipFamilyPolicy"), "SingleStack", &why);
         }
     }
-    if is_manual(service) {
+    if is_headless_selectorless(service) {
         return;
     }
     if spec["ipFamilyPolicy"] == "RequireDualStack" {
         let why = "this cluster is not configured for dual-stack services";
-        causes.reject(spec, "ipFamilyPolicy", path, why);
+        causes.invalid_field(spec, "ipFamilyPolicy", path, why);
     }
     for (path, family) in strings(spec, "ipFamilies", path).filter(|(_, family)| *family != "IPv4")
     {
@@ -285,7 +293,7 @@ fn node_port(owner: &Value, field: &str, path: &Path, limits: Limits, causes: &m
         let why = format!(
             "provided port is not in the valid range. The range of valid ports is {first}-{last}"
         );
-        causes.reject(owner, field, path, &why);
+        causes.invalid_field(owner, field, path, &why);
     }
 }
 
@@ -294,13 +302,16 @@ pub(super) fn check_change(before: &Object, after: &Object, causes: &mut Causes)
     let (was, spec, path) =
         (&before.as_value()["spec"], &after.as_value()["spec"], Path::root("spec"));
     let changed = |field: &str| !was[field].is_null() && was[field] != spec[field];
-    if is_balanced(before)
-        && is_balanced(after)
+    if is_load_balancer(before)
+        && is_load_balancer(after)
         && was["loadBalancerClass"] != spec["loadBalancerClass"]
     {
-        causes.reject(spec, "loadBalancerClass", &path, "may not change once set");
+        causes.invalid_field(spec, "loadBalancerClass", &path, "may not change once set");
     }
-    if checks_health(before) && checks_health(after) && changed("healthCheckNodePort") {
+    if needs_health_check_port(before)
+        && needs_health_check_port(after)
+        && changed("healthCheckNodePort")
+    {
         causes.forbidden(&path.child("healthCheckNodePort"), "field is immutable");
     }
     let external = |service: &Object| service.text("/spec/type") == Some("ExternalName");
@@ -318,20 +329,25 @@ pub(super) fn check_change(before: &Object, after: &Object, causes: &mut Causes)
 pub(super) fn check_status(service: &Object, causes: &mut Causes) {
     let (status, path) =
         (&service.as_value()["status"]["loadBalancer"], Path::root("status.loadBalancer"));
-    if !is_balanced(service) && !list(&status["ingress"]).is_empty() {
+    if !is_load_balancer(service) && !list(&status["ingress"]).is_empty() {
         let why = "may only be used when `spec.type` is 'LoadBalancer'";
         return causes.forbidden(&path.child("ingress"), why);
     }
     for (path, point) in items(status, "ingress", &path) {
         causes.optional_name(point, "ip", &path, ip::address);
         if point.get("ip").is_some() {
-            causes.choice(point, "ipMode", &path, &["Proxy", "VIP"]);
+            causes.supported_field(point, "ipMode", &path, &["Proxy", "VIP"]);
         } else {
-            causes.absent(point, &["ipMode"], &path, "may not be specified when `ip` is not set");
+            causes.forbid_fields(
+                point,
+                &["ipMode"],
+                &path,
+                "may not be specified when `ip` is not set",
+            );
         }
         causes.optional_name(point, "hostname", &path, names::dns_subdomain);
         if ip::parse_sloppy(text(point, "hostname")).is_some() {
-            causes.reject(point, "hostname", &path, "must be a DNS name, not an IP address");
+            causes.invalid_field(point, "hostname", &path, "must be a DNS name, not an IP address");
         }
     }
 }
@@ -345,7 +361,7 @@ mod tests {
         Limits { service_cidr, node_ports: (30_000, 32_767) }
     }
 
-    fn said(spec: Value) -> Vec<String> {
+    fn errors(spec: Value) -> Vec<String> {
         let mut causes = Causes::default();
         let object = Object::from_value(json!({"spec": spec})).expect("an object");
         check(&object, limits(), &mut causes);
@@ -355,13 +371,13 @@ mod tests {
 
     #[test]
     fn services_need_ports_of_distinct_names() {
-        assert_eq!(said(json!({"type": "ClusterIP"})), ["spec.ports: Required value"]);
-        assert!(said(json!({"type": "ClusterIP", "clusterIP": "None"})).is_empty());
+        assert_eq!(errors(json!({"type": "ClusterIP"})), ["spec.ports: Required value"]);
+        assert!(errors(json!({"type": "ClusterIP", "clusterIP": "None"})).is_empty());
         let two = json!({"type": "ClusterIP", "ports": [
             {"port": 80, "protocol": "TCP"}, {"port": 80, "protocol": "TCP", "name": "b"},
         ]});
         assert_eq!(
-            said(two),
+            errors(two),
             [
                 "spec.ports[0].name: Required value",
                 "spec.ports[1]: Duplicate value: {\"port\":80,\"protocol\":\"TCP\"}",
@@ -375,14 +391,14 @@ mod tests {
             "type": "ClusterIP", "clusterIP": "1.2.3.4", "ports": [{"port": 80, "nodePort": 30000}],
         });
         assert_eq!(
-            said(outside),
+            errors(outside),
             [
                 "spec.clusterIPs: Invalid value: [\"1.2.3.4\"]: failed to allocate IP 1.2.3.4: the provided network does not match the current range",
                 "spec.ports[0].nodePort: Forbidden: may not be used when `type` is 'ClusterIP'",
             ]
         );
         let low = json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": 80}]});
-        assert_eq!(said(low).len(), 1);
+        assert_eq!(errors(low).len(), 1);
     }
 
     #[test]

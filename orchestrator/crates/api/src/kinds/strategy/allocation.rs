@@ -1,6 +1,6 @@
 //! The cluster IPs and node ports of a kind's objects.
 
-use crate::claim::{Choice, Claim};
+use crate::claim::{AllocationRequest, Claim};
 use crate::object::Object;
 use crate::status::Cause;
 
@@ -13,7 +13,7 @@ pub trait Allocation {
     }
 
     /// The fields for which the server must allocate a value.
-    fn to_allocate(&self, _object: &Object) -> Vec<Choice> {
+    fn to_allocate(&self, _object: &Object) -> Vec<AllocationRequest> {
         Vec::new()
     }
 

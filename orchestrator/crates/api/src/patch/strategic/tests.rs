@@ -100,11 +100,11 @@ fn items_only_the_server_knows_keep_their_place() {
     let items =
         |names: &[&str]| -> Vec<Value> { names.iter().map(|name| json!({"name": name})).collect() };
     let list = items(&["a", "x", "b", "y"]);
-    let places = |names: &[&str]| Places::of(Some("name"), &items(names));
-    let server_order = Places::of(Some("name"), &list);
-    let ordered = in_order(Some("name"), list.clone(), &places(&["b", "a"]), &server_order);
+    let positions = |names: &[&str]| Positions::of(Some("name"), &items(names));
+    let server_order = Positions::of(Some("name"), &list);
+    let ordered = in_order(Some("name"), list.clone(), &positions(&["b", "a"]), &server_order);
     assert_eq!(ordered, items(&["x", "b", "a", "y"]));
-    let ordered = in_order(Some("name"), list, &places(&["b"]), &server_order);
+    let ordered = in_order(Some("name"), list, &positions(&["b"]), &server_order);
     assert_eq!(ordered, items(&["a", "x", "b", "y"]));
 }
 

@@ -11,7 +11,7 @@ use crate::validate::error::{Causes, Path, entries, items, list, text};
 use crate::validate::names;
 
 /// The parts of the pod that a container's validation depends on.
-pub(super) struct Around<'a> {
+pub(super) struct PodContext<'a> {
     /// Names of the pod's volumes.
     pub volumes: &'a BTreeMap<&'a str, &'a Value>,
     /// The names of its resource claims.
@@ -20,7 +20,7 @@ pub(super) struct Around<'a> {
 }
 
 /// Validates a regular, init or ephemeral container.
-pub(super) fn check(container: &Value, around: &Around<'_>, path: &Path, causes: &mut Causes) {
+pub(super) fn check(container: &Value, context: &PodContext<'_>, path: &Path, causes: &mut Causes) {
     let name = text(container, "name");
     if name.is_empty() {
         causes.required(&path.child("name"), "");
@@ -38,19 +38,19 @@ pub(super) fn check(container: &Value, around: &Around<'_>, path: &Path, causes:
     ports(container, path, causes);
     environment(container, path, causes);
     environment_from(container, path, causes);
-    mounts(container, around.volumes, path, causes);
-    devices(container, around.volumes, path, causes);
+    mounts(container, context.volumes, path, causes);
+    devices(container, context.volumes, path, causes);
     causes.supported(
         &path.child("imagePullPolicy"),
         container.get("imagePullPolicy"),
         &["Always", "IfNotPresent", "Never"],
     );
-    if let Some(asked) = container.get("resources") {
-        resources::check(asked, &path.child("resources"), causes);
-        resources::claims(asked, around.claims, &path.child("resources"), causes);
+    if let Some(requested) = container.get("resources") {
+        resources::check(requested, &path.child("resources"), causes);
+        resources::claims(requested, context.claims, &path.child("resources"), causes);
     }
-    resize_policy(container, around.spec, path, causes);
-    security::of_container(container, around.spec["hostUsers"] == false, path, causes);
+    resize_policy(container, context.spec, path, causes);
+    security::of_container(container, context.spec["hostUsers"] == false, path, causes);
 }
 
 fn ports(container: &Value, path: &Path, causes: &mut Causes) {
@@ -88,8 +88,8 @@ pub(super) fn check_host_ports(
         };
         let key = (text(port, "protocol").to_owned(), text(port, "hostIP").to_owned(), number);
         if !seen.insert(key) {
-            let said = format!("{}/{}/{number}", text(port, "protocol"), text(port, "hostIP"));
-            causes.duplicate(&path.child("hostPort"), said);
+            let given = format!("{}/{}/{number}", text(port, "protocol"), text(port, "hostIP"));
+            causes.duplicate(&path.child("hostPort"), given);
         }
     }
 }
@@ -206,7 +206,7 @@ fn mounts(container: &Value, volumes: &BTreeMap<&str, &Value>, path: &Path, caus
 
 fn recursive_read_only(mount: &Value, path: &Path, causes: &mut Causes) {
     const FIELD: &str = "recursiveReadOnly";
-    causes.choice(mount, FIELD, path, &["Disabled", "Enabled", "IfPossible"]);
+    causes.supported_field(mount, FIELD, path, &["Disabled", "Enabled", "IfPossible"]);
     if matches!(text(mount, FIELD), "Enabled" | "IfPossible") {
         if mount["readOnly"] != true {
             causes.forbidden(&path.child(FIELD), "may only be specified when readOnly is true");
@@ -226,9 +226,9 @@ fn devices(container: &Value, volumes: &BTreeMap<&str, &Value>, path: &Path, cau
     let mut seen = BTreeSet::new();
     for (path, device) in items(container, "volumeDevices", path) {
         for field in ["name", "devicePath"] {
-            causes.needs(device, &[field], &path);
+            causes.require_fields(device, &[field], &path);
             if !seen.insert((field, text(device, field))) {
-                causes.reject(device, field, &path, "must be unique");
+                causes.invalid_field(device, field, &path, "must be unique");
             }
         }
         match volumes.get(text(device, "name")) {
@@ -236,12 +236,12 @@ fn devices(container: &Value, volumes: &BTreeMap<&str, &Value>, path: &Path, cau
             Some(one) if one["persistentVolumeClaim"].is_null() && one["ephemeral"].is_null() => {
                 let why = "can only use volume source type of PersistentVolumeClaim or Ephemeral \
                            for block mode";
-                causes.reject(device, "name", &path, why);
+                causes.invalid_field(device, "name", &path, why);
             }
             Some(_) => {}
         }
         if !no_backsteps(text(device, "devicePath")).is_empty() {
-            causes.reject(device, "devicePath", &path, "can not contain backsteps ('..')");
+            causes.invalid_field(device, "devicePath", &path, "can not contain backsteps ('..')");
         }
     }
     let (mounts, devices) = (("volumeMounts", "mountPath"), ("volumeDevices", "devicePath"));
@@ -252,7 +252,7 @@ fn devices(container: &Value, volumes: &BTreeMap<&str, &Value>, path: &Path, cau
             for (path, one) in
                 items(container, own, path).filter(|(_, one)| taken.contains(text(one, field)))
             {
-                causes.reject(
+                causes.invalid_field(
                     one,
                     field,
                     &path,
@@ -285,7 +285,7 @@ fn resize_policy(container: &Value, spec: &Value, path: &Path, causes: &mut Caus
 
 /// Checks a container's own restart policy and its rules.
 pub(super) fn restarts(container: &Value, path: &Path, causes: &mut Causes) {
-    causes.choice(container, "restartPolicy", path, &["Always", "Never", "OnFailure"]);
+    causes.supported_field(container, "restartPolicy", path, &["Always", "Never", "OnFailure"]);
     if container.get("restartPolicyRules").is_some() && container.get("restartPolicy").is_none() {
         let why = "must specify restartPolicy when restart rules are used";
         causes.required(&path.child("restartPolicy"), why);
@@ -315,13 +315,13 @@ pub(super) fn restarts(container: &Value, path: &Path, causes: &mut Causes) {
 /// Forbids the fields that an ephemeral container may not have.
 pub(super) fn ephemeral(container: &Value, path: &Path, causes: &mut Causes) {
     const WHY: &str = "cannot be set for an Ephemeral Container";
-    causes.absent(
+    causes.forbid_fields(
         container,
         &["ports", "resizePolicy", "restartPolicy", "restartPolicyRules"],
         path,
         WHY,
     );
-    causes.absent(
+    causes.forbid_fields(
         container,
         &["livenessProbe", "readinessProbe", "startupProbe", "lifecycle"],
         path,
@@ -331,7 +331,7 @@ pub(super) fn ephemeral(container: &Value, path: &Path, causes: &mut Causes) {
         causes.forbidden(&path.child("resources"), WHY);
     }
     for (path, mount) in items(container, "volumeMounts", path) {
-        causes.absent(mount, &["subPath", "subPathExpr"], &path, WHY);
+        causes.forbid_fields(mount, &["subPath", "subPathExpr"], &path, WHY);
     }
 }
 
@@ -341,15 +341,15 @@ mod tests {
 
     use super::*;
 
-    fn said(field: &str, value: Value) -> Vec<String> {
+    fn errors(field: &str, value: Value) -> Vec<String> {
         let mut causes = Causes::default();
-        let around = Around {
+        let context = PodContext {
             volumes: &[("v", &Value::Null)].into(),
             claims: &BTreeSet::new(),
             spec: &Value::Null,
         };
         let container = json!({"name": "a", "image": "i", field: value});
-        check(&container, &around, &Path::root("c"), &mut causes);
+        check(&container, &context, &Path::root("c"), &mut causes);
         let causes = causes.into_vec();
         causes.into_iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect()
     }
@@ -362,7 +362,7 @@ mod tests {
             {"containerPort": 65_536, "name": "web"},
         ]);
         assert_eq!(
-            said("ports", ports),
+            errors("ports", ports),
             [
                 "c.ports[0].containerPort: Required value",
                 "c.ports[1].protocol: Unsupported value: \"ICMP\": supported values: \"SCTP\", \
@@ -383,12 +383,12 @@ mod tests {
             {"name": "C", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}},
             {"value": "x"},
         ]);
-        let complaints = said("env", env);
-        assert_eq!(complaints.len(), 3, "{complaints:?}");
-        assert_eq!(complaints[2], "c.env[3].name: Required value");
+        let reported = errors("env", env);
+        assert_eq!(reported.len(), 3, "{reported:?}");
+        assert_eq!(reported[2], "c.env[3].name: Required value");
         let from = json!([{"prefix": "A_", "secretRef": {"name": "s"}}, {"configMapRef": {}}, {}]);
         assert_eq!(
-            said("envFrom", from),
+            errors("envFrom", from),
             [
                 "c.envFrom[1].configMapRef.name: Required value",
                 "c.envFrom: Invalid value: \"\": must specify one of: `configMapRef` or `secretRef`",
@@ -399,11 +399,11 @@ mod tests {
     #[test]
     fn mounts_are_of_volumes_and_stay_inside() {
         let good = json!([{"name": "v", "mountPath": "/v", "subPath": "a/b", "readOnly": true}]);
-        assert_eq!(said("volumeMounts", good), Vec::<String>::new());
+        assert_eq!(errors("volumeMounts", good), Vec::<String>::new());
         let bad = json!([{"name": "w", "mountPath": "/v"}, {"name": "v", "mountPath": "/v",
             "subPath": "../x", "mountPropagation": "Bidirectional"}]);
         assert_eq!(
-            said("volumeMounts", bad),
+            errors("volumeMounts", bad),
             [
                 "c.volumeMounts[0].name: Not found: \"w\"",
                 "c.volumeMounts[1].mountPath: Invalid value: \"/v\": must be unique",

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use self::container::Around;
+use self::container::PodContext;
 pub(super) use self::placement::{PREFERRED, REQUIRED};
 pub(in super::super) use self::placement::{check as placement, node_selector};
 pub(in super::super) use self::probe::target_port;
@@ -53,7 +53,7 @@ pub(super) fn check(pod: &Object, causes: &mut Causes) {
     {
         for (path, source) in items(&volume["projected"], "sources", &path.child("projected")) {
             let why = "must not be specified when serviceAccountName is not set";
-            causes.absent(source, &["serviceAccountToken"], &path, why);
+            causes.forbid_fields(source, &["serviceAccountToken"], &path, why);
         }
     }
 }
@@ -66,7 +66,7 @@ pub(in super::super) fn check_template(template: &Value, path: &Path, causes: &m
     let (spec, path) = (&template["spec"], &path.child("spec"));
     check_spec(spec, "", path, causes);
     annotations::match_fields(template, path, causes);
-    causes.absent(
+    causes.forbid_fields(
         spec,
         &["ephemeralContainers"],
         path,
@@ -102,9 +102,9 @@ pub(super) fn check_new(pod: &Object, causes: &mut Causes) {
 fn check_spec(spec: &Value, pod: &str, path: &Path, causes: &mut Causes) {
     let volumes = &volume::check(spec, pod, path, causes);
     let claims = &resource_claims(spec, path, causes);
-    containers(&Around { volumes, claims, spec }, path, causes);
+    containers(&PodContext { volumes, claims, spec }, path, causes);
     resources::of_pod(spec, path, causes);
-    causes.choice(spec, "restartPolicy", path, &["Always", "OnFailure", "Never"]);
+    causes.supported_field(spec, "restartPolicy", path, &["Always", "OnFailure", "Never"]);
     security::of_pod(spec, path, causes);
     security::namespaces(spec, path, causes);
     dns(spec, path, causes);
@@ -132,7 +132,7 @@ fn host_name(spec: &Value, path: &Path, causes: &mut Causes) {
     for field in
         ["setHostnameAsFQDN", "hostNetwork"].into_iter().filter(|field| spec[field] == true)
     {
-        causes.absent(
+        causes.forbid_fields(
             spec,
             &["hostnameOverride"],
             path,
@@ -184,8 +184,8 @@ fn environment_files(spec: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-fn containers(around: &Around<'_>, path: &Path, causes: &mut Causes) {
-    let spec = around.spec;
+fn containers(context: &PodContext<'_>, path: &Path, causes: &mut Causes) {
+    let spec = context.spec;
     if spec.get("containers").and_then(Value::as_array).is_none_or(Vec::is_empty) {
         causes.required(&path.child("containers"), "");
     }
@@ -197,21 +197,21 @@ fn containers(around: &Around<'_>, path: &Path, causes: &mut Causes) {
     for list in ["containers", "initContainers"] {
         let init = list == "initContainers";
         for (path, one) in items(spec, list, path) {
-            container::check(one, around, &path, causes);
+            container::check(one, context, &path, causes);
             let name = text(one, "name");
             if !name.is_empty() && !seen.insert(name) {
                 causes.duplicate(&path.child("name"), name);
             }
             container::restarts(one, &path, causes);
-            let goes_on = !init || text(one, "restartPolicy") == "Always";
-            for (path, policy) in items(one, "resizePolicy", &path).filter(|_| !goes_on) {
+            let long_running = !init || text(one, "restartPolicy") == "Always";
+            for (path, policy) in items(one, "resizePolicy", &path).filter(|_| !long_running) {
                 if policy["restartPolicy"] == "RestartContainer" {
                     let why =
                         "must not be set to 'RestartContainer' for non-sidecar initContainers";
-                    causes.reject(policy, "restartPolicy", &path, why);
+                    causes.invalid_field(policy, "restartPolicy", &path, why);
                 }
             }
-            probe::check(one, goes_on, grace.unwrap_or(GRACE_S), &path, causes);
+            probe::check(one, long_running, grace.unwrap_or(GRACE_S), &path, causes);
             // Init containers run one after the other.
             let ports = if init { &mut BTreeSet::new() } else { &mut together };
             container::check_host_ports(one, &path, ports, causes);
@@ -222,7 +222,7 @@ fn containers(around: &Around<'_>, path: &Path, causes: &mut Causes) {
     }
     let mut ephemeral = BTreeSet::new();
     for (path, one) in items(spec, "ephemeralContainers", path) {
-        container::check(one, around, &path, causes);
+        container::check(one, context, &path, causes);
         let (name, target) = (text(one, "name"), text(one, "targetContainerName"));
         if seen.contains(name) || !ephemeral.insert(name) {
             causes.duplicate(&path.child("name"), name);
@@ -288,7 +288,7 @@ fn dns(spec: &Value, path: &Path, causes: &mut Causes) {
     }
     if bytes > 2048 + 1 {
         let why = "must not have more than 2048 characters (including spaces) in the search list";
-        causes.reject(config, "searches", &path, why);
+        causes.invalid_field(config, "searches", &path, why);
     }
     for (path, option) in items(config, "options", &path) {
         if text(option, "name").is_empty() {
@@ -303,7 +303,7 @@ mod tests {
 
     use super::*;
 
-    fn said(spec: &Value) -> Vec<String> {
+    fn errors(spec: &Value) -> Vec<String> {
         let mut causes = Causes::default();
         check_spec(spec, "", &Path::root("spec"), &mut causes);
         let causes = causes.into_vec();
@@ -312,8 +312,8 @@ mod tests {
 
     #[test]
     fn an_empty_pod_needs_containers() {
-        assert_eq!(said(&json!({})), ["spec.containers: Required value"]);
-        let nameless = said(&json!({"containers": [{}]}));
+        assert_eq!(errors(&json!({})), ["spec.containers: Required value"]);
+        let nameless = errors(&json!({"containers": [{}]}));
         assert_eq!(
             nameless,
             ["spec.containers[0].name: Required value", "spec.containers[0].image: Required value"]
@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     fn names_and_references_are_checked() {
-        let complaints = said(&json!({
+        let reported = errors(&json!({
             "containers": [
                 {"name": "a", "image": "i", "volumeMounts": [{"name": "x", "mountPath": "/x"}]},
                 {"name": "a", "image": "i"},
@@ -331,7 +331,7 @@ mod tests {
             "restartPolicy": "Sometimes",
         }));
         assert_eq!(
-            complaints,
+            reported,
             [
                 "spec.volumes[0].hostPath: Forbidden: may not specify more than 1 volume type",
                 "spec.containers[0].volumeMounts[0].name: Not found: \"x\"",
@@ -350,7 +350,7 @@ mod tests {
                 json!({"name": name, "image": "i", "ports": [port]})
             };
             let list = [with("a", first), with("b", second)];
-            said(&json!({"containers": list, "hostNetwork": network})).len()
+            errors(&json!({"containers": list, "hostNetwork": network})).len()
         };
         assert_eq!(pod(false, 81, 82), 0);
         assert_eq!(pod(false, 81, 81), 1);
@@ -362,7 +362,7 @@ mod tests {
     fn a_pod_that_finds_names_by_itself_says_how() {
         let with = |config: Value| {
             let containers = json!([{"name": "a", "image": "i"}]);
-            said(&json!({"containers": containers, "dnsPolicy": "None", "dnsConfig": config}))
+            errors(&json!({"containers": containers, "dnsPolicy": "None", "dnsConfig": config}))
         };
         assert!(with(json!({"nameservers": ["10.0.0.10"], "searches": ["a.b"]})).is_empty());
         assert_eq!(with(json!({})).len(), 1);

@@ -33,7 +33,7 @@ pub(super) fn check(spec: &Value, path: &Path, causes: &mut Causes) {
         "linux" => (&["windowsOptions"][..], "windows options cannot be set for a linux pod"),
         "windows" => {
             let why = "cannot be set for a windows pod";
-            causes.absent(
+            causes.forbid_fields(
                 spec,
                 &["hostUsers", "hostPID", "hostIPC", "shareProcessNamespace"],
                 path,
@@ -45,7 +45,12 @@ pub(super) fn check(spec: &Value, path: &Path, causes: &mut Causes) {
         _ => return causes.unsupported(&path.child("os"), &os["name"], &["linux", "windows"]),
     };
     for (path, owner) in [(path.clone(), spec)].into_iter().chain(all_containers(spec, path)) {
-        causes.absent(&owner["securityContext"], fields, &path.child("securityContext"), why);
+        causes.forbid_fields(
+            &owner["securityContext"],
+            fields,
+            &path.child("securityContext"),
+            why,
+        );
     }
 }
 

@@ -199,10 +199,10 @@ fn spread(spec: &Value, path: &Path, causes: &mut Causes) {
         if one.get("minDomains").is_some() && action != "DoNotSchedule" {
             let why =
                 format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}");
-            causes.reject(one, "minDomains", &path, &why);
+            causes.invalid_field(one, "minDomains", &path, &why);
         }
         for field in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
-            causes.choice(one, field, &path, &["Honor", "Ignore"]);
+            causes.supported_field(one, field, &path, &["Honor", "Ignore"]);
         }
         label_keys(one, &path, causes);
         if let Some(selector) = one.get("labelSelector") {
@@ -215,7 +215,7 @@ fn spread(spec: &Value, path: &Path, causes: &mut Causes) {
 fn label_keys(term: &Value, path: &Path, causes: &mut Causes) {
     let fields = ["matchLabelKeys", "mismatchLabelKeys"];
     let Some(selector) = term.get("labelSelector") else {
-        return causes.absent(
+        return causes.forbid_fields(
             term,
             &fields,
             path,
@@ -253,7 +253,7 @@ mod tests {
 
     use super::*;
 
-    fn said(spec: &Value) -> Vec<String> {
+    fn errors(spec: &Value) -> Vec<String> {
         let mut causes = Causes::default();
         check(spec, &Path::root("s"), &mut causes);
         let causes = causes.into_vec();
@@ -281,7 +281,7 @@ mod tests {
             "topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "zone",
                 "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": selector}],
         });
-        assert_eq!(said(&spec), Vec::<String>::new());
+        assert_eq!(errors(&spec), Vec::<String>::new());
     }
 
     #[test]
@@ -294,6 +294,6 @@ mod tests {
             "topologySpreadConstraints": [{"topologyKey": "zone"}],
             "tolerations": [{"value": "x"}],
         });
-        assert_eq!(said(&spec).len(), 5, "{:?}", said(&spec));
+        assert_eq!(errors(&spec).len(), 5, "{:?}", errors(&spec));
     }
 }

@@ -8,7 +8,7 @@ use crate::validate::names;
 /// Checks the probes and hooks of a container. An init container that ends has no use for them.
 pub(super) fn check(
     container: &Value,
-    goes_on: bool,
+    long_running: bool,
     grace: i64,
     path: &Path,
     causes: &mut Causes,
@@ -16,7 +16,7 @@ pub(super) fn check(
     for kind in ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"] {
         let Some(value) = container.get(kind) else { continue };
         let path = path.child(kind);
-        if !goes_on {
+        if !long_running {
             let why = "may not be set for init containers without restartPolicy=Always";
             causes.forbidden(&path, why);
         } else if kind == "lifecycle" {
@@ -109,7 +109,7 @@ mod tests {
 
     use super::*;
 
-    fn said(field: &str, value: Value) -> Vec<String> {
+    fn errors(field: &str, value: Value) -> Vec<String> {
         let mut causes = Causes::default();
         check(&json!({field: value}), true, 30, &Path::root("c"), &mut causes);
         let causes = causes.into_vec();
@@ -125,28 +125,28 @@ mod tests {
             json!({"tcpSocket": {"port": 80}}),
             json!({"grpc": {"port": 80, "service": ""}}),
         ] {
-            assert_eq!(said("livenessProbe", good), Vec::<String>::new());
+            assert_eq!(errors("livenessProbe", good), Vec::<String>::new());
         }
         let hooks = json!({
             "preStop": {"sleep": {"seconds": 5}}, "postStart": {"exec": {"command": ["true"]}},
         });
-        assert_eq!(said("lifecycle", hooks), Vec::<String>::new());
-        assert_eq!(said("lifecycle", json!({"preStop": {"sleep": {"seconds": 31}}})).len(), 1);
+        assert_eq!(errors("lifecycle", hooks), Vec::<String>::new());
+        assert_eq!(errors("lifecycle", json!({"preStop": {"sleep": {"seconds": 31}}})).len(), 1);
     }
 
     #[test]
     fn there_is_one_handler_and_it_is_whole() {
         assert_eq!(
-            said("readinessProbe", json!({})),
+            errors("readinessProbe", json!({})),
             ["c.readinessProbe: Required value: must specify a handler type"]
         );
         assert_eq!(
-            said("readinessProbe", json!({"exec": {"command": []}})),
+            errors("readinessProbe", json!({"exec": {"command": []}})),
             ["c.readinessProbe.exec.command: Required value"]
         );
         let two = json!({"httpGet": {"port": 80}, "tcpSocket": {"port": "web"}});
         assert_eq!(
-            said("livenessProbe", two),
+            errors("livenessProbe", two),
             ["c.livenessProbe.tcpSocket: Forbidden: may not specify more than 1 handler type"]
         );
     }

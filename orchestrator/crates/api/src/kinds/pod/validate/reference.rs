@@ -57,17 +57,17 @@ const BYTES: [&str; 13] =
 /// Validates a `fieldRef` against the `offered` fields.
 pub(super) fn field(reference: &Value, offered: &[&str], path: &Path, causes: &mut Causes) {
     let at = path.child("fieldPath");
-    let said = text(reference, "fieldPath");
+    let given = text(reference, "fieldPath");
     let version = text(reference, "apiVersion");
-    if said.is_empty() {
+    if given.is_empty() {
         return causes.required(&at, "");
     }
     let refuse = |why: String| format!("error converting fieldPath: {why}");
     if version != "v1" {
         let why = refuse(format!("unsupported pod version: {version}"));
-        return causes.invalid(&at, said, &why);
+        return causes.invalid(&at, given, &why);
     }
-    match subscript(said) {
+    match subscript(given) {
         Some(("metadata.annotations", key)) => {
             causes.invalid_all(path, key, names::qualified_name(&key.to_lowercase()));
         }
@@ -75,13 +75,13 @@ pub(super) fn field(reference: &Value, offered: &[&str], path: &Path, causes: &m
             causes.invalid_all(path, key, names::qualified_name(key));
         }
         Some(_) => {
-            let why = refuse(format!("field label does not support subscript: {said}"));
-            causes.invalid(&at, said, &why);
+            let why = refuse(format!("field label does not support subscript: {given}"));
+            causes.invalid(&at, given, &why);
         }
         // The legacy name of `spec.nodeName`.
-        None if said == "spec.host" && offered.contains(&"spec.nodeName") => {}
-        None if !FIELDS.contains(&said) => {
-            causes.invalid(&at, said, &refuse(format!("field label not supported: {said}")));
+        None if given == "spec.host" && offered.contains(&"spec.nodeName") => {}
+        None if !FIELDS.contains(&given) => {
+            causes.invalid(&at, given, &refuse(format!("field label not supported: {given}")));
         }
         None => causes.supported(&at, reference.get("fieldPath"), offered),
     }
@@ -127,7 +127,7 @@ mod tests {
 
     use super::*;
 
-    fn said(check: impl Fn(&Path, &mut Causes)) -> Vec<String> {
+    fn errors(check: impl Fn(&Path, &mut Causes)) -> Vec<String> {
         let mut causes = Causes::default();
         check(&Path::root("f"), &mut causes);
         let causes = causes.into_vec();
@@ -136,35 +136,37 @@ mod tests {
 
     #[test]
     fn each_place_offers_its_fields() {
-        let told = |path: &str, offered: &[&str]| {
+        let reported = |path: &str, offered: &[&str]| {
             let reference = json!({"apiVersion": "v1", "fieldPath": path});
-            said(|at, causes| field(&reference, offered, at, causes))
+            errors(|at, causes| field(&reference, offered, at, causes))
         };
         for good in ["metadata.name", "metadata.labels['a/b']", "spec.host", "status.podIPs"] {
-            assert!(told(good, &IN_VARIABLES).is_empty(), "{good}");
+            assert!(reported(good, &IN_VARIABLES).is_empty(), "{good}");
         }
         assert_eq!(
-            told("spec.hostname", &IN_VARIABLES),
+            reported("spec.hostname", &IN_VARIABLES),
             ["f.fieldPath: Invalid value: \"spec.hostname\": error converting fieldPath: field \
               label not supported: spec.hostname"]
         );
-        assert!(told("status.podIP", &IN_FILES)[0].contains("Unsupported value: \"status.podIP\""));
-        assert!(told("metadata.labels", &IN_FILES).is_empty());
-        assert_eq!(told("metadata.labels['-']", &IN_VARIABLES).len(), 1);
-        assert_eq!(told("", &IN_VARIABLES), ["f.fieldPath: Required value"]);
+        assert!(
+            reported("status.podIP", &IN_FILES)[0].contains("Unsupported value: \"status.podIP\"")
+        );
+        assert!(reported("metadata.labels", &IN_FILES).is_empty());
+        assert_eq!(reported("metadata.labels['-']", &IN_VARIABLES).len(), 1);
+        assert_eq!(reported("", &IN_VARIABLES), ["f.fieldPath: Required value"]);
     }
 
     #[test]
     fn a_resource_has_a_fitting_divisor() {
-        let told = |value: Value| said(|at, causes| resource(&value, false, at, causes));
-        assert!(told(json!({"resource": "limits.cpu", "divisor": "1m"})).is_empty());
-        assert!(told(json!({"resource": "limits.memory", "divisor": "0"})).is_empty());
-        assert!(told(json!({"resource": "requests.hugepages-2Mi"})).is_empty());
+        let reported = |value: Value| errors(|at, causes| resource(&value, false, at, causes));
+        assert!(reported(json!({"resource": "limits.cpu", "divisor": "1m"})).is_empty());
+        assert!(reported(json!({"resource": "limits.memory", "divisor": "0"})).is_empty());
+        assert!(reported(json!({"resource": "requests.hugepages-2Mi"})).is_empty());
         assert_eq!(
-            told(json!({"resource": "limits.cpu", "divisor": "2"})),
+            reported(json!({"resource": "limits.cpu", "divisor": "2"})),
             ["f.divisor: Invalid value: \"limits.cpu\": only divisor's values 1m and 1 are \
               supported with the cpu resource"]
         );
-        assert_eq!(told(json!({"resource": "limits.shoes"})).len(), 1);
+        assert_eq!(reported(json!({"resource": "limits.shoes"})).len(), 1);
     }
 }

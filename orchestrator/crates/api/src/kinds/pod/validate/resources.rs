@@ -27,8 +27,8 @@ fn requests_within_limits(resources: &Value, path: &Path, causes: &mut Causes) {
         resources.get(field).and_then(|all| all.get(name)).and_then(Quantity::from_json)
     };
     let requests = path.child("requests");
-    for (name, said) in entries(resources, "requests") {
-        let Some(request) = Quantity::from_json(said) else { continue };
+    for (name, given) in entries(resources, "requests") {
+        let Some(request) = Quantity::from_json(given) else { continue };
         let Some(limit) = amount("limits", name) else {
             if !overcommits(name) {
                 let why = "Limit must be set for non overcommitable resources";
@@ -39,10 +39,10 @@ fn requests_within_limits(resources: &Value, path: &Path, causes: &mut Causes) {
         let shown = resources["limits"][name].as_str().unwrap_or_default();
         if request != limit && !overcommits(name) {
             let why = format!("must be equal to {name} limit of {shown}");
-            causes.invalid(&requests, said.clone(), &why);
+            causes.invalid(&requests, given.clone(), &why);
         } else if request > limit {
             let why = format!("must be less than or equal to {name} limit of {shown}");
-            causes.invalid(&requests, said.clone(), &why);
+            causes.invalid(&requests, given.clone(), &why);
         }
     }
     let mut all = entries(resources, "limits").chain(entries(resources, "requests"));
@@ -57,10 +57,10 @@ fn requests_within_limits(resources: &Value, path: &Path, causes: &mut Causes) {
 
 /// Checks a map of amounts of container resources.
 pub(in crate::kinds) fn amounts(map: Option<&Value>, path: &Path, causes: &mut Causes) {
-    for (name, said) in map.and_then(Value::as_object).into_iter().flatten() {
+    for (name, given) in map.and_then(Value::as_object).into_iter().flatten() {
         let path = path.key(name);
         resource_name(name, &path, causes);
-        amount(name, said, &path, causes);
+        amount(name, given, &path, causes);
     }
 }
 
@@ -74,14 +74,15 @@ pub(in crate::kinds) fn resource_name(name: &str, path: &Path, causes: &mut Caus
     }
 }
 
-fn amount(name: &str, said: &Value, path: &Path, causes: &mut Causes) {
-    resource_quota::amount(name, said, path, causes);
-    if let (Some(page), Some(amount)) = (name.strip_prefix("hugepages-"), Quantity::from_json(said))
+fn amount(name: &str, given: &Value, path: &Path, causes: &mut Causes) {
+    resource_quota::amount(name, given, path, causes);
+    if let (Some(page), Some(amount)) =
+        (name.strip_prefix("hugepages-"), Quantity::from_json(given))
         && !Quantity::parse(page)
             .is_some_and(|page| page.units() > 0 && amount.units() % page.units() == 0)
     {
-        let said = said.as_str().unwrap_or_default();
-        causes.invalid(path, said, &format!("{said} is not positive integer multiple of {name}"));
+        let given = given.as_str().unwrap_or_default();
+        causes.invalid(path, given, &format!("{given} is not positive integer multiple of {name}"));
     }
 }
 
@@ -121,40 +122,45 @@ pub(super) fn of_pod(spec: &Value, path: &Path, causes: &mut Causes) {
     if spec["os"]["name"] == "windows" {
         return causes.forbidden(path, "may not be set for a windows pod");
     }
-    causes.absent(resources, &["claims"], path, "claims may not be set for Resources at pod-level");
+    causes.forbid_fields(
+        resources,
+        &["claims"],
+        path,
+        "claims may not be set for Resources at pod-level",
+    );
     let pod = PodResources::deserialize(spec).unwrap_or_default();
     for (side, sums) in [
         ("limits", pod.of_containers(|own| own.limits.clone())),
         ("requests", pod.of_containers(|own| own.requests.clone())),
     ] {
-        for (name, said) in entries(resources, side) {
+        for (name, given) in entries(resources, side) {
             let (path, wrong) = (path.child(side).key(name), resource_quota::resource_name(name));
             if wrong.is_empty() && !Resources::counts_for_the_pod(name) {
                 causes.unsupported(&path, &json!(name), &["cpu", "hugepages-", "memory"]);
             }
             causes.invalid_all(&path, name, wrong);
-            amount(name, said, &path, causes);
+            amount(name, given, &path, causes);
             let sum = sums.get(name).filter(|_| side == "requests" || !overcommits(name));
-            if let Some(sum) = sum.filter(|sum| Some(**sum) > Quantity::from_json(said)) {
+            if let Some(sum) = sum.filter(|sum| Some(**sum) > Quantity::from_json(given)) {
                 let sum = usage::show(name, *sum);
                 let why =
                     format!("must be greater than or equal to aggregate container {side} of {sum}");
-                causes.invalid(&path, said.clone(), &why);
+                causes.invalid(&path, given.clone(), &why);
             }
         }
     }
     requests_within_limits(resources, path, causes);
     for (path, container) in items(spec, "containers", path) {
-        for (name, said) in entries(&container["resources"], "limits") {
+        for (name, given) in entries(&container["resources"], "limits") {
             if pod
                 .resources
                 .limits
                 .get(name)
-                .is_some_and(|limit| Quantity::from_json(said) > Some(*limit))
+                .is_some_and(|limit| Quantity::from_json(given) > Some(*limit))
             {
                 let limit = text(&resources["limits"], name);
                 let why = format!("must be less than or equal to pod limits of {limit}");
-                causes.invalid(&path.key(name).child("limits"), said.clone(), &why);
+                causes.invalid(&path.key(name).child("limits"), given.clone(), &why);
             }
         }
     }
@@ -184,7 +190,7 @@ mod tests {
 
     use super::*;
 
-    fn said(resources: Value) -> Vec<String> {
+    fn errors(resources: Value) -> Vec<String> {
         let mut causes = Causes::default();
         check(&resources, &Path::root("r"), &mut causes);
         let causes = causes.into_vec();
@@ -194,10 +200,10 @@ mod tests {
     #[test]
     fn a_request_is_within_its_limit() {
         assert!(
-            said(json!({"requests": {"memory": "64Mi"}, "limits": {"memory": "1Gi"}})).is_empty()
+            errors(json!({"requests": {"memory": "64Mi"}, "limits": {"memory": "1Gi"}})).is_empty()
         );
         assert_eq!(
-            said(json!({"requests": {"cpu": "2"}, "limits": {"cpu": "1"}})),
+            errors(json!({"requests": {"cpu": "2"}, "limits": {"cpu": "1"}})),
             ["r.requests: Invalid value: \"2\": must be less than or equal to cpu limit of 1"]
         );
     }
@@ -205,23 +211,23 @@ mod tests {
     #[test]
     fn devices_are_whole_and_never_shared() {
         let gpu = "example.com/gpu";
-        assert!(said(json!({"requests": {gpu: "1"}, "limits": {gpu: "1"}})).is_empty());
+        assert!(errors(json!({"requests": {gpu: "1"}, "limits": {gpu: "1"}})).is_empty());
         assert_eq!(
-            said(json!({"requests": {gpu: "1"}})),
+            errors(json!({"requests": {gpu: "1"}})),
             ["r.limits: Required value: Limit must be set for non overcommitable resources"]
         );
         assert_eq!(
-            said(json!({"limits": {gpu: "500m"}})),
+            errors(json!({"limits": {gpu: "500m"}})),
             ["r.limits[example.com/gpu]: Invalid value: \"500m\": must be an integer"]
         );
     }
 
     #[test]
     fn names_are_known_or_qualified() {
-        assert_eq!(said(json!({"limits": {"gpu": "1"}})).len(), 2);
-        assert!(said(json!({"limits": {"memory": "1Gi", "hugepages-2Mi": "4Mi"}})).is_empty());
+        assert_eq!(errors(json!({"limits": {"gpu": "1"}})).len(), 2);
+        assert!(errors(json!({"limits": {"memory": "1Gi", "hugepages-2Mi": "4Mi"}})).is_empty());
         assert_eq!(
-            said(json!({"limits": {"hugepages-2Mi": "4Mi"}})),
+            errors(json!({"limits": {"hugepages-2Mi": "4Mi"}})),
             ["r: Forbidden: HugePages require cpu or memory"]
         );
     }

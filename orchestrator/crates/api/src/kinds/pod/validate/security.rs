@@ -124,7 +124,12 @@ fn profiles(context: &Value, path: &Path, causes: &mut Causes) {
         if kind.is_empty() {
             causes.required(&path.child("type"), &format!("type is required when {field} is set"));
         } else {
-            causes.choice(profile, "type", &path, &["Localhost", "RuntimeDefault", "Unconfined"]);
+            causes.supported_field(
+                profile,
+                "type",
+                &path,
+                &["Localhost", "RuntimeDefault", "Unconfined"],
+            );
         }
         let when = format!("be set when {name} type is Localhost");
         match (kind, profile["localhostProfile"].as_str()) {
@@ -150,7 +155,7 @@ pub(super) fn namespaces(spec: &Value, path: &Path, causes: &mut Causes) {
     const WHY: &str = "when `hostUsers` is false";
     if spec["hostPID"] == true && spec["shareProcessNamespace"] == true {
         let why = "ShareProcessNamespace and HostPID cannot both be enabled";
-        causes.reject(spec, "shareProcessNamespace", path, why);
+        causes.invalid_field(spec, "shareProcessNamespace", path, why);
     }
     if spec["hostUsers"] == false {
         for (field, shown) in
@@ -161,7 +166,7 @@ pub(super) fn namespaces(spec: &Value, path: &Path, causes: &mut Causes) {
             }
         }
         for (path, container) in super::all_containers(spec, path) {
-            causes.absent(container, &["volumeDevices"], &path, WHY);
+            causes.forbid_fields(container, &["volumeDevices"], &path, WHY);
         }
     }
 }
@@ -191,27 +196,27 @@ mod tests {
 
     #[test]
     fn names_of_sysctls_are_checked() {
-        let told = |name: &str, shared: bool| {
+        let reported = |name: &str, shared: bool| {
             let context = json!({"sysctls": [{"name": name, "value": "1"}]});
             fields(json!({"securityContext": context, "hostNetwork": shared}))
         };
         for good in ["kernel.shm_rmid_forced", "net/ipv4/x", "a.b-c"] {
-            assert!(told(good, false).is_empty(), "{good}");
+            assert!(reported(good, false).is_empty(), "{good}");
         }
         for bad in ["foo-", "a..b", "A.b", "", "-a"] {
-            assert_eq!(told(bad, false), ["s.securityContext.sysctls[0].name"], "{bad}");
+            assert_eq!(reported(bad, false), ["s.securityContext.sysctls[0].name"], "{bad}");
         }
-        assert_eq!(told("net.core.somaxconn", true).len(), 1);
+        assert_eq!(reported("net.core.somaxconn", true).len(), 1);
     }
 
     #[test]
     fn a_profile_on_the_node_has_a_name() {
-        let told =
+        let reported =
             |profile: Value| fields(json!({"securityContext": {"seccompProfile": profile}})).len();
         // Once for the pod and once for the container.
-        assert_eq!(told(json!({"type": "Localhost", "localhostProfile": "a/b"})), 0);
-        assert_eq!(told(json!({"type": "Localhost"})), 2);
-        assert_eq!(told(json!({"type": "Unconfined", "localhostProfile": "a"})), 2);
-        assert_eq!(told(json!({"type": "None"})), 2);
+        assert_eq!(reported(json!({"type": "Localhost", "localhostProfile": "a/b"})), 0);
+        assert_eq!(reported(json!({"type": "Localhost"})), 2);
+        assert_eq!(reported(json!({"type": "Unconfined", "localhostProfile": "a"})), 2);
+        assert_eq!(reported(json!({"type": "None"})), 2);
     }
 }

@@ -25,7 +25,7 @@ pub(in super::super) fn check(before: &Object, after: &Object, causes: &mut Caus
         causes.optional_name(status, "nominatedNodeName", path, names::dns_subdomain);
         if spec.get("nodeName").is_some() {
             let why = "may not be set on pods that are already bound to a node";
-            causes.absent(status, &["nominatedNodeName"], path, why);
+            causes.forbid_fields(status, &["nominatedNodeName"], path, why);
         }
     }
     causes.at_least(status, "observedGeneration", path, 0, NOT_NEGATIVE);
@@ -95,7 +95,12 @@ fn addresses(status: &Value, first: &str, path: &Path, causes: &mut Causes) {
         }
     }
     if !ip::one_per_family(&all) {
-        causes.reject(status, field, path, "may specify no more than one IP for each IP family");
+        causes.invalid_field(
+            status,
+            field,
+            path,
+            "may specify no more than one IP for each IP family",
+        );
     }
 }
 
@@ -105,7 +110,7 @@ fn claims(status: &Value, spec: &Value, path: &Path, causes: &mut Causes) {
     for (path, claim) in items(status, "resourceClaimStatuses", path) {
         if !known.contains(text(claim, "name")) {
             let why = "must match the name of an entry in `spec.resourceClaims`";
-            causes.reject(claim, "name", &path, why);
+            causes.invalid_field(claim, "name", &path, why);
         }
         causes.format_if_set(claim, "resourceClaimName", &path, names::dns_subdomain);
     }
@@ -129,8 +134,8 @@ fn extended_claim(
     for (item, mapping) in items(claim, "requestMappings", path) {
         let key @ [container, resource, _] = fields.map(|field| text(mapping, field));
         match containers.get(container).map(|one| one["resources"]["requests"].get(resource)) {
-            None => causes.reject(mapping, "containerName", &item, NO_CONTAINER),
-            Some(None) => causes.reject(mapping, "resourceName", &item, NO_RESOURCE),
+            None => causes.invalid_field(mapping, "containerName", &item, NO_CONTAINER),
+            Some(None) => causes.invalid_field(mapping, "resourceName", &item, NO_RESOURCE),
             Some(Some(_)) => {}
         }
         causes.format(mapping, "requestName", path, names::dns_label);
@@ -169,12 +174,12 @@ fn allocated(
             if !list(&container["resources"]["claims"]).iter().any(is_own)
                 && !list(&extended["requestMappings"]).iter().any(is_mapped)
             {
-                causes.reject(resource, "name", path, NO_CLAIM);
+                causes.invalid_field(resource, "name", path, NO_CLAIM);
             }
         }
         (Some(container), None) if container["resources"]["requests"].get(name).is_none() => {
             let why = "must match one of the container's resource requests";
-            causes.reject(resource, "name", path, why);
+            causes.invalid_field(resource, "name", path, why);
         }
         _ => {}
     }

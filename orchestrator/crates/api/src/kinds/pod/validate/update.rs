@@ -46,7 +46,7 @@ pub(in super::super) fn check_change(before: &Object, after: &Object, causes: &m
         put_back_node_affinity(old, &mut rest);
     }
     // Any remaining difference is forbidden.
-    if !schema::same(POD_SPEC, Some(old), Some(&rest)) {
+    if !schema::semantic_eq(POD_SPEC, Some(old), Some(&rest)) {
         causes.forbidden(&Path::root("spec"), UPDATE_TEXT);
     }
 }
@@ -116,8 +116,8 @@ fn node_selector(old: &Value, new: &Value, causes: &mut Causes) {
     let kept = |(key, value): (&String, &Value)| now.and_then(|now| now.get(key)) == Some(value);
     if !entries(old, "nodeSelector").all(kept) {
         let why = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
-        let said = now.cloned().unwrap_or_default();
-        causes.invalid(&Path::root("spec.nodeSelector"), said, why);
+        let given = now.cloned().unwrap_or_default();
+        causes.invalid(&Path::root("spec.nodeSelector"), given, why);
     }
 }
 
@@ -155,7 +155,7 @@ fn list<'a>(owner: &'a Value, pointer: &str) -> &'a [Value] {
 mod tests {
     use super::*;
 
-    fn said(old: &Value, change: &Value) -> Vec<String> {
+    fn errors(old: &Value, change: &Value) -> Vec<String> {
         let pod = |spec: &Value| Object::from_value(json!({"spec": spec})).expect("an object");
         let mut new = old.clone();
         json_patch::merge(&mut new, change);
@@ -176,7 +176,7 @@ mod tests {
             json!({"containers": [same], "activeDeadlineSeconds": 5}),
             json!({"tolerations": longer}),
         ] {
-            assert_eq!(said(&old, &good), Vec::<String>::new(), "{good}");
+            assert_eq!(errors(&old, &good), Vec::<String>::new(), "{good}");
         }
         for (bad, field) in [
             (json!({"containers": []}), "spec.containers"),
@@ -186,7 +186,7 @@ mod tests {
             (json!({"activeDeadlineSeconds": 10}), "spec.activeDeadlineSeconds"),
             (json!({"schedulingGates": [{"name": "g"}]}), "spec.schedulingGates[0].name"),
         ] {
-            assert_eq!(said(&old, &bad), [field], "{bad}");
+            assert_eq!(errors(&old, &bad), [field], "{bad}");
         }
     }
 
@@ -194,15 +194,15 @@ mod tests {
     fn gates_are_taken_away_one_by_one() {
         let old =
             json!({"schedulingGates": [{"name": "a"}, {"name": "b"}], "nodeSelector": {"x": "1"}});
-        assert!(said(&old, &json!({"schedulingGates": [{"name": "b"}]})).is_empty());
-        assert!(said(&old, &json!({"schedulingGates": null})).is_empty());
-        assert!(said(&old, &json!({"nodeSelector": {"y": "2"}})).is_empty());
-        assert_eq!(said(&old, &json!({"nodeSelector": {"x": "2"}})), ["spec.nodeSelector"]);
+        assert!(errors(&old, &json!({"schedulingGates": [{"name": "b"}]})).is_empty());
+        assert!(errors(&old, &json!({"schedulingGates": null})).is_empty());
+        assert!(errors(&old, &json!({"nodeSelector": {"y": "2"}})).is_empty());
+        assert_eq!(errors(&old, &json!({"nodeSelector": {"x": "2"}})), ["spec.nodeSelector"]);
     }
 
     #[test]
     fn a_gated_pod_may_be_given_fewer_nodes() {
-        let wish = |labels: &[&str]| {
+        let requiring = |labels: &[&str]| {
             let exists = |key: &&str| json!({"key": key, "operator": "Exists"});
             let all: Vec<Value> = labels.iter().map(exists).collect();
             let required = json!({"nodeSelectorTerms": [{"matchExpressions": all}]});
@@ -213,13 +213,23 @@ mod tests {
             spec["schedulingGates"] = json!([{"name": "a"}]);
             spec
         };
-        assert!(said(&gated(json!({})), &wish(&["x"])).is_empty());
-        assert!(said(&gated(wish(&["x"])), &wish(&["x", "y"])).is_empty());
+        assert!(errors(&gated(json!({})), &requiring(&["x"])).is_empty());
+        assert!(errors(&gated(requiring(&["x"])), &requiring(&["x", "y"])).is_empty());
         let path = TERMS.replace('/', ".");
-        assert_eq!(said(&gated(wish(&["x"])), &wish(&["y"])), [format!("spec{path}[0]")]);
-        assert_eq!(said(&gated(wish(&["x"])), &json!({"affinity": null})), [format!("spec{path}")]);
-        assert_eq!(said(&wish(&["x"]), &wish(&["x", "y"])), ["spec"], "it is not gated");
+        assert_eq!(
+            errors(&gated(requiring(&["x"])), &requiring(&["y"])),
+            [format!("spec{path}[0]")]
+        );
+        assert_eq!(
+            errors(&gated(requiring(&["x"])), &json!({"affinity": null})),
+            [format!("spec{path}")]
+        );
+        assert_eq!(
+            errors(&requiring(&["x"]), &requiring(&["x", "y"])),
+            ["spec"],
+            "it is not gated"
+        );
         let others = json!({"affinity": {"podAffinity": {}}});
-        assert_eq!(said(&gated(json!({})), &others), ["spec"]);
+        assert_eq!(errors(&gated(json!({})), &others), ["spec"]);
     }
 }

@@ -73,7 +73,7 @@ pub(super) fn check<'a>(
         source(volume, &path, causes);
         if let Some(claim) = made_for(volume).filter(|_| !name.is_empty()) {
             for why in names::dns_subdomain(&claim) {
-                causes.reject(volume, "name", &path, &format!("PVC name {claim:?}: {why}"));
+                causes.invalid_field(volume, "name", &path, &format!("PVC name {claim:?}: {why}"));
             }
         }
         causes.name(volume, "name", &path, names::dns_label);
@@ -104,12 +104,17 @@ fn source(volume: &Value, parent: &Path, causes: &mut Causes) {
             }
         }
         "gitRepo" => {
-            causes.needs(first, &["repository"], &path);
+            causes.require_fields(first, &["repository"], &path);
             descending(text(first, "directory"), &path.child("directory"), causes);
         }
         "image" => {
-            causes.needs(first, &["reference"], &path);
-            causes.choice(first, "pullPolicy", &path, &["Always", "IfNotPresent", "Never"]);
+            causes.require_fields(first, &["reference"], &path);
+            causes.supported_field(
+                first,
+                "pullPolicy",
+                &path,
+                &["Always", "IfNotPresent", "Never"],
+            );
         }
         "ephemeral" => {
             let path = path.child("volumeClaimTemplate");
@@ -121,7 +126,7 @@ fn source(volume: &Value, parent: &Path, causes: &mut Causes) {
         }
         "secret" => files(first, "secretName", &path, causes),
         "configMap" => files(first, "name", &path, causes),
-        "persistentVolumeClaim" => causes.needs(first, &["claimName"], &path),
+        "persistentVolumeClaim" => causes.require_fields(first, &["claimName"], &path),
         "downwardAPI" => {
             mode(first, "defaultMode", &path, causes);
             for (_, file) in items(first, "items", &path) {
@@ -147,7 +152,7 @@ fn mode(owner: &Value, field: &str, path: &Path, causes: &mut Causes) {
 
 /// Files made from the keys of an object.
 fn files(source: &Value, name: &str, path: &Path, causes: &mut Causes) {
-    causes.needs(source, &[name], path);
+    causes.require_fields(source, &[name], path);
     mode(source, "defaultMode", path, causes);
     for (path, item) in items(source, "items", path) {
         key_path(item, &path, causes);
@@ -155,15 +160,15 @@ fn files(source: &Value, name: &str, path: &Path, causes: &mut Causes) {
 }
 
 fn key_path(item: &Value, path: &Path, causes: &mut Causes) {
-    causes.needs(item, &["key"], path);
-    causes.needs(item, &["path"], path);
+    causes.require_fields(item, &["key"], path);
+    causes.require_fields(item, &["path"], path);
     inside(text(item, "path"), &path.child("path"), causes);
     mode(item, "mode", path, causes);
 }
 
 /// As in Kubernetes, errors name the volume and not the file.
 fn downward_file(file: &Value, path: &Path, causes: &mut Causes) {
-    causes.needs(file, &["path"], path);
+    causes.require_fields(file, &["path"], path);
     inside(text(file, "path"), &path.child("path"), causes);
     match (file.get("fieldRef"), file.get("resourceFieldRef")) {
         (Some(field), other) => {
@@ -218,7 +223,7 @@ fn projected(source: &Value, path: &Path, causes: &mut Causes) {
                 "serviceAccountToken" => token(source, &within, path, causes),
                 "clusterTrustBundle" => {
                     bundle(source, &within, causes);
-                    causes.needs(source, &["path"], &within);
+                    causes.require_fields(source, &["path"], &within);
                     inside(text(source, "path"), &within.child("path"), causes);
                 }
                 "podCertificate" => certificate(source, &within, causes),
@@ -250,7 +255,7 @@ fn token(source: &Value, path: &Path, volume: &Path, causes: &mut Causes) {
         }
         Some(_) => {}
     }
-    causes.needs(source, &["path"], volume);
+    causes.require_fields(source, &["path"], volume);
     inside(text(source, "path"), &volume.child("path"), causes);
 }
 
@@ -317,11 +322,11 @@ fn bundle(source: &Value, path: &Path, causes: &mut Causes) {
             let signer = name.rsplit_once(':').map_or("", |(signer, _)| signer).replace(':', "/");
             for why in trust_bundle::check_name(name, &signer) {
                 let why = format!("not a valid clustertrustbundlename: {why}");
-                causes.reject(source, "name", path, &why);
+                causes.invalid_field(source, "name", path, &why);
             }
             if source.get("labelSelector").is_some() {
                 let why = "labelSelector must be unset if name is specified";
-                causes.reject(source, "labelSelector", path, why);
+                causes.invalid_field(source, "labelSelector", path, why);
             }
         }
         (None, Some(signer)) => {
@@ -340,14 +345,14 @@ mod tests {
 
     use super::*;
 
-    fn said(volume: Value) -> Vec<String> {
+    fn errors(volume: Value) -> Vec<String> {
         let mut volume = volume;
         volume["name"] = "v".into();
         let mut causes = Causes::default();
         check(&json!({"volumes": [volume]}), "", &Path::root("s"), &mut causes);
         let causes = causes.into_vec();
-        let said = causes.into_iter().map(|cause| format!("{}: {}", cause.field, cause.message));
-        said.map(|text| text.replace("s.volumes[0].", "")).collect()
+        let errors = causes.into_iter().map(|cause| format!("{}: {}", cause.field, cause.message));
+        errors.map(|text| text.replace("s.volumes[0].", "")).collect()
     }
 
     #[test]
@@ -368,7 +373,7 @@ mod tests {
                 {"secret": {"name": "s"}},
             ]}}),
         ] {
-            assert_eq!(said(good.clone()), Vec::<String>::new(), "{good}");
+            assert_eq!(errors(good.clone()), Vec::<String>::new(), "{good}");
         }
     }
 
@@ -380,14 +385,17 @@ mod tests {
             ("a/../b", "must not contain '..'"),
             ("..a", "must not start with '..'"),
         ] {
-            let told = said(json!({"configMap": {"name": "c", "items": [item(path)]}}));
-            assert_eq!(told, [format!("configMap.items[0].path: Invalid value: {path:?}: {why}")]);
+            let reported = errors(json!({"configMap": {"name": "c", "items": [item(path)]}}));
+            assert_eq!(
+                reported,
+                [format!("configMap.items[0].path: Invalid value: {path:?}: {why}")]
+            );
         }
         let twice = json!({"projected": {"sources": [
             {"secret": {"name": "s", "items": [item("a")]}},
             {"configMap": {"name": "c", "items": [item("a")]}},
         ]}});
-        assert_eq!(said(twice), ["projected: Invalid value: \"c\": conflicting duplicate paths"]);
+        assert_eq!(errors(twice), ["projected: Invalid value: \"c\": conflicting duplicate paths"]);
     }
 
     #[test]
@@ -395,7 +403,7 @@ mod tests {
         let certificate = |signer: &str, life: i64| {
             let source = json!({"signerName": signer, "keyType": "ED25519", "keyPath": "k",
                 "maxExpirationSeconds": life});
-            said(json!({"projected": {"sources": [{"podCertificate": source}]}}))
+            errors(json!({"projected": {"sources": [{"podCertificate": source}]}}))
         };
         assert!(certificate("example.com/x", 86_401).is_empty());
         assert_eq!(
@@ -405,6 +413,6 @@ mod tests {
         );
         assert_eq!(certificate("example.com/x", 60).len(), 1);
         let token = json!({"serviceAccountToken": {"path": "t", "expirationSeconds": 1}});
-        assert_eq!(said(json!({"projected": {"sources": [token]}})).len(), 1);
+        assert_eq!(errors(json!({"projected": {"sources": [token]}})).len(), 1);
     }
 }
