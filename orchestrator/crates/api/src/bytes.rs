@@ -1,7 +1,7 @@
 //! Bytes in JSON: base64, read as Go reads it.
 //!
-//! Line breaks are passed over, because the `base64` program makes some, and a mistake is told by
-//! the place of the first wrong byte.
+//! Line breaks are skipped, because the `base64` program emits them. An error gives the offset of
+//! the first bad byte.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,32 +10,32 @@ use base64::engine::general_purpose::STANDARD;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("illegal base64 data at input byte {at}")]
 pub struct Corrupt {
-    /// Place of the first byte that does not fit.
+    /// Offset of the first bad byte.
     pub at: usize,
 }
 
-/// The text of some bytes, without line breaks.
+/// Encodes as base64, without line breaks.
 pub fn encode(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// Reads text back.
+/// Decodes base64.
 pub fn decode(text: &str) -> Result<Vec<u8>, Corrupt> {
     let mut bytes = Vec::with_capacity(text.len() / 4 * 3);
     let mut rest = text.bytes().enumerate().filter(|(_, byte)| !matches!(byte, b'\n' | b'\r'));
     loop {
         let mut group = 0_u32;
-        for place in 0..4 {
+        for position in 0..4 {
             let Some((at, byte)) = rest.next() else {
-                // A group that ends early is told by its own beginning.
-                return if place == 0 {
+                // A truncated group is reported at its first byte.
+                return if position == 0 {
                     Ok(bytes)
                 } else {
-                    Err(Corrupt { at: text.len() - place })
+                    Err(Corrupt { at: text.len() - position })
                 };
             };
-            if byte == b'=' && place >= 2 {
-                finish(group, place, text.len(), &mut rest, &mut bytes)?;
+            if byte == b'=' && position >= 2 {
+                finish(group, position, text.len(), &mut rest, &mut bytes)?;
                 return Ok(bytes);
             }
             group = group << 6 | sextet(byte).ok_or(Corrupt { at })?;
@@ -47,12 +47,12 @@ pub fn decode(text: &str) -> Result<Vec<u8>, Corrupt> {
 /// The last group, at its first `=`: two or three characters came before it.
 fn finish(
     group: u32,
-    place: usize,
+    position: usize,
     end: usize,
     rest: &mut impl Iterator<Item = (usize, u8)>,
     bytes: &mut Vec<u8>,
 ) -> Result<(), Corrupt> {
-    if place == 2 {
+    if position == 2 {
         match rest.next() {
             Some((_, b'=')) => {}
             Some((next, _)) => return Err(Corrupt { at: next - 1 }),
@@ -62,8 +62,8 @@ fn finish(
     if let Some((at, _)) = rest.next() {
         return Err(Corrupt { at });
     }
-    let group = group << (6 * (4 - place));
-    bytes.extend_from_slice(&group.to_be_bytes()[1..place]);
+    let group = group << (6 * (4 - position));
+    bytes.extend_from_slice(&group.to_be_bytes()[1..position]);
     Ok(())
 }
 
@@ -106,8 +106,8 @@ mod tests {
             ("eHg=x", 4),
             ("é", 0),
         ] {
-            let told = decode(text).map_or_else(|error| error.at, |_| usize::MAX);
-            assert_eq!(told, at, "{text}");
+            let reported = decode(text).map_or_else(|error| error.at, |_| usize::MAX);
+            assert_eq!(reported, at, "{text}");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Resources of pods: what they request, may use, and the class of service that follows.
+//! The requests, limits and QoS class of pods.
 //!
-//! Everybody who counts resources reads them here: admission, the scheduler and the kubelet must
-//! never differ about a pod.
+//! All resource accounting goes through this module: admission, the scheduler and the kubelet must
+//! never disagree about a pod.
 
 use std::collections::BTreeMap;
 
@@ -12,30 +12,33 @@ use serde::{Deserialize, Deserializer};
 use super::object::Object;
 use super::quantity::Quantity;
 
-/// Amounts by resource name.
-pub type Amounts = BTreeMap<String, Quantity>;
+#[expect(deprecated, reason = "old names")]
+pub use crate::deprecated::{Amounts, Granted};
+
+/// Quantities by resource name.
+pub type ResourceList = BTreeMap<String, Quantity>;
 
 /// The resources of a running container that can be changed.
 pub const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
-/// An amount as messages give it: thousandths of a processor, whole units of anything else.
-pub fn scalar(amounts: &Amounts, name: &str) -> i64 {
+/// An amount as messages give it: millicores for CPU, whole units for anything else.
+pub fn scalar(amounts: &ResourceList, name: &str) -> i64 {
     amounts.get(name).map_or(0, |one| if name == "cpu" { one.milli() } else { one.units() })
 }
 
-/// What something requests and may use.
+/// The requests and limits of a container or a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Resources {
-    /// What is set aside for it.
+    /// The reserved amounts.
     #[serde(deserialize_with = "or_none")]
-    pub requests: Amounts,
-    /// What it may use at most.
+    pub requests: ResourceList,
+    /// The maximum amounts.
     #[serde(deserialize_with = "or_none")]
-    pub limits: Amounts,
+    pub limits: ResourceList,
 }
 
-/// A container, as far as resources go.
+/// The resource fields of a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Container {
@@ -47,17 +50,17 @@ pub struct Container {
     pub restart_policy: String,
 }
 
-/// The status of a container, as far as resources go.
+/// The resource fields of a container's status.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Granted {
-    /// The requests that its node has agreed to.
-    pub allocated_resources: Amounts,
-    /// What is in force.
+pub struct ContainerStatusResources {
+    /// The requests that the kubelet has admitted.
+    pub allocated_resources: ResourceList,
+    /// The requests and limits applied to the running container.
     pub resources: Resources,
 }
 
-/// The spec of a pod, as far as resources go.
+/// The resource fields of a pod's spec.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodResources {
@@ -67,22 +70,22 @@ pub struct PodResources {
     /// Containers that run together.
     #[serde(deserialize_with = "or_none")]
     pub containers: Vec<Container>,
-    /// What running the pod costs by itself.
+    /// The overhead of the pod's runtime.
     #[serde(deserialize_with = "or_none")]
-    pub overhead: Amounts,
-    /// Resources of all containers together, which take the place of their sum.
+    pub overhead: ResourceList,
+    /// Pod-level resources, which replace the sum over the containers.
     #[serde(deserialize_with = "or_none")]
     pub resources: Resources,
 }
 
-/// Who is killed last, later and first when a node runs out of memory.
+/// The quality-of-service class, in order from last to first killed when a node runs out of memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QosClass {
-    /// Every container requests all it may use.
+    /// Every container's requests equal its limits.
     Guaranteed,
-    /// Something is requested.
+    /// Neither guaranteed nor best effort.
     Burstable,
-    /// Nothing is.
+    /// No requests and no limits.
     BestEffort,
 }
 
@@ -101,7 +104,7 @@ impl QosClass {
         PodResources::from(spec).qos_class()
     }
 
-    /// The API's word.
+    /// The name in `status.qosClass`.
     pub fn text(self) -> &'static str {
         match self {
             Self::Guaranteed => "Guaranteed",
@@ -111,15 +114,15 @@ impl QosClass {
     }
 }
 
-/// Reads `null` as nothing.
+/// Reads `null` as the default value.
 fn or_none<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 
-/// The amounts of a JSON object. What is no quantity is left out.
-pub fn read(map: &serde_json::Value) -> Amounts {
+/// Reads the quantities of a JSON object, skipping invalid ones.
+pub fn read(map: &serde_json::Value) -> ResourceList {
     let entries = map.as_object().into_iter().flatten();
     entries
         .filter_map(|(name, amount)| Some((name.clone(), Quantity::from_json(amount)?)))
@@ -127,7 +130,7 @@ pub fn read(map: &serde_json::Value) -> Amounts {
 }
 
 /// Adds amounts to a sum.
-pub fn add(sum: &mut Amounts, more: &Amounts) {
+pub fn add(sum: &mut ResourceList, more: &ResourceList) {
     for (name, amount) in more {
         let entry = sum.entry(name.clone()).or_default();
         *entry = entry.plus(*amount);
@@ -135,7 +138,7 @@ pub fn add(sum: &mut Amounts, more: &Amounts) {
 }
 
 /// Raises each amount to that of `floor`.
-pub fn raise(sum: &mut Amounts, floor: &Amounts) {
+pub fn raise(sum: &mut ResourceList, floor: &ResourceList) {
     for (name, amount) in floor {
         let entry = sum.entry(name.clone()).or_default();
         *entry = (*entry).max(*amount);
@@ -143,8 +146,8 @@ pub fn raise(sum: &mut Amounts, floor: &Amounts) {
 }
 
 impl Resources {
-    /// What is requested; a limit without a request counts as one.
-    pub fn requested(&self) -> Amounts {
+    /// The requests; a limit without a request also counts as the request.
+    pub fn requested(&self) -> ResourceList {
         let mut all = self.limits.clone();
         all.extend(self.requests.iter().map(|(name, amount)| (name.clone(), *amount)));
         all
@@ -153,7 +156,7 @@ impl Resources {
     fn qos_class(&self) -> QosClass {
         let requests = self.requested();
         let class = |name: &str| {
-            let of = |amounts: &Amounts| amounts.get(name).copied().unwrap_or_default();
+            let of = |amounts: &ResourceList| amounts.get(name).copied().unwrap_or_default();
             match (of(&requests), of(&self.limits)) {
                 (request, limit) if request != limit => QosClass::Burstable,
                 (request, _) if request.is_zero() => QosClass::BestEffort,
@@ -172,7 +175,7 @@ impl Resources {
     }
 }
 
-/// The class all agree on; a mixture is burstable.
+/// The class that all share; a mixture is burstable.
 fn common(classes: impl IntoIterator<Item = QosClass>) -> QosClass {
     let mut classes = classes.into_iter();
     let first = classes.next().unwrap_or(QosClass::BestEffort);
@@ -200,8 +203,8 @@ impl From<&v1::PodSpec> for PodResources {
     }
 }
 
-/// Amounts as a typed object has them.
-fn amounts(typed: Option<&BTreeMap<String, resource::Quantity>>) -> Amounts {
+/// Converts the quantities of a `k8s-openapi` object.
+fn amounts(typed: Option<&BTreeMap<String, resource::Quantity>>) -> ResourceList {
     let read = |(name, amount): (&String, &resource::Quantity)| {
         Some((name.clone(), Quantity::parse(amount.0.trim())?))
     };
@@ -209,27 +212,32 @@ fn amounts(typed: Option<&BTreeMap<String, resource::Quantity>>) -> Amounts {
 }
 
 impl PodResources {
-    /// Of a pod. What cannot be read counts as nothing: validation has refused it.
+    /// Reads a pod's spec. An unreadable spec counts as empty: validation rejects such pods.
     pub fn of(pod: &Object) -> Self {
         pod.get("/spec").and_then(|spec| Self::deserialize(spec).ok()).unwrap_or_default()
     }
 
-    /// [`Self::held`] of a pod.
-    pub fn held_by(pod: &Object) -> Resources {
+    /// [`Self::effective`] for a pod object, from its spec and container statuses.
+    pub fn effective_of(pod: &Object) -> Resources {
         let both = |one, other| pod.items(one).iter().chain(pod.items(other));
         let mut statuses: BTreeMap<_, _> =
             both("/status/containerStatuses", "/status/initContainerStatuses")
-                .map(|one| (one["name"].as_str(), Granted::deserialize(one).unwrap_or_default()))
+                .map(|one| {
+                    (
+                        one["name"].as_str(),
+                        ContainerStatusResources::deserialize(one).unwrap_or_default(),
+                    )
+                })
                 .collect();
         let granted = both("/spec/containers", "/spec/initContainers")
             .map(|one| statuses.remove(&one["name"].as_str()).unwrap_or_default());
-        Self::of(pod).held(&granted.collect::<Vec<_>>())
+        Self::of(pod).effective(&granted.collect::<Vec<_>>())
     }
 
-    /// What the pod counts for: the most of what it asks for, what its node has agreed to and what
-    /// is in force, so that shrinking frees nothing until it is done. `granted` is in the order of
-    /// the containers, then the init containers.
-    pub fn held(mut self, granted: &[Granted]) -> Resources {
+    /// The resources that the pod is accounted for: the maximum of its spec, what the kubelet has
+    /// admitted and what is applied, so that a resize frees nothing until it is done. `granted`
+    /// lists the containers, then the init containers.
+    pub fn effective(mut self, granted: &[ContainerStatusResources]) -> Resources {
         let mut most = Resources { requests: self.requests(), limits: self.limits() };
         for in_force in [false, true] {
             let containers = self.containers.iter_mut().chain(&mut self.init_containers);
@@ -249,7 +257,7 @@ impl PodResources {
 
     /// What the pod requests of its node: the larger of what its containers request together and
     /// what any init container requests while it runs beside the sidecars before it, plus overhead.
-    pub fn requests(&self) -> Amounts {
+    pub fn requests(&self) -> ResourceList {
         let mut running = self.of_containers(Resources::requested);
         let counts = |(name, _): &(&String, &Quantity)| Resources::counts_for_the_pod(name);
         for (name, amount) in self.resources.limits.iter().filter(counts) {
@@ -262,8 +270,8 @@ impl PodResources {
         running
     }
 
-    /// What the pod may use, summed up in the same way over the containers that have a limit.
-    pub fn limits(&self) -> Amounts {
+    /// The pod's limits, summed like its requests over the containers that have a limit.
+    pub fn limits(&self) -> ResourceList {
         let mut all = self.of_containers(|own| own.limits.clone());
         all.extend(self.resources.limits.clone());
         for (name, amount) in &mut all {
@@ -272,8 +280,8 @@ impl PodResources {
         all
     }
 
-    pub(crate) fn of_containers(&self, side: fn(&Resources) -> Amounts) -> Amounts {
-        let (mut starting, mut sidecars) = (Amounts::new(), Amounts::new());
+    pub(crate) fn of_containers(&self, side: fn(&Resources) -> ResourceList) -> ResourceList {
+        let (mut starting, mut sidecars) = (ResourceList::new(), ResourceList::new());
         for container in &self.init_containers {
             let mut own = side(&container.resources);
             if container.restart_policy == "Always" {
@@ -292,7 +300,7 @@ impl PodResources {
         running
     }
 
-    /// The pod's class of service.
+    /// The pod's QoS class.
     pub fn qos_class(&self) -> QosClass {
         if !self.resources.is_empty() {
             return self.resources.qos_class();

@@ -1,16 +1,16 @@
-//! Objects as rows and columns, the way people see them.
+//! Server-side printing: objects as a `meta.k8s.io/v1` Table.
 //!
-//! The server chooses the columns and words the cells, so that every client shows the same. Columns
-//! of priority 0 are always shown, the others on request (`-o wide`); the cells of both are always
-//! sent. Ages are worded here too, which is why the current time is an argument.
+//! The server chooses the columns and formats the cells, so that every client shows the same.
+//! Columns of priority 0 are always shown, the others on request (`-o wide`); the cells of both are
+//! always sent. Ages are formatted here too, which is why the current time is an argument.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::kinds::{Kind, Strategy};
+use super::kinds::Kind;
 use super::{Object, time};
 
-/// How much of each object a table carries with its row.
+/// The `includeObject` parameter: how much of each object goes with its row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Include {
     /// Nothing.
@@ -32,18 +32,22 @@ pub struct Column {
     priority: u8,
 }
 
+/// A string column.
 pub const fn column(name: &'static str) -> Column {
     Column { name, form: "string", priority: 0 }
 }
 
+/// An integer column.
 pub const fn number(name: &'static str) -> Column {
     Column { name, form: "integer", priority: 0 }
 }
 
+/// A boolean column.
 pub const fn flag(name: &'static str) -> Column {
     Column { name, form: "boolean", priority: 0 }
 }
 
+/// A string column that only `-o wide` shows.
 pub const fn wide(name: &'static str) -> Column {
     Column { name, form: "string", priority: 1 }
 }
@@ -51,17 +55,19 @@ pub const fn wide(name: &'static str) -> Column {
 /// The columns of a kind and how an object fills them.
 #[derive(Debug, Clone, Copy)]
 pub struct Layout {
+    /// The columns.
     pub columns: &'static [Column],
+    /// Computes an object's cells at a given time.
     pub cells: fn(&Object, Timestamp) -> Vec<Value>,
 }
 
-/// What any object has.
+/// The default layout: name and age.
 pub(crate) const PLAIN: Layout = Layout {
     columns: &[column("Name"), column("Age")],
     cells: |object, now| vec![name(object), age(object, now)],
 };
 
-/// What is shown of kinds that have no columns of their own: the time itself, and not the age.
+/// Upstream's layout for kinds without columns of their own: name and creation time.
 pub const CREATED: Layout = Layout {
     columns: &[column("Name"), Column { name: "Created At", form: "date", priority: 0 }],
     cells: |object, _| {
@@ -79,17 +85,16 @@ pub fn render(
     columns: bool,
     now: Timestamp,
 ) -> Value {
-    let strategy = kind.strategy();
-    let rows: Vec<Value> = objects.iter().map(|one| row(strategy, one, include, now)).collect();
+    let rows: Vec<Value> = objects.iter().map(|one| row(kind, one, include, now)).collect();
     json!({
         "kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {},
-        "columnDefinitions": columns.then(|| strategy.columns()),
+        "columnDefinitions": columns.then(|| kind.table_convertor().column_definitions()),
         "rows": rows,
     })
 }
 
 impl Column {
-    /// The column as clients read it.
+    /// The column's entry in `columnDefinitions`.
     pub fn definition(&self) -> Value {
         let format = if self.name == "Name" { "name" } else { "" };
         json!({
@@ -99,14 +104,14 @@ impl Column {
     }
 }
 
-fn row(strategy: &dyn Strategy, object: &Object, include: Include, now: Timestamp) -> Value {
-    let mut row = json!({"cells": strategy.cells(object, now)});
+fn row(kind: &Kind, object: &Object, include: Include, now: Timestamp) -> Value {
+    let mut row = json!({"cells": kind.table_convertor().cells(object, now)});
     match include {
         Include::None => {}
         Include::Metadata => row["object"] = partial(object),
         Include::Object => row["object"] = object.as_value().clone(),
     }
-    if let Some(reason) = strategy.ended(object) {
+    if let Some(reason) = kind.scheme().terminal_phase(object) {
         row["conditions"] = json!([{
             "type": "Completed", "status": "True", "reason": reason,
             "message": "The pod has ended and will not run again.",
@@ -115,7 +120,7 @@ fn row(strategy: &dyn Strategy, object: &Object, include: Include, now: Timestam
     row
 }
 
-/// An object of which only the metadata is told.
+/// An object as `PartialObjectMetadata`.
 pub fn partial(object: &Object) -> Value {
     let metadata = object.get("/metadata").cloned().unwrap_or_else(|| json!({}));
     json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": metadata})
@@ -123,10 +128,12 @@ pub fn partial(object: &Object) -> Value {
 
 // ---- cells that many kinds share ----
 
+/// The `Name` cell.
 pub fn name(object: &Object) -> Value {
     object.name().into()
 }
 
+/// The `Age` cell.
 pub fn age(object: &Object, now: Timestamp) -> Value {
     match object.creation_timestamp() {
         Some(since) => time::age(since, now).into(),
@@ -139,11 +146,12 @@ pub(crate) fn or_none(text: Option<&str>) -> Value {
     text.filter(|text| !text.is_empty()).unwrap_or("<none>").into()
 }
 
+/// The parts joined by commas, or `empty` if there are none.
 pub fn joined(parts: &[String], empty: &str) -> Value {
     if parts.is_empty() { empty.into() } else { parts.join(",").into() }
 }
 
-/// The texts among some values.
+/// The strings among some values.
 pub fn texts(items: &[Value]) -> Vec<String> {
     items.iter().filter_map(|item| Some(item.as_str()?.to_owned())).collect()
 }
@@ -159,7 +167,7 @@ pub(crate) fn shown(kind: &Kind, value: Value) -> Value {
         .collect()
 }
 
-/// The same, each with the name of its column.
+/// Like [`shown`], with each cell's column name.
 #[cfg(test)]
 pub(crate) fn shown_with_names(kind: &Kind, mut value: Value) -> Value {
     value["metadata"]["name"] = json!("x");

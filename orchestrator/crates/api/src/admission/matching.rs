@@ -1,14 +1,16 @@
-//! Which requests a webhook, a policy or a binding is about.
+//! Matching of admission requests against the rules of webhooks, policies and bindings.
 
 use serde_json::Value;
 
 use super::list;
 use crate::{Kind, LabelSelector};
 
-/// What rules look at of a request.
+/// The attributes of a request that admission rules match on.
 #[derive(Debug, Clone, Copy)]
 pub struct Attributes<'a> {
+    /// The kind of the requested resource.
     pub kind: &'a Kind,
+    /// Empty for the main resource.
     pub subresource: &'a str,
     /// `CREATE`, `UPDATE`, `DELETE` or `CONNECT`.
     pub operation: &'static str,
@@ -16,15 +18,17 @@ pub struct Attributes<'a> {
     pub name: &'a str,
 }
 
-/// Rules and selectors.
+/// The resource rules and label selectors of a webhook, a policy or a binding.
 #[derive(Debug)]
 pub struct Criteria {
     /// `None` matches every resource.
     rules: Option<Vec<Value>>,
     excluded: Vec<Value>,
-    /// A rule for one version of a kind is one for all.
+    /// `matchPolicy: Equivalent`: a rule for one version of a kind matches all its versions.
     equivalent: bool,
+    /// The `namespaceSelector`.
     pub namespaces: LabelSelector,
+    /// The `objectSelector`.
     pub objects: LabelSelector,
 }
 
@@ -44,9 +48,11 @@ impl Criteria {
         }
     }
 
-    /// Whether a rule names the resource and the operation, which is quickly told.
-    pub fn concerns(&self, request: &Attributes<'_>) -> bool {
-        self.rules.as_ref().is_none_or(|rules| rules.iter().any(|rule| concerns(rule, request)))
+    /// A cheap first test: whether any rule names the request's resource and operation.
+    pub fn may_match(&self, request: &Attributes<'_>) -> bool {
+        self.rules.as_ref().is_none_or(|rules| {
+            rules.iter().any(|rule| names_resource_and_operation(rule, request))
+        })
     }
 
     /// The version in which the rules match a request: its own, or another of `versions`.
@@ -65,7 +71,7 @@ impl Criteria {
     }
 }
 
-fn concerns(rule: &Value, request: &Attributes<'_>) -> bool {
+fn names_resource_and_operation(rule: &Value, request: &Attributes<'_>) -> bool {
     let names_resource = |named: &str| {
         let (resource, subresource) = named.split_once('/').unwrap_or((named, ""));
         ["*", &request.kind.plural].contains(&resource)
@@ -77,7 +83,7 @@ fn concerns(rule: &Value, request: &Attributes<'_>) -> bool {
 
 fn matches(rule: &Value, request: &Attributes<'_>, kind: &Kind) -> bool {
     let names = list(&rule["resourceNames"]);
-    concerns(rule, request)
+    names_resource_and_operation(rule, request)
         && has(&rule["apiGroups"], &kind.group)
         && has(&rule["apiVersions"], &kind.version)
         && rule["scope"] != if kind.namespaced { "Cluster" } else { "Namespaced" }

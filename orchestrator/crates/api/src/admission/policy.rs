@@ -1,4 +1,4 @@
-//! What the expressions of policies, and the match conditions of webhooks, make of a request.
+//! Evaluation of the CEL in admission policies and in the match conditions of webhooks.
 
 use serde_json::Value;
 
@@ -10,7 +10,7 @@ use crate::patch::{self, Patch};
 use crate::status::aggregate;
 use crate::validate::error::text;
 
-/// The names that the expressions of a webhook or of a policy's `spec` may use.
+/// The CEL variables available to a webhook or to a policy's `spec`.
 pub fn declared(spec: &Value) -> Vec<&'static str> {
     let optional = [
         ("paramKind", "params"),
@@ -25,15 +25,20 @@ pub fn declared(spec: &Value) -> Vec<&'static str> {
         .collect()
 }
 
-/// What expressions see.
+/// The values bound to the CEL variables.
 #[derive(Clone, Copy)]
 pub struct Input<'a> {
     /// An `AdmissionRequest` without its objects.
     pub request: &'a Value,
+    /// The new object; `None` on delete.
     pub object: Option<&'a Object>,
+    /// The stored object; `None` on create.
     pub old: Option<&'a Object>,
+    /// The object's Namespace.
     pub namespace: Option<&'a Object>,
+    /// The binding's parameter object.
     pub params: Option<&'a Object>,
+    /// The request's authorization checks.
     pub authorizer: &'a Authorizer,
 }
 
@@ -74,15 +79,15 @@ impl Conditions {
         )
     }
 
-    /// Whether all hold. One that does not outweighs the errors of the others.
-    pub fn hold(&self, input: Input<'_>) -> Result<bool, String> {
+    /// Whether all conditions are true. A false condition outweighs errors in the others.
+    pub fn matches(&self, input: Input<'_>) -> Result<bool, String> {
         if self.0.is_empty() {
             return Ok(true);
         }
         let (mut evaluator, mut errors) =
             (input.evaluator(cel::CONDITIONS_BUDGET, &[]), Vec::new());
         for condition in &self.0 {
-            match evaluator.holds(condition) {
+            match evaluator.eval_bool(condition) {
                 Ok(true) => {}
                 Ok(false) => return Ok(false),
                 Err(error) => errors.push(failure(condition, &error)),
@@ -95,25 +100,31 @@ impl Conditions {
 /// A validating or a mutating admission policy.
 #[derive(Debug)]
 pub struct Policy {
+    /// The policy's name.
     pub name: String,
+    /// The policy's `spec`.
     pub spec: Value,
+    /// Its compiled `matchConditions`.
     pub conditions: Conditions,
     variables: Vec<(String, Program)>,
     /// Each with its `messageExpression`.
     validations: Vec<(Program, Option<Program>)>,
     annotations: Vec<(String, Program)>,
-    /// Each with whether it makes a JSON patch, and not an apply configuration.
+    /// Each with true for a JSON patch, false for an apply configuration.
     pub mutations: Vec<(Program, bool)>,
 }
 
 /// The key and value of an audit annotation, or why its expression has failed.
 type Annotation<'a> = Result<(&'a str, String), String>;
 
-/// Why a policy is against a request.
+/// A policy's reason for denying a request.
 #[derive(Debug)]
 pub struct Denial {
+    /// The message for the client.
     pub message: String,
+    /// The HTTP status code.
     pub code: u16,
+    /// The status reason, such as `Invalid`.
     pub reason: &'static str,
     /// An expression failed, so that the failure policy decides.
     pub is_error: bool,
@@ -122,6 +133,7 @@ pub struct Denial {
 }
 
 impl Denial {
+    /// The denial for an expression that failed to evaluate.
     pub fn error(message: String) -> Self {
         Self { message, code: 422, reason: "Invalid", is_error: true, index: 0 }
     }
@@ -154,9 +166,9 @@ impl Policy {
         }
     }
 
-    /// What speaks against a request, and its audit annotations.
+    /// Runs the validations. Returns the denials and the audit annotations.
     pub fn validate(&self, input: Input<'_>) -> (Vec<Denial>, Vec<Annotation<'_>>) {
-        match self.conditions.hold(input) {
+        match self.conditions.matches(input) {
             Ok(true) => {}
             other => return (other.err().map(Denial::error).into_iter().collect(), Vec::new()),
         }
@@ -165,7 +177,7 @@ impl Policy {
         for (index, ((program, message), spec)) in
             self.validations.iter().zip(list(&self.spec["validations"])).enumerate()
         {
-            let denial = match evaluator.holds(program) {
+            let denial = match evaluator.eval_bool(program) {
                 Ok(true) => continue,
                 Ok(false) => denial(spec, evaluator.message(message.as_ref())),
                 Err(error) => Denial::error(failure(program, &error)),
@@ -184,7 +196,7 @@ impl Policy {
         (denials, annotations)
     }
 
-    /// What one of the mutations makes of an object of a type.
+    /// Applies the `nth` mutation to an object of type `of`.
     pub fn mutate(
         &self,
         nth: usize,

@@ -4,9 +4,13 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
+use super::Resource;
+use super::strategy::{
+    KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy, Validation,
+    impl_defaults,
+};
 use super::webhook::{self, GROUP};
-use super::{Resource, Strategy};
-use crate::defaults::{each, fill_unset, inner, made};
+use crate::defaults::{each, ensure, fill_unset, inner};
 use crate::table::{Layout, age, column, name, number};
 use crate::validate::error::{Causes, Path, items, list, text};
 use crate::validate::{Limits, condition, meta, names};
@@ -23,10 +27,10 @@ pub(super) enum Policies {
 pub(super) struct Bindings(pub(super) Policies);
 
 fn resource(kind: &'static str, plural: &'static str) -> Resource {
-    Resource::new(GROUP, kind, plural).category("api-extensions").cluster_wide().with_generation()
+    Resource::new(GROUP, kind, plural).category("api-extensions").cluster_scoped().with_generation()
 }
 
-impl Strategy for Policies {
+impl KindStrategy for Policies {
     fn resource(&self) -> Resource {
         match self {
             Self::Mutating => resource("MutatingAdmissionPolicy", "mutatingadmissionpolicies"),
@@ -35,17 +39,27 @@ impl Strategy for Policies {
             }
         }
     }
+}
 
-    fn default(&self, policy: &mut Object) {
-        let spec = made(policy.fields_mut(), "spec");
+impl Scheme for Policies {
+    fn set_defaults(&self, policy: &mut Object) {
+        let spec = ensure(policy.fields_mut(), "spec");
         fill_unset(spec, "failurePolicy", "Fail");
         inner(spec, "matchConstraints").map(default_resources);
     }
+}
 
-    fn updates_unconditionally(&self) -> bool {
+impl UpdateStrategy for Policies {
+    fn allow_unconditional_update(&self) -> bool {
         false
     }
 
+    fn status_reset_fields(&self) -> &'static [&'static str] {
+        SPEC_AND_METADATA
+    }
+}
+
+impl Validation for Policies {
     fn validate(&self, policy: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let (spec, path) = (&policy.as_value()["spec"], Path::root("spec"));
         causes.supported(
@@ -75,21 +89,19 @@ impl Strategy for Policies {
         }
     }
 
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         condition::check_all(&after.as_value()["status"], &Path::root("status"), causes);
         for (path, one) in items(
             &after.as_value()["status"]["typeChecking"],
             "expressionWarnings",
             &Path::root("status.typeChecking"),
         ) {
-            causes.needs(one, &["fieldRef", "warning"], &path);
+            causes.require_fields(one, &["fieldRef", "warning"], &path);
         }
     }
+}
 
-    fn kept_by_status(&self) -> &'static [&'static str] {
-        super::strategy::SPEC_AND_METADATA
-    }
-
+impl TableConvertor for Policies {
     fn layout(&self) -> Layout {
         let columns = match self {
             Self::Mutating => {
@@ -118,10 +130,12 @@ impl Strategy for Policies {
     }
 }
 
+impl_defaults!(Policies: CreateStrategy, DeleteStrategy, Allocation);
+
 /// Checks the expression in a field of a value.
 type Expression<'a> = &'a dyn Fn(&Value, &str, &Path, &mut Causes);
 
-/// Checks the variables, each of which may use those before it, and answers their names.
+/// Validates the variables, each of which may use those before it. Returns their names.
 fn variables<'a>(spec: &'a Value, path: &Path, causes: &mut Causes) -> Vec<&'a str> {
     let mut known = Vec::new();
     for (path, variable) in items(spec, "variables", path) {
@@ -182,7 +196,7 @@ fn validations(policy: &Object, path: &Path, expression: Expression<'_>, causes:
         }
     }
     if keys.len() > ANNOTATIONS_MAX {
-        causes.wrong(
+        causes.invalid_without_value(
             &path.child("auditAnnotations"),
             &format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations"),
         );
@@ -212,7 +226,7 @@ fn mutations(spec: &Value, path: &Path, expression: Expression<'_>, causes: &mut
     one_of(spec, "reinvocationPolicy", &["IfNeeded", "Never"], path, causes);
 }
 
-impl Strategy for Bindings {
+impl KindStrategy for Bindings {
     fn resource(&self) -> Resource {
         match self.0 {
             Policies::Mutating => {
@@ -223,15 +237,21 @@ impl Strategy for Bindings {
             }
         }
     }
+}
 
-    fn default(&self, binding: &mut Object) {
-        inner(made(binding.fields_mut(), "spec"), "matchResources").map(default_resources);
+impl Scheme for Bindings {
+    fn set_defaults(&self, binding: &mut Object) {
+        inner(ensure(binding.fields_mut(), "spec"), "matchResources").map(default_resources);
     }
+}
 
-    fn updates_unconditionally(&self) -> bool {
+impl UpdateStrategy for Bindings {
+    fn allow_unconditional_update(&self) -> bool {
         false
     }
+}
 
+impl Validation for Bindings {
     fn validate(&self, binding: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let (spec, path) = (&binding.as_value()["spec"], Path::root("spec"));
         match text(spec, "policyName") {
@@ -248,7 +268,9 @@ impl Strategy for Bindings {
             actions(spec, &path, causes);
         }
     }
+}
 
+impl TableConvertor for Bindings {
     fn layout(&self) -> Layout {
         Layout {
             columns: &const { [column("Name"), column("PolicyName"), column("ParamRef"), column("Age")] },
@@ -270,6 +292,8 @@ impl Strategy for Bindings {
         }
     }
 }
+
+impl_defaults!(Bindings: CreateStrategy, DeleteStrategy, Allocation);
 
 fn parameters(reference: &Value, path: &Path, causes: &mut Causes) {
     match (text(reference, "name"), reference.get("selector")) {
@@ -306,15 +330,15 @@ const RULES: [&str; 2] = ["resourceRules", "excludeResourceRules"];
 
 fn default_resources(matched: &mut Map<String, Value>) {
     fill_unset(matched, "matchPolicy", "Equivalent");
-    made(matched, "namespaceSelector");
-    made(matched, "objectSelector");
+    ensure(matched, "namespaceSelector");
+    ensure(matched, "objectSelector");
     for field in RULES {
         each(matched, field).for_each(|rule| fill_unset(rule, "scope", "*"));
     }
 }
 
 fn resources(matched: &Value, path: &Path, of: &Policies, causes: &mut Causes) {
-    causes.choice(matched, "matchPolicy", path, &["Equivalent", "Exact"]);
+    causes.supported_field(matched, "matchPolicy", path, &["Equivalent", "Exact"]);
     for field in ["namespaceSelector", "objectSelector"] {
         meta::selector(&matched[field], &path.child(field), causes);
     }
@@ -334,7 +358,7 @@ fn resources(matched: &Value, path: &Path, of: &Policies, causes: &mut Causes) {
     }
 }
 
-/// A field that is required, and one of some words.
+/// Validates a required field whose value must be in `known`.
 fn one_of(value: &Value, field: &str, known: &[&str], path: &Path, causes: &mut Causes) {
     match text(value, field) {
         "" => causes.required(&path.child(field), ""),

@@ -1,10 +1,14 @@
-//! `APIServices`: who serves a version of a group, this server or one behind a Service.
+//! `APIServices`: whether a group version is served locally or by a server behind a Service.
 
 use serde_json::{Value, json};
 
-use super::{Resource, Strategy, webhook};
+use super::strategy::{
+    CreateStrategy, KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy,
+    Validation, impl_defaults,
+};
+use super::{Resource, webhook};
 use crate::Object;
-use crate::defaults::{fill, inner, made};
+use crate::defaults::{ensure, fill, inner};
 use crate::table::{Layout, age, column, name};
 use crate::validate::error::{Causes, Path, items, text};
 use crate::validate::{Limits, names};
@@ -14,33 +18,37 @@ const GROUP: &str = "apiregistration.k8s.io";
 /// Reason and message of the condition `Available` where there is no Service.
 pub const LOCAL: (&str, &str) = ("Local", "Local APIServices are always available");
 
-/// Whether another server serves its version of a group. That of `APIServices` is never given away:
-/// nobody could take it back.
+/// Whether an aggregated server serves the group version. The group of `APIServices` itself is
+/// always local, or the delegation could never be undone.
 pub fn is_remote(api: &Object) -> bool {
     api.get("/spec/service").is_some() && api.text("/spec/group") != Some(GROUP)
 }
 
 pub(super) struct ApiServices;
 
-impl Strategy for ApiServices {
+impl KindStrategy for ApiServices {
     fn resource(&self) -> Resource {
         Resource {
             definition: "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIService".into(),
             ..Resource::new(GROUP, "APIService", "apiservices")
                 .category("api-extensions")
-                .cluster_wide()
+                .cluster_scoped()
                 .stored_at("apiregistration.k8s.io/apiservices")
                 .with_status()
         }
     }
+}
 
-    fn default(&self, api: &mut Object) {
-        if let Some(service) = inner(made(api.fields_mut(), "spec"), "service") {
+impl Scheme for ApiServices {
+    fn set_defaults(&self, api: &mut Object) {
+        if let Some(service) = inner(ensure(api.fields_mut(), "spec"), "service") {
             fill(service, "port", 443);
         }
     }
+}
 
-    fn first_status(&self, api: &Object) -> Option<Value> {
+impl CreateStrategy for ApiServices {
+    fn initial_status(&self, api: &Object) -> Option<Value> {
         let available = json!({
             "type": "Available", "status": "True", "reason": LOCAL.0, "message": LOCAL.1,
             "lastTransitionTime": api.get("/metadata/creationTimestamp"),
@@ -51,16 +59,20 @@ impl Strategy for ApiServices {
             json!({"conditions": [available]})
         })
     }
+}
 
-    fn kept_by_status(&self) -> &'static [&'static str] {
-        super::strategy::SPEC_AND_METADATA
+impl UpdateStrategy for ApiServices {
+    fn status_reset_fields(&self) -> &'static [&'static str] {
+        SPEC_AND_METADATA
     }
 
-    fn updates_unconditionally(&self) -> bool {
+    fn allow_unconditional_update(&self) -> bool {
         false
     }
+}
 
-    fn check_name(&self, name: &str) -> Vec<String> {
+impl Validation for ApiServices {
+    fn validate_name(&self, name: &str) -> Vec<String> {
         names::path_segment(name)
     }
 
@@ -94,9 +106,10 @@ impl Strategy for ApiServices {
             (!text(spec, "caBundle").is_empty(), path.child("insecureSkipTLSVerify"));
         match spec.get("service") {
             Some(service) => webhook::service(service, &path.child("service"), causes),
-            None if has_bundle => {
-                causes.wrong(&path.child("caBundle"), "local APIServices may not have a caBundle")
-            }
+            None if has_bundle => causes.invalid_without_value(
+                &path.child("caBundle"),
+                "local APIServices may not have a caBundle",
+            ),
             None => {}
         }
         match (spec["insecureSkipTLSVerify"] == true, spec.get("service")) {
@@ -110,7 +123,7 @@ impl Strategy for ApiServices {
         }
     }
 
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         for (path, one) in items(&after.as_value()["status"], "conditions", &Path::root("status")) {
             causes.supported(
                 &path.child("status"),
@@ -119,11 +132,15 @@ impl Strategy for ApiServices {
             );
         }
     }
+}
 
+impl TableConvertor for ApiServices {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(ApiServices: DeleteStrategy, Allocation);
 
 const LAYOUT: Layout = Layout {
     columns: &[column("Name"), column("Service"), column("Available"), column("Age")],

@@ -3,8 +3,11 @@
 use serde_json::Value;
 
 use super::job::{apply_parts, check_spec, job_warnings};
-use super::workload::{containers, counts, name_warning, selector, spec};
-use super::{Resource, Strategy, pod};
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
+use super::workload::{containers, name_warning, selector, spec, validate_non_negative};
+use super::{Resource, pod};
 use crate::defaults::{fill, inner};
 use crate::object::Object;
 use crate::schedule::{self, Schedule};
@@ -13,14 +16,14 @@ use crate::time;
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path, text};
 
-/// The minute of a run becomes part of the name of its Job, which has room for 63 letters.
+/// A Job's name has at most 63 characters, and includes the scheduled minute as a suffix.
 const NAME_BYTES_MAX: usize = 52;
 const ZONE_PART_BYTES_MAX: usize = 14;
 const POLICIES: [&str; 3] = ["Allow", "Forbid", "Replace"];
 
 pub(super) struct CronJobs;
 
-impl Strategy for CronJobs {
+impl KindStrategy for CronJobs {
     fn resource(&self) -> Resource {
         Resource::new("batch", "CronJob", "cronjobs")
             .short("cj")
@@ -28,8 +31,10 @@ impl Strategy for CronJobs {
             .with_generation()
             .with_status()
     }
+}
 
-    fn default(&self, cron: &mut Object) {
+impl Scheme for CronJobs {
+    fn set_defaults(&self, cron: &mut Object) {
         let Some(spec) = inner(cron.fields_mut(), "spec") else { return };
         fill(spec, "concurrencyPolicy", "Allow");
         fill(spec, "suspend", false);
@@ -39,7 +44,15 @@ impl Strategy for CronJobs {
             apply_parts(job);
         }
     }
+}
 
+impl CreateStrategy for CronJobs {
+    fn warnings_on_create(&self, cron: &Object) -> Vec<String> {
+        name_warning(cron).into_iter().collect()
+    }
+}
+
+impl Validation for CronJobs {
     fn validate(&self, cron: &Object, before: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(cron, before, causes);
     }
@@ -51,20 +64,20 @@ impl Strategy for CronJobs {
         }
     }
 
-    fn warnings(&self, cron: &Object) -> Vec<String> {
-        name_warning(cron).into_iter().collect()
-    }
-
     fn spec_warnings(&self, object: &Object) -> Vec<String> {
         let job = &object.as_value()["spec"]["jobTemplate"]["spec"];
         let many = job_warnings(job, "spec.jobTemplate.spec");
         many.into_iter().chain(pod::warnings(object, "/spec/jobTemplate/spec/template")).collect()
     }
+}
 
+impl TableConvertor for CronJobs {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(CronJobs: UpdateStrategy, DeleteStrategy, Allocation);
 
 fn check(cron: &Object, before: Option<&Object>, causes: &mut Causes) {
     let (spec, path) = (spec(cron), Path::root("spec"));
@@ -73,7 +86,7 @@ fn check(cron: &Object, before: Option<&Object>, causes: &mut Causes) {
     if let Some(name) = zone(cron).filter(|_| before.and_then(zone) != zone(cron)) {
         check_zone(&name, &path.child("timeZone"), causes);
     }
-    counts(
+    validate_non_negative(
         &spec,
         &path,
         &["startingDeadlineSeconds", "successfulJobsHistoryLimit", "failedJobsHistoryLimit"],
@@ -94,7 +107,7 @@ fn check(cron: &Object, before: Option<&Object>, causes: &mut Causes) {
     }
 }
 
-/// A schedule that has always named its own time zone may go on.
+/// Validates the schedule. `TZ=` is allowed only if the stored schedule already had it.
 fn check_schedule(spec: &Value, before: Option<&Object>, path: &Path, causes: &mut Causes) {
     let schedule = text(spec, "schedule");
     if schedule.is_empty() {
@@ -177,7 +190,7 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     fn cron(more: &Value) -> Value {
         let pod = json!({"containers": [{"name": "c", "image": "i"}], "restartPolicy": "Never"});
@@ -185,17 +198,17 @@ mod tests {
         let mut value = json!({"spec": {"schedule": "*/5 * * * *", "jobTemplate": job}});
         json_patch::merge(&mut value["spec"], more);
         let mut cron = Object::from_value(value).expect("an object");
-        CronJobs.default(&mut cron);
+        CronJobs.set_defaults(&mut cron);
         cron.into_value()
     }
 
-    fn said(more: &Value) -> Vec<String> {
-        words(|cron, causes| check(cron, None, causes), cron(more))
+    fn errors(more: &Value) -> Vec<String> {
+        messages(|cron, causes| check(cron, None, causes), cron(more))
     }
 
     #[test]
     fn a_bare_cron_job_keeps_some_history() {
-        assert_eq!(said(&json!({})), Vec::<String>::new());
+        assert_eq!(errors(&json!({})), Vec::<String>::new());
         let spec = &cron(&json!({}))["spec"];
         let kept = (&spec["successfulJobsHistoryLimit"], &spec["failedJobsHistoryLimit"]);
         assert_eq!(kept, (&json!(3), &json!(1)));
@@ -208,21 +221,21 @@ mod tests {
 
     #[test]
     fn schedules_and_zones_must_be_known() {
-        assert!(said(&json!({"schedule": "@daily", "timeZone": "Europe/Berlin"})).is_empty());
+        assert!(errors(&json!({"schedule": "@daily", "timeZone": "Europe/Berlin"})).is_empty());
         assert_eq!(
-            said(&json!({"schedule": "5 * * *"})),
+            errors(&json!({"schedule": "5 * * *"})),
             [
                 "spec.schedule: Invalid value: \"5 * * *\": expected exactly 5 fields, found 4: [5 * * *]"
             ]
         );
-        assert_eq!(said(&json!({"schedule": "TZ=UTC 0 * * * *"})).len(), 1);
+        assert_eq!(errors(&json!({"schedule": "TZ=UTC 0 * * * *"})).len(), 1);
         for zone in ["", "Europe//Berlin", "Mars/Crater", "../etc", "local"] {
-            assert_eq!(said(&json!({"timeZone": zone})).len(), 1, "{zone}");
+            assert_eq!(errors(&json!({"timeZone": zone})).len(), 1, "{zone}");
         }
         let before = Object::from_value(json!({"spec": {"schedule": "TZ=UTC 1 * * * *"}}));
         let after = cron(&json!({"schedule": "TZ=UTC 2 * * * *"}));
         let update = |cron: &Object, causes: &mut Causes| check(cron, before.as_ref(), causes);
-        assert!(words(update, after).is_empty(), "it has always been so");
+        assert!(messages(update, after).is_empty(), "it has always been so");
     }
 
     #[test]

@@ -2,12 +2,16 @@
 
 use serde_json::{Value, json};
 
-use super::workload::{
-    check_status, containers, counts, default_template, endless, int, is_none, selector,
-    selector_and_template, share, spec,
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
 };
-use super::{Resource, Strategy, pod};
-use crate::defaults::{fill, inner, made};
+use super::workload::{
+    check_status, containers, default_template, int, is_zero_or_unset, selector, spec,
+    validate_int_or_percent, validate_non_negative, validate_restart_always,
+    validate_selector_and_template,
+};
+use super::{Resource, pod};
+use crate::defaults::{ensure, fill, inner};
 use crate::object::Object;
 use crate::schema;
 use crate::table::{Layout, age, column, joined, name, number, wide};
@@ -20,7 +24,7 @@ const TEMPLATE: &str = "io.k8s.api.core.v1.PodTemplateSpec";
 
 pub(super) struct DaemonSets;
 
-impl Strategy for DaemonSets {
+impl KindStrategy for DaemonSets {
     fn resource(&self) -> Resource {
         Resource::new("apps", "DaemonSet", "daemonsets")
             .short("ds")
@@ -28,29 +32,45 @@ impl Strategy for DaemonSets {
             .with_generation()
             .with_status()
     }
+}
 
-    fn prepare_create(&self, set: &mut Object) {
-        let given = set.annotation(GENERATION).and_then(|text| text.parse::<i64>().ok());
-        set.set_annotation(GENERATION, &given.unwrap_or(1).max(1).to_string());
-    }
-
-    fn default(&self, set: &mut Object) {
+impl Scheme for DaemonSets {
+    fn set_defaults(&self, set: &mut Object) {
         if set.annotation(GENERATION).is_none() {
             set.set_annotation(GENERATION, "0");
         }
         let Some(spec) = inner(set.fields_mut(), "spec") else { return };
-        let strategy = made(spec, "updateStrategy");
+        let strategy = ensure(spec, "updateStrategy");
         fill(strategy, "type", "RollingUpdate");
         if strategy["type"] == "RollingUpdate" {
-            let rolling = made(strategy, "rollingUpdate");
+            let rolling = ensure(strategy, "rollingUpdate");
             fill(rolling, "maxUnavailable", 1);
             fill(rolling, "maxSurge", 0);
         }
         fill(spec, "revisionHistoryLimit", 10);
         default_template(spec);
     }
+}
 
-    fn prepare_update(&self, before: &Object, after: &mut Object) {
+impl CreateStrategy for DaemonSets {
+    fn prepare_for_create(&self, set: &mut Object) {
+        let given = set.annotation(GENERATION).and_then(|text| text.parse::<i64>().ok());
+        set.set_annotation(GENERATION, &given.unwrap_or(1).max(1).to_string());
+    }
+
+    fn initial_status(&self, _: &Object) -> Option<Value> {
+        let fields = [
+            "currentNumberScheduled",
+            "numberMisscheduled",
+            "desiredNumberScheduled",
+            "numberReady",
+        ];
+        Some(fields.iter().map(|field| ((*field).to_owned(), json!(0))).collect())
+    }
+}
+
+impl UpdateStrategy for DaemonSets {
+    fn prepare_for_update(&self, before: &Object, after: &mut Object) {
         let count = before.annotation(GENERATION).and_then(|text| text.parse::<i64>().ok());
         let template = |set: &Object| {
             let mut template = set.get("/spec").cloned().unwrap_or_default();
@@ -60,21 +80,13 @@ impl Strategy for DaemonSets {
             template.get("template").cloned()
         };
         let (old, new) = (template(before), template(after));
-        let changed = !schema::same(TEMPLATE, old.as_ref(), new.as_ref());
+        let changed = !schema::semantic_eq(TEMPLATE, old.as_ref(), new.as_ref());
         let count = count.unwrap_or(1) + i64::from(changed);
         after.set_annotation(GENERATION, &count.to_string());
     }
+}
 
-    fn first_status(&self, _: &Object) -> Option<Value> {
-        let fields = [
-            "currentNumberScheduled",
-            "numberMisscheduled",
-            "desiredNumberScheduled",
-            "numberReady",
-        ];
-        Some(fields.iter().map(|field| ((*field).to_owned(), json!(0))).collect())
-    }
-
+impl Validation for DaemonSets {
     fn validate(&self, set: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(set, causes);
     }
@@ -83,25 +95,29 @@ impl Strategy for DaemonSets {
         causes.unchanged(before, after, "/spec/selector");
     }
 
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         check_status(before, after, "readyReplicas", causes);
     }
 
     fn spec_warnings(&self, object: &Object) -> Vec<String> {
         pod::warnings(object, "/spec/template")
     }
+}
 
+impl TableConvertor for DaemonSets {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
 
+impl_defaults!(DaemonSets: DeleteStrategy, Allocation);
+
 fn check(set: &Object, causes: &mut Causes) {
     let spec = spec(set);
     let path = Path::root("spec");
-    selector_and_template(&spec, &path, "daemonset", causes);
-    endless(&spec, &path, "DaemonSet", causes);
-    counts(&spec, &path, &["minReadySeconds", "revisionHistoryLimit"], causes);
+    validate_selector_and_template(&spec, &path, "daemonset", causes);
+    validate_restart_always(&spec, &path, "DaemonSet", causes);
+    validate_non_negative(&spec, &path, &["minReadySeconds", "revisionHistoryLimit"], causes);
     let (path, empty) = (path.child("updateStrategy"), json!({}));
     let strategy = spec.get("updateStrategy").unwrap_or(&empty);
     match (text(strategy, "type"), strategy.get("rollingUpdate")) {
@@ -114,16 +130,16 @@ fn check(set: &Object, causes: &mut Causes) {
     }
 }
 
-/// Either a new pod comes before the old one goes, or after.
+/// Exactly one of `maxSurge` and `maxUnavailable` must be non-zero.
 fn check_rolling(rolling: &Value, path: &Path, causes: &mut Causes) {
     let (unavailable, surge) = (rolling.get("maxUnavailable"), rolling.get("maxSurge"));
-    share(unavailable, &path.child("maxUnavailable"), true, causes);
-    share(surge, &path.child("maxSurge"), true, causes);
-    match (is_none(unavailable), is_none(surge)) {
+    validate_int_or_percent(unavailable, &path.child("maxUnavailable"), true, causes);
+    validate_int_or_percent(surge, &path.child("maxSurge"), true, causes);
+    match (is_zero_or_unset(unavailable), is_zero_or_unset(surge)) {
         (false, false) => {
-            let said = surge.cloned().unwrap_or_default();
+            let given = surge.cloned().unwrap_or_default();
             let why = "may not be set when maxUnavailable is non-zero";
-            causes.invalid(&path.child("maxSurge"), said, why);
+            causes.invalid(&path.child("maxSurge"), given, why);
         }
         (true, true) => {
             causes.required(&path.child("maxUnavailable"), "cannot be 0 when maxSurge is 0");
@@ -171,7 +187,7 @@ const LAYOUT: Layout = Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     fn set(more: &Value) -> Object {
         let labels = json!({"app": "log"});
@@ -182,24 +198,24 @@ mod tests {
         let mut value = json!({"spec": {"selector": selector, "template": template}});
         json_patch::merge(&mut value, more);
         let mut set = Object::from_value(value).expect("an object");
-        DaemonSets.prepare_create(&mut set);
-        DaemonSets.default(&mut set);
+        DaemonSets.prepare_for_create(&mut set);
+        DaemonSets.set_defaults(&mut set);
         set
     }
 
     #[test]
     fn a_pod_goes_before_or_after_the_next_but_not_both() {
-        let said = |unavailable: Value, surge: Value| {
+        let errors = |unavailable: Value, surge: Value| {
             let rolling = json!({"maxUnavailable": unavailable, "maxSurge": surge});
             let strategy = json!({"type": "RollingUpdate", "rollingUpdate": rolling});
             let set = set(&json!({"spec": {"updateStrategy": strategy}}));
-            words(check, set.as_value().clone())
+            messages(check, set.as_value().clone())
         };
-        assert_eq!(said(json!(1), json!(0)), Vec::<String>::new());
-        assert!(said(json!(0), json!("10%")).is_empty());
-        assert_eq!(said(json!(1), json!(1)).len(), 1);
+        assert_eq!(errors(json!(1), json!(0)), Vec::<String>::new());
+        assert!(errors(json!(0), json!("10%")).is_empty());
+        assert_eq!(errors(json!(1), json!(1)).len(), 1);
         assert_eq!(
-            said(json!(0), json!("0%")),
+            errors(json!(0), json!("0%")),
             ["spec.updateStrategy.rollingUpdate.maxUnavailable: Required value: cannot be 0 when \
               maxSurge is 0"]
         );
@@ -211,11 +227,11 @@ mod tests {
         assert_eq!(before.annotation(GENERATION), Some("1"));
         let mut same = before.clone();
         same.remove("/metadata/annotations");
-        DaemonSets.prepare_update(&before, &mut same);
+        DaemonSets.prepare_for_update(&before, &mut same);
         assert_eq!(same.annotation(GENERATION), Some("1"));
         let mut other = before.clone();
         other.set("/spec/template/spec/containers/0/image", "j");
-        DaemonSets.prepare_update(&before, &mut other);
+        DaemonSets.prepare_for_update(&before, &mut other);
         assert_eq!(other.annotation(GENERATION), Some("2"));
     }
 }

@@ -2,12 +2,16 @@
 
 use serde_json::Value;
 
-use super::workload::{
-    check_status, containers, counts, default_template, endless, int, is_none, name_warning,
-    selector, selector_and_template, share, spec,
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
 };
-use super::{Resource, Strategy, pod};
-use crate::defaults::{fill, inner, made};
+use super::workload::{
+    check_status, containers, default_template, int, is_zero_or_unset, name_warning, selector,
+    spec, validate_int_or_percent, validate_non_negative, validate_restart_always,
+    validate_selector_and_template,
+};
+use super::{Resource, pod};
+use crate::defaults::{ensure, fill, inner};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, wide};
 use crate::validate::Limits;
@@ -15,7 +19,7 @@ use crate::validate::error::{Causes, Path, text};
 
 pub(super) struct Deployments;
 
-impl Strategy for Deployments {
+impl KindStrategy for Deployments {
     fn resource(&self) -> Resource {
         Resource::new("apps", "Deployment", "deployments")
             .short("deploy")
@@ -24,32 +28,44 @@ impl Strategy for Deployments {
             .with_scale()
             .with_status()
     }
+}
 
-    fn default(&self, deployment: &mut Object) {
+impl Scheme for Deployments {
+    fn set_defaults(&self, deployment: &mut Object) {
         let Some(spec) = inner(deployment.fields_mut(), "spec") else { return };
         fill(spec, "replicas", 1);
         fill(spec, "revisionHistoryLimit", 10);
         fill(spec, "progressDeadlineSeconds", 600);
-        let strategy = made(spec, "strategy");
+        let strategy = ensure(spec, "strategy");
         fill(strategy, "type", "RollingUpdate");
         if strategy["type"] == "RollingUpdate" {
-            let rolling = made(strategy, "rollingUpdate");
+            let rolling = ensure(strategy, "rollingUpdate");
             fill(rolling, "maxUnavailable", "25%");
             fill(rolling, "maxSurge", "25%");
         }
         default_template(spec);
     }
+}
 
-    /// Who reports on a Deployment does not relabel it.
-    fn kept_by_status(&self) -> &'static [&'static str] {
+impl CreateStrategy for Deployments {
+    fn warnings_on_create(&self, object: &Object) -> Vec<String> {
+        name_warning(object).into_iter().collect()
+    }
+}
+
+impl UpdateStrategy for Deployments {
+    /// A status update cannot change the labels.
+    fn status_reset_fields(&self) -> &'static [&'static str] {
         &["/spec", "/metadata/labels"]
     }
 
     /// Annotations are copied to the ReplicaSets, so the controller has work to do.
-    fn wishes_by_metadata(&self, before: &Object, after: &Object) -> bool {
+    fn metadata_bumps_generation(&self, before: &Object, after: &Object) -> bool {
         before.get("/metadata/annotations") != after.get("/metadata/annotations")
     }
+}
 
+impl Validation for Deployments {
     fn validate(&self, deployment: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(deployment, causes);
     }
@@ -58,29 +74,34 @@ impl Strategy for Deployments {
         causes.unchanged(before, after, "/spec/selector");
     }
 
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         check_status(before, after, "readyReplicas", causes);
-    }
-
-    fn warnings(&self, object: &Object) -> Vec<String> {
-        name_warning(object).into_iter().collect()
     }
 
     fn spec_warnings(&self, object: &Object) -> Vec<String> {
         pod::warnings(object, "/spec/template")
     }
+}
 
+impl TableConvertor for Deployments {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
 
+impl_defaults!(Deployments: DeleteStrategy, Allocation);
+
 fn check(object: &Object, causes: &mut Causes) {
     let spec = spec(object);
     let path = Path::root("spec");
-    counts(&spec, &path, &["replicas", "minReadySeconds", "revisionHistoryLimit"], causes);
-    selector_and_template(&spec, &path, "deployment", causes);
-    endless(&spec, &path, "ReplicaSet", causes);
+    validate_non_negative(
+        &spec,
+        &path,
+        &["replicas", "minReadySeconds", "revisionHistoryLimit"],
+        causes,
+    );
+    validate_selector_and_template(&spec, &path, "deployment", causes);
+    validate_restart_always(&spec, &path, "ReplicaSet", causes);
     if let Some(strategy) = spec.get("strategy") {
         check_strategy(strategy, &path.child("strategy"), causes);
     }
@@ -113,11 +134,11 @@ fn check_strategy(strategy: &Value, path: &Path, causes: &mut Causes) {
 
 fn check_rolling(rolling: &Value, path: &Path, causes: &mut Causes) {
     let (unavailable, surge) = (rolling.get("maxUnavailable"), rolling.get("maxSurge"));
-    share(unavailable, &path.child("maxUnavailable"), true, causes);
-    share(surge, &path.child("maxSurge"), false, causes);
-    if is_none(unavailable) && is_none(surge) {
-        let said = unavailable.cloned().unwrap_or(Value::Null);
-        causes.invalid(&path.child("maxUnavailable"), said, "may not be 0 when `maxSurge` is 0");
+    validate_int_or_percent(unavailable, &path.child("maxUnavailable"), true, causes);
+    validate_int_or_percent(surge, &path.child("maxSurge"), false, causes);
+    if is_zero_or_unset(unavailable) && is_zero_or_unset(surge) {
+        let given = unavailable.cloned().unwrap_or(Value::Null);
+        causes.invalid(&path.child("maxUnavailable"), given, "may not be 0 when `maxSurge` is 0");
     }
 }
 
@@ -155,10 +176,10 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
-    fn said(spec: Value) -> Vec<String> {
-        words(check, json!({"spec": spec}))
+    fn errors(spec: Value) -> Vec<String> {
+        messages(check, json!({"spec": spec}))
     }
 
     fn template(app: &str) -> Value {
@@ -172,15 +193,15 @@ mod tests {
     fn the_selector_must_match_the_template() {
         let selector = json!({"matchLabels": {"app": "web"}});
         let good = json!({"selector": selector.clone(), "template": template("web")});
-        assert!(said(good).is_empty());
+        assert!(errors(good).is_empty());
         assert_eq!(
-            said(json!({"selector": selector, "template": template("db")})),
+            errors(json!({"selector": selector, "template": template("db")})),
             [
                 "spec.template.metadata.labels: Invalid value: {\"app\":\"db\"}: `selector` does not \
               match template `labels`"
             ]
         );
-        let neither = said(json!({"template": template("web")}));
+        let neither = errors(json!({"template": template("web")}));
         assert_eq!(neither[0], "spec.selector: Required value");
         assert!(neither[1].ends_with("`selector` does not match template `labels`"));
     }
@@ -188,7 +209,7 @@ mod tests {
     #[test]
     fn a_rolling_update_must_be_able_to_roll() {
         let rolling = |unavailable: Value, surge: Value| {
-            said(json!({
+            errors(json!({
                 "selector": {"matchLabels": {"app": "web"}}, "template": template("web"),
                 "strategy": {"type": "RollingUpdate", "rollingUpdate": {
                     "maxUnavailable": unavailable, "maxSurge": surge,
@@ -208,22 +229,22 @@ mod tests {
     #[test]
     fn a_bare_deployment_rolls() {
         let mut object = Object::from_value(json!({"spec": {"replicas": 0}})).expect("an object");
-        Deployments.default(&mut object);
-        let wanted = json!({"spec": {
+        Deployments.set_defaults(&mut object);
+        let expected = json!({"spec": {
             "replicas": 0, "revisionHistoryLimit": 10, "progressDeadlineSeconds": 600,
             "strategy": {
                 "type": "RollingUpdate",
                 "rollingUpdate": {"maxUnavailable": "25%", "maxSurge": "25%"},
             },
         }});
-        assert_eq!(object.as_value(), &wanted);
+        assert_eq!(object.as_value(), &expected);
     }
 
     #[test]
     fn a_deployment_that_recreates_has_no_rolling_update() {
         let value = json!({"spec": {"strategy": {"type": "Recreate"}}});
         let mut object = Object::from_value(value).expect("an object");
-        Deployments.default(&mut object);
+        Deployments.set_defaults(&mut object);
         assert_eq!(object.get("/spec/strategy"), Some(&json!({"type": "Recreate"})));
     }
 

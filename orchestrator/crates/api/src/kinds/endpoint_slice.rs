@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::endpoints::reachable;
-use super::{Resource, Strategy};
+use super::Resource;
+use super::endpoints::validate_endpoint_address;
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 use crate::defaults::{each, fill, fill_unset};
 use crate::object::Object;
 use crate::table::{Layout, age, column, joined, name, texts};
@@ -16,17 +19,19 @@ use crate::validate::{Limits, ip, names};
 const ENDPOINTS_MAX: usize = 1000;
 const ADDRESSES_MAX: usize = 100;
 const PORTS_MAX: usize = 20_000;
-/// Endpoints and ports of a slice that a row names before it only counts.
+/// How many endpoints or ports a table row lists before "+ N more".
 const NAMED_MAX: usize = 3;
 
 pub(super) struct EndpointSlices;
 
-impl Strategy for EndpointSlices {
+impl KindStrategy for EndpointSlices {
     fn resource(&self) -> Resource {
         Resource::new("discovery.k8s.io", "EndpointSlice", "endpointslices").with_generation()
     }
+}
 
-    fn default(&self, slice: &mut Object) {
+impl Scheme for EndpointSlices {
+    fn set_defaults(&self, slice: &mut Object) {
         for port in each(slice.fields_mut(), "ports") {
             fill(port, "name", "");
             fill_unset(port, "protocol", "TCP");
@@ -34,7 +39,25 @@ impl Strategy for EndpointSlices {
         each(slice.fields_mut(), "endpoints")
             .for_each(|one| drop(one.remove("deprecatedTopology")));
     }
+}
 
+impl CreateStrategy for EndpointSlices {
+    fn warnings_on_create(&self, slice: &Object) -> Vec<String> {
+        let has_names = slice.text("/addressType") == Some("FQDN");
+        has_names
+            .then(|| "spec.addressType: FQDN endpoints are deprecated".into())
+            .into_iter()
+            .collect()
+    }
+}
+
+impl UpdateStrategy for EndpointSlices {
+    fn metadata_bumps_generation(&self, before: &Object, after: &Object) -> bool {
+        before.labels().ne(after.labels())
+    }
+}
+
+impl Validation for EndpointSlices {
     fn validate(&self, slice: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(slice, causes);
     }
@@ -42,25 +65,17 @@ impl Strategy for EndpointSlices {
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         causes.immutable(before, after, "/addressType");
     }
+}
 
-    fn wishes_by_metadata(&self, before: &Object, after: &Object) -> bool {
-        before.labels().ne(after.labels())
-    }
-
-    fn warnings(&self, slice: &Object) -> Vec<String> {
-        let has_names = slice.text("/addressType") == Some("FQDN");
-        has_names
-            .then(|| "spec.addressType: FQDN endpoints are deprecated".into())
-            .into_iter()
-            .collect()
-    }
-
+impl TableConvertor for EndpointSlices {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
 
-/// What is wrong with an endpoint slice.
+impl_defaults!(EndpointSlices: DeleteStrategy, Allocation);
+
+/// Validates an EndpointSlice.
 fn check(object: &Object, causes: &mut Causes) {
     let slice = object.as_value();
     let kind = text(slice, "addressType");
@@ -127,7 +142,7 @@ fn endpoint_addresses(endpoint: &Value, kind: &str, path: &Path, causes: &mut Ca
         causes.invalid_all(
             &path,
             address,
-            if wrong.is_empty() { reachable(address) } else { wrong },
+            if wrong.is_empty() { validate_endpoint_address(address) } else { wrong },
         );
     }
 }

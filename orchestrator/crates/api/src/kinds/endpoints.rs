@@ -4,33 +4,45 @@ use std::net::IpAddr;
 
 use serde_json::Value;
 
-use super::{Resource, Strategy};
+use super::Resource;
+use super::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 use crate::defaults::{each, fill};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name};
 use crate::validate::error::{Causes, PROTOCOLS, Path, items, list, text};
 use crate::validate::{Limits, ip, names};
 
+#[expect(deprecated, reason = "old names")]
+pub use crate::deprecated::unfit;
+
 /// The label of Endpoints from which no slices are made.
 pub const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
 
 pub(super) struct Endpoints;
 
-impl Strategy for Endpoints {
+impl KindStrategy for Endpoints {
     fn resource(&self) -> Resource {
         Resource::new("", "Endpoints", "endpoints").short("ep").stored_at("services/endpoints")
     }
+}
 
-    fn default(&self, endpoints: &mut Object) {
+impl Scheme for Endpoints {
+    fn set_defaults(&self, endpoints: &mut Object) {
         for subset in each(endpoints.fields_mut(), "subsets") {
             each(subset, "ports").for_each(|port| fill(port, "protocol", "TCP"));
         }
     }
+}
 
-    fn creates_on_update(&self) -> bool {
+impl UpdateStrategy for Endpoints {
+    fn allow_create_on_update(&self) -> bool {
         true
     }
+}
 
+impl Validation for Endpoints {
     fn validate(&self, endpoints: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         for (nth, subset) in endpoints.items("/subsets").iter().enumerate() {
             let path = Path::root("subsets").item(nth);
@@ -61,26 +73,31 @@ impl Strategy for Endpoints {
             .collect()
     }
 
-    fn deprecation(&self) -> Option<&str> {
+    fn deprecation_warning(&self) -> Option<&str> {
         Some("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice")
     }
+}
 
+impl TableConvertor for Endpoints {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
 
+impl_defaults!(Endpoints: CreateStrategy, DeleteStrategy, Allocation);
+
 fn address(address: &Value, path: &Path, causes: &mut Causes) {
-    causes.format(address, "ip", path, reachable);
+    causes.format(address, "ip", path, validate_endpoint_address);
     if ip::parse_sloppy(text(address, "ip")).is_none() {
-        causes.reject(address, "ip", path, "must be a valid IP address");
+        causes.invalid_field(address, "ip", path, "must be a valid IP address");
     }
     causes.optional_name(address, "hostname", path, names::dns_label);
     causes.format_if_set(address, "nodeName", path, names::dns_subdomain);
 }
 
-/// Why an address can be no endpoint: it would mean another machine on every node.
-pub fn unfit(address: IpAddr) -> Option<String> {
+/// The error for an address that cannot be an endpoint, because it means a different machine on
+/// every node.
+pub fn validate_endpoint_ip(address: IpAddr) -> Option<String> {
     let (unicast, multicast) = match address {
         IpAddr::V4(own) => (own.is_link_local(), own.octets()[..3] == [224, 0, 0]),
         IpAddr::V6(own) => (own.is_unicast_link_local(), own.segments()[0] & 0xff0f == 0xff02),
@@ -127,11 +144,11 @@ const LAYOUT: Layout = Layout {
     },
 };
 
-/// What is wrong with an address to which the traffic of a Service goes.
-pub(super) fn reachable(address: &str) -> Vec<String> {
-    ip::complaint(address)
+/// Validates an address to which the traffic of a Service goes.
+pub(super) fn validate_endpoint_address(address: &str) -> Vec<String> {
+    ip::address_error(address)
         .map(str::to_owned)
-        .or_else(|| unfit(address.parse().ok()?))
+        .or_else(|| validate_endpoint_ip(address.parse().ok()?))
         .into_iter()
         .collect()
 }

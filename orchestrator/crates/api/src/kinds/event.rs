@@ -1,14 +1,17 @@
 //! Events: reports of something that happened, gone after an hour.
 //!
-//! They have two forms, of which the older one is stored: `v1`, and `events.k8s.io/v1`. These differ
-//! in the names of fields only.
+//! They are served as `v1`, the storage version, and as `events.k8s.io/v1`. The two differ only in
+//! field names.
 
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{EVENT, Kind, Resource, Strategy};
+use super::strategy::{
+    DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
+use super::{EVENT, Kind, Resource};
 use crate::object::Object;
 use crate::table::{Layout, column, name, wide};
 use crate::time;
@@ -26,35 +29,17 @@ const NAMES: [(&str, &str); 7] = [
     ("reportingComponent", "reportingController"),
 ];
 
-/// The form that is stored.
+/// Core `v1` Events, the storage version.
 pub(super) struct Events;
 
-impl Strategy for Events {
+impl KindStrategy for Events {
     fn resource(&self) -> Resource {
         Resource::new("", "Event", "events").short("ev")
     }
+}
 
-    fn creates_on_update(&self) -> bool {
-        true
-    }
-
-    fn validate(&self, event: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        check(event, causes);
-    }
-
-    fn check_name(&self, name: &str) -> Vec<String> {
-        names::path_segment(name)
-    }
-
-    fn validate_version(&self, _: Option<&Object>, event: &Object, causes: &mut Causes) {
-        check_reporter(event.as_value(), "reportingComponent", causes);
-    }
-
-    fn expires(&self) -> bool {
-        true
-    }
-
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
+impl Scheme for Events {
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
         &[
             ("involvedObject.kind", "/involvedObject/kind"),
             ("involvedObject.namespace", "/involvedObject/namespace"),
@@ -69,33 +54,65 @@ impl Strategy for Events {
             ("type", "/type"),
         ]
     }
+}
 
+impl UpdateStrategy for Events {
+    fn allow_create_on_update(&self) -> bool {
+        true
+    }
+}
+
+impl DeleteStrategy for Events {
+    fn has_ttl(&self) -> bool {
+        true
+    }
+}
+
+impl Validation for Events {
+    fn validate(&self, event: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+        check(event, causes);
+    }
+
+    fn validate_name(&self, name: &str) -> Vec<String> {
+        names::path_segment(name)
+    }
+
+    fn validate_version(&self, _: Option<&Object>, event: &Object, causes: &mut Causes) {
+        check_reporter(event.as_value(), "reportingComponent", causes);
+    }
+}
+
+impl TableConvertor for Events {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
 
-/// The same reports under the names of their own group.
+impl_defaults!(Events: CreateStrategy, Allocation);
+
+/// `events.k8s.io/v1` Events.
 pub(super) struct EventsV1;
 
-impl Strategy for EventsV1 {
+impl KindStrategy for EventsV1 {
     fn resource(&self) -> Resource {
         Resource::new("events.k8s.io", "Event", "events").short("ev")
     }
+}
 
-    fn stored(&self) -> Option<&Kind> {
+impl Scheme for EventsV1 {
+    fn storage_kind(&self) -> Option<&Kind> {
         Some(&EVENT)
     }
 
-    fn present(&self, event: Object) -> Object {
+    fn convert_from_storage(&self, event: Object) -> Object {
         rename(event, "events.k8s.io/v1", NAMES.into_iter())
     }
 
-    fn to_stored(&self, event: Object) -> Object {
+    fn convert_to_storage(&self, event: Object) -> Object {
         rename(event, "v1", NAMES.into_iter().map(|(stored, own)| (own, stored)))
     }
 
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
         &[
             ("regarding.kind", "/regarding/kind"),
             ("regarding.namespace", "/regarding/namespace"),
@@ -109,7 +126,9 @@ impl Strategy for EventsV1 {
             ("type", "/type"),
         ]
     }
+}
 
+impl Validation for EventsV1 {
     fn validate_version(&self, before: Option<&Object>, after: &Object, causes: &mut Causes) {
         check_reporter(after.as_value(), "reportingController", causes);
         match before {
@@ -123,14 +142,18 @@ impl Strategy for EventsV1 {
             if integer(series, "count") < 2 {
                 causes.invalid(&Path::root("series.count"), "", "should be at least 2");
             }
-            causes.needs(series, &["lastObservedTime"], &Path::root("series"));
+            causes.require_fields(series, &["lastObservedTime"], &Path::root("series"));
         }
     }
+}
 
+impl TableConvertor for EventsV1 {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(EventsV1: CreateStrategy, UpdateStrategy, DeleteStrategy, Allocation);
 
 fn rename(
     mut event: Object,
@@ -147,7 +170,7 @@ fn rename(
     event
 }
 
-/// An event stands in the namespace of what it is about.
+/// An event must be in the namespace of its involved object.
 fn check(object: &Object, causes: &mut Causes) {
     let involved = object.text("/involvedObject/namespace").unwrap_or("");
     let own = object.namespace().unwrap_or("");
@@ -162,7 +185,8 @@ fn check(object: &Object, causes: &mut Causes) {
     }
 }
 
-/// An event with an `eventTime` says who did what. `controller` is the version's name for the field.
+/// An event with an `eventTime` needs a reporter and an action. `controller` is this version's name
+/// for the reporter field.
 fn check_reporter(event: &Value, controller: &str, causes: &mut Causes) {
     if event["eventTime"].is_null() {
         return;
@@ -172,7 +196,7 @@ fn check_reporter(event: &Value, controller: &str, causes: &mut Causes) {
         causes.required(&path, "");
     }
     causes.invalid_all(&path, name, names::qualified_name(name));
-    causes.needs(event, &["reportingInstance", "action", "reason"], &Path::root(""));
+    causes.require_fields(event, &["reportingInstance", "action", "reason"], &Path::root(""));
     for (field, max) in
         [("reportingInstance", 128), ("action", 128), ("reason", 128), ("message", 1024)]
     {
@@ -185,7 +209,7 @@ fn check_reporter(event: &Value, controller: &str, causes: &mut Causes) {
 /// In `events.k8s.io` a new event has none of the deprecated fields.
 fn check_new(event: &Value, causes: &mut Causes) {
     causes.optional_name(&event["metadata"], "name", &Path::root("metadata"), names::dns_subdomain);
-    causes.needs(event, &["eventTime"], &Path::root(""));
+    causes.require_fields(event, &["eventTime"], &Path::root(""));
     let kind = text(event, "type");
     if kind != "Normal" && kind != "Warning" {
         causes.invalid(&Path::root("type"), "", &format!("has invalid value: {kind}"));
@@ -226,11 +250,11 @@ const LAYOUT: Layout = Layout {
     cells,
 };
 
-/// The same for both forms of an event, whose fields have two names each.
+/// The table cells for either version of an event.
 fn cells(event: &Object, now: Timestamp) -> Vec<Value> {
     let text = |older: &str, newer: &str| {
-        let said = |pointer| event.text(pointer).filter(|text| !text.is_empty());
-        said(older).or_else(|| said(newer)).unwrap_or("").to_owned()
+        let given = |pointer| event.text(pointer).filter(|text| !text.is_empty());
+        given(older).or_else(|| given(newer)).unwrap_or("").to_owned()
     };
     let involved =
         |field: &str| text(&format!("/involvedObject/{field}"), &format!("/regarding/{field}"));
@@ -289,10 +313,10 @@ mod tests {
             "involvedObject": {"kind": "Pod"}, "count": 2,
         });
         let stored = Object::from_value(event).expect("an object");
-        let shown = EventsV1.present(stored.clone());
+        let shown = EventsV1.convert_from_storage(stored.clone());
         assert_eq!(shown.text("/note"), Some("hello"));
         assert_eq!(shown.api_version(), "events.k8s.io/v1");
-        assert_eq!(EventsV1.to_stored(shown), stored);
+        assert_eq!(EventsV1.convert_to_storage(shown), stored);
     }
 
     #[test]

@@ -1,9 +1,13 @@
-//! `FlowSchemas` and `PriorityLevelConfigurations`: which requests wait for which under load.
+//! `FlowSchemas` and `PriorityLevelConfigurations`: the kinds of API Priority and Fairness.
 
 use serde_json::Value;
 
-use super::{Resource, Strategy};
-use crate::defaults::{fill, fill_zero, inner, made};
+use super::Resource;
+use super::strategy::{
+    KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy, Validation,
+    impl_defaults,
+};
+use crate::defaults::{ensure, fill, fill_zero, inner};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, or_none};
 use crate::validate::error::{Causes, Path, integer, items, list, text};
@@ -16,24 +20,34 @@ const VERBS: &[&str] =
 
 fn resource(kind: &'static str, plural: &'static str) -> Resource {
     Resource::new("flowcontrol.apiserver.k8s.io", kind, plural)
-        .cluster_wide()
+        .cluster_scoped()
         .with_generation()
         .with_status()
 }
 
 pub(super) struct FlowSchemas;
 
-impl Strategy for FlowSchemas {
+impl KindStrategy for FlowSchemas {
     fn resource(&self) -> Resource {
         resource("FlowSchema", "flowschemas")
     }
+}
 
-    fn inactive(&self) -> Option<&'static str> {
-        Some(INACTIVE)
+impl Scheme for FlowSchemas {
+    fn set_defaults(&self, schema: &mut Object) {
+        fill_zero(ensure(schema.fields_mut(), "spec"), "matchingPrecedence", 1000);
     }
+}
 
-    fn default(&self, schema: &mut Object) {
-        fill_zero(made(schema.fields_mut(), "spec"), "matchingPrecedence", 1000);
+impl UpdateStrategy for FlowSchemas {
+    fn status_reset_fields(&self) -> &'static [&'static str] {
+        SPEC_AND_METADATA
+    }
+}
+
+impl Validation for FlowSchemas {
+    fn inactive_reason(&self) -> Option<&'static str> {
+        Some(INACTIVE)
     }
 
     fn validate(&self, schema: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
@@ -59,18 +73,18 @@ impl Strategy for FlowSchemas {
         items(spec, "rules", &path).for_each(|(path, one)| rule(one, &path, causes));
     }
 
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         condition::check_types(after, causes);
     }
+}
 
-    fn kept_by_status(&self) -> &'static [&'static str] {
-        super::strategy::SPEC_AND_METADATA
-    }
-
+impl TableConvertor for FlowSchemas {
     fn layout(&self) -> Layout {
         SCHEMAS
     }
 }
+
+impl_defaults!(FlowSchemas: CreateStrategy, DeleteStrategy, Allocation);
 
 fn number<'a>(
     owner: &Value,
@@ -145,7 +159,7 @@ fn rule(rule: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// A list of some things, or of `*` alone.
+/// Validates a non-empty list in which `*` must stand alone.
 fn choice(
     rule: &Value,
     (field, noun): (&str, &str),
@@ -164,7 +178,7 @@ fn choice(
 fn subject(subject: &Value, path: &Path, causes: &mut Causes) {
     let kinds = [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")];
     if !kinds.iter().any(|(kind, _)| subject["kind"] == *kind) {
-        return causes.choice(subject, "kind", path, &kinds.map(|(kind, _)| kind));
+        return causes.supported_field(subject, "kind", path, &kinds.map(|(kind, _)| kind));
     }
     for (kind, field) in kinds {
         let path = path.child(field);
@@ -214,18 +228,16 @@ const SCHEMAS: Layout = Layout {
 
 pub(super) struct PriorityLevels;
 
-impl Strategy for PriorityLevels {
+impl KindStrategy for PriorityLevels {
     fn resource(&self) -> Resource {
         resource("PriorityLevelConfiguration", "prioritylevelconfigurations")
     }
+}
 
-    fn inactive(&self) -> Option<&'static str> {
-        Some(INACTIVE)
-    }
-
-    fn default(&self, level: &mut Object) {
+impl Scheme for PriorityLevels {
+    fn set_defaults(&self, level: &mut Object) {
         for (field, shares) in [(EXEMPT, 0), ("limited", 30)] {
-            let Some(own) = inner(made(level.fields_mut(), "spec"), field) else { continue };
+            let Some(own) = inner(ensure(level.fields_mut(), "spec"), field) else { continue };
             fill(own, "nominalConcurrencyShares", shares);
             fill(own, "lendablePercent", 0);
             if let Some(queuing) = inner(own, "limitResponse").and_then(|own| inner(own, "queuing"))
@@ -235,6 +247,18 @@ impl Strategy for PriorityLevels {
                 fill_zero(queuing, "queueLengthLimit", 50);
             }
         }
+    }
+}
+
+impl UpdateStrategy for PriorityLevels {
+    fn status_reset_fields(&self) -> &'static [&'static str] {
+        SPEC_AND_METADATA
+    }
+}
+
+impl Validation for PriorityLevels {
+    fn inactive_reason(&self) -> Option<&'static str> {
+        Some(INACTIVE)
     }
 
     fn validate(&self, level: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
@@ -272,18 +296,18 @@ impl Strategy for PriorityLevels {
         }
     }
 
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         condition::check_types(after, causes);
     }
+}
 
-    fn kept_by_status(&self) -> &'static [&'static str] {
-        super::strategy::SPEC_AND_METADATA
-    }
-
+impl TableConvertor for PriorityLevels {
     fn layout(&self) -> Layout {
         LEVELS
     }
 }
+
+impl_defaults!(PriorityLevels: CreateStrategy, DeleteStrategy, Allocation);
 
 fn response(response: &Value, path: &Path, causes: &mut Causes) {
     causes.one_of(&path.child("type"), text(response, "type"), &["Queue", "Reject"]);
@@ -298,7 +322,7 @@ fn response(response: &Value, path: &Path, causes: &mut Causes) {
     }
     let queues = queuing["queues"].as_i64().unwrap_or(0);
     if queues > 10_000_000 {
-        causes.reject(queuing, "queues", &path, "must not be greater than 10000000");
+        causes.invalid_field(queuing, "queues", &path, "must not be greater than 10000000");
     }
     let hand = integer(queuing, "handSize");
     let deals = u32::try_from(hand).ok().and_then(|hand| queues.checked_pow(hand));
@@ -307,7 +331,7 @@ fn response(response: &Value, path: &Path, causes: &mut Causes) {
             "required entropy bits of deckSize {queues} and handSize {hand} should not be greater \
              than 60"
         );
-        causes.reject(queuing, "handSize", &path, &why);
+        causes.invalid_field(queuing, "handSize", &path, &why);
     }
     let why = format!("should not be greater than queues ({queues})");
     number(queuing, "handSize", &path, causes, |own| (own > queues).then_some(why.as_str()));

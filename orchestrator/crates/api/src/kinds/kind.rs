@@ -1,44 +1,85 @@
-//! What is known of a kind: its names, its place in the API and in the store, and its strategy.
+//! A kind: its names, its paths in the API and in the store, and its strategy.
 
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::strategy::Strategy;
+use super::strategy::{
+    Allocation, CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor,
+    UpdateStrategy, Validation,
+};
 
-/// One kind of object. A cheap handle, so that a kind can come and go while others still use it.
+/// One kind of object. A cheap handle, so that a kind can be removed while it is still in use.
 #[derive(Clone)]
-pub struct Kind(Arc<Known>);
+pub struct Kind(Arc<Inner>);
 
-struct Known {
+struct Inner {
     resource: Resource,
-    strategy: Box<dyn Strategy>,
+    strategy: Box<dyn KindStrategy>,
 }
 
 impl Kind {
-    /// The kind whose objects follow a strategy.
-    pub fn new(strategy: impl Strategy) -> Self {
+    /// Creates a kind from its strategy.
+    pub fn new(strategy: impl KindStrategy) -> Self {
         let resource = strategy.resource();
-        Self(Arc::new(Known { resource, strategy: Box::new(strategy) }))
+        Self(Arc::new(Inner { resource, strategy: Box::new(strategy) }))
     }
 
-    /// What is particular about its objects.
-    pub fn strategy(&self) -> &dyn Strategy {
+    /// The kind's defaulting, conversion and schema.
+    pub fn scheme(&self) -> &dyn Scheme {
         &*self.0.strategy
     }
 
-    /// The kind in whose form its objects are stored: itself, but for second doors.
+    /// The kind's behaviour on create.
+    pub fn create_strategy(&self) -> &dyn CreateStrategy {
+        &*self.0.strategy
+    }
+
+    /// The kind's behaviour on update.
+    pub fn update_strategy(&self) -> &dyn UpdateStrategy {
+        &*self.0.strategy
+    }
+
+    /// The kind's behaviour on delete.
+    pub fn delete_strategy(&self) -> &dyn DeleteStrategy {
+        &*self.0.strategy
+    }
+
+    /// The kind's validation rules.
+    pub fn validation(&self) -> &dyn Validation {
+        &*self.0.strategy
+    }
+
+    /// The kind's cluster IPs and node ports.
+    pub fn allocation(&self) -> &dyn Allocation {
+        &*self.0.strategy
+    }
+
+    /// The kind's table columns.
+    pub fn table_convertor(&self) -> &dyn TableConvertor {
+        &*self.0.strategy
+    }
+
+    /// All concerns as one trait, under the old method names.
+    #[deprecated(note = "use the accessor of the concern, such as `validation`")]
+    #[expect(deprecated, reason = "it returns the deprecated trait")]
+    pub fn strategy(&self) -> &dyn super::Strategy {
+        &self.0.strategy
+    }
+
+    /// The kind's storage version: itself, unless it is served by conversion from another.
     pub fn stored(&self) -> &Self {
-        self.strategy().stored().unwrap_or(self)
+        self.scheme().storage_kind().unwrap_or(self)
     }
 
-    /// The version whose rules its objects keep: the stored one of a built-in kind, while each version
-    /// of a custom resource has a schema of its own.
+    /// The version whose rules apply to its objects: the storage version of a built-in kind, while
+    /// each version of a custom resource has its own schema.
     pub fn hub(&self) -> &Self {
-        if self.strategy().custom().is_some() { self } else { self.stored() }
+        if self.scheme().custom_resource().is_some() { self } else { self.stored() }
     }
 
-    /// Whether both are one handle. A changed definition makes kinds that are equal, but not the same.
+    /// Whether both are the same handle. The kinds of an updated CRD are equal to the old ones, but
+    /// not the same.
     pub fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
@@ -55,7 +96,7 @@ impl Kind {
         ];
         let is_lenient =
             lenient.contains(&self.group.trim_end_matches(".k8s.io")) || self.kind == "Event";
-        !is_lenient && self.strategy().custom().is_none()
+        !is_lenient && self.scheme().custom_resource().is_none()
     }
 
     fn identity(&self) -> (&str, &str, &str) {
@@ -97,7 +138,7 @@ impl fmt::Debug for Kind {
     }
 }
 
-/// Names and places of a kind. Discovery, routing, storage keys and watches read them.
+/// The names, scope and verbs of a kind. Discovery, routing, storage keys and watches read them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resource {
     /// API group; empty for the core.
@@ -112,56 +153,57 @@ pub struct Resource {
     pub plural: String,
     /// Singular name that clients accept.
     pub singular: String,
-    /// Abbreviations that clients accept.
+    /// Short names that clients accept.
     pub short_names: Vec<String>,
-    /// Groups of kinds that clients accept, such as `all`.
+    /// Categories that it belongs to, such as `all`.
     pub categories: Vec<String>,
     /// Objects live in a namespace.
     pub namespaced: bool,
     /// Clients can use it. The storage version of a custom resource need not be served.
     pub served: bool,
-    /// What may be done with it.
+    /// The supported verbs.
     pub verbs: &'static [&'static str],
-    /// Parts with paths of their own, in the order of their names.
+    /// The subresources, sorted by name.
     pub subresources: Vec<Subresource>,
     /// Path below `/registry/`.
     pub storage: String,
     /// Name of its definition in the schema.
     pub definition: String,
-    /// `metadata.generation` counts the changes of the wished-for state.
+    /// `metadata.generation` counts changes of the desired state.
     pub has_generation: bool,
-    /// A deletion that is complete answers the object, and not a `Status`.
+    /// A completed deletion returns the object instead of a `Status`.
     pub returns_deleted: bool,
 }
 
-/// A part of an object with a path of its own.
+/// A subresource, as discovery lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subresource {
     /// Last step of its path.
     pub name: &'static str,
-    /// Group of what it takes and gives.
+    /// Group of its request and response body.
     pub group: String,
-    /// Version of what it takes and gives.
+    /// Version of that body.
     pub version: String,
-    /// Kind of what it takes and gives.
+    /// Kind of that body.
     pub kind: String,
-    /// What may be done with it.
+    /// The supported verbs.
     pub verbs: &'static [&'static str],
 }
 
 /// All verbs of a stored kind, in the order discovery lists them.
 const ALL_VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
-/// Deleting all at once is not offered for some, as in Kubernetes.
-const ONE_BY_ONE: &[&str] = &["create", "delete", "get", "list", "patch", "update", "watch"];
-/// What ends takes nothing new.
+/// Some kinds have no `deletecollection`, as in Kubernetes.
+const WITHOUT_DELETE_COLLECTION: &[&str] =
+    &["create", "delete", "get", "list", "patch", "update", "watch"];
+/// The verbs of a custom resource whose definition is terminating.
 pub(super) const WITHOUT_CREATE: &[&str] =
     &["delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 const GET_PATCH_UPDATE: &[&str] = &["get", "patch", "update"];
 
 impl Resource {
-    /// A kind of version `v1` whose objects live in namespaces and can do what any can. Singular
-    /// name, storage path and definition follow from its names, as they mostly do in Kubernetes.
+    /// A namespaced `v1` kind with all verbs. The singular name, storage path and definition are
+    /// derived from its names, as they mostly are in Kubernetes.
     pub fn new(group: &'static str, kind: &'static str, plural: &'static str) -> Self {
         let package = if group.is_empty() { "core" } else { group.split('.').next().unwrap_or("") };
         Self {
@@ -184,60 +226,60 @@ impl Resource {
         }
     }
 
-    /// Another version than `v1`. To be said before any part is added, which has the same.
+    /// Sets a version other than `v1`. Call this before adding subresources, which copy it.
     #[must_use]
     pub fn version(self, version: &'static str) -> Self {
         let definition = self.definition.replacen(".v1.", &format!(".{version}."), 1);
         Self { version: version.into(), definition, ..self }
     }
 
-    /// Its objects live in no namespace.
+    /// Makes the kind cluster-scoped.
     #[must_use]
-    pub fn cluster_wide(self) -> Self {
+    pub fn cluster_scoped(self) -> Self {
         Self { namespaced: false, ..self }
     }
 
-    /// An abbreviation.
+    /// Adds a short name.
     #[must_use]
     pub fn short(mut self, name: &'static str) -> Self {
         self.short_names.push(name.into());
         self
     }
 
-    /// A group of kinds that it belongs to.
+    /// Adds a category.
     #[must_use]
     pub fn category(mut self, name: &'static str) -> Self {
         self.categories.push(name.into());
         self
     }
 
-    /// Another path below `/registry/` than its plural name.
+    /// Sets a path below `/registry/` other than the plural name.
     #[must_use]
     pub fn stored_at(self, path: &'static str) -> Self {
         Self { storage: path.into(), ..self }
     }
 
-    /// Its generation counts the changes of the wished-for state.
+    /// Makes `metadata.generation` count changes of the desired state.
     #[must_use]
     pub fn with_generation(self) -> Self {
         Self { has_generation: true, ..self }
     }
 
-    /// Whoever deletes one gets it back.
+    /// Makes a deletion return the object.
     #[must_use]
     pub fn returned_when_deleted(self) -> Self {
         Self { returns_deleted: true, ..self }
     }
 
-    /// All at once cannot be deleted.
+    /// Removes the verb `deletecollection`.
     #[must_use]
-    pub fn deleted_one_by_one(self) -> Self {
-        Self { verbs: ONE_BY_ONE, ..self }
+    pub fn without_delete_collection(self) -> Self {
+        Self { verbs: WITHOUT_DELETE_COLLECTION, ..self }
     }
 
-    /// A part with a path of its own. Its content is of a kind of the core.
+    /// Adds a subresource whose body is a kind of the core group.
     #[must_use]
-    pub fn part(
+    pub fn with_core_subresource(
         self,
         name: &'static str,
         kind: &'static str,
@@ -247,33 +289,42 @@ impl Resource {
         self.with(Subresource { name, group, version, kind: kind.into(), verbs })
     }
 
-    /// A part to which an object of another group is posted.
+    /// Adds a create-only subresource whose body is a kind of another group.
     #[must_use]
-    pub fn action(self, name: &'static str, group: &'static str, kind: &'static str) -> Self {
+    pub fn with_create_subresource(
+        self,
+        name: &'static str,
+        group: &'static str,
+        kind: &'static str,
+    ) -> Self {
         let (group, version, kind) = (group.into(), "v1".into(), kind.into());
         self.with(Subresource { name, group, version, kind, verbs: &["create"] })
     }
 
-    /// The status, which is written only through a path of its own.
+    /// Adds the `status` subresource, which becomes the only way to write the status.
     #[must_use]
     pub fn with_status(self) -> Self {
-        self.with_part("status")
+        self.with_subresource("status")
     }
 
-    /// A part that is read and written as a whole object of the kind.
+    /// Adds a subresource that is read and written as a whole object of the kind.
     #[must_use]
-    pub fn with_part(self, name: &'static str) -> Self {
+    pub fn with_subresource(self, name: &'static str) -> Self {
         let (group, version) = (self.group.clone(), self.version.clone());
         let (kind, verbs) = (self.kind.clone(), GET_PATCH_UPDATE);
         self.with(Subresource { name, group, version, kind, verbs })
     }
 
-    /// Requests are passed on to its objects; `options` is the kind of their parameters.
+    /// Adds the `proxy` subresource; `options` is the kind of its parameters.
     pub fn with_proxy(self, options: &'static str) -> Self {
-        self.part("proxy", options, &["create", "delete", "get", "patch", "update"])
+        self.with_core_subresource(
+            "proxy",
+            options,
+            &["create", "delete", "get", "patch", "update"],
+        )
     }
 
-    /// The number of replicas, which can be written without knowing the kind.
+    /// Adds the `scale` subresource.
     #[must_use]
     pub fn with_scale(self) -> Self {
         let (group, version) = ("autoscaling".into(), "v1".into());
@@ -307,7 +358,7 @@ impl Resource {
         self.subresources.iter().find(|sub| sub.name == name)
     }
 
-    /// Whether its objects have a status that is apart from the rest.
+    /// Whether the kind has a `status` subresource.
     pub fn has_status(&self) -> bool {
         self.subresource("status").is_some()
     }
@@ -324,7 +375,7 @@ pub fn qualified(name: &str, group: &str) -> String {
 }
 
 /// Orders versions: `v2`, `v1`, `v2beta1`, `v1alpha2`, `v1alpha1`, and last those of another form.
-pub fn maturity(version: &str) -> Option<(u8, u32, u32)> {
+pub fn version_priority(version: &str) -> Option<(u8, u32, u32)> {
     let numbers = version.strip_prefix('v')?;
     let staged = [(0, "alpha"), (1, "beta")]
         .into_iter()

@@ -1,11 +1,14 @@
-//! `LimitRanges`: how little and how much one pod, container or claim of a namespace may ask for.
+//! `LimitRanges`: the minimum and maximum resources of a pod, container or PVC in a namespace.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{Resource, Strategy, pod, resource_quota};
-use crate::defaults::{Fields, each, inner, made};
+use super::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
+use super::{Resource, pod, resource_quota};
+use crate::defaults::{Fields, each, ensure, inner};
 use crate::object::Object;
 use crate::quantity::Quantity;
 use crate::table::{CREATED, Layout};
@@ -16,13 +19,15 @@ const AMOUNTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimit
 
 pub(super) struct LimitRanges;
 
-impl Strategy for LimitRanges {
+impl KindStrategy for LimitRanges {
     fn resource(&self) -> Resource {
         Resource::new("", "LimitRange", "limitranges").short("limits")
     }
+}
 
-    /// A default limit is the largest there may be, a default request the default limit.
-    fn default(&self, range: &mut Object) {
+impl Scheme for LimitRanges {
+    /// The default limit defaults to the maximum, and the default request to the default limit.
+    fn set_defaults(&self, range: &mut Object) {
         let Some(spec) = inner(range.fields_mut(), "spec") else { return };
         for limit in each(spec, "limits") {
             AMOUNTS.iter().for_each(|amounts| pod::round(limit, amounts));
@@ -35,23 +40,31 @@ impl Strategy for LimitRanges {
             }
         }
     }
+}
 
+impl UpdateStrategy for LimitRanges {
+    fn allow_create_on_update(&self) -> bool {
+        true
+    }
+}
+
+impl Validation for LimitRanges {
     fn validate(&self, range: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(range, causes);
     }
+}
 
-    fn creates_on_update(&self) -> bool {
-        true
-    }
-
+impl TableConvertor for LimitRanges {
     fn layout(&self) -> Layout {
         CREATED
     }
 }
 
+impl_defaults!(LimitRanges: CreateStrategy, DeleteStrategy, Allocation);
+
 fn complete(limit: &mut Fields, field: &str, from: &str) {
     let Some(Value::Object(from)) = limit.get(from).cloned() else { return };
-    let amounts = made(limit, field);
+    let amounts = ensure(limit, field);
     for (name, amount) in from {
         amounts.entry(name).or_insert(amount);
     }
@@ -106,9 +119,9 @@ fn check_limit(limit: &Value, kind: &str, path: &Path, causes: &mut Causes) {
 
 /// The amounts of one resource must fit each other.
 fn compare(limit: &Value, resource: &str, path: &Path, causes: &mut Causes) {
-    let said = |field: &str| limit.get(field)?.get(resource);
-    let amount = |field: &str| said(field).and_then(Quantity::from_json);
-    let words = |field: &str| match said(field) {
+    let given = |field: &str| limit.get(field)?.get(resource);
+    let amount = |field: &str| given(field).and_then(Quantity::from_json);
+    let formatted = |field: &str| match given(field) {
         Some(Value::String(text)) => text.clone(),
         other => other.map(Value::to_string).unwrap_or_default(),
     };
@@ -146,37 +159,45 @@ fn compare(limit: &Value, resource: &str, path: &Path, causes: &mut Causes) {
         if let (Some(smaller), Some(larger)) = (amount(small), amount(large))
             && smaller > larger
         {
-            let why = format!("{first} {} is greater than {second} {}", words(small), words(large));
-            causes.invalid(&path.child(field).key(resource), words(shown), &why);
+            let why = format!(
+                "{first} {} is greater than {second} {}",
+                formatted(small),
+                formatted(large)
+            );
+            causes.invalid(&path.child(field).key(resource), formatted(shown), &why);
         }
     }
     let field = path.child("maxLimitRequestRatio").key(resource);
-    ratio(amount, &words("maxLimitRequestRatio"), &field, causes);
+    ratio(amount, &formatted("maxLimitRequestRatio"), &field, causes);
     if !pod::overcommits(resource)
         && let (Some(default), Some(request)) = (amount("default"), amount("defaultRequest"))
         && default != request
     {
         let why = format!(
             "default value {} must equal to defaultRequest value {} in {resource}",
-            words("default"),
-            words("defaultRequest")
+            formatted("default"),
+            formatted("defaultRequest")
         );
-        causes.invalid(&path.child("defaultRequest").key(resource), words("defaultRequest"), &why);
+        causes.invalid(
+            &path.child("defaultRequest").key(resource),
+            formatted("defaultRequest"),
+            &why,
+        );
     }
 }
 
-/// How much larger a limit may be than its request.
-fn ratio(amount: impl Fn(&str) -> Option<Quantity>, said: &str, path: &Path, causes: &mut Causes) {
+/// Validates `maxLimitRequestRatio`.
+fn ratio(amount: impl Fn(&str) -> Option<Quantity>, given: &str, path: &Path, causes: &mut Causes) {
     let Some(ratio) = amount("maxLimitRequestRatio") else { return };
     if ratio < Quantity::from_units(1) {
-        causes.invalid(path, said, &format!("ratio {said} is less than 1"));
+        causes.invalid(path, given, &format!("ratio {given} is less than 1"));
     }
     if let (Some(min), Some(max)) = (amount("min"), amount("max")) {
         #[expect(clippy::cast_precision_loss, reason = "amounts are compared as upstream does")]
         let [ratio, min, max] = [ratio, min, max].map(|amount| amount.milli() as f64);
         if ratio / 1000.0 > max / min {
-            let why = format!("ratio {said} is greater than max/min = {:.6}", max / min);
-            causes.invalid(path, said, &why);
+            let why = format!("ratio {given} is greater than max/min = {:.6}", max / min);
+            causes.invalid(path, given, &why);
         }
     }
 }
@@ -186,14 +207,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     #[test]
     fn defaults_follow_from_bounds() {
         let limit = json!({"type": "Container", "max": {"cpu": "2"}, "min": {"memory": "1Mi"}});
         let mut range =
             Object::from_value(json!({"spec": {"limits": [limit]}})).expect("an object");
-        LimitRanges.default(&mut range);
+        LimitRanges.set_defaults(&mut range);
         assert_eq!(range.get("/spec/limits/0/default"), Some(&json!({"cpu": "2"})));
         let requests = json!({"cpu": "2", "memory": "1Mi"});
         assert_eq!(range.get("/spec/limits/0/defaultRequest"), Some(&requests));
@@ -201,18 +222,18 @@ mod tests {
 
     #[test]
     fn bounds_fit_each_other() {
-        let said = |limit: Value| {
-            let all = words(check, json!({"spec": {"limits": [limit]}}));
+        let errors = |limit: Value| {
+            let all = messages(check, json!({"spec": {"limits": [limit]}}));
             all.iter().map(|one| one.replace("spec.limits[0].", "")).collect::<Vec<_>>()
         };
         let fine = json!({"type": "Pod", "min": {"cpu": "1"}, "max": {"cpu": "2"}});
-        assert!(said(fine).is_empty());
+        assert!(errors(fine).is_empty());
         assert_eq!(
-            said(json!({"type": "Container", "min": {"cpu": "2"}, "max": {"cpu": "1"}})),
+            errors(json!({"type": "Container", "min": {"cpu": "2"}, "max": {"cpu": "1"}})),
             ["min[cpu]: Invalid value: \"2\": min value 2 is greater than max value 1"]
         );
         assert_eq!(
-            said(
+            errors(
                 json!({"type": "Pod", "default": {"cpu": "1"}, "maxLimitRequestRatio": {"cpu": "0"}})
             ),
             [
@@ -221,12 +242,12 @@ mod tests {
             ]
         );
         assert_eq!(
-            said(json!({"type": "PersistentVolumeClaim"})),
+            errors(json!({"type": "PersistentVolumeClaim"})),
             ["limits: Required value: either minimum or maximum storage value is required, but \
               neither was provided"]
         );
         assert_eq!(
-            said(json!({"type": "Pod", "min": {"cpu": "1"}, "max": {"cpu": "2"},
+            errors(json!({"type": "Pod", "min": {"cpu": "1"}, "max": {"cpu": "2"},
                 "maxLimitRequestRatio": {"cpu": "3"}})),
             ["maxLimitRequestRatio[cpu]: Invalid value: \"3\": ratio 3 is greater than max/min = \
               2.000000"]

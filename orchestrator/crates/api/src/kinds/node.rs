@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::{Resource, Strategy};
+use super::Resource;
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 use super::{pod, resource_quota};
-use crate::defaults::made;
+use crate::defaults::ensure;
 use crate::object::Object;
 use crate::table::{Layout, age, column, joined, name, or_none, wide};
 use crate::validate::error::{Causes, Path, entries, items, list, strings, text};
@@ -14,18 +17,20 @@ use crate::validate::{Limits, ip, names};
 
 pub(super) struct Nodes;
 
-impl Strategy for Nodes {
+impl KindStrategy for Nodes {
     fn resource(&self) -> Resource {
         Resource::new("", "Node", "nodes")
             .short("no")
-            .cluster_wide()
+            .cluster_scoped()
             .stored_at("minions")
             .with_status()
             .with_proxy("NodeProxyOptions")
     }
+}
 
-    fn default(&self, node: &mut Object) {
-        let spec = made(node.fields_mut(), "spec");
+impl Scheme for Nodes {
+    fn set_defaults(&self, node: &mut Object) {
+        let spec = ensure(node.fields_mut(), "spec");
         spec.remove("configSource");
         // Where the two disagree the older field wins, which is all that older clients know.
         match (spec.get("podCIDR").cloned(), spec.get("podCIDRs").map(|all| all[0].clone())) {
@@ -36,7 +41,7 @@ impl Strategy for Nodes {
             _ => {}
         }
         for amounts in ["capacity", "allocatable"] {
-            pod::round(made(node.fields_mut(), "status"), amounts);
+            pod::round(ensure(node.fields_mut(), "status"), amounts);
         }
         if let Some(capacity) = node.get("/status/capacity").cloned()
             && node.get("/status/allocatable").is_none()
@@ -45,11 +50,19 @@ impl Strategy for Nodes {
         }
     }
 
-    /// Nodes tell of themselves at once.
-    fn first_status(&self, _: &Object) -> Option<Value> {
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
+        &[("spec.unschedulable", "/spec/unschedulable")]
+    }
+}
+
+impl CreateStrategy for Nodes {
+    /// A kubelet registers its node with a status, which is kept.
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         None
     }
+}
 
+impl Validation for Nodes {
     fn validate(&self, node: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(node, causes);
         check_status(node, causes);
@@ -76,7 +89,7 @@ impl Strategy for Nodes {
         }
     }
 
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         check_status(after, causes);
         causes.unique(&after.as_value()["status"], "addresses", &Path::root("status"), &[]);
     }
@@ -87,15 +100,15 @@ impl Strategy for Nodes {
         let ranges = ranges.flat_map(|(path, range)| ip::range_warnings(path.as_str(), range));
         node.get("/spec/externalID").map(|_| unused.into()).into_iter().chain(ranges).collect()
     }
+}
 
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
-        &[("spec.unschedulable", "/spec/unschedulable")]
-    }
-
+impl TableConvertor for Nodes {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(Nodes: UpdateStrategy, DeleteStrategy, Allocation);
 
 fn check(node: &Object, causes: &mut Causes) {
     let (spec, path, mut seen) = (&node.as_value()["spec"], Path::root("spec"), BTreeSet::new());
@@ -117,7 +130,7 @@ fn check(node: &Object, causes: &mut Causes) {
     causes.format_each(spec, "podCIDRs", &path, ip::range);
     let ranges: Vec<&str> = list(&spec["podCIDRs"]).iter().filter_map(Value::as_str).collect();
     if !ip::one_per_family(&ranges) {
-        causes.reject(
+        causes.invalid_field(
             spec,
             "podCIDRs",
             &path,

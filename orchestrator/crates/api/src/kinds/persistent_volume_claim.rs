@@ -1,4 +1,4 @@
-//! `PersistentVolumeClaims`: wishes for volumes that outlive pods.
+//! `PersistentVolumeClaims`: requests for volumes that outlive pods.
 
 use serde_json::{Value, json};
 
@@ -7,8 +7,11 @@ use super::storage::{
     self, CLASS_ANNOTATION, access_modes, class_name, or_unset, phase, positive, short_modes,
     volume_mode,
 };
-use super::{ClassChoice, Resource, STORAGE_CLASS, Strategy, storage_class};
-use crate::defaults::{Fields, fill, fill_unset, inner, made};
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
+use super::{ClassChoice, Resource, STORAGE_CLASS, storage_class};
+use crate::defaults::{Fields, ensure, fill, fill_unset, inner};
 use crate::object::Object;
 use crate::quantity::{self, Quantity};
 use crate::table::{Layout, age, column, name, wide};
@@ -19,43 +22,51 @@ const SIZE: &str = "/spec/resources/requests/storage";
 
 pub(super) struct PersistentVolumeClaims;
 
-impl Strategy for PersistentVolumeClaims {
+impl KindStrategy for PersistentVolumeClaims {
     fn resource(&self) -> Resource {
         Resource::new("", "PersistentVolumeClaim", "persistentvolumeclaims")
             .short("pvc")
             .returned_when_deleted()
             .with_status()
     }
+}
 
-    fn default(&self, claim: &mut Object) {
+impl Scheme for PersistentVolumeClaims {
+    fn set_defaults(&self, claim: &mut Object) {
         let fields = claim.fields_mut();
-        fill(made(fields, "status"), "phase", "Pending");
+        fill(ensure(fields, "status"), "phase", "Pending");
         for amounts in ["capacity", "allocatedResources"] {
-            pod::round(made(fields, "status"), amounts);
+            pod::round(ensure(fields, "status"), amounts);
         }
         default_spec(fields);
     }
+}
 
-    fn first_status(&self, _: &Object) -> Option<Value> {
+impl CreateStrategy for PersistentVolumeClaims {
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         Some(json!({"phase": "Pending"}))
     }
 
-    fn class(&self, claim: &Object) -> Option<ClassChoice> {
+    fn default_class(&self, claim: &Object) -> Option<ClassChoice> {
         let named = claim.get("/spec/storageClassName").is_some();
         let named = named || claim.annotation(CLASS_ANNOTATION).is_some();
         let (field, is_default) = ("/spec/storageClassName", storage_class::is_default);
         (!named).then_some(ClassChoice { of: &STORAGE_CLASS, field, is_default })
     }
 
-    fn prepare_create(&self, claim: &mut Object) {
-        claim.fields_mut().get_mut("spec").and_then(Value::as_object_mut).map(one_source);
+    fn prepare_for_create(&self, claim: &mut Object) {
+        claim.fields_mut().get_mut("spec").and_then(Value::as_object_mut).map(sync_data_sources);
         claim.add_finalizer(storage::CLAIM_PROTECTION);
     }
+}
 
-    fn prepare_update(&self, _: &Object, after: &mut Object) {
-        after.fields_mut().get_mut("spec").and_then(Value::as_object_mut).map(one_source);
+impl UpdateStrategy for PersistentVolumeClaims {
+    fn prepare_for_update(&self, _: &Object, after: &mut Object) {
+        after.fields_mut().get_mut("spec").and_then(Value::as_object_mut).map(sync_data_sources);
     }
+}
 
+impl Validation for PersistentVolumeClaims {
     fn validate(&self, claim: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let none = Value::Null;
         check_spec(claim.get("/spec").unwrap_or(&none), &Path::root("spec"), causes);
@@ -77,18 +88,22 @@ impl Strategy for PersistentVolumeClaims {
         warnings
     }
 
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         check_status(&after.as_value()["status"], &Path::root("status"), causes);
     }
+}
 
+impl TableConvertor for PersistentVolumeClaims {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
 
-/// Fills in what the spec of a claim leaves open, in a claim or in a template.
+impl_defaults!(PersistentVolumeClaims: DeleteStrategy, Allocation);
+
+/// Sets the defaults of a claim's spec, in a claim or in a template.
 pub(super) fn default_spec(owner: &mut Fields) {
-    let spec = made(owner, "spec");
+    let spec = ensure(owner, "spec");
     fill_unset(spec, "volumeMode", "Filesystem");
     if let Some(resources) = inner(spec, "resources") {
         pod::round(resources, "requests");
@@ -96,8 +111,8 @@ pub(super) fn default_spec(owner: &mut Fields) {
     }
 }
 
-/// What a volume begins with is said in two fields, of which each writer knows one.
-fn one_source(spec: &mut Fields) {
+/// Keeps `dataSource` and `dataSourceRef` in step, since a client may know only one of them.
+fn sync_data_sources(spec: &mut Fields) {
     // Sources in other namespaces are behind a feature gate that is off.
     if spec.get("dataSourceRef").is_some_and(|source| !text(source, "namespace").is_empty()) {
         spec.remove("dataSourceRef");
@@ -114,7 +129,7 @@ fn one_source(spec: &mut Fields) {
             if known {
                 spec.insert("dataSourceRef".into(), older);
             } else {
-                // The older field has always been ignored then.
+                // `dataSource` has always been ignored for other kinds.
                 spec.remove("dataSource");
             }
         }
@@ -128,7 +143,7 @@ fn one_source(spec: &mut Fields) {
     }
 }
 
-/// What is wrong with the spec of a claim, in a claim or in a template.
+/// Validates a claim's spec, in a claim or in a template.
 pub(super) fn check_spec(spec: &Value, path: &Path, causes: &mut Causes) {
     if let Some(selector) = spec.get("selector") {
         meta::selector(selector, &path.child("selector"), causes);
@@ -179,7 +194,8 @@ fn data_source(source: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// A claim stays what it is, but for its volume and class, once; and for its size when it is bound.
+/// The spec is immutable, except that volume and class may be set once, and a bound claim may be
+/// resized.
 fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
     let (mut old, mut new) = (before.clone(), after.clone());
     if old.text("/spec/volumeName").is_none_or(str::is_empty) {
@@ -317,7 +333,7 @@ mod tests {
         Object::from_value(claim).expect("an object")
     }
 
-    fn said(check: impl Fn(&mut Causes)) -> Vec<String> {
+    fn errors(check: impl Fn(&mut Causes)) -> Vec<String> {
         let mut causes = Causes::default();
         check(&mut causes);
         let causes = causes.into_vec().into_iter();
@@ -329,7 +345,7 @@ mod tests {
         let wrong = |change| {
             let claim = claim(change);
             let spec = claim.get("/spec").expect("a spec");
-            said(|causes| check_spec(spec, &Path::root("spec"), causes))
+            errors(|causes| check_spec(spec, &Path::root("spec"), causes))
         };
         assert!(wrong(json!({})).is_empty());
         assert_eq!(
@@ -347,15 +363,15 @@ mod tests {
     fn only_a_bound_claim_grows() {
         let larger = json!({"resources": {"requests": {"storage": "2Gi"}}});
         let (before, after) = (claim(json!({})), claim(larger.clone()));
-        assert_eq!(said(|causes| check_change(&before, &after, causes)).len(), 1);
+        assert_eq!(errors(|causes| check_change(&before, &after, causes)).len(), 1);
         let bound = |mut claim: Object| {
             claim.set("/status", json!({"phase": "Bound", "capacity": {"storage": "1Gi"}}));
             claim
         };
         let (before, after) = (bound(before), bound(after));
-        assert!(said(|causes| check_change(&before, &after, causes)).is_empty());
+        assert!(errors(|causes| check_change(&before, &after, causes)).is_empty());
         assert_eq!(
-            said(|causes| check_change(&after, &before, causes)).len(),
+            errors(|causes| check_change(&after, &before, causes)).len(),
             1,
             "it never shrinks"
         );
@@ -364,9 +380,9 @@ mod tests {
     #[test]
     fn a_claim_gets_volume_and_class_once() {
         let given = claim(json!({"volumeName": "v", "storageClassName": "fast"}));
-        assert!(said(|causes| check_change(&claim(json!({})), &given, causes)).is_empty());
+        assert!(errors(|causes| check_change(&claim(json!({})), &given, causes)).is_empty());
         let other = claim(json!({"volumeName": "w", "storageClassName": "fast"}));
-        assert_eq!(said(|causes| check_change(&given, &other, causes)).len(), 1);
+        assert_eq!(errors(|causes| check_change(&given, &other, causes)).len(), 1);
     }
 
     #[test]
@@ -375,12 +391,12 @@ mod tests {
             json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"});
         for field in ["dataSource", "dataSourceRef"] {
             let mut claim = claim(json!({field: snapshot}));
-            PersistentVolumeClaims.prepare_create(&mut claim);
+            PersistentVolumeClaims.prepare_for_create(&mut claim);
             assert_eq!(claim.get("/spec/dataSource"), Some(&snapshot));
             assert_eq!(claim.get("/spec/dataSourceRef"), Some(&snapshot));
         }
         let mut unknown = claim(json!({"dataSource": {"kind": "Tape", "name": "t"}}));
-        PersistentVolumeClaims.prepare_create(&mut unknown);
+        PersistentVolumeClaims.prepare_for_create(&mut unknown);
         assert_eq!(unknown.get("/spec/dataSource"), None);
     }
 

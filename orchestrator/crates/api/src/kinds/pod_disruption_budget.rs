@@ -2,8 +2,11 @@
 
 use serde_json::Value;
 
-use super::workload::{int, share};
-use super::{Resource, Strategy};
+use super::Resource;
+use super::strategy::{
+    CreateStrategy, KindStrategy, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
+use super::workload::{int, validate_int_or_percent};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, number};
 use crate::validate::error::{Causes, Path};
@@ -11,29 +14,35 @@ use crate::validate::{Limits, condition, meta, names};
 
 pub(super) struct PodDisruptionBudgets;
 
-impl Strategy for PodDisruptionBudgets {
+impl KindStrategy for PodDisruptionBudgets {
     fn resource(&self) -> Resource {
         Resource::new("policy", "PodDisruptionBudget", "poddisruptionbudgets")
             .short("pdb")
             .with_generation()
             .with_status()
     }
+}
 
-    /// The numbers are there from the beginning.
-    fn first_status(&self, _: &Object) -> Option<Value> {
+impl CreateStrategy for PodDisruptionBudgets {
+    /// The counters start at zero instead of absent.
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         Some(COUNTS.iter().map(|field| ((*field).to_owned(), Value::from(0))).collect())
     }
+}
 
+impl UpdateStrategy for PodDisruptionBudgets {
     /// Two writers that do not know of each other could allow the same disruption twice.
-    fn updates_unconditionally(&self) -> bool {
+    fn allow_unconditional_update(&self) -> bool {
         false
     }
+}
 
+impl Validation for PodDisruptionBudgets {
     fn validate(&self, budget: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(budget, causes);
     }
 
-    fn validate_status(&self, _: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         let Some(status) = after.get("/status") else { return };
         let path = Path::root("status");
         condition::check_all(status, &path, causes);
@@ -42,14 +51,18 @@ impl Strategy for PodDisruptionBudgets {
         }
     }
 
-    fn check_name(&self, name: &str) -> Vec<String> {
+    fn validate_name(&self, name: &str) -> Vec<String> {
         names::path_segment(name)
     }
+}
 
+impl TableConvertor for PodDisruptionBudgets {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(PodDisruptionBudgets: Scheme, DeleteStrategy, Allocation);
 
 const COUNTS: [&str; 4] =
     ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"];
@@ -62,7 +75,7 @@ fn check(budget: &Object, causes: &mut Causes) {
         causes.invalid(&path, spec.clone(), "minAvailable and maxUnavailable cannot be both set");
     }
     for field in bounds {
-        share(spec.get(field), &path.child(field), true, causes);
+        validate_int_or_percent(spec.get(field), &path.child(field), true, causes);
     }
     if let Some(selector) = spec.get("selector") {
         meta::selector(selector, &path.child("selector"), causes);
@@ -105,7 +118,7 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     #[test]
     fn a_budget_has_one_bound() {
@@ -135,8 +148,8 @@ mod tests {
                 ],
             ),
         ];
-        for (spec, wanted) in cases {
-            assert_eq!(words(check, json!({"spec": spec})), wanted);
+        for (spec, expected) in cases {
+            assert_eq!(messages(check, json!({"spec": spec})), expected);
         }
     }
 

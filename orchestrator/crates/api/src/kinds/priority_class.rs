@@ -1,15 +1,18 @@
-//! `PriorityClasses`: names for how important pods are.
+//! `PriorityClasses`: named pod priorities.
 
 use serde_json::Value;
 
-use super::{Resource, Strategy};
+use super::Resource;
+use super::strategy::{
+    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 use crate::defaults::{fill, fill_unset};
 use crate::object::Object;
 use crate::table::{Layout, age, column, flag, name, number};
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path};
 
-/// Begins the names of classes that no user can make.
+/// The prefix of class names that are reserved for the system.
 const SYSTEM_PREFIX: &str = "system-";
 /// The highest priority of a class that users make.
 const USER_MAX: i64 = 1_000_000_000;
@@ -31,19 +34,36 @@ pub const SYSTEM: [(&str, i64, &str); 2] = [
 
 pub(super) struct PriorityClasses;
 
-impl Strategy for PriorityClasses {
+impl KindStrategy for PriorityClasses {
     fn resource(&self) -> Resource {
         Resource::new("scheduling.k8s.io", "PriorityClass", "priorityclasses")
             .short("pc")
-            .cluster_wide()
+            .cluster_scoped()
     }
+}
 
-    fn default(&self, class: &mut Object) {
+impl Scheme for PriorityClasses {
+    fn set_defaults(&self, class: &mut Object) {
         let fields = class.fields_mut();
         fill(fields, "value", 0);
         fill_unset(fields, "preemptionPolicy", "PreemptLowerPriority");
     }
+}
 
+impl CreateStrategy for PriorityClasses {
+    fn prepare_for_create(&self, class: &mut Object) {
+        class.set("/metadata/generation", 1);
+    }
+}
+
+impl DeleteStrategy for PriorityClasses {
+    fn deletion_forbidden(&self, class: &Object) -> Option<&'static str> {
+        let is_system = SYSTEM.iter().any(|(name, ..)| *name == class.name());
+        is_system.then_some("this is a system priority class and cannot be deleted")
+    }
+}
+
+impl Validation for PriorityClasses {
     fn validate(&self, class: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(class, causes);
     }
@@ -54,20 +74,15 @@ impl Strategy for PriorityClasses {
         }
         causes.unchanged(before, after, "/preemptionPolicy");
     }
+}
 
-    fn undeletable(&self, class: &Object) -> Option<&'static str> {
-        let is_system = SYSTEM.iter().any(|(name, ..)| *name == class.name());
-        is_system.then_some("this is a system priority class and cannot be deleted")
-    }
-
-    fn prepare_create(&self, class: &mut Object) {
-        class.set("/metadata/generation", 1);
-    }
-
+impl TableConvertor for PriorityClasses {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(PriorityClasses: UpdateStrategy, Allocation);
 
 /// Whether pods that name no class are of this one.
 pub(super) fn is_default(class: &Object) -> bool {
@@ -77,7 +92,7 @@ pub(super) fn is_default(class: &Object) -> bool {
 fn check(class: &Object, causes: &mut Causes) {
     let value = class.int("/value").unwrap_or(0);
     if class.name().starts_with(SYSTEM_PREFIX) {
-        if let Some(why) = system_complaint(class.name(), value, is_default(class)) {
+        if let Some(why) = system_class_error(class.name(), value, is_default(class)) {
             let why = format!(
                 "priority class names with '{SYSTEM_PREFIX}' prefix are reserved for system use \
                  only. error: {why}"
@@ -94,7 +109,7 @@ fn check(class: &Object, causes: &mut Causes) {
     }
 }
 
-fn system_complaint(name: &str, value: i64, is_default: bool) -> Option<String> {
+fn system_class_error(name: &str, value: i64, is_default: bool) -> Option<String> {
     let Some((_, known, _)) = SYSTEM.iter().find(|(one, ..)| *one == name) else {
         return Some(format!("{name} is not a known system priority class"));
     };
@@ -128,23 +143,23 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     #[test]
     fn the_highest_priorities_are_the_systems() {
-        let said = |name: &str, value: i64| {
-            words(check, json!({"metadata": {"name": name}, "value": value}))
+        let errors = |name: &str, value: i64| {
+            messages(check, json!({"metadata": {"name": name}, "value": value}))
         };
         for (name, value, _) in SYSTEM {
-            assert!(said(name, value).is_empty());
+            assert!(errors(name, value).is_empty());
         }
-        assert!(said("gold", USER_MAX).is_empty());
+        assert!(errors("gold", USER_MAX).is_empty());
         assert_eq!(
-            said("gold", USER_MAX + 1),
+            errors("gold", USER_MAX + 1),
             ["value: Forbidden: maximum allowed value of a user defined priority is 1000000000"]
         );
         assert_eq!(
-            said("system-gold", 1),
+            errors("system-gold", 1),
             ["metadata.name: Forbidden: priority class names with 'system-' prefix are reserved \
               for system use only. error: system-gold is not a known system priority class"]
         );

@@ -1,11 +1,16 @@
-//! ReplicationControllers: what ReplicaSets were before selectors had expressions.
+//! ReplicationControllers: the predecessor of ReplicaSets, with equality selectors only.
 
 use serde_json::{Value, json};
 
-use super::workload::{
-    check_status, containers, counts, default_template, endless, int, name_warning, selected, spec,
+use super::strategy::{
+    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy,
+    Validation, impl_defaults,
 };
-use super::{Resource, Strategy, pod};
+use super::workload::{
+    check_status, containers, default_template, int, name_warning, spec, validate_non_negative,
+    validate_restart_always, validate_selector_matches,
+};
+use super::{Resource, pod};
 use crate::LabelSelector;
 use crate::defaults::{fill, inner};
 use crate::object::Object;
@@ -15,7 +20,7 @@ use crate::validate::error::{Causes, Path};
 
 pub(super) struct ReplicationControllers;
 
-impl Strategy for ReplicationControllers {
+impl KindStrategy for ReplicationControllers {
     fn resource(&self) -> Resource {
         Resource::new("", "ReplicationController", "replicationcontrollers")
             .short("rc")
@@ -25,8 +30,10 @@ impl Strategy for ReplicationControllers {
             .with_scale()
             .with_status()
     }
+}
 
-    fn default(&self, controller: &mut Object) {
+impl Scheme for ReplicationControllers {
+    fn set_defaults(&self, controller: &mut Object) {
         let labels = controller.get("/spec/template/metadata/labels").cloned();
         for pointer in ["/spec/selector", "/metadata/labels"] {
             let given = controller.get(pointer).and_then(Value::as_object);
@@ -40,43 +47,55 @@ impl Strategy for ReplicationControllers {
         default_template(spec);
     }
 
-    fn first_status(&self, _: &Object) -> Option<Value> {
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
+        &[("status.replicas", "/status/replicas")]
+    }
+}
+
+impl CreateStrategy for ReplicationControllers {
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         Some(json!({"replicas": 0}))
     }
 
-    fn selector_text(&self, controller: &Object) -> String {
+    fn warnings_on_create(&self, controller: &Object) -> Vec<String> {
+        name_warning(controller).into_iter().collect()
+    }
+}
+
+impl UpdateStrategy for ReplicationControllers {
+    fn scale_selector(&self, controller: &Object) -> String {
         selector(controller).to_text()
     }
+}
 
+impl DeleteStrategy for ReplicationControllers {
+    /// For compatibility with clients that predate garbage collection, as upstream.
+    fn orphans_by_default(&self) -> bool {
+        true
+    }
+}
+
+impl Validation for ReplicationControllers {
     fn validate(&self, controller: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(controller, causes);
     }
 
-    fn warnings(&self, controller: &Object) -> Vec<String> {
-        name_warning(controller).into_iter().collect()
-    }
-
-    /// As it was before owners took along what they own, and never changed since.
-    fn orphans(&self) -> bool {
-        true
-    }
-
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
-        &[("status.replicas", "/status/replicas")]
-    }
-
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         check_status(before, after, "readyReplicas", causes);
     }
 
     fn spec_warnings(&self, object: &Object) -> Vec<String> {
         pod::warnings(object, "/spec/template")
     }
+}
 
+impl TableConvertor for ReplicationControllers {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(ReplicationControllers: Allocation);
 
 fn selector(controller: &Object) -> LabelSelector {
     controller.get("/spec/selector").map(LabelSelector::from_map).unwrap_or_default()
@@ -84,16 +103,16 @@ fn selector(controller: &Object) -> LabelSelector {
 
 fn check(controller: &Object, causes: &mut Causes) {
     let (spec, path) = (spec(controller), Path::root("spec"));
-    counts(&spec, &path, &["replicas", "minReadySeconds"], causes);
+    validate_non_negative(&spec, &path, &["replicas", "minReadySeconds"], causes);
     let selector = selector(controller);
     if selector.is_everything() {
         causes.required(&path.child("selector"), "");
     }
     let field = path.child("template");
     let Some(template) = spec.get("template") else { return causes.required(&field, "") };
-    selected(Some(&selector.to_json()), template, &field, causes);
+    validate_selector_matches(Some(&selector.to_json()), template, &field, causes);
     pod::check_template(template, &field, causes);
-    endless(&spec, &path, "ReplicationController", causes);
+    validate_restart_always(&spec, &path, "ReplicationController", causes);
 }
 
 const LAYOUT: Layout = Layout {
@@ -126,7 +145,7 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     fn controller(more: &Value) -> Value {
         let pod = json!({"containers": [{"name": "c", "image": "i"}]});
@@ -134,14 +153,14 @@ mod tests {
         let mut value = json!({"spec": {"template": template}});
         json_patch::merge(&mut value, more);
         let mut controller = Object::from_value(value).expect("an object");
-        ReplicationControllers.default(&mut controller);
+        ReplicationControllers.set_defaults(&mut controller);
         controller.into_value()
     }
 
     #[test]
     fn labels_of_the_template_are_the_selector() {
         let bare = controller(&json!({}));
-        assert_eq!(words(check, bare.clone()), Vec::<String>::new());
+        assert_eq!(messages(check, bare.clone()), Vec::<String>::new());
         assert_eq!(bare["spec"]["selector"], json!({"app": "web"}));
         assert_eq!(bare["metadata"]["labels"], json!({"app": "web"}));
         let cells = shown(&kinds::REPLICATION_CONTROLLER, bare);
@@ -151,19 +170,19 @@ mod tests {
     #[test]
     fn pods_must_be_selected() {
         let other = controller(&json!({"spec": {"selector": {"app": "db"}}}));
-        assert!(words(check, other)[0].ends_with("`selector` does not match template `labels`"));
+        assert!(messages(check, other)[0].ends_with("`selector` does not match template `labels`"));
         let bare = controller(&json!({"spec": {"template": {"metadata": null}}}));
-        assert_eq!(words(check, bare)[0], "spec.selector: Required value");
+        assert_eq!(messages(check, bare)[0], "spec.selector: Required value");
     }
 
     #[test]
     fn parts_are_no_more_than_the_whole() {
-        let said = words(
+        let errors = messages(
             |one, causes| check_status(one, one, "readyReplicas", causes),
             json!({"status": {"replicas": 1, "readyReplicas": 2}}),
         );
         assert_eq!(
-            said,
+            errors,
             ["status.readyReplicas: Invalid value: 2: cannot be greater than status.replicas"]
         );
     }

@@ -1,62 +1,81 @@
-//! Roles and `ClusterRoles`: what somebody may do, in a namespace or everywhere.
+//! Roles and `ClusterRoles`: sets of RBAC rules, for one namespace or the whole cluster.
 
 use serde_json::Value;
 
-use super::{Resource, Strategy};
+use super::Resource;
+use super::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 use crate::object::Object;
 use crate::table::{CREATED, Layout};
 use crate::validate::error::{Causes, Path, items};
 use crate::validate::{Limits, meta, names};
 
-/// Their group, which stands in references to them too.
+/// The RBAC API group, which `roleRef` and subjects name too.
 pub(super) const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// Within a namespace.
+/// The strategy of `Role`.
 pub(super) struct Roles;
 
-impl Strategy for Roles {
+impl KindStrategy for Roles {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "Role", "roles")
     }
+}
 
-    fn default(&self, role: &mut Object) {
+impl Scheme for Roles {
+    fn set_defaults(&self, role: &mut Object) {
         show_rules(role);
     }
+}
 
-    fn creates_on_update(&self) -> bool {
+impl UpdateStrategy for Roles {
+    fn allow_create_on_update(&self) -> bool {
         true
     }
+}
 
-    fn check_name(&self, name: &str) -> Vec<String> {
+impl Validation for Roles {
+    fn validate_name(&self, name: &str) -> Vec<String> {
         names::path_segment(name)
     }
 
     fn validate(&self, role: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         rules(role, true, causes);
     }
+}
 
+impl TableConvertor for Roles {
     fn layout(&self) -> Layout {
         CREATED
     }
 }
 
-/// In all namespaces, and for what stands in none.
+impl_defaults!(Roles: CreateStrategy, DeleteStrategy, Allocation);
+
+/// The strategy of `ClusterRole`, which covers all namespaces and cluster-scoped resources.
 pub(super) struct ClusterRoles;
 
-impl Strategy for ClusterRoles {
+impl KindStrategy for ClusterRoles {
     fn resource(&self) -> Resource {
-        Resource::new(GROUP, "ClusterRole", "clusterroles").cluster_wide()
+        Resource::new(GROUP, "ClusterRole", "clusterroles").cluster_scoped()
     }
+}
 
-    fn default(&self, role: &mut Object) {
+impl Scheme for ClusterRoles {
+    fn set_defaults(&self, role: &mut Object) {
         show_rules(role);
     }
+}
 
-    fn creates_on_update(&self) -> bool {
+impl UpdateStrategy for ClusterRoles {
+    fn allow_create_on_update(&self) -> bool {
         true
     }
+}
 
-    fn check_name(&self, name: &str) -> Vec<String> {
+impl Validation for ClusterRoles {
+    fn validate_name(&self, name: &str) -> Vec<String> {
         names::path_segment(name)
     }
 
@@ -76,13 +95,17 @@ impl Strategy for ClusterRoles {
             }
         }
     }
+}
 
+impl TableConvertor for ClusterRoles {
     fn layout(&self) -> Layout {
         CREATED
     }
 }
 
-/// A role without rules says so.
+impl_defaults!(ClusterRoles: CreateStrategy, DeleteStrategy, Allocation);
+
+/// A role without rules has an explicit `rules: null`.
 fn show_rules(role: &mut Object) {
     role.fields_mut().entry("rules").or_insert(Value::Null);
 }
@@ -90,18 +113,18 @@ fn show_rules(role: &mut Object) {
 fn rules(role: &Object, within_namespace: bool, causes: &mut Causes) {
     for (nth, rule) in role.items("/rules").iter().enumerate() {
         let path = Path::root("rules").item(nth);
-        let said = |field: &str| {
+        let has = |field: &str| {
             rule.get(field).and_then(Value::as_array).filter(|all| !all.is_empty()).is_some()
         };
-        if !said("verbs") {
+        if !has("verbs") {
             causes.required(&path.child("verbs"), "");
         }
-        if !said("nonResourceURLs") {
-            if !said("apiGroups") {
+        if !has("nonResourceURLs") {
+            if !has("apiGroups") {
                 let why = "resource rules must supply at least one api group";
                 causes.required(&path.child("apiGroups"), why);
             }
-            if !said("resources") {
+            if !has("resources") {
                 let why = "resource rules must supply at least one resource";
                 causes.required(&path.child("resources"), why);
             }
@@ -112,7 +135,7 @@ fn rules(role: &Object, within_namespace: bool, causes: &mut Causes) {
             let why = "namespaced rules cannot apply to non-resource URLs";
             causes.invalid(&field, urls.clone(), why);
         }
-        if ["apiGroups", "resources", "resourceNames"].into_iter().any(said) {
+        if ["apiGroups", "resources", "resourceNames"].into_iter().any(has) {
             let why = "rules cannot apply to both regular resources and non-resource URLs";
             causes.invalid(&field, urls.clone(), why);
         }
@@ -124,23 +147,23 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     #[test]
     fn a_rule_is_about_objects_or_paths() {
-        let said = |rule: Value, within| {
-            words(|role, causes| rules(role, within, causes), json!({"rules": [rule]}))
+        let errors = |rule: Value, within| {
+            messages(|role, causes| rules(role, within, causes), json!({"rules": [rule]}))
         };
         let pods = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]});
         let paths = json!({"verbs": ["get"], "nonResourceURLs": ["/healthz"]});
-        assert!(said(pods, true).is_empty() && said(paths.clone(), false).is_empty());
+        assert!(errors(pods, true).is_empty() && errors(paths.clone(), false).is_empty());
         assert_eq!(
-            said(paths, true),
+            errors(paths, true),
             ["rules[0].nonResourceURLs: Invalid value: [\"/healthz\"]: namespaced rules cannot \
               apply to non-resource URLs"]
         );
         assert_eq!(
-            said(json!({}), true),
+            errors(json!({}), true),
             [
                 "rules[0].verbs: Required value",
                 "rules[0].apiGroups: Required value: resource rules must supply at least one api \
@@ -150,6 +173,6 @@ mod tests {
             ]
         );
         let both = json!({"verbs": ["get"], "nonResourceURLs": ["/"], "resources": ["pods"]});
-        assert_eq!(said(both, false).len(), 1);
+        assert_eq!(errors(both, false).len(), 1);
     }
 }

@@ -1,33 +1,42 @@
-//! `RoleBindings` and `ClusterRoleBindings`: who has a role.
+//! `RoleBindings` and `ClusterRoleBindings`: grants of a role to subjects.
 
 use jiff::Timestamp;
 use serde_json::Value;
 
+use super::Resource;
 use super::role::GROUP;
-use super::{Resource, Strategy};
-use crate::defaults::{each, fill, made};
+use super::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
+use crate::defaults::{each, ensure, fill};
 use crate::object::Object;
 use crate::table::{Column, Layout, age, column, name, wide};
 use crate::validate::error::{Causes, Path, text};
 use crate::validate::{Limits, names};
 
-/// Within a namespace.
+/// The strategy of `RoleBinding`.
 pub(super) struct RoleBindings;
 
-impl Strategy for RoleBindings {
+impl KindStrategy for RoleBindings {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "RoleBinding", "rolebindings")
     }
+}
 
-    fn default(&self, binding: &mut Object) {
-        name_groups(binding);
+impl Scheme for RoleBindings {
+    fn set_defaults(&self, binding: &mut Object) {
+        default_api_groups(binding);
     }
+}
 
-    fn creates_on_update(&self) -> bool {
+impl UpdateStrategy for RoleBindings {
+    fn allow_create_on_update(&self) -> bool {
         true
     }
+}
 
-    fn check_name(&self, name: &str) -> Vec<String> {
+impl Validation for RoleBindings {
+    fn validate_name(&self, name: &str) -> Vec<String> {
         names::path_segment(name)
     }
 
@@ -38,30 +47,40 @@ impl Strategy for RoleBindings {
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         causes.unchanged(before, after, "/roleRef");
     }
+}
 
+impl TableConvertor for RoleBindings {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
 
-/// In all namespaces, and for what stands in none.
+impl_defaults!(RoleBindings: CreateStrategy, DeleteStrategy, Allocation);
+
+/// The strategy of `ClusterRoleBinding`, which covers all namespaces and cluster-scoped resources.
 pub(super) struct ClusterRoleBindings;
 
-impl Strategy for ClusterRoleBindings {
+impl KindStrategy for ClusterRoleBindings {
     fn resource(&self) -> Resource {
         let resource = Resource::new(GROUP, "ClusterRoleBinding", "clusterrolebindings");
-        resource.cluster_wide()
+        resource.cluster_scoped()
     }
+}
 
-    fn default(&self, binding: &mut Object) {
-        name_groups(binding);
+impl Scheme for ClusterRoleBindings {
+    fn set_defaults(&self, binding: &mut Object) {
+        default_api_groups(binding);
     }
+}
 
-    fn creates_on_update(&self) -> bool {
+impl UpdateStrategy for ClusterRoleBindings {
+    fn allow_create_on_update(&self) -> bool {
         true
     }
+}
 
-    fn check_name(&self, name: &str) -> Vec<String> {
+impl Validation for ClusterRoleBindings {
+    fn validate_name(&self, name: &str) -> Vec<String> {
         names::path_segment(name)
     }
 
@@ -72,15 +91,19 @@ impl Strategy for ClusterRoleBindings {
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         causes.unchanged(before, after, "/roleRef");
     }
+}
 
+impl TableConvertor for ClusterRoleBindings {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
 
-fn name_groups(binding: &mut Object) {
+impl_defaults!(ClusterRoleBindings: CreateStrategy, DeleteStrategy, Allocation);
+
+fn default_api_groups(binding: &mut Object) {
     let fields = binding.fields_mut();
-    fill(made(fields, "roleRef"), "apiGroup", GROUP);
+    fill(ensure(fields, "roleRef"), "apiGroup", GROUP);
     for subject in each(fields, "subjects") {
         if matches!(subject.get("kind").and_then(Value::as_str), Some("User" | "Group")) {
             fill(subject, "apiGroup", GROUP);
@@ -109,8 +132,8 @@ fn subject(subject: &Value, within_namespace: bool, path: &Path, causes: &mut Ca
         causes.required(&field, "");
     }
     let group = |known, causes: &mut Causes| {
-        let said = text(subject, "apiGroup").into();
-        causes.supported(&path.child("apiGroup"), Some(&said), &[known]);
+        let given = text(subject, "apiGroup").into();
+        causes.supported(&path.child("apiGroup"), Some(&given), &[known]);
     };
     match text(subject, "kind") {
         "ServiceAccount" => {
@@ -145,11 +168,11 @@ fn cells(binding: &Object, now: Timestamp) -> Vec<Value> {
     let role = |field| binding.text(&format!("/roleRef/{field}")).unwrap_or("");
     let subjects = |kind: &str| {
         let all = binding.items("/subjects").iter().filter(|one| text(one, "kind") == kind);
-        let said = all.map(|one| match kind {
+        let given = all.map(|one| match kind {
             "ServiceAccount" => format!("{}/{}", text(one, "namespace"), text(one, "name")),
             _ => text(one, "name").to_owned(),
         });
-        Value::from(said.collect::<Vec<_>>().join(", "))
+        Value::from(given.collect::<Vec<_>>().join(", "))
     };
     vec![
         name(binding),
@@ -168,13 +191,13 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::words;
+    use crate::validate::error::messages;
 
     fn binding(subject: Value) -> Value {
         let role = json!({"kind": "ClusterRole", "name": "view"});
         let value = json!({"roleRef": role, "subjects": [subject]});
         let mut binding = Object::from_value(value).expect("an object");
-        name_groups(&mut binding);
+        default_api_groups(&mut binding);
         binding.into_value()
     }
 
@@ -202,12 +225,12 @@ mod tests {
                 ],
             ),
         ];
-        for (subject, wanted) in cases {
+        for (subject, expected) in cases {
             let everywhere =
                 |one: &Object, causes: &mut Causes| check(one, &["ClusterRole"], causes);
-            assert_eq!(words(everywhere, binding(subject)), wanted);
+            assert_eq!(messages(everywhere, binding(subject)), expected);
         }
-        let none = words(|one, causes| check(one, &["Role"], causes), json!({}));
+        let none = messages(|one, causes| check(one, &["Role"], causes), json!({}));
         assert_eq!(none.len(), 3, "a binding has a role: {none:?}");
     }
 

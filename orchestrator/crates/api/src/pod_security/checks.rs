@@ -1,4 +1,4 @@
-//! What each standard forbids, in the order and the words in which Kubernetes tells it.
+//! The checks of the Pod Security Standards, with upstream's order and messages.
 
 use std::collections::BTreeSet;
 
@@ -60,11 +60,11 @@ const VOLUME_FIELDS: &[&str] = &[
     "secret",
 ];
 
-/// One thing that a pod does and may not: in short, and in detail.
+/// A failed check: its short reason and its detail.
 pub type Violation = (&'static str, String);
 
 impl Standard {
-    /// What a pod, or a template of pods, violates.
+    /// The violations of a pod or a pod template.
     pub fn violations(self, pod: &Value) -> Vec<Violation> {
         if self.level == Level::Privileged {
             return Vec::new();
@@ -108,7 +108,7 @@ struct Pod<'a> {
     minor: u32,
 }
 
-/// Who has forbidden values, and which.
+/// The containers, volumes or pod that set forbidden values, and those values.
 struct Offenders {
     /// `containers "a", "b"`.
     who: String,
@@ -179,7 +179,7 @@ impl<'a> Pod<'a> {
         Some(self.containers(|one| wrong(setting(one, field)).then(String::new))?.who)
     }
 
-    /// The pod itself and its containers, by a field of their security contexts.
+    /// The pod and the containers whose security context has a forbidden value in `field`.
     fn setters(
         &self,
         field: &str,
@@ -200,7 +200,7 @@ impl<'a> Pod<'a> {
     }
 
     /// Containers that neither set a field nor inherit it.
-    fn silent(&self, field: &str) -> Option<String> {
+    fn containers_without(&self, field: &str) -> Option<String> {
         self.containers_where(field, |own| own.is_null() && setting(self.spec, field).is_null())
     }
 
@@ -359,7 +359,8 @@ impl<'a> Pod<'a> {
     }
 
     fn no_seccomp(&self) -> Option<Violation> {
-        let (who, types) = (self.silent("seccompProfile")?, r#""RuntimeDefault" or "Localhost""#);
+        let (who, types) =
+            (self.containers_without("seccompProfile")?, r#""RuntimeDefault" or "Localhost""#);
         let why = format!("pod or {who} must set securityContext.seccompProfile.type to {types}");
         Some(("seccompProfile", why))
     }
@@ -379,7 +380,7 @@ impl<'a> Pod<'a> {
     fn non_root(&self) -> Option<Violation> {
         const REASON: &str = "runAsNonRoot != true";
         self.must_not_set(REASON, "runAsNonRoot", false).or_else(|| {
-            let who = self.silent("runAsNonRoot")?;
+            let who = self.containers_without("runAsNonRoot")?;
             Some((REASON, format!("pod or {who} must set securityContext.runAsNonRoot=true")))
         })
     }

@@ -1,11 +1,10 @@
-//! Checking an object against the schema of its kind, in the words of the Go decoder that clients
-//! know.
+//! Checks an object against the schema of its kind, with the error messages of Go's decoder.
 //!
-//! A value of a wrong type is always an error. A field the schema does not know is dropped, warned
-//! of or an error, as the writer wishes. A null is the same as no field, and so is an empty list or
-//! map that need not be there: Go reads and writes them alike, and who compares two objects must
-//! not see a difference that means nothing. For the same reason a value with many spellings (a
-//! quantity, a time, bytes) is left in the one that Go would write.
+//! A value of the wrong type is always an error. An unknown field is dropped, warned of or an
+//! error, according to `fieldValidation`. A null is the same as an absent field, and so is an empty
+//! optional list or map: Go treats them alike, and a comparison of two objects must not see a
+//! meaningless difference. For the same reason a quantity, a time or base64 is rewritten to the
+//! form that Go would write.
 
 use std::fmt::Write as _;
 
@@ -18,66 +17,66 @@ use crate::object::Object;
 use crate::status::Status;
 use crate::{bytes, quantity, time};
 
-/// Complaints kept of one object.
-const COMPLAINTS_MAX: usize = 100;
+/// How many unknown fields are reported for one object.
+const UNKNOWN_FIELDS_MAX: usize = 100;
 
-/// Checks an object of a kind, and drops nulls and unknown fields. Answers warnings.
+/// Checks an object, and drops nulls and unknown fields. Returns warnings.
 pub fn check(
     kind: &Kind,
     object: &mut Object,
     validation: FieldValidation,
 ) -> Result<Vec<String>, Status> {
-    let refuse = |why: String| refusal(&kind.version, &kind.kind, &why);
+    let refuse = |why: String| decoding_error(&kind.version, &kind.kind, &why);
     let unknown = unknown_fields_of(kind, object.as_value_mut()).map_err(refuse)?;
-    let complaints = unknown.iter().map(|path| unknown_field(path)).collect();
-    validation.judge(complaints).map_err(refuse)
+    let errors = unknown.iter().map(|path| unknown_field(path)).collect();
+    validation.enforce(errors).map_err(refuse)
 }
 
 /// The same as [`unknown_fields`] for an object of a kind, which may bring a schema of its own.
 pub fn unknown_fields_of(kind: &Kind, object: &mut Value) -> Result<Vec<String>, String> {
-    let own = kind.strategy().unknown_fields(object);
+    let own = kind.scheme().prune_unknown_fields(object);
     own.unwrap_or_else(|| unknown_fields(&kind.definition, object))
 }
 
-/// Checks a value of a definition, and drops nulls and unknown fields. Answers the paths of the
-/// latter, or why a value is of a wrong type.
+/// Checks a value against a definition, and drops nulls and unknown fields. Returns the paths of
+/// the unknown fields, or the first type error.
 pub fn unknown_fields(definition_name: &str, value: &mut Value) -> Result<Vec<String>, String> {
     let walk = Walk::over(definition_name, value);
-    walk.wrong.map_or(Ok(walk.unknown), Err)
+    walk.error.map_or(Ok(walk.unknown), Err)
 }
 
-/// The complaint about a field that the schema does not know.
+/// The message about an unknown field.
 pub fn unknown_field(path: &str) -> String {
     format!("unknown field {path:?}")
 }
 
-/// The refusal of an object that cannot be read as what it says it is.
-pub fn refusal(version: &str, kind: &str, why: &str) -> Status {
+/// The 400 status for an object that cannot be decoded as its kind.
+pub fn decoding_error(version: &str, kind: &str, why: &str) -> Status {
     Status::bad_request(format!(
         "{kind} in version {version:?} cannot be handled as a {kind}: {why}"
     ))
 }
 
 impl FieldValidation {
-    /// What becomes of complaints about fields: warnings, nothing, or the reason for a refusal.
-    pub fn judge(self, complaints: Vec<String>) -> Result<Vec<String>, String> {
+    /// Turns messages about unknown or duplicate fields into warnings, nothing, or an error.
+    pub fn enforce(self, errors: Vec<String>) -> Result<Vec<String>, String> {
         match self {
             Self::Ignore => Ok(Vec::new()),
-            Self::Warn => Ok(complaints),
-            Self::Strict if complaints.is_empty() => Ok(complaints),
-            Self::Strict => Err(format!("strict decoding error: {}", complaints.join(", "))),
+            Self::Warn => Ok(errors),
+            Self::Strict if errors.is_empty() => Ok(errors),
+            Self::Strict => Err(format!("strict decoding error: {}", errors.join(", "))),
         }
     }
 }
 
-/// Drops from a stored value what is not of its type, so that the rest can be read. Answers what
-/// was wrong, if anything was.
+/// Drops mistyped fields from a stored value, so that the rest can be read. Returns the first type
+/// error, if any.
 pub fn salvage(definition_name: &str, value: &mut Value) -> Option<String> {
-    Walk::over(definition_name, value).wrong
+    Walk::over(definition_name, value).error
 }
 
-/// Reads a stored object into a type. One that an older version stored as it was sent, with a number for a
-/// quantity, is read like any other.
+/// Deserializes a stored object. Also accepts a number for a quantity, which older versions stored
+/// as it was sent.
 pub fn typed<T: DeserializeOwned>(
     definition_name: &str,
     object: &Object,
@@ -92,12 +91,12 @@ pub fn typed<T: DeserializeOwned>(
     })
 }
 
-/// Where the walk is: the way back to the root, put into words only for a complaint.
+/// The position in the object, as a linked list to the root. It is formatted only for an error.
 #[derive(Clone, Copy)]
-struct Place<'a> {
+struct Location<'a> {
     above: Option<&'a Self>,
     step: Step<'a>,
-    /// Name of the innermost type, as messages say it.
+    /// Name of the innermost type, as error messages give it.
     owner: &'a str,
 }
 
@@ -109,7 +108,7 @@ enum Step<'a> {
     Item(usize),
 }
 
-impl<'a> Place<'a> {
+impl<'a> Location<'a> {
     fn below(&'a self, step: Step<'a>) -> Self {
         Self { above: Some(self), step, owner: self.owner }
     }
@@ -144,40 +143,47 @@ impl<'a> Place<'a> {
 struct Walk {
     unknown: Vec<String>,
     /// The first value of a wrong type.
-    wrong: Option<String>,
+    error: Option<String>,
 }
 
 impl Walk {
     fn over(definition_name: &str, value: &mut Value) -> Self {
-        let mut walk = Self { unknown: Vec::new(), wrong: None };
+        let mut walk = Self { unknown: Vec::new(), error: None };
         let owner = definition_name.rsplit('.').next().unwrap_or(definition_name);
-        walk.object(definition_name, value, &Place { above: None, step: Step::Root, owner });
+        walk.object(definition_name, value, &Location { above: None, step: Step::Root, owner });
         walk
     }
 
-    /// Each of these answers whether the value may stay; one of a wrong type may not.
-    fn object(&mut self, definition_name: &str, value: &mut Value, place: &Place<'_>) -> bool {
+    /// This method and those below return whether to keep the value; a mistyped one is dropped.
+    fn object(
+        &mut self,
+        definition_name: &str,
+        value: &mut Value,
+        location: &Location<'_>,
+    ) -> bool {
         let Some(definition) = super::get(definition_name) else { return true };
         if definition.opaque {
             return true;
         }
         let Value::Object(fields) = value else {
-            return self.mismatch(value, place, &go_name(definition_name));
+            return self.mismatch(value, location, &go_name(definition_name));
         };
         let owner = definition_name.rsplit('.').next().unwrap_or(definition_name);
         fields.retain(|name, value| match definition.fields.get(name) {
             Some(_) if value.is_null() => false,
-            // The one list that says something by being empty: see `Managers::sent`.
+            // An empty list is meaningful only here: see `Managers::from_request`.
             Some(field) if name == "managedFields" && is_empty(&field.shape, value) => true,
             Some(field) if is_empty(&field.shape, value) && !definition.required.contains(name) => {
                 false
             }
-            Some(field) => {
-                self.value(&field.shape, value, &Place { owner, ..place.below(Step::Field(name)) })
-            }
+            Some(field) => self.value(
+                &field.shape,
+                value,
+                &Location { owner, ..location.below(Step::Field(name)) },
+            ),
             None => {
-                if self.unknown.len() < COMPLAINTS_MAX {
-                    self.unknown.push(place.below(Step::Field(name)).path());
+                if self.unknown.len() < UNKNOWN_FIELDS_MAX {
+                    self.unknown.push(location.below(Step::Field(name)).path());
                 }
                 false
             }
@@ -185,50 +191,51 @@ impl Walk {
         true
     }
 
-    fn value(&mut self, shape: &Shape, value: &mut Value, place: &Place<'_>) -> bool {
+    fn value(&mut self, shape: &Shape, value: &mut Value, location: &Location<'_>) -> bool {
         match (shape, value) {
             (Shape::Any, _) => true,
-            (Shape::Ref(name), value) => self.object(name, value, place),
+            (Shape::Ref(name), value) => self.object(name, value, location),
             (Shape::List(items), Value::Array(values)) => {
                 let mut nth = 0;
                 values.retain_mut(|value| {
                     let step = Step::Item(nth);
                     nth += 1;
-                    self.item(items, value, &place.below(step))
+                    self.item(items, value, &location.below(step))
                 });
                 true
             }
             (Shape::Map(items), Value::Object(fields)) => {
-                fields.retain(|key, value| self.item(items, value, &place.below(Step::Key(key))));
+                fields
+                    .retain(|key, value| self.item(items, value, &location.below(Step::Key(key))));
                 true
             }
             (shape, value) => match canonical(shape, value) {
                 Ok(()) => true,
-                Err(Wrong::Type) => self.mismatch(value, place, &go_type(shape)),
-                Err(Wrong::Text(why)) => {
-                    self.wrong.get_or_insert(why);
+                Err(ScalarError::Type) => self.mismatch(value, location, &go_type(shape)),
+                Err(ScalarError::Text(why)) => {
+                    self.error.get_or_insert(why);
                     false
                 }
             },
         }
     }
 
-    /// A value of a list or a map. There is no absence there: a null is the type's zero value.
-    fn item(&mut self, shape: &Shape, value: &mut Value, place: &Place<'_>) -> bool {
+    /// Checks an element of a list or a map, where a null becomes the type's zero value.
+    fn item(&mut self, shape: &Shape, value: &mut Value, location: &Location<'_>) -> bool {
         if value.is_null() {
             *value = zero(shape);
         }
-        self.value(shape, value, place)
+        self.value(shape, value, location)
     }
 
-    fn mismatch(&mut self, value: &Value, place: &Place<'_>, wanted: &str) -> bool {
-        if self.wrong.is_some() {
+    fn mismatch(&mut self, value: &Value, location: &Location<'_>, expected: &str) -> bool {
+        if self.error.is_some() {
             return false;
         }
-        let said = match value {
+        let actual = match value {
             Value::Null => "null".into(),
             Value::Bool(_) => "bool".into(),
-            Value::Number(number) if wanted.starts_with("int") && !number.is_i64() => {
+            Value::Number(number) if expected.starts_with("int") && !number.is_i64() => {
                 format!("number {number}")
             }
             Value::Number(_) => "number".to_owned(),
@@ -236,16 +243,16 @@ impl Walk {
             Value::Array(_) => "array".into(),
             Value::Object(_) => "object".into(),
         };
-        self.wrong = Some(format!(
-            "json: cannot unmarshal {said} into Go struct field {}.{} of type {wanted}",
-            place.owner,
-            place.go_path()
+        self.error = Some(format!(
+            "json: cannot unmarshal {actual} into Go struct field {}.{} of type {expected}",
+            location.owner,
+            location.go_path()
         ));
         false
     }
 }
 
-/// Whether a value says no more than its absence.
+/// Whether a value is an empty list or map.
 fn is_empty(shape: &Shape, value: &Value) -> bool {
     match (shape, value) {
         (Shape::List(_), Value::Array(items)) => items.is_empty(),
@@ -254,7 +261,7 @@ fn is_empty(shape: &Shape, value: &Value) -> bool {
     }
 }
 
-/// What Go makes of a null where there must be a value.
+/// Go's zero value, which a null element decodes to.
 fn zero(shape: &Shape) -> Value {
     match shape {
         Shape::Text | Shape::Bytes => json!(""),
@@ -266,15 +273,15 @@ fn zero(shape: &Shape) -> Value {
     }
 }
 
-enum Wrong {
-    /// It is not of the type.
+enum ScalarError {
+    /// The value has the wrong JSON type.
     Type,
-    /// It is of the type, but its text cannot be read, for this reason.
+    /// The JSON type is right, but the text does not parse, for this reason.
     Text(String),
 }
 
-/// Checks a value without parts, and leaves it in the form Go would write.
-fn canonical(shape: &Shape, value: &mut Value) -> Result<(), Wrong> {
+/// Checks a scalar, and rewrites it to the form that Go would write.
+fn canonical(shape: &Shape, value: &mut Value) -> Result<(), ScalarError> {
     let small = |value: &Value| value.as_i64().is_some_and(|n| i32::try_from(n).is_ok());
     let fits = match shape {
         Shape::Text => value.is_string(),
@@ -288,30 +295,30 @@ fn canonical(shape: &Shape, value: &mut Value) -> Result<(), Wrong> {
         Shape::Quantity => {
             *value = match quantity::canonical(value) {
                 Some(text) => text.into(),
-                None => return Err(value.as_str().map_or(Wrong::Type, bad_quantity)),
+                None => return Err(value.as_str().map_or(ScalarError::Type, bad_quantity)),
             };
             true
         }
         Shape::Time | Shape::MicroTime => {
-            let text = value.as_str().ok_or(Wrong::Type)?;
+            let text = value.as_str().ok_or(ScalarError::Type)?;
             let at = time::parse(text).ok_or_else(|| bad_time(text))?;
             let write = if *shape == Shape::Time { time::seconds } else { time::micros };
             *value = write(at).into();
             true
         }
         Shape::Bytes => {
-            let text = value.as_str().ok_or(Wrong::Type)?;
-            let read = bytes::decode(text).map_err(|error| Wrong::Text(error.to_string()))?;
+            let text = value.as_str().ok_or(ScalarError::Type)?;
+            let read = bytes::decode(text).map_err(|error| ScalarError::Text(error.to_string()))?;
             *value = bytes::encode(&read).into();
             true
         }
     };
-    if fits { Ok(()) } else { Err(Wrong::Type) }
+    if fits { Ok(()) } else { Err(ScalarError::Type) }
 }
 
-fn bad_quantity(text: &str) -> Wrong {
+fn bad_quantity(text: &str) -> ScalarError {
     let number = text.trim().trim_start_matches(['+', '-']);
-    Wrong::Text(if number.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
+    ScalarError::Text(if number.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
         "unable to parse quantity's suffix".into()
     } else {
         "quantities must match the regular expression \
@@ -320,9 +327,11 @@ fn bad_quantity(text: &str) -> Wrong {
     })
 }
 
-fn bad_time(text: &str) -> Wrong {
+fn bad_time(text: &str) -> ScalarError {
     let layout = "2006-01-02T15:04:05Z07:00";
-    Wrong::Text(format!("parsing time {text:?} as {layout:?}: cannot parse {text:?} as \"2006\""))
+    ScalarError::Text(format!(
+        "parsing time {text:?} as {layout:?}: cannot parse {text:?} as \"2006\""
+    ))
 }
 
 /// The Go type of a definition as the decoder names it: `v1.Container`.
@@ -360,17 +369,17 @@ mod tests {
 
     fn run(value: Value, validation: FieldValidation) -> (Value, Result<Vec<String>, String>) {
         let mut object = Object::from_value(value).expect("an object");
-        let said = check(&kinds::POD, &mut object, validation).map_err(|status| status.message);
-        (object.into_value(), said)
+        let actual = check(&kinds::POD, &mut object, validation).map_err(|status| status.message);
+        (object.into_value(), actual)
     }
 
     #[test]
     fn unknown_fields_are_dropped_warned_of_or_refused() {
         let pod = || json!({"spec": {"foo": 1, "containers": [{"name": "a", "imag": "b"}]}});
-        let (left, said) = run(pod(), FieldValidation::Warn);
+        let (left, actual) = run(pod(), FieldValidation::Warn);
         assert_eq!(left, json!({"spec": {"containers": [{"name": "a"}]}}));
         assert_eq!(
-            said,
+            actual,
             Ok(vec![
                 "unknown field \"spec.containers[0].imag\"".into(),
                 "unknown field \"spec.foo\"".into()
@@ -411,9 +420,9 @@ mod tests {
                  '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'",
             ),
         ] {
-            let said = run(json!({"spec": spec}), FieldValidation::Ignore).1;
+            let actual = run(json!({"spec": spec}), FieldValidation::Ignore).1;
             let prefix = "Pod in version \"v1\" cannot be handled as a Pod: ";
-            assert_eq!(said, Err(format!("{prefix}{why}")));
+            assert_eq!(actual, Err(format!("{prefix}{why}")));
         }
     }
 
@@ -426,8 +435,8 @@ mod tests {
             }),
             FieldValidation::Strict,
         );
-        let wanted = json!({"metadata": {}, "spec": {"containers": [], "securityContext": {}}});
-        assert_eq!(left, wanted);
+        let expected = json!({"metadata": {}, "spec": {"containers": [], "securityContext": {}}});
+        assert_eq!(left, expected);
     }
 
     #[test]
@@ -462,12 +471,12 @@ mod tests {
         let spec = json!({
             "containers": [null, {"args": ["a", null], "resources": {"limits": {"cpu": null}}}],
         });
-        let (left, said) = run(json!({"spec": spec}), FieldValidation::Strict);
-        assert_eq!(said, Ok(Vec::new()));
-        let wanted = json!({"containers": [
+        let (left, actual) = run(json!({"spec": spec}), FieldValidation::Strict);
+        assert_eq!(actual, Ok(Vec::new()));
+        let expected = json!({"containers": [
             {}, {"args": ["a", ""], "resources": {"limits": {"cpu": "0"}}},
         ]});
-        assert_eq!(left, json!({"spec": wanted}));
+        assert_eq!(left, json!({"spec": expected}));
     }
 
     #[test]
@@ -478,11 +487,11 @@ mod tests {
         });
         let why = salvage(&kinds::POD.definition, &mut pod).expect("three values are wrong");
         assert!(why.contains("cannot unmarshal number into Go struct field ObjectMeta"), "{why}");
-        let wanted = json!({
+        let expected = json!({
             "metadata": {"name": "p", "labels": {"a": "b"}, "ownerReferences": [{"uid": "u"}]},
             "spec": {"nodeName": "n", "containers": [{"name": "a"}]},
         });
-        assert_eq!(pod, wanted);
+        assert_eq!(pod, expected);
     }
 
     #[test]

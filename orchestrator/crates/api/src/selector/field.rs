@@ -1,7 +1,7 @@
 //! Field selectors: `metadata.name=a,status.phase!=Running`.
 //!
-//! Only equality, and only on the fields each kind offers: those Kubernetes indexes, because
-//! clients rely on exactly these. Another field is refused, never ignored: a selector that
+//! Only equality is supported, and only on the fields that Kubernetes offers for each kind, because
+//! clients rely on exactly these. Any other field is an error, never ignored: a selector that
 //! silently selects everything deletes everything.
 
 use serde_json::Value;
@@ -15,7 +15,7 @@ struct Term {
     /// The field as the client writes it.
     field: String,
     pointer: String,
-    /// Its place among those that the kind offers.
+    /// The field's index among the kind's selectable fields.
     nth: usize,
     value: String,
     equal: bool,
@@ -44,7 +44,7 @@ impl FieldSelector {
         Self { terms: vec![term] }
     }
 
-    /// Whether nothing is left out.
+    /// Whether the selector matches every object.
     pub fn is_everything(&self) -> bool {
         self.terms.is_empty()
     }
@@ -74,33 +74,36 @@ impl FieldSelector {
 
     /// Whether every term holds.
     pub fn matches(&self, object: &Object) -> bool {
-        self.terms.iter().all(|term| (said(object, &term.pointer) == term.value) == term.equal)
+        self.terms
+            .iter()
+            .all(|term| (field_value(object, &term.pointer) == term.value) == term.equal)
     }
 }
 
-/// The fields that objects of a kind can be selected by, and where they stand.
+/// The selectable fields of a kind, each with its JSON pointer.
 fn selectable(kind: &Kind) -> impl Iterator<Item = (&str, &str)> {
-    let custom = kind.strategy().custom().into_iter().flat_map(|one| one.selectable_fields());
+    let custom =
+        kind.scheme().custom_resource().into_iter().flat_map(|one| one.selectable_fields());
     METADATA
         .iter()
-        .chain(kind.strategy().selectable())
+        .chain(kind.scheme().field_selectors())
         .map(|(name, pointer)| (&**name, &**pointer))
         .chain(custom)
 }
 
-/// What an object says in each of them.
+/// An object's value for each selectable field.
 pub(super) fn values(kind: &Kind, object: &Object) -> Box<[Box<str>]> {
-    selectable(kind).map(|(_, pointer)| said(object, pointer).into()).collect()
+    selectable(kind).map(|(_, pointer)| field_value(object, pointer).into()).collect()
 }
 
 /// A field as text, the way selectors compare it.
-fn said(object: &Object, pointer: &str) -> String {
+fn field_value(object: &Object, pointer: &str) -> String {
     match object.get(pointer) {
         Some(Value::String(text)) => text.clone(),
         Some(Value::Null) | None => match pointer {
             "/spec/unschedulable" | "/spec/hostNetwork" => "false".into(),
             "/status/replicas" | "/status/succeeded" => "0".into(),
-            // Events of old reporters name themselves in one place, new ones in the other.
+            // Old event reporters set `source.component`, new ones `reportingComponent`.
             "/source/component" => {
                 object.text("/reportingComponent").unwrap_or_default().to_owned()
             }
@@ -110,7 +113,7 @@ fn said(object: &Object, pointer: &str) -> String {
     }
 }
 
-/// Splits at commas that no backslash hides; the backslashes stay.
+/// Splits at unescaped commas; the backslashes stay.
 fn split(text: &str) -> Vec<String> {
     let mut parts = vec![String::new()];
     let mut escaped = false;
@@ -164,7 +167,9 @@ fn term(kind: &Kind, part: &str) -> Result<Term, Status> {
     let value = unescape(if equal { right.strip_prefix('=').unwrap_or(right) } else { right })?;
     let known = selectable(kind).enumerate().find(|(_, (name, _))| *name == field);
     let offered = |name: &str| {
-        kind.namespaced || kind.strategy().selectable().is_empty() || name != "metadata.namespace"
+        kind.namespaced
+            || kind.scheme().field_selectors().is_empty()
+            || name != "metadata.namespace"
     };
     match known {
         Some((nth, (name, pointer))) if offered(name) => {
@@ -175,7 +180,9 @@ fn term(kind: &Kind, part: &str) -> Result<Term, Status> {
 }
 
 fn unsupported(kind: &Kind, field: &str) -> Status {
-    let message = if kind.strategy().selectable().is_empty() && kind.strategy().custom().is_none() {
+    let message = if kind.scheme().field_selectors().is_empty()
+        && kind.scheme().custom_resource().is_none()
+    {
         format!(
             "{field:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\""
         )

@@ -45,12 +45,12 @@ pub struct Requirement {
     pub key: String,
     /// How it is compared.
     pub operator: Operator,
-    /// What with.
+    /// The values to compare with.
     #[serde(default, deserialize_with = "or_none")]
     pub values: Vec<String>,
 }
 
-/// Reads `null` as nothing.
+/// Reads `null` as the default value.
 fn or_none<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
@@ -58,8 +58,8 @@ fn or_none<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
 }
 
 impl Requirement {
-    /// Whether a label with this value, or its absence, fulfils the condition.
-    pub fn holds(&self, value: Option<&str>) -> bool {
+    /// Whether a label with this value, or its absence, meets the requirement.
+    pub fn matches(&self, value: Option<&str>) -> bool {
         let named = |value| self.values.iter().any(|one| one == value);
         match self.operator {
             Operator::Equals | Operator::In => value.is_some_and(named),
@@ -88,7 +88,7 @@ pub struct LabelSelector {
     pub requirements: Vec<Requirement>,
 }
 
-/// A selector as objects carry it.
+/// The JSON form, `metav1.LabelSelector`.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Written {
@@ -114,31 +114,31 @@ pub fn map_matches(selector: &BTreeMap<String, String>, labels: &BTreeMap<String
 }
 
 impl LabelSelector {
-    /// Whether nothing is left out.
+    /// Whether the selector matches every object.
     pub fn is_everything(&self) -> bool {
         self.requirements.is_empty()
     }
 
     /// Whether the object's labels fulfil every condition.
     pub fn matches(&self, object: &Object) -> bool {
-        self.requirements.iter().all(|one| one.holds(object.label(&one.key)))
+        self.requirements.iter().all(|one| one.matches(object.label(&one.key)))
     }
 
     /// Whether the labels that a function looks up are selected.
     pub(super) fn matches_by<'a>(&self, label: impl Fn(&str) -> Option<&'a str>) -> bool {
-        self.requirements.iter().all(|one| one.holds(label(&one.key)))
+        self.requirements.iter().all(|one| one.matches(label(&one.key)))
     }
 
     /// Whether some labels fulfil every condition.
     pub fn matches_map(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.requirements.iter().all(|one| one.holds(labels.get(&one.key).map(String::as_str)))
+        self.requirements.iter().all(|one| one.matches(labels.get(&one.key).map(String::as_str)))
     }
 
     /// Whether a JSON map of labels fulfils every condition.
     pub fn matches_labels(&self, labels: Option<&Value>) -> bool {
-        self.requirements
-            .iter()
-            .all(|one| one.holds(labels.and_then(|all| all.get(&one.key)).and_then(Value::as_str)))
+        self.requirements.iter().all(|one| {
+            one.matches(labels.and_then(|all| all.get(&one.key)).and_then(Value::as_str))
+        })
     }
 
     /// Selects by a plain map of labels, as a Service does.
@@ -149,20 +149,20 @@ impl LabelSelector {
         Self { requirements: pairs.filter_map(equals).collect() }
     }
 
-    /// Reads `{"matchLabels": …, "matchExpressions": …}`. `None` when it cannot be understood;
-    /// validation has told the writer why.
+    /// Reads `{"matchLabels": …, "matchExpressions": …}`. `None` if it is malformed, which
+    /// validation reports to the client.
     pub fn from_json(selector: &Value) -> Option<Self> {
         Self::deserialize(selector).ok()
     }
 
-    /// The same, and the label must have this value.
+    /// Adds the requirement that a label has this value.
     #[must_use]
     pub fn and(mut self, key: &str, value: &str) -> Self {
         self.requirements.push(Requirement::equals(key, value));
         self
     }
 
-    /// The selector as objects carry it.
+    /// The JSON form, `metav1.LabelSelector`.
     pub fn to_json(&self) -> Value {
         let mut selector = json!({});
         for one in &self.requirements {
@@ -171,7 +171,7 @@ impl LabelSelector {
                     selector["matchLabels"][&one.key] = value.as_str().into();
                 }
                 (_, values) => {
-                    let mut expression = json!({"key": one.key, "operator": one.operator.word()});
+                    let mut expression = json!({"key": one.key, "operator": one.operator.name()});
                     if !values.is_empty() {
                         expression["values"] = json!(values);
                     }
@@ -221,8 +221,8 @@ impl LabelSelector {
 }
 
 impl Operator {
-    /// The API's word, in a `matchExpressions`.
-    fn word(self) -> &'static str {
+    /// The operator's name in `matchExpressions`.
+    fn name(self) -> &'static str {
         match self {
             Self::Equals | Self::In => "In",
             Self::NotEquals | Self::NotIn => "NotIn",
@@ -253,7 +253,7 @@ impl Requirement {
     }
 }
 
-/// What no word contains.
+/// Characters that end an identifier.
 const SYMBOLS: [char; 7] = ['=', '!', '(', ')', ',', '<', '>'];
 
 /// A hand-written scanner: symbols `! = == != ( ) , < >` and words between them.
@@ -448,7 +448,7 @@ mod tests {
         ] {
             let text = json!({"key": "k", "operator": operator, "values": values});
             let requirement = Requirement::deserialize(&text).expect("a known operator");
-            assert_eq!(requirement.holds(value), expected, "{text} {value:?}");
+            assert_eq!(requirement.matches(value), expected, "{text} {value:?}");
         }
         let near = json!({"key": "k", "operator": "Near"});
         assert!(Requirement::deserialize(near).is_err(), "guessing would select wrongly");

@@ -1,8 +1,8 @@
-//! Validation: what an object must be beyond its schema.
+//! Validation of objects beyond their schema.
 //!
-//! Every complaint names a field and says what is wrong with it in Kubernetes' words; all of them
-//! are told at once. An update is judged twice: the new object by the rules of any object, and the
-//! change by what may not change.
+//! Every error names a field and has Kubernetes' message, and all errors are reported at once. An
+//! update is validated twice: the new object by the rules for any object, and the change by the
+//! rules of immutability.
 
 pub mod condition;
 pub mod error;
@@ -19,27 +19,27 @@ use super::lifecycle::Part;
 use super::object::Object;
 use super::status::Cause;
 
-/// What validation must know of the cluster.
+/// The cluster configuration that validation depends on.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Addresses of services.
+    /// The range of cluster IPs.
     pub service_cidr: Cidr,
-    /// Ports of services on nodes, first and last.
+    /// The first and last node port.
     pub node_ports: (u16, u16),
 }
 
-/// What is wrong with a new object.
+/// Validates a new object.
 pub fn create(kind: &Kind, object: &Object, limits: Limits) -> Vec<Cause> {
-    let (strategy, mut causes) = (kind.strategy(), Causes::default());
+    let mut causes = Causes::default();
     meta::check(kind, object, &mut causes);
     meta::name_prefix(kind, object, &mut causes);
-    strategy.validate(object, None, limits, &mut causes);
-    strategy.validate_create(object, &mut causes);
+    kind.validation().validate(object, None, limits, &mut causes);
+    kind.validation().validate_create(object, &mut causes);
     causes.into_vec()
 }
 
-/// What is wrong with a change of a part of an object. What was wrong before and stays as it was is
-/// no reason to refuse: an older version may have stored it, and nobody could take a finalizer off.
+/// Validates an update to a part of an object. Errors that the stored object already had are
+/// ratcheted away: an older version may have stored it, and its finalizers must stay removable.
 pub fn update(
     kind: &Kind,
     part: Part,
@@ -47,19 +47,19 @@ pub fn update(
     after: &Object,
     limits: Limits,
 ) -> Vec<Cause> {
-    let (strategy, mut causes) = (kind.strategy(), Causes::default());
+    let mut causes = Causes::default();
     meta::check(kind, after, &mut causes);
     meta::check_change(before, after, &mut causes);
     match part {
         Part::Main | Part::Scale => {
-            strategy.validate(after, Some(before), limits, &mut causes);
-            strategy.validate_update(before, after, &mut causes);
+            kind.validation().validate(after, Some(before), limits, &mut causes);
+            kind.validation().validate_update(before, after, &mut causes);
         }
-        Part::Status => strategy.validate_status(before, after, &mut causes),
-        Part::Approval => strategy.validate_approval(before, after, &mut causes),
+        Part::Status => kind.validation().validate_status_update(before, after, &mut causes),
+        Part::Approval => kind.validation().validate_approval(before, after, &mut causes),
         Part::EphemeralContainers | Part::Resize => {
-            strategy.validate(after, Some(before), limits, &mut causes);
-            strategy.validate_part(part, before, after, &mut causes);
+            kind.validation().validate(after, Some(before), limits, &mut causes);
+            kind.validation().validate_subresource(part, before, after, &mut causes);
         }
 
         Part::Finalize => {
@@ -74,7 +74,7 @@ pub fn update(
     if !causes.is_empty() {
         let mut known = Causes::default();
         meta::check(kind, before, &mut known);
-        strategy.validate(before, None, limits, &mut known);
+        kind.validation().validate(before, None, limits, &mut known);
         ratchet(&mut causes, known.into_vec());
     }
     causes
@@ -95,10 +95,10 @@ fn ratchet(causes: &mut Vec<Cause>, known: Vec<Cause>) {
     });
 }
 
-/// What is wrong with a write in the version `kind`, beyond the rules of the stored version.
+/// Validates a write in the version `kind`, beyond the rules of the storage version.
 pub fn version(kind: &Kind, before: Option<&Object>, after: &Object) -> Vec<Cause> {
     let mut causes = Causes::default();
-    kind.strategy().validate_version(before, after, &mut causes);
+    kind.validation().validate_version(before, after, &mut causes);
     causes.into_vec()
 }
 
@@ -122,7 +122,7 @@ mod tests {
                 "metadata": metadata, "spec": {"containers": [container]},
             }))
             .expect("an object");
-            kinds::POD.strategy().default(&mut pod);
+            kinds::POD.scheme().set_defaults(&mut pod);
             pod
         };
         let old = pod(&["example.com/hold"], "a");

@@ -6,13 +6,19 @@ use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate, X509Certi
 use x509_parser::public_key::PublicKey;
 
 use super::{GROUP, check_signer, signer};
-use crate::defaults::{fill, made};
-use crate::kinds::{Resource, Strategy};
+use crate::defaults::{ensure, fill};
+use crate::kinds::Resource;
+use crate::kinds::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 use crate::table::{Layout, column, joined, name};
 use crate::validate::error::{Causes, Path, entries, text};
 use crate::validate::{condition, names};
 use crate::x509::{self, CERTIFICATE, Request};
 use crate::{Object, bytes, time};
+
+#[expect(deprecated, reason = "old names")]
+pub use crate::deprecated::second;
 
 const HOUR: i64 = 3600;
 /// The least time between the refresh of a certificate and either end of its life.
@@ -26,20 +32,32 @@ const ISSUED_FIELDS: [&str; 4] = ["certificateChain", "notBefore", "notAfter", "
 
 pub(in crate::kinds) struct PodRequests;
 
-impl Strategy for PodRequests {
+impl KindStrategy for PodRequests {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "PodCertificateRequest", "podcertificaterequests").with_status()
     }
+}
 
-    fn default(&self, request: &mut Object) {
-        fill(made(request.fields_mut(), "spec"), "maxExpirationSeconds", 24 * HOUR);
+impl Scheme for PodRequests {
+    fn set_defaults(&self, request: &mut Object) {
+        fill(ensure(request.fields_mut(), "spec"), "maxExpirationSeconds", 24 * HOUR);
     }
 
-    fn updates_unconditionally(&self) -> bool {
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
+        &[
+            ("spec.signerName", "/spec/signerName"),
+            ("spec.podName", "/spec/podName"),
+            ("spec.nodeName", "/spec/nodeName"),
+        ]
+    }
+}
+
+impl UpdateStrategy for PodRequests {
+    fn allow_unconditional_update(&self) -> bool {
         false
     }
 
-    fn kept_by_status(&self) -> &'static [&'static str] {
+    fn status_reset_fields(&self) -> &'static [&'static str] {
         &[
             "/spec",
             "/metadata/labels",
@@ -48,7 +66,9 @@ impl Strategy for PodRequests {
             "/metadata/ownerReferences",
         ]
     }
+}
 
+impl Validation for PodRequests {
     fn validate_create(&self, request: &Object, causes: &mut Causes) {
         let (spec, path) = (&request.as_value()["spec"], Path::root("spec"));
         check_signer(signer(request), causes);
@@ -82,7 +102,7 @@ impl Strategy for PodRequests {
         causes.unchanged(before, after, "/spec");
     }
 
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         let (status, path) = (&after.as_value()["status"], Path::root("status"));
         for (nth, one) in after.items("/status/conditions").iter().enumerate() {
             // With upstream's dot before the index.
@@ -109,29 +129,25 @@ impl Strategy for PodRequests {
                 r#"status is immutable unless transitioning to "Issued", "Denied", or "Failed""#
             }
         };
-        causes.wrong(&path, why);
+        causes.invalid_without_value(&path, why);
     }
+}
 
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
-        &[
-            ("spec.signerName", "/spec/signerName"),
-            ("spec.podName", "/spec/podName"),
-            ("spec.nodeName", "/spec/nodeName"),
-        ]
-    }
-
+impl TableConvertor for PodRequests {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
 
-/// The condition with which the signer has answered.
+impl_defaults!(PodRequests: CreateStrategy, DeleteStrategy, Allocation);
+
+/// The signer's `Issued`, `Denied` or `Failed` condition.
 pub fn decision(request: &Object) -> Option<&Value> {
     DECISIONS.iter().find_map(|kind| request.condition(kind))
 }
 
-/// A time of the status, in seconds.
-pub fn second(request: &Object, field: &str) -> Option<i64> {
+/// A time field of the status, in Unix seconds.
+pub fn status_time(request: &Object, field: &str) -> Option<i64> {
     time::parse(text(&request.as_value()["status"], field)).map(Timestamp::as_second)
 }
 
@@ -161,7 +177,7 @@ fn check_annotations(spec: &Value, path: &Path, causes: &mut Causes) {
 fn check_stub(der: &[u8], path: &Path, causes: &mut Causes) {
     let field = path.child("stubPKCS10Request");
     if der.is_empty() {
-        return causes.wrong(
+        return causes.invalid_without_value(
             path,
             "exactly one of (stubPKCS10Request) or (pkixPublicKey, proofOfPossession) must be set",
         );
@@ -170,7 +186,7 @@ fn check_stub(der: &[u8], path: &Path, causes: &mut Causes) {
         return causes.too_long(&field, REQUEST_MAX);
     }
     let Ok((_, parsed)) = X509CertificationRequest::from_der(der) else {
-        return causes.wrong(&field, "must be a valid PKCS#10 CSR");
+        return causes.invalid_without_value(&field, "must be a valid PKCS#10 CSR");
     };
     match parsed.certification_request_info.subject_pki.parsed() {
         Ok(PublicKey::RSA(key)) if ![3072, 4096].contains(&key.key_size()) => {
@@ -178,9 +194,11 @@ fn check_stub(der: &[u8], path: &Path, causes: &mut Causes) {
             causes.invalid(&field, format!("{}-bit modulus", key.key_size()), why);
         }
         Ok(PublicKey::EC(point)) if ![256, 384].contains(&point.key_size()) => {
-            causes.wrong(&field, "elliptic public keys must use curve P256 or P384; P521 is not supported by this server");
+            causes.invalid_without_value(&field, "elliptic public keys must use curve P256 or P384; P521 is not supported by this server");
         }
-        _ if Request::from_der(der).is_err() => causes.wrong(&field, "invalid signature"),
+        _ if Request::from_der(der).is_err() => {
+            causes.invalid_without_value(&field, "invalid signature")
+        }
         _ => {}
     }
 }
@@ -195,14 +213,15 @@ fn check_issued(request: &Object, path: &Path, causes: &mut Causes) {
         Ok(validity) => validity,
         Err(why) => return causes.invalid(&field, chain, &why),
     };
-    for (name, wanted, encoded) in [("notBefore", from, "NotBefore"), ("notAfter", to, "NotAfter")]
+    for (name, expected, encoded) in
+        [("notBefore", from, "NotBefore"), ("notAfter", to, "NotAfter")]
     {
-        match second(request, name) {
+        match status_time(request, name) {
             None => causes.required(
                 &path.child(name),
                 "must be present and consistent with the issued certificate",
             ),
-            Some(said) if said == wanted => {}
+            Some(given) if given == expected => {}
             Some(_) => {
                 let why =
                     format!("must be set to the {encoded} time encoded in the leaf certificate");
@@ -211,7 +230,7 @@ fn check_issued(request: &Object, path: &Path, causes: &mut Causes) {
         }
     }
     let field = path.child("beginRefreshAt");
-    let bound = match second(request, "beginRefreshAt") {
+    let bound = match status_time(request, "beginRefreshAt") {
         None => {
             return causes.required(
                 &field,
@@ -229,7 +248,7 @@ fn check_issued(request: &Object, path: &Path, causes: &mut Causes) {
     );
 }
 
-/// The first and the last second of a chain that answers the request.
+/// Validates an issued chain against the request. Returns its `notBefore` and `notAfter`.
 fn validity(request: &Object, chain: &str) -> Result<(i64, i64), String> {
     let blocks = x509::blocks(chain.as_bytes())?;
     let first =

@@ -4,8 +4,11 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{BY_SIGNER, GROUP, check_signer, signer};
-use crate::defaults::{each, fill, made};
-use crate::kinds::{Resource, Strategy};
+use crate::defaults::{each, ensure, fill};
+use crate::kinds::Resource;
+use crate::kinds::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 use crate::table::{Layout, age, column, name, or_none};
 use crate::validate::error::{Causes, Path, items, text};
 use crate::validate::{Limits, condition, names};
@@ -14,11 +17,11 @@ use crate::{Object, bytes, time};
 
 /// The signer of users' client certificates.
 pub const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
-/// That of the certificates with which nodes ask the API server.
+/// The signer of kubelets' client certificates.
 pub const NODE_CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
-/// That of the certificates with which they answer it.
+/// The signer of kubelets' serving certificates.
 pub const NODE_SERVER_SIGNER: &str = "kubernetes.io/kubelet-serving";
-/// Conditions that are true from the moment at which they appear.
+/// Conditions whose status can only be `True`.
 const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
 const USAGES: &[&str] = &[
     "any",
@@ -62,22 +65,30 @@ fn decoded(object: &Object, field: &str) -> Vec<u8> {
 
 pub(in crate::kinds) struct SigningRequests;
 
-impl Strategy for SigningRequests {
+impl KindStrategy for SigningRequests {
     fn resource(&self) -> Resource {
         Resource::new(GROUP, "CertificateSigningRequest", "certificatesigningrequests")
             .short("csr")
-            .cluster_wide()
+            .cluster_scoped()
             .with_status()
-            .with_part("approval")
+            .with_subresource("approval")
     }
+}
 
-    fn prepare_update(&self, before: &Object, after: &mut Object) {
+impl Scheme for SigningRequests {
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
+        BY_SIGNER
+    }
+}
+
+impl UpdateStrategy for SigningRequests {
+    fn prepare_for_update(&self, before: &Object, after: &mut Object) {
         after.copy(before, "/spec");
     }
 
-    fn prepare_status(&self, before: &Object, after: &mut Object, now: Timestamp) {
+    fn prepare_for_status_update(&self, before: &Object, after: &mut Object, now: Timestamp) {
         let now = Value::from(time::seconds(now));
-        for one in each(made(after.fields_mut(), "status"), "conditions") {
+        for one in each(ensure(after.fields_mut(), "status"), "conditions") {
             let old = one.get("type").and_then(|kind| before.condition(kind.as_str()?));
             let old = old.filter(|old| old.get("status") == one.get("status"));
             for field in ["lastUpdateTime", "lastTransitionTime"] {
@@ -85,8 +96,10 @@ impl Strategy for SigningRequests {
             }
         }
     }
+}
 
-    fn check_name(&self, name: &str) -> Vec<String> {
+impl Validation for SigningRequests {
+    fn validate_name(&self, name: &str) -> Vec<String> {
         names::path_segment(name)
     }
 
@@ -141,7 +154,7 @@ impl Strategy for SigningRequests {
         }
     }
 
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         self.validate_approval(before, after, causes);
         for kind in ["Approved", "Denied"] {
             let verb = match (before.condition(kind), after.condition(kind)) {
@@ -166,15 +179,15 @@ impl Strategy for SigningRequests {
             causes.invalid(&field, "<certificate data>", &why);
         }
     }
+}
 
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
-        BY_SIGNER
-    }
-
+impl TableConvertor for SigningRequests {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(SigningRequests: CreateStrategy, DeleteStrategy, Allocation);
 
 fn check_chain(text: &[u8]) -> Result<(), String> {
     let blocks = x509::blocks(text)?;

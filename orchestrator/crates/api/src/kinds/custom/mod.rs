@@ -1,8 +1,8 @@
-//! Custom resources: kinds that the cluster learns at run time.
+//! Custom resources: kinds that are added at run time.
 //!
-//! A [`CustomResourceDefinition`](definition) names a kind and gives the schema of its objects, from
-//! which everything follows that a file in this folder says of a built-in kind. Each version that is
-//! served is a kind of its own; all are stored in the form of one.
+//! A [`CustomResourceDefinition`](definition) names a kind and gives the schema of its objects,
+//! from which [`Custom`] derives the strategy. Each served version is a kind of its own; all are
+//! stored in the storage version.
 
 pub mod conversion;
 mod rules;
@@ -23,7 +23,10 @@ pub use self::definition::{FINALIZER, is_established};
 use self::path::JsonPath;
 use self::rules::Rules;
 use self::structure::Structure;
-use super::{Kind, Resource, Strategy, maturity};
+use super::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
+use super::{Kind, Resource, version_priority};
 use crate::LabelSelector;
 use crate::object::Object;
 use crate::schema::METADATA;
@@ -31,7 +34,7 @@ use crate::validate::error::{Causes, Path, text};
 use crate::validate::{Limits, meta};
 use crate::{schema, time};
 
-/// The kinds that a definition adds, the one that is stored first.
+/// The kinds that a definition adds, the storage version first.
 pub fn kinds_of(definition: &Object) -> Vec<Kind> {
     let versions = definition.items("/spec/versions");
     let is = |version: &Value, flag: &str| version.get(flag).is_some_and(|set| set == true);
@@ -47,7 +50,7 @@ pub fn kinds_of(definition: &Object) -> Vec<Kind> {
     std::iter::once(first).chain(others).collect()
 }
 
-/// One version of a custom resource.
+/// The strategy of one version of a custom resource.
 #[derive(Debug)]
 pub struct Custom {
     /// `apiVersion` of all versions of its definition, served or not.
@@ -55,7 +58,7 @@ pub struct Custom {
     resource: Resource,
     structure: Arc<Structure>,
     columns: Vec<Column>,
-    /// The version that is stored, when it is not this one.
+    /// The storage version, if it is not this one.
     stored: Option<Kind>,
     scale: Option<Scale>,
     /// Compiled at the first write.
@@ -67,7 +70,7 @@ pub struct Custom {
 
 #[derive(Debug)]
 struct Column {
-    /// As clients read it.
+    /// The entry in `columnDefinitions`.
     definition: Value,
     form: String,
     path: Option<JsonPath>,
@@ -76,8 +79,8 @@ struct Column {
 /// JSON pointers to the numbers of replicas and to the selector.
 #[derive(Debug)]
 struct Scale {
-    wanted: String,
-    present: String,
+    spec_replicas: String,
+    status_replicas: String,
     selector: Option<String>,
 }
 
@@ -88,8 +91,8 @@ impl Custom {
             let pointer = |field: &str| text(scale, field).replace('.', "/");
             let selector = Some(pointer("labelSelectorPath")).filter(|path| !path.is_empty());
             Scale {
-                wanted: pointer("specReplicasPath"),
-                present: pointer("statusReplicasPath"),
+                spec_replicas: pointer("specReplicasPath"),
+                status_replicas: pointer("statusReplicasPath"),
                 selector,
             }
         });
@@ -126,7 +129,7 @@ impl Custom {
         }
     }
 
-    /// What converts between its versions, unless they differ in name only.
+    /// The conversion webhook; `None` if the versions differ in name only.
     pub fn conversion_webhook(&self) -> Option<&Value> {
         self.conversion_webhook.as_ref()
     }
@@ -139,7 +142,9 @@ impl Custom {
     /// Checks the schema, and that the numbers of replicas fit a Scale.
     fn check(&self, object: &Object, causes: &mut Causes) {
         self.structure.check(object.as_value(), causes);
-        for pointer in self.scale.iter().flat_map(|scale| [&scale.wanted, &scale.present]) {
+        for pointer in
+            self.scale.iter().flat_map(|scale| [&scale.spec_replicas, &scale.status_replicas])
+        {
             let Some(value) = object.get(pointer).filter(|value| !value.is_null()) else {
                 continue;
             };
@@ -192,7 +197,7 @@ fn resource(definition: &Object, version: &str) -> Resource {
         ..Resource::new("", "", "")
     };
     if definition.is_deleting() {
-        // What ends takes nothing new.
+        // A terminating definition accepts no new objects.
         resource.verbs = super::kind::WITHOUT_CREATE;
     }
     Resource { group, kind, plural, ..resource }
@@ -209,13 +214,13 @@ fn deprecation(definition: &Object, version: &Value, resource: &Resource) -> Opt
     let Resource { group, version, kind, .. } = resource;
     let all = definition.items("/spec/versions").iter();
     let usable = all.filter(|one| one["served"] == true && one["deprecated"] != true);
-    let best = usable.map(|one| text(one, "name")).max_by_key(|name| maturity(name));
-    let newer = best.filter(|name| maturity(name) > maturity(version));
+    let best = usable.map(|one| text(one, "name")).max_by_key(|name| version_priority(name));
+    let newer = best.filter(|name| version_priority(name) > version_priority(version));
     let advice = newer.map(|name| format!("; use {group}/{name} {kind}")).unwrap_or_default();
     Some(format!("{group}/{version} {kind} is deprecated{advice}"))
 }
 
-/// Built-in kinds refuse such finalizers.
+/// Warns of finalizers without a domain, which built-in kinds reject.
 fn finalizer_warnings<'a>(added: impl Iterator<Item = &'a str>) -> Vec<String> {
     let warning = |name: &str| {
         let path = if name.contains('.') { " including a path (/)" } else { "" };
@@ -230,11 +235,12 @@ fn finalizer_warnings<'a>(added: impl Iterator<Item = &'a str>) -> Vec<String> {
 fn columns(version: &Value) -> Vec<Column> {
     let column = |one: &Value| {
         let path = text(one, "jsonPath");
-        let told = format!("Custom resource definition column (in JSONPath format): {path}");
+        let default_description =
+            format!("Custom resource definition column (in JSONPath format): {path}");
         let description = Some(text(one, "description")).filter(|text| !text.is_empty());
         let definition = json!({
             "name": text(one, "name"), "type": text(one, "type"), "format": text(one, "format"),
-            "description": description.unwrap_or(&told),
+            "description": description.unwrap_or(&default_description),
             "priority": one.get("priority").and_then(Value::as_i64).unwrap_or(0),
         });
         Column { definition, form: text(one, "type").to_owned(), path: JsonPath::parse(path) }
@@ -271,16 +277,18 @@ impl Column {
     }
 }
 
-impl Strategy for Custom {
+impl KindStrategy for Custom {
     fn resource(&self) -> Resource {
         self.resource.clone()
     }
+}
 
-    fn custom(&self) -> Option<&Self> {
+impl Scheme for Custom {
+    fn custom_resource(&self) -> Option<&Self> {
         Some(self)
     }
 
-    fn unknown_fields(&self, value: &mut Value) -> Option<Result<Vec<String>, String>> {
+    fn prune_unknown_fields(&self, value: &mut Value) -> Option<Result<Vec<String>, String>> {
         let fields = value.as_object_mut()?;
         let mut unknown = self.structure.prune(fields);
         let metadata = fields.get_mut("metadata");
@@ -292,7 +300,7 @@ impl Strategy for Custom {
         }))
     }
 
-    fn openapi(&self) -> Option<Value> {
+    fn openapi_schema(&self) -> Option<Value> {
         let mut schema = self.structure.schema().clone();
         if !self.selectable.is_empty() {
             let fields = self.selectable.iter().map(|(name, _)| json!({"fieldPath": name}));
@@ -304,33 +312,68 @@ impl Strategy for Custom {
         Some(schema)
     }
 
-    fn default(&self, object: &mut Object) {
+    fn set_defaults(&self, object: &mut Object) {
         self.structure.default(object.fields_mut());
     }
 
-    fn stored(&self) -> Option<&Kind> {
+    fn storage_kind(&self) -> Option<&Kind> {
         self.stored.as_ref()
     }
 
-    /// The schema may have changed since the object was written.
-    fn present(&self, mut object: Object) -> Object {
-        let stored = self.stored.as_ref().and_then(|kind| kind.strategy().custom()).unwrap_or(self);
+    /// Defaults and prunes again: the schema may have changed since the object was written.
+    fn convert_from_storage(&self, mut object: Object) -> Object {
+        let stored =
+            self.stored.as_ref().and_then(|kind| kind.scheme().custom_resource()).unwrap_or(self);
         if let Some(written) = [self, stored]
             .into_iter()
             .find(|one| one.resource.api_version() == object.api_version())
         {
-            written.default(&mut object);
+            written.set_defaults(&mut object);
         }
         self.structure.prune(object.fields_mut());
         object.set("/apiVersion", self.resource.api_version());
         object
     }
+}
 
-    /// What a writer says of the status is dropped.
-    fn first_status(&self, _: &Object) -> Option<Value> {
+impl CreateStrategy for Custom {
+    /// A status sent on create is dropped.
+    fn initial_status(&self, _: &Object) -> Option<Value> {
         Some(Value::Null)
     }
 
+    fn warnings_on_create(&self, object: &Object) -> Vec<String> {
+        finalizer_warnings(object.finalizers())
+    }
+}
+
+impl UpdateStrategy for Custom {
+    fn warnings_on_update(&self, before: &Object, after: &Object) -> Vec<String> {
+        finalizer_warnings(after.finalizers().filter(|name| !before.has_finalizer(name)))
+    }
+
+    fn allow_unconditional_update(&self) -> bool {
+        false
+    }
+
+    fn replicas_paths(&self) -> (&str, &str) {
+        let scale = self.scale.as_ref();
+        scale.map_or(("", ""), |scale| (&scale.spec_replicas, &scale.status_replicas))
+    }
+
+    fn scale_selector(&self, object: &Object) -> String {
+        let pointer = self.scale.as_ref().and_then(|scale| scale.selector.as_deref());
+        match pointer.and_then(|pointer| object.get(pointer)) {
+            Some(Value::String(text)) => text.clone(),
+            Some(selector) => {
+                LabelSelector::from_json(selector).map_or_else(String::new, |one| one.to_text())
+            }
+            None => String::new(),
+        }
+    }
+}
+
+impl Validation for Custom {
     fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         self.check(object, causes);
     }
@@ -343,44 +386,18 @@ impl Strategy for Custom {
         self.check_rules(Some(before), after, causes);
     }
 
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         self.check_rules(Some(before), after, causes);
         self.check(after, causes);
     }
 
-    fn warnings(&self, object: &Object) -> Vec<String> {
-        finalizer_warnings(object.finalizers())
-    }
-
-    fn update_warnings(&self, before: &Object, after: &Object) -> Vec<String> {
-        finalizer_warnings(after.finalizers().filter(|name| !before.has_finalizer(name)))
-    }
-
-    fn deprecation(&self) -> Option<&str> {
+    fn deprecation_warning(&self) -> Option<&str> {
         self.deprecation.as_deref()
     }
+}
 
-    fn updates_unconditionally(&self) -> bool {
-        false
-    }
-
-    fn replicas(&self) -> (&str, &str) {
-        let scale = self.scale.as_ref();
-        scale.map_or(("", ""), |scale| (&scale.wanted, &scale.present))
-    }
-
-    fn selector_text(&self, object: &Object) -> String {
-        let pointer = self.scale.as_ref().and_then(|scale| scale.selector.as_deref());
-        match pointer.and_then(|pointer| object.get(pointer)) {
-            Some(Value::String(text)) => text.clone(),
-            Some(selector) => {
-                LabelSelector::from_json(selector).map_or_else(String::new, |one| one.to_text())
-            }
-            None => String::new(),
-        }
-    }
-
-    fn columns(&self) -> Vec<Value> {
+impl TableConvertor for Custom {
+    fn column_definitions(&self) -> Vec<Value> {
         let name = json!({
             "name": "Name", "type": "string", "format": "name", "description": "", "priority": 0,
         });
@@ -392,3 +409,5 @@ impl Strategy for Custom {
         std::iter::once(object.name().into()).chain(others).collect()
     }
 }
+
+impl_defaults!(Custom: DeleteStrategy, Allocation);

@@ -1,26 +1,26 @@
 //! The validation rules of a schema, `x-kubernetes-validations`.
 //!
-//! A rule sees the value at its place as `self`. One that names `oldSelf` is a *transition rule*: it
-//! runs where an update has a value before and after. Any other *ratchets*: a value that does not
-//! change may go on breaking it.
+//! A rule sees the value that it is attached to as `self`. A rule that uses `oldSelf` is a
+//! *transition rule*: it runs where an update has both an old and a new value. Any other rule
+//! *ratchets*: an unchanged value may go on breaking it.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::structure::{below, place, property};
+use super::structure::{below, error_path, property};
 use crate::cel::{self, Error, Evaluator, Program};
 use crate::validate::error::{Causes, text};
 
 pub(super) const RULES: &str = "x-kubernetes-validations";
 pub(super) const DECLARED: [&str; 2] = ["self", "oldSelf"];
 
-/// The rules at one place of a schema and below it.
+/// The compiled rules of a schema node and its descendants.
 #[derive(Debug)]
 pub(super) struct Rules {
     own: Vec<Rule>,
     properties: Vec<(String, Self)>,
-    /// Of the items of a list, or the values of a map.
+    /// The rules for the items of a list, or the values of a map.
     each: Option<Box<Self>>,
 }
 
@@ -31,11 +31,11 @@ struct Rule {
     message: Option<Program>,
 }
 
-/// A value, and the same as expressions see it.
-type Seen<'v> = (&'v Value, &'v cel::Value);
+/// A value as JSON and as CEL.
+type JsonAndCel<'v> = (&'v Value, &'v cel::Value);
 
 impl Rules {
-    /// `None` where there are none.
+    /// Compiles a schema's rules; `None` if it has none.
     pub(super) fn compile(schema: &Value) -> Option<Self> {
         let own: Vec<_> =
             schema[RULES].as_array().into_iter().flatten().map(Rule::compile).collect();
@@ -52,7 +52,7 @@ impl Rules {
         })
     }
 
-    /// Complains about each rule that an object breaks.
+    /// Reports each rule that an object breaks.
     pub(super) fn check(
         &self,
         schema: &Value,
@@ -62,13 +62,13 @@ impl Rules {
     ) {
         let mut evaluator = Evaluator::new(cel::BUDGET, &[]);
         let (new, old) = (visible(new), old.map(visible));
-        let seen = evaluator.import(&new, schema);
-        let seen_old = old.as_ref().map(|old| evaluator.import(old, schema));
-        let at = Place {
+        let imported = evaluator.import(&new, schema);
+        let imported_old = old.as_ref().map(|old| evaluator.import(old, schema));
+        let at = Cursor {
             schema,
             path: String::new(),
-            new: (&new, &seen),
-            old: old.as_ref().zip(seen_old.as_ref()),
+            new: (&new, &imported),
+            old: old.as_ref().zip(imported_old.as_ref()),
             unchanged: false,
         };
         self.walk(at, &mut evaluator, causes);
@@ -77,7 +77,7 @@ impl Rules {
     /// `None` when a cost limit ends all validation.
     fn walk<'a>(
         &'a self,
-        mut at: Place<'_>,
+        mut at: Cursor<'_>,
         evaluator: &mut Evaluator<'a>,
         causes: &mut Causes,
     ) -> Option<()> {
@@ -96,7 +96,7 @@ impl Rules {
     }
 }
 
-/// Of the metadata, rules see the names.
+/// The object as rules see it: its metadata has only `name` and `generateName`.
 fn visible(object: &Value) -> Value {
     let mut object = object.clone();
     if let Some(metadata) = object["metadata"].as_object_mut() {
@@ -105,18 +105,19 @@ fn visible(object: &Value) -> Value {
     object
 }
 
-struct Place<'v> {
+struct Cursor<'v> {
     schema: &'v Value,
     path: String,
-    new: Seen<'v>,
-    old: Option<Seen<'v>>,
-    /// It, or something around it, is as before.
+    new: JsonAndCel<'v>,
+    old: Option<JsonAndCel<'v>>,
+    /// The value, or one that encloses it, is unchanged.
     unchanged: bool,
 }
 
-impl<'v> Place<'v> {
+impl<'v> Cursor<'v> {
     fn field(&self, name: &str, path: String) -> Option<Self> {
-        let field = |(json, seen): Seen<'v>| json.get(name).zip(cel::field(seen, name));
+        let field =
+            |(json, imported): JsonAndCel<'v>| json.get(name).zip(cel::field(imported, name));
         let (new, old) = (field(self.new)?, self.old.and_then(field));
         Some(Self {
             schema: property(self.schema, name)?,
@@ -127,7 +128,7 @@ impl<'v> Place<'v> {
         })
     }
 
-    /// The values of a map, or the items of a list, which have old ones only if they have keys.
+    /// The values of a map, or the items of a list. Items have old values only in a list with keys.
     fn parts(&self) -> Vec<Self> {
         if let Value::Object(fields) = self.new.0 {
             return fields
@@ -135,8 +136,10 @@ impl<'v> Place<'v> {
                 .filter_map(|key| self.field(key, format!("{}[{key}]", self.path)))
                 .collect();
         }
-        let items = |list: Seen<'v>| match list {
-            (Value::Array(json), cel::Value::List(seen)) => json.iter().zip(seen.iter()).collect(),
+        let items = |list: JsonAndCel<'v>| match list {
+            (Value::Array(json), cel::Value::List(imported)) => {
+                json.iter().zip(imported.iter()).collect()
+            }
             _ => Vec::new(),
         };
         let key = |item: &Value| {
@@ -145,7 +148,7 @@ impl<'v> Place<'v> {
         };
         let old = self.old.into_iter().flat_map(items);
         let old: BTreeMap<_, _> = old.filter_map(|item| Some((key(item.0)?, item))).collect();
-        let part = |(nth, new): (usize, Seen<'v>)| Self {
+        let part = |(nth, new): (usize, JsonAndCel<'v>)| Self {
             schema: &self.schema["items"],
             path: format!("{}[{nth}]", self.path),
             new,
@@ -169,7 +172,7 @@ impl Rule {
 
     fn check<'a>(
         &'a self,
-        at: &Place<'_>,
+        at: &Cursor<'_>,
         evaluator: &mut Evaluator<'a>,
         causes: &mut Causes,
     ) -> Option<()> {
@@ -184,12 +187,12 @@ impl Rule {
         evaluator.bind("oldSelf", old.into());
         let message = Some(text(&self.spec, "message").trim()).filter(|text| !text.is_empty());
         let rule = message.unwrap_or(&self.program.text);
-        let error = match evaluator.holds(&self.program) {
+        let error = match evaluator.eval_bool(&self.program) {
             Ok(true) => return Some(()),
             Ok(false) => {
                 let why =
                     evaluator.message(self.message.as_ref()).or_else(|| message.map(str::to_owned));
-                self.complain(at, &why.unwrap_or_else(|| format!("failed rule: {rule}")), causes);
+                self.report(at, &why.unwrap_or_else(|| format!("failed rule: {rule}")), causes);
                 return Some(());
             }
             Err(error) => error,
@@ -206,18 +209,19 @@ impl Rule {
             ),
             Error::Budget => error.to_string(),
         };
-        causes.invalid(&place(&at.path), text(at.schema, "type"), &why);
+        causes.invalid(&error_path(&at.path), text(at.schema, "type"), &why);
         matches!(error, Error::Failed(_) | Error::Overload).then_some(())
     }
 
-    fn complain(&self, at: &Place<'_>, why: &str, causes: &mut Causes) {
+    fn report(&self, at: &Cursor<'_>, why: &str, causes: &mut Causes) {
         let further = text(&self.spec, "fieldPath").replace("['", "[").replace("']", "]");
-        let (path, value) = (place((at.path.clone() + &further).trim_start_matches('.')), at.new.0);
+        let (path, value) =
+            (error_path((at.path.clone() + &further).trim_start_matches('.')), at.new.0);
         match text(&self.spec, "reason") {
             "FieldValueForbidden" => causes.forbidden(&path, why),
             "FieldValueRequired" => causes.required(&path, why),
             "FieldValueDuplicate" => causes.duplicate(&path, value.clone()),
-            _ if value.is_object() || value.is_array() => causes.wrong(&path, why),
+            _ if value.is_object() || value.is_array() => causes.invalid_without_value(&path, why),
             _ => causes.invalid(&path, value.clone(), why),
         }
     }

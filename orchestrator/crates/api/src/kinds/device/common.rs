@@ -8,7 +8,7 @@ use crate::validate::{condition, names};
 
 pub(super) const LIST_MAX: usize = 32;
 pub(super) const EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
-/// Of an expression, and of a driver's own data.
+/// The size limit of a CEL expression, and of a driver's opaque data.
 const BYTES_MAX: usize = 10 << 10;
 const IDENTIFIER_TEXT: &str = "a valid C identifier must start with alphabetic character or '_', \
     followed by a string of alphanumeric characters or '_' (e.g. 'my_name',  or 'MY_NAME',  or \
@@ -31,7 +31,7 @@ pub(super) fn set<'a>(
 pub(super) fn selectors(owner: &Value, path: &Path, causes: &mut Causes) {
     causes.max_items(owner, "selectors", path, LIST_MAX);
     for (path, selector) in items(owner, "selectors", path) {
-        causes.needs(selector, &["cel"], &path);
+        causes.require_fields(selector, &["cel"], &path);
         causes.max_bytes(&selector["cel"], "expression", &path.child("cel"), BYTES_MAX);
     }
 }
@@ -39,11 +39,11 @@ pub(super) fn selectors(owner: &Value, path: &Path, causes: &mut Causes) {
 pub(super) fn configuration(owner: &Value, max: usize, path: &Path, causes: &mut Causes) {
     causes.max_items(owner, "config", path, max);
     for (path, config) in items(owner, "config", path) {
-        causes.needs(config, &["opaque"], &path);
+        causes.require_fields(config, &["opaque"], &path);
         if let Some(opaque) = config.get("opaque") {
             let path = path.child("opaque");
             driver_name(opaque, "driver", &path, causes);
-            causes.needs(opaque, &["parameters"], &path);
+            causes.require_fields(opaque, &["parameters"], &path);
             driver_data(opaque, "parameters", &path, causes);
         }
     }
@@ -61,7 +61,7 @@ pub(super) fn driver_data(owner: &Value, field: &str, path: &Path, causes: &mut 
     }
 }
 
-/// Those of `driver`, `pool` and `device` that are present.
+/// Validates those of `driver`, `pool` and `device` that are present.
 pub(super) fn device_id(owner: &Value, path: &Path, causes: &mut Causes) {
     if owner.get("driver").is_some() {
         driver_name(owner, "driver", path, causes);
@@ -130,7 +130,12 @@ pub(super) fn binding_conditions(owner: &Value, path: &Path, causes: &mut Causes
             }
         }
         if owner[field].is_null() && !owner[other].is_null() {
-            causes.reject(owner, field, path, &format!("{field} are required to use {other}"));
+            causes.invalid_field(
+                owner,
+                field,
+                path,
+                &format!("{field} are required to use {other}"),
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Jobs: pods that run until enough of them have succeeded.
 //!
-//! A Job finds its pods by its own uid, which the server writes into selector and template unless
-//! the writer wants to select by hand.
+//! A Job finds its pods by its own uid, which the server writes into the selector and the template
+//! unless `manualSelector` is set.
 
 mod policy;
 mod spec;
@@ -11,8 +11,11 @@ mod update;
 use serde_json::Value;
 
 pub(super) use self::spec::{apply_parts, check as check_spec, warnings as job_warnings};
-use super::workload::{containers, int, name_warning, selected, selector, spec};
-use super::{Resource, Strategy, pod};
+use super::strategy::{
+    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
+use super::workload::{containers, int, name_warning, selector, spec, validate_selector_matches};
+use super::{Resource, pod};
 use crate::lifecycle::DeleteOptions;
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, wide};
@@ -31,13 +34,34 @@ const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 
 pub(super) struct Jobs;
 
-impl Strategy for Jobs {
+impl KindStrategy for Jobs {
     fn resource(&self) -> Resource {
         Resource::new("batch", "Job", "jobs").category("all").with_generation().with_status()
     }
+}
 
-    fn prepare_create(&self, job: &mut Object) {
-        if selects_by_hand(job) {
+impl Scheme for Jobs {
+    fn set_defaults(&self, job: &mut Object) {
+        let labels = job.get("/spec/template/metadata/labels").cloned();
+        // Wait for the selector: the template labels generated with it are copied to the Job too.
+        let selects = job.get("/spec/selector").is_some();
+        if let Some(labels) = labels.filter(|_| selects && job.labels().next().is_none()) {
+            job.set("/metadata/labels", labels);
+        }
+        if let Some(spec) = crate::defaults::inner(job.fields_mut(), "spec") {
+            spec::apply(spec);
+            crate::defaults::fill(spec, "manualSelector", false);
+        }
+    }
+
+    fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
+        &[("status.successful", "/status/succeeded")]
+    }
+}
+
+impl CreateStrategy for Jobs {
+    fn prepare_for_create(&self, job: &mut Object) {
+        if has_manual_selector(job) {
             return;
         }
         for (label, pointer) in LABELS {
@@ -54,19 +78,26 @@ impl Strategy for Jobs {
         }
     }
 
-    fn default(&self, job: &mut Object) {
-        let labels = job.get("/spec/template/metadata/labels").cloned();
-        // Not before there is a selector: the labels that are generated with it are the Job's too.
-        let selects = job.get("/spec/selector").is_some();
-        if let Some(labels) = labels.filter(|_| selects && job.labels().next().is_none()) {
-            job.set("/metadata/labels", labels);
-        }
-        if let Some(spec) = crate::defaults::inner(job.fields_mut(), "spec") {
-            spec::apply(spec);
-            crate::defaults::fill(spec, "manualSelector", false);
-        }
+    fn warnings_on_create(&self, job: &Object) -> Vec<String> {
+        name_warning(job).into_iter().collect()
+    }
+}
+
+impl DeleteStrategy for Jobs {
+    /// For compatibility with clients that predate garbage collection, as upstream.
+    fn orphans_by_default(&self) -> bool {
+        true
     }
 
+    fn warning_on_delete(&self, options: &DeleteOptions) -> Option<&'static str> {
+        options.propagation.is_none().then_some(
+"child pods are preserved by default when jobs are deleted; set \
+             propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress \
+             this warning")
+    }
+}
+
+impl Validation for Jobs {
     fn validate(&self, job: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let (spec, path) = (spec(job), Path::root("spec"));
         check_spec(&spec, &path, causes);
@@ -75,17 +106,17 @@ impl Strategy for Jobs {
             None => causes.required(&path.child("selector"), ""),
             Some(selector) => meta::selector(selector, &path.child("selector"), causes),
         }
-        selected(
+        validate_selector_matches(
             selector,
             spec.get("template").unwrap_or(&Value::Null),
             &path.child("template"),
             causes,
         );
-        name_leaves_room(job, causes);
+        validate_indexed_name(job, causes);
     }
 
     fn validate_create(&self, job: &Object, causes: &mut Causes) {
-        if !selects_by_hand(job) {
+        if !has_manual_selector(job) {
             check_labels(job, causes);
         }
     }
@@ -94,67 +125,51 @@ impl Strategy for Jobs {
         update::check(before, after, causes);
     }
 
-    fn validate_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+    fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         status::check(before, after, causes);
-    }
-
-    fn warnings(&self, job: &Object) -> Vec<String> {
-        name_warning(job).into_iter().collect()
-    }
-
-    /// As it was before owners took along what they own, and never changed since.
-    fn orphans(&self) -> bool {
-        true
-    }
-
-    fn delete_warning(&self, options: &DeleteOptions) -> Option<&'static str> {
-        options.propagation.is_none().then_some(
-"child pods are preserved by default when jobs are deleted; set \
-             propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress \
-             this warning")
-    }
-
-    fn selectable(&self) -> &'static [(&'static str, &'static str)] {
-        &[("status.successful", "/status/succeeded")]
     }
 
     fn spec_warnings(&self, object: &Object) -> Vec<String> {
         let many = job_warnings(&object.as_value()["spec"], "spec");
         many.into_iter().chain(pod::warnings(object, "/spec/template")).collect()
     }
+}
 
+impl TableConvertor for Jobs {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
 
-fn selects_by_hand(job: &Object) -> bool {
+impl_defaults!(Jobs: UpdateStrategy, Allocation);
+
+fn has_manual_selector(job: &Object) -> bool {
     job.get("/spec/manualSelector") == Some(&Value::Bool(true))
 }
 
-/// Labels that the writer chose may contradict those that the server would have written.
+/// The client's labels and selector must not contradict the generated ones.
 fn check_labels(job: &Object, causes: &mut Causes) {
     let path = Path::root("spec.template.metadata.labels");
     let template = job.get("/spec/template/metadata/labels").cloned().unwrap_or_default();
     for (label, pointer) in LABELS {
-        let wanted = job.text(pointer).unwrap_or("");
-        if template.get(label).and_then(Value::as_str) != Some(wanted) {
-            causes.invalid(&path.key(label), template.clone(), &format!("must be '{wanted}'"));
+        let expected = job.text(pointer).unwrap_or("");
+        if template.get(label).and_then(Value::as_str) != Some(expected) {
+            causes.invalid(&path.key(label), template.clone(), &format!("must be '{expected}'"));
         }
     }
     let own: serde_json::Map<String, Value> = LABELS
         .iter()
         .map(|(label, pointer)| ((*label).to_owned(), job.text(pointer).into()))
         .collect();
-    let said = job.get("/spec/selector").cloned().unwrap_or_default();
-    let selector = crate::LabelSelector::from_json(&said);
+    let given = job.get("/spec/selector").cloned().unwrap_or_default();
+    let selector = crate::LabelSelector::from_json(&given);
     if selector.is_some_and(|selector| !selector.matches_labels(Some(&Value::Object(own)))) {
-        causes.invalid(&Path::root("spec.selector"), said, "`selector` not auto-generated");
+        causes.invalid(&Path::root("spec.selector"), given, "`selector` not auto-generated");
     }
 }
 
-/// The name of an indexed pod's host is that of the Job and the index.
-fn name_leaves_room(job: &Object, causes: &mut Causes) {
+/// The Job's name plus an index is the hostname of a pod, and must be a DNS label.
+fn validate_indexed_name(job: &Object, causes: &mut Causes) {
     let completions = job.int("/spec/completions").unwrap_or(0);
     if job.text("/spec/completionMode") != Some("Indexed") || completions <= 0 {
         return;
@@ -188,7 +203,7 @@ const LAYOUT: Layout = Layout {
             .map(|start| time::age(start, at("/status/completionTime").unwrap_or(now)));
         vec![
             name(job),
-            word(job).into(),
+            status_cell(job).into(),
             completions(job).into(),
             duration.unwrap_or_default().into(),
             age(job, now),
@@ -199,7 +214,7 @@ const LAYOUT: Layout = Layout {
     },
 };
 
-fn word(job: &Object) -> &'static str {
+fn status_cell(job: &Object) -> &'static str {
     let ended = ["Complete", "Failed"].into_iter().find(|one| is_true(job, one));
     let underway = ["Suspended", "FailureTarget", "SuccessCriteriaMet"];
     match ended {
@@ -240,8 +255,8 @@ mod tests {
     fn created(value: Value) -> (Object, Vec<String>) {
         let mut job = Object::from_value(value).expect("an object");
         let now = jiff::Timestamp::UNIX_EPOCH;
-        lifecycle::begin(&kinds::JOB, &mut job, "u1", now).expect("valid");
-        Jobs.default(&mut job);
+        lifecycle::before_create(&kinds::JOB, &mut job, "u1", now).expect("valid");
+        Jobs.set_defaults(&mut job);
         let mut causes = Causes::default();
         let limits = Limits {
             service_cidr: "10.96.0.0/16".parse().expect("a range"),

@@ -1,5 +1,5 @@
-//! What a change of a Job may do. Its pods are made from the template, so that the template changes
-//! only while there are none: as long as the Job is suspended.
+//! Validation of Job updates. The pod template may change only while the Job is suspended and has
+//! no pods.
 
 use serde_json::Value;
 
@@ -11,7 +11,8 @@ use crate::validate::error::{Causes, Path};
 const TEMPLATE: &str = "io.k8s.api.core.v1.PodTemplateSpec";
 const SPEC: &str = "io.k8s.api.batch.v1.JobSpec";
 
-/// What says where pods run, and the metadata: what schedulers of Jobs change before they start one.
+/// The scheduling directives and metadata, which a queueing controller changes before it starts a
+/// Job.
 const DIRECTIVES: [&str; 6] = [
     "/spec/affinity/nodeAffinity",
     "/spec/nodeSelector",
@@ -21,7 +22,7 @@ const DIRECTIVES: [&str; 6] = [
     "/metadata/labels",
 ];
 
-/// What is wrong with a change.
+/// Validates an update.
 pub(super) fn check(before: &Object, after: &Object, causes: &mut Causes) {
     let path = Path::root("spec");
     check_completions(before, after, &path.child("completions"), causes);
@@ -38,14 +39,14 @@ pub(super) fn check(before: &Object, after: &Object, causes: &mut Causes) {
         "managedBy",
         "successPolicy",
     ] {
-        if !schema::same_field(SPEC, field, &old, &new) {
+        if !schema::semantic_eq_field(SPEC, field, &old, &new) {
             let value = new.get(field).cloned().unwrap_or_default();
             causes.invalid(&path.child(field), value, "field is immutable");
         }
     }
 }
 
-/// An indexed Job can grow and shrink, together with what runs at once.
+/// An Indexed Job's `completions` may change only together with `parallelism`.
 fn check_completions(before: &Object, after: &Object, path: &Path, causes: &mut Causes) {
     let completions = |job: &Object| job.int("/spec/completions");
     if completions(before) == completions(after) {
@@ -77,14 +78,14 @@ fn check_template(before: &Object, after: &Object, path: &Path, causes: &mut Cau
             }
         }
     }
-    if !schema::same(TEMPLATE, Some(&old), Some(&new)) {
+    if !schema::semantic_eq(TEMPLATE, Some(&old), Some(&new)) {
         let (path, value) =
             if is_mutable { (&path.child("spec"), &new["spec"]) } else { (path, &new) };
         causes.invalid(path, value.clone(), "field is immutable");
     }
 }
 
-/// Makes the value at a pointer that of another template. An affinity without content is none.
+/// Copies the value at a pointer from `new` to `old`. A parent left empty is removed.
 fn take_over(old: &mut Value, new: &Value, pointer: &str) {
     let (owner, field) = pointer.rsplit_once('/').expect("a pointer begins with a slash");
     match new.pointer(pointer) {
@@ -115,7 +116,7 @@ mod tests {
         Object::from_value(value).expect("an object")
     }
 
-    fn said(before: Value, change: &Value) -> Vec<String> {
+    fn errors(before: Value, change: &Value) -> Vec<String> {
         let mut after = before.clone();
         json_patch::merge(&mut after, change);
         let mut causes = Causes::default();
@@ -126,27 +127,27 @@ mod tests {
     #[test]
     fn a_running_job_keeps_its_template() {
         let placed = json!({"spec": {"template": {"spec": {"nodeSelector": {"a": "b"}}}}});
-        assert_eq!(said(json!({}), &placed), ["spec.template"]);
+        assert_eq!(errors(json!({}), &placed), ["spec.template"]);
         let suspended = json!({"spec": {"suspend": true}});
-        assert!(said(suspended.clone(), &placed).is_empty());
+        assert!(errors(suspended.clone(), &placed).is_empty());
         let affinity = json!({"spec": {"template": {"spec": {"affinity": {"nodeAffinity": {
             "preferredDuringSchedulingIgnoredDuringExecution": []}}}}}});
-        assert!(said(suspended.clone(), &affinity).is_empty());
+        assert!(errors(suspended.clone(), &affinity).is_empty());
         let cpu = json!([{"name": "c", "image": "i", "resources": {"limits": {"cpu": "1"}}}]);
         let resources = json!({"spec": {"template": {"spec": {"containers": cpu}}}});
-        assert!(said(suspended.clone(), &resources).is_empty());
+        assert!(errors(suspended.clone(), &resources).is_empty());
         let image = json!({"spec": {"template": {"spec": {"containers": [{"name": "c"}]}}}});
-        assert_eq!(said(suspended, &image), ["spec.template.spec"]);
+        assert_eq!(errors(suspended, &image), ["spec.template.spec"]);
         let started = json!({"spec": {"suspend": true}, "status": {"startTime": "t", "active": 1}});
-        assert_eq!(said(started, &placed), ["spec.template"]);
+        assert_eq!(errors(started, &placed), ["spec.template"]);
     }
 
     #[test]
     fn only_an_indexed_job_is_elastic() {
         let more = json!({"spec": {"completions": 5, "parallelism": 5}});
-        assert_eq!(said(json!({}), &more), ["spec.completions"]);
+        assert_eq!(errors(json!({}), &more), ["spec.completions"]);
         let indexed = json!({"spec": {"completionMode": "Indexed"}});
-        assert!(said(indexed.clone(), &more).is_empty());
-        assert_eq!(said(indexed, &json!({"spec": {"completions": 5}})), ["spec.completions"]);
+        assert!(errors(indexed.clone(), &more).is_empty());
+        assert_eq!(errors(indexed, &json!({"spec": {"completions": 5}})), ["spec.completions"]);
     }
 }

@@ -1,4 +1,4 @@
-//! What a change of a pod may do: very little, since its containers already run.
+//! Validation of pod updates. Very little may change, since the containers already run.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ const UPDATE_TEXT: &str = "pod updates may not change fields other than \
     `spec.tolerations` (only additions to existing tolerations),\
     `spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
-/// What is wrong with a change of a pod.
+/// Validates an update.
 pub(in super::super) fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
     super::annotations::check_change(before, after, causes);
     let (Some(old), Some(new)) = (before.get("/spec"), after.get("/spec")) else { return };
@@ -45,8 +45,8 @@ pub(in super::super) fn check_change(before: &Object, after: &Object, causes: &m
         node_affinity(old, new, causes);
         put_back_node_affinity(old, &mut rest);
     }
-    // What still differs may not.
-    if !schema::same(POD_SPEC, Some(old), Some(&rest)) {
+    // Any remaining difference is forbidden.
+    if !schema::semantic_eq(POD_SPEC, Some(old), Some(&rest)) {
         causes.forbidden(&Path::root("spec"), UPDATE_TEXT);
     }
 }
@@ -85,7 +85,7 @@ fn deadline(old: &Value, new: &Value, causes: &mut Causes) {
     }
 }
 
-/// A toleration may be added, and one that is there may last longer or shorter.
+/// Tolerations may be added; of an existing one only `tolerationSeconds` may change.
 fn tolerations(old: &Value, new: &Value, causes: &mut Causes) {
     let facts = |one: &Value| ["key", "operator", "value", "effect"].map(|f| one.get(f).cloned());
     let path = Path::root("spec");
@@ -96,7 +96,7 @@ fn tolerations(old: &Value, new: &Value, causes: &mut Causes) {
     }
 }
 
-/// Gates are only ever taken away.
+/// Scheduling gates can only be removed.
 fn gates(old: &Value, new: &Value, causes: &mut Causes) {
     let path = Path::root("spec");
     let had: BTreeSet<&str> =
@@ -110,18 +110,18 @@ fn gates(old: &Value, new: &Value, causes: &mut Causes) {
     }
 }
 
-/// Whoever holds a pod back by a gate may still narrow down its nodes.
+/// While a pod is gated, its node selector may be narrowed.
 fn node_selector(old: &Value, new: &Value, causes: &mut Causes) {
     let now = new.get("nodeSelector");
     let kept = |(key, value): (&String, &Value)| now.and_then(|now| now.get(key)) == Some(value);
     if !entries(old, "nodeSelector").all(kept) {
         let why = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
-        let said = now.cloned().unwrap_or_default();
-        causes.invalid(&Path::root("spec.nodeSelector"), said, why);
+        let given = now.cloned().unwrap_or_default();
+        causes.invalid(&Path::root("spec.nodeSelector"), given, why);
     }
 }
 
-/// The same by affinity: each of the alternatives may be given further requirements.
+/// While a pod is gated, each node affinity term may get further requirements.
 fn node_affinity(old: &Value, new: &Value, causes: &mut Causes) {
     let path = Path::root("spec").child(&TERMS[1..].replace('/', "."));
     let (was, is) = (list(old, TERMS), list(new, TERMS));
@@ -137,7 +137,7 @@ fn node_affinity(old: &Value, new: &Value, causes: &mut Causes) {
     }
 }
 
-/// Whether a term has all the requirements that it had. One without any matches no node, and stays so.
+/// Whether a term keeps all its requirements. An empty term matches no node and must stay empty.
 fn only_adds(was: &Value, is: &Value) -> bool {
     const LISTS: [&str; 2] = ["/matchExpressions", "/matchFields"];
     let matches_nothing = |term: &Value| LISTS.iter().all(|name| list(term, name).is_empty());
@@ -155,7 +155,7 @@ fn list<'a>(owner: &'a Value, pointer: &str) -> &'a [Value] {
 mod tests {
     use super::*;
 
-    fn said(old: &Value, change: &Value) -> Vec<String> {
+    fn errors(old: &Value, change: &Value) -> Vec<String> {
         let pod = |spec: &Value| Object::from_value(json!({"spec": spec})).expect("an object");
         let mut new = old.clone();
         json_patch::merge(&mut new, change);
@@ -176,7 +176,7 @@ mod tests {
             json!({"containers": [same], "activeDeadlineSeconds": 5}),
             json!({"tolerations": longer}),
         ] {
-            assert_eq!(said(&old, &good), Vec::<String>::new(), "{good}");
+            assert_eq!(errors(&old, &good), Vec::<String>::new(), "{good}");
         }
         for (bad, field) in [
             (json!({"containers": []}), "spec.containers"),
@@ -186,7 +186,7 @@ mod tests {
             (json!({"activeDeadlineSeconds": 10}), "spec.activeDeadlineSeconds"),
             (json!({"schedulingGates": [{"name": "g"}]}), "spec.schedulingGates[0].name"),
         ] {
-            assert_eq!(said(&old, &bad), [field], "{bad}");
+            assert_eq!(errors(&old, &bad), [field], "{bad}");
         }
     }
 
@@ -194,15 +194,15 @@ mod tests {
     fn gates_are_taken_away_one_by_one() {
         let old =
             json!({"schedulingGates": [{"name": "a"}, {"name": "b"}], "nodeSelector": {"x": "1"}});
-        assert!(said(&old, &json!({"schedulingGates": [{"name": "b"}]})).is_empty());
-        assert!(said(&old, &json!({"schedulingGates": null})).is_empty());
-        assert!(said(&old, &json!({"nodeSelector": {"y": "2"}})).is_empty());
-        assert_eq!(said(&old, &json!({"nodeSelector": {"x": "2"}})), ["spec.nodeSelector"]);
+        assert!(errors(&old, &json!({"schedulingGates": [{"name": "b"}]})).is_empty());
+        assert!(errors(&old, &json!({"schedulingGates": null})).is_empty());
+        assert!(errors(&old, &json!({"nodeSelector": {"y": "2"}})).is_empty());
+        assert_eq!(errors(&old, &json!({"nodeSelector": {"x": "2"}})), ["spec.nodeSelector"]);
     }
 
     #[test]
     fn a_gated_pod_may_be_given_fewer_nodes() {
-        let wish = |labels: &[&str]| {
+        let requiring = |labels: &[&str]| {
             let exists = |key: &&str| json!({"key": key, "operator": "Exists"});
             let all: Vec<Value> = labels.iter().map(exists).collect();
             let required = json!({"nodeSelectorTerms": [{"matchExpressions": all}]});
@@ -213,13 +213,23 @@ mod tests {
             spec["schedulingGates"] = json!([{"name": "a"}]);
             spec
         };
-        assert!(said(&gated(json!({})), &wish(&["x"])).is_empty());
-        assert!(said(&gated(wish(&["x"])), &wish(&["x", "y"])).is_empty());
+        assert!(errors(&gated(json!({})), &requiring(&["x"])).is_empty());
+        assert!(errors(&gated(requiring(&["x"])), &requiring(&["x", "y"])).is_empty());
         let path = TERMS.replace('/', ".");
-        assert_eq!(said(&gated(wish(&["x"])), &wish(&["y"])), [format!("spec{path}[0]")]);
-        assert_eq!(said(&gated(wish(&["x"])), &json!({"affinity": null})), [format!("spec{path}")]);
-        assert_eq!(said(&wish(&["x"]), &wish(&["x", "y"])), ["spec"], "it is not gated");
+        assert_eq!(
+            errors(&gated(requiring(&["x"])), &requiring(&["y"])),
+            [format!("spec{path}[0]")]
+        );
+        assert_eq!(
+            errors(&gated(requiring(&["x"])), &json!({"affinity": null})),
+            [format!("spec{path}")]
+        );
+        assert_eq!(
+            errors(&requiring(&["x"]), &requiring(&["x", "y"])),
+            ["spec"],
+            "it is not gated"
+        );
         let others = json!({"affinity": {"podAffinity": {}}});
-        assert_eq!(said(&gated(json!({})), &others), ["spec"]);
+        assert_eq!(errors(&gated(json!({})), &others), ["spec"]);
     }
 }
