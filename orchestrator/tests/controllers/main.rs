@@ -10,9 +10,10 @@ mod workloads;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use orchestrator::api::kinds::strategy::{KindStrategy, impl_defaults};
 use orchestrator::api::kinds::{
     CONFIG_MAP, CUSTOM_RESOURCE_DEFINITION, DEPLOYMENT, ENDPOINT_SLICE, EVENT, LEASE, NAMESPACE,
-    NODE, POD, REPLICA_SET, Resource, SERVICE, SERVICE_ACCOUNT, Strategy,
+    NODE, POD, REPLICA_SET, Resource, SERVICE, SERVICE_ACCOUNT,
 };
 use orchestrator::api::{Key, Kind, Object, kinds};
 use orchestrator::client::election::Election;
@@ -427,11 +428,16 @@ async fn a_namespace_has_its_defaults_and_goes_with_all_it_holds() {
 /// A kind that is registered while the cluster runs.
 struct Horses;
 
-impl Strategy for Horses {
+impl KindStrategy for Horses {
     fn resource(&self) -> Resource {
         Resource::new("example.com", "Horse", "horses")
     }
 }
+
+impl_defaults!(
+    Horses: Scheme, CreateStrategy, UpdateStrategy, DeleteStrategy, Validation, Allocation,
+    TableConvertor
+);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn objects_of_a_kind_that_came_later_own_and_end_as_any() {

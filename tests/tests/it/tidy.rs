@@ -328,7 +328,11 @@ fn words_of_the_wire_stay_at_the_edge() {
     let constructors = Vec::from_iter(constructors.iter().map(String::as_str));
     forbid(&constructors, store, &["store/src/rpc/status.rs"]);
     forbid(&[" proto::", "(proto::", "<proto::"], store, &[rpc]);
-    forbid(&["prost"], store, &[rpc, "store/src/engine/spill_state.rs", "store/src/engine/transfer/"]);
+    forbid(
+        &["prost"],
+        store,
+        &[rpc, "store/src/engine/spill_state.rs", "store/src/engine/transfer/"],
+    );
     forbid(&["redb"], store, &["store/src/engine/", "store/src/fault.rs"]);
     // The log's filter names openraft to quieten it.
     forbid(&["openraft"], &["store/src/"], &["store/src/raft/", "store/src/logging/"]);

@@ -200,7 +200,7 @@ pub(crate) fn delete(kind: &Kind, request: &AuthorizedRequest) -> Result<DeleteO
             causes.invalid(&Path::root(IGNORE_READ_ERROR), true, why)
         }));
     }
-    if let Some(warning) = kind.strategy().delete_warning(&options) {
+    if let Some(warning) = kind.delete_strategy().warning_on_delete(&options) {
         request.warnings.add(warning);
     }
     options.dry_run |= dry_run(DELETE, request.query.all("dryRun"))?;

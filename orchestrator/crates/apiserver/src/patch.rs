@@ -50,7 +50,7 @@ fn document(
     options: &WriteOptions,
 ) -> Result<Patch, Status> {
     // Custom resources have no patch strategies.
-    let built_in = kind.strategy().custom().is_none();
+    let built_in = kind.scheme().custom_resource().is_none();
     let of = match media {
         JSON => Patch::Json,
         MERGE => Patch::Merge,

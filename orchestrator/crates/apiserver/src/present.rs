@@ -157,7 +157,7 @@ impl ResponseFormat {
         if self.encoding.pretty && !yaml {
             to.extend_from_slice(b"\n    ");
         }
-        let typed = kind.strategy().custom().is_some();
+        let typed = kind.scheme().custom_resource().is_some();
         let mut element = match (self.form, one) {
             (Form::Object, Item::Encoded(encoded)) if !self.encoding.pretty && !yaml => {
                 return encoded.write_json(typed, to);
@@ -182,7 +182,7 @@ impl ResponseFormat {
     /// Writes the end of a list, with its metadata.
     pub(crate) fn end_list(&self, kind: &Kind, end: &ListEnd, to: &mut Vec<u8>) {
         let mut metadata = list_metadata(end);
-        if self.form == Form::Object && kind.strategy().custom().is_some() {
+        if self.form == Form::Object && kind.scheme().custom_resource().is_some() {
             // Untyped clients read the field without looking whether it is there.
             metadata["continue"] = end.continue_token.as_deref().unwrap_or("").into();
         }

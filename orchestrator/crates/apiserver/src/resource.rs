@@ -45,7 +45,7 @@ pub(crate) async fn handle(
         return Box::pin(super::resource_metrics::handle(server, kind, &request)).await;
     };
     check_scope(kind, &request)?;
-    if let Some(warning) = kind.strategy().deprecation() {
+    if let Some(warning) = kind.validation().deprecation_warning() {
         request.warnings.add(warning);
     }
     let Some(subresource) = target.subresource.clone() else {
@@ -93,7 +93,9 @@ fn check_scope(kind: &Kind, request: &AuthorizedRequest) -> Result<(), Status> {
     };
     match request.verb {
         verb if sound && kind.verbs.contains(&verb) => Ok(()),
-        "create" if sound && kind.strategy().custom().is_some() => Err(terminating(kind, request)),
+        "create" if sound && kind.scheme().custom_resource().is_some() => {
+            Err(terminating(kind, request))
+        }
         _ => Err(Status::no_such_method()),
     }
 }
@@ -217,7 +219,7 @@ async fn update(
         )));
     }
     let (registry, actor) = (&server.registry, &request.actor);
-    let creates = part == Part::Main && kind.stored().strategy().creates_on_update();
+    let creates = part == Part::Main && kind.stored().update_strategy().allow_create_on_update();
     let (code, updated) = match registry
         .update_existing(actor, kind, &key, part, object, &options)
         .await

@@ -18,7 +18,8 @@ use super::present::ResponseFormat;
 use super::respond::Body;
 use super::route::Target;
 use super::{backend, options, resource};
-use api::kinds::{NODE, POD, Resource, Strategy};
+use api::kinds::strategy::{KindStrategy, TableConvertor, impl_defaults};
+use api::kinds::{NODE, POD, Resource};
 use api::quantity::Format;
 use api::table::{self, Layout, column};
 use api::validate::error::{list, text};
@@ -41,15 +42,21 @@ static KINDS: LazyLock<Vec<Kind>> = LazyLock::new(|| {
     all.map(|one| Kind::new(Metrics(one))).collect()
 });
 
-impl Strategy for Metrics {
+impl KindStrategy for Metrics {
     fn resource(&self) -> Resource {
         Resource { verbs: &["get", "list"], ..self.0.clone() }
     }
+}
 
+impl TableConvertor for Metrics {
     fn layout(&self) -> Layout {
         LAYOUT
     }
 }
+
+impl_defaults!(
+    Metrics: Scheme, CreateStrategy, UpdateStrategy, DeleteStrategy, Validation, Allocation
+);
 
 const LAYOUT: Layout = Layout {
     columns: &[column("Name"), column("cpu"), column("memory"), column("Window")],
@@ -123,7 +130,7 @@ async fn subjects(
 ) -> Result<Vec<Subject>, Status> {
     let of: &Kind = if kind.namespaced { &POD } else { &NODE };
     let subject = |object: Object| {
-        let node = if kind.namespaced { of.strategy().node(&object)? } else { object.name() };
+        let node = if kind.namespaced { of.scheme().node_name(&object)? } else { object.name() };
         let labels = object.get("/metadata/labels").cloned();
         Some(Subject { key: object.key(), uid: object.uid().into(), labels, node: node.into() })
     };

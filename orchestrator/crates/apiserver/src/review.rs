@@ -9,7 +9,8 @@ use super::negotiate::Form;
 use super::respond::{self, Body};
 use super::route::Target;
 use super::{eviction, resource, token};
-use api::kinds::{POD, Resource, SERVICE_ACCOUNT, Strategy};
+use api::kinds::strategy::{KindStrategy, impl_defaults};
+use api::kinds::{POD, Resource, SERVICE_ACCOUNT};
 use api::rbac::Attributes;
 use api::status::{aggregate, success};
 use api::table::texts;
@@ -34,7 +35,7 @@ pub(crate) enum Review {
     Binding,
 }
 
-impl Strategy for Review {
+impl KindStrategy for Review {
     fn resource(&self) -> Resource {
         let who = |kind, plural| Resource::new("authentication.k8s.io", kind, plural);
         let what = |kind, plural| Resource::new("authorization.k8s.io", kind, plural);
@@ -54,6 +55,11 @@ impl Strategy for Review {
         Resource { namespaced, verbs: &["create"], ..resource }
     }
 }
+
+impl_defaults!(
+    Review: Scheme, CreateStrategy, UpdateStrategy, DeleteStrategy, Validation, Allocation,
+    TableConvertor
+);
 
 /// The virtual resources that are not sub-resources, as discovery lists them.
 static RESOURCES: std::sync::LazyLock<[(Review, Kind); 7]> = std::sync::LazyLock::new(|| {

@@ -27,7 +27,7 @@ impl CrdFinalizer {
             }
         }));
         let (queue, cached) = (work.clone(), Arc::clone(&definitions));
-        let is_custom = |kind: &Kind| kind.strategy().openapi().is_some();
+        let is_custom = |kind: &Kind| kind.scheme().openapi_schema().is_some();
         let objects = Every::follow(context, is_custom, move |_, kind, _, new| {
             // A definition is named `<plural>.<group>`, like its resource.
             let key = Key::cluster(kind.resource());

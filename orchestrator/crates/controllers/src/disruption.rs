@@ -117,7 +117,10 @@ async fn expected_scale(pods: &[Arc<Pod>], api: &Api) -> Result<i64, Error> {
             let deployment = api.get(&DEPLOYMENT, &sibling_key(above.name)).await?;
             found = deployment.filter(|one| one.uid() == above.uid).ok_or_else(unknown)?;
         }
-        scales.insert(found.uid().to_owned(), found.int(kind.strategy().replicas().0).unwrap_or(0));
+        scales.insert(
+            found.uid().to_owned(),
+            found.int(kind.update_strategy().replicas_paths().0).unwrap_or(0),
+        );
     }
     Ok(scales.values().sum())
 }

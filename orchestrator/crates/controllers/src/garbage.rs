@@ -57,7 +57,7 @@ impl GarbageCollector {
         let (queue, seen, registry) =
             (work.clone(), Arc::clone(&deleted), context.registry.clone());
         // Kinds that expire by themselves have neither owners nor dependents.
-        let collected = |kind: &Kind| !kind.strategy().expires();
+        let collected = |kind: &Kind| !kind.delete_strategy().has_ttl();
         let kinds = Every::follow(context, collected, move |every, kind, old, new| {
             if let Some(meta) = new
                 && (!meta.owners.is_empty() || has_gc_finalizer(meta))
@@ -78,7 +78,7 @@ impl GarbageCollector {
                 // The cache of a kind that is no longer served empties without any deletion.
                 let is_served =
                     || registry.catalog().now().iter().any(|it| it.storage == kind.storage);
-                if !left.is_empty() && kind.strategy().custom().is_some() && is_served() {
+                if !left.is_empty() && kind.scheme().custom_resource().is_some() && is_served() {
                     let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
                     seen.push_front(old.uid.clone());
                     seen.truncate(DELETED_MAX);

@@ -417,7 +417,7 @@ impl PodWorkers {
             self.updates[&known].send_modify(|update| update.gone = true);
         }
         // Free a terminal pod's resources before admitting the pods scheduled in its place.
-        if POD.strategy().ended(&object).is_some() {
+        if POD.scheme().terminal_phase(&object).is_some() {
             self.shared.allocations.release(&uid);
         }
         match self.updates.get(&uid) {
@@ -435,7 +435,7 @@ impl PodWorkers {
         let uid = update.object.uid().to_owned();
         let directory = self.shared.pod_dir(&uid);
         let new = !directory.exists() && !update.object.is_deleting();
-        let ended = POD.strategy().ended(&update.object).is_some();
+        let ended = POD.scheme().terminal_phase(&update.object).is_some();
         // A terminal pod without a directory needs no worker.
         if new && ended {
             return;

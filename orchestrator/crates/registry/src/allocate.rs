@@ -27,15 +27,14 @@ pub(super) struct Plan {
 
 /// The keys of an object's claims.
 pub(super) fn held(kind: &Kind, object: &Object) -> Vec<String> {
-    kind.strategy().claims(object).iter().map(key::claim).collect()
+    kind.allocation().allocated(object).iter().map(key::claim).collect()
 }
 
 impl Plan {
     pub(super) fn new(kind: &Kind, before: Option<&Object>, after: &Object) -> Self {
-        let strategy = kind.strategy();
-        let held = before.map(|before| strategy.claims(before));
+        let held = before.map(|before| kind.allocation().allocated(before));
         Self {
-            choices: strategy.choices(after),
+            choices: kind.allocation().to_allocate(after),
             before: held.into_iter().flatten().collect(),
             after: BTreeSet::new(),
         }
@@ -61,7 +60,6 @@ impl Registry {
         plan: &mut Plan,
         object: &mut Object,
     ) -> Result<(), Status> {
-        let strategy = kind.strategy();
         for choice in &plan.choices {
             object.remove(&choice.field);
         }
@@ -72,17 +70,18 @@ impl Registry {
                     object.set(&choice.field, address.to_string());
                 }
                 Pool::NodePorts(protocol) => {
-                    let port = self.free_port(protocol, &strategy.claims(object)).await?;
+                    let port =
+                        self.free_port(protocol, &kind.allocation().allocated(object)).await?;
                     object.set(&choice.field, port);
                 }
             }
         }
-        strategy.complete_claims(object);
-        plan.after = strategy.claims(object).into_iter().collect();
+        kind.allocation().finish_allocation(object);
+        plan.after = kind.allocation().allocated(object).into_iter().collect();
         for claim in plan.after.difference(&plan.before) {
             let owner = self.store().get(key::claim(claim)).await;
             if owner.map_err(|error| codec::store_error(&error))?.is_some() {
-                let cause = strategy.already_claimed(object, claim);
+                let cause = kind.allocation().already_allocated(object, claim);
                 return Err(Status::invalid(kind, object.name(), vec![cause]));
             }
         }

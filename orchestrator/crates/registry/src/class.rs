@@ -11,7 +11,7 @@ impl Registry {
     /// among equally new ones.
     #[tasks::boxed]
     pub async fn choose_class(&self, kind: &Kind, object: &mut Object) -> Result<(), Status> {
-        let Some(choice) = kind.strategy().class(object) else { return Ok(()) };
+        let Some(choice) = kind.create_strategy().default_class(object) else { return Ok(()) };
         // A controller gives claims a class when it sees one, which may be before the cache does.
         let classes = if kind == &*kinds::POD {
             self.lookup_all(choice.of, None).await?

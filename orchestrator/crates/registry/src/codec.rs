@@ -107,5 +107,5 @@ pub fn store_error(error: &StoreError) -> Status {
 
 /// Converts a stored object to the version of `kind`.
 pub fn present(kind: &Kind, object: Object) -> Object {
-    kind.strategy().present(object)
+    kind.scheme().convert_from_storage(object)
 }

@@ -76,8 +76,9 @@ impl<'a> Change<'a> {
 
     /// Keeps a pod's copy in the pods-by-node index equal to the pod.
     fn index(&self, mut txn: Txn, value: Option<&Bytes>) -> Txn {
-        let strategy = self.kind.strategy();
-        let node = |object: Option<&'a Object>| object.and_then(|object| strategy.node(object));
+        let node = |object: Option<&'a Object>| {
+            object.and_then(|object| self.kind.scheme().node_name(object))
+        };
         let (old, new) = (node(self.before), node(self.after));
         if let Some(old) = old.filter(|old| Some(*old) != new) {
             txn = txn.delete(key::pod_by_node(old, self.key));

@@ -19,7 +19,7 @@ const TIMEOUT_S: u64 = 30;
 
 /// The conversion webhook of a kind.
 pub(super) fn webhook(kind: &Kind) -> Option<&Value> {
-    kind.strategy().custom()?.conversion_webhook()
+    kind.scheme().custom_resource()?.conversion_webhook()
 }
 
 impl Registry {
@@ -39,7 +39,7 @@ impl Registry {
         if from == to {
             return Ok(object);
         }
-        self.present(to, from.strategy().to_stored(object)).await
+        self.present(to, from.scheme().convert_to_storage(object)).await
     }
 
     /// [`Self::convert`] without a copy when the versions are equal.
@@ -62,7 +62,7 @@ impl Registry {
         to: &Kind,
         mut object: Object,
     ) -> Result<Object, Status> {
-        if from == to || to.strategy().custom().is_none() {
+        if from == to || to.scheme().custom_resource().is_none() {
             return self.convert(from, to, object).await;
         }
         if let Some(webhook) = webhook(to) {
@@ -109,7 +109,7 @@ impl Registry {
         for version in self.versions(kind) {
             let name = version.api_version();
             let own = objects.iter_mut().filter(|object| object.api_version() == name);
-            own.for_each(|object| version.strategy().default(object));
+            own.for_each(|object| version.scheme().set_defaults(object));
         }
         objects
     }

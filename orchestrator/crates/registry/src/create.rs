@@ -83,7 +83,6 @@ impl Write<'_> {
 
     async fn create_named(&self, mut object: Object, generated: bool) -> Result<Object, Status> {
         let (Self { registry, options, .. }, kind) = (*self, self.kind.hub());
-        let strategy = kind.strategy();
         registry.choose_class(kind, &mut object).await?;
         registry.admit_create(self.actor, kind, &mut object).await?;
         Box::pin(self.mutate_new(&mut object, generated)).await?;
@@ -97,8 +96,8 @@ impl Write<'_> {
         }
         self.validate_admission(None, &object).await?;
         self.validate_by_hooks("CREATE", None, &object).await?;
-        options.warn(strategy.warnings(&object));
-        options.warn(strategy.spec_warnings(&object));
+        options.warn(kind.create_strategy().warnings_on_create(&object));
+        options.warn(kind.validation().spec_warnings(&object));
         options.warn(inactive(kind));
         options.warn(registry.warnings_of_new(kind, &object).await);
         let stored = self.insert(registry.convert(kind, kind.stored(), object).await?).await?;

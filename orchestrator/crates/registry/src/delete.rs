@@ -68,7 +68,7 @@ impl Registry {
                     logging::debug!(kind = kind.kind, %key, user = actor.user, "deleted");
                     let mut object = after.unwrap_or(&current).clone();
                     object.set_resource_version(revision);
-                    if after.is_none() && kind.strategy().is_graceful() {
+                    if after.is_none() && kind.delete_strategy().supports_graceful_delete() {
                         lifecycle::mark(&mut object, 0, super::now());
                     }
                     let object = self.present(own, object).await?;

@@ -35,7 +35,7 @@ fn usable(lease: &SharedLease, ttl: Duration, now: Timestamp) -> bool {
 impl Registry {
     /// The lease for a new object of a kind; 0 when it stays until it is deleted.
     pub(super) async fn lease_for(&self, kind: &Kind) -> Result<i64, Status> {
-        if !kind.strategy().expires() {
+        if !kind.delete_strategy().has_ttl() {
             return Ok(0);
         }
         let ttl = self.config().event_ttl;

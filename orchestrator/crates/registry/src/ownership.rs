@@ -120,7 +120,6 @@ impl Write<'_> {
             let which = format!("{namespace}/{name}; {}", config.gvk());
             Status::new(500, "", format!("failed to create typed patch object ({which}): {why}"))
         })?;
-        let strategy = self.kind.strategy();
         let only = |from: &str, to: &str| {
             let mut applied_fields =
                 object(json!({"apiVersion": self.kind.api_version(), "kind": self.kind.kind}));
@@ -136,13 +135,17 @@ impl Write<'_> {
             applied_fields
         };
         let mut applied_fields = match self.part {
-            Part::Scale => only("/spec/replicas", strategy.replicas().0),
+            Part::Scale => only("/spec/replicas", self.kind.update_strategy().replicas_paths().0),
             Part::EphemeralContainers => {
                 only("/spec/ephemeralContainers", "/spec/ephemeralContainers")
             }
             Part::Resize => only("/spec", "/spec"),
-            Part::Status if strategy.custom().is_some() => only("/status", "/status"),
-            Part::Status | Part::Approval => without(strategy.kept_by_status()),
+            Part::Status if self.kind.scheme().custom_resource().is_some() => {
+                only("/status", "/status")
+            }
+            Part::Status | Part::Approval => {
+                without(self.kind.update_strategy().status_reset_fields())
+            }
             _ => without(if self.ignores_status() { &["/status"] } else { &[] }),
         };
         // Without this, `metadata` would be pruned together with its last label.
@@ -232,7 +235,9 @@ impl Write<'_> {
     fn reconcile(&self, managers: &mut Managers) {
         managers.0.retain(|_, entry| {
             let kind = self.version(&entry.api_version);
-            if let Some(kind) = kind.as_ref().filter(|kind| kind.strategy().custom().is_some()) {
+            if let Some(kind) =
+                kind.as_ref().filter(|kind| kind.scheme().custom_resource().is_some())
+            {
                 Type::of(kind).reconcile(&mut entry.fields);
             }
             kind.is_some()
@@ -285,7 +290,7 @@ impl Write<'_> {
         }
         let mut served = self.registry.versions(self.kind).into_iter();
         served.find(|kind| kind.api_version() == api_version).or_else(|| {
-            self.kind.strategy().custom()?.defines(api_version).then(|| self.kind.clone())
+            self.kind.scheme().custom_resource()?.defines(api_version).then(|| self.kind.clone())
         })
     }
 

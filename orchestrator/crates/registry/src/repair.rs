@@ -130,7 +130,7 @@ impl Derived {
             source: entry.key.clone(),
             source_revision: entry.mod_revision,
         };
-        if let Some(node) = kind.strategy().node(object) {
+        if let Some(node) = kind.scheme().node_name(object) {
             let path = key::pod_by_node(node, &object.key());
             self.keys.insert(path, origin(entry.value.clone()));
         }

@@ -187,7 +187,7 @@ impl Registry {
             return Err(Status::conflict(kind, &bound.name, &why));
         }
         private[&kind.singular] = reference(&object);
-        if let Some(name) = kind.strategy().node(&object) {
+        if let Some(name) = kind.scheme().node_name(&object) {
             let node = self.find(&NODE, &Key::cluster(name)).await?;
             private["node"] = node.as_ref().map_or_else(|| json!({"name": name}), reference);
         }

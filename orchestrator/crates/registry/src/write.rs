@@ -57,8 +57,9 @@ impl Registry {
         object: Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        let spare = (part == Part::Main && kind.stored().strategy().creates_on_update())
-            .then(|| object.clone());
+        let spare = (part == Part::Main
+            && kind.stored().update_strategy().allow_create_on_update())
+        .then(|| object.clone());
         match (self.update_existing(actor, kind, key, part, object, options).await, spare) {
             (Err(status), Some(object)) if status.is_not_found() => {
                 self.create_by_update(actor, kind, object, options).await
@@ -174,7 +175,7 @@ impl Write<'_> {
         let mut entry = registry.entry(kind, key).await?;
         for _ in 0..ATTEMPTS_MAX {
             let mut stored = codec::decode(&entry)?;
-            let current = if hub.strategy().custom().is_some() {
+            let current = if hub.scheme().custom_resource().is_some() {
                 Cow::Owned(registry.present(hub, stored.clone()).await?)
             } else {
                 // An older version may have stored it without a default: that is no change by the writer.
@@ -294,16 +295,16 @@ impl Write<'_> {
 
     /// Merges the part that may be written into the current object.
     fn merge(&self, current: &Object, mut desired: Object) -> Object {
-        let (kind, strategy) = (self.kind.hub(), self.kind.hub().strategy());
+        let kind = self.kind.hub();
         if matches!(self.part, Part::Main | Part::EphemeralContainers | Part::Resize) {
             self.options.warn(Vec::from_iter(lifecycle::drop_repeated_owners(&mut desired)));
-            strategy.prepare_update(current, &mut desired);
+            kind.update_strategy().prepare_for_update(current, &mut desired);
         }
         if self.part != Part::Scale {
             normalize(kind, &mut desired);
         }
         if matches!(self.part, Part::Status | Part::Approval) {
-            strategy.prepare_status(current, &mut desired, super::now());
+            kind.update_strategy().prepare_for_status_update(current, &mut desired, super::now());
         }
         lifecycle::merge(kind, self.part, current, desired)
     }
@@ -314,7 +315,7 @@ impl Write<'_> {
         causes.extend(validate::version(self.kind, Some(current), next));
         if !causes.is_empty() {
             return Err(match part {
-                Part::Scale if kind.strategy().custom().is_none() => {
+                Part::Scale if kind.scheme().custom_resource().is_none() => {
                     Status::invalid_as("autoscaling", "Scale", current.name(), causes)
                 }
                 _ => Status::invalid(kind, current.name(), causes),
@@ -323,12 +324,12 @@ impl Write<'_> {
         match part {
             Part::Main => {
                 if !kind.has_generation || next.generation() != current.generation() {
-                    options.warn(kind.strategy().spec_warnings(next));
+                    options.warn(kind.validation().spec_warnings(next));
                 }
-                options.warn(kind.strategy().update_warnings(current, next));
+                options.warn(kind.update_strategy().warnings_on_update(current, next));
                 options.warn(inactive(kind));
             }
-            Part::Status => options.warn(kind.strategy().status_warnings(next)),
+            Part::Status => options.warn(kind.update_strategy().warnings_on_status_update(next)),
             _ => {}
         }
         Ok(())
@@ -379,7 +380,7 @@ enum Written {
 
 /// The warning for a kind without a controller: its objects have no effect.
 pub(super) fn inactive(kind: &Kind) -> Vec<String> {
-    let why = kind.strategy().inactive();
+    let why = kind.validation().inactive_reason();
     why.map(|why| format!("{} has no effect yet: {why}", kind.kind)).into_iter().collect()
 }
 
@@ -456,7 +457,7 @@ fn check_preconditions(
         causes.into_result(kind, name)?;
     }
     match desired.text("/metadata/resourceVersion").unwrap_or("") {
-        "" | "0" if !kind.strategy().updates_unconditionally() && part != Part::Scale => {
+        "" | "0" if !kind.update_strategy().allow_unconditional_update() && part != Part::Scale => {
             let cause = validate::invalid_value(
                 "metadata.resourceVersion",
                 &0.into(),
@@ -479,8 +480,8 @@ fn check_preconditions(
 /// Gives an object the form that decoding gives it upstream: Go's zero values, then the defaults.
 pub(super) fn normalize(kind: &Kind, object: &mut Object) {
     super::protobuf::as_go_writes(object.as_value_mut());
-    kind.strategy().default(object);
-    kind.strategy().default_times(object, super::now());
+    kind.scheme().set_defaults(object);
+    kind.scheme().set_time_defaults(object, super::now());
 }
 
 fn other_uid(kind: &Kind, name: &str, desired: &str, stored: &str) -> Status {

@@ -11,7 +11,7 @@ const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 pub(super) fn definition(kinds: &Kinds, name: &str, published: &Published) -> Option<Value> {
     let find = |name: &str| kinds.iter().find(|kind| kind.definition == name);
     let kind = find(name).or_else(|| find(name.strip_suffix("List")?))?;
-    let mut schema = kind.strategy().openapi()?;
+    let mut schema = kind.scheme().openapi_schema()?;
     // The fields of all objects and lists are described as those of any built-in kind.
     let mut model = kinds::CONFIG_MAP.definition.clone();
     if kind.definition != name {

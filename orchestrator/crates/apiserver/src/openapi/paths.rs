@@ -175,7 +175,7 @@ impl Paths {
 
 /// Clients read here that custom resources take no strategic merge patch.
 fn patches(kind: &Kind) -> Value {
-    let strategic = kind.strategy().custom().is_none().then_some(STRATEGIC);
+    let strategic = kind.scheme().custom_resource().is_none().then_some(STRATEGIC);
     let types = [APPLY, JSON, MERGE].into_iter().chain(strategic);
     types.map(|name| (name, json!({"schema": {"type": "object"}}))).collect()
 }

@@ -27,7 +27,7 @@ pub(super) fn document(kinds: &Kinds, published: &Published) -> Value {
         }
     }
     let mut definitions = schemas(kinds, paths.definitions, published);
-    for kind in kinds.iter().filter(|kind| kind.strategy().custom().is_some()) {
+    for kind in kinds.iter().filter(|kind| kind.scheme().custom_resource().is_some()) {
         if let Some(schema) = definitions.get_mut(&kind.definition) {
             super::custom::to_v2(schema, true);
         }

@@ -64,7 +64,7 @@ fn needs_finalization(namespace: &Namespace) -> bool {
 /// Whether a kind counts as namespace content. Events do not: they are many and block nothing, so
 /// they are not watched and are deleted last.
 fn is_content(kind: &Kind) -> bool {
-    kind.namespaced && !kind.strategy().expires()
+    kind.namespaced && !kind.delete_strategy().has_ttl()
 }
 
 impl Controller for NamespaceController {

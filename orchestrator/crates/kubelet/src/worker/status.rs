@@ -102,7 +102,8 @@ impl Worker {
     /// asks for a sandboxed runtime must never run without one.
     async fn unsupported_runtime(&self) -> Result<Option<String>, Status> {
         let class = self.object.text("/spec/runtimeClassName");
-        let Some(class) = class.filter(|_| POD.strategy().ended(&self.object).is_none()) else {
+        let Some(class) = class.filter(|_| POD.scheme().terminal_phase(&self.object).is_none())
+        else {
             return Ok(None);
         };
         let class = self.shared.registry().get(&RUNTIME_CLASS, &Key::cluster(class)).await?;

@@ -26,7 +26,7 @@ impl Registry {
     }
 
     async fn check_node_capacity(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
-        let Some(name) = POD.strategy().node(attempt.object()) else { return Ok(()) };
+        let Some(name) = POD.scheme().node_name(attempt.object()) else { return Ok(()) };
         let node = self.find(&NODE, &Key::cluster(name)).await?;
         let node = node.ok_or_else(|| attempt.forbidden(&format!("node {name:?} not found")))?;
         let allocatable = resources::read(&node.as_value()["status"]["allocatable"]);

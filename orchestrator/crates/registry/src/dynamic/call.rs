@@ -147,7 +147,7 @@ impl HookCall<'_> {
         }
         if let Some(kind) = self.kind {
             schema::unknown_fields_of(kind, after.as_value_mut()).map_err(Status::internal)?;
-            kind.strategy().default(&mut after);
+            kind.scheme().set_defaults(&mut after);
         }
         Ok(after)
     }

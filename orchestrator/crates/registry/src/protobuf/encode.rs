@@ -13,7 +13,7 @@ use api::{Kind, bytes, time};
 
 /// Whether a kind has this encoding.
 pub fn knows(kind: &Kind) -> bool {
-    kind.strategy().custom().is_none()
+    kind.scheme().custom_resource().is_none()
         && TABLE.message_of(&kind.api_version(), &kind.kind).is_some()
 }
 
