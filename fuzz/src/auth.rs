@@ -11,7 +11,7 @@ use store::command::{
     self, Command, KeyRange, ROOT, Sender, decode_role, decode_user, encode_role, encode_user,
 };
 use store::machine::auth::Auth;
-use store::machine::auth::needs::{Act, Need};
+use store::machine::auth::needs::{KeyAccess, Requirement};
 use store::machine::lease::Leases;
 use store::machine::{self, State};
 
@@ -84,15 +84,15 @@ fn by_root_alone(seed: u64, before: &Auth, after: &Auth, command: &Command) {
 
 fn question(seed: u64, draw: &mut Draw, auth: &Auth, model: &Model) {
     let by = (!draw.random.once_in(8)).then(|| draw.sender());
-    let act = draw.random.one_of(&[Act::Read, Act::Write]);
+    let act = draw.random.one_of(&[KeyAccess::Read, KeyAccess::Write]);
     let range = draw.range();
-    let told = auth.permits(by.as_ref(), Need::Keys(act, &range), &Leases::default());
+    let told = auth.permits(by.as_ref(), Requirement::Keys(act, &range), &Leases::default());
     let expected = model.guard.permits(by.as_ref(), act, &range);
     assert_eq!(told, expected, "seed {seed}: {by:?} {act:?} {range:?} by {:?}", model.guard);
     if let (KeyRange::Key(key), Ok(())) = (&range, told) {
         // Whoever may have a key may have the range of just that key.
         let just = KeyRange::Span(key.clone(), Bytes::from([key, &[0][..]].concat()));
-        let told = auth.permits(by.as_ref(), Need::Keys(act, &just), &Leases::default());
+        let told = auth.permits(by.as_ref(), Requirement::Keys(act, &just), &Leases::default());
         assert_eq!(told, Ok(()), "seed {seed}: {by:?} {act:?} {just:?}");
     }
 }

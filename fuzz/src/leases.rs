@@ -120,10 +120,10 @@ impl World {
 
     fn renew(&mut self, seed: u64, id: LeaseId) {
         let now = self.now;
-        if self.leader().has_note(id) && !self.leader().is_expired(id, now) {
+        if self.leader().has_checkpoint(id) && !self.leader().is_expired(id, now) {
             // As the shell does it: the note is taken back in the log before more is promised.
             self.leases.get_mut(&id).expect("only known leases have notes").noted = 0;
-            self.leader().noted(id, 0, now);
+            self.leader().checkpointed(id, 0, now);
         }
         let told = self.leader().renew(id, now);
         let expected = self.leases.get(&id).filter(|known| known.deadline > now);
@@ -143,7 +143,7 @@ impl World {
 
     fn note(&mut self, seed: u64, max: usize) {
         let now = self.now;
-        let notes = self.leader().to_note(now, max);
+        let notes = self.leader().due_checkpoints(now, max);
         assert!(notes.len() <= max && (self.checkpoints || notes.is_empty()), "seed {seed}");
         for (id, left) in notes {
             let known = self.leases.get_mut(&id).expect("only known leases are noted");
@@ -151,7 +151,7 @@ impl World {
             assert!(long, "seed {seed}: {known:?} is too short to be noted");
             assert!(now + seconds(left) >= known.promised, "seed {seed}: {id:?} would end early");
             known.noted = left;
-            self.leader().noted(id, left, now);
+            self.leader().checkpointed(id, left, now);
         }
     }
 

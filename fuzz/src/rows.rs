@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use store::command::{KeyRange, Revision};
 use store::fault::Fault;
-use store::machine::rows::{Links, Meta, Piece, Row, Rows, RowsMut, Version};
-use store::machine::size::Trace;
+use store::machine::rows::{Links, Meta, Row, RowBytes, Rows, RowsMut, Version};
+use store::machine::size::ChangeMeta;
 
 /// The versions of one key.
 type Chain = BTreeMap<Version, (Meta, Bytes)>;
@@ -25,7 +25,7 @@ pub(crate) struct Versions {
 
 impl Versions {
     /// Notes what came with a revision.
-    pub(crate) fn note(&mut self, at: Revision, traces: &[Trace]) {
+    pub(crate) fn note(&mut self, at: Revision, traces: &[ChangeMeta]) {
         self.dead.insert(at, traces.last().expect("a revision has changes").dead);
     }
 }
@@ -50,8 +50,8 @@ impl Rows for Versions {
         let by_key = self.by_key.borrow();
         for (key, versions) in by_key.iter().filter(|(key, _)| range.contains(key)) {
             let Some((meta, value)) = newest(versions, at) else { continue };
-            let value = Some(Piece::Shared(value));
-            let row = Row { key: Piece::Shared(key), meta: *meta, value };
+            let value = Some(RowBytes::Shared(value));
+            let row = Row { key: RowBytes::Shared(key), meta: *meta, value };
             if !meta.is_tombstone() && !visit(&row)? {
                 break;
             }

@@ -214,10 +214,10 @@ pub fn main(targets: &[Target]) -> ExitCode {
         patience: PATIENCE,
     };
     eprintln!("fuzz: {} targets for {:?} from seed {}", targets.len(), plan.total, plan.first);
-    tell(&run(&targets, plan))
+    print_summary(&run(&targets, plan))
 }
 
-fn tell(all: &[Progress]) -> ExitCode {
+fn print_summary(all: &[Progress]) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     for target in all {
         let Progress { name, passed, spent, failed, .. } = target;
@@ -276,7 +276,7 @@ mod tests {
         assert_eq!(failed, [None, Some(FIRST.wrapping_add(2)), None]);
         assert_eq!(all[1].passed, 2, "it is not tried again");
         assert!(all[0].passed > 10 && all[2].passed > 10, "{all:?}");
-        assert_eq!(format!("{:?}", tell(&all)), format!("{:?}", ExitCode::FAILURE));
+        assert_eq!(format!("{:?}", print_summary(&all)), format!("{:?}", ExitCode::FAILURE));
     }
 
     /// Goal: a seed that never ends does not keep CI waiting.

@@ -40,7 +40,8 @@ impl Pair {
 
     /// Asks something outside of the log.
     fn ask(&self, seed: u64, txn: &Txn) {
-        let told = machine::ask(&self.rows, self.state.compacted, self.state.revision, txn);
+        let told =
+            machine::read_only_txn(&self.rows, self.state.compacted, self.state.revision, txn);
         let told = told.map_err(|error| match error {
             Error::Refused(refusal) => refusal,
             Error::Failed(fault) => panic!("{fault}"),

@@ -16,7 +16,7 @@ use store::{
     fault::Fault,
     machine::{
         range::RowSink,
-        rows::{Meta, Piece},
+        rows::{Meta, RowBytes},
     },
 };
 
@@ -145,7 +145,7 @@ impl Bench {
 struct Encoded(Vec<u8>, usize);
 
 impl RowSink for Encoded {
-    fn row(&mut self, key: Piece<'_>, _: &Meta, value: Piece<'_>) {
+    fn row(&mut self, key: RowBytes<'_>, _: &Meta, value: RowBytes<'_>) {
         self.0.extend_from_slice(key.as_slice());
         self.0.extend_from_slice(value.as_slice());
         self.1 += 1;

@@ -9,6 +9,11 @@ use crate::lessor::Lessor;
 use crate::raft::{Handle, PeerHandler, Unavailable};
 use crate::watch::{EventSelection, Group, Hub, StreamId};
 
+pub(crate) mod config {
+    #[deprecated(note = "renamed to `ListenAddress`")]
+    pub use crate::config::ListenAddress as Place;
+}
+
 pub(crate) mod command {
     #[deprecated(note = "renamed to `RangeResult`")]
     pub type RangeAnswer = crate::command::RangeResult;

@@ -27,8 +27,9 @@
 //! ```
 //!
 //! [`Node::failed`] tells when it stopped by itself. Log lines go to whatever `tracing` subscriber
-//! the program has; [`logging::install`] is the binary's. Nothing process-wide is touched: no
-//! signal handler, no allocator, no default of rustls.
+//! the program has; [`logging::install`] is the binary's. It installs no signal handler, no
+//! allocator and no default of rustls. With JWT tokens it installs `jsonwebtoken`'s provider, unless
+//! the program has one.
 
 pub mod config;
 pub mod limits;

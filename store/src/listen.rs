@@ -35,10 +35,10 @@ use self::opening::Sniffed;
 use crate::limits::{
     CONNECTIONS_MAX, FILES_RESERVED, PEER_CONNECTIONS_RESERVED, TLS_HANDSHAKE_DEADLINE,
 };
-use crate::metered::{Heard, Metered};
+use crate::metered::{LastRead, Metered};
 use crate::pings::watched::PingLimited;
-use crate::raft::courier;
-use crate::rpc::{Answering, Backlog, Router, Surface};
+use crate::raft::dispatch_replies;
+use crate::rpc::{Backlog, PendingResponse, Router, Surface};
 use crate::socket::{Listener, Socket, Stream};
 use crate::tasks::Tasks;
 use crate::tls::{PeerCertificate, Tls};
@@ -196,7 +196,7 @@ async fn run_worker(
     stop: CancellationToken,
 ) {
     // Never stopped before the runtime: responses must arrive for as long as a request waits.
-    Tasks::new().spawn("courier", courier());
+    Tasks::new().spawn("courier", dispatch_replies());
     let tasks = Tasks::new();
     loop {
         let incoming = tokio::select! {
@@ -328,11 +328,11 @@ async fn serve_http(
     dispatcher: Dispatcher,
     shutdown: Shutdown,
 ) {
-    let heard = Heard::new();
+    let last_read = LastRead::new();
     // What members send each other is not client traffic.
     let metrics =
         (dispatcher.surface != Surface::Peers).then(|| Arc::clone(dispatcher.router.metrics()));
-    let io = Metered::new(io, metrics, heard.clone());
+    let io = Metered::new(io, metrics, last_read.clone());
     let min_time = dispatcher.router.connections().keepalive.min_time;
     let io = PingLimited::new(io, dispatcher.counts_pings.then_some(min_time));
     let deadline = Instant::now() + GREETING_DEADLINE;
@@ -344,7 +344,7 @@ async fn serve_http(
     let ended = match sniffed {
         Ok(io) if io.is_closed() => return,
         // After the HTTP/2 preface there is no deadline: idle gRPC clients send nothing.
-        Ok(io) if io.is_http2() => http2::serve(io, dispatcher, heard, shutdown).await,
+        Ok(io) if io.is_http2() => http2::serve(io, dispatcher, last_read, shutdown).await,
         Ok(io) => serve_http1(io, dispatcher, deadline, shutdown.stop).await,
         Err(error) => Err(error),
     };

@@ -14,12 +14,12 @@ use crate::metrics::Metrics;
 
 /// When a client last sent something, to the millisecond.
 #[derive(Clone, Debug)]
-pub(crate) struct Heard {
+pub(crate) struct LastRead {
     began: Instant,
     millis: Arc<AtomicU64>,
 }
 
-impl Heard {
+impl LastRead {
     pub(crate) fn new() -> Self {
         Self { began: Instant::now(), millis: Arc::default() }
     }
@@ -38,12 +38,12 @@ impl Heard {
 pub(crate) struct Metered<T> {
     io: T,
     metrics: Option<Arc<Metrics>>,
-    heard: Heard,
+    last_read: LastRead,
 }
 
 impl<T> Metered<T> {
-    pub(crate) fn new(io: T, metrics: Option<Arc<Metrics>>, heard: Heard) -> Self {
-        Self { io, metrics, heard }
+    pub(crate) fn new(io: T, metrics: Option<Arc<Metrics>>, last_read: LastRead) -> Self {
+        Self { io, metrics, last_read }
     }
 }
 
@@ -58,7 +58,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {
         ready!(Pin::new(&mut this.io).poll_read(context, buffer))?;
         let read = buffer.filled().len() - before;
         if read > 0 {
-            this.heard.now();
+            this.last_read.now();
         }
         if let Some(metrics) = &this.metrics {
             metrics.received_bytes(read);

@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio::time::Instant;
 use tokio_util::either::Either;
 
-use crate::config::{ListenConfig, Place, Url};
+use crate::config::{ListenAddress, ListenConfig, Url};
 
 /// Connections that may wait to be accepted; the kernel has its own bound below or above.
 const BACKLOG: u32 = 1024;
@@ -61,8 +61,8 @@ pub(crate) async fn connect(url: &Url, from: Option<IpAddr>) -> io::Result<Strea
         return Ok(Either::Left(stream));
     }
     match url.place().map_err(io::Error::other)? {
-        Place::Unix(path) => UnixStream::connect(path).await.map(Either::Right),
-        Place::Tcp(address) => TcpStream::connect(address).await.map(Either::Left),
+        ListenAddress::Unix(path) => UnixStream::connect(path).await.map(Either::Right),
+        ListenAddress::Tcp(address) => TcpStream::connect(address).await.map(Either::Left),
     }
 }
 
@@ -88,10 +88,10 @@ impl Listener {
 
     fn bind_now(url: &Url, config: &ListenConfig) -> io::Result<Self> {
         match url.place().map_err(io::Error::other)? {
-            Place::Tcp(address) => {
+            ListenAddress::Tcp(address) => {
                 bind_port(address, config).map(|listener| Self::Tcp(listener, address.ip()))
             }
-            Place::Unix(path) => bind_unix(&path),
+            ListenAddress::Unix(path) => bind_unix(&path),
         }
     }
 

@@ -24,7 +24,7 @@ use tests::load::endpoint::{Endpoint, TlsFiles};
 use tests::load::job::{Job, Kind, Outage, Setting, Target};
 use tests::load::meter::Subject;
 use tests::load::table;
-use tests::load::work::Ask;
+use tests::load::work::KvRequest;
 
 /// The client and the limit are part of what is measured.
 #[global_allocator]
@@ -335,15 +335,15 @@ fn kind(run: &Run) -> Kind {
     match run.what {
         What::Fill => Kind::Fill,
         What::Sustained => Kind::Sustained,
-        What::Put => Kind::Keys(Ask::Put),
-        What::Txn => Kind::Keys(Ask::Txn),
-        What::Get => Kind::Keys(Ask::Get { serializable: false }),
-        What::GetSerializable => Kind::Keys(Ask::Get { serializable: true }),
-        What::Range => Kind::Keys(Ask::Range { rows, hot: run.hot }),
-        What::Page => Kind::Keys(Ask::Page { rows }),
-        What::RangeStream => Kind::Keys(Ask::RangeStream { rows }),
-        What::Delete => Kind::Keys(Ask::Delete),
-        What::Mixed => Kind::Keys(Ask::Mixed),
+        What::Put => Kind::Keys(KvRequest::Put),
+        What::Txn => Kind::Keys(KvRequest::Txn),
+        What::Get => Kind::Keys(KvRequest::Get { serializable: false }),
+        What::GetSerializable => Kind::Keys(KvRequest::Get { serializable: true }),
+        What::Range => Kind::Keys(KvRequest::Range { rows, hot: run.hot }),
+        What::Page => Kind::Keys(KvRequest::Page { rows }),
+        What::RangeStream => Kind::Keys(KvRequest::RangeStream { rows }),
+        What::Delete => Kind::Keys(KvRequest::Delete),
+        What::Mixed => Kind::Keys(KvRequest::Mixed),
         What::Watch => {
             Kind::Fan { watchers: run.watchers.max(1), puts: run.puts, keys: run.watch_keys.max(1) }
         }

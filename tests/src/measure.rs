@@ -11,7 +11,7 @@ use crate::load;
 use crate::load::contest::{Servers, Who};
 use crate::load::job::{Job, Kind, Setting};
 use crate::load::meter::{cpu, resident};
-use crate::load::work::Ask;
+use crate::load::work::KvRequest;
 use crate::process::eventually;
 use crate::tools;
 
@@ -21,7 +21,7 @@ use crate::tools;
 /// When etcd is missing or a server fails.
 pub fn compare_puts(rounds: usize, time: Duration, keys: u64) {
     let dir = tempfile::tempdir().expect("a temporary folder can be made");
-    let is_put = |job: &Job| matches!(job.kind, Kind::Keys(Ask::Put)) && job.rate.is_none();
+    let is_put = |job: &Job| matches!(job.kind, Kind::Keys(KvRequest::Put)) && job.rate.is_none();
     let jobs: Vec<Job> =
         load::list::all().into_iter().filter(|job| is_put(job) && job.clients <= 512).collect();
     let setting = Setting { keys, value_size: 256, time };

@@ -16,7 +16,10 @@ async fn a_component_is_healthy_while_it_runs() {
     let (here, elsewhere) = (Tasks::new(), Tasks::new());
     for (context, tasks) in [
         (Context::new(own.expect("configured"), &here, &here), &here),
-        (Context::new(api.registry(), &elsewhere, &elsewhere).among_others("other"), &elsewhere),
+        (
+            Context::new(api.registry(), &elsewhere, &elsewhere).with_leader_election("other"),
+            &elsewhere,
+        ),
     ] {
         tasks.spawn("scheduler", tasks, scheduler::run(context));
         api.until(healthy, "etcd-0 scheduler").await;

@@ -18,7 +18,7 @@ use orchestrator::api::kinds::{
 use orchestrator::api::{Key, Kind, Object, kinds};
 use orchestrator::client::election::Election;
 use orchestrator::client::view::Pod;
-use orchestrator::client::{Api, Cache, Context, Controller, Error, Next, Work, controller};
+use orchestrator::client::{Api, Cache, Context, Controller, Error, Next, WorkQueue, controller};
 use orchestrator::controllers::GracePeriods;
 use orchestrator::etcd::{Range, Store, Txn};
 use orchestrator::registry::{
@@ -61,7 +61,7 @@ impl Controller for Kubelet {
             return Ok(Next::Await);
         };
         if pod.meta.is_deleting() {
-            let mut now = client::api::exactly(&pod.meta.uid);
+            let mut now = client::api::uid_precondition(&pod.meta.uid);
             now.grace_period_seconds = Some(0);
             api.delete(&POD, key, &now).await?;
         } else if let Some(code) = pod.meta.annotation(EXIT_CODE).filter(|_| !pod.is_terminal()) {
@@ -122,7 +122,7 @@ impl Cluster {
         }
         let context = &cluster.context;
         let kubelet = Kubelet { pods: context.caches.get() };
-        let work: Work<Key> = Work::default();
+        let work: WorkQueue<Key> = WorkQueue::default();
         let queue = work.clone();
         kubelet.pods.subscribe(move |change| queue.add(change.key.clone()));
         let api = context.api("kubelet");

@@ -158,7 +158,7 @@ impl Gate {
     }
 
     /// Stores a simple token that another member knows.
-    pub(crate) fn learn(&self, token: &str, user: String) {
+    pub(crate) fn cache_token(&self, token: &str, user: String) {
         if let TokenProvider::Simple(tokens) = &self.tokens {
             tokens.insert(token.to_owned(), user);
         }
@@ -177,7 +177,7 @@ impl Gate {
     }
 
     /// Authenticates a token.
-    pub(crate) fn recognise(&self, token: &str, auth: &Auth) -> Result<Login, Denied> {
+    pub(crate) fn authenticate_token(&self, token: &str, auth: &Auth) -> Result<Login, Denied> {
         match &self.tokens {
             // Kept up to date by `observe`, so good for users and roles as they are now.
             TokenProvider::Simple(tokens) => match tokens.user(token) {

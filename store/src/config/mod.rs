@@ -34,7 +34,9 @@ pub use help::SUB_COMMANDS;
 pub use logging::{LogConfig, LogOutput, Rotation, SlowConfig};
 pub(crate) use places::ResolvedUrls;
 pub use tls::{Identity, PeerRules, PeerTlsConfig, TlsConfig, TlsVersion};
-pub use urls::{ClusterMap, Place, Url};
+pub use urls::{ClusterMap, ListenAddress, Url};
+
+pub use crate::deprecated::config::*;
 pub use versions::Versions;
 
 /// Why there is no configuration. One line each.

@@ -252,9 +252,9 @@ fn places_to_listen() {
     assert_eq!(
         places,
         [
-            Ok(Place::Tcp("[::1]:5".parse().expect("an address"))),
-            Ok(Place::Unix("/run/s.sock".into())),
-            Ok(Place::Unix("rel:0".into())),
+            Ok(ListenAddress::Tcp("[::1]:5".parse().expect("an address"))),
+            Ok(ListenAddress::Unix("/run/s.sock".into())),
+            Ok(ListenAddress::Unix("rel:0".into())),
         ]
     );
     let tls: Vec<bool> = config.listen.client_urls.iter().map(Url::tls).collect();

@@ -22,7 +22,7 @@ enum To {
 
 /// What a listener binds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum ListenAddress {
     /// A port.
     Tcp(SocketAddr),
     /// A socket in the file system.
@@ -100,9 +100,9 @@ impl Url {
     }
 
     /// What to bind. Names are not resolved: only an IP or `localhost` can be bound.
-    pub fn place(&self) -> Result<Place, String> {
+    pub fn place(&self) -> Result<ListenAddress, String> {
         let (host, port) = match &self.to {
-            To::Socket(path) => return Ok(Place::Unix(path.clone())),
+            To::Socket(path) => return Ok(ListenAddress::Unix(path.clone())),
             To::Port { host, port } => (host.as_str(), *port),
         };
         let ip = match host {
@@ -111,7 +111,7 @@ impl Url {
                 .parse()
                 .map_err(|_| format!("expected IP in URL for binding ({})", self.text))?,
         };
-        Ok(Place::Tcp(SocketAddr::new(ip, port)))
+        Ok(ListenAddress::Tcp(SocketAddr::new(ip, port)))
     }
 
     /// The URL as it was written.

@@ -44,8 +44,8 @@ use super::keepalive::keepalive_timeout;
 use super::pressure::{Backpressure, Exchange};
 use super::resets::{RESET_STREAMS_MAX, Resets};
 use super::{Dispatcher, Shutdown};
-use crate::metered::Heard;
-use crate::rpc::{Answering, Backlog, Piece, Reply};
+use crate::metered::LastRead;
+use crate::rpc::{Backlog, OutgoingChunk, PendingResponse, Reply};
 
 /// Flow-control windows: watch streams and large ranges need more than the 64 KiB default.
 const STREAM_WINDOW: u32 = 1 << 20;
@@ -70,7 +70,7 @@ const ACCEPTED_MAX: usize = 64;
 pub(super) async fn serve<T>(
     io: T,
     dispatcher: Dispatcher,
-    heard: Heard,
+    last_read: LastRead,
     shutdown: Shutdown,
 ) -> io::Result<()>
 where
@@ -89,7 +89,7 @@ where
         .max_concurrent_reset_streams(REFUSED_STREAMS_MAX)
         .max_local_error_reset_streams(Some(ERROR_STREAMS_MAX))
         .handshake(io);
-    let mut connection: Connection<_, Piece> = tokio::select! {
+    let mut connection: Connection<_, OutgoingChunk> = tokio::select! {
         result = handshake => result.map_err(io::Error::other)?,
         () = stop.cancelled() => return Ok(()),
     };
@@ -97,7 +97,7 @@ where
     waiting.push(Waiting::Event(Box::pin(stopped(stop))));
     if let Some(interval) = connections.keepalive.interval {
         let pings = connection.ping_pong().expect("taken once");
-        let silent = keepalive_timeout(pings, interval, connections.keepalive.timeout, heard);
+        let silent = keepalive_timeout(pings, interval, connections.keepalive.timeout, last_read);
         waiting.push(Waiting::Event(Box::pin(silent.map(|()| Event::KeepaliveTimeout))));
     }
     let mut driver = Driver {
@@ -114,7 +114,7 @@ where
 }
 
 struct Driver<T> {
-    connection: Connection<Gather<T>, Piece>,
+    connection: Connection<Gather<T>, OutgoingChunk>,
     output: GatherControl<T>,
     waiting: FuturesUnordered<Waiting>,
     pressure: Backpressure,
@@ -219,7 +219,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Driver<T> {
         let backlog = self.pressure.backlog().clone();
         let head_only = request.method() == Method::HEAD;
         match self.dispatcher.dispatch(request.map(RequestBody), Some(&backlog)) {
-            Answering::Unary(reply) => {
+            PendingResponse::Unary(reply) => {
                 let mut call = Call { reply, respond, backlog };
                 // The first poll uses the connection's waker. Whatever wakes the connection, the
                 // next turn polls the call with a waker of its own.
@@ -227,7 +227,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Driver<T> {
                     self.waiting.push(Waiting::Call(call));
                 }
             }
-            Answering::Response(response) => {
+            PendingResponse::Response(response) => {
                 self.tasks.spawn("stream", stream(response, head_only, respond, backlog));
             }
         }
@@ -237,7 +237,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Driver<T> {
 /// A unary call in progress.
 struct Call {
     reply: BoxFuture<'static, Reply>,
-    respond: SendResponse<Piece>,
+    respond: SendResponse<OutgoingChunk>,
     backlog: Backlog,
 }
 
@@ -261,7 +261,10 @@ impl Future for Call {
 }
 
 /// One message and the status behind it. `h2` keeps what the client's window does not take yet.
-fn send_message(message: Piece, respond: &mut SendResponse<Piece>) -> Result<(), h2::Error> {
+fn send_message(
+    message: OutgoingChunk,
+    respond: &mut SendResponse<OutgoingChunk>,
+) -> Result<(), h2::Error> {
     let mut head = Response::new(());
     let kind = HeaderValue::from_static("application/grpc");
     head.headers_mut().insert(header::CONTENT_TYPE, kind);
@@ -276,7 +279,7 @@ fn send_message(message: Piece, respond: &mut SendResponse<Piece>) -> Result<(),
 async fn stream(
     response: BoxFuture<'static, Response<Body>>,
     head_only: bool,
-    mut respond: SendResponse<Piece>,
+    mut respond: SendResponse<OutgoingChunk>,
     backlog: Backlog,
 ) {
     let response = tokio::select! {
@@ -293,7 +296,7 @@ async fn stream(
 async fn send(
     response: Response<Body>,
     head_only: bool,
-    respond: &mut SendResponse<Piece>,
+    respond: &mut SendResponse<OutgoingChunk>,
     backlog: &Backlog,
 ) -> Result<(), h2::Error> {
     let (mut parts, body) = response.into_parts();
@@ -346,7 +349,7 @@ async fn send(
 
 /// Waits until the stream has send capacity. It reserves one byte: reserving more would keep the
 /// connection's window from the other streams.
-async fn wait_for_capacity(stream: &mut SendStream<Piece>) -> Result<(), h2::Error> {
+async fn wait_for_capacity(stream: &mut SendStream<OutgoingChunk>) -> Result<(), h2::Error> {
     stream.reserve_capacity(1);
     while stream.capacity() == 0 {
         match poll_fn(|context| stream.poll_capacity(context)).await {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use h2::{Ping, PingPong};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::metered::Heard;
+use crate::metered::LastRead;
 
 /// Returns when a client has sent nothing for `interval`, and nothing for `ping_timeout` after a
 /// PING.
@@ -18,19 +18,19 @@ pub(super) async fn keepalive_timeout(
     mut pings: PingPong,
     interval: Duration,
     ping_timeout: Duration,
-    heard: Heard,
+    last_read: LastRead,
 ) {
     loop {
-        idle_for(&heard, interval).await;
+        idle_for(&last_read, interval).await;
         let mut pong = pin!(pings.ping(Ping::opaque()));
         loop {
-            let before = heard.last();
+            let before = last_read.last();
             match timeout(ping_timeout, pong.as_mut()).await {
                 Ok(Ok(_)) => break,
                 // The connection has ended; its driver will notice.
                 Ok(Err(_)) => return std::future::pending().await,
                 // The client lives, and the ack is still on its way.
-                Err(_) if heard.last() != before => idle_for(&heard, interval).await,
+                Err(_) if last_read.last() != before => idle_for(&last_read, interval).await,
                 Err(_) => return,
             }
         }
@@ -38,9 +38,9 @@ pub(super) async fn keepalive_timeout(
 }
 
 /// Returns when nothing has been received for `interval`.
-async fn idle_for(heard: &Heard, interval: Duration) {
+async fn idle_for(last_read: &LastRead, interval: Duration) {
     loop {
-        let due = heard.last() + interval;
+        let due = last_read.last() + interval;
         if Instant::now() >= due {
             return;
         }
@@ -72,8 +72,8 @@ mod tests {
     /// A client made of bytes, and the task that watches it.
     async fn connect() -> (DuplexStream, tokio::task::JoinHandle<()>) {
         let (ours, mut theirs) = tokio::io::duplex(1 << 16);
-        let heard = Heard::new();
-        let io = Metered::new(ours, Some(Arc::new(Metrics::new(false))), heard.clone());
+        let last_read = LastRead::new();
+        let io = Metered::new(ours, Some(Arc::new(Metrics::new(false))), last_read.clone());
         theirs.write_all(&[&PREFACE[..], SETTINGS].concat()).await.expect("room");
         let shaken = h2::server::Builder::new().handshake::<_, Bytes>(io).await;
         let mut connection = shaken.expect("it begins well");
@@ -81,7 +81,7 @@ mod tests {
         Tasks::new().spawn("connection", async move {
             while let Some(Ok(_)) = connection.accept().await {}
         });
-        let watched = tokio::spawn(keepalive_timeout(pings, INTERVAL, PING_TIMEOUT, heard));
+        let watched = tokio::spawn(keepalive_timeout(pings, INTERVAL, PING_TIMEOUT, last_read));
         (theirs, watched)
     }
 

@@ -15,10 +15,10 @@ use http::Request;
 use tokio::time::Instant;
 
 use crate::limits::{QUEUED_REQUEST_BYTES_MAX, UNSENT_CALLS_MAX};
-use crate::rpc::{Backlog, Piece, ReceivedAt};
+use crate::rpc::{Backlog, OutgoingChunk, ReceivedAt};
 
 /// A request and the handle for its response.
-pub(super) type Exchange = (Request<RecvStream>, SendResponse<Piece>);
+pub(super) type Exchange = (Request<RecvStream>, SendResponse<OutgoingChunk>);
 
 /// The unread responses and parked requests of one connection.
 #[derive(Default)]

@@ -67,7 +67,7 @@ pub use peers::{
 };
 pub use propose::Unavailable;
 pub use replay::replay;
-pub(crate) use replies::courier;
+pub(crate) use replies::dispatch_replies;
 pub use run::{RaftConfig, StartError, start};
 pub use snapshots::{Incoming, Outgoing};
 pub use types::Peer;

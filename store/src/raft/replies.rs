@@ -3,17 +3,17 @@
 //! One entry completes many callers, each a task on some client thread's runtime. Waking a task of
 //! another runtime costs a system call, so an entry of sixty commands would cost the Raft thread
 //! sixty of them. Instead each client thread has a *mailbox*. The replies of an entry are grouped
-//! by mailbox and queued together, and the thread is woken once. Its *courier* task then completes
+//! by mailbox and queued together, and the thread is woken once. Its *dispatcher* task then completes
 //! the callers, which on their own thread is only a push onto the run queue.
 //!
 //! ```text
-//!  Raft thread:    entry applied ─▶ Delivery ─▶ mailbox of client-0 ─▶ (one wake) courier ─▶ tasks
-//!                                           └─▶ mailbox of client-1 ─▶ (one wake) courier ─▶ tasks
+//!  Raft thread:    entry applied ─▶ Delivery ─▶ mailbox of client-0 ─▶ (one wake) dispatcher ─▶ tasks
+//!                                           └─▶ mailbox of client-1 ─▶ (one wake) dispatcher ─▶ tasks
 //! ```
 //!
-//! While replies arrive, the courier also keeps a short timer running. A caller's timeout is some
+//! While replies arrive, the dispatcher also keeps a short timer running. A caller's timeout is some
 //! seconds away, and registering the earliest timer of a runtime makes the runtime wake itself with
-//! another system call. The courier's nearer timer avoids that.
+//! another system call. The dispatcher's nearer timer avoids that.
 //!
 //! A mailbox holds at most one reply per waiting caller, so the limit on callers bounds it. Callers
 //! on threads without a mailbox (the lease timers, tests) are woken directly.
@@ -85,7 +85,7 @@ impl ReplyBatch {
     }
 }
 
-/// The queue of replies for one thread's courier.
+/// The queue of replies for one thread's dispatcher.
 #[derive(Clone, Default)]
 struct Mailbox(Arc<MailboxState>);
 
@@ -107,7 +107,7 @@ thread_local! {
 
 /// Installs a mailbox on the current thread and delivers its replies until dropped. Must run on the
 /// callers' current-thread runtime, and must not outlive it.
-pub(crate) async fn courier() {
+pub(crate) async fn dispatch_replies() {
     let mailbox = LOCAL_MAILBOX.with(|local| local.get_or_init(Mailbox::default).clone());
     let mut tick = interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -154,8 +154,8 @@ mod tests {
         let wakes = Arc::new(Wakes::default());
         let waker = Waker::from(wakes.clone());
         let mut context = Context::from_waker(&waker);
-        let mut courier = std::pin::pin!(courier());
-        assert!(courier.as_mut().poll(&mut context).is_pending());
+        let mut dispatcher = std::pin::pin!(dispatch_replies());
+        assert!(dispatcher.as_mut().poll(&mut context).is_pending());
         let mut reply_batch = ReplyBatch::default();
         let mut replies = Vec::new();
         for number in 0..64 {
@@ -166,13 +166,13 @@ mod tests {
         assert!(replies[0].try_recv().is_err(), "nothing is delivered before it is sent");
         reply_batch.send();
         assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
-        assert!(courier.as_mut().poll(&mut context).is_pending());
+        assert!(dispatcher.as_mut().poll(&mut context).is_pending());
         for (number, mut reply) in (0..).zip(replies) {
             assert_eq!(reply.try_recv().expect("was delivered"), outcome(number));
         }
     }
 
-    /// Goal: a thread without a courier is answered at once, and one that left harms nobody.
+    /// Goal: a thread without a dispatcher is answered at once, and one that left harms nobody.
     #[test]
     fn callers_without_a_mailbox_are_answered_directly() {
         let (caller, mut reply) =

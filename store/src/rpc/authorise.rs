@@ -218,7 +218,7 @@ impl Member {
     pub(super) fn cache_peer_token(&self, token: &str, Login { user, revision }: Login) {
         let is_current = || revision >= self.reader.view().auth().revision();
         if is_current() {
-            self.gate.learn(token, user);
+            self.gate.cache_token(token, user);
             // A change that was applied meanwhile missed this token.
             if !is_current() {
                 self.gate.forget(token);
@@ -262,7 +262,9 @@ impl Member {
         }
         let certificate = credentials.certificate.as_ref().filter(|_| self.gate.names_count());
         let login = match (&credentials.token, certificate) {
-            (Some(token), _) => Some(self.gate.recognise(token, auth).map_err(status::denied)?),
+            (Some(token), _) => {
+                Some(self.gate.authenticate_token(token, auth).map_err(status::denied)?)
+            }
             (None, Some(certificate)) => certificate
                 .common_name()
                 .map(|name| Login { user: name.to_owned(), revision: auth.revision() }),

@@ -78,11 +78,11 @@ impl Backlog {
     }
 
     /// Counts bytes until they are sent or dropped.
-    pub(crate) fn piece(&self, bytes: Bytes) -> Piece {
+    pub(crate) fn piece(&self, bytes: Bytes) -> OutgoingChunk {
         let counted = bytes.len() + PIECE_BYTES;
         self.0.bytes.fetch_add(counted, Ordering::SeqCst);
         self.0.shares.fetch_add(share(counted), Ordering::SeqCst);
-        Piece { bytes, counted, backlog: self.clone() }
+        OutgoingChunk { bytes, counted, backlog: self.clone() }
     }
 }
 
@@ -92,13 +92,13 @@ fn share(counted: usize) -> usize {
 
 /// Bytes on their way to a client.
 #[derive(Debug)]
-pub(crate) struct Piece {
+pub(crate) struct OutgoingChunk {
     bytes: Bytes,
     counted: usize,
     backlog: Backlog,
 }
 
-impl Drop for Piece {
+impl Drop for OutgoingChunk {
     fn drop(&mut self) {
         let kept = &self.backlog.0;
         let makes_room = |kept: &AtomicUsize, counted: usize| {
@@ -113,7 +113,7 @@ impl Drop for Piece {
     }
 }
 
-impl Buf for Piece {
+impl Buf for OutgoingChunk {
     fn remaining(&self) -> usize {
         self.bytes.remaining()
     }

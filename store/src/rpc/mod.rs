@@ -48,7 +48,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 pub(crate) use authorise::{Caller, Credentials};
-pub(crate) use backlog::{Backlog, Piece};
+pub(crate) use backlog::{Backlog, OutgoingChunk};
 pub(crate) use discovery::DiscoveryClient;
 pub(crate) use fingerprint::Fingerprint;
 pub(crate) use gateway::ThroughGateway;
@@ -58,7 +58,7 @@ pub use maintenance::{API_VERSION, SERVER_VERSION};
 pub(crate) use peer::{
     ClusterInfo, Dialer, MemberInfo, PROTOCOL, PeerClient, PeerStats, SnapshotStats,
 };
-pub(crate) use router::{Answering, ReceivedAt, Reply, Router, Surface};
+pub(crate) use router::{PendingResponse, ReceivedAt, Reply, Router, Surface};
 pub(crate) use status::REMOVED;
 pub(crate) use watching::SharedHub;
 

@@ -81,7 +81,7 @@ impl Surface {
 
 /// The pending response to a request. The future is boxed at once, because it is moved several
 /// times before it runs.
-pub(crate) enum Answering {
+pub(crate) enum PendingResponse {
     /// A single message that is expected soon; the connection's own task polls it.
     Unary(BoxFuture<'static, Reply>),
     /// Any HTTP response, which may stream for a long time.
@@ -96,7 +96,7 @@ pub(crate) enum Reply {
     Failure(::http::Response<()>),
 }
 
-impl Answering {
+impl PendingResponse {
     /// Converts either variant into a plain HTTP response.
     pub(crate) fn whole(self) -> BoxFuture<'static, ::http::Response<Body>> {
         match self {
@@ -272,7 +272,7 @@ impl Router {
         let stats = self.member.peers.stats_of_sender(request.headers());
         let request = request.map(|body| stats.count(body, |stats| &stats.received_bytes));
         let responded = self.peers.clone().call(request);
-        Answering::Response(Box::pin(
+        PendingResponse::Response(Box::pin(
             responded.map(|responded| responded.unwrap_or_else(|never| match never {})),
         ))
     }
@@ -292,7 +292,7 @@ impl Router {
         if let Some(backlog) = backlog {
             request.extensions_mut().insert(backlog.clone());
         }
-        Answering::Response(Box::pin(http::handle(self, request, surface, secure)))
+        PendingResponse::Response(Box::pin(http::handle(self, request, surface, secure)))
     }
 
     /// Answers a gRPC call that came over a connection.
@@ -329,7 +329,7 @@ impl Router {
     {
         if let Some(token) = self.member.unknown_token(&request) {
             let backlog = backlog.cloned();
-            return Answering::Response(Box::pin(async move {
+            return PendingResponse::Response(Box::pin(async move {
                 self.member.look_up_token(&token).await;
                 request.extensions_mut().insert(TokenLookedUp);
                 let terms = CallOptions { backlog: backlog.as_ref(), deadline };
@@ -441,10 +441,10 @@ impl Router {
         self: Arc<Self>,
         call: Call,
         responded: impl Future<Output = ::http::Response<Body>> + Send + 'static,
-    ) -> Answering {
+    ) -> PendingResponse {
         // A chain of functions and no async block: that would hold the call's state twice.
         let responded = AssertUnwindSafe(deadline::within(call.deadline, responded));
-        Answering::Response(Box::pin(responded.catch_unwind().map(move |responded| {
+        PendingResponse::Response(Box::pin(responded.catch_unwind().map(move |responded| {
             let responded = responded.unwrap_or_else(|_| Err(self.panicked()));
             self.count(call, responded.unwrap_or_else(Status::into_http))
         })))
@@ -455,9 +455,9 @@ impl Router {
         self: Arc<Self>,
         call: Call,
         responded: impl Future<Output = Result<Framed, Status>> + Send + 'static,
-    ) -> Answering {
+    ) -> PendingResponse {
         let responded = AssertUnwindSafe(deadline::within(call.deadline, responded));
-        Answering::Unary(Box::pin(responded.catch_unwind().map(move |responded| {
+        PendingResponse::Unary(Box::pin(responded.catch_unwind().map(move |responded| {
             match responded.unwrap_or_else(|_| Err(self.panicked())).flatten() {
                 Ok(message) => {
                     let took = call.began.elapsed();
@@ -563,17 +563,17 @@ pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// future.
 fn caught(
     panicked: impl Fn() -> ::http::Response<Body> + Send + 'static,
-    answer: impl FnOnce() -> Answering,
-) -> Answering {
+    answer: impl FnOnce() -> PendingResponse,
+) -> PendingResponse {
     match std::panic::catch_unwind(AssertUnwindSafe(answer)) {
         Err(_) => respond_now(panicked()),
-        Ok(Answering::Response(response)) => Answering::Response(Box::pin(
+        Ok(PendingResponse::Response(response)) => PendingResponse::Response(Box::pin(
             AssertUnwindSafe(response)
                 .catch_unwind()
                 .map(move |response| response.unwrap_or_else(|_| panicked())),
         )),
         // The fast path catches its own panics.
-        Ok(unary @ Answering::Unary(_)) => unary,
+        Ok(unary @ PendingResponse::Unary(_)) => unary,
     }
 }
 
@@ -586,8 +586,8 @@ fn is_grpc<B>(request: &::http::Request<B>) -> bool {
             .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-fn respond_now(response: ::http::Response<Body>) -> Answering {
-    Answering::Response(Box::pin(std::future::ready(response)))
+fn respond_now(response: ::http::Response<Body>) -> PendingResponse {
+    PendingResponse::Response(Box::pin(std::future::ready(response)))
 }
 
 fn framed<A: prost::Message>(
@@ -642,7 +642,7 @@ mod tests {
         let failed = || status::handler_panicked().into_http();
         let early = caught(failed, || panic!("before there is a future"));
         let late: BoxFuture<'static, _> = Box::pin(async { panic!("in it") });
-        let late = caught(failed, || Answering::Response(late));
+        let late = caught(failed, || PendingResponse::Response(late));
         for answering in [early, late] {
             let response = answering.whole().await;
             assert_eq!(response.headers()["grpc-status"], "13");

@@ -4,7 +4,11 @@
 //! type that take no type parameter. A line there is never changed: what is renamed leaves an alias.
 
 #![allow(deprecated, unused, unused_qualifications, reason = "the names are only mentioned")]
-#![allow(clippy::all, reason = "generated from rustdoc's JSON of the releases")]
+#![allow(
+    elided_lifetimes_in_paths,
+    clippy::all,
+    reason = "generated from rustdoc's JSON of the releases"
+)]
 
 /// The compiler makes this check.
 fn mentions_every_released_name() {

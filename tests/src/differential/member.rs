@@ -78,7 +78,7 @@ impl Member {
         self.known.resolve(&mut step);
         self.release.limit(&mut step, self.known.compacted);
         let mut answer = self.ask(turn.client, &step).await.unwrap_or_else(Answer::from);
-        self.learn(&step, &answer);
+        self.record_answer(&step, &answer);
         match (&step, &mut answer) {
             (Step::Range(request) | Step::RangeStream(request), Answer::Range(answer)) => {
                 answer::settle_range(request, answer);
@@ -98,7 +98,7 @@ impl Member {
         answer
     }
 
-    fn learn(&mut self, step: &Step, answer: &Answer) {
+    fn record_answer(&mut self, step: &Step, answer: &Answer) {
         if let Some(header) = answer.header() {
             self.known.revision = self.known.revision.max(header.revision);
             self.known.member = header.member_id;

@@ -127,7 +127,7 @@ impl Stream {
     }
 
     /// Waits for one message and takes it in; false when none comes.
-    async fn hear(&mut self, deadline: Instant) -> bool {
+    async fn receive(&mut self, deadline: Instant) -> bool {
         let left = deadline.saturating_duration_since(Instant::now());
         match tokio::time::timeout(left, self.responses.recv()).await {
             Ok(Some(Ok(response))) => {
@@ -220,7 +220,7 @@ impl Stream {
         let before = self.watchers.len();
         self.ask(RequestUnion::CreateRequest(asked));
         let deadline = Instant::now() + PATIENCE;
-        while self.created.is_none() && self.hear(deadline).await {}
+        while self.created.is_none() && self.receive(deadline).await {}
         if let Some(watcher) = self.watchers.get_mut(before) {
             watcher.doomed = watcher.start < compacted;
             self.catching_up |= watcher.asked.start_revision > 0;
@@ -235,7 +235,7 @@ impl Stream {
     /// watch still has its id afterwards, and keeps its stream from telling progress; a
     /// cancellation makes the two servers equal again (differences.md).
     async fn bury(&mut self, place: usize, deadline: Instant) {
-        while self.watchers[place].ended.is_none() && self.hear(deadline).await {}
+        while self.watchers[place].ended.is_none() && self.receive(deadline).await {}
         if let Some(ended) = &self.watchers[place].ended {
             let watch_id = ended.watch_id;
             self.buried.insert(watch_id);
@@ -250,7 +250,7 @@ impl Stream {
         // Nothing is said about an unknown one; a stray message is found later.
         let Some(place) = place else { return Answer::Nothing };
         let deadline = Instant::now() + PATIENCE;
-        while self.watchers[place].ended.is_none() && self.hear(deadline).await {}
+        while self.watchers[place].ended.is_none() && self.receive(deadline).await {}
         self.watchers[place].told_end = true;
         Answer::Watch(self.watchers[place].ended.clone())
     }
@@ -264,7 +264,7 @@ impl Stream {
             self.progress = None;
             self.ask(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
             let deadline = Instant::now() + PROGRESS_WAIT;
-            while self.progress.is_none() && self.hear(deadline).await {}
+            while self.progress.is_none() && self.receive(deadline).await {}
             if self.progress.is_some() {
                 break;
             }
@@ -347,7 +347,7 @@ impl Watches {
         let deadline = Instant::now() + PATIENCE;
         loop {
             self.history.append(&mut self.witness.watchers[0].heard);
-            if last_revision(&self.history) >= revision || !self.witness.hear(deadline).await {
+            if last_revision(&self.history) >= revision || !self.witness.receive(deadline).await {
                 break;
             }
         }
@@ -404,7 +404,7 @@ impl Stream {
             let owed: Vec<&Event> =
                 history[watcher.history_at..].iter().filter(|event| watcher.wants(event)).collect();
             watcher.history_at = history.len();
-            while self.watchers[place].heard.len() < owed.len() && self.hear(deadline).await {}
+            while self.watchers[place].heard.len() < owed.len() && self.receive(deadline).await {}
             compare(&self.watchers[place], &owed)?;
         }
         let watcher = &mut self.watchers[place];

@@ -10,7 +10,7 @@ use tonic::transport::Channel;
 use super::drive::{Shape, Tally, drive};
 use super::endpoint::Endpoint;
 use super::failure::Failure;
-use super::work::{Ask, Keys};
+use super::work::{Keys, KvRequest};
 
 /// What disturbs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ pub async fn disturb(
             Ok(Ok(())) => Ok(format!("takes {:.2} s", begin.elapsed().as_secs_f64())),
         }
     };
-    let make = |nth| Keys::new(Ask::Put, keys, value_size, nth, shape.connections);
+    let make = |nth| Keys::new(KvRequest::Put, keys, value_size, nth, shape.connections);
     let (tally, note) = tokio::join!(drive(endpoint, shape, make), disturbing);
     let note = note?;
     Ok((tally?, note))

@@ -14,7 +14,7 @@ use super::keepalive::keep_alive;
 use super::kube;
 use super::meter::{self, Reading, Subject};
 use super::table::Figures;
-use super::work::{ADDED, Ask, DOOMED, FILL_BATCH, FILLED, Fill, Grants, Keys};
+use super::work::{ADDED, DOOMED, FILL_BATCH, FILLED, Fill, Grants, Keys, KvRequest};
 
 /// One job.
 #[derive(Clone, Debug)]
@@ -41,7 +41,7 @@ pub enum Kind {
     /// Writes four times as much beside it: longer than what a server keeps in memory hides.
     Sustained,
     /// Requests on keys.
-    Keys(Ask),
+    Keys(KvRequest),
     /// Watchers times puts, on so many keys.
     Fan { watchers: usize, puts: u64, keys: u64 },
     /// From a put to its event.
@@ -97,7 +97,11 @@ impl Job {
         let simple = matches!(
             self.kind,
             Kind::Keys(
-                Ask::Put | Ask::Get { .. } | Ask::Range { .. } | Ask::Page { .. } | Ask::Mixed
+                KvRequest::Put
+                    | KvRequest::Get { .. }
+                    | KvRequest::Range { .. }
+                    | KvRequest::Page { .. }
+                    | KvRequest::Mixed
             )
         );
         who != Who::Limit || simple
@@ -195,10 +199,15 @@ const WARM: Duration = Duration::from_millis(300);
 /// Keys that one run of deletes may use up.
 const DOOMED_MAX: u64 = 300_000;
 
-async fn keys(job: &Job, ask: Ask, target: &Target, setting: Setting) -> Result<Figures, Failure> {
+async fn keys(
+    job: &Job,
+    ask: KvRequest,
+    target: &Target,
+    setting: Setting,
+) -> Result<Figures, Failure> {
     let mut keys = setting.keys;
     let mut shape = job.shape(setting);
-    if ask == Ask::Delete {
+    if ask == KvRequest::Delete {
         keys = DOOMED_MAX.min(setting.keys);
         fill(&target.endpoint, DOOMED, keys, setting.value_size, FILLERS).await?;
     } else {

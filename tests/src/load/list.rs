@@ -5,7 +5,7 @@
 use super::contest::Route;
 use super::disturb::Disturbance;
 use super::job::{Job, Kind, Outage};
-use super::work::Ask;
+use super::work::KvRequest;
 
 /// The jobs for one member.
 pub fn all() -> Vec<Job> {
@@ -25,16 +25,16 @@ pub fn all() -> Vec<Job> {
 
 /// The jobs for several members.
 pub fn replicated() -> Vec<Job> {
-    let get = |serializable| Ask::Get { serializable };
+    let get = |serializable| KvRequest::Get { serializable };
     let mut loads = vec![
         keys("get, linearizable, 64 clients", get(false), 64, 9),
         keys("get, serializable, 64 clients", get(true), 64, 9),
-        keys("put, 1 client", Ask::Put, 1, 1),
+        keys("put, 1 client", KvRequest::Put, 1, 1),
     ];
     for (clients, connections) in [(64, 9), (512, 33), (1_000, 33)] {
-        loads.push(keys(&format!("put, {clients} clients"), Ask::Put, clients, connections));
+        loads.push(keys(&format!("put, {clients} clients"), KvRequest::Put, clients, connections));
     }
-    loads.push(keys("mixed, 4 gets to 1 put, 64 clients", Ask::Mixed, 64, 9));
+    loads.push(keys("mixed, 4 gets to 1 put, 64 clients", KvRequest::Mixed, 64, 9));
     let mut jobs = vec![fill()];
     for load in loads {
         jobs.push(Job { name: format!("{}, leader", load.name), ..load.clone() });
@@ -55,12 +55,12 @@ fn job(name: &str, kind: Kind, clients: usize, connections: usize) -> Job {
     Job { name: name.to_owned(), kind, clients, connections, rate: None, route: Route::Leader }
 }
 
-fn keys(name: &str, ask: Ask, clients: usize, connections: usize) -> Job {
+fn keys(name: &str, ask: KvRequest, clients: usize, connections: usize) -> Job {
     job(name, Kind::Keys(ask), clients, connections)
 }
 
 fn reads() -> Vec<Job> {
-    let get = |serializable| Ask::Get { serializable };
+    let get = |serializable| KvRequest::Get { serializable };
     let mut jobs = vec![
         keys("get, linearizable, 1 client", get(false), 1, 1),
         keys("get, linearizable, 64 clients", get(false), 64, 8),
@@ -69,11 +69,11 @@ fn reads() -> Vec<Job> {
     for rows in [1, 100, 1_000, 10_000] {
         for (hot, name) in [(true, "hot"), (false, "whole key space")] {
             let name = format!("range of {rows}, {name}, rows");
-            jobs.push(keys(&name, Ask::Range { rows, hot }, 8, 8));
+            jobs.push(keys(&name, KvRequest::Range { rows, hot }, 8, 8));
         }
     }
-    jobs.push(keys("page of 500, rows", Ask::Page { rows: 500 }, 8, 8));
-    jobs.push(keys("range stream of 10000, rows", Ask::RangeStream { rows: 10_000 }, 8, 8));
+    jobs.push(keys("page of 500, rows", KvRequest::Page { rows: 500 }, 8, 8));
+    jobs.push(keys("range stream of 10000, rows", KvRequest::RangeStream { rows: 10_000 }, 8, 8));
     jobs
 }
 
@@ -96,14 +96,14 @@ fn writes() -> Vec<Job> {
     let mut jobs: Vec<Job> = [(1, 1), (64, 8), (512, 32), (1_000, 32)]
         .map(|(clients, connections)| {
             let name = format!("put, {clients} client{}", if clients == 1 { "" } else { "s" });
-            keys(&name, Ask::Put, clients, connections)
+            keys(&name, KvRequest::Put, clients, connections)
         })
         .into();
-    let open = keys("put, open loop at 5000/s", Ask::Put, 1_000, 8);
+    let open = keys("put, open loop at 5000/s", KvRequest::Put, 1_000, 8);
     jobs.push(Job { rate: Some(5_000), ..open });
-    jobs.push(keys("txn, 64 clients", Ask::Txn, 64, 8));
-    jobs.push(keys("mixed, 4 gets to 1 put, 64 clients", Ask::Mixed, 64, 8));
-    jobs.push(keys("delete, 64 clients", Ask::Delete, 64, 8));
+    jobs.push(keys("txn, 64 clients", KvRequest::Txn, 64, 8));
+    jobs.push(keys("mixed, 4 gets to 1 put, 64 clients", KvRequest::Mixed, 64, 8));
+    jobs.push(keys("delete, 64 clients", KvRequest::Delete, 64, 8));
     jobs.push(job("kubernetes:", Kind::Kubernetes, 32, 4));
     jobs
 }

@@ -11,7 +11,7 @@ use super::link::{Came, Link};
 use super::members;
 use super::meter::Reading;
 use super::table::Figures;
-use super::work::{Ask, Keys, RANGE};
+use super::work::{Keys, KvRequest, RANGE};
 
 /// How long a server rests before it is killed when "idle".
 const REST: Duration = Duration::from_secs(8);
@@ -37,7 +37,8 @@ pub async fn run(
 }
 
 async fn puts(endpoint: &Endpoint, shape: Shape, setting: Setting) -> Result<Tally, Failure> {
-    let make = |nth| Keys::new(Ask::Put, setting.keys, setting.value_size, nth, shape.connections);
+    let make =
+        |nth| Keys::new(KvRequest::Put, setting.keys, setting.value_size, nth, shape.connections);
     drive(endpoint, shape, make).await
 }
 
@@ -92,7 +93,7 @@ async fn boot(
 async fn first_answer(endpoint: &Endpoint, begin: Instant) -> Result<(), Failure> {
     const PATIENCE: Duration = Duration::from_secs(60);
     let mut message = Vec::new();
-    let mut gets = Keys::new(Ask::Get { serializable: false }, 1, 0, 0, 1);
+    let mut gets = Keys::new(KvRequest::Get { serializable: false }, 1, 0, 0, 1);
     super::drive::Work::next(&mut gets, &mut message);
     while begin.elapsed() < PATIENCE {
         if let Ok(mut link) = Link::connect(endpoint).await {

@@ -77,9 +77,12 @@ pub fn value(size: usize) -> bytes::Bytes {
     (0..size).map(|n| b'a' + u8::try_from(n * n % 23).expect("below 23")).collect::<Vec<_>>().into()
 }
 
+#[deprecated(note = "renamed to `KvRequest`")]
+pub type Ask = KvRequest;
+
 /// What the jobs on keys and values do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub enum KvRequest {
     /// One put.
     Put,
     /// If the key is not at version -1, put: one compare that holds, one put.
@@ -121,7 +124,7 @@ pub const DOOMED: &str = "doom/";
 
 /// Requests of one kind at random keys.
 pub struct Keys {
-    ask: Ask,
+    ask: KvRequest,
     keys: u64,
     random: StdRng,
     put: Template,
@@ -134,18 +137,18 @@ pub struct Keys {
 
 impl Keys {
     /// The work of connection `nth` of `of`, over `keys` keys.
-    pub fn new(ask: Ask, keys: u64, value_size: usize, nth: usize, of: usize) -> Self {
+    pub fn new(ask: KvRequest, keys: u64, value_size: usize, nth: usize, of: usize) -> Self {
         let put = pb::PutRequest {
             key: blank(FILLED),
             value: value(value_size),
             ..pb::PutRequest::default()
         };
         let read = match ask {
-            Ask::Delete => Template::new(&pb::DeleteRangeRequest {
+            KvRequest::Delete => Template::new(&pb::DeleteRangeRequest {
                 key: blank(DOOMED),
                 ..pb::DeleteRangeRequest::default()
             }),
-            Ask::Txn => Template::new(&txn(put.clone())),
+            KvRequest::Txn => Template::new(&txn(put.clone())),
             _ => Template::new(&range(ask)),
         };
         Self {
@@ -174,27 +177,27 @@ impl Work for Keys {
     fn next(&mut self, message: &mut Vec<u8>) -> Option<Request> {
         self.count += 1;
         let path = match self.ask {
-            Ask::Put => PUT,
-            Ask::Mixed if self.count.is_multiple_of(5) => PUT,
-            Ask::Txn => TXN,
-            Ask::Delete => DELETE,
-            Ask::RangeStream { .. } => RANGE_STREAM,
+            KvRequest::Put => PUT,
+            KvRequest::Mixed if self.count.is_multiple_of(5) => PUT,
+            KvRequest::Txn => TXN,
+            KvRequest::Delete => DELETE,
+            KvRequest::RangeStream { .. } => RANGE_STREAM,
             _ => RANGE,
         };
         match self.ask {
-            Ask::Range { rows, hot } => {
+            KvRequest::Range { rows, hot } => {
                 let start = self.start(rows, hot);
                 self.read.write(message, &[start, start + rows]);
             }
-            Ask::RangeStream { rows } => {
+            KvRequest::RangeStream { rows } => {
                 let start = self.start(rows, false);
                 self.read.write(message, &[start, start + rows]);
             }
-            Ask::Page { rows } => {
+            KvRequest::Page { rows } => {
                 let start = self.start(rows, false);
                 self.read.write(message, &[start]);
             }
-            Ask::Delete => {
+            KvRequest::Delete => {
                 if self.next >= self.keys {
                     return None;
                 }
@@ -212,8 +215,8 @@ impl Work for Keys {
 
     fn answer(&mut self, _: u64, message: &[u8]) -> u64 {
         match self.ask {
-            Ask::Range { .. } | Ask::Page { .. } => wire::count_of(message, 2),
-            Ask::RangeStream { .. } => {
+            KvRequest::Range { .. } | KvRequest::Page { .. } => wire::count_of(message, 2),
+            KvRequest::RangeStream { .. } => {
                 wire::bytes_of(message, 1).map_or(0, |chunk| wire::count_of(chunk, 2))
             }
             _ => 1,
@@ -233,20 +236,24 @@ fn txn(put: pb::PutRequest) -> pb::TxnRequest {
     pb::TxnRequest { compare: vec![compare], success: vec![put], failure: Vec::new() }
 }
 
-fn range(ask: Ask) -> pb::RangeRequest {
+fn range(ask: KvRequest) -> pb::RangeRequest {
     let key = blank(FILLED);
     let end = key.clone();
     let limit = |rows: u64| i64::try_from(rows).expect("row counts are small");
     match ask {
-        Ask::Range { rows, .. } => {
+        KvRequest::Range { rows, .. } => {
             pb::RangeRequest { key, range_end: end, limit: limit(rows), ..Default::default() }
         }
-        Ask::Page { rows } => {
+        KvRequest::Page { rows } => {
             let range_end = bytes::Bytes::from_static(b"load0");
             pb::RangeRequest { key, range_end, limit: limit(rows), ..Default::default() }
         }
-        Ask::RangeStream { .. } => pb::RangeRequest { key, range_end: end, ..Default::default() },
-        Ask::Get { serializable } => pb::RangeRequest { key, serializable, ..Default::default() },
+        KvRequest::RangeStream { .. } => {
+            pb::RangeRequest { key, range_end: end, ..Default::default() }
+        }
+        KvRequest::Get { serializable } => {
+            pb::RangeRequest { key, serializable, ..Default::default() }
+        }
         _ => pb::RangeRequest { key, ..Default::default() },
     }
 }
@@ -336,7 +343,7 @@ mod tests {
 
     #[test]
     fn a_template_is_the_message_with_its_numbers() {
-        let mut keys = Keys::new(Ask::Range { rows: 10, hot: false }, 1000, 8, 0, 1);
+        let mut keys = Keys::new(KvRequest::Range { rows: 10, hot: false }, 1000, 8, 0, 1);
         for _ in 0..50 {
             let mut message = Vec::new();
             let request = keys.next(&mut message).expect("ranges do not run out");
@@ -370,7 +377,7 @@ mod tests {
 
     #[test]
     fn deletes_end_when_all_is_deleted() {
-        let mut deletes = Keys::new(Ask::Delete, 10, 8, 1, 4);
+        let mut deletes = Keys::new(KvRequest::Delete, 10, 8, 1, 4);
         let mut message = Vec::new();
         let count = std::iter::from_fn(|| deletes.next(&mut message)).count();
         assert_eq!(count, 3, "keys 1, 5 and 9 are connection 1's");

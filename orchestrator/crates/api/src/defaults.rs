@@ -55,8 +55,3 @@ pub(crate) fn fill_unset(fields: &mut Fields, name: &str, value: impl Into<Value
         fields.insert(name.to_owned(), value.into());
     }
 }
-
-#[deprecated(note = "renamed to `ensure`")] // TEMPORARY
-pub fn made<'a>(fields: &'a mut Fields, name: &str) -> &'a mut Fields {
-    ensure(fields, name)
-}

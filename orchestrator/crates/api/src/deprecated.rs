@@ -95,11 +95,6 @@ pub fn second(request: &Object, field: &str) -> Option<i64> {
     kinds::certificates::pod_request::status_time(request, field)
 }
 
-#[deprecated(note = "renamed to `mark_as_deleting`")] // TEMPORARY
-pub fn mark(object: &mut Object, grace: i64, now: Timestamp) {
-    lifecycle::mark_as_deleting(object, grace, now)
-}
-
 #[deprecated(note = "renamed to `ResourceList`")]
 pub type Amounts = ResourceList;
 
@@ -183,84 +178,6 @@ impl Indexes {
     #[deprecated(note = "renamed to `intersection`")]
     pub fn and(&self, other: &Self) -> Self {
         self.intersection(other)
-    }
-}
-
-impl crate::admission::Conditions {
-    #[deprecated(note = "renamed to `matches`")] // TEMPORARY
-    pub fn hold(&self, input: crate::admission::Input<'_>) -> Result<bool, String> {
-        self.matches(input)
-    }
-}
-
-impl crate::admission::Criteria {
-    #[deprecated(note = "renamed to `may_match`")] // TEMPORARY
-    pub fn concerns(&self, request: &crate::admission::Attributes<'_>) -> bool {
-        self.may_match(request)
-    }
-}
-
-impl crate::cel::Authorizer {
-    #[deprecated(note = "renamed to `pending_check`")] // TEMPORARY
-    pub fn open(&self) -> Option<crate::cel::Check> {
-        self.pending_check()
-    }
-
-    #[deprecated(note = "renamed to `record_decision`")] // TEMPORARY
-    pub fn answer(&self, check: crate::cel::Check, allowed: bool, reason: String) {
-        self.record_decision(check, allowed, reason)
-    }
-}
-
-impl crate::managed::Managers {
-    #[deprecated(note = "renamed to `from_request`")] // TEMPORARY
-    pub fn sent(object: &Object) -> Option<Self> {
-        Self::from_request(object)
-    }
-}
-
-impl Causes {
-    #[deprecated(note = "renamed to `require_fields`")] // TEMPORARY
-    pub fn needs(&mut self, owner: &Value, fields: &[&str], path: &crate::validate::error::Path) {
-        self.require_fields(owner, fields, path)
-    }
-
-    #[deprecated(note = "renamed to `forbid_fields`")] // TEMPORARY
-    pub fn absent(
-        &mut self,
-        owner: &Value,
-        fields: &[&str],
-        path: &crate::validate::error::Path,
-        why: &str,
-    ) {
-        self.forbid_fields(owner, fields, path, why)
-    }
-
-    #[deprecated(note = "renamed to `supported_field`")] // TEMPORARY
-    pub fn choice(
-        &mut self,
-        owner: &Value,
-        field: &str,
-        path: &crate::validate::error::Path,
-        known: &[&str],
-    ) {
-        self.supported_field(owner, field, path, known)
-    }
-
-    #[deprecated(note = "renamed to `invalid_field`")] // TEMPORARY
-    pub fn reject(
-        &mut self,
-        owner: &Value,
-        field: &str,
-        path: &crate::validate::error::Path,
-        why: &str,
-    ) {
-        self.invalid_field(owner, field, path, why)
-    }
-
-    #[deprecated(note = "renamed to `invalid_without_value`")] // TEMPORARY
-    pub fn wrong(&mut self, field: &crate::validate::error::Path, why: &str) {
-        self.invalid_without_value(field, why)
     }
 }
 

@@ -16,7 +16,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::aggregator::Remotes;
 use super::{resource_metrics, review};
-use api::kinds::{COMPONENT_STATUS, Kind, Kinds, group_version, maturity};
+use api::kinds::{COMPONENT_STATUS, Kind, Kinds, group_version, version_priority};
 
 /// A document with its `ETag`.
 #[derive(Debug, Clone)]
@@ -127,7 +127,7 @@ fn by_priority(mut groups: Vec<Group>, remotes: &Remotes) -> Vec<Group> {
         (
             Reverse(highest[&one.0]),
             one.0.clone(),
-            Reverse((priorities(one).1, maturity(&one.1))),
+            Reverse((priorities(one).1, version_priority(&one.1))),
             one.1.clone(),
         )
     });

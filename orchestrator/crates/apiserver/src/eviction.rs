@@ -31,7 +31,7 @@ pub(super) async fn evict(
     for _ in 0..ATTEMPTS_MAX {
         let pod = registry.get(&POD, &key).await?;
         // No disruption is taken for a delete whose preconditions do not hold.
-        lifecycle::decide(&POD, &pod, &options, Timestamp::now())?;
+        lifecycle::before_delete(&POD, &pod, &options, Timestamp::now())?;
         let unchanged = charge(registry, &pod, options.dry_run).await?;
         if options.dry_run {
             return Ok(());

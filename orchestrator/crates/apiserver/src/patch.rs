@@ -65,7 +65,7 @@ fn document(
     };
     let (document, twice) = body::decode("application/json", &request.body)?;
     let strict_errors = body::strict_errors("application/json", &request.body, twice, Vec::new());
-    let warnings = options.field_validation.judge(strict_errors);
+    let warnings = options.field_validation.enforce(strict_errors);
     let warnings = warnings.map_err(|why| Status::invalid_patch(&document, &why))?;
     warnings.into_iter().for_each(|warning| options.warnings.add(warning));
     Ok(of(document))

@@ -209,7 +209,7 @@ async fn update(
     let object = object(kind, &request, &options, part)?;
     let key = key(kind, &request)?;
     if object.name().is_empty() {
-        return Err(Status::nameless(&key.name));
+        return Err(Status::missing_name(&key.name));
     }
     if object.name() != key.name {
         return Err(Status::bad_request(format!(
@@ -322,10 +322,10 @@ fn object(
         .ok_or_else(|| Status::bad_request("the body of the request must be one object"))?;
     let expected = part.kind(kind);
     check_type(expected, &mut object)?;
-    let refusal = |why: String| schema::refusal(&expected.version, &expected.kind, &why);
+    let refusal = |why: String| schema::decoding_error(&expected.version, &expected.kind, &why);
     let unknown = schema::unknown_fields_of(expected, object.as_value_mut()).map_err(refusal)?;
     let strict_errors = body::strict_errors(&media, &request.body, twice, unknown);
-    let warnings = options.field_validation.judge(strict_errors).map_err(refusal)?;
+    let warnings = options.field_validation.enforce(strict_errors).map_err(refusal)?;
     warnings.into_iter().for_each(|warning| options.warnings.add(warning));
     let inside = object.namespace().filter(|namespace| !namespace.is_empty());
     let on_path = namespace(kind, request);

@@ -35,7 +35,7 @@ struct Metrics(Resource);
 
 static KINDS: LazyLock<Vec<Kind>> = LazyLock::new(|| {
     let both = [
-        Resource::new(GROUP, "NodeMetrics", "nodes").cluster_wide(),
+        Resource::new(GROUP, "NodeMetrics", "nodes").cluster_scoped(),
         Resource::new(GROUP, "PodMetrics", "pods"),
     ];
     let all = VERSIONS.iter().flat_map(|version| both.clone().map(|one| one.version(version)));

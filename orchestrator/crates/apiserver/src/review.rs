@@ -229,7 +229,7 @@ fn check(review: &Object, user: &Actor, local: Option<&str>) -> Causes {
         causes.invalid(&path.child("user"), "", "at least one of user or group must be specified");
     }
     if !review.name().is_empty() {
-        causes.reject(review.as_value(), "metadata", &Path::root(""), "must be empty");
+        causes.invalid_field(review.as_value(), "metadata", &Path::root(""), "must be empty");
     }
     for field in ["fieldSelector", "labelSelector"] {
         let Some(selector) = resource.get(field).filter(|one| !one.is_null()) else { continue };

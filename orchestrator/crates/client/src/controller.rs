@@ -159,7 +159,7 @@ impl<C: Controller> AnyController<C::Key> for C {
 
 async fn run_workers<K: Ord + Clone + Debug>(
     controller: &dyn AnyController<K>,
-    work: &Work<K>,
+    work: &WorkQueue<K>,
     api: &Api,
     stop: CancellationToken,
 ) {

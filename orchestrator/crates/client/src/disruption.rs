@@ -47,11 +47,6 @@ pub fn check_and_decrement(budget: &mut Object, pod: &str, now: Timestamp) -> Re
     Ok(())
 }
 
-#[deprecated(note = "renamed to `check_and_decrement`")]
-pub fn take(budget: &mut Object, pod: &str, now: Timestamp) -> Result<(), Status> {
-    check_and_decrement(budget, pod, now)
-} // TEMPORARY
-
 fn refusal(budget: &Object, why: &str, retry_after: Option<u32>) -> Status {
     let mut status = Status::too_many_requests(
         "Cannot evict pod as it would violate the pod's disruption budget.",

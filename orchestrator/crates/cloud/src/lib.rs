@@ -17,7 +17,7 @@ use futures_util::future::BoxFuture;
 
 use api::{Cidr, Key};
 use client::view::{Node, Service};
-use client::{Context, Controller, Error, Work, controller};
+use client::{Context, Controller, Error, WorkQueue, controller};
 pub use local::Local;
 pub use service::withdraw;
 
@@ -75,7 +75,7 @@ pub async fn run(
     Ok(())
 }
 
-async fn drive<C: Controller>(context: &Context, (controller, work): (C, Work<C::Key>)) {
+async fn drive<C: Controller>(context: &Context, (controller, work): (C, WorkQueue<C::Key>)) {
     controller::run(&controller, &work, &context.api(C::NAME), context.token()).await;
 }
 

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::{Call, Instance, Provider};
 use api::{Cidr, Key};
 use client::view::{Node, Service};
-use pod_network::Routed;
+use pod_network::Route;
 
 const NAME: &str = "orchestrator";
 
@@ -83,7 +83,7 @@ impl Local {
     }
 
     /// Whether this provider added the route. The cluster's other routes reject, or use loopback.
-    fn is_node_route(&self, route: &Routed) -> bool {
+    fn is_node_route(&self, route: &Route) -> bool {
         route.metric == self.metric && route.link.as_ref().is_some_and(|link| link != "lo")
     }
 }
@@ -115,7 +115,7 @@ impl Provider for Local {
 
     fn routes(&self) -> Call<'_, Vec<Cidr>> {
         Box::pin(async {
-            let all = pod_network::routed().await.map_err(io::Error::other)?;
+            let all = pod_network::list_routes().await.map_err(io::Error::other)?;
             Ok(all
                 .iter()
                 .filter(|route| self.is_node_route(route))

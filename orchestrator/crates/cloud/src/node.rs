@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{Provider, failed};
 use api::{Key, Object};
 use client::view::Node;
-use client::{Api, Cache, Context, Controller, Error, Next, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
 /// Keeps pods off a node that waits for this controller.
@@ -17,8 +17,8 @@ pub(super) struct NodeController {
 }
 
 impl NodeController {
-    pub(super) fn new(context: &Context, provider: Arc<dyn Provider>) -> (Self, Work<Key>) {
-        let (this, work) = (Self { provider, nodes: context.caches.get() }, Work::default());
+    pub(super) fn new(context: &Context, provider: Arc<dyn Provider>) -> (Self, WorkQueue<Key>) {
+        let (this, work) = (Self { provider, nodes: context.caches.get() }, WorkQueue::default());
         let queue = work.clone();
         this.nodes.subscribe(move |change| queue.add(change.key.clone()));
         (this, work)
@@ -34,7 +34,7 @@ impl Controller for NodeController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let Some(node) = self.nodes.subject(key) else { return Ok(Next::Await) };
+        let Some(node) = self.nodes.get_well_formed(key) else { return Ok(Next::Await) };
         let tainted = node.spec.taints.iter().any(|taint| taint.key == UNINITIALIZED);
         if (tainted || node.spec.provider_id.is_empty())
             && let Some(instance) = self.provider.instance(&node).await.map_err(failed)?

@@ -8,7 +8,7 @@ use api::kinds::NODE;
 use api::{Cidr, Object};
 use client::condition::{Condition, set_condition};
 use client::view::{Node, ObjectRef};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 pub(super) struct RouteController {
@@ -22,8 +22,8 @@ impl RouteController {
         context: &Context,
         provider: Arc<dyn Provider>,
         cluster: Cidr,
-    ) -> (Self, Work<()>) {
-        let (nodes, work) = (context.caches.get::<Node>(), Work::default());
+    ) -> (Self, WorkQueue<()>) {
+        let (nodes, work) = (context.caches.get::<Node>(), WorkQueue::default());
         let queue = work.clone();
         nodes.subscribe(move |change| {
             let of = |node: &Arc<Node>| route(node, cluster);

@@ -15,7 +15,7 @@ use super::{Provider, failed};
 use api::kinds::SERVICE;
 use api::{Key, Object};
 use client::view::{Node, ObjectRef, Service};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
@@ -32,9 +32,9 @@ pub(super) struct ServiceController {
 }
 
 impl ServiceController {
-    pub(super) fn new(context: &Context, provider: Arc<dyn Provider>) -> (Self, Work<Key>) {
+    pub(super) fn new(context: &Context, provider: Arc<dyn Provider>) -> (Self, WorkQueue<Key>) {
         let (services, nodes) = (context.caches.get::<Service>(), context.caches.get::<Node>());
-        let work = Work::default();
+        let work = WorkQueue::default();
         let queue = work.clone();
         services.subscribe(move |change| queue.add(change.key.clone()));
         let (queue, all) = (work.clone(), services.clone());

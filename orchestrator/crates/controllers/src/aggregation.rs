@@ -7,7 +7,7 @@ use serde_json::json;
 
 use api::rbac::Rule;
 use client::view::rbac::ClusterRole;
-use client::{Api, Cache, Context, Controller, Error, Next, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
 /// Aggregates ClusterRoles. Any role may feed any other, so all share one queue key.
@@ -16,8 +16,8 @@ pub(super) struct AggregationController {
 }
 
 impl AggregationController {
-    pub(super) fn new(context: &Context) -> (Self, Work<()>) {
-        let (work, roles) = (Work::default(), context.caches.get::<ClusterRole>());
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<()>) {
+        let (work, roles) = (WorkQueue::default(), context.caches.get::<ClusterRole>());
         let queue = work.clone();
         roles.subscribe(move |_| queue.add(()));
         (Self { roles }, work)

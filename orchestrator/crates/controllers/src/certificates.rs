@@ -17,9 +17,9 @@ use api::table::texts;
 use api::user::{NODE_PREFIX, NODES};
 use api::x509::Request;
 use api::{Key, Object, Status, bytes, time};
-use client::api::exactly;
+use client::api::uid_precondition;
 use client::rbac::Rbac;
-use client::{AnyCache, Api, Context, Controller, Error, Next, Work};
+use client::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
 use pki::Signer;
 use registry::{Actor, Part};
 
@@ -38,8 +38,8 @@ pub(super) struct CertificateController {
 }
 
 impl CertificateController {
-    pub(super) fn new(context: &Context, signer: Option<Signer>) -> (Self, Work<Key>) {
-        let (work, requests) = (Work::default(), context.caches.any(&CSR));
+    pub(super) fn new(context: &Context, signer: Option<Signer>) -> (Self, WorkQueue<Key>) {
+        let (work, requests) = (WorkQueue::default(), context.caches.any(&CSR));
         super::enqueue_changes(&*requests, &work);
         (Self { requests, rbac: Rbac::new(context), signer }, work)
     }
@@ -79,7 +79,10 @@ impl Controller for CertificateController {
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let Some(mut object) = api.get(&CSR, key).await? else { return Ok(Next::Await) };
         if is_expired(&object, api.now()) {
-            return api.delete(&CSR, key, &exactly(object.uid())).await.map(|()| Next::Await);
+            return api
+                .delete(&CSR, key, &uid_precondition(object.uid()))
+                .await
+                .map(|()| Next::Await);
         }
         let ours =
             [CLIENT_SIGNER, NODE_CLIENT_SIGNER, NODE_SERVER_SIGNER].contains(&signer(&object));

@@ -7,18 +7,18 @@ use api::kinds::CUSTOM_RESOURCE_DEFINITION;
 use api::kinds::custom::FINALIZER;
 use api::{Key, Kind, Object};
 use client::condition::{Condition, set_condition};
-use client::{AnyCache, Api, Context, Controller, Error, Every, Next, Work};
+use client::{AnyCache, Api, Context, Controller, Error, MetadataInformers, Next, WorkQueue};
 use registry::Part;
 
 /// Finalizes terminating CustomResourceDefinitions.
 pub(super) struct CrdFinalizer {
     definitions: Arc<dyn AnyCache>,
-    objects: Arc<Every>,
+    objects: Arc<MetadataInformers>,
 }
 
 impl CrdFinalizer {
-    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
-        let work: Work<Key> = Work::default();
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let work: WorkQueue<Key> = WorkQueue::default();
         let definitions = context.caches.any(&CUSTOM_RESOURCE_DEFINITION);
         let queue = work.clone();
         definitions.subscribe_meta(Box::new(move |old, new| {
@@ -28,7 +28,7 @@ impl CrdFinalizer {
         }));
         let (queue, cached) = (work.clone(), Arc::clone(&definitions));
         let is_custom = |kind: &Kind| kind.scheme().openapi_schema().is_some();
-        let objects = Every::follow(context, is_custom, move |_, kind, _, new| {
+        let objects = MetadataInformers::follow(context, is_custom, move |_, kind, _, new| {
             // A definition is named `<plural>.<group>`, like its resource.
             let key = Key::cluster(kind.resource());
             if new.is_none() && cached.meta(&key).is_some_and(|one| one.is_deleting()) {

@@ -6,7 +6,7 @@ use serde_json::json;
 use api::kinds::{CONFIG_MAP, SERVICE_ACCOUNT};
 use api::{Key, Kind, Object};
 use client::view::{Meta, Namespace};
-use client::{Api, Cache, Context, Controller, Error, Next, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
 const ACCOUNT: &str = "default";
@@ -19,8 +19,8 @@ pub(super) struct NamespaceDefaultsController {
 }
 
 impl NamespaceDefaultsController {
-    pub(super) fn new(context: &Context, root_ca: String) -> (Self, Work<Key>) {
-        let work = Work::default();
+    pub(super) fn new(context: &Context, root_ca: String) -> (Self, WorkQueue<Key>) {
+        let work = WorkQueue::default();
         let namespaces: Cache<Namespace> = context.caches.get();
         namespaces.subscribe(super::enqueue_object(&work));
         let watched: [(&'static Kind, &str); 2] =

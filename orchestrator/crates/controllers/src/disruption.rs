@@ -12,8 +12,8 @@ use super::{count, enqueue_object};
 use api::kinds::{DEPLOYMENT, REPLICA_SET};
 use api::{Key, Object, time};
 use client::condition::{Condition, set_budget_condition, set_pod_condition};
-use client::view::{ObjectRef, Pod, PodDisruptionBudget, Share};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use client::view::{IntOrPercent, ObjectRef, Pod, PodDisruptionBudget};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// A pod that is not deleted this long after its eviction was granted is assumed to stay.
@@ -32,9 +32,11 @@ pub(super) struct DisruptionController {
 }
 
 impl DisruptionController {
-    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
-        let (work, this) =
-            (Work::default(), Self { budgets: context.caches.get(), pods: context.caches.get() });
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let (work, this) = (
+            WorkQueue::default(),
+            Self { budgets: context.caches.get(), pods: context.caches.get() },
+        );
         this.budgets.subscribe(enqueue_object(&work));
         let (queue, budgets) = (work.clone(), this.budgets.clone());
         this.pods.subscribe(move |change| {
@@ -57,7 +59,7 @@ impl Controller for DisruptionController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let Some(budget) = self.budgets.subject(key) else { return Ok(Next::Await) };
+        let Some(budget) = self.budgets.get_well_formed(key) else { return Ok(Next::Await) };
         self.pods.wait_for(budget.meta.revision).await;
         let mut pods = self.pods.in_namespace(&budget.meta.namespace);
         pods.retain(|pod| budget.selects(&pod.meta));
@@ -69,7 +71,7 @@ impl Controller for DisruptionController {
         }
         let expected = match (&budget.spec.max_unavailable, &budget.spec.min_available) {
             (None, None) => Ok(0),
-            (None, Some(Share::Count(_))) => Ok(count(pods.len())),
+            (None, Some(IntOrPercent::Count(_))) => Ok(count(pods.len())),
             _ => {
                 if pods.iter().any(|pod| pod.meta.controller().is_none()) {
                     event(Severity::Warning, "UnmanagedPods", UNMANAGED);
@@ -169,8 +171,8 @@ fn fill_status(
 pub(super) struct StaleDisruptionController(Cache<Pod>);
 
 impl StaleDisruptionController {
-    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
-        let (work, this) = (Work::default(), Self(context.caches.get()));
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let (work, this) = (WorkQueue::default(), Self(context.caches.get()));
         let queue = work.clone();
         this.0.subscribe(move |change| {
             if change.new.is_some_and(|pod| targeted_at(pod).is_some()) {
@@ -198,7 +200,7 @@ impl Controller for StaleDisruptionController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let Some(pod) = self.0.subject(key) else { return Ok(Next::Await) };
+        let Some(pod) = self.0.get_well_formed(key) else { return Ok(Next::Await) };
         let (Some(at), now) = (targeted_at(&pod), api.now()) else { return Ok(Next::Await) };
         if let Ok(left) = Duration::try_from(DELETION_TIMEOUT - now.duration_since(at)) {
             return Ok(Next::After(left));
@@ -214,7 +216,7 @@ impl Controller for StaleDisruptionController {
 mod tests {
     use super::super::dice::Dice;
     use super::*;
-    use client::disruption::take;
+    use client::disruption::check_and_decrement;
 
     /// Goal: evictions never leave fewer pods than the budget asks for. Grants, the deletions that follow
     /// them, new pods, and the controller's reads and writes are interleaved at random.
@@ -240,7 +242,7 @@ mod tests {
             for step in 5..200 {
                 let name = pods[dice.roll(pods.len())].meta.name.clone();
                 match dice.roll(6) {
-                    0 | 1 if take(&mut stored, &name, now).is_ok() => {
+                    0 | 1 if check_and_decrement(&mut stored, &name, now).is_ok() => {
                         granted.push(name);
                         // The controller's compare-and-swap will fail.
                         read = None;

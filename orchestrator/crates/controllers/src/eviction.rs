@@ -14,7 +14,7 @@ use super::enqueue_object;
 use api::Key;
 use client::condition::Condition;
 use client::view::{Effect, Index, Node, ObjectRef, Pod, Taint};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 
 /// Evicts pods for `NoExecute` taints.
 pub(super) struct TaintEvictionController {
@@ -25,8 +25,8 @@ pub(super) struct TaintEvictionController {
 }
 
 impl TaintEvictionController {
-    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
-        let work = Work::default();
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let work = WorkQueue::default();
         let this = Self { pods: context.caches.get(), taints: Arc::default() };
         this.pods.subscribe(enqueue_object(&work));
         let (queue, pods, taints) = (work.clone(), this.pods.clone(), Arc::clone(&this.taints));

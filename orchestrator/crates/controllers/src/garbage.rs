@@ -25,10 +25,12 @@ use futures_util::future::join_all;
 use serde_json::Value;
 
 use api::{Key, Kind, Object};
-use client::api::exactly;
+use client::api::uid_precondition;
 use client::every::PerKind;
-use client::view::{Meta, ObjectRef, Owner};
-use client::{AnyCache, Api, Context, Controller, Error, Every, Next, Severity, Work};
+use client::view::{Meta, ObjectRef, OwnerReference};
+use client::{
+    AnyCache, Api, Context, Controller, Error, MetadataInformers, Next, Severity, WorkQueue,
+};
 use registry::{Part, Propagation};
 
 /// The finalizers of the propagation policies `Foreground` and `Orphan`.
@@ -41,7 +43,7 @@ const DELETED_MAX: usize = 4096;
 
 /// Follows owner references across all kinds.
 pub(super) struct GarbageCollector {
-    kinds: Arc<Every>,
+    kinds: Arc<MetadataInformers>,
     /// The UIDs of deleted custom resources that left dependents. Once their definition is gone
     /// too, they cannot be looked up in the store.
     deleted: Arc<Mutex<VecDeque<String>>>,
@@ -51,14 +53,14 @@ pub(super) struct GarbageCollector {
 type Node = (Kind, Key);
 
 impl GarbageCollector {
-    pub(super) fn new(context: &Context) -> (Self, Work<Node>) {
-        let work: Work<Node> = Work::default();
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Node>) {
+        let work: WorkQueue<Node> = WorkQueue::default();
         let deleted = Arc::<Mutex<VecDeque<String>>>::default();
         let (queue, seen, registry) =
             (work.clone(), Arc::clone(&deleted), context.registry.clone());
         // Kinds that expire by themselves have neither owners nor dependents.
         let collected = |kind: &Kind| !kind.delete_strategy().has_ttl();
-        let kinds = Every::follow(context, collected, move |every, kind, old, new| {
+        let kinds = MetadataInformers::follow(context, collected, move |every, kind, old, new| {
             if let Some(meta) = new
                 && (!meta.owners.is_empty() || has_gc_finalizer(meta))
             {
@@ -116,13 +118,16 @@ fn dependents(kinds: &PerKind, uid: &str) -> Vec<(Kind, Meta)> {
 }
 
 /// The kind of an owner, whatever version its reference names.
-fn owner_kind<'a>(kinds: &'a PerKind, owner: &Owner) -> Option<(&'a Kind, &'a Arc<dyn AnyCache>)> {
+fn owner_kind<'a>(
+    kinds: &'a PerKind,
+    owner: &OwnerReference,
+) -> Option<(&'a Kind, &'a Arc<dyn AnyCache>)> {
     let group = owner.api_version.rsplit_once('/').map_or("", |(group, _)| group);
     kinds.iter().find(|(kind, _)| kind.kind == owner.kind && kind.group == group)
 }
 
 /// The name of an owner of `meta`: in its own namespace, or cluster-wide.
-fn key_of(kind: &Kind, owner: &Owner, meta: &Meta) -> Key {
+fn key_of(kind: &Kind, owner: &OwnerReference, meta: &Meta) -> Key {
     if kind.namespaced {
         Key::namespaced(&meta.namespace, &owner.name)
     } else {
@@ -238,7 +243,7 @@ impl GarbageCollector {
             Action::Keep => Ok(()),
             Action::Drop(lost) => drop_owners(kind, meta, &lost, api).await,
             Action::Delete(propagation) => {
-                let mut options = exactly(&meta.uid);
+                let mut options = uid_precondition(&meta.uid);
                 options.propagation = propagation;
                 // An update since the cached version may have changed the owners.
                 options.preconditions.resource_version = Some(meta.revision.to_string());
@@ -248,11 +253,11 @@ impl GarbageCollector {
     }
 
     /// An owner in another namespace counts as absent, which would otherwise go unexplained.
-    fn warn_of_namespace(&self, kind: &Kind, meta: &Meta, owner: &Owner, api: &Api) {
+    fn warn_of_namespace(&self, kind: &Kind, meta: &Meta, owner: &OwnerReference, api: &Api) {
         let (all, namespace) = (self.kinds.kinds(), &meta.namespace);
         let Some((_, cache)) = owner_kind(&all, owner) else { return };
         if cache.namespace_of(&owner.uid).is_some_and(|own| !own.is_empty() && own != *namespace) {
-            let Owner { api_version, name, uid, .. } = owner;
+            let OwnerReference { api_version, name, uid, .. } = owner;
             let message = format!(
                 "ownerRef [{api_version}/{}, namespace: {namespace}, name: {name}, uid: {uid}] \
                  does not exist in namespace {namespace:?}",
@@ -268,7 +273,12 @@ impl GarbageCollector {
         }
     }
 
-    async fn state(&self, owner: &Owner, meta: &Meta, api: &Api) -> Result<OwnerState, Error> {
+    async fn state(
+        &self,
+        owner: &OwnerReference,
+        meta: &Meta,
+        api: &Api,
+    ) -> Result<OwnerState, Error> {
         let all = self.kinds.kinds();
         let Some((kind, cache)) = owner_kind(&all, owner) else {
             // An owner of an unserved kind counts as present, unless its deletion was observed.

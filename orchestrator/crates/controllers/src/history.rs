@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{claim, template};
 use api::kinds::CONTROLLER_REVISION;
 use api::{Key, LabelSelector, Object};
-use client::api::exactly;
+use client::api::uid_precondition;
 use client::view::{ControllerRevision, Meta, ObjectRef};
 use client::{Api, Cache, Error};
 use registry::Part;
@@ -159,7 +159,7 @@ impl RevisionOwner<'_> {
 /// Deletes revisions.
 pub(super) async fn delete(revisions: &[Arc<ControllerRevision>], api: &Api) -> Result<(), Error> {
     for one in revisions {
-        api.delete(&CONTROLLER_REVISION, &one.meta.key(), &exactly(&one.meta.uid)).await?;
+        api.delete(&CONTROLLER_REVISION, &one.meta.key(), &uid_precondition(&one.meta.uid)).await?;
     }
     Ok(())
 }

@@ -7,10 +7,10 @@ use serde_json::json;
 
 use api::kinds::{IP_ADDRESS, SERVICE_CIDR};
 use api::{Key, Object};
-use client::api::exactly;
+use client::api::uid_precondition;
 use client::condition::{Condition, set_condition};
 use client::view::{Index, Service, View as _};
-use client::{AnyCache, Api, Cache, Context, Controller, Error, Next, Work};
+use client::{AnyCache, Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
 const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
@@ -25,8 +25,8 @@ pub(super) struct IpAddressController {
 }
 
 impl IpAddressController {
-    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
-        let (caches, work) = (&context.caches, Work::default());
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let (caches, work) = (&context.caches, WorkQueue::default());
         let (addresses, ranges) = (caches.any(&IP_ADDRESS), caches.any(&SERVICE_CIDR));
         super::enqueue_changes(&*addresses, &work);
         super::enqueue_changes(&*ranges, &work);
@@ -76,7 +76,7 @@ impl Controller for IpAddressController {
                 let part = |name| address.text(&format!("/spec/parentRef/{name}")).unwrap_or("");
                 let parent = Key::namespaced(part("namespace"), part("name"));
                 if service.is_none_or(|service| service.meta.key() != parent) {
-                    api.delete(&IP_ADDRESS, key, &exactly(address.uid())).await?;
+                    api.delete(&IP_ADDRESS, key, &uid_precondition(address.uid())).await?;
                 }
             }
             _ => {}

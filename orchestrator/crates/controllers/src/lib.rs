@@ -76,7 +76,7 @@ use tokio_util::sync::CancellationToken;
 
 use api::{Key, Kind, Object};
 use client::view::{ReplicaSet, ReplicationController, View};
-use client::{AnyCache, Change, Context, Controller, Error, Work, controller};
+use client::{AnyCache, Change, Context, Controller, Error, WorkQueue, controller};
 use pki::Signer;
 use pki::jwt::SigningKeys;
 
@@ -178,7 +178,7 @@ pub async fn run_with(
 struct Runner<C: Controller> {
     context: Context,
     controller: C,
-    work: Work<C::Key>,
+    work: WorkQueue<C::Key>,
 }
 
 /// A [`Runner`] of any controller type.
@@ -189,7 +189,7 @@ trait Drive: Send + Sync {
 
 fn runner<C: Controller>(
     context: &Context,
-    new: impl FnOnce(&Context) -> (C, Work<C::Key>),
+    new: impl FnOnce(&Context) -> (C, WorkQueue<C::Key>),
 ) -> Arc<dyn Drive> {
     let context = context.separate();
     let (controller, work) = new(&context);
@@ -210,13 +210,15 @@ impl<C: Controller> Drive for Runner<C> {
 }
 
 /// An event handler that enqueues the key of each changed object.
-fn enqueue_object<T: View>(work: &Work<Key>) -> impl Fn(&Change<'_, T>) + Send + Sync + 'static {
+fn enqueue_object<T: View>(
+    work: &WorkQueue<Key>,
+) -> impl Fn(&Change<'_, T>) + Send + Sync + 'static {
     let work = work.clone();
     move |change| work.add(change.key.clone())
 }
 
 /// Enqueues the key of each object that changes in an untyped cache.
-fn enqueue_changes(cache: &dyn AnyCache, work: &Work<Key>) {
+fn enqueue_changes(cache: &dyn AnyCache, work: &WorkQueue<Key>) {
     let work = work.clone();
     cache.subscribe_meta(Box::new(move |old, new| {
         new.or(old).into_iter().for_each(|meta| work.add(meta.key()));
@@ -226,7 +228,7 @@ fn enqueue_changes(cache: &dyn AnyCache, work: &Work<Key>) {
 /// An event handler that enqueues the controller of each changed object, if it is of `kind`. For an
 /// orphan it enqueues the owners that may adopt it, as listed by `selected_by`.
 fn enqueue_owner<T: View>(
-    work: &Work<Key>,
+    work: &WorkQueue<Key>,
     kind: &'static Kind,
     selected_by: impl Fn(&T) -> Vec<Key> + Send + Sync + 'static,
 ) -> impl Fn(&Change<'_, T>) + Send + Sync + 'static {

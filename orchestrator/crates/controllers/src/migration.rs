@@ -13,7 +13,7 @@ use api::kinds::{
 use api::validate::error::text;
 use api::{Key, Kind, Object, Status};
 use client::condition::{Condition, set_condition};
-use client::{AnyCache, Api, Context, Controller, Error, Next, Work};
+use client::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
 use registry::{Actor, Part, WriteOptions};
 
 /// How long a kind may take to appear, and how often it is looked for.
@@ -24,8 +24,8 @@ const RECHECK: Duration = Duration::from_secs(5);
 pub(super) struct MigrationController(Arc<dyn AnyCache>);
 
 impl MigrationController {
-    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
-        let (work, migrations) = (Work::default(), context.caches.any(&MIGRATION));
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let (work, migrations) = (WorkQueue::default(), context.caches.any(&MIGRATION));
         super::enqueue_changes(&*migrations, &work);
         (Self(migrations), work)
     }

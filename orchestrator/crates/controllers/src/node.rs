@@ -22,7 +22,7 @@ use api::kinds::{NODE, POD};
 use api::{Key, Object, time};
 use client::condition::{Condition, set_condition};
 use client::view::{Effect, Index, Lease, Node, ObjectRef, Pod, Taint};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// Namespace of the nodes' Leases.
@@ -54,8 +54,8 @@ pub(super) struct NodeLifecycleController {
 }
 
 impl NodeLifecycleController {
-    pub(super) fn new(context: &Context, grace: Duration) -> (Self, Work<Key>) {
-        let work = Work::default();
+    pub(super) fn new(context: &Context, grace: Duration) -> (Self, WorkQueue<Key>) {
+        let work = WorkQueue::default();
         let this = Self {
             nodes: context.caches.get(),
             pods: context.caches.get(),
@@ -116,7 +116,7 @@ impl Controller for NodeLifecycleController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let Some(node) = self.nodes.subject(key) else { return Ok(Next::Await) };
+        let Some(node) = self.nodes.get_well_formed(key) else { return Ok(Next::Await) };
         let heartbeats = {
             let heartbeats = self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner);
             heartbeats.get(&key.name).copied()

@@ -7,8 +7,8 @@ use jiff::SignedDuration;
 
 use api::Key;
 use api::kinds::POD_CERTIFICATE_REQUEST;
-use client::api::exactly;
-use client::{AnyCache, Api, Context, Controller, Error, Next, Work};
+use client::api::uid_precondition;
+use client::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
 
 const KEPT: SignedDuration = SignedDuration::from_mins(15);
 
@@ -16,8 +16,8 @@ const KEPT: SignedDuration = SignedDuration::from_mins(15);
 pub(super) struct Cleaner(Arc<dyn AnyCache>);
 
 impl Cleaner {
-    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
-        (Self(context.caches.any(&POD_CERTIFICATE_REQUEST)), Work::default())
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        (Self(context.caches.any(&POD_CERTIFICATE_REQUEST)), WorkQueue::default())
     }
 }
 
@@ -31,7 +31,7 @@ impl Controller for Cleaner {
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         if let Some(old) = self.0.meta(key).filter(|meta| meta.created < Some(api.now() - KEPT)) {
-            api.delete(&POD_CERTIFICATE_REQUEST, key, &exactly(&old.uid)).await?;
+            api.delete(&POD_CERTIFICATE_REQUEST, key, &uid_precondition(&old.uid)).await?;
         }
         Ok(Next::Await)
     }

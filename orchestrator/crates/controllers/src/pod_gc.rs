@@ -17,10 +17,10 @@ use tokio::time::Instant;
 
 use api::kinds::{NODE, POD};
 use api::{Key, Object};
-use client::api::exactly;
+use client::api::uid_precondition;
 use client::condition::{Condition, set_pod_condition};
 use client::view::{Index, Node, Pod};
-use client::{Api, Cache, Context, Controller, Error, Next, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
@@ -46,8 +46,8 @@ pub(super) struct PodGc {
 }
 
 impl PodGc {
-    pub(super) fn new(context: &Context, quarantine: Duration) -> (Self, Work<Task>) {
-        let (work, caches) = (Work::default(), &context.caches);
+    pub(super) fn new(context: &Context, quarantine: Duration) -> (Self, WorkQueue<Task>) {
+        let (work, caches) = (WorkQueue::default(), &context.caches);
         let this =
             Self { pods: caches.get(), nodes: caches.get(), missing: Mutex::default(), quarantine };
         let queue = work.clone();
@@ -154,7 +154,7 @@ async fn fail_and_delete(pod: &Pod, why: Option<Condition<'_>>, api: &Api) -> Re
         };
         api.update(pod, Part::Status, fail).await?;
     }
-    let mut options = exactly(&pod.meta.uid);
+    let mut options = uid_precondition(&pod.meta.uid);
     options.grace_period_seconds = Some(0);
     api.delete(&POD, &pod.meta.key(), &options).await
 }

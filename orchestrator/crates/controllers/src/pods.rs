@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use api::kinds::POD;
-use client::api::exactly;
+use client::api::uid_precondition;
 use client::view::{ObjectRef, Pod};
 use client::{Api, Error, Severity};
 
@@ -103,7 +103,7 @@ pub(super) async fn delete(
 }
 
 async fn delete_one(pod: &Pod, owner: &ObjectRef, api: &Api) -> Result<(), PodControlError> {
-    match api.delete(&POD, &pod.meta.key(), &exactly(&pod.meta.uid)).await {
+    match api.delete(&POD, &pod.meta.key(), &uid_precondition(&pod.meta.uid)).await {
         Ok(()) => {
             let message = format!("Deleted pod: {}", pod.meta.name);
             api.report(owner, Severity::Normal, "SuccessfulDelete", message);

@@ -5,15 +5,16 @@ use std::sync::Arc;
 use api::admission::type_checking;
 use api::kinds::VALIDATING_ADMISSION_POLICY;
 use api::{Key, Object};
-use client::{AnyCache, Api, Context, Controller, Error, Next, Work};
+use client::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
 /// Writes `status.typeChecking` of ValidatingAdmissionPolicies.
 pub(super) struct PolicyStatusController(Arc<dyn AnyCache>);
 
 impl PolicyStatusController {
-    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
-        let (work, policies) = (Work::default(), context.caches.any(&VALIDATING_ADMISSION_POLICY));
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let (work, policies) =
+            (WorkQueue::default(), context.caches.any(&VALIDATING_ADMISSION_POLICY));
         super::enqueue_changes(&*policies, &work);
         (Self(policies), work)
     }

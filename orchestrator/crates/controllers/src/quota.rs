@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use api::kinds::{PERSISTENT_VOLUME_CLAIM, RESOURCE_QUOTA, SERVICE, usage};
 use api::{Key, Object, Status};
 use client::view::Pod;
-use client::{AnyCache, Api, Context, Controller, Error, Every, Next, Work};
+use client::{AnyCache, Api, Context, Controller, Error, MetadataInformers, Next, WorkQueue};
 use registry::Part;
 
 /// Changes within this time are counted together.
@@ -18,12 +18,12 @@ const BATCH_PERIOD: Duration = Duration::from_millis(200);
 /// Reconciles the used amounts of ResourceQuotas.
 pub(super) struct ResourceQuotaController {
     quotas: Arc<dyn AnyCache>,
-    objects: Arc<Every>,
+    objects: Arc<MetadataInformers>,
 }
 
 impl ResourceQuotaController {
-    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
-        let (work, quotas) = (Work::default(), context.caches.any(&RESOURCE_QUOTA));
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let (work, quotas) = (WorkQueue::default(), context.caches.any(&RESOURCE_QUOTA));
         let (queue, all) = (work.clone(), Arc::clone(&quotas));
         let recount = move |namespace: &str| {
             all.keys_in(namespace).into_iter().for_each(|key| queue.add_after(key, BATCH_PERIOD));
@@ -37,12 +37,14 @@ impl ResourceQuotaController {
                 of_pods(&change.latest().meta.namespace);
             }
         });
-        let objects = Every::follow(context, usage::is_counted, move |_, kind, old, new| {
-            let by_spec = [&*RESOURCE_QUOTA, &*SERVICE, &*PERSISTENT_VOLUME_CLAIM].contains(&kind);
-            if let Some(meta) = if by_spec { new.or(old) } else { new.xor(old) } {
-                recount(&meta.namespace);
-            }
-        });
+        let objects =
+            MetadataInformers::follow(context, usage::is_counted, move |_, kind, old, new| {
+                let by_spec =
+                    [&*RESOURCE_QUOTA, &*SERVICE, &*PERSISTENT_VOLUME_CLAIM].contains(&kind);
+                if let Some(meta) = if by_spec { new.or(old) } else { new.xor(old) } {
+                    recount(&meta.namespace);
+                }
+            });
         (Self { quotas, objects }, work)
     }
 }

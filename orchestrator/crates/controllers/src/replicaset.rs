@@ -21,7 +21,7 @@ use api::{Key, Object, time};
 use client::view::{
     Index, ObjectRef, Pod, ReplicaSet, ReplicaSetStatus, ReplicationController, Typed,
 };
-use client::{Api, Cache, Context, Controller, Error, Next, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
 /// A ReplicaSet or a ReplicationController.
@@ -56,8 +56,8 @@ pub(super) struct ReplicaSetController<T> {
 }
 
 impl<T: Replicated> ReplicaSetController<T> {
-    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
-        let work = Work::default();
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let work = WorkQueue::default();
         let this = Self { sets: context.caches.get::<T>(), pods: context.caches.get() };
         this.sets.subscribe(enqueue_object(&work));
         let sets = this.sets.clone();
@@ -87,7 +87,7 @@ impl<T: Replicated> Controller for ReplicaSetController<T> {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let Some(object) = self.sets.subject(key) else { return Ok(Next::Await) };
+        let Some(object) = self.sets.get_well_formed(key) else { return Ok(Next::Await) };
         let (owner, set) = (ObjectRef::to(&*object), object.set());
         let all = claim::candidates(&self.pods, &set.meta);
         let mut claim = claim::classify(&set.meta, &set.spec.selector, all);

@@ -19,7 +19,7 @@ pub(super) const HASH_LABEL: &str = "pod-template-hash";
 /// and defaults that one template lacks because another version stored it.
 pub(super) fn same(one: &Value, other: &Value) -> bool {
     let (one, other) = (complete(one), complete(other));
-    schema::same("io.k8s.api.core.v1.PodTemplateSpec", Some(&one), Some(&other))
+    schema::semantic_eq("io.k8s.api.core.v1.PodTemplateSpec", Some(&one), Some(&other))
 }
 
 /// A template without its hash label and with all defaults of its pods.

@@ -8,8 +8,8 @@ use super::Config;
 use api::kinds::secret::{ACCOUNT_NAME, ACCOUNT_TOKEN, ACCOUNT_UID};
 use api::kinds::{SECRET, SERVICE_ACCOUNT};
 use api::{Key, Object, Status, bytes, time};
-use client::api::exactly;
-use client::{AnyCache, Api, Context, Controller, Error, Next, Work};
+use client::api::uid_precondition;
+use client::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
 use registry::{Part, token};
 
 /// A work queue key.
@@ -27,8 +27,8 @@ pub(super) struct TokensController {
 }
 
 impl TokensController {
-    pub(super) fn new(context: &Context, config: Config) -> (Self, Work<Task>) {
-        let (work, secrets) = (Work::default(), context.caches.any(&SECRET));
+    pub(super) fn new(context: &Context, config: Config) -> (Self, WorkQueue<Task>) {
+        let (work, secrets) = (WorkQueue::default(), context.caches.any(&SECRET));
         let queue = work.clone();
         secrets.subscribe_meta(Box::new(move |old, new| {
             if let Some(new) = new {
@@ -80,7 +80,7 @@ impl TokensController {
             [ACCOUNT_NAME, ACCOUNT_UID].map(|key| secret.annotation(key).unwrap_or(""));
         let account = api.get(&SERVICE_ACCOUNT, &Key { name: name.into(), ..key.clone() }).await?;
         let Some(account) = account.filter(|account| uid.is_empty() || uid == account.uid()) else {
-            api.delete(&SECRET, key, &exactly(secret.uid())).await?;
+            api.delete(&SECRET, key, &uid_precondition(secret.uid())).await?;
             return Ok(Next::Await);
         };
         let fill = |current: &mut Object| {
@@ -132,6 +132,8 @@ async fn expire(key: &Key, api: &Api) -> Result<Next, Error> {
     let end = time::parse(&String::from_utf8_lossy(&end));
     match end.and_then(|end| Duration::try_from(end.duration_since(api.now())).ok()) {
         Some(left) => Ok(Next::After(left)),
-        None => api.delete(&SECRET, key, &exactly(secret.uid())).await.map(|()| Next::Await),
+        None => {
+            api.delete(&SECRET, key, &uid_precondition(secret.uid())).await.map(|()| Next::Await)
+        }
     }
 }

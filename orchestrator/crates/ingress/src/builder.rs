@@ -224,7 +224,7 @@ impl Builder {
 
 /// The proxy runs in the node's network: a slice must not expose what only the node may reach.
 fn is_routable(address: IpAddr) -> bool {
-    api::kinds::endpoints::unfit(address).is_none()
+    api::kinds::endpoints::validate_endpoint_ip(address).is_none()
 }
 
 fn not_found<T>() -> Result<T, String> {

@@ -10,9 +10,9 @@ use super::lock;
 use api::kinds::INGRESS_CLASS;
 use api::kinds::ingress::{CLASS_ANNOTATION, DEFAULT_ANNOTATION};
 use api::{Key, Object};
-use client::api::exactly;
+use client::api::uid_precondition;
 use client::view::{Ingress, IngressClass};
-use client::{Api, Cache, Context, Controller, Error, Next, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
 const CLASS: &str = "orchestrator";
@@ -30,7 +30,7 @@ pub(super) enum Item {
 pub(super) struct Publisher {
     pub(super) ingresses: Cache<Ingress>,
     pub(super) classes: Cache<IngressClass>,
-    pub(super) work: Work<Item>,
+    pub(super) work: WorkQueue<Item>,
     address: String,
     /// Whether each Ingress should have the address. The status of unlisted Ingresses is left
     /// alone.
@@ -42,7 +42,7 @@ impl Publisher {
         let this = Self {
             ingresses: context.caches.get(),
             classes: context.caches.get(),
-            work: Work::default(),
+            work: WorkQueue::default(),
             address: address.to_string(),
             served: Mutex::default(),
         };
@@ -94,7 +94,9 @@ impl Publisher {
         }
         let key = Key::cluster(CLASS);
         match self.classes.get(&key).filter(|class| is_ours(class)) {
-            Some(class) => api.delete(&INGRESS_CLASS, &key, &exactly(&class.meta.uid)).await,
+            Some(class) => {
+                api.delete(&INGRESS_CLASS, &key, &uid_precondition(&class.meta.uid)).await
+            }
             None => Ok(()),
         }
     }

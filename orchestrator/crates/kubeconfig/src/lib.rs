@@ -138,7 +138,7 @@ fn write(path: &Path, text: &str, owner: Option<(u32, u32)>) -> Result<(), Error
         fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(at)?;
         set_owner(parent, owner).map_err(at)?;
     }
-    pki::write_whole(path, text.as_bytes(), 0o600).map_err(at)?;
+    pki::write_atomic(path, text.as_bytes(), 0o600).map_err(at)?;
     set_owner(path, held_by.or(owner)).map_err(at)
 }
 

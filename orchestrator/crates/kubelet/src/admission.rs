@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use api::resources::{self, Amounts, scalar};
+use api::resources::{self, ResourceList, scalar};
 use api::{Object, Quantity};
 use client::view::{HostPort, Pod};
 
@@ -25,7 +25,7 @@ pub(super) struct Rejection {
 
 /// The requests of the pods that have not ended, by uid.
 #[derive(Default)]
-pub(super) struct Allocations(watch::Sender<BTreeMap<String, Amounts>>);
+pub(super) struct Allocations(watch::Sender<BTreeMap<String, ResourceList>>);
 
 impl Allocations {
     /// Allocates `requests` to a pod, replacing its previous allocation, if they fit beside the
@@ -33,13 +33,13 @@ impl Allocations {
     pub(super) fn admit(
         &self,
         uid: &str,
-        mut requests: Amounts,
-        capacity: &Amounts,
+        mut requests: ResourceList,
+        capacity: &ResourceList,
     ) -> Result<(), Rejection> {
         requests.insert("pods".to_owned(), Quantity::from_units(1));
         let mut rejection = None;
         self.0.send_if_modified(|pods| {
-            let mut used = Amounts::new();
+            let mut used = ResourceList::new();
             for (_, other) in pods.iter().filter(|(other, _)| *other != uid) {
                 resources::add(&mut used, other);
             }
@@ -65,7 +65,7 @@ impl Allocations {
     }
 
     /// Notifies when allocations change, which may free room.
-    pub(super) fn changes(&self) -> watch::Receiver<BTreeMap<String, Amounts>> {
+    pub(super) fn changes(&self) -> watch::Receiver<BTreeMap<String, ResourceList>> {
         self.0.subscribe()
     }
 }
@@ -93,7 +93,7 @@ pub(super) fn check_ports(
     })
 }
 
-fn shortage(resource: &str, amounts: [&Amounts; 3]) -> Option<Rejection> {
+fn shortage(resource: &str, amounts: [&ResourceList; 3]) -> Option<Rejection> {
     let [requested, used, capacity] = amounts.map(|amounts| scalar(amounts, resource));
     (requested > capacity.saturating_sub(used)).then(|| Rejection {
         reason: format!("OutOf{resource}"),

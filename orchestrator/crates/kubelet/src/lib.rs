@@ -56,7 +56,7 @@ pub use shim;
 
 use admission::Allocations;
 use api::kinds::POD;
-use api::resources::{Amounts, PodResources};
+use api::resources::{PodResources, ResourceList};
 use api::{Key, Object};
 use client::node_pods::{self, Change};
 use client::view::{Node, Service, ServicePort};
@@ -195,7 +195,7 @@ impl Shared {
     }
 
     /// The node's capacity, including the extended resources declared in its Node object.
-    fn capacity(&self) -> Amounts {
+    fn capacity(&self) -> ResourceList {
         let node = self.nodes.get(&Key::cluster(&self.config.node_name));
         let mut capacity = node.map(|node| node.status.capacity.clone()).unwrap_or_default();
         capacity.extend(api::resources::read(&node::capacity(&self.config.data_dir)));
@@ -450,7 +450,7 @@ impl PodWorkers {
         }
         if !ended && !update.gone && update.rejection.is_none() {
             // A pod admitted by an earlier kubelet stays, whatever the capacity is now.
-            let capacity = if new { self.shared.capacity() } else { Amounts::new() };
+            let capacity = if new { self.shared.capacity() } else { ResourceList::new() };
             let requests = PodResources::of(&allocated).requests();
             update.rejection = self.shared.allocations.admit(&uid, requests, &capacity).err();
         }

@@ -15,9 +15,9 @@ use api::kinds::storage::PROVISIONED_BY;
 use api::kinds::{PERSISTENT_VOLUME, STORAGE_CLASS};
 use api::quantity::Format;
 use api::{Key, Object, Status};
-use client::api::exactly;
+use client::api::uid_precondition;
 use client::view::{ObjectRef, PersistentVolume, PersistentVolumeClaim, StorageClass};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work, controller};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue, controller};
 use registry::Part;
 
 const PROVISIONER: &str = "rancher.io/local-path";
@@ -46,7 +46,7 @@ struct LocalPath {
 
 /// Provisions volumes below `root` until `stop`.
 pub(super) async fn run(context: Context, node: String, root: PathBuf, stop: CancellationToken) {
-    let (work, caches) = (Work::default(), &context.caches);
+    let (work, caches) = (WorkQueue::default(), &context.caches);
     let this = LocalPath {
         node,
         root,
@@ -107,7 +107,9 @@ impl LocalPath {
     }
 
     async fn serve(&self, key: &Key, api: &Api) -> Result<(), Error> {
-        let Some(claim) = self.claims.subject(key).filter(|claim| !claim.meta.is_deleting()) else {
+        let Some(claim) =
+            self.claims.get_well_formed(key).filter(|claim| !claim.meta.is_deleting())
+        else {
             return Ok(());
         };
         let class = claim.class().and_then(|name| self.classes.get(&Key::cluster(name)));
@@ -210,7 +212,7 @@ impl LocalPath {
     }
 
     async fn reclaim(&self, key: &Key, api: &Api) -> Result<(), Error> {
-        let Some(volume) = self.volumes.subject(key) else { return Ok(()) };
+        let Some(volume) = self.volumes.get_well_formed(key) else { return Ok(()) };
         let Some(path) = self.directory(&volume) else { return Ok(()) };
         let phase = volume.status.phase.as_str();
         // The phase lags behind an edit that gives the volume to a new claim.
@@ -238,7 +240,7 @@ impl LocalPath {
             })
             .await?;
         } else if destroy {
-            let mut unchanged = exactly(&volume.meta.uid);
+            let mut unchanged = uid_precondition(&volume.meta.uid);
             unchanged.preconditions.resource_version = Some(volume.meta.revision.to_string());
             api.delete(&PERSISTENT_VOLUME, key, &unchanged).await?;
         }

@@ -40,7 +40,7 @@ use super::streaming::{self, StreamOptions};
 use api::limits::KUBELET_CONNECTIONS_MAX;
 use api::{Key, x509};
 use shim::Shim;
-use streams::upgrade::{Afterwards, Upgrade};
+use streams::upgrade::{Upgrade, UpgradeSlot};
 
 /// A client that does not finish the handshake within this long is dropped.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -148,7 +148,7 @@ impl Server {
             .peer_certificates()
             .and_then(|chain| x509::common_name(x509::certificate(chain.first()?)?.subject()))
             .is_some_and(|name| self.shared.config.tls.admitted.contains(&name));
-        let afterwards = Afterwards::default();
+        let afterwards = UpgradeSlot::default();
         let later = afterwards.clone();
         let service = service_fn(move |mut request: Request<Incoming>| {
             let server = Arc::clone(&self);

@@ -351,10 +351,5 @@ pub fn write_atomic(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
     result
 }
 
-#[deprecated(note = "renamed to `write_atomic`")]
-pub fn write_whole(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
-    write_atomic(path, text, mode)
-} // TEMPORARY
-
 #[cfg(test)]
 mod tests;

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use super::{Registry, codec, key};
-use api::claim::{Choice, Claim, Pool};
+use api::claim::{AllocationRequest, Claim, Pool};
 use api::{Kind, Object, Status};
 use etcd::Range;
 
@@ -19,7 +19,7 @@ const RANDOM_TRIES: usize = 8;
 #[derive(Debug)]
 pub(super) struct Plan {
     /// The fields whose values the server chooses.
-    choices: Vec<Choice>,
+    choices: Vec<AllocationRequest>,
     /// The object's claims before and after the write.
     before: BTreeSet<Claim>,
     after: BTreeSet<Claim>,

@@ -28,7 +28,7 @@ impl Registry {
         object.remove("/metadata/deletionGracePeriodSeconds");
         options.warn(schema::check(kind, &mut object, options.field_validation)?);
         normalize(kind, &mut object);
-        options.warn(Vec::from_iter(lifecycle::drop_repeated_owners(&mut object)));
+        options.warn(Vec::from_iter(lifecycle::dedup_owner_references(&mut object)));
         write.track_create(&mut object).await;
         Box::pin(write.create(object)).await
     }
@@ -86,7 +86,7 @@ impl Write<'_> {
         registry.choose_class(kind, &mut object).await?;
         registry.admit_create(self.actor, kind, &mut object).await?;
         Box::pin(self.mutate_new(&mut object, generated)).await?;
-        lifecycle::begin(kind, &mut object, &super::new_uid(), super::now())?;
+        lifecycle::before_create(kind, &mut object, &super::new_uid(), super::now())?;
         // Some defaults follow from the name and from what the server has just decided.
         normalize(kind, &mut object);
         let mut causes = validate::create(kind, &object, registry.limits());

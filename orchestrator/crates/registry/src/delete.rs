@@ -46,7 +46,7 @@ impl Registry {
             self.validate_admission(&attempt).await?;
             let write = Write { registry: self, actor, kind: own, part: Part::Main, options: &how };
             Box::pin(write.admit_delete(key, &current, options)).await?;
-            let deletion = lifecycle::decide(kind, &current, options, super::now())?;
+            let deletion = lifecycle::before_delete(kind, &current, options, super::now())?;
             let after = match &deletion {
                 Deletion::Wait => return Ok(Deleted::Waiting(self.present(own, current).await?)),
                 Deletion::Mark(marked) => Some(marked),
@@ -69,7 +69,7 @@ impl Registry {
                     let mut object = after.unwrap_or(&current).clone();
                     object.set_resource_version(revision);
                     if after.is_none() && kind.delete_strategy().supports_graceful_delete() {
-                        lifecycle::mark(&mut object, 0, super::now());
+                        lifecycle::mark_as_deleting(&mut object, 0, super::now());
                     }
                     let object = self.present(own, object).await?;
                     return Ok(match after {

@@ -22,7 +22,7 @@ const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 impl Write<'_> {
     /// Records the writer as the owner of a new object.
     pub(super) async fn track_create(&self, object: &mut Object) {
-        let managers = Managers::sent(object).unwrap_or_default();
+        let managers = Managers::from_request(object).unwrap_or_default();
         self.record(managers, &self.empty(), object).await;
     }
 
@@ -32,7 +32,7 @@ impl Write<'_> {
         if old == new {
             return;
         }
-        let sent = if self.part == Part::Main { Managers::sent(new) } else { None };
+        let sent = if self.part == Part::Main { Managers::from_request(new) } else { None };
         match sent.or_else(|| Managers::read(old)).filter(|managers| !managers.0.is_empty()) {
             Some(managers) => self.record(managers, old, new).await,
             None => drop(new.remove(MANAGED_FIELDS)),
@@ -80,7 +80,7 @@ impl Write<'_> {
         let overwritten = self.compare(self.kind, &live, &new).changed;
         // Before the comparison: `labels: {}`, or `cpu: 1` for "1", changes nothing.
         let checked = schema::unknown_fields_of(self.kind, new.as_value_mut());
-        checked.map_err(|why| schema::refusal(&self.kind.version, &self.kind.kind, &why))?;
+        checked.map_err(|why| schema::decoding_error(&self.kind.version, &self.kind.kind, &why))?;
 
         let mut comparison = self.compare(self.kind, &live, &new);
         // An empty value is stored as absent, yet it replaces another manager's value.

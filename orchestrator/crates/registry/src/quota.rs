@@ -16,7 +16,7 @@ use super::commit::{Change, Outcome};
 use super::{ListOptions, Registry, codec, key};
 use api::kinds::{POD, RESOURCE_QUOTA, usage};
 use api::quantity::Format;
-use api::resources::{self, Amounts};
+use api::resources::{self, ResourceList};
 use api::{Kind, Object, Quantity, Status};
 use etcd::Txn;
 
@@ -128,7 +128,7 @@ impl Registry {
             let entry = entry.map_err(|error| codec::store_error(&error))?;
             let revision = entry.as_ref().map_or(0, |entry| entry.mod_revision);
             let used = entry.and_then(|entry| serde_json::from_slice(&entry.value).ok());
-            let mut used: Amounts = used.unwrap_or_default();
+            let mut used: ResourceList = used.unwrap_or_default();
             let known = requested.keys().all(|name| used.contains_key(name));
             if !known || check(quota, &used, &requested).is_err() {
                 used.extend(self.count_usage(quota, change.kind).await?);
@@ -145,9 +145,9 @@ impl Registry {
     /// Counts the usage of a kind's stored objects, for each resource of that kind that the quota
     /// limits.
     #[tasks::boxed]
-    pub async fn count_usage(&self, quota: &Object, kind: &Kind) -> Result<Amounts, Status> {
-        let names = hard(quota).into_keys().filter(|name| usage::is_about(name, kind));
-        let mut used: Amounts = names.map(|name| (name, Quantity::ZERO)).collect();
+    pub async fn count_usage(&self, quota: &Object, kind: &Kind) -> Result<ResourceList, Status> {
+        let names = hard(quota).into_keys().filter(|name| usage::matches_resource(name, kind));
+        let mut used: ResourceList = names.map(|name| (name, Quantity::ZERO)).collect();
         if used.is_empty() {
             return Ok(used);
         }
@@ -170,23 +170,24 @@ pub(super) struct ReadRevisions {
     bounds: Vec<i64>,
 }
 
-fn hard(quota: &Object) -> Amounts {
+fn hard(quota: &Object) -> ResourceList {
     resources::read(&quota.as_value()["spec"]["hard"])
 }
 
-fn encode(used: &Amounts) -> String {
+fn encode(used: &ResourceList) -> String {
     let texts = used.iter().map(|(name, amount)| (name, amount.to_text(Format::Decimal)));
     texts.collect::<serde_json::Value>().to_string()
 }
 
 /// The additional usage of a change, for the resources that a quota limits.
-fn requested(quota: &Object, change: &Change<'_>, after: &Object) -> Result<Amounts, String> {
+fn requested(quota: &Object, change: &Change<'_>, after: &Object) -> Result<ResourceList, String> {
     let (kind, hard) = (change.kind, hard(quota));
     let counted = |object: &Object| {
         usage::in_scope(quota, kind, object).then(|| usage::of(kind, object, super::now()))
     };
-    let Some(mut more) = counted(after) else { return Ok(Amounts::new()) };
-    let unstated = if kind == &*POD { usage::unstated(after, &hard) } else { Vec::new() };
+    let Some(mut more) = counted(after) else { return Ok(ResourceList::new()) };
+    let unstated =
+        if kind == &*POD { usage::missing_constraints(after, &hard) } else { Vec::new() };
     if !unstated.is_empty() {
         return Err(format!(
             "failed quota: {}: must specify {}",
@@ -203,7 +204,7 @@ fn requested(quota: &Object, change: &Change<'_>, after: &Object) -> Result<Amou
 }
 
 /// `used` and the quota have every name that is `requested`.
-fn check(quota: &Object, used: &Amounts, requested: &Amounts) -> Result<(), String> {
+fn check(quota: &Object, used: &ResourceList, requested: &ResourceList) -> Result<(), String> {
     let hard = hard(quota);
     let over = || requested.keys().filter(|name| used[*name].plus(requested[*name]) > hard[*name]);
     if over().next().is_none() {

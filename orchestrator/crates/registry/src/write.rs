@@ -117,7 +117,7 @@ impl Registry {
         let mut apply = |current: &Object| {
             let mut next = patch::apply(&sent.definition, current, change)?;
             if next.name().is_empty() {
-                return Err(Status::nameless(&key.name));
+                return Err(Status::missing_name(&key.name));
             }
             check_name(key, &next)?;
             fill_type(sent, &mut next)?;
@@ -297,7 +297,7 @@ impl Write<'_> {
     fn merge(&self, current: &Object, mut desired: Object) -> Object {
         let kind = self.kind.hub();
         if matches!(self.part, Part::Main | Part::EphemeralContainers | Part::Resize) {
-            self.options.warn(Vec::from_iter(lifecycle::drop_repeated_owners(&mut desired)));
+            self.options.warn(Vec::from_iter(lifecycle::dedup_owner_references(&mut desired)));
             kind.update_strategy().prepare_for_update(current, &mut desired);
         }
         if self.part != Part::Scale {
@@ -345,7 +345,7 @@ impl Write<'_> {
         let (registry, kind) = (self.registry, self.kind.stored());
         let mut claims = allocate::Plan::new(kind, Some(current), &next);
         registry.allocate(kind, &mut claims, &mut next).await?;
-        let ends = lifecycle::ends_with_update(kind, &next);
+        let ends = lifecycle::should_delete_during_update(kind, &next);
         let mut change = Change::new(kind, key, Some(current), (!ends).then_some(&next));
         change.acquire.extend(claims.acquired());
         change.release.extend(claims.released());
@@ -413,7 +413,7 @@ fn check_patched(
 ) -> Result<Vec<String>, Status> {
     let unknown = schema::unknown_fields_of(kind, object.as_value_mut());
     let judge = |unknown: Vec<String>| {
-        validation.judge(unknown.iter().map(|path| schema::unknown_field(path)).collect())
+        validation.enforce(unknown.iter().map(|path| schema::unknown_field(path)).collect())
     };
     unknown.and_then(judge).map_err(|why| Status::invalid_patch(change.document(), &why))
 }

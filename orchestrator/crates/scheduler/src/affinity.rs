@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::decide::Reason;
 use super::snapshot::Snapshot;
-use client::view::{Pod, PodTerm};
+use client::view::{Pod, PodAffinityTerm};
 
 /// The score that a domain gains when a pod in it has a required affinity to the incoming pod.
 const REQUIRED_WEIGHT: i64 = 1;
@@ -20,7 +20,7 @@ type Domain<'a> = (&'a str, &'a str);
 /// The topology domains that attract or repel an incoming pod.
 #[derive(Default)]
 pub(super) struct InterPodAffinity<'a> {
-    required: &'a [PodTerm],
+    required: &'a [PodAffinityTerm],
     /// The pod satisfies its own terms, so it may be the first of its group.
     selects_itself: bool,
     attracting: BTreeSet<Domain<'a>>,
@@ -40,7 +40,7 @@ impl<'a> InterPodAffinity<'a> {
         };
         for (slot, other) in others.filter(|(slot, _)| snapshot.alive[*slot]) {
             let labels = &snapshot.traits[slot].labels;
-            let hit = |term: &'a PodTerm, owner, target| {
+            let hit = |term: &'a PodAffinityTerm, owner, target| {
                 domain(term, labels).filter(|_| selects(snapshot, term, owner, target))
             };
             if attracts(other) {
@@ -95,7 +95,12 @@ impl<'a> InterPodAffinity<'a> {
 }
 
 /// Whether a term of `owner` selects `target`.
-pub(super) fn selects(snapshot: &Snapshot, term: &PodTerm, owner: &Pod, target: &Pod) -> bool {
+pub(super) fn selects(
+    snapshot: &Snapshot,
+    term: &PodAffinityTerm,
+    owner: &Pod,
+    target: &Pod,
+) -> bool {
     let (owner, target) = (&owner.meta, &target.meta);
     let in_scope = term.namespaces.contains(&target.namespace)
         || match &term.namespace_selector {
@@ -111,14 +116,14 @@ pub(super) fn selects(snapshot: &Snapshot, term: &PodTerm, owner: &Pod, target: 
         && term.mismatch_label_keys.iter().all(|key| shared(key) != Some(true))
 }
 
-fn preferences(pod: &Pod) -> impl Iterator<Item = (&PodTerm, i64)> {
+fn preferences(pod: &Pod) -> impl Iterator<Item = (&PodAffinityTerm, i64)> {
     let sides = [(&pod.affinity.pod_affinity, 1), (&pod.affinity.pod_anti_affinity, -1)];
     sides.into_iter().flat_map(|(side, sign)| {
         side.preferred.iter().map(move |one| (&one.pod_affinity_term, sign * one.weight))
     })
 }
 
-fn domain<'a>(term: &'a PodTerm, labels: &'a Labels) -> Option<Domain<'a>> {
+fn domain<'a>(term: &'a PodAffinityTerm, labels: &'a Labels) -> Option<Domain<'a>> {
     Some((&term.topology_key, labels.get(&term.topology_key)?))
 }
 

@@ -202,7 +202,9 @@ impl Scheduler {
         for (claim, volume) in bindings {
             if let Some(volume) = volume {
                 self.api
-                    .modify(&PERSISTENT_VOLUME, volume, Part::Main, |stored| claim.take(stored))
+                    .modify(&PERSISTENT_VOLUME, volume, Part::Main, |stored| {
+                        claim.bind_volume(stored)
+                    })
                     .await?;
             } else if claim.selected_node().is_none() {
                 self.api

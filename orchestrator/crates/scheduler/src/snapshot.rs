@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::volumes::Storage;
-use api::resources::Amounts;
+use api::resources::ResourceList;
 use api::{Key, Quantity};
 pub(super) use client::view::HostPort;
 use client::view::{Node, Pod, PodDisruptionBudget, Taint};
@@ -80,8 +80,8 @@ pub struct Requests {
     pub extended: BTreeMap<String, i64>,
 }
 
-impl From<&Amounts> for Requests {
-    fn from(amounts: &Amounts) -> Self {
+impl From<&ResourceList> for Requests {
+    fn from(amounts: &ResourceList) -> Self {
         let units = |name: &str| amounts.get(name).copied().map_or(0, Quantity::units);
         Self {
             cpu_milli: amounts.get("cpu").copied().map_or(0, Quantity::milli),
@@ -93,7 +93,7 @@ impl From<&Amounts> for Requests {
 }
 
 /// Amounts of resources without a column.
-fn extended(amounts: &Amounts) -> BTreeMap<String, i64> {
+fn extended(amounts: &ResourceList) -> BTreeMap<String, i64> {
     let rest = amounts.iter().filter(|(name, _)| !COLUMNS.contains(&name.as_str()));
     rest.map(|(name, amount)| (name.clone(), amount.units())).collect()
 }

@@ -6,13 +6,13 @@ use super::affinity::selects;
 use super::decide::{Reason, untolerated};
 use super::snapshot::Snapshot;
 use api::selector::LabelSelector;
-use client::view::{Pod, Spread};
+use client::view::{Pod, TopologySpreadConstraint};
 
 /// The hard constraints of a pod, or its soft ones.
 pub(super) struct TopologySpread<'a>(Vec<ConstraintCounts<'a>>);
 
 struct ConstraintCounts<'a> {
-    constraint: &'a Spread,
+    constraint: &'a TopologySpreadConstraint,
     /// By the value of the topology key.
     counts: BTreeMap<&'a str, i64>,
     /// The most matching pods that a domain may have and still take the incoming pod.
@@ -23,7 +23,7 @@ impl<'a> TopologySpread<'a> {
     pub(super) fn new(snapshot: &'a Snapshot, pod: &'a Pod, when_unsatisfiable: &str) -> Self {
         let constraints =
             || pod.spread.iter().filter(|one| one.when_unsatisfiable == when_unsatisfiable);
-        let count = |constraint: &'a Spread| {
+        let count = |constraint: &'a TopologySpreadConstraint| {
             let term = &constraint.term;
             // Upstream counts no pod for an empty selector.
             let empty = term.label_selector.as_ref().is_some_and(LabelSelector::is_everything)

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::decide::{PendingReason, schedule_pod};
 use super::pending::ClusterEvent;
 use super::snapshot::Snapshot;
-use api::resources::Amounts;
+use api::resources::ResourceList;
 use client::view::{Effect, Node, Pod};
 
 fn node(name: &str, facts: Value) -> Node {
@@ -254,7 +254,7 @@ impl Naive {
         Self::amount(&pod.requests, resource)
     }
 
-    fn amount(amounts: &Amounts, resource: &str) -> i64 {
+    fn amount(amounts: &ResourceList, resource: &str) -> i64 {
         let amount = amounts.get(resource).copied().unwrap_or_default();
         if resource == "cpu" { amount.milli() } else { amount.units() }
     }

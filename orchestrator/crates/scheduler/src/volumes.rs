@@ -75,7 +75,7 @@ impl<'a> Claims<'a> {
         if self.in_use {
             return Err(Reason::ClaimInUse);
         }
-        if !self.bound.iter().all(|volume| volume.reaches(node, labels)) {
+        if !self.bound.iter().all(|volume| volume.is_accessible_from(node, labels)) {
             return Err(Reason::VolumeAffinity);
         }
         let mut bindings: Vec<Binding> = Vec::new();
@@ -84,14 +84,18 @@ impl<'a> Claims<'a> {
             let free = volumes
                 .iter()
                 .filter(|(key, _)| bindings.iter().all(|(_, taken)| taken.as_ref() != Some(key)));
-            let free = free.map(|(_, volume)| volume).filter(|volume| volume.reaches(node, labels));
+            let free = free
+                .map(|(_, volume)| volume)
+                .filter(|volume| volume.is_accessible_from(node, labels));
             let volume = match claim.selected_node() {
                 Some(selected) if selected == node => None,
                 Some(_) => return Err(Reason::NoVolume),
-                None => claim.reserved(volumes.values()).or_else(|| claim.best(free)),
+                None => claim.reserved(volumes.values()).or_else(|| claim.best_match(free)),
             };
-            if !volume.map_or_else(|| class.provisions_for(labels), |one| one.reaches(node, labels))
-            {
+            if !volume.map_or_else(
+                || class.provisions_for(labels),
+                |one| one.is_accessible_from(node, labels),
+            ) {
                 return Err(Reason::NoVolume);
             }
             bindings.push((Arc::clone(claim), volume.map(|volume| volume.meta.key())));

@@ -63,9 +63,6 @@ type Job = Pin<Box<dyn Future<Output = ()> + Send>>;
 #[derive(Clone, Default)]
 pub struct UpgradeSlot(Arc<Mutex<Option<Job>>>);
 
-#[deprecated(note = "renamed to `UpgradeSlot`")]
-pub type Afterwards = UpgradeSlot; // TEMPORARY
-
 impl UpgradeSlot {
     /// Runs the job that the last request stored, if any.
     pub async fn run(&self) {

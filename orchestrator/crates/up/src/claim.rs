@@ -54,7 +54,7 @@ pub(super) async fn claim(
     // Remove the routes of ranges that this cluster no longer uses.
     pod_network::remove_routes(|route| is_stale(route, ranges, footprint)).await?;
     pod_network::claim(ranges.cluster, footprint.metric).await?;
-    let service = proxy::claim(ranges.service, footprint.metric).await;
+    let service = proxy::install_service_route(ranges.service, footprint.metric).await;
     service.context("cannot set the route of the Service range")?;
     Ok(ranges)
 }

@@ -69,7 +69,7 @@ impl DataDir {
             return Err(Error::Foreign { path: path.to_owned() });
         }
         let text = format!("{FORMAT_PREFIX}{FORMAT}\n");
-        pki::write_whole(&path.join("format"), text.as_bytes(), 0o600).map_err(at)
+        pki::write_atomic(&path.join("format"), text.as_bytes(), 0o600).map_err(at)
     }
 
     /// Takes an existing directory from the process that uses it, by sending it SIGTERM. `None`

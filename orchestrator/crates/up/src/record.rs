@@ -84,7 +84,7 @@ impl Record {
     pub fn write(&self, data_dir: &Path) -> io::Result<()> {
         let mut text = serde_json::to_vec_pretty(self).map_err(io::Error::from)?;
         text.push(b'\n');
-        pki::write_whole(&data_dir.join(FILE), &text, 0o600)
+        pki::write_atomic(&data_dir.join(FILE), &text, 0o600)
     }
 }
 

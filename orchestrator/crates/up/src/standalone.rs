@@ -43,7 +43,7 @@ impl Component {
     /// lease for its own.
     fn leader_elected(&self) -> anyhow::Result<Context> {
         let host = host::name().context("cannot read the host name")?;
-        Ok(self.context.clone().among_others(&format!("{host}_{}", uuid::Uuid::new_v4())))
+        Ok(self.context.clone().with_leader_election(&format!("{host}_{}", uuid::Uuid::new_v4())))
     }
 }
 

@@ -67,7 +67,7 @@ impl Replay {
         let mut replay = Self::default();
         for (watch, told) in history.watches.iter().filter(|(watch, _)| observes(watch)) {
             for heard in told {
-                replay.hear(watch, heard.at, &heard.events, verdict);
+                replay.check_events(watch, heard.at, &heard.events, verdict);
             }
         }
         replay.find_gaps(verdict);
@@ -75,7 +75,7 @@ impl Replay {
         replay
     }
 
-    fn hear(&mut self, watch: &Watch, at: Time, events: &[Event], verdict: &mut Verdict) {
+    fn check_events(&mut self, watch: &Watch, at: Time, events: &[Event], verdict: &mut Verdict) {
         for events in events.chunk_by(|a, b| a.pair.modified == b.pair.modified) {
             let revision = events[0].pair.modified;
             let bare = events.iter().map(|event| Event { previous: None, ..event.clone() });

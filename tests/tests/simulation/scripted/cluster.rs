@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use store::command::{Command, Put, Revision};
 use store::engine::{Applied, ConsistentSnapshot, Engine, EngineConfig, Identity, Reader, Storage};
-use store::raft::{self, Applier, Handle, Outgoing, Peer, Piece, RaftConfig};
+use store::raft::{self, Applier, Handle, Outgoing, Peer, RaftConfig, SnapshotChunk};
 use store::wal::memory::MemoryDisk;
 use store::wal::{self, Vote, Wal};
 use tests::jepsen::cluster::ELECTION_MS;
@@ -81,11 +81,11 @@ impl Member {
 
     /// Takes a snapshot as if a leader had sent it, and returns when this member acknowledges it.
     pub(super) async fn receive(self, vote: Vote, snapshot: ConsistentSnapshot) {
-        let member = self.raft.from_peers().unwrap();
+        let member = self.raft.peer_handler().unwrap();
         let session = member.offer_snapshot(Outgoing::head(&snapshot)).await.unwrap();
         let mut pieces = Vec::new();
         let mut take = |chunk| {
-            pieces.push(Piece { vote, number: session.number, chunk });
+            pieces.push(SnapshotChunk { vote, number: session.number, chunk });
             true
         };
         Outgoing::send(&snapshot, session.next.clone(), &mut take).unwrap();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use store::raft::Append;
+use store::raft::AppendEntries;
 use store::wal::{Entry, LogId};
 use tokio::time::sleep;
 
@@ -54,8 +54,8 @@ fn an_append_with_a_gap_is_refused() {
         for indices in [&[last + 2][..], &[last + 1, last + 3]] {
             let blank = |index: &u64| Entry { id: id(*index), tag: 0, body: bytes::Bytes::new() };
             let entries = indices.iter().map(blank).collect();
-            let append = Append { vote, previous: Some(id(last)), entries, committed: None };
-            let member = follower.raft.from_peers().unwrap();
+            let append = AppendEntries { vote, previous: Some(id(last)), entries, committed: None };
+            let member = follower.raft.peer_handler().unwrap();
             assert_eq!(member.replicate(tokio_stream::once(append).boxed()).count().await, 0);
             assert_eq!(follower.raft.status().last, last);
         }

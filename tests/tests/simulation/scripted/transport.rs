@@ -8,8 +8,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use store::raft::{
-    Answers, Append, Appended, Candidacy, FromPeers, Handle, Peers, Piece, Place, SnapshotSession,
-    Transfer, Unreachable, Voted,
+    AppendEntries, AppendEntriesReplies, AppendEntriesReply, Handle, PeerAddress, PeerHandler,
+    Peers, RequestVote, RequestVoteReply, SnapshotChunk, SnapshotSession, TransferLeader,
+    Unreachable,
 };
 use store::wal::Vote;
 use tokio::sync::{mpsc, watch};
@@ -42,7 +43,7 @@ struct State {
     /// By caller and callee.
     faults: BTreeSet<(u64, u64, Fault)>,
     /// The last append that one member has put on its stream to another.
-    last_append: BTreeMap<(u64, u64), Append>,
+    last_append: BTreeMap<(u64, u64), AppendEntries>,
 }
 
 impl Transport {
@@ -67,7 +68,7 @@ impl Transport {
         self.0.send_modify(|state| state.faults.clear());
     }
 
-    pub(super) fn last_append(&self, from: u64, to: u64) -> Append {
+    pub(super) fn last_append(&self, from: u64, to: u64) -> AppendEntries {
         self.0.borrow().last_append[&(from, to)].clone()
     }
 }
@@ -87,7 +88,7 @@ struct Link {
 }
 
 impl Caller {
-    fn to(&self, to: &Place) -> Link {
+    fn to(&self, to: &PeerAddress) -> Link {
         Link { state: self.transport.0.clone(), from: self.from, to: to.id }
     }
 }
@@ -108,22 +109,22 @@ impl Link {
         Unreachable { member: self.to, reason: reason.to_string() }
     }
 
-    fn callee(&self) -> Result<Arc<dyn FromPeers>, Unreachable> {
-        let member = self.state.borrow().members.get(&self.to).map(Handle::from_peers);
+    fn callee(&self) -> Result<Arc<dyn PeerHandler>, Unreachable> {
+        let member = self.state.borrow().members.get(&self.to).map(Handle::peer_handler);
         member.and_then(Result::ok).ok_or_else(|| self.unreachable("it is not running"))
     }
 
     async fn call<T, E: Display, F: Future<Output = Result<T, E>>>(
         self,
-        call: impl FnOnce(Arc<dyn FromPeers>) -> F,
+        call: impl FnOnce(Arc<dyn PeerHandler>) -> F,
     ) -> Result<T, Unreachable> {
         self.clone().after(Fault::LateRequests, ()).await;
         let answer = call(self.callee()?).await.map_err(|error| self.unreachable(error));
         self.after(Fault::LateAnswers, answer).await
     }
 
-    fn as_delivered(&self, append: Append) -> Append {
-        Append {
+    fn as_delivered(&self, append: AppendEntries) -> AppendEntries {
+        AppendEntries {
             committed: append.committed.filter(|_| !self.has(Fault::LateCommitIndex)),
             ..append
         }
@@ -131,16 +132,20 @@ impl Link {
 }
 
 impl Peers for Caller {
-    async fn append(&self, to: &Place, append: Append) -> Result<Appended, Unreachable> {
+    async fn append(
+        &self,
+        to: &PeerAddress,
+        append: AppendEntries,
+    ) -> Result<AppendEntriesReply, Unreachable> {
         let append = self.to(to).as_delivered(append);
         self.to(to).call(|member| async move { member.append(append).await }).await
     }
 
     async fn replicate(
         &self,
-        to: &Place,
-        appends: mpsc::Receiver<Append>,
-    ) -> Result<Answers, Unreachable> {
+        to: &PeerAddress,
+        appends: mpsc::Receiver<AppendEntries>,
+    ) -> Result<AppendEntriesReplies, Unreachable> {
         let link = self.to(to);
         if link.has(Fault::BrokenStreams) {
             return Err(link.unreachable("the connection is refused"));
@@ -161,25 +166,33 @@ impl Peers for Caller {
         Ok(answers.boxed())
     }
 
-    async fn vote(&self, to: &Place, candidacy: Candidacy) -> Result<Voted, Unreachable> {
+    async fn vote(
+        &self,
+        to: &PeerAddress,
+        candidacy: RequestVote,
+    ) -> Result<RequestVoteReply, Unreachable> {
         self.to(to).call(|member| async move { member.vote(candidacy).await }).await
     }
 
-    async fn pre_vote(&self, to: &Place, candidacy: Candidacy) -> Result<Voted, Unreachable> {
+    async fn pre_vote(
+        &self,
+        to: &PeerAddress,
+        candidacy: RequestVote,
+    ) -> Result<RequestVoteReply, Unreachable> {
         self.to(to).call(|member| async move { member.pre_vote(candidacy).await }).await
     }
 
     async fn transfer(
         &self,
-        to: &Place,
-        transfer: Transfer,
+        to: &PeerAddress,
+        transfer: TransferLeader,
     ) -> Result<Option<String>, Unreachable> {
         self.to(to).call(|member| async move { member.transfer(transfer).await }).await
     }
 
     async fn offer_snapshot(
         &self,
-        to: &Place,
+        to: &PeerAddress,
         head: Bytes,
     ) -> Result<SnapshotSession, Unreachable> {
         let head = self.to(to).after(Fault::LateSnapshots, head).await;
@@ -188,18 +201,18 @@ impl Peers for Caller {
 
     async fn send_snapshot(
         &self,
-        to: &Place,
-        pieces: mpsc::Receiver<Piece>,
+        to: &PeerAddress,
+        pieces: mpsc::Receiver<SnapshotChunk>,
     ) -> Result<Vote, Unreachable> {
         let pieces = ReceiverStream::new(pieces).boxed();
         self.to(to).call(|member| async move { member.take_snapshot(pieces).await }).await
     }
 
-    async fn propose(&self, to: &Place, term: u64, body: Bytes) -> Result<bool, Unreachable> {
+    async fn propose(&self, to: &PeerAddress, term: u64, body: Bytes) -> Result<bool, Unreachable> {
         self.to(to).call(|member| async move { member.propose(term, body).await }).await
     }
 
-    async fn read_index(&self, to: &Place) -> Result<Option<u64>, Unreachable> {
+    async fn read_index(&self, to: &PeerAddress) -> Result<Option<u64>, Unreachable> {
         self.to(to).call(|member| async move { member.read_index().await }).await
     }
 }

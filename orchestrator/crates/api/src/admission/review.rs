@@ -114,11 +114,6 @@ fn reason(of: &Value) -> &'static str {
     REASONS.into_iter().find(|known| of["reason"] == *known).unwrap_or("")
 }
 
-#[deprecated(note = "renamed to `denied_status`")] // TEMPORARY
-pub fn refusal(webhook: &str, status: &Value) -> Status {
-    denied_status(webhook, status)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

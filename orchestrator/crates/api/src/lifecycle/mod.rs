@@ -28,9 +28,6 @@ use super::{schema, time};
 #[expect(deprecated, reason = "old names")]
 pub use crate::deprecated::{begin, decide, drop_repeated_owners, ends_with_update};
 
-#[expect(deprecated, reason = "old names")] // TEMPORARY
-pub use crate::deprecated::mark;
-
 /// The target of a write: the main resource or one of its subresources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Part {

@@ -2,14 +2,12 @@
 //!
 //! Writes are granted broadly here and narrowed per object in `node_restriction.rs`.
 
-use k8s_openapi::api::core::v1::Pod;
-
 use super::{Authorizer, Decision};
-use api::kinds::{PERSISTENT_VOLUME, POD};
+use api::kinds::PERSISTENT_VOLUME;
 use api::rbac::Attributes;
 use api::validate::error::text;
-use api::{Key, Object, Status, schema};
-use client::references::{Reference, references};
+use api::{Key, Object, Status};
+use client::references::{self, Reference};
 use etcd::Range;
 use registry::{codec, key};
 
@@ -155,10 +153,7 @@ impl Authorizer {
 }
 
 fn uses(pod: &Object, resource: &str, name: &str) -> bool {
-    let refers_to = |reference| {
-        let spec = schema::typed::<Pod>(&POD.definition, pod).ok().and_then(|pod| pod.spec);
-        spec.is_some_and(|spec| references(&spec).contains(&reference))
-    };
+    let refers_to = |reference| references::of_spec(&pod.as_value()["spec"]).contains(&reference);
     match resource {
         "pods" => pod.name() == name,
         _ if pod.annotation("kubernetes.io/config.mirror").is_some() => false,
@@ -186,6 +181,7 @@ fn uses(pod: &Object, resource: &str, name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use api::kinds::POD;
 
     #[test]
     fn a_pod_leads_to_what_it_names_unless_it_is_a_mirror() {

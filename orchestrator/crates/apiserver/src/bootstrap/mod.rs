@@ -78,7 +78,7 @@ async fn ensure(registry: &Registry, actor: &Actor, advertise: SocketAddr) -> Re
     let service = service(address.map(IpAddr::from), advertise.port());
     let desired = |object: &mut Object| object.set("/spec", service.clone());
     create_if_missing(registry, actor, &kinds::SERVICE, &key, desired).await?;
-    if endpoints::unfit(advertise.ip()).is_none() {
+    if endpoints::validate_endpoint_ip(advertise.ip()).is_none() {
         let label = ("kubernetes.io/service-name", SERVICE);
         create_or_update(registry, actor, &kinds::ENDPOINT_SLICE, label, &slice(advertise)).await?;
         let subsets = json!([{"addresses": [{"ip": advertise.ip()}], "ports": ports(advertise)}]);

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::workload::Condition;
 use super::{Meta, Toleration, View, or_default, time};
-use api::resources::Amounts;
+use api::resources::ResourceList;
 
 /// A node.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -46,10 +46,10 @@ pub struct NodeStatus {
     pub addresses: Vec<Value>,
     /// What pods may use.
     #[serde(default, deserialize_with = "or_default")]
-    pub allocatable: Amounts,
+    pub allocatable: ResourceList,
     /// The machine's resources; used where `allocatable` is not reported.
     #[serde(default, deserialize_with = "or_default")]
-    pub capacity: Amounts,
+    pub capacity: ResourceList,
     /// Conditions.
     #[serde(default, deserialize_with = "or_default")]
     pub conditions: Vec<Condition>,

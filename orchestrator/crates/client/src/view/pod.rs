@@ -9,7 +9,7 @@ use super::storage::{ClaimUse, RawVolume};
 use super::topology::{PodAffinity, TopologySpreadConstraint};
 use super::workload::Condition;
 use super::{Index, Meta, View, or_default, time};
-use api::resources::{self, Amounts, Granted, PodResources, Resources};
+use api::resources::{self, ContainerStatusResources, PodResources, ResourceList, Resources};
 use api::selector::{Operator, Requirement, map_matches};
 
 /// The one field of nodes that terms can name.
@@ -44,7 +44,7 @@ pub struct Pod {
     /// Its volumes that are claims.
     pub claims: Vec<ClaimUse>,
     /// Its effective resource requests.
-    pub requests: Amounts,
+    pub requests: ResourceList,
     /// Its ordinary containers.
     pub containers: Vec<Container>,
     /// Ports of the node that it takes while it runs.
@@ -199,8 +199,8 @@ impl NodeSelectorTerm {
     pub fn holds(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         let Self { match_expressions: expressions, match_fields: fields } = self;
         !(expressions.is_empty() && fields.is_empty())
-            && expressions.iter().all(|one| one.holds(labels.get(&one.key).map(String::as_str)))
-            && fields.iter().all(|one| one.key == NAME_FIELD && one.holds(Some(name)))
+            && expressions.iter().all(|one| one.matches(labels.get(&one.key).map(String::as_str)))
+            && fields.iter().all(|one| one.key == NAME_FIELD && one.matches(Some(name)))
     }
 }
 
@@ -344,7 +344,7 @@ struct RawSpec {
     #[serde(deserialize_with = "or_default")]
     init_containers: Vec<RawContainer>,
     #[serde(deserialize_with = "or_default")]
-    overhead: Amounts,
+    overhead: ResourceList,
     #[serde(deserialize_with = "or_default")]
     resources: Resources,
     #[serde(deserialize_with = "or_default")]
@@ -417,7 +417,7 @@ struct RawContainerStatus {
     #[serde(default, deserialize_with = "or_default")]
     state: RawState,
     #[serde(default, deserialize_with = "or_default")]
-    allocated_resources: Amounts,
+    allocated_resources: ResourceList,
     #[serde(default, deserialize_with = "or_default")]
     resources: Resources,
 }
@@ -438,12 +438,15 @@ struct RawEnd {
 }
 
 impl RawStatus {
-    fn granted(&self, container: &str) -> Granted {
+    fn granted(&self, container: &str) -> ContainerStatusResources {
         let mut all = self.container_statuses.iter().chain(&self.init_container_statuses);
-        all.find(|one| one.name == container).map_or_else(Granted::default, |one| Granted {
-            allocated_resources: one.allocated_resources.clone(),
-            resources: one.resources.clone(),
-        })
+        all.find(|one| one.name == container).map_or_else(
+            ContainerStatusResources::default,
+            |one| ContainerStatusResources {
+                allocated_resources: one.allocated_resources.clone(),
+                resources: one.resources.clone(),
+            },
+        )
     }
 
     /// When the last of the containers that run together ended, if all have.
@@ -470,7 +473,8 @@ impl From<Raw> for Pod {
     fn from(raw: Raw) -> Self {
         let Raw { metadata, spec, status } = raw;
         let granted = spec.containers.iter().chain(&spec.init_containers);
-        let granted: Vec<Granted> = granted.map(|one| status.granted(&one.name)).collect();
+        let granted: Vec<ContainerStatusResources> =
+            granted.map(|one| status.granted(&one.name)).collect();
         let sidecars = spec.init_containers.iter().filter(|one| one.restart_policy == "Always");
         let beside: Vec<String> = sidecars.clone().map(|one| one.name.clone()).collect();
         let (finished, failures) = (status.finished(&beside), status.failures());
@@ -492,7 +496,7 @@ impl From<Raw> for Pod {
             resources: spec.resources,
         };
         Self {
-            requests: resources.held(&granted).requests,
+            requests: resources.effective(&granted).requests,
             claims: spec.volumes.into_iter().filter_map(|one| one.claim(&metadata.name)).collect(),
             meta: metadata,
             node: spec.node_name,

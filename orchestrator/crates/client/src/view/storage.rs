@@ -10,7 +10,7 @@ use super::pod::NodeSelector;
 use super::{Index, Meta, View, or_default};
 use api::kinds::PERSISTENT_VOLUME;
 use api::kinds::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, CLASS_ANNOTATION, SELECTED_NODE};
-use api::resources::{Amounts, Resources};
+use api::resources::{ResourceList, Resources};
 use api::selector::LabelSelector;
 use api::{Key, Object, Quantity, Status};
 
@@ -55,7 +55,7 @@ pub struct StorageStatus {
     /// Its phase.
     pub phase: String,
     /// The actual capacity of a bound claim.
-    pub capacity: Amounts,
+    pub capacity: ResourceList,
     /// How a bound claim can be mounted.
     pub access_modes: Vec<String>,
     /// A claim's conditions.

@@ -26,7 +26,7 @@ use api::validate::error::text;
 use api::{Key, Kind, Object, Status, time};
 use client::condition::{Condition, set_condition};
 use client::view::{ObjectRef, Pod};
-use client::{AnyCache, Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use client::{AnyCache, Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 const PERIOD: Duration = Duration::from_secs(15);
@@ -51,8 +51,8 @@ struct AutoscalerState {
 }
 
 impl AutoscalerController {
-    pub(super) fn new(context: &Context, config: Config) -> (Self, Work<Key>) {
-        let (work, autoscalers) = (Work::default(), context.caches.any(&AUTOSCALER));
+    pub(super) fn new(context: &Context, config: Config) -> (Self, WorkQueue<Key>) {
+        let (work, autoscalers) = (WorkQueue::default(), context.caches.any(&AUTOSCALER));
         let queue = work.clone();
         // Ignore status updates: every reconcile makes one.
         autoscalers.subscribe_meta(Box::new(move |old, new| {

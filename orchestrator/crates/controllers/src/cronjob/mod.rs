@@ -18,9 +18,9 @@ use super::{enqueue_object, enqueue_owner};
 use api::kinds::{CRON_JOB, JOB};
 use api::lifecycle::Propagation;
 use api::{Key, Object, time};
-use client::api::exactly;
+use client::api::uid_precondition;
 use client::view::{CronJob, CronJobStatus, Index, Job, ObjectRef, Reference};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// A Job's annotation with its scheduled time, in the CronJob's time zone.
@@ -34,8 +34,8 @@ pub(super) struct CronJobController {
 }
 
 impl CronJobController {
-    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
-        let work = Work::default();
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let work = WorkQueue::default();
         let this = Self {
             crons: context.caches.get(),
             jobs: context.caches.get(),
@@ -79,7 +79,7 @@ impl Controller for CronJobController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let Some(cron) = self.crons.subject(key) else {
+        let Some(cron) = self.crons.get_well_formed(key) else {
             self.edits().remove(key);
             return Ok(Next::Await);
         };
@@ -124,7 +124,7 @@ impl Executor<'_> {
 
     async fn delete(&self, jobs: &[Arc<Job>]) -> Result<(), Error> {
         for job in jobs {
-            let mut options = exactly(&job.meta.uid);
+            let mut options = uid_precondition(&job.meta.uid);
             options.propagation = Some(Propagation::Background);
             if let Err(error) = self.api.delete(&JOB, &job.meta.key(), &options).await {
                 let message = format!("Deleted job: {error}");

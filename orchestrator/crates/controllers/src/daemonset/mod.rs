@@ -20,7 +20,7 @@ use api::{Key, Object, object};
 use client::view::{
     ControllerRevision, DaemonSet, DaemonSetStatus, NAME_FIELD, Node, ObjectRef, Pod,
 };
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// Label of pods and ControllerRevisions with the hash of the template.
@@ -51,8 +51,8 @@ pub(super) struct DaemonSetController {
 }
 
 impl DaemonSetController {
-    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
-        let work = Work::default();
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let work = WorkQueue::default();
         let this = Self {
             sets: context.caches.get(),
             revisions: context.caches.get(),
@@ -88,7 +88,7 @@ impl Controller for DaemonSetController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let Some(set) = self.sets.subject(key) else { return Ok(Next::Await) };
+        let Some(set) = self.sets.get_well_formed(key) else { return Ok(Next::Await) };
         let owner = ObjectRef::to(&*set);
         if set.spec.selector.is_everything() {
             let message =

@@ -18,9 +18,9 @@ use super::template::{self, HASH_LABEL};
 use super::{claim, enqueue_object, enqueue_owner, set_counts};
 use api::kinds::{DEPLOYMENT, REPLICA_SET};
 use api::{Key, Object};
-use client::api::exactly;
+use client::api::uid_precondition;
 use client::view::{Deployment, DeploymentStatus, Index, ObjectRef, Pod, ReplicaSet};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// Reconciles Deployments.
@@ -31,8 +31,8 @@ pub(super) struct DeploymentController {
 }
 
 impl DeploymentController {
-    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
-        let work = Work::default();
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let work = WorkQueue::default();
         let this = Self {
             deployments: context.caches.get(),
             sets: context.caches.get(),
@@ -79,7 +79,9 @@ impl Controller for DeploymentController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let Some(deployment) = self.deployments.subject(key) else { return Ok(Next::Await) };
+        let Some(deployment) = self.deployments.get_well_formed(key) else {
+            return Ok(Next::Await);
+        };
         let owner = ObjectRef::to(&*deployment);
         if deployment.spec.selector.is_everything() {
             let message =
@@ -120,7 +122,7 @@ impl Executor<'_> {
             }
         }
         for set in &plan.cleanup {
-            let options = exactly(&set.meta.uid);
+            let options = uid_precondition(&set.meta.uid);
             self.api.delete(&REPLICA_SET, &set.meta.key(), &options).await?;
         }
         let revision = plan.revision.as_deref();

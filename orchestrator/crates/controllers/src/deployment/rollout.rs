@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use super::template;
 use api::validate::names::SUBDOMAIN_MAX;
-use client::view::{Deployment, ReplicaSet, Share};
+use client::view::{Deployment, IntOrPercent, ReplicaSet};
 
 /// The latest revision of a ReplicaSet; each rollout and rollback takes the next number.
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
@@ -113,8 +113,8 @@ impl Bounds {
             return Self { surge: 0, unavailable: 0 };
         }
         let replicas = deployment.spec.replicas;
-        let usual = Share::Percent("25%".to_owned());
-        let share = |share: &Option<Share>, round_up: bool| {
+        let usual = IntOrPercent::Percent("25%".to_owned());
+        let share = |share: &Option<IntOrPercent>, round_up: bool| {
             share.as_ref().unwrap_or(&usual).of(replicas, round_up)
         };
         let surge = share(&strategy.rolling_update.max_surge, true);

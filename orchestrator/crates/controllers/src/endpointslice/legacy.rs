@@ -14,9 +14,9 @@ use api::kinds::ENDPOINTS;
 use api::kinds::endpoints::SKIP_MIRROR;
 use api::validate::error::{list, text};
 use api::{Key, Object};
-use client::api::exactly;
+use client::api::uid_precondition;
 use client::view::{Index, Pod, SERVICE_NAME_LABEL, Service};
-use client::{AnyCache, Api, Context, Controller, Error, Next, Work};
+use client::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
 /// The most addresses in an Endpoints object, and in the slice that mirrors one subset.
@@ -37,7 +37,7 @@ pub(crate) struct EndpointsController {
 }
 
 impl EndpointsController {
-    pub(crate) fn new(context: &Context) -> (Self, Work<Key>) {
+    pub(crate) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
         let ((caches, work), endpoints) =
             (EndpointSliceController::new(context), context.caches.any(&ENDPOINTS));
         crate::enqueue_changes(&*endpoints, &work);
@@ -142,7 +142,7 @@ impl Controller for EndpointsController {
                     .meta(key)
                     .filter(|meta| meta.labels.get(OWNER_LABEL).is_some_and(|by| by == Self::NAME));
                 if let Some(uid) = own.map(|meta| meta.uid).or(orphan) {
-                    api.delete(&ENDPOINTS, key, &exactly(&uid)).await?;
+                    api.delete(&ENDPOINTS, key, &uid_precondition(&uid)).await?;
                 }
             }
         }

@@ -20,11 +20,11 @@ use super::enqueue_object;
 use api::kinds::ENDPOINT_SLICE;
 use api::selector::map_matches;
 use api::{Key, Object};
-use client::api::exactly;
+use client::api::uid_precondition;
 use client::view::{
     EndpointSlice, Index, ObjectRef, Pod, SERVICE_NAME_LABEL, Service, ServicePort, TargetPort,
 };
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// The most endpoints in one slice, as upstream.
@@ -41,8 +41,8 @@ pub(super) struct EndpointSliceController {
 }
 
 impl EndpointSliceController {
-    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
-        let work = Work::default();
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let work = WorkQueue::default();
         let this = Self {
             services: context.caches.get(),
             pods: context.caches.get(),
@@ -84,7 +84,7 @@ impl Controller for EndpointSliceController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let Some(service) = self.services.subject(key) else { return Ok(Next::Await) };
+        let Some(service) = self.services.get_well_formed(key) else { return Ok(Next::Await) };
         if service.spec.selector.is_empty() || service.spec.kind == "ExternalName" {
             return Ok(Next::Await);
         }
@@ -335,7 +335,7 @@ async fn execute(action: Action, api: &Api) -> Result<(), Error> {
     match action {
         Action::Create(value) => api.create(&ENDPOINT_SLICE, value).await.map(drop),
         Action::Delete(slice) => {
-            api.delete(&ENDPOINT_SLICE, &slice.meta.key(), &exactly(&slice.meta.uid)).await
+            api.delete(&ENDPOINT_SLICE, &slice.meta.key(), &uid_precondition(&slice.meta.uid)).await
         }
         Action::Change(slice, content) => {
             let change = |object: &mut Object| {

@@ -25,9 +25,9 @@ use super::{claim, enqueue_object, enqueue_owner, pods, set_counts};
 use api::kinds::{JOB, POD};
 use api::lifecycle::Propagation;
 use api::{Key, Object, object, time};
-use client::api::exactly;
+use client::api::uid_precondition;
 use client::view::{Condition, Job, JobStatus, ObjectRef, Pod};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// Keeps a finished pod until the Job's status counts it.
@@ -51,8 +51,8 @@ pub(super) struct JobController {
 }
 
 impl JobController {
-    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
-        let work = Work::default();
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let work = WorkQueue::default();
         let this = Self {
             jobs: context.caches.get(),
             pods: context.caches.get(),
@@ -83,7 +83,7 @@ impl Controller for JobController {
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let previous = self.backoffs().remove(key);
-        let Some(job) = self.jobs.subject(key) else { return Ok(Next::Await) };
+        let Some(job) = self.jobs.get_well_formed(key) else { return Ok(Next::Await) };
         if let Some(end) = job.end() {
             return delete_after_ttl(&job, end, api).await;
         }
@@ -122,7 +122,7 @@ async fn delete_after_ttl(job: &Job, end: &Condition, api: &Api) -> Result<Next,
     {
         return Ok(Next::After(left));
     }
-    let mut options = exactly(&job.meta.uid);
+    let mut options = uid_precondition(&job.meta.uid);
     options.propagation = Some(Propagation::Foreground);
     // The TTL may just have been changed.
     options.preconditions.resource_version = Some(job.meta.revision.to_string());

@@ -7,7 +7,7 @@ use super::{FINALIZER, release};
 use api::Key;
 use api::kinds::JOB;
 use client::view::{Index, Job, Pod};
-use client::{Api, Cache, Context, Controller, Error, Next, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
 
 /// Releases pods that no Job will count.
 pub(in super::super) struct OrphanPodController {
@@ -16,8 +16,8 @@ pub(in super::super) struct OrphanPodController {
 }
 
 impl OrphanPodController {
-    pub(in super::super) fn new(context: &Context) -> (Self, Work<Key>) {
-        let work = Work::default();
+    pub(in super::super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let work = WorkQueue::default();
         let this = Self { jobs: context.caches.get(), pods: context.caches.get() };
         let (queue, jobs) = (work.clone(), this.jobs.clone());
         this.pods.subscribe(move |change| {

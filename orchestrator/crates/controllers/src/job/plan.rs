@@ -243,7 +243,7 @@ impl<'a> PodCounts<'a> {
             let with = |text: &str, ends: &dyn Fn(&Pod) -> bool, except: &Indexes| {
                 let indexes = held().filter(|pod| ends(pod)).filter_map(|pod| self.index(pod));
                 Indexes::below(text, completions)
-                    .or(&indexes.filter(|index| !except.contains(*index)).collect())
+                    .union(&indexes.filter(|index| !except.contains(*index)).collect())
             };
             let failed = self.status.failed_indexes.as_deref().unwrap_or("");
             let (succeeded, lost) =
@@ -436,7 +436,7 @@ impl<'a> PodCounts<'a> {
             |pod: &Pod| pod.meta.is_deleting() && !pod.is_terminal() && self.replaces_only_failed();
         let busy = self.pods.iter().filter(|pod| pod.is_active() || stopping(pod));
         let busy: Indexes = busy.filter_map(|pod| self.index(pod)).collect();
-        let taken = self.completed.or(&self.failed_indexes).or(&busy);
+        let taken = self.completed.union(&self.failed_indexes).union(&busy);
         let open: Vec<i64> =
             taken.missing(self.job.spec.completions.unwrap_or(0)).take(most).collect();
         open.into_iter()
@@ -472,7 +472,7 @@ impl<'a> PodCounts<'a> {
     /// it keeps its finalizer until a replacement carries the count on.
     fn last_failures(&self) -> BTreeMap<i64, &'a Arc<Pod>> {
         let active: Indexes = self.active.iter().filter_map(|pod| self.index(pod)).collect();
-        let closed = self.completed.or(&self.failed_indexes).or(&active);
+        let closed = self.completed.union(&self.failed_indexes).union(&active);
         let mut last: BTreeMap<i64, &Arc<Pod>> = BTreeMap::new();
         let rank = |pod: &Pod| {
             (number(pod, FAILURES) + number(pod, IGNORED_FAILURES), backoff::finished_at(pod))

@@ -60,7 +60,7 @@ pub(super) fn match_success_policy(job: &Job, succeeded: &Indexes) -> Option<Str
         _ if succeeded.is_empty() => false,
         Some(text) => {
             let desired = Indexes::below(text, completions);
-            let there = desired.and(succeeded).count();
+            let there = desired.intersection(succeeded).count();
             !desired.is_empty()
                 && (there == desired.count() || rule.succeeded_count.is_some_and(|n| there >= n))
         }

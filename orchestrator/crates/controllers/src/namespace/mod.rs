@@ -17,7 +17,9 @@ use api::kinds::{EVENT, NAMESPACE, POD};
 use api::{Key, Kind, Object};
 use client::condition::{Condition, set_condition};
 use client::view::Namespace;
-use client::{AnyCache, Api, Cache, Context, Controller, Error, Every, Next, Work};
+use client::{
+    AnyCache, Api, Cache, Context, Controller, Error, MetadataInformers, Next, WorkQueue,
+};
 use registry::{DeleteOptions, ListOptions, Part, Propagation};
 
 /// The finalizer that stands for the removal of the content.
@@ -26,13 +28,13 @@ const FINALIZER: &str = "kubernetes";
 /// Reconciles terminating namespaces.
 pub(super) struct NamespaceController {
     namespaces: Cache<Namespace>,
-    content: Arc<Every>,
+    content: Arc<MetadataInformers>,
     client: Client,
 }
 
 impl NamespaceController {
-    pub(super) fn new(context: &Context, config: Config) -> (Self, Work<Key>) {
-        let work = Work::default();
+    pub(super) fn new(context: &Context, config: Config) -> (Self, WorkQueue<Key>) {
+        let work = WorkQueue::default();
         let namespaces: Cache<Namespace> = context.caches.get();
         let queue = work.clone();
         namespaces.subscribe(move |change| {
@@ -45,7 +47,7 @@ impl NamespaceController {
             }
         });
         let (queue, cached) = (work.clone(), namespaces.clone());
-        let content = Every::follow(context, is_content, move |_, _, old, new| {
+        let content = MetadataInformers::follow(context, is_content, move |_, _, old, new| {
             let Some(meta) = new.or(old) else { return };
             let key = Key::cluster(&meta.namespace);
             if cached.get(&key).is_some_and(|one| one.meta.is_deleting()) {

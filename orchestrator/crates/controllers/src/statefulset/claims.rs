@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::plan::{is_in_range, ordinal};
 use api::kinds::{PERSISTENT_VOLUME_CLAIM, POD, STATEFUL_SET};
 use api::{Key, Kind, Object};
-use client::view::{Meta, ObjectRef, Owner, PersistentVolumeClaim, Pod, StatefulSet};
+use client::view::{Meta, ObjectRef, OwnerReference, PersistentVolumeClaim, Pod, StatefulSet};
 use client::{Api, Cache, Error, Severity};
 use registry::Part;
 
@@ -42,11 +42,11 @@ struct Owners {
 }
 
 fn owners(claim: &Meta, set: &StatefulSet, pod: &Meta) -> Option<Owners> {
-    let is = |one: &Owner, kind: &Kind, name: &str| {
+    let is = |one: &OwnerReference, kind: &Kind, name: &str| {
         one.kind == kind.kind && one.api_version == kind.api_version() && one.name == name
     };
-    let of_set = |one: &&Owner| is(one, &STATEFUL_SET, &set.meta.name);
-    let of_pod = |one: &&Owner| is(one, &POD, &pod.name);
+    let of_set = |one: &&OwnerReference| is(one, &STATEFUL_SET, &set.meta.name);
+    let of_pod = |one: &&OwnerReference| is(one, &POD, &pod.name);
     let all = || claim.owners.iter();
     if all().filter(of_set).any(|one| one.uid != set.meta.uid)
         || all().filter(of_pod).any(|one| one.uid != pod.uid)
@@ -140,7 +140,7 @@ impl Claims<'_> {
 
     /// Whether a new pod must wait for the claims that its predecessor owned to be deleted.
     pub(super) fn are_stale(&self, pod: &str) -> bool {
-        let of_pod = |one: &Owner| one.kind == POD.kind && one.name == pod;
+        let of_pod = |one: &OwnerReference| one.kind == POD.kind && one.name == pod;
         self.of(pod).any(|claim| claim.meta.owners.iter().any(of_pod))
     }
 

@@ -18,11 +18,11 @@ use self::plan::{NewPod, Plan, Revisions};
 use super::{claim, enqueue_object, enqueue_owner, history, pods, set_counts};
 use api::kinds::{POD, STATEFUL_SET};
 use api::{Key, Object, object};
-use client::api::exactly;
+use client::api::uid_precondition;
 use client::view::{
     ControllerRevision, ObjectRef, PersistentVolumeClaim, Pod, StatefulSet, StatefulSetStatus,
 };
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// Label of a ControllerRevision with the hash of its template.
@@ -42,8 +42,8 @@ pub(super) struct StatefulSetController {
 }
 
 impl StatefulSetController {
-    pub(super) fn new(context: &Context) -> (Self, Work<Key>) {
-        let work = Work::default();
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let work = WorkQueue::default();
         let this = Self {
             sets: context.caches.get(),
             revisions: context.caches.get(),
@@ -80,7 +80,7 @@ impl Controller for StatefulSetController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let set = self.sets.subject(key);
+        let set = self.sets.get_well_formed(key);
         let Some(set) = set.filter(|set| !set.meta.is_deleting()) else { return Ok(Next::Await) };
         let owner = ObjectRef::to(&*set);
         let revisions = history::RevisionOwner {
@@ -144,7 +144,8 @@ impl Executor<'_> {
     }
 
     async fn delete(&self, pod: &Pod) -> Result<(), Error> {
-        let deleted = self.api.delete(&POD, &pod.meta.key(), &exactly(&pod.meta.uid)).await;
+        let deleted =
+            self.api.delete(&POD, &pod.meta.key(), &uid_precondition(&pod.meta.uid)).await;
         self.report("Delete", &pod.meta.name, deleted)
     }
 

@@ -12,11 +12,11 @@ use serde_json::json;
 use crate::enqueue_object;
 use api::kinds::{CSI_DRIVER, NODE, VOLUME_ATTACHMENT};
 use api::{Key, Object};
-use client::api::exactly;
+use client::api::uid_precondition;
 use client::view::{
     CsiVolume, Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, VolumeAttachment,
 };
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// The requeue delay of a volume that waits to be unmounted.
@@ -31,14 +31,14 @@ pub(crate) struct AttachDetachController {
 }
 
 impl AttachDetachController {
-    pub(crate) fn new(Context { caches, .. }: &Context) -> (Self, Work<Key>) {
+    pub(crate) fn new(Context { caches, .. }: &Context) -> (Self, WorkQueue<Key>) {
         let this = Self {
             volumes: caches.get(),
             claims: caches.get(),
             attachments: caches.get(),
             pods: caches.get(),
         };
-        let work = Work::default();
+        let work = WorkQueue::default();
         this.volumes.subscribe(enqueue_object(&work));
         let queue = work.clone();
         this.attachments.subscribe(move |change| {
@@ -92,7 +92,7 @@ impl Controller for AttachDetachController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let Some(volume) = self.volumes.subject(key) else { return Ok(Next::Await) };
+        let Some(volume) = self.volumes.get_well_formed(key) else { return Ok(Next::Await) };
         let Some(csi) = &volume.spec.csi else { return Ok(Next::Await) };
         self.claims.wait_for(volume.meta.revision).await;
         let driver = api.get(&CSI_DRIVER, &Key::cluster(&csi.driver)).await?;
@@ -151,7 +151,7 @@ async fn sync_attachment(
         }
     }
     if !needed && !one.meta.is_deleting() {
-        api.delete(&VOLUME_ATTACHMENT, &one.meta.key(), &exactly(&one.meta.uid)).await?;
+        api.delete(&VOLUME_ATTACHMENT, &one.meta.key(), &uid_precondition(&one.meta.uid)).await?;
     }
     Ok(Next::Await)
 }

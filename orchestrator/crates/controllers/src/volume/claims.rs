@@ -13,7 +13,7 @@ use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 use api::{Key, Object, Quantity};
 use client::condition::{Condition, set_condition};
 use client::view::{Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// The annotations that assign a claim to an external provisioner.
@@ -31,8 +31,8 @@ pub(crate) struct ClaimController {
 }
 
 impl ClaimController {
-    pub(crate) fn new(context: &Context) -> (Self, Work<Key>) {
-        let (work, caches) = (Work::default(), &context.caches);
+    pub(crate) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let (work, caches) = (WorkQueue::default(), &context.caches);
         let this = Self {
             claims: caches.get(),
             volumes: caches.get(),
@@ -195,8 +195,10 @@ async fn bind(
     api: &Api,
 ) -> Result<(), Error> {
     if volume.spec.claim_ref.as_ref().is_none_or(|reference| reference.uid.is_empty()) {
-        api.modify(&PERSISTENT_VOLUME, &volume.meta.key(), Part::Main, |stored| claim.take(stored))
-            .await?;
+        api.modify(&PERSISTENT_VOLUME, &volume.meta.key(), Part::Main, |stored| {
+            claim.bind_volume(stored)
+        })
+        .await?;
     }
     if !claim.is_bound() {
         let point = |stored: &mut Object| {

@@ -5,7 +5,7 @@ use serde_json::json;
 use api::Key;
 use api::kinds::PERSISTENT_VOLUME_CLAIM;
 use client::view::{Index, ObjectRef, PersistentVolumeClaim, Pod};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 
 /// Creates the claims of generic ephemeral volumes.
 pub(crate) struct EphemeralVolumeController {
@@ -14,8 +14,8 @@ pub(crate) struct EphemeralVolumeController {
 }
 
 impl EphemeralVolumeController {
-    pub(crate) fn new(context: &Context) -> (Self, Work<Key>) {
-        let work = Work::default();
+    pub(crate) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let work = WorkQueue::default();
         let this = Self { pods: context.caches.get(), claims: context.caches.get() };
         let queue = work.clone();
         this.pods.subscribe(move |change| {
@@ -44,7 +44,7 @@ impl Controller for EphemeralVolumeController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let Some(pod) = self.pods.subject(key).filter(|pod| pod.is_active()) else {
+        let Some(pod) = self.pods.get_well_formed(key).filter(|pod| pod.is_active()) else {
             return Ok(Next::Await);
         };
         let (about, namespace) = (ObjectRef::to(&*pod), &pod.meta.namespace);

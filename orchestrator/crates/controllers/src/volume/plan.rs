@@ -30,7 +30,7 @@ pub(super) fn unbound_claim<'a>(
 ) -> ClaimStep<'a> {
     let delayed = class.is_some_and(StorageClass::waits_for_consumer);
     if let Some(volume) =
-        claim.reserved(volumes).or_else(|| claim.best(volumes).filter(|_| !delayed))
+        claim.reserved(volumes).or_else(|| claim.best_match(volumes).filter(|_| !delayed))
     {
         return ClaimStep::Bind(volume);
     }

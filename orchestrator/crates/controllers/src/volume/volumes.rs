@@ -7,7 +7,7 @@ use api::kinds::storage::{BOUND_BY_CONTROLLER, VOLUME_PROTECTION};
 use api::object::escape;
 use api::{Key, Object, time};
 use client::view::{Index, ObjectRef, PersistentVolume, PersistentVolumeClaim};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, Work};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// The volume half of the PersistentVolume controller, with PV protection.
@@ -17,8 +17,8 @@ pub(crate) struct VolumeController {
 }
 
 impl VolumeController {
-    pub(crate) fn new(context: &Context) -> (Self, Work<Key>) {
-        let work = Work::default();
+    pub(crate) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let work = WorkQueue::default();
         let this = Self { volumes: context.caches.get(), claims: context.caches.get() };
         this.volumes.subscribe(enqueue_object(&work));
         let (queue, volumes) = (work.clone(), this.volumes.clone());

@@ -27,7 +27,7 @@ use self::root::User;
 use super::KubeletConfig;
 use api::{Object, Status};
 use client::view::{CsiVolume, PersistentVolumeClaim, VolumeAttachment};
-use client::{Api, Context, Controller, Error, Next, Work, controller};
+use client::{Api, Context, Controller, Error, Next, WorkQueue, controller};
 use pki::jwt::SigningKeys;
 
 const SCAN_EVERY: Duration = Duration::from_secs(1);
@@ -87,7 +87,7 @@ pub(super) struct Csi {
     node: String,
     token_keys: SigningKeys,
     state: Mutex<State>,
-    work: Work<Item>,
+    work: WorkQueue<Item>,
     needed: SetOnce<()>,
     changes: watch::Sender<()>,
 }
@@ -108,7 +108,7 @@ impl Csi {
             node: config.node_name.clone(),
             token_keys: config.token_keys.clone(),
             state: Mutex::new(state),
-            work: Work::default(),
+            work: WorkQueue::default(),
             changes: watch::Sender::default(),
         }
     }

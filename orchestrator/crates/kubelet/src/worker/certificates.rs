@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use super::{Worker, now_ms};
 use crate::pod::references::{Credential, projections};
-use api::kinds::certificates::pod_request::{decision, second};
+use api::kinds::certificates::pod_request::{decision, status_time};
 use api::kinds::{NODE, POD_CERTIFICATE_REQUEST as REQUEST, SERVICE_ACCOUNT};
 use api::validate::error::text;
 use api::x509::{self, CERTIFICATE};
@@ -137,7 +137,7 @@ fn apply_decision(
     let blocks = x509::blocks(request.text("/status/certificateChain")?.as_bytes()).ok()?;
     let chain = blocks.iter().map(|block| x509::to_pem(CERTIFICATE, &block.contents));
     credential.pem = Ok((private_key.to_owned(), chain.collect()));
-    Some(State::Due((second(request, "beginRefreshAt")? * 1000).max(now_ms() + RETRY_MS)))
+    Some(State::Due((status_time(request, "beginRefreshAt")? * 1000).max(now_ms() + RETRY_MS)))
 }
 
 /// A private key in PEM, and an empty request in base64 that proves its possession.

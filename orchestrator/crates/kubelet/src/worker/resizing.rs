@@ -17,7 +17,7 @@ use crate::pod::limits::{PodLimits, containers};
 use crate::pod::plan::{Unhealthy, is_finished, latest_attempt};
 use crate::pod::resize::{self, IN_PROGRESS, PENDING, Step};
 use crate::pod::status::container_id;
-use api::resources::{Amounts, PodResources};
+use api::resources::{PodResources, ResourceList};
 use api::time;
 use api::validate::error::text;
 use client::Severity;
@@ -32,7 +32,7 @@ pub(super) struct Resizing {
     /// The spec, while its resources are not the allocated ones.
     pub(super) desired: Option<PodSpec>,
     /// Notifies a deferred resize when there may be room.
-    pub(super) room: Option<watch::Receiver<BTreeMap<String, Amounts>>>,
+    pub(super) room: Option<watch::Receiver<BTreeMap<String, ResourceList>>>,
     /// Containers, by id, that are stopped in order to be resized.
     pub(super) restarting: BTreeSet<String>,
     /// The actuated resources of running containers, by id, where they differ from the allocated

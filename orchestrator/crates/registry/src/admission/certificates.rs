@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::Attempt;
 use crate::Actor;
-use api::kinds::certificates::pod_request::second;
+use api::kinds::certificates::pod_request::status_time;
 use api::kinds::certificates::request::{CLIENT_SIGNER, parse};
 use api::kinds::certificates::signer;
 use api::kinds::{CERTIFICATE_SIGNING_REQUEST, POD_CERTIFICATE_REQUEST};
@@ -36,7 +36,7 @@ pub(super) fn check_subject(attempt: &Attempt<'_>) -> Result<(), Status> {
 /// Checks `notBefore` here because the kind's own validation has no clock.
 pub(super) fn check_start(attempt: &Attempt<'_>) -> Result<(), Status> {
     const SKEW_SECONDS: i64 = 300;
-    let (request, start) = (attempt.object(), |one: &Object| second(one, "notBefore"));
+    let (request, start) = (attempt.object(), |one: &Object| status_time(one, "notBefore"));
     if attempt.kind == &*POD_CERTIFICATE_REQUEST
         && attempt.before.and_then(start).is_none()
         && start(request).is_some_and(|at| (at - crate::now().as_second()).abs() >= SKEW_SECONDS)

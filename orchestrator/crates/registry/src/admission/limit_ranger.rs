@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::Attempt;
 use crate::{Part, Registry};
-use api::defaults::{Fields, each, made};
+use api::defaults::{Fields, each, ensure};
 use api::kinds::usage::show;
 use api::kinds::{LIMIT_RANGE, PERSISTENT_VOLUME_CLAIM, POD};
 use api::resources::{self, PodResources, Resources};
@@ -49,7 +49,7 @@ fn fill(pod: &mut Object, range: &Object) {
     let Some(limit) = limit else { return };
     let mut notes = Vec::new();
     for (field, noun) in [("containers", "container"), ("initContainers", "init container")] {
-        for container in each(made(pod.fields_mut(), "spec"), field) {
+        for container in each(ensure(pod.fields_mut(), "spec"), field) {
             notes.extend(fill_side(container, noun, "request", entries(limit, "defaultRequest")));
             notes.extend(fill_side(container, noun, "limit", entries(limit, "default")));
         }
@@ -69,7 +69,7 @@ fn fill_side<'a>(
 ) -> Option<String> {
     let mut set = Vec::new();
     for (name, amount) in defaults {
-        let own = made(made(container, "resources"), &format!("{side}s"));
+        let own = ensure(ensure(container, "resources"), &format!("{side}s"));
         if !own.contains_key(name) {
             own.insert(name.clone(), amount.clone());
             set.push(name.as_str());

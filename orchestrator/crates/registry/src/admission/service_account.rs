@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::Attempt;
 use crate::token::AUTOMOUNT_SECONDS;
 use crate::{Part, Registry, generate_name};
-use api::defaults::{each, made};
+use api::defaults::{each, ensure};
 use api::kinds::{POD, SERVICE_ACCOUNT};
 use api::validate::error::{list, text};
 use api::{Key, Object, Status};
@@ -74,7 +74,7 @@ fn mount_token(pod: &mut Object) {
     let name = present.map_or_else(|| generate_name(VOLUME_PREFIX), str::to_owned);
     let mut needed = false;
     for field in ["initContainers", "containers"] {
-        for container in each(made(pod.fields_mut(), "spec"), field) {
+        for container in each(ensure(pod.fields_mut(), "spec"), field) {
             let mut mounts = container.get("volumeMounts").map(list).unwrap_or_default().to_vec();
             if !mounts.iter().any(|mount| mount["mountPath"] == MOUNT_PATH) {
                 mounts.push(json!({"name": name, "readOnly": true, "mountPath": MOUNT_PATH}));

@@ -48,7 +48,7 @@ impl Admission<'_> {
         let request = self.request(version, sent, new.as_ref().or(old.as_ref()).unwrap_or(sent));
         let call = HookCall { admission: self, hook, kind, new, old, sent: original, request };
         let Action::Webhook(conditions) = &hook.action else { return Ok(Some(call)) };
-        match self.evaluate(|| conditions.hold(call.input())).await? {
+        match self.evaluate(|| conditions.matches(call.input())).await? {
             Err(why) if !hook.fails_open => Err(self.forbidden(&why)),
             hold => Ok((hold == Ok(true)).then_some(call)),
         }
@@ -173,7 +173,7 @@ impl HookCall<'_> {
         if response["allowed"] == true {
             Ok(patch)
         } else {
-            Err(review::refusal(name, &response["status"]))
+            Err(review::denied_status(name, &response["status"]))
         }
     }
 

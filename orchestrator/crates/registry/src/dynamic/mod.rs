@@ -59,7 +59,7 @@ impl<'a> Write<'a> {
         let (hooks, attributes) =
             (registry.hooks().await?, Attributes { kind, subresource, operation, name: &key.name });
         let mut all = hooks.mutating.iter().chain(&hooks.validating);
-        Ok(all.any(|hook| hook.criteria[0].concerns(&attributes)).then(|| {
+        Ok(all.any(|hook| hook.criteria[0].may_match(&attributes)).then(|| {
             Box::new(Admission {
                 registry,
                 actor,

@@ -69,12 +69,12 @@ impl Admission<'_> {
     pub(super) async fn evaluate<T>(&self, expressions: impl Fn() -> T) -> Result<T, Status> {
         for _ in 0..ROUNDS_MAX {
             let outcome = expressions();
-            if self.authorizer.open().is_none() {
+            if self.authorizer.pending_check().is_none() {
                 return Ok(outcome);
             }
-            while let Some(check) = self.authorizer.open() {
+            while let Some(check) = self.authorizer.pending_check() {
                 let (allowed, reason) = self.authorize(&check).await?;
-                self.authorizer.answer(check, allowed, reason);
+                self.authorizer.record_decision(check, allowed, reason);
             }
         }
         Ok(expressions())
@@ -170,7 +170,7 @@ impl HookCall<'_> {
             (admission.namespace_object().await?, self.kind.map_or(Type::Deduced, Type::of));
         for params in self.params(policy).await? {
             let input = Input { namespace, params: params.as_ref(), ..self.input() };
-            let hold = || policy.conditions.hold(Input { object: Some(&object), ..input });
+            let hold = || policy.conditions.matches(Input { object: Some(&object), ..input });
             let hold = admission.evaluate(hold).await?;
             if !hold.or_else(|why| self.deny(policy, &Denial::error(why)).map(|()| false))? {
                 continue;
