@@ -302,7 +302,11 @@ struct Dispatcher {
 }
 
 impl Dispatcher {
-    fn dispatch<B>(&self, mut request: http::Request<B>, backlog: Option<&Backlog>) -> Answering
+    fn dispatch<B>(
+        &self,
+        mut request: http::Request<B>,
+        backlog: Option<&Backlog>,
+    ) -> PendingResponse
     where
         B: http_body::Body<Data = Bytes, Error: std::error::Error + Send + Sync>,
         B: Send + Unpin + 'static,

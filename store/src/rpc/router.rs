@@ -236,7 +236,7 @@ impl Router {
         surface: Surface,
         secure: bool,
         backlog: Option<&Backlog>,
-    ) -> Answering
+    ) -> PendingResponse
     where
         B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<BoxError> + Send,
@@ -258,7 +258,7 @@ impl Router {
     }
 
     /// Answers another member.
-    fn peer_call<B>(self: Arc<Self>, request: ::http::Request<B>) -> Answering
+    fn peer_call<B>(self: Arc<Self>, request: ::http::Request<B>) -> PendingResponse
     where
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError> + Send,
@@ -284,7 +284,7 @@ impl Router {
         surface: Surface,
         secure: bool,
         backlog: Option<&Backlog>,
-    ) -> Answering
+    ) -> PendingResponse
     where
         B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<BoxError> + Send,
@@ -296,7 +296,11 @@ impl Router {
     }
 
     /// Answers a gRPC call that came over a connection.
-    fn call<B>(self: Arc<Self>, request: ::http::Request<B>, backlog: Option<&Backlog>) -> Answering
+    fn call<B>(
+        self: Arc<Self>,
+        request: ::http::Request<B>,
+        backlog: Option<&Backlog>,
+    ) -> PendingResponse
     where
         B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<BoxError> + Send,
@@ -322,7 +326,7 @@ impl Router {
         self: Arc<Self>,
         mut request: ::http::Request<B>,
         CallOptions { backlog, deadline }: CallOptions<'_>,
-    ) -> Answering
+    ) -> PendingResponse
     where
         B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<BoxError> + Send,
@@ -385,7 +389,7 @@ impl Router {
         call: Call,
         request: ::http::Request<B>,
         backlog: Option<&Backlog>,
-    ) -> Answering
+    ) -> PendingResponse
     where
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError> + Send,
@@ -422,7 +426,7 @@ impl Router {
         call: Call,
         mut request: ::http::Request<B>,
         backlog: Option<&Backlog>,
-    ) -> Answering
+    ) -> PendingResponse
     where
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError> + Send,
