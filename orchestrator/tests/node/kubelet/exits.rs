@@ -113,3 +113,23 @@ fn an_exit_is_published_before_the_restart() {
         node.end().await;
     });
 }
+
+#[test]
+fn a_pod_stays_ready_while_its_image_is_replaced() {
+    in_private_network(|| async {
+        let node = Node::start("exit-image").await;
+        let containers = [testbox("c", &["sleep", "600"])];
+        node.create("p", json!({"terminationGracePeriodSeconds": 1, "containers": containers}))
+            .await;
+        let pod = node.wait("p", "ready", is_ready).await;
+        let mut watch = node.watch_pods().await;
+        let change = |pod: &mut Object| {
+            pod.set("/spec/containers/0/image", "testbox:v2");
+            Ok(())
+        };
+        node.registry.modify(&actor(), &POD, &pod.key(), Part::Main, change).await.expect("valid");
+        let all = versions(&mut watch, |pod| *container(pod, "/restartCount") == 1).await;
+        assert!(all.iter().all(is_ready), "{all:#?}");
+        node.end().await;
+    });
+}

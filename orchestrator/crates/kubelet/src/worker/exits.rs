@@ -33,9 +33,13 @@ impl Worker {
     ///
     /// Only in a pod that always restarts: in others the API may hold a terminated container to that
     /// state, and would refuse every status after a restart for a resize or by a rule.
+    ///
+    /// Not for a change of the image either: upstream replaces such a container without a status in
+    /// between, so the pod stays ready unless the image has to be pulled or a probe has to pass.
     pub(super) async fn publish_exit(&mut self, name: &str) {
         let policy = self.pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
-        if policy == Some("Always") && is_running(&self.written, name) {
+        if policy == Some("Always") && is_running(&self.written, name) && !self.image_changed(name)
+        {
             self.sync_derived_state();
             self.write_status().await;
         }

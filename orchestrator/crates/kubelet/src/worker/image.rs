@@ -104,12 +104,19 @@ impl Worker {
         lasting.filter(|desired| desired.policy == RestartPolicy::Always).filter_map(
             move |desired| {
                 let (id, one) = latest_attempt(&self.state, &desired.name)?;
-                let image = self.container(&desired.name)?.image.as_deref()?;
-                let outdated = one.phase == ContainerPhase::Running && differ(&one.image, image);
+                let outdated =
+                    one.phase == ContainerPhase::Running && self.image_changed(&desired.name);
                 let why = || Unhealthy { why: "definition changed".to_owned(), grace_ms: None };
                 outdated.then(|| (id.clone(), why()))
             },
         )
+    }
+
+    /// Whether the spec names another image than the container last ran.
+    pub(super) fn image_changed(&self, name: &str) -> bool {
+        let image = self.container(name).and_then(|container| container.image.as_deref());
+        let last = latest_attempt(&self.state, name);
+        image.zip(last).is_some_and(|(image, (_, last))| differ(&last.image, image))
     }
 
     /// Whether a container's image is here. If not, the container waits: for a pull that is under way,
