@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crate::api::uid_precondition;
 use crate::view::{
-    IntOrPercent, NodeSelectorTerm, OwnerReference, PersistentVolume, PersistentVolumeClaim,
-    PodAffinityTerm, PreferredSchedulingTerm, TopologySpreadConstraint, View,
+    NodeSelectorTerm, OwnerReference, PersistentVolume, PersistentVolumeClaim, PodAffinityTerm,
+    PreferredSchedulingTerm, TopologySpreadConstraint, View,
 };
 use crate::{Cache, Context, MetadataInformers, WorkQueue};
 use api::{Key, Object, Status};
@@ -44,9 +44,9 @@ pub type PodTerm = PodAffinityTerm;
 #[deprecated(note = "renamed to `PreferredSchedulingTerm`")]
 pub type PreferredTerm = PreferredSchedulingTerm;
 
-/// The former name of [`IntOrPercent`].
+/// The former name of [`crate::view::IntOrPercent`].
 #[deprecated(note = "renamed to `IntOrPercent`")]
-pub type Share = IntOrPercent;
+pub use crate::view::IntOrPercent as Share;
 
 /// The former name of [`TopologySpreadConstraint`].
 #[deprecated(note = "renamed to `TopologySpreadConstraint`")]

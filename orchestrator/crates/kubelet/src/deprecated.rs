@@ -36,24 +36,25 @@ pub mod wish {
     #[deprecated(note = "renamed to `DesiredContainer`")]
     pub type Wanted = DesiredContainer;
 
+    /// [`RestartAction`] with its former variant names, which programs may import.
     #[deprecated(note = "renamed to `RestartAction`")]
-    pub type Next = RestartAction;
-}
-
-#[expect(non_upper_case_globals, reason = "they stand in for enum variants")]
-impl RestartAction {
-    #[deprecated(note = "renamed to `NoRestart`")]
-    pub const Rest: Self = Self::NoRestart;
-    #[deprecated(note = "renamed to `Restart`")]
-    pub const Again: Self = Self::Restart;
-    #[deprecated(note = "renamed to `RestartAllContainers`")]
-    pub const All: Self = Self::RestartAllContainers;
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Next {
+        Rest,
+        Again,
+        All,
+    }
 }
 
 impl DesiredContainer {
     #[deprecated(note = "renamed to `restart_action`")]
-    pub fn after(&self, code: i32) -> RestartAction {
-        self.restart_action(code)
+    #[expect(deprecated, reason = "returns the former type")]
+    pub fn after(&self, code: i32) -> wish::Next {
+        match self.restart_action(code) {
+            RestartAction::NoRestart => wish::Next::Rest,
+            RestartAction::Restart => wish::Next::Again,
+            RestartAction::RestartAllContainers => wish::Next::All,
+        }
     }
 }
 
@@ -112,7 +113,7 @@ pub fn over(desired_pod: &DesiredPod, state: &State) -> bool {
 }
 
 #[deprecated(note = "renamed to `ProbeType`")]
-pub type Purpose = probes::ProbeType;
+pub use crate::probes::ProbeType as Purpose;
 
 #[deprecated(note = "renamed to `ScheduleUpdate`")]
 pub type Taken = ScheduleUpdate;
