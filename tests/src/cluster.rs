@@ -22,7 +22,8 @@ pub struct Cluster {
     /// The `up` process.
     pub process: Process,
     dir: TempDir,
-    flags: &'static [&'static str],
+    /// What `up` is started with, besides the places of its files.
+    pub flags: Vec<String>,
 }
 
 impl Cluster {
@@ -36,19 +37,22 @@ impl Cluster {
         Self::start(Arc::new(World::new(test)), &[], prepare)
     }
 
+    /// Starts one with more flags.
+    pub fn up_with(test: &str, flags: &[&str]) -> Self {
+        Self::start(Arc::new(World::new(test)), flags, |_| ())
+    }
+
     /// Starts one more on the same machine; `flags` give it other ports.
-    pub fn up_beside(&self, flags: &'static [&'static str]) -> Self {
+    pub fn up_beside(&self, flags: &[&str]) -> Self {
         Self::start(Arc::clone(&self.world), flags, |_| ())
     }
 
-    fn start(
-        world: Arc<World>,
-        flags: &'static [&'static str],
-        prepare: impl FnOnce(&Path),
-    ) -> Self {
+    /// Starts one on a machine that the test has prepared.
+    pub fn start(world: Arc<World>, flags: &[&str], prepare: impl FnOnce(&Path)) -> Self {
+        let flags: Vec<String> = flags.iter().map(ToString::to_string).collect();
         let dir = tempfile::tempdir().expect("a temporary folder can be made");
         prepare(dir.path());
-        let mut command = up(&world, dir.path(), flags);
+        let mut command = up(&world, dir.path(), &flags);
         let process = Process::start(&mut command, &dir.path().join("up.log"));
         let mut cluster = Self { world, process, dir, flags };
         cluster.process.wait_for(READY, 0);
@@ -57,10 +61,32 @@ impl Cluster {
 
     /// Starts `up` again after it has ended.
     pub fn up_again(&mut self) {
+        self.up_again_by(&mut self.up_command());
+    }
+
+    /// [`Self::up_again`], by a command that the test has made of [`Self::up_command`].
+    pub fn up_again_by(&mut self, command: &mut Command) {
         let from = self.process.output().len();
-        let mut command = up(&self.world, self.dir.path(), self.flags);
-        self.process = Process::start(&mut command, &self.dir.path().join("up.log"));
+        self.process = Process::start(command, &self.dir.path().join("up.log"));
         self.process.wait_for(READY, from);
+    }
+
+    /// The command that starts this cluster.
+    pub fn up_command(&self) -> Command {
+        up(&self.world, self.dir.path(), &self.flags)
+    }
+
+    /// Ends `up` by SIGTERM, which leaves the pods running.
+    pub fn terminate(&mut self) {
+        self.process.signal(Signal::SIGTERM);
+        assert!(self.process.wait().success(), "up failed: {}", self.process.output());
+    }
+
+    /// Applies objects in YAML or JSON.
+    pub fn apply(&self, manifest: &str) {
+        let file = tempfile::NamedTempFile::new_in(self.dir()).expect("the folder is ours");
+        std::fs::write(&file, manifest).expect("the folder is ours");
+        run(self.kubectl_command("apply -f").arg(file.path()));
     }
 
     /// The folder that holds data, kubeconfig and log of this cluster.
@@ -192,7 +218,7 @@ fn kubeconfig(dir: &Path) -> PathBuf {
     dir.join("kubeconfig")
 }
 
-fn up(world: &World, dir: &Path, flags: &[&str]) -> Command {
+fn up(world: &World, dir: &Path, flags: &[String]) -> Command {
     // No test asks a registry that it did not start: none has an endpoint unless a test adds one.
     let registries = dir.join("registries.yaml");
     if !registries.exists() {

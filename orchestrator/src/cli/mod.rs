@@ -1,11 +1,13 @@
 //! The command line: what can be typed, and how an answer or an error is shown.
 //!
-//! `args` holds the grammar, one struct for each sub-command; this file sends each to the module that
+//! `grammar` lists the sub-commands and `args` their flags; this file sends each to the module that
 //! does the work. An error is one line on standard error that names the thing and, where there is one,
 //! the way out. Exit codes: 0 done, 1 refused or failed, 2 the command line itself was wrong.
 
 pub mod args;
+mod deprecated;
 pub mod env;
+mod grammar;
 pub mod image;
 
 pub use logging;
@@ -17,7 +19,7 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 
-use args::{Args, Command};
+use grammar::{Args, Command};
 use up::standalone;
 
 /// Runs the sub-command named by the process's arguments.
@@ -50,14 +52,14 @@ pub fn shim(args: Vec<OsString>) -> ExitCode {
 
 fn run(command: Command) -> anyhow::Result<()> {
     match command {
-        Command::Up(args) => up::run(args),
+        Command::Up { args, options } => up::run_with(*args, &options),
         Command::Down(args) => up::down::run(&args),
         Command::Env(args) => env::run(&args),
         Command::Image(command) => image::run(&command),
         Command::Apiserver(args) => standalone::apiserver(&args),
         Command::Scheduler(args) => standalone::scheduler(&args),
         Command::Controllers(args) => standalone::controllers(&args),
-        Command::Kubelet(args) => standalone::kubelet(&args),
+        Command::Kubelet { args, options } => standalone::kubelet_with(&args, &options),
         Command::Proxy(args) => standalone::proxy(&args),
         Command::Dns(args) => standalone::dns(&args),
         Command::Ingress(args) => standalone::ingress(&args),

@@ -108,6 +108,11 @@ pub struct KubeletConfig {
     pub token_keys: pki::jwt::SigningKeys,
 }
 
+/// The kubelet's settings that have defaults.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Options {}
+
 impl KubeletConfig {
     /// A stand-in for the `kubernetes` Service, until the real one can be read.
     fn api_service(&self) -> Service {
@@ -173,6 +178,7 @@ impl ShutdownHandle {
 /// State shared by all pod workers.
 struct Shared {
     config: KubeletConfig,
+    options: Options,
     actor: Actor,
     configs: Configs,
     images: ImageStore,
@@ -218,15 +224,26 @@ impl Shared {
     }
 }
 
-/// Runs the kubelet until `stop`. Pods keep running afterwards, unless
-/// [`ShutdownHandle::stop_pods`] was called.
+/// [`run_with`] the default options.
 #[tasks::boxed]
 pub async fn run(
     config: KubeletConfig,
     stop: CancellationToken,
     shutdown: ShutdownHandle,
 ) -> Result<(), KubeletError> {
-    let (shared, server, listener) = prepare(config).await?;
+    run_with(config, Options::default(), stop, shutdown).await
+}
+
+/// Runs the kubelet until `stop`. Pods keep running afterwards, unless
+/// [`ShutdownHandle::stop_pods`] was called.
+#[tasks::boxed]
+pub async fn run_with(
+    config: KubeletConfig,
+    options: Options,
+    stop: CancellationToken,
+    shutdown: ShutdownHandle,
+) -> Result<(), KubeletError> {
+    let (shared, server, listener) = prepare(config, options).await?;
     let node_config = node::NodeConfig {
         name: shared.config.node_name.clone(),
         address: shared.config.node_ip,
@@ -276,6 +293,7 @@ pub async fn run(
 /// Opens everything that can fail before the first pod.
 async fn prepare(
     mut config: KubeletConfig,
+    options: Options,
 ) -> Result<(Arc<Shared>, Server, TcpListener), KubeletError> {
     if !cgroup::is_mounted() {
         return Err(KubeletError::NoCgroups);
@@ -320,6 +338,7 @@ async fn prepare(
     let (allocations, nodes) = (Allocations::default(), config.context.caches.get());
     let shared = Shared {
         config,
+        options,
         actor,
         configs,
         images,

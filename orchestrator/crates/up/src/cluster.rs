@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 
 use super::config::{Config, StoreConfig};
 use super::footprint::Footprint;
+use super::options::UpOptions;
 use super::progress::Progress;
 use super::ranges::Ranges;
 use super::signals::{ShutdownMode, Signals};
@@ -52,6 +53,7 @@ const API_SERVICE_PORT: u16 = 443;
 /// The settings that the components are started with.
 pub(super) struct Setup<'a> {
     pub(super) config: &'a Config,
+    pub(super) options: &'a UpOptions,
     pub(super) ranges: Ranges,
     pub(super) footprint: &'a Footprint,
     pub(super) pki: &'a Pki,
@@ -199,7 +201,8 @@ impl Cluster {
             images: images.unwrap_or_default(),
         };
         let config = config.config(context.clone(), listener, setup.advertise)?;
-        let kubelet = kubelet::run(config, self.node.token(), self.shutdown.clone());
+        let options = setup.options.kubelet.build()?;
+        let kubelet = kubelet::run_with(config, options, self.node.token(), self.shutdown.clone());
         self.node.spawn("kubelet", &self.root, kubelet);
 
         let config = proxy_config(name, setup.ranges, setup.footprint);

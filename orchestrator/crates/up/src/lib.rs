@@ -26,6 +26,7 @@ pub mod down;
 mod exposure;
 pub mod footprint;
 mod host;
+pub mod options;
 mod progress;
 pub mod ranges;
 pub mod record;
@@ -42,6 +43,7 @@ use config::{Config, StoreConfig};
 use data_dir::DataDir;
 use footprint::Footprint;
 use kubeconfig::{Caller, Entry};
+use options::UpOptions;
 use pki::{Pki, Role};
 use progress::Progress;
 use ranges::Ranges;
@@ -51,10 +53,16 @@ use signals::{ShutdownMode, Signals};
 #[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::deprecated::alone;
 
-/// Runs a cluster until it is asked to stop.
+/// [`run_with`] the default options.
 pub fn run(args: args::Up) -> anyhow::Result<()> {
+    run_with(args, &UpOptions::default())
+}
+
+/// Runs a cluster until it is asked to stop.
+pub fn run_with(args: args::Up, options: &UpOptions) -> anyhow::Result<()> {
     let host_name = host::name().context("cannot read the host name")?;
     let config = Config::new(args, &host_name)?;
+    options.kubelet.build()?;
     logging::filter(&config.log_level)?;
     if config.node.is_some() {
         root::require("a node (leave it out with --no-node)")?;
@@ -63,7 +71,7 @@ pub fn run(args: args::Up) -> anyhow::Result<()> {
     let data = DataDir::open(&config.data_dir)?;
     logging::to_file(&data.path().join("orchestrator.log"), &config.log_level)?;
     let runtime = runtime()?;
-    let result = runtime.block_on(serve(&config, &host_name, &data, &mut progress));
+    let result = runtime.block_on(serve(&config, options, &host_name, &data, &mut progress));
     // A task still blocking a pool thread must not keep the process alive.
     runtime.shutdown_background();
     result
@@ -88,6 +96,7 @@ fn raise_open_files() {
 
 async fn serve(
     config: &Config,
+    options: &UpOptions,
     host_name: &str,
     data: &DataDir,
     progress: &mut Progress,
@@ -138,6 +147,7 @@ async fn serve(
         advertise: host::advertised(config.api, ranges)
             .context("cannot list this machine's addresses")?,
         config,
+        options,
         ranges,
         footprint: &footprint,
         pki: &pki,

@@ -12,6 +12,7 @@ use super::cluster::{ApiserverSetup, KubeletSetup};
 use super::config::{self, absolute};
 use super::data_dir::DataDir;
 use super::footprint::Footprint;
+use super::options::KubeletOptions;
 use super::ranges::{Ranges, RequestedRanges};
 use super::record::{NodeTrace, Record};
 use super::signals::Signals;
@@ -96,8 +97,14 @@ pub fn controllers(args: &args::Component) -> anyhow::Result<()> {
     })
 }
 
-/// Runs the kubelet alone. Its pods outlive it.
+/// [`kubelet_with`] the default options.
 pub fn kubelet(args: &args::Kubelet) -> anyhow::Result<()> {
+    kubelet_with(args, &KubeletOptions::default())
+}
+
+/// Runs the kubelet alone. Its pods outlive it.
+pub fn kubelet_with(args: &args::Kubelet, options: &KubeletOptions) -> anyhow::Result<()> {
+    let options = options.build()?;
     let (ranges, footprint) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     crate::root::require("the node agent")?;
     let host_name = host::name().context("cannot read the host name")?;
@@ -125,7 +132,7 @@ pub fn kubelet(args: &args::Kubelet) -> anyhow::Result<()> {
         };
         let config = setup.config(component.context.clone(), listener, api)?;
         let stop = component.tasks.token();
-        let kubelet = kubelet::run(config, stop, ShutdownHandle::default());
+        let kubelet = kubelet::run_with(config, options, stop, ShutdownHandle::default());
         component.tasks.spawn("kubelet", &component.tasks, kubelet);
         Ok(())
     })

@@ -1,0 +1,1 @@
+//! Snapshots of a cluster, in a folder or in S3.

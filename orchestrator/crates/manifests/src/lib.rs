@@ -1,0 +1,1 @@
+//! Applies a folder of manifests to the cluster.

@@ -1,0 +1,68 @@
+//! The sub-commands.
+
+use clap::{Parser, Subcommand};
+
+use super::args::{Apiserver, Component, Dns, Down, Env, Image, Ingress, Kubelet, Proxy, Shim, Up};
+use up::options::{KubeletOptions, UpOptions};
+
+const AFTER_HELP: &str = "\
+Getting started:
+  sudo orchestrator up               start a whole cluster in this terminal
+In a second terminal:
+  kubectl apply -f orchestrator/examples/hello.yaml
+  kubectl get pods -o wide           three replicas behind a Service
+  eval \"$(sudo orchestrator env)\"    then etcdctl, as root, reads the cluster's store
+  sudo orchestrator down --purge     remove everything it made";
+
+/// A Kubernetes-compatible cluster in one binary.
+#[derive(Debug, Parser)]
+#[command(name = "orchestrator", version, after_help = AFTER_HELP)]
+pub(super) struct Args {
+    #[command(subcommand)]
+    pub(super) command: Command,
+}
+
+/// Every role of the binary.
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// Start a whole cluster in this process: store, API server, scheduler, controllers, node
+    Up {
+        #[command(flatten)]
+        args: Box<Up>,
+        #[command(flatten)]
+        options: Box<UpOptions>,
+    },
+    /// Stop `up` if it runs, then remove every pod, mount, namespace, cgroup, table and bridge it made
+    Down(Down),
+    /// Print the variables that point kubectl and etcdctl at this cluster: eval "$(orchestrator env)"
+    Env(Env),
+    /// Pull, import, list and remove container images of this node
+    #[command(subcommand)]
+    Image(Image),
+    /// Run the API server alone against a store
+    Apiserver(Apiserver),
+    /// Run the scheduler alone against a store
+    Scheduler(Component),
+    /// Run the controllers alone against a store
+    Controllers(Component),
+    /// Run the node agent alone against a store
+    Kubelet {
+        #[command(flatten)]
+        args: Box<Kubelet>,
+        #[command(flatten)]
+        options: Box<KubeletOptions>,
+    },
+    /// Run the Service proxy alone against a store
+    Proxy(Proxy),
+    /// Run the cluster's name server alone against a store
+    Dns(Dns),
+    /// Run the ingress controller alone against a store
+    Ingress(Ingress),
+    /// Run the cloud controller of this machine alone against a store
+    CloudController(Proxy),
+    /// Hold the containers of one pod (started by the kubelet)
+    #[command(hide = true, disable_help_flag = true)]
+    Shim(Shim),
+    /// Print the version
+    Version,
+}

@@ -1,0 +1,1 @@
+//! The machine's address, name, routes and clock change.

@@ -1,0 +1,1 @@
+//! Snapshots, restores and encrypted Secrets.

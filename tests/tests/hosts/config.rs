@@ -1,0 +1,1 @@
+//! The configuration file, the manifests folder, `check` and `status`.

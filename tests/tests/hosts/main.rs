@@ -1,0 +1,10 @@
+//! A cluster on a real machine, and what happens to such a machine.
+
+mod address;
+mod backup;
+mod config;
+mod eviction;
+mod network;
+mod packages;
+mod pods;
+mod runtime;

@@ -1,0 +1,1 @@
+//! Pods over stops, restarts and jumps of the clock.

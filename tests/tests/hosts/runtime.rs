@@ -1,0 +1,1 @@
+//! Images and containers as Docker and containerd run them.
