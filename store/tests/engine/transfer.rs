@@ -210,20 +210,34 @@ fn a_snapshot_leaves_room_for_the_store() {
 /// own, and its disk fails at each operation in turn.
 #[test]
 fn a_crash_leaves_one_of_the_two() {
+    let (old, new) = crash_at_each_operation(false);
+    assert!(old > 10 && new > 0, "{old} found the old store, {new} the new one");
+    // The threads of a busy receiver shift the count of operations from run to run, so the few after
+    // the point of no return may all be missed. An idle receiver is hit at every one.
+    let (old, new) = crash_at_each_operation(true);
+    assert!(old > 10 && new > 1, "idle: {old} found the old store, {new} the new one");
+}
+
+/// Returns how many restarts found the old store, and how many the new one.
+fn crash_at_each_operation(idle: bool) -> (u32, u32) {
     const OLD: u64 = 60;
     let disk = healthy();
     let mut source = open(&disk, 2_000);
     apply(&mut source, 0..200);
     let snapshot = source.reader().consistent_snapshot();
-    let (mut old, mut new, mut complete) = (0, 0, false);
+    let (mut old, mut new) = (0, 0);
     for operations in 0.. {
         let disk = Disk::new(operations);
         let mut target = open(&disk, 2_000);
         apply(&mut target, 0..OLD);
+        if idle {
+            target.close().unwrap();
+            target = open(&disk, 2_000);
+        }
         let before = disk.operations();
         disk.fail_after(operations, DiskFault::PowerCut);
         let installed = install(&snapshot, &mut target);
-        complete = installed.is_ok() && disk.operations() - before < operations;
+        let complete = installed.is_ok() && disk.operations() - before < operations;
         let durable = target.reader().durable().borrow().index;
         let left = if operations % 4 == 0 { disk.killed() } else { disk.power_cut() };
         drop(target);
@@ -245,7 +259,7 @@ fn a_crash_leaves_one_of_the_two() {
             break;
         }
     }
-    assert!(complete && old > 10 && new > 1, "{old} found the old store, {new} the new one");
+    (old, new)
 }
 
 /// Goal: an empty store is a store like any other.
