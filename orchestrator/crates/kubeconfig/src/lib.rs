@@ -102,6 +102,19 @@ pub fn add(target: &Target, entry: &Entry) -> Result<String, Error> {
     Ok(context)
 }
 
+/// Gives a context that [`add`] made the entry's credentials. The current context stays as the user
+/// has set it, and a context that the user has removed stays away.
+pub fn refresh(target: &Target, context: &str, entry: &Entry) -> Result<(), Error> {
+    let path = real_path(&target.path)?;
+    let Some(before) = read(&path)? else { return Ok(()) };
+    let after = merge::refreshed(&before, context, entry)
+        .map_err(|source| Error::Content { path: target.path.clone(), source })?;
+    match after {
+        Some(text) if text != before => write(&path, &text, target.owner),
+        _ => Ok(()),
+    }
+}
+
 /// Takes the cluster out again, if it is there. An entry of that name with another authority is
 /// somebody else's and stays.
 pub fn remove(target: &Target, context: &str, ca_pem: &str) -> Result<bool, Error> {

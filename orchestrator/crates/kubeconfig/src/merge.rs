@@ -68,6 +68,30 @@ pub(super) fn with(before: Option<&str>, entry: &Entry) -> Result<(String, Strin
     Ok((print(&root)?, name))
 }
 
+/// The text with new credentials for the context `name`, and nothing else changed; `None` when that
+/// context no longer leads to the cluster.
+pub(super) fn refreshed(
+    before: &str,
+    name: &str,
+    entry: &Entry,
+) -> Result<Option<String>, MergeError> {
+    let mut root = parse(before)?;
+    if !is_same_cluster(&root, name, entry) {
+        return Ok(None);
+    }
+    for (list, part, field, pem) in [
+        ("clusters", "cluster", "certificate-authority-data", &entry.ca_pem),
+        ("users", "user", "client-certificate-data", &entry.cert_pem),
+        ("users", "user", "client-key-data", &entry.key_pem),
+    ] {
+        let held = find(&root, list, name).and_then(|held| held.get(part)?.as_object().cloned());
+        let mut fields = held.unwrap_or_default();
+        fields.insert(field.into(), STANDARD.encode(pem).into());
+        put(&mut root, list, name, part, fields.into())?;
+    }
+    print(&root).map(Some)
+}
+
 /// The text without the cluster; `None` when it is not in there.
 pub(super) fn without(
     before: &str,
@@ -113,21 +137,24 @@ fn first_line(error: &impl ToString) -> String {
 /// A name nobody else uses. The cluster keeps the name it has, also when its authority was made anew
 /// at the same address.
 fn free_name(root: &Map<String, Value>, entry: &Entry) -> Result<String, MergeError> {
-    let ca = STANDARD.encode(&entry.ca_pem);
     let names = (1..=NAMES_MAX).map(|nth| match nth {
         1 => NAME.to_owned(),
         _ => format!("{NAME}-{nth}"),
     });
     let mut free = names.filter(|name| {
-        let Some(held) = find(root, "clusters", name) else {
+        if find(root, "clusters", name).is_none() {
             // A context of that name may still lead to a cluster of another name.
             return find(root, "contexts", name).is_none() && find(root, "users", name).is_none();
-        };
-        let server = held.get("cluster").and_then(|cluster| cluster.get("server"));
-        authority(root, name).as_ref() == Some(&ca)
-            || server.and_then(Value::as_str) == Some(&entry.server)
+        }
+        is_same_cluster(root, name, entry)
     });
     free.next().ok_or(MergeError::NoName)
+}
+
+fn is_same_cluster(root: &Map<String, Value>, name: &str, entry: &Entry) -> bool {
+    let server = find(root, "clusters", name).and_then(|held| held.pointer("/cluster/server"));
+    authority(root, name) == Some(STANDARD.encode(&entry.ca_pem))
+        || server.and_then(Value::as_str) == Some(&entry.server)
 }
 
 fn authority(root: &Map<String, Value>, name: &str) -> Option<String> {

@@ -2,6 +2,7 @@
 //! clock.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::Range;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -14,10 +15,13 @@ use super::{Names, Role};
 
 /// An authority outlives any reasonable installation: replacing it means touching every client.
 const AUTHORITY_LIFE: Duration = Duration::days(3650);
-/// Short enough that a leaked key ages out, long enough that a process started now outlives it only
-/// if nobody updates it for a year.
+/// An authority that ends within this time gets a new certificate for the same key.
+const AUTHORITY_RENEW_BEFORE: Duration = Duration::days(365);
+/// 2026-12-01, from which an authority's life counts if the clock shows an earlier date.
+const EARLIEST_PLAUSIBLE: Duration = Duration::seconds(1_796_083_200);
+/// Short enough that a leaked key ages out.
 const LEAF_LIFE: Duration = Duration::days(365);
-/// Renewal happens at start, so it looks this far ahead.
+/// Time for people to copy a renewed kubeconfig, and for a lone component to be restarted.
 const RENEW_BEFORE: Duration = Duration::days(120);
 /// Hosts whose clocks run behind still accept a fresh certificate.
 const CLOCK_SLACK: Duration = Duration::hours(1);
@@ -77,10 +81,19 @@ pub enum Stale {
 }
 
 /// The certificate each role needs on a host with these names.
-pub(super) fn spec(role: Role, names: &Names) -> CertSpec {
+pub(super) fn spec(role: Role, names: &Names, api_sans: &[String]) -> CertSpec {
     let node_user = format!("system:node:{}", names.node);
     match role {
-        Role::Apiserver => server("kube-apiserver", api_names(names), api_addresses(names)),
+        Role::Apiserver => {
+            let mut spec = server("kube-apiserver", api_names(names), api_addresses(names));
+            for san in api_sans {
+                match san.parse() {
+                    Ok(address) => spec.addresses.push(address),
+                    Err(_) => spec.dns.push(san.clone()),
+                }
+            }
+            CertSpec { dns: sorted(spec.dns), addresses: sorted(spec.addresses), ..spec }
+        }
         Role::ApiserverKubeletClient => {
             client("kube-apiserver-kubelet-client", Some("system:masters"))
         }
@@ -115,7 +128,11 @@ fn server(common_name: &str, dns: Vec<String>, addresses: Vec<IpAddr>) -> CertSp
 }
 
 fn host_names(names: &Names) -> Vec<String> {
-    sorted(["localhost", &names.host, &names.node].map(str::to_owned).to_vec())
+    // Linux takes any bytes for a host name; a certificate does not.
+    let fits = |name: &&str| !name.is_empty() && name.is_ascii();
+    sorted(
+        ["localhost", &names.host, &names.node].into_iter().filter(fits).map(From::from).collect(),
+    )
 }
 
 fn api_names(names: &Names) -> Vec<String> {
@@ -160,7 +177,7 @@ pub(super) fn stale(
     if info.authority_key.as_ref() != Some(&authority.key_id) {
         return Some(Stale::Authority);
     }
-    if info.not_after - now < RENEW_BEFORE || info.not_before > now {
+    if !info.good_for().contains(&now) {
         return Some(Stale::Expiring);
     }
     let named = info.common_name == spec.common_name
@@ -182,7 +199,8 @@ pub(super) fn leaf(
         params.distinguished_name.push(DnType::OrganizationName, organisation);
     }
     params.distinguished_name.push(DnType::CommonName, spec.common_name.as_str());
-    params.not_before = now - CLOCK_SLACK;
+    // rustls cannot read a date before 1970, where a clock without a battery starts.
+    params.not_before = (now - CLOCK_SLACK).max(OffsetDateTime::UNIX_EPOCH);
     params.not_after = now + LEAF_LIFE;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![match spec.usage {
@@ -214,13 +232,24 @@ impl Authority {
         now: OffsetDateTime,
     ) -> Result<(Self, String), rcgen::Error> {
         let key = KeyPair::generate()?;
-        let mut params = authority_params(name);
-        params.not_before = now - CLOCK_SLACK;
-        params.not_after = now + AUTHORITY_LIFE;
-        let cert_pem = params.self_signed(&key)?.pem();
+        let params = authority_params(name);
+        let cert_pem = self_signed(&params, &key, now)?;
         let key_pem = key.serialize_pem();
         let key_id = params.key_identifier(&key);
         Ok((Self { cert_pem, params, key, key_id }, key_pem))
+    }
+
+    /// Makes a new certificate for the same key and name if the present one is not valid now, or ends
+    /// soon. What the authority has signed stays valid. Returns whether it made one.
+    pub(super) fn renew(&mut self, now: OffsetDateTime) -> Result<bool, rcgen::Error> {
+        let good = |info: CertInfo| {
+            (info.not_before..info.not_after - AUTHORITY_RENEW_BEFORE).contains(&now)
+        };
+        if CertInfo::read(&self.cert_pem).is_some_and(good) {
+            return Ok(false);
+        }
+        self.cert_pem = self_signed(&self.params, &self.key, now)?;
+        Ok(true)
     }
 
     /// Parses an authority from its files; the error says what is wrong with them.
@@ -241,6 +270,19 @@ impl Authority {
         let key_id = params.key_identifier(&key);
         Ok(Self { cert_pem, params, key, key_id })
     }
+}
+
+/// An authority's certificate. Clients keep copies of it, so it is valid at the true time also when
+/// the clock is years off.
+fn self_signed(
+    params: &CertificateParams,
+    key: &KeyPair,
+    now: OffsetDateTime,
+) -> Result<String, rcgen::Error> {
+    let mut params = params.clone();
+    params.not_before = OffsetDateTime::UNIX_EPOCH;
+    params.not_after = now.max(OffsetDateTime::UNIX_EPOCH + EARLIEST_PLAUSIBLE) + AUTHORITY_LIFE;
+    Ok(params.self_signed(key)?.pem())
 }
 
 fn authority_name(name: &str) -> String {
@@ -300,6 +342,11 @@ impl CertInfo {
             }
         }
         Some(info)
+    }
+
+    /// The time in which this leaf needs no renewal.
+    pub(super) fn good_for(&self) -> Range<OffsetDateTime> {
+        self.not_before..self.not_after - RENEW_BEFORE
     }
 
     fn add_name(&mut self, name: &GeneralName<'_>) {

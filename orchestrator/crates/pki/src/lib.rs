@@ -8,27 +8,30 @@
 //! authority.
 //!
 //! A leaf is made again when it is about to expire, when it misses a name or address the host now has,
-//! or when its authority changed. An authority is never replaced: a lost or damaged one is an error,
-//! since every kubeconfig and every node trusts it.
+//! or when its authority changed. An authority keeps its key for good: a lost or damaged one is an
+//! error, since every kubeconfig and every node trusts it.
 
 pub mod bundle;
 mod issue;
 pub mod unverified;
 pub mod jwt;
+mod sec1;
 mod signer;
 
 use std::fs;
 use std::io::{self, Write as _};
 use std::net::IpAddr;
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{Flock, FlockArg};
 use time::OffsetDateTime;
 
-use issue::Authority;
 pub use issue::Stale;
+use issue::{Authority, CertInfo};
 use jwt::SigningKeys;
+pub use sec1::to_sec1;
 pub use signer::Signer;
 
 /// The identity that a certificate is issued to, named after Kubernetes' components.
@@ -170,6 +173,16 @@ const TOKEN_KEYS_FILE: &str = "sa.key";
 impl Pki {
     /// Opens the directory, making or renewing what is missing or stale.
     pub fn open(dir: &Path, names: &Names, now: OffsetDateTime) -> Result<Self, Error> {
+        Self::open_with(dir, names, &[], now)
+    }
+
+    /// [`Pki::open`], with further names and addresses for the API server's certificate.
+    pub fn open_with(
+        dir: &Path,
+        names: &Names,
+        api_sans: &[String],
+        now: OffsetDateTime,
+    ) -> Result<Self, Error> {
         make_private_dir(dir)?;
         let _lock = lock(dir)?;
         let cluster = open_authority(dir, CLUSTER_AUTHORITY, now)?;
@@ -184,7 +197,7 @@ impl Pki {
             };
             let (cert_path, key_path) = pair(dir, role.file());
             let on_disk = (read_optional(&cert_path)?, read_optional(&key_path)?);
-            let spec = issue::spec(role, names);
+            let spec = issue::spec(role, names, api_sans);
             let Some(stale) = issue::stale(&on_disk, &spec, authority, now) else { continue };
             let (cert, key) = issue::leaf(&spec, authority, now)
                 .map_err(|error| Error::Issue { name: role.file(), reason: error.to_string() })?;
@@ -216,6 +229,18 @@ impl Pki {
         })
     }
 
+    /// The time in which no certificate needs renewal. Outside it, open the directory again.
+    pub fn good_for(&self) -> Result<Range<OffsetDateTime>, Error> {
+        let mut all = OffsetDateTime::UNIX_EPOCH..time::Date::MAX.midnight().assume_utc();
+        for role in Role::ALL {
+            if let Some(info) = CertInfo::read(&self.identity(role)?.cert_pem) {
+                let one = info.good_for();
+                all = all.start.max(one.start)..all.end.min(one.end);
+            }
+        }
+        Ok(all)
+    }
+
     /// The cluster's authority, for signing certificate requests.
     pub fn signer(&self) -> Option<Signer> {
         signer(&self.dir)
@@ -236,6 +261,12 @@ pub fn store_client_files(dir: &Path) -> Result<[PathBuf; 3], Error> {
     }
 }
 
+/// The node that the directory's certificates were made for.
+pub fn node_name(dir: &Path) -> Option<String> {
+    let info = CertInfo::read(&read_required(&pair(dir, Role::Kubelet.file()).0).ok()?)?;
+    info.common_name.strip_prefix("system:node:").map(str::to_owned)
+}
+
 fn client_files(dir: &Path) -> [PathBuf; 3] {
     let (cert, key) = pair(dir, Role::StoreClient.file());
     [pair(dir, STORE_AUTHORITY).0, cert, key]
@@ -249,8 +280,15 @@ fn pair(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
 fn open_authority(dir: &Path, name: &'static str, now: OffsetDateTime) -> Result<Authority, Error> {
     let (cert_path, key_path) = pair(dir, name);
     match (read_optional(&cert_path)?, read_optional(&key_path)?) {
-        (Some(cert), Some(key)) => Authority::parse(name, cert, &key)
-            .map_err(|reason| Error::Authority { path: cert_path, reason }),
+        (Some(cert), Some(key)) => {
+            let mut authority = Authority::parse(name, cert, &key)
+                .map_err(|reason| Error::Authority { path: cert_path.clone(), reason })?;
+            let renewed = authority.renew(now);
+            if renewed.map_err(|error| Error::Issue { name, reason: error.to_string() })? {
+                replace(&cert_path, authority.cert_pem.as_bytes(), 0o644)?;
+            }
+            Ok(authority)
+        }
         // A crash between the two writes leaves a key that has signed nothing.
         (None, _) => {
             let (authority, key) = Authority::generate(name, now)

@@ -4,7 +4,6 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use time::Duration;
 
-use super::issue::CertInfo;
 use super::*;
 
 fn now() -> OffsetDateTime {
@@ -133,4 +132,49 @@ fn a_damaged_authority_is_refused_and_a_replaced_one_renews_its_leaves() {
     let again = Pki::open(dir.path(), &names(), now()).expect("a new authority");
     assert_eq!(again.renewed.len(), Role::ALL.len() - 3, "all but those of other authorities");
     assert!(again.renewed.iter().all(|(_, stale)| *stale == Stale::Authority));
+}
+
+/// Goal: whatever the clock showed at the first start, clients that copied the authority then can use
+/// it at the true time, and the leaves follow the clock.
+#[test]
+fn a_clock_that_is_years_off_spoils_no_authority() {
+    let true_time = now() + Duration::days(400);
+    for wrong in [OffsetDateTime::UNIX_EPOCH + Duration::seconds(9), now() + Duration::days(9000)] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let first = Pki::open(dir.path(), &names(), wrong).expect("a first start");
+        assert!(info(&first, Role::Admin).not_before >= OffsetDateTime::UNIX_EPOCH);
+        let good = first.good_for().expect("readable");
+        assert!(good.contains(&wrong) && !good.contains(&true_time), "{good:?}");
+
+        let second = Pki::open(dir.path(), &names(), true_time).expect("the clock is set");
+        assert_eq!(first.ca_pem, second.ca_pem);
+        let authority = CertInfo::read(&first.ca_pem).expect("a certificate");
+        assert!((authority.not_before..authority.not_after).contains(&true_time));
+        assert!(second.good_for().expect("readable").contains(&true_time));
+    }
+}
+
+#[test]
+fn an_old_authority_gets_a_new_certificate_for_its_key() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let first = Pki::open(dir.path(), &names(), now()).expect("a first start");
+    let later = now() + Duration::days(4000);
+    let second = Pki::open(dir.path(), &names(), later).expect("eleven years on");
+    let [old, new] = [&first, &second].map(|pki| CertInfo::read(&pki.ca_pem).expect("readable"));
+    assert!(old.not_after < later && later < new.not_after);
+    assert_eq!((old.public_key, old.common_name), (new.public_key, new.common_name));
+    assert_eq!(Pki::open(dir.path(), &names(), later).expect("again").ca_pem, second.ca_pem);
+}
+
+#[test]
+fn further_names_go_into_the_api_servers_certificate_only() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let odd_host = Names { host: "büro".into(), ..names() };
+    Pki::open(dir.path(), &odd_host, now()).expect("a first start");
+    let sans = ["k8s.example.com".to_owned(), "203.0.113.4".to_owned()];
+    let pki = Pki::open_with(dir.path(), &odd_host, &sans, now()).expect("a second start");
+    assert_eq!(pki.renewed, [(Role::Apiserver, Stale::Names)]);
+    let api = info(&pki, Role::Apiserver);
+    assert!(api.dns.contains(&sans[0]) && api.addresses.contains(&[203, 0, 113, 4].into()));
+    assert_eq!(node_name(dir.path()).as_deref(), Some("node-1"));
 }
