@@ -239,6 +239,8 @@ fn node_info() -> Value {
 
 async fn renew(registry: &Registry, actor: &Actor, node_config: &NodeConfig) -> Result<(), Status> {
     let key = Key::namespaced(LEASE_NAMESPACE, node_config.name.as_str());
+    // A fail-closed webhook that is down would make the node NotReady, and get its own pod evicted.
+    let registry = registry.admitted();
     let now = time::micros(Timestamp::now());
     let refresh = |lease: &mut Object| {
         lease.set("/spec/holderIdentity", node_config.name.as_str());

@@ -150,7 +150,7 @@ pub struct Up {
     /// Run the control plane alone, without a node on this machine (needs no root)
     #[arg(long)]
     pub no_node: bool,
-    /// Name of this machine's node [default: the host name]
+    /// Name of this machine's node [default: as at the last start; at the first, the host name]
     #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
     /// Address the API server listens on

@@ -1,7 +1,8 @@
 //! Claims this cluster's address ranges, without overlapping the machine's other networks.
 //!
 //! A claimed range has a route of ours, which the next cluster sees. Nothing is changed unless both
-//! ranges are free.
+//! ranges can be used. A wider route, such as a VPN's 10.0.0.0/8, is no obstacle: ours are more
+//! specific, and only the hosts within our ranges are out of reach.
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
@@ -13,7 +14,6 @@ use anyhow::Context as _;
 use super::footprint::{self, Footprint};
 use super::ranges::{Ranges, RequestedRanges};
 use super::record::{NodeTrace, Record};
-use api::Cidr;
 use pod_network::{self, Route};
 
 /// Another cluster's choice takes a few milliseconds.
@@ -39,17 +39,24 @@ pub(super) async fn claim(
 ) -> anyhow::Result<Ranges> {
     let _lock = lock_ranges().await;
     let routes = pod_network::list_routes().await?;
-    let others: Vec<&Route> = routes.iter().filter(|route| is_taken(route, footprint)).collect();
     let ranges = match before {
-        Some(record) => requested.or(record.ranges())?,
-        None => requested.or_free(&others.iter().map(|route| route.range).collect::<Vec<_>>())?,
-    };
-    for (purpose, flag, range) in
-        [("pod", "--cluster-cidr", ranges.cluster), ("Service", "--service-cidr", ranges.service)]
-    {
-        if let Some(other) = others.iter().find(|route| route.range.overlaps(range)) {
-            anyhow::bail!("{}", overlap_message(purpose, flag, range, other, &routes));
+        Some(record) => {
+            let ranges = requested.or(record.ranges())?;
+            anyhow::ensure!(
+                ranges == record.ranges() || !routes.iter().any(|it| footprint.is_on_bridge(it)),
+                "the pods use the ranges {} and {}; to change one, run `orchestrator down` first",
+                record.ranges().cluster,
+                record.ranges().service
+            );
+            ranges
         }
+        None => {
+            let taken = routes.iter().filter(|route| is_taken(route, footprint));
+            requested.or_free(&Vec::from_iter(taken.map(|route| route.range)))?
+        }
+    };
+    if let Some(overlap) = find_overlaps(ranges, &routes, footprint).iter().find(|it| it.fatal) {
+        anyhow::bail!("{}", overlap.message);
     }
     // Remove the routes of ranges that this cluster no longer uses.
     pod_network::remove_routes(|route| is_stale(route, ranges, footprint)).await?;
@@ -57,6 +64,44 @@ pub(super) async fn claim(
     let service = proxy::install_service_route(ranges.service, footprint.metric).await;
     service.context("cannot set the route of the Service range")?;
     Ok(ranges)
+}
+
+/// What overlaps the ranges now, a line each.
+pub(super) async fn overlaps(ranges: Ranges, footprint: &Footprint) -> Vec<String> {
+    let routes = pod_network::list_routes().await.unwrap_or_default();
+    find_overlaps(ranges, &routes, footprint).into_iter().map(|overlap| overlap.message).collect()
+}
+
+/// A route of somebody else that overlaps one of the cluster's ranges.
+struct Overlap {
+    /// The cluster would cut the machine off from that whole network, or collide with another cluster.
+    fatal: bool,
+    message: String,
+}
+
+fn find_overlaps(ranges: Ranges, routes: &[Route], footprint: &Footprint) -> Vec<Overlap> {
+    let mut overlaps = Vec::new();
+    for (purpose, flag, range) in
+        [("pod", "--cluster-cidr", ranges.cluster), ("Service", "--service-cidr", ranges.service)]
+    {
+        let taken = routes.iter().filter(|route| is_taken(route, footprint));
+        for other in taken.filter(|route| route.range.overlaps(range)) {
+            let fatal = other.range.prefix_length() >= range.prefix_length()
+                || footprint::bridge_behind(other).is_some();
+            let remedy = if fatal {
+                format!("choose another with {flag}")
+            } else {
+                format!(
+                    "hosts within {range} are out of reach, unless you choose another with {flag}"
+                )
+            };
+            let (route, holder) = (other.range, holder(other, routes));
+            let message =
+                format!("the {purpose} range {range} overlaps {route}, {holder}; {remedy}");
+            overlaps.push(Overlap { fatal, message });
+        }
+    }
+    overlaps
 }
 
 /// The same error, with the other clusters that run on this machine: one of them holds the port, most
@@ -74,11 +119,11 @@ pub(super) async fn with_neighbours(error: anyhow::Error, own: &Footprint) -> an
     anyhow::anyhow!("{error:#}; this machine also has the cluster in {}", others.join(", "))
 }
 
-/// Whether a route occupies its range. The default route does not, nor does a rejecting route,
-/// unless it is another cluster's claim.
+/// Whether a route occupies its range. The default route does not, nor do the two halves that a VPN
+/// puts in its place, nor a rejecting route, unless it is another cluster's claim.
 fn is_taken(route: &Route, footprint: &Footprint) -> bool {
     let leads = route.link.is_some() || footprint::bridge_behind(route).is_some();
-    leads && route.range.prefix_length() > 0 && !footprint.owns(route)
+    leads && route.range.prefix_length() > 1 && !footprint.owns(route)
 }
 
 /// Whether the cluster claimed the route's range earlier, and has another one now.
@@ -86,18 +131,15 @@ fn is_stale(route: &Route, ranges: Ranges, footprint: &Footprint) -> bool {
     route.metric == footprint.metric && ![ranges.cluster, ranges.service].contains(&route.range)
 }
 
-fn overlap_message(purpose: &str, flag: &str, range: Cidr, other: &Route, all: &[Route]) -> String {
+/// Whose a route is, as the end of a sentence.
+fn holder(other: &Route, all: &[Route]) -> String {
     let bridge = footprint::bridge_behind(other);
     let on_it = all.iter().find(|route| bridge.is_some() && route.link == bridge);
-    let holder = match (on_it.and_then(|route| route.alias.as_ref()), &other.link) {
+    match (on_it.and_then(|route| route.alias.as_ref()), &other.link) {
         (Some(data_dir), _) => format!("of the cluster in {data_dir}"),
         (None, Some(link)) => format!("which this machine routes by {link}"),
         (None, None) => "of another cluster".to_owned(),
-    };
-    format!(
-        "the {purpose} range {range} overlaps {}, {holder}; choose another with {flag}",
-        other.range
-    )
+    }
 }
 
 /// Held while ranges are chosen, so that clusters which start together do not choose the same. An
@@ -117,6 +159,23 @@ async fn lock_ranges() -> Option<UnixListener> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_wider_route_is_a_warning_and_a_network_within_a_range_is_refused() {
+        let footprint = Footprint::of(Path::new("/data"), None);
+        for (range, fatal) in [
+            ("0.0.0.0/1", &[][..]),
+            ("192.168.0.0/16", &[]),
+            ("10.0.0.0/8", &[false, false]),
+            ("10.96.0.0/12", &[true]),
+            ("10.100.0.0/24", &[true]),
+        ] {
+            let range = range.parse().expect("a range");
+            let route = Route { range, link: Some("tun0".into()), alias: None, metric: 0 };
+            let overlaps = find_overlaps(Ranges::default(), &[route], &footprint);
+            assert_eq!(Vec::from_iter(overlaps.iter().map(|it| it.fatal)), fatal, "{range}");
+        }
+    }
 
     #[test]
     fn only_own_ranges_of_an_earlier_start_are_given_up() {

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use jiff::Timestamp;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
 
@@ -40,8 +39,6 @@ use tasks::Tasks;
 const STAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pods may take as long as their grace periods say; this only keeps the number finite.
 const PODS_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// A start that takes longer than this has failed.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 const LOG_DIR: &str = "/var/log/pods";
 const LEASE_NAMESPACE: &str = "kube-node-lease";
@@ -60,21 +57,23 @@ pub(super) struct Setup<'a> {
     pub(super) data_dir: &'a Path,
     /// Where the `kubernetes` Service leads to.
     pub(super) advertise: SocketAddr,
+    pub(super) node_ip: IpAddr,
 }
 
-/// The sockets, taken before anything else is touched.
+/// The sockets, taken before anything else is touched. They stay open while the parts restart, so
+/// that clients wait and are not refused.
 pub(super) struct Listeners {
-    pub(super) api: TcpListener,
-    pub(super) kubelet: Option<TcpListener>,
+    api: std::net::TcpListener,
+    kubelet: Option<std::net::TcpListener>,
 }
 
 impl Listeners {
     pub(super) async fn bind(config: &Config) -> anyhow::Result<Self> {
-        let api = bind("--api-port", config.api).await?;
+        let api = bind("--api-port", config.api).await?.into_std()?;
         let kubelet = match &config.node {
             Some(node) => {
                 let address = SocketAddr::from(([0, 0, 0, 0], node.kubelet_port));
-                Some(bind("--kubelet-port", address).await?)
+                Some(bind("--kubelet-port", address).await?.into_std()?)
             }
             None => None,
         };
@@ -92,6 +91,11 @@ pub(super) async fn bind(flag: &str, address: SocketAddr) -> anyhow::Result<TcpL
     bound.with_context(|| format!("cannot listen on {address} (choose another with {flag})"))
 }
 
+/// A handle to the socket for one run of a part.
+fn share(listener: &std::net::TcpListener) -> std::io::Result<TcpListener> {
+    TcpListener::from_std(listener.try_clone()?)
+}
+
 /// A running cluster.
 pub(super) struct Cluster {
     root: Tasks,
@@ -105,56 +109,42 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts every part and waits until it does its work.
-    pub(super) async fn start(
-        setup: &Setup<'_>,
-        store: Store,
-        listeners: Listeners,
-        progress: &mut Progress,
-    ) -> anyhow::Result<Self> {
-        registry::claim(&store).await?;
+    /// A cluster of which no part runs yet.
+    pub(super) fn new(has_node: bool) -> Self {
         let root = Tasks::new();
-        let cluster = Self {
+        Self {
             front: root.stage(),
             control: root.stage(),
             edge: root.stage(),
             node: root.stage(),
             shutdown: ShutdownHandle::default(),
-            has_node: listeners.kubelet.is_some(),
+            has_node,
             root,
-        };
-        let registry = Registry::new(store, registry_config(setup.ranges));
-        let started = cluster.start_parts(setup, &registry, listeners, progress);
-        let outcome = tokio::select! {
-            outcome = tokio::time::timeout(READY_TIMEOUT, started) => match outcome {
-                Ok(outcome) => outcome,
-                Err(_) => Err(anyhow::anyhow!("not ready after {} s", READY_TIMEOUT.as_secs())),
-            },
-            failure = cluster.failed() => Err(failure),
-        };
-        match outcome {
-            Ok(()) => Ok(cluster),
-            Err(error) => {
-                cluster.abandon().await;
-                Err(error)
-            }
         }
     }
 
-    async fn start_parts(
+    /// Starts every part and waits until it does its work, however long that takes.
+    pub(super) async fn start(
         &self,
         setup: &Setup<'_>,
-        registry: &Registry,
-        listeners: Listeners,
+        store: Store,
+        listeners: &Listeners,
         progress: &mut Progress,
     ) -> anyhow::Result<()> {
+        registry::claim(&store).await?;
+        let registry = &Registry::new(store, registry_config(setup.ranges));
+        if Box::pin(super::range_change::apply(registry, setup.ranges, &setup.config.node_name))
+            .await?
+        {
+            progress.warn("the Service range has changed; a Service keeps its address until you create it again");
+        }
         let config = ApiserverSetup {
             pki: setup.pki,
             advertise: setup.advertise,
             access: &setup.config.access,
             compact_every: setup.config.compact_every,
         };
-        let config = config.config(registry.clone(), listeners.api)?;
+        let config = config.config(registry.clone(), share(&listeners.api)?)?;
         let stop = self.front.token();
         self.front.spawn("API server", &self.root, apiserver::run(config, stop));
 
@@ -172,11 +162,11 @@ impl Cluster {
         wait_until(&namespaces, || namespaces.get(&lease_namespace).is_some()).await;
         progress.done("control plane", &format!("https://{}", setup.config.api));
 
-        if let Some(listener) = listeners.kubelet {
-            let edge = Context::new(registry.clone(), &self.edge, &self.root);
-            self.start_node(setup, &edge, listener).await?;
-            progress.done("node", &format!("{} is Ready", setup.config.node_name));
+        if let Some(listener) = &listeners.kubelet {
             super::exposure::start(setup, &context, &self.control, &self.root);
+            let edge = Context::new(registry.clone(), &self.edge, &self.root);
+            self.start_node(setup, &edge, share(listener)?).await?;
+            progress.done("node", &format!("{} is Ready", setup.config.node_name));
         }
         Ok(())
     }
@@ -188,8 +178,14 @@ impl Cluster {
         context: &Context,
         listener: TcpListener,
     ) -> anyhow::Result<()> {
-        let started = Timestamp::now();
         let name = &setup.config.node_name;
+        // The Node may be from an earlier run; only a new heartbeat shows that this kubelet is up.
+        let leases: Cache<Lease> = context.caches.get();
+        let lease = Key::namespaced(LEASE_NAMESPACE, name);
+        let heartbeat = || leases.get(&lease).and_then(|lease| lease.spec.renew_time);
+        leases.synced().await;
+        let last_heartbeat = heartbeat();
+
         let images = setup.config.node.as_ref().map(|node| node.images.clone());
         let config = KubeletSetup {
             name,
@@ -200,7 +196,7 @@ impl Cluster {
             dns: Some(dns_service(setup.ranges)?.into()),
             images: images.unwrap_or_default(),
         };
-        let config = config.config(context.clone(), listener, setup.advertise)?;
+        let config = config.config(context.clone(), listener, setup.node_ip)?;
         let options = setup.options.kubelet.build()?;
         let kubelet = kubelet::run_with(config, options, self.node.token(), self.shutdown.clone());
         self.node.spawn("kubelet", &self.root, kubelet);
@@ -211,12 +207,7 @@ impl Cluster {
         let names = dns::run(context.clone(), dns_config(setup.ranges)?, self.edge.token());
         self.edge.spawn("cluster DNS", &self.root, names);
 
-        // The Node may be from an earlier run; only a fresh heartbeat shows that this kubelet is
-        // up.
-        let leases: Cache<Lease> = context.caches.get();
-        let key = Key::namespaced(LEASE_NAMESPACE, name);
-        let beats = || leases.get(&key).and_then(|lease| lease.spec.renew_time);
-        wait_until(&leases, || beats().is_some_and(|at| at >= started)).await;
+        wait_until(&leases, || heartbeat().is_some_and(|at| Some(at) != last_heartbeat)).await;
         let nodes: Cache<Node> = context.caches.get();
         let key = Key::cluster(name);
         wait_until(&nodes, || nodes.get(&key).is_some_and(|node| is_ready(&node))).await;
@@ -357,19 +348,19 @@ pub(super) struct KubeletSetup<'a> {
 }
 
 impl KubeletSetup<'_> {
-    /// The kubelet's configuration; `api` is the API server's address.
+    /// The kubelet's configuration.
     pub(super) fn config(
         &self,
         context: Context,
         listener: TcpListener,
-        api: SocketAddr,
+        node_ip: IpAddr,
     ) -> anyhow::Result<KubeletConfig> {
         let identity = self.pki.identity(Role::KubeletServer)?;
         let api_service = self.ranges.service.nth(1).context("the Service range is too small")?;
         Ok(KubeletConfig {
             context,
             node_name: self.name.to_owned(),
-            node_ip: api.ip(),
+            node_ip,
             data_dir: self.data_dir.to_owned(),
             log_dir: LOG_DIR.into(),
             cgroup_root: self.footprint.cgroup_root.clone(),

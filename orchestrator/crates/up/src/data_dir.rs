@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::io::{self, Read as _, Seek as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,11 @@ use nix::unistd::Pid;
 /// The layout this version writes and reads.
 const FORMAT: u32 = 1;
 const FORMAT_PREFIX: &str = "orchestrator data ";
+
+/// The root of an ext4 file system has this folder.
+const LOST_AND_FOUND: &str = "lost+found";
+/// Folders that a user may fill before the first start.
+const USER_FOLDERS: [&str; 2] = ["manifests", "static-pods"];
 
 /// How long a process has to release the lock after SIGTERM.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -68,18 +73,21 @@ impl DataDir {
         if !is_fresh(path).map_err(at)? {
             return Err(Error::Foreign { path: path.to_owned() });
         }
+        // The user may have made it, or mounted a disk there. If it is another user's, it stays open.
+        let _ = fs::set_permissions(path, fs::Permissions::from_mode(0o700));
         let text = format!("{FORMAT_PREFIX}{FORMAT}\n");
         pki::write_atomic(&path.join("format"), text.as_bytes(), 0o600).map_err(at)
     }
 
     /// Takes an existing directory from the process that uses it, by sending it SIGTERM. `None`
-    /// when there is no such directory. `on_wait` is called with that process's pid.
+    /// when no cluster was started there. `on_wait` is called with that process's pid.
     pub fn take_over(path: &Path, mut on_wait: impl FnMut(&str)) -> Result<Option<Self>, Error> {
         if !path.exists() {
             return Ok(None);
         }
         if read_format(path)?.is_none() {
-            return Err(Error::Foreign { path: path.to_owned() });
+            let fresh = is_fresh(path).is_ok_and(|fresh| fresh);
+            return if fresh { Ok(None) } else { Err(Error::Foreign { path: path.to_owned() }) };
         }
         let mut signalled = None;
         let started = Instant::now();
@@ -109,21 +117,34 @@ impl DataDir {
         &self.path
     }
 
-    /// Removes the directory and all that is in it.
+    /// Removes the directory and all that is in it. A mount point, or the target of a link, is emptied.
     pub fn purge(self) -> Result<(), Error> {
         // The format goes last: an interrupted purge is still recognised, and can be repeated.
         let at = |source| Error::File { path: self.path.clone(), source };
         for entry in fs::read_dir(&self.path).map_err(at)? {
             let entry = entry.map_err(at)?;
-            if entry.file_name() == "format" {
+            if entry.file_name() == "format" || entry.file_name() == LOST_AND_FOUND {
                 continue;
             }
             let is_dir = entry.file_type().map_err(at)?.is_dir();
             let path = entry.path();
             let gone = if is_dir { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-            gone.map_err(|source| Error::File { path, source })?;
+            unless_mounted(gone).map_err(|source| Error::File { path, source })?;
         }
-        fs::remove_dir_all(&self.path).map_err(at)
+        fs::remove_file(self.path.join("format")).map_err(at)?;
+        if self.path.is_symlink() {
+            return Ok(());
+        }
+        unless_mounted(fs::remove_dir(&self.path)).map_err(at)
+    }
+}
+
+/// Accepts that a directory stays because a disk is mounted on it or in it.
+fn unless_mounted(removed: io::Result<()>) -> io::Result<()> {
+    use io::ErrorKind::{DirectoryNotEmpty, ResourceBusy};
+    match removed {
+        Err(error) if matches!(error.kind(), ResourceBusy | DirectoryNotEmpty) => Ok(()),
+        removed => removed,
     }
 }
 
@@ -173,15 +194,27 @@ fn read_format(path: &Path) -> Result<Option<u32>, Error> {
     }
 }
 
-/// Whether the directory holds only the remains of an interrupted first start.
+/// Whether the directory holds only what may be there before the first start, or the remains of an
+/// interrupted one.
 fn is_fresh(path: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(path)? {
-        let name = entry?.file_name();
-        if name != "lock" && !name.to_string_lossy().starts_with("format.") {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let expected = ["lock", LOST_AND_FOUND].contains(&name.as_str())
+            || USER_FOLDERS.contains(&name.as_str())
+            || name.starts_with("format.")
+            // A disk for the volumes or the images.
+            || ["storage", "images"].contains(&name.as_str()) && is_blank(&entry.path())?;
+        if !expected {
             return Ok(false);
         }
     }
     Ok(true)
+}
+
+fn is_blank(path: &Path) -> io::Result<bool> {
+    let is_lost_and_found = |entry: fs::DirEntry| entry.file_name() == LOST_AND_FOUND;
+    Ok(path.is_dir() && fs::read_dir(path)?.all(|entry| entry.is_ok_and(is_lost_and_found)))
 }
 
 #[cfg(test)]
@@ -218,6 +251,19 @@ mod tests {
         for path in [later, foreign] {
             assert_eq!(fs::read_dir(path).expect("there").count(), 1, "nothing was written");
         }
+    }
+
+    #[test]
+    fn a_prepared_directory_is_taken_and_its_disk_only_emptied() {
+        let dir = tempfile::tempdir().expect("a directory");
+        for folder in ["lost+found", "manifests", "storage/lost+found"] {
+            fs::create_dir_all(dir.path().join(folder)).expect("made");
+        }
+        fs::write(dir.path().join("manifests/web.yaml"), "").expect("written");
+        assert!(DataDir::take_over(dir.path(), |_| {}).expect("nothing to take").is_none());
+        DataDir::open(dir.path()).expect("it is new").purge().expect("emptied");
+        let left = fs::read_dir(dir.path()).expect("there").flatten().map(|it| it.file_name());
+        assert_eq!(Vec::from_iter(left), ["lost+found"]);
     }
 
     /// Goal: `down` asks the process that holds the directory to end, once, and goes on when it did.

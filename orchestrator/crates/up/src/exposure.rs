@@ -17,7 +17,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Starts both. If one is switched off, the addresses that it published in an earlier run are
 /// withdrawn.
 pub(super) fn start(setup: &Setup<'_>, context: &Context, tasks: &Tasks, root: &Tasks) {
-    let (flags, address) = (setup.config.exposure, setup.advertise.ip());
+    let (flags, address) = (setup.config.exposure, setup.node_ip);
     let (bound, ingress_has_ports) = oneshot::channel();
     if !flags.no_ingress {
         let config = ingress_config(flags.ingress, address);

@@ -1,6 +1,6 @@
 //! What this machine is called and which addresses it has.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
@@ -9,22 +9,51 @@ use super::ranges::Ranges;
 use api::Cidr;
 use pki::Names;
 
+/// An address of this machine.
+#[derive(Debug, Clone)]
+struct Address {
+    ip: IpAddr,
+    link: String,
+    /// The link has a carrier. An idle `docker0` has none.
+    running: bool,
+}
+
 /// The machine's name.
 pub(super) fn name() -> std::io::Result<String> {
-    Ok(std::fs::read_to_string("/proc/sys/kernel/hostname")?.trim().to_owned())
+    Ok(nix::unistd::gethostname()?.to_string_lossy().into_owned())
+}
+
+/// The IPv4 routes of the main table, as the kernel prints them.
+pub(super) fn routing_table() -> String {
+    std::fs::read_to_string("/proc/net/route").unwrap_or_default()
 }
 
 /// Addresses by which others can reach this machine, in the interfaces' order. Not among them:
 /// loopback, link-local, and the cluster's own bridge, which comes and goes with the node.
 pub(super) fn addresses(cluster: Cidr) -> std::io::Result<Vec<IpAddr>> {
+    Ok(outside(cluster)?.into_iter().map(|address| address.ip).collect())
+}
+
+fn outside(cluster: Cidr) -> std::io::Result<Vec<Address>> {
+    let mut addresses = list()?;
+    addresses.retain(|address| is_outside(address.ip, cluster));
+    Ok(addresses)
+}
+
+fn list() -> std::io::Result<Vec<Address>> {
     let mut addresses = Vec::new();
-    for interface in getifaddrs().map_err(std::io::Error::from)? {
+    for interface in getifaddrs()? {
         let usable = interface.flags.contains(InterfaceFlags::IFF_UP)
             && !interface.flags.contains(InterfaceFlags::IFF_LOOPBACK);
         let Some(storage) = interface.address.filter(|_| usable) else { continue };
         let v4 = storage.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
         let v6 = storage.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip()));
-        addresses.extend(v4.or(v6).filter(|address| is_outside(*address, cluster)));
+        addresses.extend(v4.or(v6).map(|ip| Address {
+            ip,
+            // A further address may have a label, such as `eth0:1`.
+            link: interface.interface_name.split(':').next().unwrap_or_default().to_owned(),
+            running: interface.flags.contains(InterfaceFlags::IFF_RUNNING),
+        }));
     }
     Ok(addresses)
 }
@@ -45,34 +74,101 @@ pub(super) fn names(host: &str, node: &str, ranges: Ranges, api: IpAddr) -> std:
     Ok(Names { node, host, addresses, api_service: ranges.api_service() })
 }
 
+/// Whether a server that listens on `address` is reached at no other address of the machine.
+pub(super) fn is_specific(address: IpAddr) -> bool {
+    !address.is_unspecified() && !address.is_loopback()
+}
+
 /// The address the `kubernetes` Service leads to when the API server listens on `api`: pods reach it by
 /// any address of the machine but loopback.
 pub(super) fn advertised(api: SocketAddr, ranges: Ranges) -> std::io::Result<SocketAddr> {
-    if !api.ip().is_unspecified() && !api.ip().is_loopback() {
+    if is_specific(api.ip()) {
         return Ok(api);
     }
-    let address = primary(&addresses(ranges.cluster)?, ranges.bridge());
-    Ok(SocketAddr::new(address.into(), api.port()))
+    Ok(SocketAddr::new(node_address(ranges, None, None)?, api.port()))
 }
 
-/// The address this machine is known by: the one its default route leaves from, else its first. A
-/// machine that has none is reached from its pods by its address on the bridge.
-pub(super) fn primary(addresses: &[IpAddr], bridge: Ipv4Addr) -> Ipv4Addr {
-    let listed = |requested: &Ipv4Addr| addresses.contains(&IpAddr::V4(*requested));
-    let first = addresses.iter().find_map(|address| match address {
-        IpAddr::V4(address) => Some(*address),
-        IpAddr::V6(_) => None,
-    });
-    by_default_route().filter(listed).or(first).unwrap_or(bridge)
+/// The address this machine is known by: `fixed` if one is given, else one on the link of the default
+/// route, else its first. `current` is kept if it is as good as any. A machine that has no such
+/// address is reached from its pods by its address on the bridge.
+pub(super) fn node_address(
+    ranges: Ranges,
+    fixed: Option<IpAddr>,
+    current: Option<IpAddr>,
+) -> std::io::Result<IpAddr> {
+    let chosen = match fixed {
+        Some(fixed) => std::net::UdpSocket::bind((fixed, 0)).ok().map(|_| fixed),
+        None => choose(&outside(ranges.cluster)?, default_link(&routing_table()), current),
+    };
+    Ok(chosen.unwrap_or_else(|| ranges.bridge().into()))
 }
 
-/// Connecting a datagram socket sends nothing; it only asks the routes. The address is one of those
-/// set aside for documentation, so only the default route leads to it.
-fn by_default_route() -> Option<Ipv4Addr> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;
-    match socket.local_addr().ok()? {
-        SocketAddr::V4(address) => Some(*address.ip()),
-        SocketAddr::V6(_) => None,
+/// Refuses a `--node-ip` that the machine does not have.
+pub(super) fn check_node_ip(node_ip: Ipv4Addr) -> anyhow::Result<()> {
+    let mut held = Vec::from_iter(list()?.into_iter().map(|address| address.ip));
+    held.retain(IpAddr::is_ipv4);
+    let list = Vec::from_iter(held.iter().map(IpAddr::to_string)).join(", ");
+    anyhow::ensure!(
+        held.contains(&node_ip.into()),
+        "--node-ip {node_ip} is not an address of this machine, which has {}",
+        if list.is_empty() { "none yet" } else { &list }
+    );
+    Ok(())
+}
+
+fn choose(all: &[Address], default_link: Option<&str>, current: Option<IpAddr>) -> Option<IpAddr> {
+    let rank = |address: &&Address| {
+        let on_default_link = Some(address.link.as_str()) == default_link;
+        (!on_default_link, Some(address.ip) != current, !address.running)
+    };
+    all.iter().filter(|address| address.ip.is_ipv4()).min_by_key(rank).map(|address| address.ip)
+}
+
+/// The link of the default route with the lowest metric. The two halves of the address space that a
+/// VPN routes do not count: the node keeps its address while the VPN comes and goes.
+fn default_link(routing_table: &str) -> Option<&str> {
+    let defaults =
+        routing_table.lines().filter_map(
+            |line| match Vec::from_iter(line.split_whitespace())[..] {
+                [link, "00000000", _, _, _, _, metric, "00000000", ..] if link != "*" => {
+                    Some((metric.parse::<i64>().ok()?, link))
+                }
+                _ => None,
+            },
+        );
+    defaults.min().map(|(_, link)| link)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_route_is_that_of_the_lowest_metric_and_no_vpns_half() {
+        let table = "Iface Destination Gateway Flags RefCnt Use Metric Mask MTU Window IRTT
+            tun0 00000000 0100080A 0003 0 0 0 00000080 0 0 0
+            wlan0 00000000 0101A8C0 0003 0 0 600 00000000 0 0 0
+            eth0 00000000 0102A8C0 0003 0 0 100 00000000 0 0 0";
+        assert_eq!(default_link(table), Some("eth0"));
+        assert_eq!(default_link(""), None);
+    }
+
+    #[test]
+    fn an_address_is_kept_until_it_goes_or_the_default_route_leaves_it() {
+        let ip = |last: u8| IpAddr::from([192, 0, 2, last]);
+        let all = [(1, "docker0", false), (2, "eth0", true), (3, "eth0", true), (4, "wlan0", true)];
+        let all =
+            all.map(|(last, link, running)| Address { ip: ip(last), link: link.into(), running });
+        for (default_link, current, chosen) in [
+            (Some("eth0"), None, 2),
+            (Some("eth0"), Some(3), 3),
+            (Some("eth0"), Some(9), 2),
+            (Some("wlan0"), Some(2), 4),
+            (None, Some(4), 4),
+            (None, None, 2),
+        ] {
+            assert_eq!(choose(&all, default_link, current.map(ip)), Some(ip(chosen)));
+        }
+        assert_eq!(choose(&[], None, Some(ip(2))), None);
     }
 }

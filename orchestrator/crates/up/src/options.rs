@@ -1,10 +1,16 @@
 //! Groups of flags that go with those of [`args`](crate::args). Each group is declared beside the
 //! code that uses it.
 
+use std::net::Ipv4Addr;
+
 /// Further flags of `up`.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
 pub struct UpOptions {
+    /// Further name or address by which clients reach the API server, for its certificate; may be
+    /// repeated
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = subject_alt_name)]
+    pub tls_san: Vec<String>,
     #[command(flatten)]
     pub kubelet: KubeletOptions,
 }
@@ -12,7 +18,12 @@ pub struct UpOptions {
 /// Further flags of the node, for `up` and for `kubelet`.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
-pub struct KubeletOptions {}
+pub struct KubeletOptions {
+    /// Address of the node, which the machine must have [default: that on the link of the default
+    /// route]
+    #[arg(long, value_name = "IP")]
+    pub node_ip: Option<Ipv4Addr>,
+}
 
 impl KubeletOptions {
     /// Validates the flags and builds the kubelet's options.
@@ -20,4 +31,14 @@ impl KubeletOptions {
         let options = kubelet::Options::default();
         Ok(options)
     }
+}
+
+fn subject_alt_name(text: &str) -> Result<String, &'static str> {
+    let name = text.trim().trim_end_matches('.').to_ascii_lowercase();
+    let is_name =
+        super::config::node_name(Some(name.strip_prefix("*.").unwrap_or(&name)), "").is_ok();
+    if is_name || name.parse::<std::net::IpAddr>().is_ok() {
+        return Ok(name);
+    }
+    Err("give a host name or an IP address, without scheme and port")
 }

@@ -16,7 +16,7 @@ use super::options::KubeletOptions;
 use super::ranges::{Ranges, RequestedRanges};
 use super::record::{NodeTrace, Record};
 use super::signals::Signals;
-use super::{backend, cluster, host};
+use super::{backend, cluster, host, node_name};
 use crate::args;
 use anyhow::Context as _;
 use client::Context;
@@ -104,23 +104,27 @@ pub fn kubelet(args: &args::Kubelet) -> anyhow::Result<()> {
 
 /// Runs the kubelet alone. Its pods outlive it.
 pub fn kubelet_with(args: &args::Kubelet, options: &KubeletOptions) -> anyhow::Result<()> {
+    let node_ip = options.node_ip;
     let options = options.build()?;
     let (ranges, footprint) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     crate::root::require("the node agent")?;
     let host_name = host::name().context("cannot read the host name")?;
-    let name = config::node_name(args.node_name.as_deref(), &host_name)?;
+    let name =
+        node_name::resolve(args.node_name.as_deref(), &args.component.data.data_dir, &host_name)?;
+    node_ip.map(host::check_node_ip).transpose()?;
     let images = config::image_sources(&args.registries)?;
     // Held until the end: `down` finds the process by this lock, and the node's resources by the
     // record.
     let data = DataDir::open(&absolute(&args.component.data.data_dir)?)?;
     record_node(data.path(), ranges, &footprint)
+        .and_then(|()| node_name::record(data.path(), &name))
         .with_context(|| format!("cannot write to data directory {}", data.path().display()))?;
     run(&args.component, Some(ranges), async |component| {
         let any = SocketAddr::from(([0, 0, 0, 0], args.kubelet_port));
         let listener = cluster::bind("--kubelet-port", any).await?;
         let pki = open_pki(&args.component, ranges, Some(&name), any.ip())?;
-        let api = SocketAddr::new(any.ip(), args.api_port);
-        let api = host::advertised(api, ranges).context("cannot list addresses")?;
+        let node_ip = host::node_address(ranges, node_ip.map(IpAddr::from), None)
+            .context("cannot list addresses")?;
         let setup = KubeletSetup {
             name: &name,
             ranges,
@@ -130,7 +134,7 @@ pub fn kubelet_with(args: &args::Kubelet, options: &KubeletOptions) -> anyhow::R
             dns: args.cluster_dns,
             images: images.clone(),
         };
-        let config = setup.config(component.context.clone(), listener, api)?;
+        let config = setup.config(component.context.clone(), listener, node_ip)?;
         let stop = component.tasks.token();
         let kubelet = kubelet::run_with(config, options, stop, ShutdownHandle::default());
         component.tasks.spawn("kubelet", &component.tasks, kubelet);
@@ -166,7 +170,8 @@ pub fn proxy(args: &args::Proxy) -> anyhow::Result<()> {
     let (ranges, footprint) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     crate::root::require("the Service proxy")?;
     let host_name = host::name().context("cannot read the host name")?;
-    let node_name = config::node_name(args.node_name.as_deref(), &host_name)?;
+    let node_name =
+        node_name::resolve(args.node_name.as_deref(), &args.component.data.data_dir, &host_name)?;
     run(&args.component, Some(ranges), async |component| {
         let config = cluster::proxy_config(&node_name, ranges, &footprint);
         let stop = component.tasks.token();
@@ -207,7 +212,8 @@ pub fn cloud_controller(args: &args::Proxy) -> anyhow::Result<()> {
     let (ranges, footprint) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     crate::root::require("the cloud controller")?;
     let host_name = host::name().context("cannot read the host name")?;
-    let node_name = config::node_name(args.node_name.as_deref(), &host_name)?;
+    let node_name =
+        node_name::resolve(args.node_name.as_deref(), &args.component.data.data_dir, &host_name)?;
     let local = cloud::Local::new(&node_name, node_address(ranges)?, footprint.metric);
     run(&args.component, Some(ranges), async |component| {
         let provider = std::sync::Arc::new(local);
@@ -218,8 +224,7 @@ pub fn cloud_controller(args: &args::Proxy) -> anyhow::Result<()> {
 }
 
 fn node_address(ranges: Ranges) -> anyhow::Result<IpAddr> {
-    let addresses = host::addresses(ranges.cluster).context("cannot list addresses")?;
-    Ok(host::primary(&addresses, ranges.bridge()).into())
+    host::node_address(ranges, None, None).context("cannot list addresses")
 }
 
 /// Connects to the store, starts the component, and waits for a signal or a failure.
@@ -280,7 +285,7 @@ fn open_pki(
     let data_dir = absolute(&args.data.data_dir)?;
     DataDir::prepare(&data_dir)?;
     let host_name = host::name().context("cannot read the host name")?;
-    let node_name = config::node_name(node, &host_name)?;
+    let node_name = node_name::resolve(node, &data_dir, &host_name)?;
     let names = host::names(&host_name, &node_name, ranges, api)
         .context("cannot list this machine's addresses")?;
     Ok(Pki::open(&data_dir.join("pki"), &names, time::OffsetDateTime::now_utc())?)

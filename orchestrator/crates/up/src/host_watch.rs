@@ -1,0 +1,77 @@
+//! Watches what the parts were started with: the machine's address and name, and the clock against
+//! the certificates. When one of them changes, `up` restarts its parts; pods keep running.
+//!
+//! It polls, because no event tells that a certificate has grown old.
+
+use std::net::IpAddr;
+use std::ops::Range;
+use std::time::Duration;
+
+use time::OffsetDateTime;
+
+use super::footprint::Footprint;
+use super::progress::Progress;
+use super::ranges::Ranges;
+use super::{claim, host};
+
+const POLL: Duration = Duration::from_secs(2);
+
+/// The state of the machine at the start of the parts.
+#[derive(Debug)]
+pub(super) struct HostWatch<'a> {
+    pub(super) host_name: &'a str,
+    pub(super) node_ip: IpAddr,
+    /// The address that a flag gave the node.
+    pub(super) fixed_ip: Option<IpAddr>,
+    pub(super) certificates_good_for: Range<OffsetDateTime>,
+    pub(super) ranges: Ranges,
+    /// `None` without a node.
+    pub(super) footprint: Option<&'a Footprint>,
+}
+
+impl HostWatch<'_> {
+    /// Waits for a change that calls for a restart, and describes it. Meanwhile warns of new routes
+    /// that overlap the cluster's ranges.
+    pub(super) async fn changed(&self) -> String {
+        let (mut pending, mut routes) = (None, host::routing_table());
+        let mut overlaps = self.overlaps().await;
+        loop {
+            tokio::time::sleep(POLL).await;
+            // DHCP removes an address before it adds one: only a change that lasts counts.
+            pending = match self.change() {
+                Some(change) if pending.as_ref() == Some(&change) => return change,
+                change => change,
+            };
+            let now = host::routing_table();
+            if std::mem::replace(&mut routes, now) != routes {
+                let known = std::mem::replace(&mut overlaps, self.overlaps().await);
+                for overlap in overlaps.iter().filter(|overlap| !known.contains(overlap)) {
+                    logging::warn!("{overlap}");
+                    Progress::new().warn(overlap);
+                }
+            }
+        }
+    }
+
+    fn change(&self) -> Option<String> {
+        let now = OffsetDateTime::now_utc();
+        if now < self.certificates_good_for.start {
+            return Some("the clock was set back, to before the certificates begin".to_owned());
+        }
+        if now >= self.certificates_good_for.end {
+            return Some("the certificates are due for renewal".to_owned());
+        }
+        if let Some(name) = host::name().ok().filter(|name| name != self.host_name) {
+            return Some(format!("the host name is now {name}"));
+        }
+        let address = host::node_address(self.ranges, self.fixed_ip, Some(self.node_ip)).ok()?;
+        (address != self.node_ip).then(|| format!("the machine's address is now {address}"))
+    }
+
+    async fn overlaps(&self) -> Vec<String> {
+        match self.footprint {
+            Some(footprint) => claim::overlaps(self.ranges, footprint).await,
+            None => Vec::new(),
+        }
+    }
+}
