@@ -28,6 +28,7 @@ mod job;
 mod kind;
 mod lease;
 mod limit_range;
+pub mod mirror_pod;
 mod namespace;
 mod network_policy;
 mod node;

@@ -4,7 +4,7 @@
 use futures_util::future::BoxFuture;
 
 use super::{Authorizer, node_restriction};
-use api::kinds::{CLUSTER_ROLE, POD_CERTIFICATE_REQUEST, RESOURCE_CLAIM, ROLE};
+use api::kinds::{CLUSTER_ROLE, POD, POD_CERTIFICATE_REQUEST, RESOURCE_CLAIM, ROLE};
 use api::rbac::{self, Attributes, Rule};
 use api::status::quoted;
 use api::user::MASTERS;
@@ -37,6 +37,9 @@ impl Authorizer {
         }
         if let Some(node) = actor.node().filter(|_| kind == &*POD_CERTIFICATE_REQUEST) {
             Box::pin(self.restrict_certificate(node, attempt)).await?;
+        }
+        if let Some(node) = actor.node().filter(|_| kind == &*POD && before.is_none()) {
+            Box::pin(self.restrict_mirror(node, attempt)).await?;
         }
         let Some(after) = after.filter(|_| !actor.is_in(MASTERS)) else { return Ok(()) };
         if before.is_none() {

@@ -57,7 +57,7 @@ fn rule(node: &str, attributes: &Attributes<'_>) -> Rule {
         ("storage.k8s.io", "csinodes", "get" | "create" | "update" | "patch" | "delete") => {
             only_if(own, "can only access CSINode with the same name as the requesting node")
         }
-        ("", "pods", "delete")
+        ("", "pods", "create" | "delete")
         | ("", "pods/status", "update" | "patch")
         | ("", "pods/eviction", "create")
         | ("resource.k8s.io", "resourceslices", "create")
@@ -156,7 +156,7 @@ fn uses(pod: &Object, resource: &str, name: &str) -> bool {
     let refers_to = |reference| references::of_spec(&pod.as_value()["spec"]).contains(&reference);
     match resource {
         "pods" => pod.name() == name,
-        _ if pod.annotation("kubernetes.io/config.mirror").is_some() => false,
+        _ if api::kinds::mirror_pod::is_mirror(pod) => false,
         "resourceclaims" => ["/spec/resourceClaims", "/status/resourceClaimStatuses"]
             .iter()
             .flat_map(|field| pod.items(field))

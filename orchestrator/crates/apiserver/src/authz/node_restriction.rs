@@ -7,7 +7,7 @@ use super::admission::equal_except;
 use super::node::LEASE_NAMESPACE;
 use api::kinds::certificates::request::{self, NODE_CLIENT_SIGNER, NODE_SERVER_SIGNER};
 use api::kinds::certificates::signer;
-use api::kinds::{NODE, POD, SERVICE_ACCOUNT};
+use api::kinds::{NODE, POD, SERVICE_ACCOUNT, mirror_pod};
 use api::rbac::Attributes;
 use api::validate::error::{list, text};
 use api::{Key, Object, Status};
@@ -54,7 +54,17 @@ pub(super) fn refusal(node: &str, attempt: &Attempt<'_>) -> Option<String> {
         "resourceslices.resource.k8s.io" if object.text("/spec/nodeName") != Some(node) => Some(
             "can only write ResourceSlice with the same NodeName as the requesting node".into(),
         ),
-        "pods" => of_pod(node, attempt).map(|why| format!("node {node:?} {why}")),
+        "pods" if before.is_none() && !mirror_pod::is_mirror(object) => Some(format!(
+            "pod does not have {:?} annotation, node {node:?} can only create mirror pods",
+            mirror_pod::ANNOTATION
+        )),
+        "pods" => {
+            let reference = mirror_pod::api_reference(object).filter(|_| before.is_none());
+            let why = of_pod(node, attempt).map(str::to_owned).or_else(|| {
+                reference.map(|what| format!("can not create pods that reference {what}"))
+            });
+            why.map(|why| format!("node {node:?} {why}"))
+        }
         "nodes" => {
             of_node(node, attempt).map(|what| format!("node {node:?} is not allowed to {what}"))
         }
@@ -84,7 +94,8 @@ pub(super) fn refusal(node: &str, attempt: &Attempt<'_>) -> Option<String> {
 fn of_pod(node: &str, attempt: &Attempt<'_>) -> Option<&'static str> {
     let own = attempt.object().text("/spec/nodeName") == Some(node);
     match (attempt.before, attempt.after) {
-        (None, _) => Some("cannot create pods: mirror pods are not supported by this server"),
+        (None, _) if !own => Some("can only create pods with spec.nodeName set to itself"),
+        (None, _) => of_mirror_owner(node, attempt.object()),
         (_, None) => (!own).then_some("can only delete pods with spec.nodeName set to itself"),
         _ if !own || attempt.part != Part::Status => {
             Some("can only update pod status for pods with spec.nodeName set to itself")
@@ -97,6 +108,22 @@ fn of_pod(node: &str, attempt: &Attempt<'_>) -> Option<&'static str> {
         (Some(before), Some(after)) => {
             before.labels().ne(after.labels()).then_some("cannot update labels through pod status")
         }
+    }
+}
+
+/// A mirror pod belongs to its node alone, so that it goes with it and no controller adopts it.
+fn of_mirror_owner(node: &str, pod: &Object) -> Option<&'static str> {
+    match Vec::from_iter(pod.owner_references())[..] {
+        [_, _, ..] => Some("can only create pods with a single owner reference set to itself"),
+        [owner] if (owner.api_version, owner.kind, owner.name) == ("v1", "Node", node) => {
+            if owner.controller {
+                let why = "must not set blockOwnerDeletion on an owner reference";
+                owner.block_owner_deletion.then_some(why)
+            } else {
+                Some("can only create pods with a controller owner reference set to itself")
+            }
+        }
+        _ => Some("can only create pods with an owner reference set to itself"),
     }
 }
 
@@ -150,6 +177,23 @@ impl Authorizer {
         refuse(&format!("node {node} can only evict pods with spec.nodeName set to itself"))
     }
 
+    /// The owner of a new mirror pod is this Node, and not an earlier one of its name.
+    pub(super) async fn restrict_mirror(
+        &self,
+        node: &str,
+        attempt: &Attempt<'_>,
+    ) -> Result<(), Status> {
+        let own = self.registry.get(&NODE, &Key::cluster(node)).await?;
+        match attempt.object().owner_references().find(|owner| owner.uid != own.uid()) {
+            Some(owner) => Err(attempt.forbidden(&format!(
+                "node {node} UID mismatch: expected {} got {}",
+                owner.uid,
+                own.uid()
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// A node may request only certificates that its pods mount, with those pods' true identities.
     pub(super) async fn restrict_certificate(
         &self,
@@ -164,6 +208,9 @@ impl Authorizer {
         }
         let key = |field| Key::namespaced(namespace, text(spec, field));
         let pod = self.registry.get(&POD, &key("podName")).await?;
+        if mirror_pod::is_mirror(&pod) {
+            return Err(attempt.forbidden(&format!("pod \"{}\" is a mirror pod", pod.key())));
+        }
         let account = self.registry.get(&SERVICE_ACCOUNT, &key("serviceAccountName")).await?;
         let own = self.registry.get(&NODE, &Key::cluster(node)).await?;
         let names = ["nodeName", "serviceAccountName"]

@@ -6,7 +6,7 @@ use super::Attempt;
 use crate::token::AUTOMOUNT_SECONDS;
 use crate::{Part, Registry, generate_name};
 use api::defaults::{each, ensure};
-use api::kinds::{POD, SERVICE_ACCOUNT};
+use api::kinds::{POD, SERVICE_ACCOUNT, mirror_pod};
 use api::validate::error::{list, text};
 use api::{Key, Object, Status};
 
@@ -17,8 +17,11 @@ const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const ENFORCE: &str = "kubernetes.io/enforce-mountable-secrets";
 
 impl Registry {
-    /// Gives a new pod its account's token mount and image pull Secrets.
+    /// Gives a new pod its account's token mount and image pull Secrets. A mirror pod gets none.
     pub(super) async fn apply_account(&self, pod: &mut Object) -> Result<(), Status> {
+        if mirror_pod::is_mirror(pod) {
+            return check_mirror(pod).map_err(|why| Status::forbidden(&POD, pod.name(), why));
+        }
         let account = self.account_of(pod).await?;
         pod.set("/spec/serviceAccountName", account.name());
         pod.set("/spec/serviceAccount", account.name());
@@ -64,6 +67,20 @@ impl Registry {
                 Err(Status::forbidden(&POD, pod.name(), &why))
             }
         }
+    }
+}
+
+fn check_mirror(pod: &Object) -> Result<(), &'static str> {
+    let volumes = pod.items("/spec/volumes").iter();
+    let mut projections = volumes.flat_map(|volume| list(&volume["projected"]["sources"]));
+    if pod.text("/spec/serviceAccountName").is_some_and(|name| !name.is_empty()) {
+        Err("a mirror pod may not reference service accounts")
+    } else if mirror_pod::uses_secrets(pod) {
+        Err("a mirror pod may not reference secrets")
+    } else if projections.any(|one| !one["serviceAccountToken"].is_null()) {
+        Err("a mirror pod may not use ServiceAccountToken volume projections")
+    } else {
+        Ok(())
     }
 }
 

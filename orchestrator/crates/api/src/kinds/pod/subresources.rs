@@ -38,7 +38,7 @@ pub(super) fn merge(part: Part, current: &Object, desired: &Object) -> Object {
 
 /// Validates an update through a subresource.
 pub(super) fn check(part: Part, before: &Object, after: &Object, causes: &mut Causes) {
-    let mirror = before.annotation("kubernetes.io/config.mirror").is_some();
+    let mirror = crate::kinds::mirror_pod::is_mirror(before);
     let refusal = match part {
         Part::EphemeralContainers if mirror => "static pods do not support ephemeral containers",
         Part::EphemeralContainers => return check_ephemeral(before, after, causes),

@@ -6,14 +6,14 @@ use serde_json::{Value, json};
 
 use super::all_containers;
 use super::volume::descending;
+use crate::kinds::mirror_pod::ANNOTATION as MIRROR;
 use crate::object::Object;
-use crate::validate::error::{Causes, Path, entries, text};
+use crate::validate::error::{Causes, Path, entries, list, text};
 
 pub(in super::super) const APPARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
 pub(in super::super) const CONTAINER_SECCOMP: &str =
     "container.seccomp.security.alpha.kubernetes.io/";
 pub(in super::super) const POD_SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
-const MIRROR: &str = "kubernetes.io/config.mirror";
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// The field that the value of a seccomp or AppArmor annotation stands for.
@@ -36,9 +36,14 @@ pub(super) fn check(pod: &Value, path: &Path, causes: &mut Causes) {
         all_containers(&pod["spec"], path).map(|(_, one)| text(one, "name")).collect();
     for (key, value) in entries(&pod["metadata"], "annotations") {
         let value = value.as_str().unwrap_or("");
-        if key == MIRROR && text(&pod["spec"], "nodeName").is_empty() {
-            let why = "must set spec.nodeName if mirror pod annotation is set";
-            causes.invalid(&path.key(key), value, why);
+        if key == MIRROR {
+            if text(&pod["spec"], "nodeName").is_empty() {
+                let why = "must set spec.nodeName if mirror pod annotation is set";
+                causes.invalid(&path.key(key), value, why);
+            }
+            if !list(&pod["spec"]["resourceClaims"]).is_empty() {
+                causes.forbidden(&Path::root("[]"), "static pods do not support resource claims");
+            }
         } else if key == DELETION_COST {
             if value.parse::<i32>().is_err() || (value != "0" && value.starts_with(['+', '0'])) {
                 causes.invalid(&path.key(key), value, "must be a 32bit integer");

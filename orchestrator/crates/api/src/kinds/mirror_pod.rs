@@ -1,0 +1,85 @@
+//! Mirror pods: the copies that a kubelet keeps in the API of its static pods.
+//!
+//! A node creates them itself, and may read what its pods refer to. So a mirror pod must refer to
+//! nothing in the API, or a node could grant itself any Secret.
+
+use serde_json::Value;
+
+use crate::object::Object;
+use crate::validate::error::{list, text};
+
+/// The annotation that marks a mirror pod.
+pub const ANNOTATION: &str = "kubernetes.io/config.mirror";
+
+/// Volume sources that need the API, beside ConfigMaps and Secrets, and what they need.
+const VOLUMES: [(&str, &str); 5] = [
+    ("csi", "csidrivers (via CSI volumes)"),
+    ("glusterfs", "endpoints (via glusterFS volumes)"),
+    ("persistentVolumeClaim", "persistentvolumeclaims"),
+    ("ephemeral", "persistentvolumeclaims (via ephemeral volumes)"),
+    ("azureFile", "secrets (via azureFile volumes)"),
+];
+/// The same for the sources of a projected volume.
+const PROJECTIONS: [(&str, &str); 3] = [
+    ("serviceAccountToken", "serviceaccounts (via projected volumes)"),
+    ("clusterTrustBundle", "clustertrustbundles"),
+    ("podCertificate", "podcertificates"),
+];
+
+/// Whether a pod is a mirror pod.
+pub fn is_mirror(pod: &Object) -> bool {
+    pod.annotation(ANNOTATION).is_some()
+}
+
+/// The first kind of API object that a pod refers to, as messages name it.
+pub fn api_reference(pod: &Object) -> Option<&'static str> {
+    let spec = &pod.as_value()["spec"];
+    let is_set = |source: &Value, all: &[(&str, &'static str)]| {
+        all.iter().find(|(field, _)| !source[field].is_null()).map(|(_, needs)| *needs)
+    };
+    if !text(spec, "serviceAccountName").is_empty() {
+        Some("serviceaccounts")
+    } else if uses_secrets(pod) {
+        Some("secrets")
+    } else if names_any(spec, "configMap") {
+        Some("configmaps")
+    } else if !list(&spec["resourceClaims"]).is_empty() {
+        Some("resourceclaims")
+    } else {
+        list(&spec["volumes"]).iter().find_map(|volume| {
+            let projections = list(&volume["projected"]["sources"]);
+            is_set(volume, &VOLUMES)
+                .or_else(|| projections.iter().find_map(|one| is_set(one, &PROJECTIONS)))
+        })
+    }
+}
+
+/// Whether a pod names a Secret anywhere.
+pub fn uses_secrets(pod: &Object) -> bool {
+    let spec = &pod.as_value()["spec"];
+    let volumes = list(&spec["volumes"]).iter().filter_map(Value::as_object);
+    let of_drivers = volumes
+        .flat_map(|volume| volume.values())
+        .flat_map(|source| [&source["secretRef"], &source["nodePublishSecretRef"]]);
+    of_drivers.chain(list(&spec["imagePullSecrets"])).any(|one| !text(one, "name").is_empty())
+        || list(&spec["volumes"]).iter().any(|volume| !volume["azureFile"].is_null())
+        || names_any(spec, "secret")
+}
+
+/// Whether a variable or a volume comes from a `source`, which is `secret` or `configMap`.
+fn names_any(spec: &Value, source: &str) -> bool {
+    let (whole, one_key) = (format!("{source}Ref"), format!("{source}KeyRef"));
+    let in_container = |container: &Value| {
+        list(&container["envFrom"]).iter().any(|one| !one[&whole].is_null())
+            || list(&container["env"]).iter().any(|one| !one["valueFrom"][&one_key].is_null())
+    };
+    let in_volume = |volume: &Value| {
+        list(&volume["projected"]["sources"])
+            .iter()
+            .chain([volume])
+            .any(|one| !one[source].is_null())
+    };
+    let lists = ["initContainers", "containers", "ephemeralContainers"];
+    lists.iter().flat_map(|field| list(&spec[field])).any(in_container)
+        || list(&spec["volumes"]).iter().any(in_volume)
+}
