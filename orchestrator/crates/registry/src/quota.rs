@@ -4,8 +4,11 @@
 //! bound by compare-and-swap, in the write's own transaction: of two racing writes, one fails and
 //! retries. Deletes do not lower the bound; instead the objects are recounted before a write is
 //! refused. So a quota applies as soon as it is written, a delete frees room at once, and neither
-//! waits for a controller. `status.used` is only a report. As upstream, a node's late report of a
-//! resize that was taken back is never refused.
+//! waits for a controller. As upstream, a node's late report of a resize that was taken back is
+//! never refused.
+//!
+//! `status.used` is only a report. A write raises it afterwards, because upstream's quota
+//! controller leaves that to the API server and recounts only when something is deleted.
 //!
 //! In a namespace without quotas a write reads nothing: its transaction compares that there is none.
 
@@ -89,7 +92,7 @@ impl Registry {
         let mut guard =
             Some(self.shared.quota_namespaces.namespace_lock(namespace).lock_owned().await);
         for _ in 0..ATTEMPTS_MAX {
-            let (txn, seen) = self.charge(change).await?;
+            let Charge { txn, seen, reports } = self.charge(change).await?;
             if lost.as_ref() == Some(&seen) {
                 // Quotas and bounds are as they were: another compare failed.
                 break;
@@ -99,16 +102,34 @@ impl Registry {
             }
             match self.transact(change, txn).await? {
                 Outcome::Refused => lost = Some(seen),
-                done => return Ok(done),
+                Outcome::Done(revision) => {
+                    self.report(&reports).await;
+                    return Ok(Outcome::Done(revision));
+                }
+                changed @ Outcome::Changed(_) => return Ok(changed),
             }
         }
         Ok(Outcome::Refused)
     }
 
+    /// Writes raised usages. A quota that has changed meanwhile may count the object already.
+    async fn report(&self, reports: &[(Object, Object)]) {
+        for (quota, raised) in reports {
+            let key = quota.key();
+            let change = Change::new(&RESOURCE_QUOTA, &key, Some(quota), Some(raised));
+            if let Err(error) = Box::pin(self.transact(&change, Txn::new())).await {
+                logging::debug!(quota = %key, %error, "status.used is not raised");
+            }
+        }
+    }
+
     /// The compares and writes that charge a change to its quotas; an error if it exceeds one.
-    pub(super) async fn charge(&self, change: &Change<'_>) -> Result<(Txn, ReadRevisions), Status> {
+    pub(super) async fn charge(&self, change: &Change<'_>) -> Result<Charge, Status> {
         let (mut txn, mut seen) = (change.reset_bound(), ReadRevisions::default());
-        let Some((namespace, after)) = change.charged() else { return Ok((txn, seen)) };
+        let mut reports = Vec::new();
+        let Some((namespace, after)) = change.charged() else {
+            return Ok(Charge { txn, seen, reports });
+        };
         let quotas = self.list(&RESOURCE_QUOTA, Some(namespace), &ListOptions::default()).await?;
         if quotas.items.is_empty() {
             self.shared.quota_namespaces.all().remove(namespace);
@@ -137,9 +158,10 @@ impl Registry {
             resources::add(&mut used, &requested);
             txn = txn.when_modified_at(path.clone(), revision).put(path, encode(&used));
             seen.bounds.push(revision);
+            reports.push((quota.clone(), raised(quota, &requested, &used)));
         }
         let all = key::prefix(&RESOURCE_QUOTA, Some(namespace));
-        Ok((txn.when_none_after(&all, quotas.end.resource_version), seen))
+        Ok(Charge { txn: txn.when_none_after(&all, quotas.end.resource_version), seen, reports })
     }
 
     /// Counts the usage of a kind's stored objects, for each resource of that kind that the quota
@@ -163,9 +185,30 @@ impl Registry {
     }
 }
 
+/// What a change costs its quotas.
+pub(super) struct Charge {
+    txn: Txn,
+    seen: ReadRevisions,
+    /// Each charged quota as it was read, and with its `status.used` raised.
+    reports: Vec<(Object, Object)>,
+}
+
+/// A quota with `requested` added to those amounts of `status.used` that a controller has counted.
+/// A report that lags behind deletions stays within the `bound`.
+fn raised(quota: &Object, requested: &ResourceList, bound: &ResourceList) -> Object {
+    let mut raised = quota.clone();
+    for (name, used) in resources::read(&quota.as_value()["status"]["used"]) {
+        if let Some(more) = requested.get(&name) {
+            let used = usage::show(&name, used.plus(*more).min(bound[&name]));
+            raised.as_value_mut()["status"]["used"][&name] = used.into();
+        }
+    }
+    raised
+}
+
 /// The revisions of the quotas and bounds that a charge was computed from.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct ReadRevisions {
+struct ReadRevisions {
     quotas: Vec<i64>,
     bounds: Vec<i64>,
 }
