@@ -259,12 +259,32 @@ impl Registry {
         if held.as_deref() != Some(token.as_bytes()) {
             return Err("Token does not match server's copy".into());
         }
+        Box::pin(self.note_use(&secret)).await;
         let marked = secret.label("kubernetes.io/legacy-token-invalid-since").unwrap_or_default();
         let account = self.find(&SERVICE_ACCOUNT, &Key::namespaced(namespace, name)).await?;
         if !marked.is_empty() || account.is_none_or(|one| one.is_deleting() || one.uid() != uid) {
             return Err(INVALIDATED.into());
         }
         Ok(of_account(namespace, name, uid))
+    }
+
+    /// Labels the Secret of a legacy token with the day of its last use, once a day.
+    async fn note_use(&self, secret: &Object) {
+        const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
+        let today = super::now().strftime("%F").to_string();
+        if secret.label(LAST_USED) == Some(&today) {
+            return;
+        }
+        let label = |secret: &mut Object| {
+            secret.set_label(LAST_USED, &today);
+            Ok(())
+        };
+        let (actor, key) = (Actor::system("system:apiserver"), secret.key());
+        // Without webhooks, which may be what is authenticating.
+        let registry = self.admitted();
+        if let Err(error) = registry.modify(&actor, &SECRET, &key, crate::Part::Main, label).await {
+            logging::debug!(secret = %key, %error, "the use of a legacy token is not recorded");
+        }
     }
 }
 

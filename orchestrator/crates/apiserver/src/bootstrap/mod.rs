@@ -6,6 +6,7 @@
 //! reports a change to one of them. Every server does this without leader election, because each
 //! step is idempotent.
 
+mod legacy_tokens;
 mod policy;
 
 use std::net::{IpAddr, SocketAddr};
@@ -40,6 +41,7 @@ pub(crate) async fn run(
         let round = async {
             let revision = registry.newest_revision().await?;
             ensure(registry, &actor, advertise).await?;
+            legacy_tokens::track(registry, &actor).await;
             if !*bootstrapped.borrow() {
                 policy::reconcile(registry, &actor).await?;
                 bootstrapped.send_replace(true);
