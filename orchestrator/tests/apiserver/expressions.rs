@@ -214,7 +214,7 @@ async fn a_policy_knows_controllers_by_their_service_accounts() {
     api.may_not("admin", "run p --image=i", "denied request").await;
     let controllers = api.control();
     api.line("create deployment d --image=i").await;
-    api.until("get pods -o jsonpath={..managedFields[0].manager}", "replicaset-controller").await;
+    api.until("get pods -o jsonpath={..managedFields[0].manager}", "kube-controller-manager").await;
     drop(controllers);
     api.end().await;
 }

@@ -442,10 +442,12 @@ async fn watches_tell_of_coming_changing_and_going() {
     assert_eq!(next(&mut watch).await, "added new");
     let since = world.registry.get(&kinds::POD, &key).await.expect("there").resource_version();
     world.delete(&kinds::POD, &key, &DeleteOptions::default()).await;
+    assert_eq!(next(&mut watch).await, "modified new");
     assert_eq!(next(&mut watch).await, "deleted new");
 
     let resumed = WatchOptions { since, ..WatchOptions::default() };
     let mut resumed = world.registry.watch(&kinds::POD, None, resumed).await.expect("a watch");
+    assert_eq!(next(&mut resumed).await, "modified new");
     assert_eq!(next(&mut resumed).await, "deleted new");
     let last = world.create(&kinds::POD, pod("last")).await;
     assert_eq!(next(&mut resumed).await, "added last");

@@ -9,7 +9,7 @@ use super::dispatch::AuthorizedRequest;
 use super::options;
 use api::kinds::{POD, POD_DISRUPTION_BUDGET};
 use api::{Key, LabelSelector, Object, Status, lifecycle, user};
-use client::condition::{Condition, set_pod_condition};
+use client::condition::{Condition, set_condition};
 use client::disruption::{check_and_decrement, count};
 use registry::{Actor, DeleteOptions, ListOptions, Part, Registry};
 
@@ -101,7 +101,7 @@ async fn remove(
             reason: "EvictionByEvictionAPI",
             message: "Eviction API: evicting",
         };
-        set_pod_condition(current, why, Timestamp::now());
+        set_condition(current, why, Timestamp::now());
         Ok(())
     };
     let marked = registry.modify(&request.actor, &POD, &pod.key(), Part::Status, mark).await?;

@@ -56,8 +56,7 @@ impl Registry {
             bound.remove("/status/nominatedNodeName");
             bound.set_condition(json!({
                 "type": "PodScheduled", "status": "True",
-                "lastProbeTime": null, "lastTransitionTime": time::seconds(super::now()),
-                "observedGeneration": current.generation(),
+                "lastTransitionTime": time::seconds(super::now()),
             }));
             if options.dry_run {
                 return Ok(bound);

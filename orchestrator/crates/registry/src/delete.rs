@@ -52,6 +52,12 @@ impl Registry {
                 Deletion::Mark(marked) => Some(marked),
                 Deletion::Remove => None,
             };
+            if after.is_none()
+                && let Some(gone) = self.remove_gracefully(kind, &current, options).await?
+            {
+                logging::debug!(kind = kind.kind, %key, user = actor.user, "deleted");
+                return Ok(Deleted::Gone(gone));
+            }
             let mut change = Change::new(kind, key, Some(&current), after);
             match after {
                 // An Event keeps its lease when it is marked for deletion.
@@ -85,8 +91,50 @@ impl Registry {
         Err(Status::modified(kind, &key.name))
     }
 
-    /// Deletes all selected objects of a kind in a namespace, and passes each to `gone`: together
-    /// they may not fit into memory.
+    /// Removes a pod in two writes, so that watchers see its `deletionTimestamp` first. `None` if
+    /// that does not apply or the first write fails, as in a full store: then one write removes it.
+    #[tasks::boxed]
+    async fn remove_gracefully(
+        &self,
+        kind: &Kind,
+        current: &Object,
+        options: &DeleteOptions,
+    ) -> Result<Option<Object>, Status> {
+        if !kind.delete_strategy().supports_graceful_delete()
+            || options.dry_run
+            || options.ignore_read_error
+            || current.is_deleting()
+            || current.finalizers().next().is_some()
+        {
+            return Ok(None);
+        }
+        let (key, mut marked) = (&current.key(), current.clone());
+        lifecycle::mark_as_deleting(&mut marked, 0, super::now());
+        match self.commit(&Change::new(kind, key, Some(current), Some(&marked))).await {
+            Ok(Outcome::Done(revision)) => marked.set_resource_version(revision),
+            _ => return Ok(None),
+        }
+        for _ in 0..ATTEMPTS_MAX {
+            match self.commit(&Change::new(kind, key, Some(&marked), None)).await? {
+                Outcome::Done(revision) => marked.set_resource_version(revision),
+                Outcome::Changed(Some(entry)) => {
+                    let newer = codec::decode(&entry)?;
+                    if newer.uid() == marked.uid() {
+                        marked = newer;
+                        continue;
+                    }
+                }
+                // The kubelet or a controller has seen the mark and was faster.
+                Outcome::Changed(None) => {}
+                Outcome::Refused => continue,
+            }
+            return Ok(Some(marked));
+        }
+        Err(Status::modified(kind, &key.name))
+    }
+
+    /// Deletes all selected objects of a kind in a namespace, and passes each to `gone` as it was
+    /// listed: together they may not fit into memory.
     pub async fn delete_collection(
         &self,
         actor: &Actor,
@@ -100,15 +148,15 @@ impl Registry {
         let mut keys = Vec::new();
         while let Some(object) = listing.next().await? {
             keys.push(Key::of(&object));
+            gone(object);
         }
         let mut deletions = futures_util::stream::iter(keys)
             .map(|key| async move { self.delete(actor, kind, &key, options).await })
             .buffered(AT_ONCE);
         while let Some(deleted) = deletions.next().await {
             match deleted {
-                Ok(deleted) => gone(deleted.into_object()),
-                Err(status) if status.is_not_found() => {}
-                Err(status) => return Err(status),
+                Err(status) if !status.is_not_found() => return Err(status),
+                Ok(_) | Err(_) => {}
             }
         }
         Ok(listing.end().expect("told after the last object").clone())

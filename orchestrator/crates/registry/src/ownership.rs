@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::protobuf;
 use super::write::Write;
+use super::{Actor, protobuf};
 use api::lifecycle::Part;
 use api::managed::{
     self, Comparison, Entry, FieldSet, MANAGED_FIELDS, Manager, Managers, Type, last_applied,
@@ -18,6 +18,44 @@ use api::{Kind, Object, Status, schema, time};
 
 /// Owns all that an object had when it was first applied to, if it had no managers.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
+/// The accounts of the controllers that upstream runs in kube-controller-manager.
+const OF_CONTROLLER_MANAGER: &[&str] = &[
+    "attachdetach-controller",
+    "certificate-controller",
+    "cronjob-controller",
+    "daemon-set-controller",
+    "deployment-controller",
+    "disruption-controller",
+    "endpoint-controller",
+    "endpointslice-controller",
+    "ephemeral-volume-controller",
+    "generic-garbage-collector",
+    "horizontal-pod-autoscaler",
+    "job-controller",
+    "namespace-controller",
+    "namespace-defaults-controller",
+    "node-controller",
+    "persistent-volume-binder",
+    "pod-garbage-collector",
+    "replicaset-controller",
+    "replication-controller",
+    "resourcequota-controller",
+    "statefulset-controller",
+];
+
+/// The field manager of a component: the name of upstream's program, by which GitOps tools are told
+/// to ignore its fields, or else the component's own name.
+fn manager_of(component: &Actor) -> &str {
+    let account = component.user.trim_start_matches("system:serviceaccount:kube-system:");
+    match account.trim_start_matches("system:") {
+        _ if component.node().is_some() => "kubelet",
+        "apiserver" | "customresourcedefinition-controller" | "ipallocator-repair-controller" => {
+            "kube-apiserver"
+        }
+        name if OF_CONTROLLER_MANAGER.contains(&name) => "kube-controller-manager",
+        name => name,
+    }
+}
 
 impl Write<'_> {
     /// Records the writer as the owner of a new object.
@@ -271,10 +309,9 @@ impl Write<'_> {
         Manager { name: name.to_owned(), updates, subresource: self.part.name().to_owned() }
     }
 
-    /// The field manager: the one that the options name, or else the component's own name.
+    /// The field manager: the one that the options name, or else the component's.
     fn manager(&self) -> &str {
-        let user = self.actor.user.trim_start_matches("system:serviceaccount:kube-system:");
-        self.options.field_manager.as_deref().unwrap_or_else(|| user.trim_start_matches("system:"))
+        self.options.field_manager.as_deref().unwrap_or_else(|| manager_of(self.actor))
     }
 
     /// The kind's zero value.
