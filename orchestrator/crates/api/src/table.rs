@@ -88,9 +88,30 @@ pub fn render(
     let rows: Vec<Value> = objects.iter().map(|one| row(kind, one, include, now)).collect();
     json!({
         "kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {},
-        "columnDefinitions": columns.then(|| kind.table_convertor().column_definitions()),
+        "columnDefinitions": columns.then(|| definitions(kind)),
         "rows": rows,
     })
+}
+
+/// A kind's `columnDefinitions`, with upstream's format and description where it has none itself.
+fn definitions(kind: &Kind) -> Vec<Value> {
+    /// Kind, column, format and description, as `tests/apidiff` has recorded them. The lines for
+    /// any kind, `*`, come last.
+    const DESCRIBED: &str = include_str!("columns.jsonl");
+    let own = if kind.scheme().custom_resource().is_some() { "*" } else { &kind.kind };
+    let described: Vec<[String; 4]> = DESCRIBED
+        .lines()
+        .filter(|line| line.split('"').nth(1).is_some_and(|of| of == own || of == "*"))
+        .filter_map(|line| serde_json::from_str(line).ok())
+        .collect();
+    let mut all = kind.table_convertor().column_definitions();
+    for column in all.iter_mut().filter(|column| column["description"] == "") {
+        if let Some([.., format, text]) = described.iter().find(|one| column["name"] == one[1]) {
+            column["format"] = format.as_str().into();
+            column["description"] = text.as_str().into();
+        }
+    }
+    all
 }
 
 impl Column {

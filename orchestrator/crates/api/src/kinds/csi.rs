@@ -70,6 +70,10 @@ impl CreateStrategy for Drivers {
 }
 
 impl UpdateStrategy for Drivers {
+    fn has_generation_once_changed(&self) -> bool {
+        true
+    }
+
     fn allow_unconditional_update(&self) -> bool {
         false
     }

@@ -104,7 +104,13 @@ impl Scheme for EventsV1 {
         Some(&EVENT)
     }
 
-    fn convert_from_storage(&self, event: Object) -> Object {
+    fn convert_from_storage(&self, mut event: Object) -> Object {
+        // Only `v1` writes these when they are empty.
+        for field in ["/reportingComponent", "/reportingInstance"] {
+            if event.text(field) == Some("") {
+                event.remove(field);
+            }
+        }
         rename(event, "events.k8s.io/v1", NAMES.into_iter())
     }
 

@@ -196,6 +196,9 @@ const ALL_VERBS: &[&str] =
 /// Some kinds have no `deletecollection`, as in Kubernetes.
 const WITHOUT_DELETE_COLLECTION: &[&str] =
     &["create", "delete", "get", "list", "patch", "update", "watch"];
+/// The verbs of a custom resource, in the order discovery lists them.
+pub(super) const CUSTOM_VERBS: &[&str] =
+    &["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
 /// The verbs of a custom resource whose definition is terminating.
 pub(super) const WITHOUT_CREATE: &[&str] =
     &["delete", "deletecollection", "get", "list", "patch", "update", "watch"];

@@ -167,7 +167,8 @@ pub fn merge(kind: &Kind, part: Part, current: &Object, desired: Object) -> Obje
     }
     // The deployment controller sets the revision annotation in a status update, which must not
     // bump the generation.
-    if kind.has_generation && part != Part::Status && desired_state_changed(kind, current, &next) {
+    let counts = kind.has_generation || kind.update_strategy().has_generation_once_changed();
+    if counts && part != Part::Status && desired_state_changed(kind, current, &next) {
         next.set("/metadata/generation", current.generation() + 1);
     }
     next
@@ -221,9 +222,12 @@ pub fn scale(kind: &Kind, object: &Object) -> Object {
     let mut scale = json!({
         "apiVersion": "autoscaling/v1", "kind": "Scale",
         "metadata": {},
-        "spec": {"replicas": object.int(desired).unwrap_or(0)},
+        "spec": {},
         "status": {"replicas": object.int(present).unwrap_or(0)},
     });
+    if let Some(replicas) = object.int(desired).filter(|replicas| *replicas != 0) {
+        scale["spec"]["replicas"] = replicas.into();
+    }
     if !selector.is_empty() {
         scale["status"]["selector"] = selector.into();
     }

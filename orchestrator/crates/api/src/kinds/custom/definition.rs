@@ -66,7 +66,7 @@ impl CreateStrategy for Definitions {
         let stored = versions.filter(|one| one.get("storage").is_some_and(|set| set == true));
         let stored: Vec<&str> = stored.map(|one| text(one, "name")).collect();
         Some(json!({
-            "acceptedNames": {"kind": "", "plural": ""}, "conditions": [], "storedVersions": stored,
+            "acceptedNames": {"kind": "", "plural": ""}, "storedVersions": stored,
         }))
     }
 }

@@ -194,6 +194,7 @@ fn resource(definition: &Object, version: &str) -> Resource {
         storage: format!("{group}/{plural}"),
         definition: format!("{}.{version}.{kind}", package.join(".")),
         has_generation: true,
+        verbs: super::kind::CUSTOM_VERBS,
         ..Resource::new("", "", "")
     };
     if definition.is_deleting() {
@@ -249,7 +250,12 @@ fn columns(version: &Value) -> Vec<Column> {
     let age = json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"});
     match named.filter(|all| !all.is_empty()) {
         Some(named) => named.iter().map(column).collect(),
-        None => vec![column(&age)],
+        None => {
+            // The table describes it, like the `Age` of any kind.
+            let mut age = column(&age);
+            age.definition["description"] = "".into();
+            vec![age]
+        }
     }
 }
 

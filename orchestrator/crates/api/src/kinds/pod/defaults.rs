@@ -158,7 +158,29 @@ pub(in crate::kinds) fn round(owner: &mut Fields, list: &str) {
 
 fn pull_policy(image: Option<&Value>) -> &'static str {
     let image = image.and_then(Value::as_str).unwrap_or("");
-    if tag(image) == Some("latest") { "Always" } else { "IfNotPresent" }
+    if tag(image) == Some("latest") && has_valid_name(image) { "Always" } else { "IfNotPresent" }
+}
+
+/// Whether the repository of an image reference follows the grammar of Docker's references.
+fn has_valid_name(image: &str) -> bool {
+    let name = image.split('@').next().unwrap_or(image);
+    let name = name.strip_suffix(":latest").unwrap_or(name);
+    let is_host = |host: &str| {
+        (host.contains(['.', ':']) || host.contains(char::is_uppercase))
+            && host.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '[')
+            && host.chars().all(|one| one.is_ascii_alphanumeric() || ".-:[]".contains(one))
+    };
+    let path =
+        name.split_once('/').filter(|(host, _)| is_host(host)).map_or(name, |(_, path)| path);
+    let is_plain = |one: char| one.is_ascii_lowercase() || one.is_ascii_digit();
+    let is_separator =
+        |run: &str| matches!(run, "." | "_" | "__") || run.chars().all(|one| one == '-');
+    path.len() <= 255
+        && path.split('/').all(|part| {
+            part.starts_with(is_plain)
+                && part.ends_with(is_plain)
+                && part.split(is_plain).all(is_separator)
+        })
 }
 
 /// The tag of an image reference: `latest` when it names neither tag nor digest, none when only a
@@ -335,6 +357,17 @@ mod tests {
             ("web:3@sha256:0", Some("3")),
         ] {
             assert_eq!(tag(image), expected, "{image}");
+        }
+    }
+
+    #[test]
+    fn only_a_valid_name_can_mean_the_latest_image() {
+        for image in ["web", "a-b__c.d/e--f:latest", "Host/web", "localhost:5000/web", "[::1]:1/a"]
+        {
+            assert_eq!(pull_policy(Some(&image.into())), "Always", "{image}");
+        }
+        for image in ["web:1", "", "Web", "a b", "../a", "a//b", "a..b", "a-", &"x".repeat(256)] {
+            assert_eq!(pull_policy(Some(&image.into())), "IfNotPresent", "{image}");
         }
     }
 }

@@ -9,6 +9,11 @@ use crate::selector::LabelSelector;
 /// How a kind's objects and their subresources are updated, after upstream's
 /// `rest.RESTUpdateStrategy`.
 pub trait UpdateStrategy {
+    /// Whether changes raise `metadata.generation` although a new object has none.
+    fn has_generation_once_changed(&self) -> bool {
+        false
+    }
+
     /// Whether an update of an absent object creates it.
     fn allow_create_on_update(&self) -> bool {
         false
