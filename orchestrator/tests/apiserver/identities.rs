@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use orchestrator::apiserver::{Audit, Oidc, OidcConfig};
+use orchestrator::apiserver::{Audit, Oidc, OidcConfig, Pem};
 use orchestrator::pki::{Pki, Role};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -64,10 +64,9 @@ async fn a_node_joins_by_a_token_and_touches_only_its_own() {
 }
 
 /// Answers every request with one document, which is both the provider's description and its keys.
-async fn provide(listener: TcpListener, pki: Pki, issuer: String) {
-    let own = pki.identity(Role::Apiserver).expect("issued");
-    let certificate = CertificateDer::from_pem_slice(own.cert_pem.as_bytes()).expect("PEM");
-    let key = PrivateKeyDer::from_pem_slice(own.key_pem.as_bytes()).expect("PEM");
+async fn provide(listener: TcpListener, pki: Pki, issuer: String, own: Pem) {
+    let certificate = CertificateDer::from_pem_slice(own.certificates.as_bytes()).expect("PEM");
+    let key = PrivateKeyDer::from_pem_slice(own.key.as_bytes()).expect("PEM");
     let config = rustls::ServerConfig::builder()
         .with_no_client_auth()
         .with_single_cert(vec![certificate], key);
@@ -84,8 +83,23 @@ async fn provide(listener: TcpListener, pki: Pki, issuer: String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_provider_vouches_for_users() {
-    let (folder, listener) = (tempfile::tempdir().expect("a folder"), super::listen().await);
+    let folder = tempfile::tempdir().expect("a folder");
     let provider = super::pki(folder.path().to_owned());
+    let own = provider.identity(Role::Apiserver).expect("issued");
+    vouches(&provider, Pem { certificates: own.cert_pem, key: own.key_pem }, &provider.ca_pem)
+        .await;
+
+    // As `openssl req -x509` makes it: self-signed, and marked as a CA.
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).expect("a name");
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let key = rcgen::KeyPair::generate().expect("a key");
+    let certificates = params.self_signed(&key).expect("signed").pem();
+    let with_bom = format!("\u{feff}{certificates}");
+    vouches(&provider, Pem { certificates, key: key.serialize_pem() }, &with_bom).await;
+}
+
+async fn vouches(provider: &Pki, own: Pem, authority: &str) {
+    let listener = super::listen().await;
     let issuer = format!("https://{}", listener.local_addr().expect("bound"));
     let config = OidcConfig {
         issuer: issuer.clone(),
@@ -95,12 +109,12 @@ async fn a_provider_vouches_for_users() {
         username_prefix: "oidc:".into(),
         ..OidcConfig::default()
     };
-    let oidc = Oidc::new(config, Some(provider.ca_pem.as_bytes())).expect("usable");
+    let oidc = Oidc::new(config, Some(authority.as_bytes())).expect("usable");
     let Some(api) = Api::start_with(|config| config.oidc = Some(oidc)).await else { return };
     let claims = json!({"iss": issuer, "aud": "cluster", "sub": "ann", "exp": i64::MAX});
     let whoami = |pki: &Pki| format!("--token={} auth whoami", pki.token_keys.sign(&claims));
-    tokio::spawn(provide(listener, provider.clone(), issuer));
-    assert!(api.may("nobody", &whoami(&provider)).await.contains("oidc:ann"));
+    tokio::spawn(provide(listener, provider.clone(), issuer, own));
+    assert!(api.may("nobody", &whoami(provider)).await.contains("oidc:ann"));
     api.may_not("nobody", &whoami(&super::pki(api.folder.path().join("pki"))), "logged in").await;
     api.end().await;
 }

@@ -8,6 +8,7 @@
 mod aggregation;
 mod apply;
 mod access;
+mod as_upstream;
 mod controlled;
 mod custom;
 mod differential;
@@ -574,7 +575,7 @@ async fn odd_requests_get_clear_answers() {
     let pods = "/api/v1/namespaces/default/pods";
     let large = format!("Content-Type: application/json\r\n\r\n{}", " ".repeat(4 << 20));
     let cases = [
-        ("GET", "/", "\r\n", "404", "the server could not find the requested resource"),
+        ("GET", "/nothing", "\r\n", "404", "the server could not find the requested resource"),
         ("GET", "/metrics", "\r\n", "501", "metrics of the API server"),
         ("GET", "/api/v1/namespaces/..%2fx/pods", "\r\n", "404", "could not find"),
         ("PUT", pods, "\r\n", "405", "does not allow this method"),

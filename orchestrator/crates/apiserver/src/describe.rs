@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 use http::header::{
     ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, ETAG, EXPIRES, HeaderValue,
-    IF_NONE_MATCH, VARY,
+    IF_NONE_MATCH, USER_AGENT, VARY,
 };
 use http::request::Parts;
 use http::{HeaderMap, Response, StatusCode};
 
 use super::discovery;
-use super::dispatch::{is_read, negotiated};
+use super::dispatch::{is_pretty, is_read, negotiated};
 use super::documents::Documents;
 use super::negotiate::{Form, Negotiated, accepts};
 use super::openapi::Compressed;
-use super::respond::{self, Body};
+use super::respond::{self, Body, Encoding};
 use super::route::{Query, Route};
 use api::Status;
 
@@ -40,12 +40,13 @@ pub(crate) async fn handle(
     }
     let path = path.strip_suffix('/').unwrap_or(path);
     let known = head.headers.get(IF_NONE_MATCH);
+    let pretty = is_pretty(query, head.headers.get(USER_AGENT));
     match route {
-        Route::CoreVersions | Route::Groups => discovery(documents, path, &head.headers),
+        Route::CoreVersions | Route::Groups => discovery(documents, path, &head.headers, pretty),
         Route::Group(_) | Route::Resources { .. } => {
             let document = documents.discovery.legacy(path).ok_or_else(Status::no_such_path)?;
             let media = negotiated(&head.headers, &[Form::Object])?.media;
-            Ok(respond::document(document, media, known))
+            Ok(respond::document_as(document, Encoding { media, pretty }, known))
         }
         Route::OpenApiIndex => {
             let media = negotiated(&head.headers, &[Form::Object])?.media;
@@ -78,7 +79,7 @@ pub(crate) async fn handle(
                 build_blocking(documents, |documents| documents.openapi_v2().clone()).await?;
             serve_openapi(&document, media, &head.headers, query).await
         }
-        Route::Health | Route::Version | Route::Resource(_) | Route::Unknown => {
+        Route::Health | Route::Version | Route::Page(_) | Route::Resource(_) | Route::Unknown => {
             Err(Status::no_such_path())
         }
     }
@@ -98,6 +99,7 @@ fn discovery(
     documents: &Documents,
     path: &str,
     headers: &HeaderMap,
+    pretty: bool,
 ) -> Result<Response<Body>, Status> {
     let Negotiated { form, media, .. } = negotiated(headers, &[Form::Object, Form::Discovery])?;
     let known = headers.get(IF_NONE_MATCH);
@@ -108,7 +110,7 @@ fn discovery(
         }
         Form::Object | Form::Protobuf | Form::Table | Form::Partial => {
             let document = documents.discovery.legacy(path).ok_or_else(Status::no_such_path)?;
-            respond::document(document, media, known)
+            respond::document_as(document, Encoding { media, pretty }, known)
         }
     };
     response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));

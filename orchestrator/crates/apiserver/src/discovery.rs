@@ -8,6 +8,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
@@ -54,15 +55,22 @@ impl Discovery {
         self.aggregated.get(path)
     }
 
-    pub(crate) fn build(kinds: &Kinds, remotes: &Remotes) -> Self {
+    /// The paths of all legacy lists.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &str> {
+        self.legacy.keys().map(String::as_str)
+    }
+
+    pub(crate) fn build(kinds: &Kinds, remotes: &Remotes, address: SocketAddr) -> Self {
         let groups =
             by_priority([groups(kinds), resource_metrics::groups(remotes)].concat(), remotes);
         let mut legacy = BTreeMap::new();
-        legacy.insert("/api".to_owned(), core_versions());
+        legacy.insert("/api".to_owned(), core_versions(address));
         legacy.insert("/apis".to_owned(), group_list(&groups));
         for (group, version) in &groups {
-            let list = resource_list(kinds, group, version);
+            let mut list = resource_list(kinds, group, version);
             if group.is_empty() {
+                // As upstream, for clients older than API groups.
+                list.as_object_mut().expect("made as an object").remove("apiVersion");
                 legacy.insert(format!("/api/{version}"), Document::new(&list));
             } else {
                 let mut document = group_entry(group, &groups);
@@ -134,12 +142,11 @@ fn by_priority(mut groups: Vec<Group>, remotes: &Remotes) -> Vec<Group> {
     groups
 }
 
-fn core_versions() -> Document {
+fn core_versions(address: SocketAddr) -> Document {
     Document::new(&json!({
         "kind": "APIVersions",
         "versions": ["v1"],
-        // No current client uses this list, but it must be present.
-        "serverAddressByClientCIDRs": [],
+        "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0", "serverAddress": address}],
     }))
 }
 
@@ -241,16 +248,21 @@ fn aggregated_list(kinds: &Kinds, remotes: &Remotes, groups: &[Group]) -> Docume
             Some(remote) => remote.served.as_ref().map(|served| served.resources.clone()),
             None => Some(resource_list(kinds, group, version)),
         };
+        // Upstream leaves group and version empty where a built-in kind is of the list's own.
+        let is_built_in = !remotes.contains_key(one)
+            && kinds.in_group(group, version).all(|kind| kind.scheme().custom_resource().is_none());
+        let own = if is_built_in { ("", "") } else { (group.as_str(), version.as_str()) };
         let entry = json!({
             "version": version,
             "freshness": if list.is_some() { "Current" } else { "Stale" },
-            "resources": aggregated_resources(&list.unwrap_or_default(), group, version),
+            "resources": aggregated_resources(&list.unwrap_or_default(), own.0, own.1),
         });
-        match items.iter_mut().find(|item| item["metadata"]["name"] == *group) {
+        let metadata = if group.is_empty() { json!({}) } else { json!({"name": group}) };
+        match items.iter_mut().find(|item| item["metadata"] == metadata) {
             Some(item) => {
                 item["versions"].as_array_mut().expect("written below").push(entry);
             }
-            None => items.push(json!({"metadata": {"name": group}, "versions": [entry]})),
+            None => items.push(json!({"metadata": metadata, "versions": [entry]})),
         }
     }
     Document::new(&json!({
@@ -310,13 +322,17 @@ mod tests {
     use super::*;
     use api::kinds::built_in;
 
+    fn built() -> Discovery {
+        Discovery::build(&Kinds::default(), &Remotes::new(), ([127, 0, 0, 1], 6443).into())
+    }
+
     fn parse(document: Option<&Document>) -> Value {
         serde_json::from_slice(&document.expect("served").body).expect("JSON")
     }
 
     #[test]
     fn every_kind_is_told_in_both_forms() {
-        let discovery = Discovery::build(&Kinds::default(), &Remotes::new());
+        let discovery = built();
         for kind in built_in() {
             let (path, root) = if kind.group.is_empty() {
                 (format!("/api/{}", kind.version), "/api")
@@ -343,7 +359,7 @@ mod tests {
             let groups = aggregated["items"].as_array().expect("a list");
             let group = groups
                 .iter()
-                .find(|group| group["metadata"]["name"] == kind.group)
+                .find(|group| group["metadata"]["name"].as_str().unwrap_or("") == kind.group)
                 .expect("the group is told");
             let listed = entry(&group["versions"][0]["resources"], &kind.plural).expect("told");
             assert_eq!(listed["responseKind"]["kind"], kind.kind);
@@ -352,7 +368,7 @@ mod tests {
 
     #[test]
     fn groups_are_told_once() {
-        let discovery = Discovery::build(&Kinds::default(), &Remotes::new());
+        let discovery = built();
         let list = parse(discovery.legacy("/apis"));
         let names: Vec<_> =
             list["groups"].as_array().expect("a list").iter().map(|one| &one["name"]).collect();

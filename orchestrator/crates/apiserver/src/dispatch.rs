@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use http::header::{ACCEPT, USER_AGENT};
 use http::request::Parts;
-use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use rustls::pki_types::UnixTime;
 use serde_json::json;
@@ -34,6 +34,7 @@ use super::pools::Pools;
 use super::respond::{self, Body, Encoding};
 use super::review::Review;
 use super::route::{Query, Route, Target, route};
+use super::zpages::{self, ZPages};
 use super::{VERSION, body, describe, health, impersonate, options, proxy, resource, token};
 use api::rbac::Attributes;
 use api::{FieldSelector, Status, user};
@@ -50,10 +51,11 @@ pub(crate) struct Server {
     pub(crate) stop: CancellationToken,
     pub(crate) pools: Pools,
     pub(crate) aggregator: Aggregator,
-    documents: DocumentCache,
+    pub(crate) documents: DocumentCache,
+    pub(crate) zpages: ZPages,
     pub(crate) tokens: TokenAuthenticator,
     pub(crate) authorizer: Arc<Authorizer>,
-    audit: Option<Arc<Audit>>,
+    pub(crate) audit: Option<Arc<Audit>>,
 }
 
 /// A resource request that has passed authentication and authorization.
@@ -75,25 +77,36 @@ impl AuthorizedRequest {
     /// Negotiates the response's form among `forms`, or fails with 406.
     pub(crate) fn form(&self, forms: &[Form]) -> Result<(Form, Encoding), Status> {
         let Negotiated { form, media, .. } = negotiated(&self.headers, forms)?;
-        Ok((form, Encoding { media, pretty: self.is_pretty() }))
+        Ok((form, Encoding { media, pretty: is_pretty(&self.query, self.headers.get(USER_AGENT)) }))
     }
+}
 
-    /// Browsers and command-line tools get indented JSON unless they ask otherwise.
-    fn is_pretty(&self) -> bool {
-        if self.query.all("pretty").next().is_some() {
-            return self.query.flag("pretty");
-        }
-        let agent =
-            self.headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or("");
-        ["curl", "Wget", "Mozilla/5.0"].iter().any(|name| agent.starts_with(name))
+/// Browsers and command-line tools get indented JSON unless they ask otherwise.
+pub(super) fn is_pretty(query: &Query, agent: Option<&HeaderValue>) -> bool {
+    if query.all("pretty").next().is_some() {
+        return query.flag("pretty");
+    }
+    let agent = agent.and_then(|agent| agent.to_str().ok()).unwrap_or("");
+    ["curl", "Wget", "Mozilla/5.0"].iter().any(|name| agent.starts_with(name))
+}
+
+/// The encoding that a request asks for, or else JSON: an error is never refused as unacceptable.
+fn error_encoding(uri: &Uri, [accept, agent]: &[Option<HeaderValue>; 2]) -> Encoding {
+    let accept = accept.as_ref().and_then(|accept| accept.to_str().ok());
+    let found = negotiate::negotiate(accept, &[Form::Protobuf, Form::Object]);
+    let query = uri.query().and_then(Query::parse).unwrap_or_default();
+    Encoding {
+        media: found.map_or(Encoding::JSON.media, |found| found.media),
+        pretty: is_pretty(&query, agent.as_ref()),
     }
 }
 
 impl Handler for Server {
     async fn handle(&self, peer: &Peer, request: Request<Incoming>) -> Response<Body> {
         let (parts, body) = request.into_parts();
-        let about = format!("{} {}", parts.method, parts.uri.path());
-        let head_only = parts.method == Method::HEAD;
+        let (method, uri) = (parts.method.clone(), parts.uri.clone());
+        let about = || format!("{method} {}", uri.path());
+        let wishes = [ACCEPT, USER_AGENT].map(|name| parts.headers.get(name).cloned());
         let (mut record, warnings) = (None, Warnings::default());
         let handling = AssertUnwindSafe(self.dispatch(peer, parts, body, &mut record, &warnings))
             .catch_unwind();
@@ -102,20 +115,21 @@ impl Handler for Server {
             None => handling.await,
         };
         let outcome = outcome.unwrap_or_else(|_| {
-            logging::error!(request = about, "a request handler panicked");
+            logging::error!(request = about(), "a request handler panicked");
             Err(Status::internal("the request handler failed"))
         });
         let mut response = outcome.unwrap_or_else(|status| {
             if status.code >= 500 {
-                logging::warn!(request = about, code = status.code, "{}", status.message);
+                logging::warn!(request = about(), code = status.code, "{}", status.message);
             }
             if let Some(record) = &mut record {
                 record.refused(&status);
             }
-            respond::error(&status)
+            respond::error(&status, error_encoding(&uri, &wishes))
         });
         respond::warn(&mut response, &warnings.take());
-        let response = if head_only { respond::without_body(response) } else { response };
+        let response =
+            if method == Method::HEAD { respond::without_body(response) } else { response };
         match record {
             Some(record) => record.follow(response),
             None => response,
@@ -124,19 +138,6 @@ impl Handler for Server {
 }
 
 impl Server {
-    pub(crate) fn new(
-        registry: Registry,
-        tokens: TokenAuthenticator,
-        authorizer: Arc<Authorizer>,
-        audit: Option<Arc<Audit>>,
-        kubelets: TlsConnector,
-        aggregator: Aggregator,
-        stop: CancellationToken,
-    ) -> Self {
-        let (pools, documents) = (Pools::new(), DocumentCache::default());
-        Self { registry, kubelets, stop, pools, aggregator, documents, tokens, authorizer, audit }
-    }
-
     async fn dispatch(
         &self,
         peer: &Peer,
@@ -170,6 +171,7 @@ impl Server {
             Route::Unknown if path == "/metrics" => {
                 return Err(Status::not_implemented("the metrics of the API server are not built"));
             }
+            Route::Page(page) if verb == "get" => return zpages::handle(self, page, &head, &query),
             Route::Unknown if verb == "get" => {
                 return token::document(self, &path).ok_or_else(Status::no_such_path);
             }

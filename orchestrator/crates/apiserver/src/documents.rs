@@ -1,5 +1,6 @@
 //! The discovery and OpenAPI documents for one set of served kinds.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use super::aggregator::Remotes;
@@ -19,9 +20,9 @@ pub(crate) struct Documents {
 }
 
 impl Documents {
-    fn new(kinds: Arc<Kinds>, remotes: Arc<Remotes>) -> Self {
+    fn new(kinds: Arc<Kinds>, remotes: Arc<Remotes>, address: SocketAddr) -> Self {
         Self {
-            discovery: Discovery::build(&kinds, &remotes),
+            discovery: Discovery::build(&kinds, &remotes, address),
             remotes,
             kinds,
             openapi: OnceLock::new(),
@@ -47,14 +48,21 @@ impl Documents {
 }
 
 /// Caches the documents of the current kinds.
-#[derive(Default)]
-pub(crate) struct DocumentCache(Mutex<Option<Arc<Documents>>>);
+pub(crate) struct DocumentCache {
+    /// Where clients reach this server.
+    address: SocketAddr,
+    latest: Mutex<Option<Arc<Documents>>>,
+}
 
 impl DocumentCache {
+    pub(crate) fn new(address: SocketAddr) -> Self {
+        Self { address, latest: Mutex::default() }
+    }
+
     /// The documents, made anew when a kind came or went.
     pub(crate) fn of(&self, catalog: &Catalog, remotes: Arc<Remotes>) -> Arc<Documents> {
         let kinds = catalog.now();
-        let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         match &*latest {
             Some(documents)
                 if Arc::ptr_eq(&documents.kinds, &kinds)
@@ -62,7 +70,7 @@ impl DocumentCache {
             {
                 Arc::clone(documents)
             }
-            _ => Arc::clone(latest.insert(Arc::new(Documents::new(kinds, remotes)))),
+            _ => Arc::clone(latest.insert(Arc::new(Documents::new(kinds, remotes, self.address)))),
         }
     }
 }

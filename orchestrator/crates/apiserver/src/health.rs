@@ -65,6 +65,14 @@ impl Check {
     }
 }
 
+/// The health endpoints, and the checks below them.
+pub(super) fn paths() -> impl Iterator<Item = String> {
+    ["/healthz", "/livez", "/readyz"].into_iter().flat_map(|endpoint| {
+        let checks = CHECKS.map(|(name, _)| format!("{endpoint}/{name}"));
+        checks.into_iter().chain([endpoint.to_owned()])
+    })
+}
+
 /// Answers a health endpoint, or one check below it.
 pub(super) async fn probe(server: &Server, path: &str, query: &Query) -> Response<Body> {
     let path = path.trim_matches('/');

@@ -51,6 +51,7 @@ mod backend;
 mod tls;
 mod token;
 mod watch;
+mod zpages;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -141,21 +142,25 @@ async fn serve(config: Config, context: &Context, stop: CancellationToken) -> Re
     let kubelets = tls::kubelets(&config.kubelet_client, &config.authority)?;
     let bootstrapped = tokio::sync::watch::Sender::new(false);
     let authorizer = Arc::new(authz::Authorizer::new(context, bootstrapped.subscribe()));
+    let zpages = zpages::ZPages::new(&config);
     let tokens = bearer::TokenAuthenticator::new(
         config.registry.clone(),
         config.token_keys,
         config.tokens,
         config.oidc,
     );
-    let server = Arc::new(dispatch::Server::new(
-        config.registry.validated_by(authorizer.clone()),
+    let server = Arc::new(dispatch::Server {
+        registry: config.registry.validated_by(authorizer.clone()),
+        kubelets,
+        stop: stop.clone(),
+        pools: pools::Pools::new(),
+        aggregator: aggregator::Aggregator::new(config.front_proxy, &config.authority)?,
+        documents: documents::DocumentCache::new(config.advertise),
+        zpages,
         tokens,
         authorizer,
-        config.audit.map(Arc::new),
-        kubelets,
-        aggregator::Aggregator::new(config.front_proxy, &config.authority)?,
-        stop.clone(),
-    ));
+        audit: config.audit.map(Arc::new),
+    });
     let connections = listen::ConnectionServer::new(acceptor, authenticator, server.clone());
     let listeners = config
         .listeners

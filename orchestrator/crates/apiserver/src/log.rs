@@ -8,6 +8,7 @@ use super::dispatch::{AuthorizedRequest, Server};
 use super::respond::{self, Body};
 use super::route::Query;
 use super::{backend, stream};
+use api::validate::error::{Causes, Path};
 use api::{Key, Object, Status, kinds};
 
 /// Streams the log of one container, in WebSocket messages if the client asks for those.
@@ -30,10 +31,10 @@ async fn text(
     };
     let pod = server.registry.get(&kinds::POD, &Key::namespaced(namespace, name)).await?;
     let container = container(&pod, request.query.get("container"))?;
-    let options = kubelet_query(&request.query)?;
+    let options = kubelet_query(name, &request.query)?;
     let Some(node) = pod.text("/spec/nodeName").filter(|node| !node.is_empty()) else {
         // An unscheduled pod has an empty log, as upstream.
-        return Ok(respond::bytes(StatusCode::OK, "text/plain", ""));
+        return Ok(respond::bytes(StatusCode::NO_CONTENT, "text/plain", ""));
     };
     let node = match server.registry.get(&kinds::NODE, &Key::cluster(node)).await {
         Err(status) if status.is_not_found() => {
@@ -73,8 +74,8 @@ pub(super) fn container(pod: &Object, requested: Option<&str>) -> Result<String,
 }
 
 /// The query for the kubelet: the options it knows, checked and written anew.
-fn kubelet_query(requested: &Query) -> Result<String, Status> {
-    let mut pairs = Vec::new();
+fn kubelet_query(pod: &str, requested: &Query) -> Result<String, Status> {
+    let (mut pairs, mut causes) = (Vec::new(), Causes::default());
     for flag in ["follow", "previous", "timestamps"] {
         if requested.flag(flag) {
             pairs.push(format!("{flag}=true"));
@@ -85,35 +86,30 @@ fn kubelet_query(requested: &Query) -> Result<String, Status> {
         match number {
             Some(number) if number < least => {
                 let bound = if least == 0 { "or equal to 0" } else { "0" };
-                return Err(invalid(&format!(
-                    "{name}: Invalid value: {number}: must be greater than {bound}"
-                )));
+                causes.invalid(&Path::root(name), number, &format!("must be greater than {bound}"));
             }
             Some(number) => pairs.push(format!("{name}={number}")),
             None => {}
         }
     }
     if let Some(text) = requested.get("sinceTime") {
+        let path = Path::root("sinceTime");
         if requested.get("sinceSeconds").is_some() {
-            return Err(invalid(
-                "sinceTime: Forbidden: at most one of `sinceTime` or `sinceSeconds` may be specified",
-            ));
+            causes
+                .forbidden(&path, "at most one of `sinceTime` or `sinceSeconds` may be specified");
         }
-        let since = api::time::parse(text)
-            .ok_or_else(|| invalid(&format!("sinceTime: Invalid value: {text:?}")))?;
-        pairs.push(format!("sinceTime={}", api::time::seconds(since).replace(':', "%3A")));
+        match api::time::parse(text).map(api::time::seconds) {
+            Some(since) => pairs.push(format!("sinceTime={}", since.replace(':', "%3A"))),
+            None => causes.invalid(&path, text, "must be a time in RFC 3339"),
+        }
     }
-    match requested.get("stream") {
-        None | Some("All") => {}
-        Some(_) => {
-            return Err(invalid("stream: Forbidden: may not be specified"));
-        }
+    if !matches!(requested.get("stream"), None | Some("All")) {
+        causes.forbidden(&Path::root("stream"), "may not be specified");
+    }
+    if causes.count() > 0 {
+        return Err(Status::invalid_as("", "PodLogOptions", pod, causes.into_vec()));
     }
     Ok(if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) })
-}
-
-fn invalid(what: &str) -> Status {
-    Status::unprocessable(format!("PodLogOptions is invalid: {what}"))
 }
 
 #[cfg(test)]
@@ -149,7 +145,7 @@ mod tests {
 
     #[test]
     fn the_query_is_checked_and_written_anew() {
-        let forwarded = |text: &str| kubelet_query(&Query::parse(text).expect("well formed"));
+        let forwarded = |text: &str| kubelet_query("p", &Query::parse(text).expect("well formed"));
         assert_eq!(forwarded(""), Ok(String::new()));
         assert_eq!(
             forwarded("follow=true&tailLines=0&x=%0d%0a&sinceSeconds=5&container=a"),

@@ -6,7 +6,8 @@
 //! is 406. Objects and lists of built-in kinds also come in protobuf. Clauses of CBOR, and of
 //! metadata alone in protobuf, are passed over: every client lists JSON after them.
 //!
-//! Objects and lists can be had in YAML. Other documents are JSON under that name, which is YAML too.
+//! Objects, lists, errors and legacy discovery can be had in YAML. Other documents are JSON under
+//! that name, which is YAML too.
 
 /// The content of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,18 +50,53 @@ pub(crate) fn negotiate(accept: Option<&str>, forms: &[Form]) -> Option<Negotiat
     if accept.is_empty() {
         return Some(Negotiated { form: Form::Object, media: JSON, beta: false });
     }
+    by_preference(accept).find_map(|clause| clause.serve(forms))
+}
+
+fn by_preference(accept: &str) -> impl Iterator<Item = Clause<'_>> {
     let mut clauses: Vec<Clause<'_>> = accept.split(',').filter_map(Clause::parse).collect();
     // Of equal weight, wildcards come last and the others keep the client's order.
     clauses.sort_by_key(|clause| {
         (std::cmp::Reverse(clause.weight), clause.media.matches('*').count())
     });
-    clauses.iter().filter(|clause| clause.weight > 0).find_map(|clause| clause.serve(forms))
+    clauses.into_iter().filter(|clause| clause.weight > 0)
 }
 
 /// Whether `accept` names one of these media types, and no weight forbids it.
 pub(crate) fn accepts(accept: &str, media: &[&str]) -> bool {
     let mut clauses = accept.split(',').filter_map(Clause::parse);
     clauses.any(|clause| clause.weight > 0 && media.contains(&clause.media))
+}
+
+/// The form of a page about the server.
+pub(crate) enum PageForm<'a> {
+    Text,
+    /// An object of `config.k8s.io`.
+    Object {
+        media: &'static str,
+        version: &'a str,
+    },
+}
+
+/// Picks the best clause of `accept` for the page whose object is of `kind`, `None` for a 406.
+pub(crate) fn page<'a>(accept: &'a str, kind: &str) -> Option<PageForm<'a>> {
+    if accept.trim().is_empty() {
+        return Some(PageForm::Text);
+    }
+    by_preference(accept).find_map(|clause| {
+        let media = match clause.media {
+            "*/*" | "text/*" | "text/plain" if clause.r#as.is_none() => {
+                return Some(PageForm::Text);
+            }
+            JSON => JSON,
+            YAML => YAML,
+            _ => return None,
+        };
+        let version =
+            clause.version.filter(|version| matches!(*version, "v1alpha1" | "v1beta1"))?;
+        (clause.r#as == Some(kind) && clause.group == Some("config.k8s.io"))
+            .then_some(PageForm::Object { media, version })
+    })
 }
 
 /// One element of the header.

@@ -62,7 +62,14 @@ impl Oidc {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut client = reqwest::Client::builder().https_only(true).timeout(FETCH_TIMEOUT);
         if let Some(pem) = authority {
-            client = client.tls_certs_only(reqwest::Certificate::from_pem_bundle(pem)?);
+            let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);
+            let certificates = reqwest::Certificate::from_pem_bundle(pem)?;
+            client = match pki::bundle::client(pem) {
+                // It also accepts a self-signed certificate that is marked as a CA.
+                Ok(tls) if !certificates.is_empty() => client.tls_backend_preconfigured(tls),
+                // Never the system's authorities instead; `build` says what is wrong with these.
+                _ => client.tls_certs_only(certificates),
+            };
         }
         let issuer = url::Url::parse(&config.issuer).ok();
         if matches!(
@@ -74,6 +81,11 @@ impl Oidc {
         }
         let (keys, last_fetch) = Default::default();
         Ok(Self { config, client: client.build()?, keys, last_fetch })
+    }
+
+    /// Which tokens it accepts.
+    pub(super) fn config(&self) -> &OidcConfig {
+        &self.config
     }
 
     /// Whether a token says that it is this provider's.

@@ -110,7 +110,10 @@ pub(crate) fn list(kind: &Kind, query: &Query) -> Result<ListOptions, Status> {
     if query.get("sendInitialEvents").is_some() {
         return Err(forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list"));
     }
-    let limit = query.number("limit").map_err(|why| Status::bad_request(why.to_string()))?;
+    let number = |name| query.number(name).map_err(|why| Status::bad_request(why.to_string()));
+    // As upstream, it must be a number, and limits only watches.
+    number("timeoutSeconds")?;
+    let limit = number("limit")?;
     let version_match = match query.get("resourceVersionMatch") {
         None => None,
         Some("Exact") => Some(Match::Exact),
@@ -185,11 +188,7 @@ fn selector(kind: &Kind, query: &Query) -> Result<Selector, Status> {
 
 /// Options of a deletion: a `DeleteOptions` body, or else the query.
 pub(crate) fn delete(kind: &Kind, request: &AuthorizedRequest) -> Result<DeleteOptions, Status> {
-    let mut sent = if request.body.is_empty() {
-        delete_query(request)?
-    } else {
-        body::decode(&body::media_type(&request.headers), &request.body)?.0
-    };
+    let mut sent = delete_sent(request)?;
     if !sent.is_null() {
         schema::unknown_fields(schema::DELETE_OPTIONS, &mut sent).map_err(Status::bad_request)?;
     }
@@ -209,6 +208,18 @@ pub(crate) fn delete(kind: &Kind, request: &AuthorizedRequest) -> Result<DeleteO
         options.grace_period_seconds = Some(1);
     }
     Ok(options)
+}
+
+/// Whether a deletion says `orphanDependents=false`, whose clients expect a 202 if it has to wait.
+pub(crate) fn expects_accepted(request: &AuthorizedRequest) -> bool {
+    delete_sent(request).is_ok_and(|sent| sent["orphanDependents"] == false)
+}
+
+fn delete_sent(request: &AuthorizedRequest) -> Result<Value, Status> {
+    if request.body.is_empty() {
+        return delete_query(request);
+    }
+    Ok(body::decode(&body::media_type(&request.headers), &request.body)?.0)
 }
 
 /// The body that the query of a deletion stands for.

@@ -9,7 +9,7 @@ use super::negotiate::{Form, YAML};
 use super::respond::{self, Body, Encoding};
 use api::table::{self, Include};
 use api::{Kind, Object, Status};
-use registry::protobuf::encode;
+use registry::protobuf::{encode, unset};
 use registry::{Item, ListEnd, Part};
 
 /// The form and encoding of a response, and how much of each object a table carries.
@@ -83,13 +83,24 @@ impl ResponseFormat {
                 let mut table =
                     table::render(kind, &objects, self.include, columns, Timestamp::now());
                 table["metadata"] = version_only(version);
+                self.fill_row(kind, &mut table["rows"][0]);
                 table
             }
             Form::Partial => partial(object),
-            Form::Object | Form::Protobuf | Form::Discovery => object.into_value(),
+            Form::Object | Form::Discovery => whole(kind, object),
+            Form::Protobuf => object.into_value(),
         };
         self.set_version(&mut value);
         value
+    }
+
+    /// Makes the object in a table's row [`whole`].
+    fn fill_row(&self, kind: &Kind, row: &mut Value) {
+        if self.include == Include::Object
+            && let Some(object) = Object::from_value(row["object"].take())
+        {
+            row["object"] = whole(kind, object);
+        }
     }
 
     /// Answers the get of `name`, or a list, with objects that are not stored.
@@ -164,13 +175,15 @@ impl ResponseFormat {
             }
             (Form::Table, one) => {
                 let (objects, now) = ([one.into_object()], Timestamp::now());
-                table::render(kind, &objects, self.include, false, now)["rows"][0].take()
+                let mut table = table::render(kind, &objects, self.include, false, now);
+                self.fill_row(kind, &mut table["rows"][0]);
+                table["rows"][0].take()
             }
             (Form::Partial, one) => partial(one.into_object()),
             (Form::Object | Form::Protobuf | Form::Discovery, one) if typed => {
                 one.into_object().into_value()
             }
-            (Form::Object | Form::Protobuf | Form::Discovery, one) => item(one.into_object()),
+            (Form::Object | Form::Protobuf | Form::Discovery, one) => item(kind, one.into_object()),
         };
         self.set_version(&mut element);
         if yaml {
@@ -241,9 +254,15 @@ fn version_only(revision: Option<i64>) -> Value {
     }
 }
 
+/// An object with the unset fields that Go writes.
+pub(crate) fn whole(kind: &Kind, mut object: Object) -> Value {
+    unset::fill(kind, &mut object);
+    object.into_value()
+}
+
 /// An item of a list, without `apiVersion` and `kind`.
-fn item(object: Object) -> Value {
-    let mut value = object.into_value();
+fn item(kind: &Kind, object: Object) -> Value {
+    let mut value = whole(kind, object);
     if let Some(fields) = value.as_object_mut() {
         fields.remove("kind");
         fields.remove("apiVersion");

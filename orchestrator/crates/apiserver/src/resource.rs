@@ -52,7 +52,8 @@ pub(crate) async fn handle(
         if is_health {
             return Box::pin(health::components(server, &request)).await;
         }
-        return main_resource(server, kind, request, slot).await;
+        let answer = main_resource(server, kind, request, slot).await;
+        return answer.map_err(|status| in_own_group(kind, status));
     };
     let known = kind.subresource(&subresource).ok_or_else(Status::no_such_path)?;
     if !known.verbs.contains(&request.verb) {
@@ -70,6 +71,20 @@ pub(crate) async fn handle(
         "exec" | "attach" | "portforward" => stream::handle(server, request, slot).await,
         _ => Err(Status::no_such_path()),
     }
+}
+
+/// Makes an error about a stored object name the resource of the request, where that is in another
+/// group: `events.events.k8s.io` for `events`.
+fn in_own_group(kind: &Kind, mut status: Status) -> Status {
+    let stored = kind.stored();
+    if let Some(details) = &mut status.details
+        && kind.group != stored.group
+        && (&details.group, &details.kind) == (&stored.group, &stored.plural)
+    {
+        details.group.clone_from(&kind.group);
+        status.message = status.message.replacen(&stored.resource(), &kind.resource(), 1);
+    }
+    status
 }
 
 /// Refuses paths that no object of the kind can have, and verbs that the kind does not know.
@@ -253,13 +268,16 @@ async fn delete(
             return Err(Status::forbidden(kind, &key.name, &why));
         }
     }
-    let result = match server.registry.delete(&request.actor, kind, &key, &options).await? {
+    let deleted = server.registry.delete(&request.actor, kind, &key, &options).await?;
+    let accepted = matches!(deleted, Deleted::Waiting(_)) && options::expects_accepted(&request);
+    let code = if accepted { StatusCode::ACCEPTED } else { StatusCode::OK };
+    let result = match deleted {
         Deleted::Gone(object) if !kind.returns_deleted => {
             status::deleted(kind, object.name(), object.uid())
         }
         Deleted::Gone(object) | Deleted::Waiting(object) => format.one(kind, object),
     };
-    Ok(respond::value(StatusCode::OK, &result, format.encoding))
+    Ok(respond::value(code, &result, format.encoding))
 }
 
 async fn delete_collection(

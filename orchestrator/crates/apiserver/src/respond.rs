@@ -28,7 +28,7 @@ pub(crate) struct Encoding {
 }
 
 impl Encoding {
-    /// Compact JSON, in which every error is written.
+    /// Compact JSON.
     pub(crate) const JSON: Self = Self { media: "application/json", pretty: false };
 }
 
@@ -75,9 +75,9 @@ pub(crate) fn bytes(
 }
 
 /// The response for an error `Status`.
-pub(crate) fn error(status: &Status) -> Response<Body> {
+pub(crate) fn error(status: &Status, encoding: Encoding) -> Response<Body> {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut response = value(code, &status.to_value(), Encoding::JSON);
+    let mut response = value(code, &status.to_value(), encoding);
     let retry = status.details.as_ref().and_then(|details| details.retry_after_seconds);
     if let Some(seconds) = retry {
         response.headers_mut().insert(RETRY_AFTER, seconds.into());
@@ -116,6 +116,20 @@ pub(crate) fn document(
     response
 }
 
+/// A [`document`] in the encoding that the client asks for.
+pub(crate) fn document_as(
+    document: &Document,
+    encoding: Encoding,
+    if_none_match: Option<&HeaderValue>,
+) -> Response<Body> {
+    let mut response = self::document(document, encoding.media, if_none_match);
+    if encoding != Encoding::JSON && response.status() == StatusCode::OK {
+        let parsed = serde_json::from_slice(&document.body).expect("a document is JSON");
+        *response.body_mut() = value(StatusCode::OK, &parsed, encoding).into_body();
+    }
+    response
+}
+
 /// Whether an `If-None-Match` header names the tag.
 pub(crate) fn etag_matches(header: &HeaderValue, tag: &str) -> bool {
     header.to_str().is_ok_and(|list| list.split(',').any(|one| one.trim() == tag))
@@ -143,10 +157,12 @@ mod tests {
 
     #[test]
     fn a_refusal_tells_when_to_come_back() {
-        let response = error(&Status::too_many_requests("slow down", 3));
+        let response = error(&Status::too_many_requests("slow down", 3), Encoding::JSON);
         assert_eq!(response.status(), 429);
         assert_eq!(response.headers()[RETRY_AFTER], "3");
-        assert!(error(&Status::unauthorized()).headers().contains_key(WWW_AUTHENTICATE));
+        assert!(
+            error(&Status::unauthorized(), Encoding::JSON).headers().contains_key(WWW_AUTHENTICATE)
+        );
     }
 
     #[test]

@@ -8,7 +8,7 @@ use super::dispatch::{AuthorizedRequest, Server};
 use super::negotiate::Form;
 use super::respond::{self, Body};
 use super::route::Target;
-use super::{eviction, resource, token};
+use super::{eviction, present, resource, token};
 use api::kinds::strategy::{KindStrategy, impl_defaults};
 use api::kinds::{POD, Resource, SERVICE_ACCOUNT};
 use api::rbac::Attributes;
@@ -134,7 +134,8 @@ impl Review {
         {
             return Err(Status::no_such_method());
         }
-        let ((_, encoding), kind) = (request.form(&[Form::Object])?, Kind::new(self));
+        let ((_, encoding), kind) =
+            (request.form(&[Form::Protobuf, Form::Object])?, Kind::new(self));
         let (object, options) = resource::posted(&kind, &request)?;
         let mut object = Box::pin(self.admit(server, &request, object, &options)).await?;
         object.fields_mut().entry("metadata").or_insert_with(|| json!({}));
@@ -163,10 +164,14 @@ impl Review {
                 let user = if self == Self::SelfAccess { request.actor } else { subject(&object) };
                 check(&object, &user, request.target.namespace.as_deref())
                     .into_result(&kind, "")?;
+                if let Some(namespace) = &request.target.namespace {
+                    object.set("/metadata/namespace", namespace.as_str());
+                }
                 object.set("/status", access(server, &user, &object.as_value()["spec"]).await?);
             }
         }
-        let mut response = respond::value(StatusCode::CREATED, object.as_value(), encoding);
+        let answer = present::whole(&kind, object);
+        let mut response = respond::value(StatusCode::CREATED, &answer, encoding);
         respond::warn(&mut response, &options.warnings.take());
         Ok(response)
     }

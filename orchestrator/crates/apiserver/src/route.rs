@@ -17,6 +17,8 @@ pub(crate) enum Route {
     Health,
     /// `/version`.
     Version,
+    /// A page about this server.
+    Page(Page),
     /// `/api`.
     CoreVersions,
     /// `/apis`.
@@ -35,6 +37,17 @@ pub(crate) enum Route {
     Resource(Target),
     /// Nothing is at this path.
     Unknown,
+}
+
+/// The pages about this server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Page {
+    /// `/`, `/index.html`.
+    Index,
+    /// `/statusz`.
+    Statusz,
+    /// `/flagz`.
+    Flagz,
 }
 
 /// The parts of a resource path.
@@ -77,11 +90,17 @@ fn split_proxy(path: &str) -> Option<(&str, &str)> {
 }
 
 fn parse(path: &str) -> Route {
+    if path == "/" {
+        return Route::Page(Page::Index);
+    }
     let Some(segments) = segments(path) else { return Route::Unknown };
     let parts: Vec<&str> = segments.iter().map(String::as_str).collect();
     match parts.as_slice() {
         ["livez" | "readyz" | "healthz", ..] => Route::Health,
         ["version"] => Route::Version,
+        ["index.html"] => Route::Page(Page::Index),
+        ["statusz"] => Route::Page(Page::Statusz),
+        ["flagz"] => Route::Page(Page::Flagz),
         ["api"] => Route::CoreVersions,
         ["apis"] => Route::Groups,
         ["openapi", "v2"] => Route::OpenApiV2,
@@ -264,7 +283,7 @@ mod tests {
             route("/api/v1"),
             Route::Resources { group: String::new(), version: "v1".into() }
         );
-        for path in ["", "/", "/foo", "//api/v1", "/api/v1/pods/a/b/c", "/apis//v1/pods"] {
+        for path in ["", "/foo", "//api/v1", "/api/v1/pods/a/b/c", "/apis//v1/pods"] {
             assert_eq!(route(path), Route::Unknown, "{path}");
         }
     }

@@ -13,7 +13,8 @@ use api::{Key, Kind, Object, Status, time};
 use pki::jwt::ALGORITHM;
 use registry::token::{DEFAULT_SECONDS, ISSUER, Request};
 
-const KEYS_PATH: &str = "/openid/v1/jwks";
+pub(super) const KEYS_PATH: &str = "/openid/v1/jwks";
+pub(super) const CONFIGURATION_PATH: &str = "/.well-known/openid-configuration";
 
 /// Completes a TokenRequest.
 pub(super) async fn issue(
@@ -78,7 +79,7 @@ fn check(token_request: &Object, account: &str, seconds: i64) -> Causes {
 pub(super) fn document(server: &Server, path: &str) -> Option<Response<Body>> {
     let (media, document) = match path.trim_end_matches('/') {
         KEYS_PATH => ("application/jwk-set+json", json!({"keys": server.tokens.keys.public()})),
-        "/.well-known/openid-configuration" => {
+        CONFIGURATION_PATH => {
             let configuration = json!({
                 "issuer": ISSUER,
                 "jwks_uri": format!("{ISSUER}{KEYS_PATH}"),

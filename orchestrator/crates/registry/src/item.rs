@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use serde::Serializer as _;
 
-use super::protobuf::encode;
+use super::protobuf::{encode, unset};
 use api::selector::Selectable;
 use api::{Kind, Object};
 
@@ -24,7 +24,7 @@ impl Item {
         match self {
             Self::Decoded(object) => encode::bare(object.as_value()).into(),
             Self::Encoded(one) => Cow::Borrowed(
-                one.protobuf.get_or_init(|| encode::bare(one.decode().as_value())[..].into()),
+                one.protobuf.get_or_init(|| encode::bare(one.parse().as_value())[..].into()),
             ),
         }
     }
@@ -47,11 +47,15 @@ pub struct Encoded {
     untyped: usize,
     /// Made for the first client that wants it.
     protobuf: OnceLock<Box<[u8]>>,
+    /// The nulls in `json` are those of [`unset::fill`].
+    is_built_in: bool,
     pub(super) selectable: Selectable,
 }
 
 impl Encoded {
-    pub(super) fn new(kind: &Kind, object: &Object) -> Arc<Self> {
+    pub(super) fn new(kind: &Kind, mut object: Object) -> Arc<Self> {
+        let selectable = Selectable::of(kind, &object);
+        unset::fill(kind, &mut object);
         let head = serde_json::json!({"apiVersion": kind.api_version(), "kind": kind.kind});
         let mut json = head.to_string().into_bytes();
         let untyped = json.len();
@@ -68,7 +72,8 @@ impl Encoded {
             json: json[..].into(),
             protobuf: OnceLock::new(),
             untyped,
-            selectable: Selectable::of(kind, object),
+            is_built_in: kind.scheme().custom_resource().is_none(),
+            selectable,
         })
     }
 
@@ -81,6 +86,14 @@ impl Encoded {
     }
 
     pub(super) fn decode(&self) -> Object {
+        let mut object = self.parse();
+        if self.is_built_in {
+            unset::remove_nulls(&mut object);
+        }
+        object
+    }
+
+    fn parse(&self) -> Object {
         serde_json::from_slice(&self.json).ok().and_then(Object::from_value).expect("encoded here")
     }
 

@@ -115,13 +115,19 @@ impl Registry {
     ) -> Result<Object, Status> {
         let sent = part.kind(kind);
         let mut apply = |current: &Object| {
-            let mut next = patch::apply(&sent.definition, current, change)?;
+            let mut next = patched(sent, current, change)?;
             if next.name().is_empty() {
                 return Err(Status::missing_name(&key.name));
             }
             check_name(key, &next)?;
             fill_type(sent, &mut next)?;
             options.warn(check_patched(sent, &mut next, change, options.field_validation)?);
+            // A uid is a precondition of an update, but a field like any other in a patch.
+            if part != Part::Scale && !next.uid().is_empty() {
+                let mut causes = Causes::default();
+                causes.unchanged(current, &next, "/metadata/uid");
+                causes.into_result(kind.hub(), &key.name)?;
+            }
             Ok(next)
         };
         let write = Write { registry: self, actor, kind, part, options };
@@ -402,6 +408,22 @@ pub fn fill_type(kind: &Kind, object: &mut Object) -> Result<(), Status> {
     object.set("/apiVersion", version);
     object.set("/kind", kind.kind.as_str());
     Ok(())
+}
+
+/// Applies a patch to an object as clients see it.
+fn patched(kind: &Kind, current: &Object, change: &Patch) -> Result<Object, Status> {
+    let mut current = Cow::Borrowed(current);
+    if matches!(change, Patch::Json(_)) {
+        // Its operations may name a field that the client has read as `null`.
+        super::protobuf::unset::fill(kind, current.to_mut());
+    }
+    let mut next = patch::apply(&kind.definition, &current, change)?;
+    if matches!(change, Patch::Strategic(_)) {
+        // Upstream reads the result into the path's type, whatever type it names.
+        next.copy(&current, "/apiVersion");
+        next.copy(&current, "/kind");
+    }
+    Ok(next)
 }
 
 /// Checks a patched object against its schema, and drops unknown fields.

@@ -141,6 +141,7 @@ pub(super) async fn handle(
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         remove_hop_by_hop(response.headers_mut());
     }
+    proxy::remove_cors(response.headers_mut());
     Ok(response)
 }
 
@@ -153,6 +154,14 @@ async fn send(
     let service = server.registry.resolve_service(&spec["service"]).await?;
     set_identity_headers(actor, request.headers_mut())?;
     request.headers_mut().insert(HOST, service.host.as_str().try_into()?);
+    let port = spec["service"]["port"].as_u64().unwrap_or(443);
+    for (name, value) in [
+        ("x-forwarded-host", format!("{}:{port}", service.host)),
+        ("x-forwarded-proto", "https".to_owned()),
+        ("x-forwarded-uri", request.uri().path().to_owned()),
+    ] {
+        request.headers_mut().insert(name, value.try_into()?);
+    }
     let mut tls = if spec["insecureSkipTLSVerify"] == true {
         Arc::unwrap_or_clone(unverified::client())
     } else {

@@ -71,6 +71,7 @@ pub(super) async fn handle(
     if head.status != StatusCode::SWITCHING_PROTOCOLS {
         remove_hop_by_hop(headers);
     }
+    remove_cors(headers);
     if let Some(location) = rewriter.url(text(headers, LOCATION)) {
         headers.insert(LOCATION, value(&location)?);
     } else if text(headers, CONTENT_TYPE).starts_with("text/html")
@@ -89,6 +90,13 @@ pub(super) fn add_forwarded_for(headers: &mut HeaderMap, client: Option<IpAddr>)
     let claimed = headers.get_all(&name).iter().filter_map(|one| one.to_str().ok());
     let all: Vec<_> = claimed.map(str::to_owned).chain(client.map(|ip| ip.to_string())).collect();
     headers.insert(name, all.join(", ").try_into().expect("made of header values"));
+}
+
+/// A backend must not open the API server's origin to the scripts of other sites.
+pub(super) fn remove_cors(headers: &mut HeaderMap) {
+    for what in ["credentials", "headers", "methods", "origin"] {
+        headers.remove(format!("access-control-allow-{what}"));
+    }
 }
 
 /// The headers that a backend gets.

@@ -271,7 +271,7 @@ impl Reflector {
         key::parse(kind, &entry.key)?;
         Some(Encoded::new(
             kind,
-            &codec::decode_or_skip(kind, &entry.key, &entry.value, entry.mod_revision)?,
+            codec::decode_or_skip(kind, &entry.key, &entry.value, entry.mod_revision)?,
         ))
     }
 

@@ -44,7 +44,7 @@ impl Change {
             (Some(old), None) => Some(Event::Deleted(item(self.last.get_or_init(|| {
                 let mut last = old.decode();
                 last.set_resource_version(self.revision);
-                Encoded::new(kind, &last)
+                Encoded::new(kind, last)
             })))),
         }
     }

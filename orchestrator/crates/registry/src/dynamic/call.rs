@@ -116,7 +116,8 @@ impl HookCall<'_> {
         match &self.new {
             _ if operations.is_empty() => Ok(None),
             Some(new) => {
-                let patched = patch::apply("", new, &Patch::Json(operations.into()));
+                let patched =
+                    patch::apply("", &self.with_nulls(new), &Patch::Json(operations.into()));
                 self.normalize_mutated(new, patched.map_err(Status::internal)?).map(Some)
             }
             None => Err(Status::internal(format!(
@@ -125,6 +126,16 @@ impl HookCall<'_> {
                 self.hook.name
             ))),
         }
+    }
+
+    /// An object as a webhook gets it. Only [`Self::normalize_mutated`] could take the nulls out
+    /// again, so the body of a sub-resource gets none.
+    fn with_nulls(&self, object: &Object) -> Object {
+        let mut object = object.clone();
+        if let Some(kind) = self.kind {
+            protobuf::unset::fill(kind, &mut object);
+        }
+        object
     }
 
     /// Checks, prunes and defaults a hook's result, as if the writer had sent it.
@@ -181,7 +192,7 @@ impl HookCall<'_> {
         let (spec, mut request) = (&self.hook.spec, self.request.clone());
         request["uid"] = crate::new_uid().into();
         for (field, object) in [("object", &self.new), ("oldObject", &self.old)] {
-            request[field] = object.as_ref().map(Object::as_value).cloned().into();
+            request[field] = object.as_ref().map(|one| self.with_nulls(one).into_value()).into();
         }
         let sent_review = review::new(
             "admission.k8s.io",

@@ -68,7 +68,8 @@ fn encode_message(message: &Message, value: &mut Value) {
                 fields.remove(field.name);
             }
             Some(value) => descend(&field.ty, value),
-            None if field.rule == Rule::Pointer || (is_scalar && field.rule == Rule::Omit) => {}
+            None if matches!(field.rule, Rule::Pointer | Rule::Nullable) => {}
+            None if is_scalar && field.rule == Rule::Omit => {}
             None => fields.extend(zero_of(&field.ty).map(|zero| (field.name.to_owned(), zero))),
         }
     }
@@ -93,7 +94,7 @@ fn descend(ty: &Type, value: &mut Value) {
 }
 
 /// `None` where Go writes `null`.
-fn zero_of(ty: &Type) -> Option<Value> {
+pub(super) fn zero_of(ty: &Type) -> Option<Value> {
     let mut zero = match ty {
         Type::String => json!(""),
         Type::Bool => json!(false),

@@ -19,16 +19,18 @@
 //! | rule | Go | a zero on the wire |
 //! |---|---|---|
 //! | `keep` | plain, always in JSON | kept |
-//! | `said` | pointer | kept: it was set explicitly |
+//! | `said` | pointer with `omitempty`, or `omitzero` | kept: it was set explicitly |
+//! | `null` | pointer, always in JSON | kept: it was set explicitly |
 //! | `omit` | plain with `omitempty` | dropped |
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 
 use base64::Engine as _;
 use serde_json::{Map, Number, Value};
 
 pub mod encode;
+pub mod unset;
 mod go;
 mod wire;
 
@@ -336,6 +338,8 @@ struct Message {
     /// A named slice: one repeated field that JSON shows as the list itself.
     is_list: bool,
     fields: BTreeMap<u32, Field>,
+    /// Made at first use.
+    unset: OnceLock<unset::Plan>,
 }
 
 struct Field {
@@ -348,6 +352,7 @@ struct Field {
 enum Rule {
     Keep,
     Pointer,
+    Nullable,
     Omit,
 }
 
@@ -391,6 +396,7 @@ impl Table {
             let rule = match columns.next() {
                 Some("keep") => Rule::Keep,
                 Some("said") => Rule::Pointer,
+                Some("null") => Rule::Nullable,
                 Some("omit") => Rule::Omit,
                 _ => panic!("no rule: {line}"),
             };
@@ -405,10 +411,8 @@ impl Table {
             self.kinds.get(format!("{api_version}/{}", kind.strip_suffix("List")?).as_str())?;
         let field = |name, ty| Field { name, ty, rule: Rule::Keep };
         let items = field("items", Type::List(Box::new(Type::Message(item))));
-        Some(Message {
-            is_list: false,
-            fields: [(1, field("metadata", LIST_META)), (2, items)].into(),
-        })
+        let fields = [(1, field("metadata", LIST_META)), (2, items)].into();
+        Some(Message { fields, ..Message::default() })
     }
 
     fn message_for(&self, object: &Value) -> Option<&Message> {

@@ -130,10 +130,14 @@ func describe(out *bufio.Writer, t reflect.Type) {
 		} else if name == "" {
 			name = "+" // inlined into the parent
 		}
-		rule := "keep"
-		if field.Type.Kind() == reflect.Pointer {
+		rule, tag := "keep", field.Tag.Get("json")
+		pointer, omit := field.Type.Kind() == reflect.Pointer, strings.Contains(tag, ",omit")
+		switch {
+		case pointer && !omit && name != "|":
+			rule = "null"
+		case pointer || strings.Contains(tag, ",omitzero"):
 			rule = "said"
-		} else if strings.Contains(field.Tag.Get("json"), "omit") {
+		case omit:
 			rule = "omit"
 		}
 		fmt.Fprintf(out, "%s %s %s %s\n", proto[1], name, typeOf(field.Type, proto[0]), rule)

@@ -1,0 +1,145 @@
+//! The pages about this server: the list of its paths at `/`, `/statusz` and `/flagz`.
+//!
+//! `/flagz` shows the server's settings under the names of kube-apiserver's flags, which tools look
+//! for. It is not the command line: that also configures other parts, and may hold credentials.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use http::header::{ACCEPT, USER_AGENT};
+use http::request::Parts;
+use http::{Response, StatusCode};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::dispatch::{Server, is_pretty};
+use super::negotiate::{self, PageForm};
+use super::respond::{self, Body, Encoding};
+use super::route::{Page, Query};
+use super::{Config, OidcConfig, VERSION, health, token};
+use api::{Status, time};
+use registry::token::ISSUER;
+
+const COMPONENT: &str = "kube-apiserver";
+/// The paths of `/statusz` that help with debugging.
+const DEBUGGING: [&str; 6] = ["/flagz", "/healthz", "/livez", "/readyz", "/statusz", "/version"];
+const OPENAPI: [&str; 3] = ["/openapi/v2", "/openapi/v3", "/openapi/v3/"];
+const NOTICE: &str = "Warning: This endpoint is not meant to be machine parseable, has no \
+                      formatting compatibility guarantees and is for debugging purposes only.";
+
+/// What the pages say that does not change while the server runs.
+pub(crate) struct ZPages {
+    started: Timestamp,
+    flags: BTreeMap<&'static str, String>,
+}
+
+impl ZPages {
+    pub(crate) fn new(config: &Config) -> Self {
+        let registry::Config { service_cidr, node_ports: (first, last), event_ttl } =
+            config.registry.config();
+        let mut flags = BTreeMap::from([
+            ("advertise-address", config.advertise.ip().to_string()),
+            ("allow-privileged", "true".into()),
+            ("anonymous-auth", "false".into()),
+            ("api-audiences", format!("[{ISSUER}]")),
+            ("authorization-mode", "[Node,RBAC]".into()),
+            ("enable-admission-plugins", "[NodeRestriction]".into()),
+            ("enable-bootstrap-token-auth", "true".into()),
+            ("etcd-compaction-interval", format!("{}s", config.compact_every.as_secs())),
+            ("event-ttl", format!("{}s", event_ttl.as_secs())),
+            ("service-account-issuer", format!("[{ISSUER}]")),
+            ("service-cluster-ip-range", service_cidr.to_string()),
+            ("service-node-port-range", format!("{first}-{last}")),
+        ]);
+        if let Some(bound) = config.listeners.first().and_then(|one| one.local_addr().ok()) {
+            flags.insert("bind-address", bound.ip().to_string());
+            flags.insert("secure-port", bound.port().to_string());
+        }
+        flags.extend(config.oidc.iter().flat_map(|oidc| oidc_flags(oidc.config())));
+        Self { started: Timestamp::now(), flags }
+    }
+
+    /// The fields of a Statusz, and the same as text.
+    fn status(&self, now: Timestamp) -> (Value, String) {
+        let seconds = now.duration_since(self.started).as_secs().max(0);
+        let binary = VERSION.trim_start_matches('v');
+        let emulated = binary.rsplit_once('.').map_or(binary, |(minor, _)| minor);
+        let fields = json!({
+            "startTime": time::seconds(self.started), "uptimeSeconds": seconds, "goVersion": "",
+            "binaryVersion": binary, "emulationVersion": emulated, "paths": DEBUGGING,
+        });
+        let text = format!(
+            "\nStarted: {}\nUp: {} hr {:02} min {:02} sec\nBinary version: {binary}\n\
+             Emulation version: {emulated}\nPaths: {}\n",
+            self.started.strftime("%a %b %e %H:%M:%S UTC %Y"),
+            seconds / 3600,
+            seconds / 60 % 60,
+            seconds % 60,
+            DEBUGGING.join(" "),
+        );
+        (fields, text)
+    }
+
+    /// The fields of a Flagz, and the same as text.
+    fn flags(&self) -> (Value, String) {
+        let lines = self.flags.iter().map(|(name, value)| format!("{name}={value}\n"));
+        (json!({"flags": self.flags}), Vec::from_iter(lines).concat())
+    }
+}
+
+fn oidc_flags(oidc: &OidcConfig) -> [(&'static str, String); 7] {
+    [
+        ("oidc-issuer-url", oidc.issuer.clone()),
+        ("oidc-client-id", oidc.client_id.clone()),
+        ("oidc-signing-algs", format!("[{}]", oidc.algorithms.join(","))),
+        ("oidc-username-claim", oidc.username_claim.clone()),
+        ("oidc-username-prefix", oidc.username_prefix.clone()),
+        ("oidc-groups-claim", oidc.groups_claim.clone().unwrap_or_default()),
+        ("oidc-groups-prefix", oidc.groups_prefix.clone()),
+    ]
+}
+
+/// Answers the `GET` of a page.
+pub(super) fn handle(
+    server: &Server,
+    page: Page,
+    head: &Parts,
+    query: &Query,
+) -> Result<Response<Body>, Status> {
+    let (kind, (mut object, text)) = match page {
+        Page::Index => return Ok(index(server)),
+        Page::Statusz => ("Statusz", server.zpages.status(Timestamp::now())),
+        Page::Flagz => ("Flagz", server.zpages.flags()),
+    };
+    let accept = head.headers.get(ACCEPT).map_or("", |accept| accept.to_str().unwrap_or("-"));
+    match negotiate::page(accept, kind) {
+        Some(PageForm::Text) => {
+            let text = format!("\n{COMPONENT} {}\n{NOTICE}\n{text}", kind.to_lowercase());
+            Ok(respond::bytes(StatusCode::OK, "text/plain; charset=utf-8", text))
+        }
+        Some(PageForm::Object { media, version }) => {
+            object["kind"] = kind.into();
+            object["apiVersion"] = format!("config.k8s.io/{version}").into();
+            object["metadata"] = json!({"name": COMPONENT});
+            let pretty = is_pretty(query, head.headers.get(USER_AGENT));
+            Ok(respond::value(StatusCode::OK, &object, Encoding { media, pretty }))
+        }
+        None => {
+            Err(Status::not_acceptable(&["application/json", "application/yaml", "text/plain"]))
+        }
+    }
+}
+
+fn index(server: &Server) -> Response<Body> {
+    let documents = server.documents.of(server.registry.catalog(), server.aggregator.remotes());
+    let fixed = DEBUGGING.into_iter().chain(OPENAPI);
+    let fixed = fixed.chain([token::CONFIGURATION_PATH, token::KEYS_PATH, "/apis/"]);
+    let paths: BTreeSet<String> = documents
+        .discovery
+        .paths()
+        .chain(fixed)
+        .map(str::to_owned)
+        .chain(health::paths())
+        .collect();
+    let encoding = Encoding { pretty: true, ..Encoding::JSON };
+    respond::value(StatusCode::OK, &json!({"paths": paths}), encoding)
+}
