@@ -50,7 +50,7 @@ def refusal(cause):
 
 
 class KnownDifferences(unittest.TestCase):
-    def test_a_pod_watch_may_lack_only_the_event_that_sets_the_deletion_timestamp(self):
+    def test_a_pod_watch_may_lack_no_event(self):
         step = next(step for step in SCENARIOS["pod-v1"] if step.mutation == "watch")
         # Upstream's answer to this watch is not recorded, but the pod is.
         pod = recorded("pod-v1", r"^GET \S+labelSelector=apidiff ")[2]["body"]["items"][0]
@@ -60,18 +60,17 @@ class KnownDifferences(unittest.TestCase):
         def watch(*events):
             return {"code": 200, "body": [{"type": kind, "object": one} for kind, one in events]}
 
-        theirs = watch(
-            ("ADDED", pod), ("MODIFIED", pod), ("MODIFIED", deleted), ("DELETED", deleted)
-        )
-        ours = [("ADDED", pod), ("MODIFIED", pod), ("DELETED", pod)]
+        ours = [("ADDED", pod), ("MODIFIED", pod), ("MODIFIED", deleted), ("DELETED", deleted)]
+        theirs = watch(*ours)
         self.assertEqual(reported("pod-v1", step, theirs, watch(*ours)), [])
         faults = {
             "no event": [],
             "no ADDED": ours[1:],
-            "no MODIFIED": ours[::2],
-            "no DELETED": ours[:2],
-            "DELETED twice": [*ours, ours[2]],
-            "no spec": [*ours[:2], ("DELETED", cases.merge(pod, {"spec": None}))],
+            "no MODIFIED": [ours[0], *ours[2:]],
+            "no deletionTimestamp": [*ours[:2], ("DELETED", pod)],
+            "no DELETED": ours[:3],
+            "DELETED twice": [*ours, ours[3]],
+            "no spec": [*ours[:3], ("DELETED", cases.merge(deleted, {"spec": None}))],
         }
         for fault, events in faults.items():
             with self.subTest(fault):
