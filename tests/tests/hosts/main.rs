@@ -2,6 +2,7 @@
 
 mod address;
 mod backup;
+mod clients;
 mod config;
 mod eviction;
 mod network;
