@@ -125,10 +125,10 @@ mod tests {
             kinds::POD.scheme().set_defaults(&mut pod);
             pod
         };
-        let old = pod(&["example.com/hold"], "a");
+        let old = pod(&["example.com/hold"], "a:1");
         assert!(!create(&kinds::POD, &old, limits).is_empty(), "the name is refused today");
         let update = |new: &Object| update(&kinds::POD, Part::Main, &old, new, limits);
-        assert!(update(&pod(&[], "a")).is_empty());
+        assert!(update(&pod(&[], "a:1")).is_empty());
         let fields: Vec<_> = update(&pod(&["no name"], "")).into_iter().map(|c| c.field).collect();
         assert_eq!(
             fields,
