@@ -24,6 +24,8 @@ struct Mock {
     /// closes or stays silent.
     cuts: Mutex<Vec<(String, usize, bool)>>,
     no_ranges: bool,
+    /// Paths that begin so are redirected, to a location that begins so instead.
+    redirects: Vec<(&'static str, String)>,
     requests: Mutex<Vec<String>>,
 }
 
@@ -62,6 +64,32 @@ impl Registry {
     }
 }
 
+fn respond(status: &str, headers: &str, length: usize) -> String {
+    format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {length}\r\n{headers}\r\n")
+}
+
+/// The response that comes in the place of content: a token, a challenge or a redirect.
+fn detour(mock: &Mock, host: &str, path: &str, authorization: &str) -> Option<String> {
+    if let Some(login) = mock.login {
+        if path == "/token" {
+            let (status, body) = match authorization == login {
+                true => ("200 OK", r#"{"token": "good"}"#),
+                false => ("401 Unauthorized", r#"{"details": "incorrect password"}"#),
+            };
+            return Some(respond(status, "", body.len()) + body);
+        }
+        if authorization != "Bearer good" {
+            let wanted = format!(
+                "www-authenticate: Bearer realm=\"http://{host}/token\",service=\"mock\"\r\n"
+            );
+            return Some(respond("401 Unauthorized", &wanted, 0));
+        }
+    }
+    let (from, to) = mock.redirects.iter().find(|(from, _)| path.starts_with(from))?;
+    let location = format!("location: {}\r\n", path.replacen(from, to, 1));
+    Some(respond("307 Temporary Redirect", &location, 0))
+}
+
 async fn serve(mock: Arc<Mock>, host: String, mut stream: TcpStream) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -75,33 +103,15 @@ async fn serve(mock: Arc<Mock>, host: String, mut stream: TcpStream) {
         lines.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.to_owned())
     };
     let range = header("range").unwrap_or_default();
-    mock.requests.lock().expect("no panic holds it").push(format!("{line} {range}"));
+    let authorization = header("authorization").unwrap_or_default();
+    mock.requests
+        .lock()
+        .expect("no panic holds it")
+        .push(format!("{line} {range} {authorization}"));
     let path = line.split(' ').nth(1).unwrap_or_default().to_owned();
     let path = path.split('?').next().unwrap_or_default().to_owned();
-    let respond = |status: &str, headers: &str, length: usize| {
-        format!(
-            "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {length}\r\n{headers}\r\n"
-        )
-    };
-    if let Some(login) = mock.login {
-        let authorization = header("authorization").unwrap_or_default();
-        if path == "/token" {
-            let body = json!({"token": "good"}).to_string();
-            let (status, body) = match authorization == login {
-                true => ("200 OK", body),
-                false => ("401 Unauthorized", r#"{"details": "incorrect password"}"#.to_owned()),
-            };
-            let text = respond(status, "", body.len()) + &body;
-            return drop(stream.write_all(text.as_bytes()).await);
-        }
-        if authorization != "Bearer good" {
-            let wanted = format!(
-                "www-authenticate: Bearer realm=\"http://{host}/token\",service=\"mock\"\r\n"
-            );
-            return drop(
-                stream.write_all(respond("401 Unauthorized", &wanted, 0).as_bytes()).await,
-            );
-        }
+    if let Some(text) = detour(&mock, &host, &path, &authorization) {
+        return drop(stream.write_all(text.as_bytes()).await);
     }
     let Some(content) = mock.content.get(&path) else {
         return drop(stream.write_all(respond("404 Not Found", "", 0).as_bytes()).await);
@@ -340,4 +350,46 @@ async fn what_a_mirror_lacks_comes_from_the_next_endpoint() {
     mirrors(&format!("\"http://{}\", \"http://{}\"", partial.host, whole.host));
     puller.pull(&name, Vec::new(), Arc::default()).await.expect("the second mirror has it");
     assert_eq!(whole.requests(&format!("GET /v2/team/app/blobs/{first}")), 1);
+}
+
+fn login() -> Vec<Login> {
+    let credential = Credential::Basic { username: "me".into(), password: "secret".into() };
+    vec![Login { credential, private: false }]
+}
+
+#[tokio::test]
+async fn the_token_stays_with_the_registry_however_often_storage_redirects() {
+    let storage = Registry::start(|mock| {
+        image(mock);
+        mock.redirects.push(("/edge/", "/v2/team/app/blobs/".to_owned()));
+    });
+    let storage = storage.await;
+    let registry = Registry::start(|mock| {
+        image(mock);
+        mock.login = Some("Basic bWU6c2VjcmV0");
+        mock.redirects.push(("/v2/team/app/blobs/", format!("http://{}/edge/", storage.host)));
+    });
+    let (registry, (_dir, puller)) = (registry.await, puller());
+    puller.pull(&registry.reference(), login(), Arc::default()).await.expect("is pulled");
+    assert_eq!((storage.requests("/blobs/"), storage.requests("Bearer")), (3, 0));
+}
+
+#[tokio::test]
+async fn a_name_that_leads_to_another_registry_gets_a_token_there_without_the_password() {
+    let real = Registry::start(|mock| {
+        image(mock);
+        mock.login = Some("");
+    });
+    let real = real.await;
+    let vanity = Registry::start(|mock| {
+        mock.redirects.push(("/v2/short/", format!("http://{}/v2/team/app/", real.host)));
+        mock.redirects.push(("/v2/circle/", "/v2/circle/".to_owned()));
+    });
+    let (vanity, (_dir, puller)) = (vanity.await, puller());
+    let name = |path| Reference::parse(&format!("{}/{path}:1", vanity.host)).expect("a name");
+    puller.pull(&name("short"), login(), Arc::default()).await.expect("is pulled");
+    assert_eq!(real.requests("/token?scope=repository%3Ateam%2Fapp%3Apull"), 1);
+    assert_eq!((real.requests("Basic"), vanity.requests("Bearer")), (0, 0));
+    let error = puller.pull(&name("circle"), login(), Arc::default()).await.expect_err("no end");
+    assert!(error.to_string().contains("stopped after 10 redirects"), "{error}");
 }

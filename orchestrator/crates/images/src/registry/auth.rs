@@ -12,6 +12,7 @@ use serde::Deserialize;
 
 use super::client::{RegistryError, read_body, reason};
 use super::credentials::Credential;
+use super::redirect::follow;
 
 const TOKEN_BYTES_MAX: usize = 1 << 20;
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -66,7 +67,11 @@ pub(super) async fn authorize(
             format!("Bearer {}", token(http, challenge, repository, credential).await?)
         }
     };
-    let mut header = HeaderValue::from_str(&text)
+    header(&text)
+}
+
+fn header(text: &str) -> Result<HeaderValue, RegistryError> {
+    let mut header = HeaderValue::from_str(text)
         .map_err(|_| RegistryError::Denied("the credentials fit no HTTP header".to_owned()))?;
     header.set_sensitive(true);
     Ok(header)
@@ -93,7 +98,11 @@ async fn token(
         return Err(RegistryError::Denied("the registry asks for no token".to_owned()));
     };
     let scope = scope.clone().unwrap_or_else(|| format!("repository:{repository}:pull"));
-    let mut fields = vec![("scope", scope.as_str())];
+    // OAuth2 takes several scopes as one field, the older protocol as one parameter each.
+    let mut fields: Vec<(&str, &str)> = match credential {
+        Some(Credential::Identity(_)) => vec![("scope", scope.as_str())],
+        _ => scope.split(' ').map(|scope| ("scope", scope)).collect(),
+    };
     fields.extend(service.as_deref().map(|service| ("service", service)));
     let url = |fields: &[(&str, &str)]| {
         reqwest::Url::parse_with_params(realm, fields)
@@ -110,12 +119,15 @@ async fn token(
             let form = url(&fields)?.query().unwrap_or_default().to_owned();
             http.post(realm).header("content-type", "application/x-www-form-urlencoded").body(form)
         }
-        Some(Credential::Basic { username, password }) => {
-            http.get(url(&fields)?).header("authorization", basic(username, password))
-        }
-        None => http.get(url(&fields)?),
+        _ => http.get(url(&fields)?),
     };
-    let response = request.timeout(TOKEN_TIMEOUT).send().await?;
+    let login = match credential {
+        Some(Credential::Basic { username, password }) => Some(header(&basic(username, password))?),
+        _ => None,
+    };
+    let origin = url(&[])?.origin();
+    let at_realm = |url: &reqwest::Url| login.clone().filter(|_| url.origin() == origin);
+    let response = follow(http, request.timeout(TOKEN_TIMEOUT), at_realm).await?;
     let status = response.status();
     let body = read_body(response, TOKEN_BYTES_MAX).await?;
     if !status.is_success() {

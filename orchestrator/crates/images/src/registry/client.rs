@@ -7,15 +7,18 @@
 //! out in the middle of a pull; it bounds what it keeps in memory; everything else, such as trying
 //! again, is up to the pull.
 
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderValue, RANGE, RETRY_AFTER};
+use reqwest::header::{ACCEPT, HeaderValue, RANGE, RETRY_AFTER};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 
 use super::auth::{authorize, challenge};
-use super::config::{Endpoint, Tls, is_loopback};
+use super::config::{Endpoint, is_loopback};
 use super::credentials::Credential;
+use super::redirect::follow;
+use super::tls;
 use crate::content::DOCUMENT_BYTES_MAX;
 use crate::manifest::ACCEPTED;
 use crate::stream::digest_of;
@@ -23,6 +26,8 @@ use crate::stream::digest_of;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A connection that brings nothing for so long is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// One request answers the challenges of at most this many hosts.
+const CHALLENGES_MAX: usize = 3;
 /// Of an error's text, this much is worth reading.
 const REASON_CHARS_MAX: usize = 300;
 
@@ -71,8 +76,8 @@ pub(in super::super) struct Repository {
     http: reqwest::Client,
     endpoint: Endpoint,
     credential: Option<Credential>,
-    /// The `Authorization` header from the last challenge.
-    authorization: Mutex<Option<HeaderValue>>,
+    /// The `Authorization` header from the last challenge of each origin.
+    authorizations: Mutex<BTreeMap<String, HeaderValue>>,
 }
 
 /// A fetched document (manifest, index or configuration) with its digest.
@@ -90,7 +95,7 @@ impl Repository {
         let http = client(&endpoint)
             .map_err(|error| RegistryError::Unusable(format!("{}: {error}", endpoint.url)))?;
         let credential = endpoint.credential.clone().or(credential);
-        Ok(Self { http, endpoint, credential, authorization: Mutex::new(None) })
+        Ok(Self { http, endpoint, credential, authorizations: Mutex::default() })
     }
 
     /// The address that errors name.
@@ -159,10 +164,9 @@ impl Repository {
             if !matches!(response, Err(RegistryError::NotFound(_))) {
                 break;
             }
-            let other = range(self.http.get(url)).send().await;
-            response = match other {
-                Ok(other) => self.check_status(other).await,
-                Err(error) => Err(error.into()),
+            response = match follow(&self.http, range(self.http.get(url)), |_| None).await {
+                Ok(other) => check_status(other).await,
+                Err(error) => Err(error),
             };
         }
         let response = response?;
@@ -176,63 +180,75 @@ impl Repository {
         format!("{url}/{repository}/{kind}/{what}{namespace}")
     }
 
-    /// Sends a request, and once more with the answer to a challenge.
+    /// Sends a request, and again with the answer to the challenge of each host on its way.
     async fn send(
         &self,
         method: Method,
         url: &str,
         shape: impl Fn(RequestBuilder) -> RequestBuilder + Send + Sync,
     ) -> Result<Response, RegistryError> {
-        let attempt = async |authorization: Option<HeaderValue>| {
+        let known = |url: &Url| {
+            self.authorizations.lock().expect("no panic holds it").get(&origin(url)).cloned()
+        };
+        let mut answered = Vec::new();
+        loop {
             let request = shape(self.http.request(method.clone(), url));
-            let request = match authorization {
-                Some(header) => request.header(AUTHORIZATION, header),
-                None => request,
+            let response = follow(&self.http, request, known).await?;
+            let responder = origin(response.url());
+            let open = response.status() == StatusCode::UNAUTHORIZED
+                && !answered.contains(&responder)
+                && answered.len() < CHALLENGES_MAX;
+            let Some(challenge) = challenge(response.headers()).filter(|_| open) else {
+                return check_status(response).await;
             };
-            request.send().await.map_err(RegistryError::from)
-        };
-        let known = self.authorization.lock().expect("no panic holds it").clone();
-        let response = attempt(known).await?;
-        // A redirect target must not get the registry's credentials by sending a challenge.
-        if response.status() != StatusCode::UNAUTHORIZED || !is_origin(response.url(), url) {
-            return self.check_status(response).await;
+            // A redirect target must not get the registry's credentials by sending a challenge.
+            let credential = self.credential.as_ref().filter(|_| is_origin(response.url(), url));
+            let repository = repository(response.url()).unwrap_or(&self.endpoint.repository);
+            let header = authorize(&self.http, &challenge, repository, credential).await?;
+            self.authorizations
+                .lock()
+                .expect("no panic holds it")
+                .insert(responder.clone(), header);
+            answered.push(responder);
         }
-        let Some(challenge) = challenge(response.headers()) else {
-            return self.check_status(response).await;
-        };
-        let repository = &self.endpoint.repository;
-        let header =
-            authorize(&self.http, &challenge, repository, self.credential.as_ref()).await?;
-        *self.authorization.lock().expect("no panic holds it") = Some(header.clone());
-        self.check_status(attempt(Some(header)).await?).await
     }
+}
 
-    /// Maps an unsuccessful status to its [`RegistryError`].
-    async fn check_status(&self, response: Response) -> Result<Response, RegistryError> {
-        let status = response.status();
-        if status.is_success() {
-            return Ok(response);
-        }
-        let url = response.url().path().to_owned();
-        let wait = response.headers().get(RETRY_AFTER).and_then(|text| text.to_str().ok());
-        let wait = wait.and_then(|text| text.parse().ok()).map(Duration::from_secs);
-        let body = read_body(response, 64 << 10).await.unwrap_or_default();
-        let message = format!("{}{url}: {}", host(&self.endpoint.url), reason(status, &body));
-        Err(match status {
-            StatusCode::NOT_FOUND => RegistryError::NotFound(message),
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => RegistryError::Denied(message),
-            StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT => {
-                RegistryError::Busy(message, wait)
-            }
-            status if status.is_server_error() => RegistryError::Busy(message, wait),
-            _ => RegistryError::Unusable(message),
-        })
+/// Maps an unsuccessful status to its [`RegistryError`].
+async fn check_status(response: Response) -> Result<Response, RegistryError> {
+    let status = response.status();
+    if status.is_success() {
+        return Ok(response);
     }
+    let url = response.url().path().to_owned();
+    let responder = host(&origin(response.url())).to_owned();
+    let wait = response.headers().get(RETRY_AFTER).and_then(|text| text.to_str().ok());
+    let wait = wait.and_then(|text| text.parse().ok()).map(Duration::from_secs);
+    let body = read_body(response, 64 << 10).await.unwrap_or_default();
+    let message = format!("{responder}{url}: {}", reason(status, &body));
+    Err(match status {
+        StatusCode::NOT_FOUND => RegistryError::NotFound(message),
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => RegistryError::Denied(message),
+        StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT => {
+            RegistryError::Busy(message, wait)
+        }
+        status if status.is_server_error() => RegistryError::Busy(message, wait),
+        _ => RegistryError::Unusable(message),
+    })
 }
 
 /// Whether `responder` has the same origin as the `requested` URL.
 fn is_origin(responder: &Url, requested: &str) -> bool {
     Url::parse(requested).is_ok_and(|requested| requested.origin() == responder.origin())
+}
+
+fn origin(url: &Url) -> String {
+    url.origin().ascii_serialization()
+}
+
+/// The repository in a URL of the distribution API, which a redirect may have renamed.
+fn repository(url: &Url) -> Option<&str> {
+    url.path().strip_prefix("/v2/")?.rsplitn(3, '/').nth(2)
 }
 
 fn host(url: &str) -> &str {
@@ -246,42 +262,16 @@ fn client(endpoint: &Endpoint) -> Result<reqwest::Client, String> {
 }
 
 fn configured(endpoint: &Endpoint, system_roots: bool) -> Result<reqwest::Client, String> {
-    // The HTTP client takes the process's provider, and this program has no other than ring.
-    let _ = rustls::crypto::ring::default_provider().install_default();
     let mut builder = reqwest::Client::builder()
         .user_agent(concat!("orchestrator/", env!("CARGO_PKG_VERSION")))
+        .redirect(reqwest::redirect::Policy::none())
         .connect_timeout(CONNECT_TIMEOUT)
         .read_timeout(SILENCE_MAX);
     if is_loopback(host(&endpoint.url)) {
         // A proxy has a loopback of its own.
         builder = builder.no_proxy();
     }
-    let Tls { ca_file, cert_file, key_file, insecure_skip_verify } = &endpoint.tls;
-    let read = |path: &std::path::Path| {
-        std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))
-    };
-    let certificates = match ca_file {
-        Some(path) => reqwest::Certificate::from_pem_bundle(&read(path)?)
-            .map_err(|error| format!("{}: {error}", path.display()))?,
-        None => Vec::new(),
-    };
-    builder = match system_roots {
-        true => builder.tls_certs_merge(certificates),
-        false => builder.tls_certs_only(certificates),
-    };
-    if let Some(path) = cert_file {
-        let mut pem = read(path)?;
-        // Both may be in one file.
-        if let Some(key) = key_file {
-            pem.push(b'\n');
-            pem.extend(read(key)?);
-        }
-        let identity = reqwest::Identity::from_pem(&pem)
-            .map_err(|error| format!("{}: {error}", path.display()))?;
-        builder = builder.identity(identity);
-    }
-    let builder = builder.tls_danger_accept_invalid_certs(*insecure_skip_verify);
-    builder.build().map_err(|error| error.to_string())
+    tls::configure(builder, &endpoint.tls, system_roots)?.build().map_err(|error| error.to_string())
 }
 
 /// Reads a response that must be small.

@@ -105,7 +105,7 @@ impl Registries {
     /// is not asked itself.
     pub fn read(file: Option<&Path>, mirrors_only: bool) -> Result<Self, String> {
         let path = file.unwrap_or_else(|| Path::new(DEFAULT_FILE));
-        let text = match std::fs::read_to_string(path) {
+        let text = match super::text::read(path) {
             Ok(text) => text,
             Err(error) if file.is_none() && error.kind() == std::io::ErrorKind::NotFound => {
                 return Ok(Self { mirrors_only, ..Self::default() });

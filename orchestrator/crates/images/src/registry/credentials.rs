@@ -10,8 +10,10 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::DecodePaddingMode;
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
+use nix::unistd::{Uid, User};
 use serde::Deserialize;
 
+use super::text;
 use crate::Reference;
 use crate::stream::digest_of;
 
@@ -112,39 +114,56 @@ struct DockerConfig {
     creds_store: Option<String>,
 }
 
+fn parse<T: serde::de::DeserializeOwned>(json: &[u8]) -> Result<T, String> {
+    let json = text::decode(json).map_err(|error| error.to_string())?;
+    serde_json::from_str(&json).map_err(|error| error.to_string())
+}
+
 impl Keyring {
     /// Adds the content of a `config.json`, which is also that of a Secret of type
     /// `kubernetes.io/dockerconfigjson`.
     pub fn add_config(&mut self, text: &[u8]) -> Result<(), String> {
-        let config: DockerConfig =
-            serde_json::from_slice(text).map_err(|error| error.to_string())?;
-        self.add(&config.auths)
+        self.add(&parse::<DockerConfig>(text)?.auths)
     }
 
     /// Adds the content of the older `.dockercfg`, or of a Secret of type `kubernetes.io/dockercfg`.
     pub fn add_old_config(&mut self, text: &[u8]) -> Result<(), String> {
-        let auths: BTreeMap<String, Entry> =
-            serde_json::from_slice(text).map_err(|error| error.to_string())?;
-        self.add(&auths)
+        self.add(&parse(text)?)
     }
 
-    /// The credentials of this process's user: `~/.docker/config.json`.
+    /// The credentials of whoever started this process: `config.json` in `$DOCKER_CONFIG`, or else
+    /// in `~/.docker` of the user behind `sudo` and of the process's own user, in that order.
     pub fn of_user() -> Result<Self, String> {
-        let folder = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
-        let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".docker"));
+        let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+        let behind_sudo = || {
+            let name = variable("SUDO_USER").filter(|_| Uid::effective().is_root())?;
+            Some(User::from_name(name.to_str()?).ok()??.dir)
+        };
+        let mut folders = match variable("DOCKER_CONFIG") {
+            Some(folder) => vec![PathBuf::from(folder)],
+            // A service has no $HOME; `home_dir` then asks the user database.
+            None => {
+                let homes = [behind_sudo(), std::env::home_dir()].into_iter().flatten();
+                homes.map(|home| home.join(".docker")).collect()
+            }
+        };
+        folders.dedup();
         let mut keyring = Self::default();
-        if let Some(folder) = folder.or_else(home) {
+        for folder in folders {
             keyring.add_file(&folder.join("config.json"))?;
         }
         Ok(keyring)
     }
 
     fn add_file(&mut self, file: &Path) -> Result<(), String> {
-        let Ok(text) = std::fs::read(file) else { return Ok(()) };
+        // Docker takes an empty file for an empty configuration.
+        let text = std::fs::read(file).unwrap_or_default();
+        if text.trim_ascii().is_empty() {
+            return Ok(());
+        }
         let wrong = |error| format!("{}: {error}", file.display());
-        self.add_config(&text).map_err(wrong)?;
-        let config: DockerConfig =
-            serde_json::from_slice(&text).map_err(|error| wrong(error.to_string()))?;
+        let config: DockerConfig = parse(&text).map_err(wrong)?;
+        self.add(&config.auths).map_err(wrong)?;
         let named = config.cred_helpers.into_iter().map(|(registry, name)| (Some(registry), name));
         let general = config.creds_store.into_iter().map(|name| (None, name));
         self.helpers.extend(named.chain(general).map(|(registry, name)| Helper {

@@ -4,6 +4,9 @@ mod auth;
 mod client;
 mod config;
 mod credentials;
+mod redirect;
+mod text;
+mod tls;
 
 pub use client::RegistryError;
 pub use config::{DEFAULT_FILE, Registries};
