@@ -21,6 +21,30 @@ const TICK: Duration = Duration::from_millis(100);
 /// An interrupted pull gets this long to tidy up.
 const TIDY_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The sub-commands of `image`.
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum Command {
+    #[command(flatten)]
+    Image(Image),
+    /// Remove the pulled images that no container uses
+    Prune {
+        #[command(flatten)]
+        data: args::Data,
+        /// Also remove imported images, which cannot be pulled again
+        #[arg(short, long)]
+        all: bool,
+    },
+}
+
+impl Command {
+    pub(super) fn run(&self) -> anyhow::Result<()> {
+        match self {
+            Self::Image(command) => run(command),
+            Self::Prune { data, all } => prune(data, *all),
+        }
+    }
+}
+
 /// Runs one image command.
 pub fn run(command: &Image) -> anyhow::Result<()> {
     match command {
@@ -126,6 +150,20 @@ fn remove(store: &ImageStore, name: &str) -> anyhow::Result<()> {
         Err(ImageError::NotFound(_)) => Err(error.into()),
         outcome => Ok(outcome?),
     }
+}
+
+fn prune(data: &args::Data, all: bool) -> anyhow::Result<()> {
+    root::require("removing images")?;
+    let removed = existing(data)?.prune(all)?;
+    let mut out = std::io::stdout().lock();
+    for name in &removed {
+        writeln!(out, "removed {name}")?;
+    }
+    if removed.is_empty() {
+        let hint = if all { "" } else { " (--all also removes imported images)" };
+        writeln!(out, "nothing to remove{hint}")?;
+    }
+    Ok(())
 }
 
 /// Shows how far a pull is, on a terminal; never returns.

@@ -357,7 +357,7 @@ pub(super) fn hex(digest: &str) -> String {
     digest.trim_start_matches("sha256:").to_owned()
 }
 
-/// Half of the digest: still beyond collision by accident, and twice the layers fit a mount.
+/// Half of the digest, which is still beyond collision by accident.
 pub(super) fn layer_name(diff_id: &str) -> String {
     hex(diff_id).chars().take(32).collect()
 }

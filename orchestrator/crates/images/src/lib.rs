@@ -22,7 +22,7 @@
 //!
 //! Reading order: `reference` and `manifest` (*pure*) parse names and documents, `store` and
 //! `content` keep images, `tar` and `unpack` make directories of layers, `registry`, `download` and
-//! `pull` fetch them.
+//! `pull` fetch them, [`overlay`] mounts them.
 
 mod archive;
 mod builtin;
@@ -31,8 +31,10 @@ mod download;
 mod error;
 pub mod gc;
 mod manifest;
+pub mod overlay;
 mod parents;
 mod progress;
+mod prune;
 mod pull;
 mod reference;
 pub mod registry;

@@ -17,8 +17,8 @@ use super::reference::Reference;
 use super::stream::digest_of;
 use super::unpack::follow;
 
-/// Mount options are limited to one page: 33 bytes a layer fit this many.
-const LAYERS_MAX: usize = 110;
+/// Overlayfs stacks 500 directories; one may be that of `parents`, and one an empty one.
+const LAYERS_MAX: usize = 498;
 /// Shorter beginnings of an id name nothing.
 const ID_DIGITS_MIN: usize = 3;
 
@@ -286,7 +286,7 @@ impl ImageStore {
             return None;
         }
         let text = read_document(File::open(&found).ok()?, path).ok()?;
-        String::from_utf8(text).ok()
+        Some(String::from_utf8_lossy(&text).into_owned())
     }
 
     pub(super) fn root(&self) -> &Path {

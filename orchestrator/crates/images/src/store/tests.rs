@@ -198,10 +198,10 @@ fn archives_of_docker_repeat_layers_by_links() {
 #[test]
 fn a_repeated_layer_counts_once_against_the_limit() {
     let name = Reference::parse("app:1").expect("a name");
-    let ids = |distinct: usize| Vec::from_iter((0..200).map(|nth| (nth % distinct).to_string()));
-    assert!(check_layers(&name, 200, &ids(LAYERS_MAX)).is_ok());
-    assert!(check_layers(&name, 200, &ids(LAYERS_MAX + 1)).is_err());
-    assert!(check_layers(&name, 199, &ids(1)).is_err());
+    let ids = |distinct: usize| Vec::from_iter((0..600).map(|nth| (nth % distinct).to_string()));
+    assert!(check_layers(&name, 600, &ids(LAYERS_MAX)).is_ok());
+    assert!(check_layers(&name, 600, &ids(LAYERS_MAX + 1)).is_err());
+    assert!(check_layers(&name, 599, &ids(1)).is_err());
 }
 
 #[test]
