@@ -1,7 +1,9 @@
 //! The kubelet's end: starting shims and talking to them.
 
+use std::ffi::OsStr;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -54,8 +56,9 @@ impl Shim {
                 .create(true)
                 .append(true)
                 .open(self.pod.join("shim.log"))?;
-            // Its own process group, so that a terminal's Ctrl-C is not also for the shim.
-            let mut child = Command::new(program)
+            // Its own process group, so that a terminal's Ctrl-C is not also for the shim, and no
+            // environment, so that it does not take the caller's NOTIFY_SOCKET or LISTEN_FDS.
+            let mut child = command(program)
                 .arg("shim")
                 .arg(&self.pod)
                 .env_clear()
@@ -156,6 +159,21 @@ impl Shim {
         line.push(b'\n');
         stream.write_all(&line).await?;
         Ok(stream)
+    }
+}
+
+/// The command that runs `program`. If that is this process's own file and an upgrade has replaced
+/// it, the kernel still has the running version.
+fn command(program: &Path) -> Command {
+    const OWN: &str = "/proc/self/exe";
+    let own = std::fs::read_link(OWN).unwrap_or_default();
+    match own.as_os_str().as_bytes().strip_suffix(b" (deleted)").map(OsStr::from_bytes) {
+        Some(former) if program == former || program == own => {
+            let mut command = Command::new(OWN);
+            command.arg0(former);
+            command
+        }
+        _ => Command::new(program),
     }
 }
 

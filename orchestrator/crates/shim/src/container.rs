@@ -7,9 +7,8 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use libcontainer::container::builder::ContainerBuilder;
-use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, Uid, fchown, pipe2};
 use serde_json::Value;
@@ -18,7 +17,7 @@ use super::console::ConsoleSocket;
 use super::executor::PodExecutor;
 use super::helper::{Helper, builder, chain};
 use super::protocol::{ExecRequest, StartRequest};
-use super::{devices, workdir};
+use super::{devices, home, workdir};
 
 /// A program being started: the shim's ends of its streams, and the helper that reports the
 /// outcome.
@@ -74,33 +73,17 @@ fn lock_image(path: &Path) -> io::Result<Flock<File>> {
 
 /// Mounts the container's root: the image's layers below, a writable directory above.
 fn mount_root(bundle: &Path, request: &StartRequest) -> io::Result<()> {
-    for part in ["rootfs", "upper", "work"] {
-        std::fs::create_dir_all(bundle.join(part))?;
-    }
-    // Relative names keep the option string within the kernel's one page.
-    let here = std::env::current_dir()?;
-    std::env::set_current_dir(&request.layers_dir)?;
-    let options = format!(
-        "lowerdir={},upperdir={},workdir={}",
-        request.layers.join(":"),
-        bundle.join("upper").display(),
-        bundle.join("work").display()
-    );
     let root = bundle.join("rootfs");
-    let attempt = |options: &str| {
-        // A volatile mount leaves a mark here even if it fails. The kernel would answer every later
-        // attempt with EINVAL, whatever else is wrong.
-        let _ = std::fs::remove_dir_all(bundle.join("work/work"));
-        mount(Some("overlay"), &root, Some("overlay"), MsFlags::empty(), Some(options))
-    };
-    // A container's root is thrown away with it: no need to sync it to disk at unmount. Kernels
-    // before 5.10 do not know the option.
-    let mounted = match attempt(&format!("{options},volatile")) {
-        Err(Errno::EINVAL) => attempt(&options),
-        outcome => outcome,
-    };
-    std::env::set_current_dir(here)?;
-    mounted.map_err(|error| io::Error::other(format!("cannot mount the image: {error}")))
+    std::fs::create_dir_all(&root)?;
+    let mut lower: Vec<PathBuf> =
+        request.layers.iter().map(|layer| request.layers_dir.join(layer)).collect();
+    // An image may have no layer, but an overlay needs one.
+    if lower.is_empty() {
+        std::fs::create_dir_all(bundle.join("empty"))?;
+        lower.push(bundle.join("empty"));
+    }
+    images::overlay::mount(&lower, Some(bundle), &root)
+        .map_err(|error| io::Error::other(format!("cannot mount the image: {error}")))
 }
 
 fn write_spec(bundle: &Path, request: &StartRequest) -> io::Result<()> {
@@ -110,6 +93,7 @@ fn write_spec(bundle: &Path, request: &StartRequest) -> io::Result<()> {
         "path": bundle.join("rootfs"),
         "readonly": readonly.unwrap_or(false),
     });
+    home::preset(&mut spec["process"]);
     if request.host_devices {
         spec["linux"]["devices"] = devices::of(Path::new("/dev")).into();
     }
@@ -156,7 +140,7 @@ fn start_init(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<L
     let helper = Helper::start(|| {
         let runtime = pod.join("runtime");
         std::fs::create_dir_all(&runtime).map_err(|error| error.to_string())?;
-        let executor = PodExecutor::new(request.seccomp.as_deref(), None)?;
+        let executor = PodExecutor::new(&request.spec, request.seccomp.as_deref(), None)?;
         let mut container = connect(builder(&request.id).with_executor(executor), theirs)
             .validate_id()
             .and_then(|builder| builder.with_root_path(&runtime))
@@ -187,6 +171,7 @@ pub(super) fn exec(
     let mut process = container.spec["process"].clone();
     process["args"] = serde_json::json!(request.command);
     process["terminal"] = request.tty.into();
+    home::preset(&mut process);
     if request.tty
         && let Some(environment) = process["env"].as_array_mut()
         && !environment.iter().any(|line| line.as_str().is_some_and(|l| l.starts_with("TERM=")))
@@ -197,7 +182,8 @@ pub(super) fn exec(
     let helper = Helper::start(|| {
         let file = pod.join(format!("{name}.json"));
         std::fs::write(&file, process.to_string()).map_err(|error| error.to_string())?;
-        let executor = PodExecutor::new(container.seccomp.as_deref(), request.size)?;
+        let executor =
+            PodExecutor::new(&container.spec, container.seccomp.as_deref(), request.size)?;
         let started = connect(builder(&container.id).with_executor(executor), theirs)
             .with_root_path(pod.join("runtime"))
             .and_then(|builder| {

@@ -7,7 +7,10 @@
 //! to the wanted set just before the program runs. Processes that join a container later come the
 //! same way, because libcontainer gives those no filter of its own.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
+use std::convert::Infallible;
+use std::ffi::CString;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use libcontainer::capabilities::drop_privileges;
@@ -16,27 +19,40 @@ use libcontainer::oci_spec::runtime::{
 };
 use libcontainer::syscall::syscall::create_syscall;
 use libcontainer::workload::default::get_executor;
-use libcontainer::workload::{Executor, ExecutorError, ExecutorValidationError};
+use libcontainer::workload::{
+    Executor, ExecutorError, ExecutorSetEnvsError, ExecutorValidationError,
+};
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags};
-use nix::unistd::{AccessFlags, faccessat};
-use seccompiler::BpfProgram;
+use nix::unistd::{AccessFlags, execv, faccessat};
+use serde_json::Value;
 
+use super::helper::exit_now;
 use super::protocol::WindowSize;
-use super::{console, seccomp};
+use super::seccomp::Filter;
+use super::{console, home};
+
+/// The exit code of a program that was found but could not be executed, as under runc.
+const NOT_EXECUTED: i32 = 255;
 
 /// Runs the program, behind the filter where one is asked for.
 #[derive(Clone)]
 pub(super) struct PodExecutor {
-    sandbox: Option<(Vec<BpfProgram>, LinuxCapabilities)>,
+    sandbox: Option<(Filter, LinuxCapabilities)>,
     size: Option<WindowSize>,
+    has_home: bool,
 }
 
 impl PodExecutor {
     /// `wanted` are the capabilities to keep once the filter is loaded; `None` loads no filter.
     /// `size` is for the terminal, if there is one.
-    pub(super) fn new(wanted: Option<&[String]>, size: Option<WindowSize>) -> Result<Self, String> {
-        let Some(wanted) = wanted else { return Ok(Self { sandbox: None, size }) };
+    pub(super) fn new(
+        spec: &Value,
+        wanted: Option<&[String]>,
+        size: Option<WindowSize>,
+    ) -> Result<Self, String> {
+        let has_home = home::is_set(&spec["process"]);
+        let Some(wanted) = wanted else { return Ok(Self { sandbox: None, size, has_home }) };
         let mut set = HashSet::new();
         for name in wanted {
             let capability: Capability = serde_json::from_value(name.as_str().into())
@@ -51,39 +67,64 @@ impl PodExecutor {
             .ambient(HashSet::new())
             .build()
             .map_err(|error| error.to_string())?;
-        let filters = seccomp::filters().map_err(|error| format!("seccomp: {error}"))?;
-        Ok(Self { sandbox: Some((filters, capabilities)), size })
+        Ok(Self { sandbox: Some((Filter::new(spec, wanted)?, capabilities)), size, has_home })
     }
-}
 
-impl Executor for PodExecutor {
-    fn exec(&self, spec: &Spec) -> Result<(), ExecutorError> {
+    /// Returns only with the reason why the program does not run.
+    fn run(&self, spec: &Spec) -> Result<Infallible, String> {
         if let Some(size) = self.size {
             // A program that reads the size at once must not read 0 by 0.
             let _ = console::resize(&std::io::stdin(), size);
         }
-        if let Some((filters, capabilities)) = &self.sandbox {
-            for filter in filters {
-                seccomp::load(filter)
-                    .map_err(|error| ExecutorError::Other(format!("seccomp: {error}")))?;
+        let (program, arguments) = command(spec)?;
+        if let Some((filter, capabilities)) = &self.sandbox {
+            filter.load().map_err(|error| format!("cannot load the seccomp filter: {error}"))?;
+            // With no_new_privs it has no others, and a profile need not allow the calls for this.
+            if spec.process().as_ref().and_then(|it| it.no_new_privileges()) != Some(true) {
+                drop_privileges(capabilities, create_syscall().as_ref())
+                    .map_err(|error| format!("cannot drop capabilities: {error}"))?;
             }
-            drop_privileges(capabilities, create_syscall().as_ref())
-                .map_err(|error| ExecutorError::Other(format!("capabilities: {error}")))?;
         }
-        get_executor().exec(spec)
+        // Not `execvp`, which hands a program for another processor to the shell as a script.
+        execv(&program, &arguments).map_err(|errno| {
+            format!("exec {}: {}", program.to_string_lossy(), errno.desc().to_lowercase())
+        })
+    }
+}
+
+impl Executor for PodExecutor {
+    /// The start has been reported by now, so a failure goes to the program's own standard error:
+    /// to the container's log, or to the client of an exec.
+    fn exec(&self, spec: &Spec) -> Result<(), ExecutorError> {
+        let Err(reason) = self.run(spec);
+        let _ = std::io::stderr().write_all(format!("{reason}\n").as_bytes());
+        exit_now(NOT_EXECUTED)
     }
 
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
-        let process = spec.process().as_ref();
-        let program = process.and_then(|process| process.args().as_ref()?.first());
-        let environment = process.and_then(|process| process.env().as_deref()).unwrap_or_default();
-        let path = environment.iter().find_map(|line| line.strip_prefix("PATH=")).unwrap_or("");
-        let program = program.map_or("", String::as_str);
-        find(program, path)
-            .map(drop)
-            .map_err(|why| format!("exec: {program:?}: {why}"))
-            .map_err(ExecutorValidationError::ArgValidationError)
+        command(spec).map(drop).map_err(ExecutorValidationError::ArgValidationError)
     }
+
+    fn setup_envs(&self, mut envs: HashMap<String, String>) -> Result<(), ExecutorSetEnvsError> {
+        if !self.has_home {
+            envs.insert("HOME".to_owned(), home::look_up());
+        }
+        get_executor().setup_envs(envs)
+    }
+}
+
+/// The file to execute, and its arguments.
+fn command(spec: &Spec) -> Result<(CString, Vec<CString>), String> {
+    let process = spec.process().as_ref();
+    let arguments = process.and_then(|process| process.args().as_deref()).unwrap_or_default();
+    let environment = process.and_then(|process| process.env().as_deref()).unwrap_or_default();
+    let path = environment.iter().rev().find_map(|line| line.strip_prefix("PATH=")).unwrap_or("");
+    let name = arguments.first().map_or("", String::as_str);
+    let failed = |why: &str| format!("exec: {name:?}: {why}");
+    let program = find(name, path).map_err(|why| failed(&why))?;
+    let text = |bytes: &[u8]| CString::new(bytes).map_err(|_| failed("an argument has a nul byte"));
+    let arguments = arguments.iter().map(|argument| text(argument.as_bytes()));
+    Ok((text(program.as_os_str().as_encoded_bytes())?, arguments.collect::<Result<_, _>>()?))
 }
 
 /// Where the program is, if this process may execute it. What counts is the process's own identity:
@@ -122,7 +163,7 @@ mod tests {
 
     #[test]
     fn an_unknown_capability_is_named() {
-        let refused = PodExecutor::new(Some(&["CAP_FLY".to_owned()]), None);
+        let refused = PodExecutor::new(&Value::Null, Some(&["CAP_FLY".to_owned()]), None);
         assert!(refused.is_err_and(|error| error.contains("CAP_FLY")));
     }
 

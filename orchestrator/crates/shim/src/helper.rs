@@ -52,7 +52,7 @@ impl Helper {
         line.push(b'\n');
         // The shim may be gone, and there is no other place to report to.
         let _ = File::from(report).write_all(&line);
-        exit_now()
+        exit_now(0)
     }
 
     /// The report, once it is there.
@@ -79,15 +79,16 @@ pub(super) fn builder(id: &str) -> ContainerBuilder {
 
 /// Leaves without running the parent's exit handlers.
 #[expect(unsafe_code, reason = "a forked child must not run the exit handlers it inherited")]
-fn exit_now() -> ! {
+pub(super) fn exit_now(code: i32) -> ! {
     // SAFETY: ends the process; nothing of it is used afterwards.
-    unsafe { nix::libc::_exit(0) }
+    unsafe { nix::libc::_exit(code) }
 }
 
 /// The new process inherits the signal mask and every ignored signal: give it a clean slate.
 fn reset_signals() -> nix::Result<()> {
     let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
-    for signal in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM, Signal::SIGPIPE] {
+    // A shell starts background jobs with SIGQUIT ignored, which is the stop signal of some images.
+    for signal in Signal::iterator().filter(|it| !matches!(it, Signal::SIGKILL | Signal::SIGSTOP)) {
         // SAFETY: the default action runs no code of ours.
         #[expect(unsafe_code, reason = "sigaction is unsafe for handlers; this sets none")]
         unsafe { sigaction(signal, &default) }?;

@@ -28,6 +28,7 @@ mod devices;
 mod exec;
 mod executor;
 mod helper;
+mod home;
 mod live;
 mod log;
 mod pause;

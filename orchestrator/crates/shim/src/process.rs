@@ -1,9 +1,32 @@
-//! Signals to children and how children ended, by number: `nix` knows no real-time signals, and
+//! The shim's own process, and its children.
+//!
+//! Signals and how children ended go by number: `nix` knows no real-time signals, and
 //! images ask for them (`SIGRTMIN+3` stops systemd).
 
+use std::ffi::CString;
 use std::io;
+use std::path::PathBuf;
 
 use nix::libc;
+use nix::sys::stat::{Mode, umask};
+
+const OOM_SCORE_ADJ: &str = "/proc/self/oom_score_adj";
+
+/// Sets what the shim must not simply inherit from the kubelet. None of it is worth failing for.
+pub(super) fn set_up() {
+    // For a container's root directory, and for the mount points that are made in it.
+    umask(Mode::S_IWGRP | Mode::S_IWOTH);
+    // One above the parent's, as containerd's shims have it.
+    let inherited = std::fs::read_to_string(OOM_SCORE_ADJ).unwrap_or_default();
+    if let Ok(inherited) = inherited.trim().parse::<i32>() {
+        let _ = std::fs::write(OOM_SCORE_ADJ, (inherited + 1).min(1000).to_string());
+    }
+    // Started as /proc/self/exe, it would be listed as "exe".
+    let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    if let Some(Ok(name)) = program.file_name().map(|name| CString::new(name.as_encoded_bytes())) {
+        let _ = nix::sys::prctl::set_name(&name);
+    }
+}
 
 /// How a process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

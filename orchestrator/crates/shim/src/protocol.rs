@@ -156,7 +156,8 @@ pub struct StartRequest {
     pub log: PathBuf,
     /// The container's cgroup, absolute below each controller's root.
     pub cgroup: String,
-    /// Load the default system call filter, then keep only these capabilities.
+    /// Load a system call filter, then keep only these capabilities. The profile is the one in
+    /// `spec`, or else the default one.
     pub seccomp: Option<Vec<String>>,
     /// The container gets all devices of the node.
     #[serde(default)]

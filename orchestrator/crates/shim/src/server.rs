@@ -50,6 +50,7 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
 
 fn run(pod: PathBuf) -> io::Result<()> {
     let signals = block_signals()?;
+    process::set_up();
     nix::sys::prctl::set_child_subreaper(true)?;
     let sandbox: Sandbox = serde_json::from_slice(&std::fs::read(pod.join(SANDBOX_FILE))?)?;
     sandbox::enter(&pod, &sandbox)?;
@@ -67,7 +68,7 @@ fn run(pod: PathBuf) -> io::Result<()> {
     out.flush()?;
     let null = File::options().read(true).write(true).open("/dev/null")?;
     nix::unistd::dup2_stdout(&null)?;
-    while !shim.done {
+    while !shim.is_done() {
         shim.poll_once(Some(&listener), &signals)?;
     }
     std::fs::remove_file(SOCKET_FILE)?;
@@ -78,8 +79,7 @@ fn run(pod: PathBuf) -> io::Result<()> {
     Ok(())
 }
 
-/// SIGCHLD is read from a signalfd. Signals from terminals and service managers are blocked: they
-/// must not end containers.
+/// Signals are read from a signalfd: those of terminals and service managers must not end containers.
 fn block_signals() -> io::Result<SignalFd> {
     let mut mask = SigSet::empty();
     for signal in [Signal::SIGCHLD, Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM] {
@@ -102,6 +102,8 @@ pub(super) struct Shim {
     /// Exits seen before the report that says whose process it was.
     pub(super) early: BTreeMap<i32, Exit>,
     changed: bool,
+    /// SIGTERM came, and no kubelet has begun to watch since.
+    terminating: bool,
     done: bool,
 }
 
@@ -130,8 +132,15 @@ impl Shim {
             taps: Taps::default(),
             early: BTreeMap::new(),
             changed: false,
+            terminating: false,
             done: false,
         }
+    }
+
+    /// After SIGTERM the shim ends once it has neither container nor kubelet, so that a machine
+    /// that shuts down does not wait for it.
+    fn is_done(&self) -> bool {
+        self.done || (self.terminating && self.live.is_empty() && self.clients.is_empty())
     }
 
     /// Waits for something and handles all that is ready.
@@ -140,7 +149,9 @@ impl Shim {
             match source {
                 Source::Listener => listener.into_iter().for_each(|listener| self.accept(listener)),
                 Source::Signals => {
-                    while let Ok(Some(_)) = signals.read_signal() {}
+                    while let Ok(Some(signal)) = signals.read_signal() {
+                        self.terminating |= signal.ssi_signo == Signal::SIGTERM as u32;
+                    }
                     self.reap();
                 }
                 Source::Client(id) => self.serve(id),
@@ -257,6 +268,7 @@ impl Shim {
             Request::Forget { id } => self.forget(&id),
             Request::State => Response::State(self.state.clone()),
             Request::Watch => {
+                self.terminating = false;
                 if let Some(watcher) = self.clients.iter_mut().find(|known| known.id == client) {
                     watcher.watches = true;
                 }
