@@ -10,11 +10,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
+use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::unistd::Pid;
 
 /// Where the cgroup file systems are mounted.
 const MOUNT: &str = "/sys/fs/cgroup";
 const REMOVALS: u64 = 20;
+const EVACUATIONS: usize = 20;
 
 /// Whether the host runs cgroup v2 alone.
 pub fn is_v2() -> bool {
@@ -85,6 +87,59 @@ pub fn read(cgroup: &str, controller: &str, name: &str) -> Option<String> {
 pub fn memory_usage(cgroup: &str) -> Option<i64> {
     let name = if is_v2() { "memory.current" } else { "memory.usage_in_bytes" };
     read(cgroup, "memory", name)?.trim().parse().ok()
+}
+
+/// Whether this node has the controller.
+pub fn has_controller(name: &str) -> bool {
+    controller(name).is_some()
+}
+
+/// Whether cgroups are mounted read-only, as in a container without privileges.
+pub fn is_read_only() -> bool {
+    let read_only =
+        |root: &PathBuf| statvfs(root).is_ok_and(|it| it.flags().contains(FsFlags::ST_RDONLY));
+    controller("cpu").iter().any(read_only)
+}
+
+/// Moves a process into a top-level cgroup, which is made if need be, in every hierarchy: also in
+/// those without a controller, by which systemd tracks its units. Returns the first failure.
+pub fn join(cgroup: &str, pid: i32) -> io::Result<()> {
+    let join = |root: PathBuf| {
+        let directory = root.join(relative(cgroup));
+        std::fs::create_dir_all(&directory)?;
+        // On v1 a cpuset takes no process until it has processors and memory nodes.
+        for name in ["cpuset.cpus", "cpuset.mems"].into_iter().filter(|_| !is_v2()) {
+            if let Ok(all) = std::fs::read(root.join(name)) {
+                std::fs::write(directory.join(name), all)?;
+            }
+        }
+        std::fs::write(directory.join("cgroup.procs"), pid.to_string())
+    };
+    roots().into_iter().map(join).fold(Ok(()), Result::and)
+}
+
+/// In a cgroup namespace on v2, moves the processes of its root to the child `/init`: only the real
+/// root may both hold processes and enable controllers for its children.
+pub fn evacuate_root() -> io::Result<()> {
+    let root = Path::new(MOUNT);
+    // The real root has no type.
+    if !root.join("cgroup.type").exists() {
+        return Ok(());
+    }
+    // Repeat for processes forked meanwhile.
+    for _ in 0..EVACUATIONS {
+        let members = std::fs::read_to_string(root.join("cgroup.procs"))?;
+        if members.is_empty() {
+            return Ok(());
+        }
+        for pid in members.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0) {
+            match join("/init", pid) {
+                Err(error) if error.raw_os_error() == Some(nix::libc::ESRCH) => {}
+                outcome => outcome?,
+            }
+        }
+    }
+    Err(io::Error::other("some processes stay in it"))
 }
 
 /// Where a controller's cgroups are, if this node has it: inside a container some may be missing.

@@ -1,10 +1,18 @@
-//! Facts about this node: its capacity, and the capabilities of this process.
+//! The machine below this node: its capacity, the capabilities of this process, and what it lacks.
+
+pub(crate) mod apparmor;
+mod nested;
+mod preflight;
+pub(crate) mod seccomp;
+pub(crate) mod shims;
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::cgroup;
+pub use preflight::{Finding, preflight};
+
 use super::pod::oci::Host;
+use super::{KubeletError, cgroup};
 
 /// Names of the kernel's capabilities, by number.
 const CAPABILITIES: [&str; 41] = [
@@ -50,6 +58,19 @@ const CAPABILITIES: [&str; 41] = [
     "CAP_BPF",
     "CAP_CHECKPOINT_RESTORE",
 ];
+
+/// Readies the machine for pods; fails on the first fatal finding of [`preflight()`].
+pub(super) fn prepare(data_dir: &Path) -> Result<(), KubeletError> {
+    for finding in preflight(data_dir) {
+        if finding.fatal {
+            let source = std::io::Error::other(finding.to_string());
+            return Err(KubeletError::Directory { path: finding.path, source });
+        }
+        logging::warn!("{finding}");
+    }
+    nested::set_up();
+    Ok(())
+}
 
 /// The capabilities that a process can pass on, from the text of its `/proc/<pid>/status`.
 pub fn capabilities(status: &str) -> BTreeSet<String> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use k8s_openapi::api::core::v1::{Container, PodSpec};
+use k8s_openapi::api::core::v1::{Container, PodSpec, SeccompProfile};
 use serde_json::{Value, json};
 
 use super::devices;
@@ -50,6 +50,8 @@ const MASKED_PATHS: [&str; 11] = [
 const READONLY_PATHS: [&str; 5] =
     ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// The umask of every process in a container, as under runc.
+const UMASK: u32 = 0o022;
 /// More processes than this in one container are refused: a fork bomb stays in its pod.
 pub(super) const PIDS_MAX: i64 = 8192;
 pub(crate) const CPU_PERIOD_US: i64 = 100_000;
@@ -112,12 +114,13 @@ pub struct SpecInput<'a> {
 }
 
 /// The OCI runtime spec and, if the container gets a seccomp filter, the capabilities to keep once
-/// it is loaded.
+/// it is loaded. The caller adds the profiles that are the node's: of AppArmor, and a `Localhost`
+/// one of seccomp.
 pub fn build(input: &SpecInput<'_>) -> Result<(Value, Option<Vec<String>>), ConfigError> {
     let security = input.container.security_context.as_ref();
     let privileged = is_privileged(input.container);
     let wanted = if privileged { input.host.capabilities.clone() } else { capabilities(input)? };
-    let filter = wants_seccomp(input);
+    let filter = seccomp_profile(input.spec, input.container).is_some();
     // Mounts propagate out of the container only if its root mount is shared.
     let peers = if input.binds.iter().any(|bind| bind.shared) { "shared" } else { "slave" };
     let open = privileged
@@ -158,7 +161,7 @@ fn process(
         // Needed to load the filter and to drop to the wanted set afterwards.
         granted.extend(["CAP_SYS_ADMIN".to_owned(), "CAP_SETPCAP".to_owned()]);
     }
-    let mut environment = environment(input);
+    let mut environment = environment(input)?;
     environment.insert(0, format!("HOSTNAME={}", input.hostname));
     let terminal = input.container.tty == Some(true);
     if terminal && !environment.iter().any(|line| line.starts_with("TERM=")) {
@@ -172,7 +175,10 @@ fn process(
             .unwrap_or("/");
     let mut process = json!({
         "terminal": terminal,
-        "user": {"uid": input.user.uid, "gid": input.user.gid, "additionalGids": input.user.groups},
+        "user": {
+            "uid": input.user.uid, "gid": input.user.gid, "additionalGids": input.user.groups,
+            "umask": UMASK,
+        },
         "args": arguments(input)?,
         "env": environment,
         "cwd": directory,
@@ -207,35 +213,42 @@ fn namespaces(input: &SpecInput<'_>) -> Vec<Value> {
     all.into_iter().flatten().collect()
 }
 
-fn environment(input: &SpecInput<'_>) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
-    let own = |name: &str| find(input.environment, name).is_some();
-    for line in &input.image.env {
-        let name = line.split('=').next().unwrap_or(line);
-        if !own(name) {
-            lines.push(line.clone());
+/// The image's variables, then the pod's. Entries of the image that assign nothing are left out.
+fn environment(input: &SpecInput<'_>) -> Result<Vec<String>, ConfigError> {
+    let of_image = input.image.env.iter().filter_map(|line| line.split_once('='));
+    let of_image =
+        of_image.filter(|(name, _)| !name.is_empty() && find(input.environment, name).is_none());
+    let of_pod = input.environment.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let mut lines = Vec::new();
+    for (name, value) in of_image.chain(of_pod) {
+        let line = format!("{name}={value}");
+        if line.contains('\0') {
+            let message = format!("invalid environment variable {name:?}: contains nul byte");
+            return Err(ConfigError(message));
         }
+        lines.push(line);
     }
-    lines.extend(input.environment.iter().map(|(name, value)| format!("{name}={value}")));
     if !lines.iter().any(|line| line.starts_with("PATH=")) {
         lines.push(format!("PATH={DEFAULT_PATH}"));
     }
-    lines
+    Ok(lines)
 }
 
-/// `command` replaces the image's entrypoint and cmd; `args` alone replaces only cmd.
+/// `command` replaces the image's entrypoint and cmd; `args` alone replaces only cmd. `$(NAME)` is
+/// expanded in these two, and not in the image's words.
 fn arguments(input: &SpecInput<'_>) -> Result<Vec<String>, ConfigError> {
-    let list = |argv: &Option<Vec<String>>| argv.clone().filter(|argv| !argv.is_empty());
-    let (command, args) = match (list(&input.container.command), list(&input.container.args)) {
-        (Some(command), args) => (command, args.unwrap_or_default()),
-        (None, Some(args)) => (input.image.entrypoint.clone(), args),
-        (None, None) => (input.image.entrypoint.clone(), input.image.cmd.clone()),
+    let expanded = |words: &Option<Vec<String>>| -> Vec<String> {
+        let words = words.iter().flatten();
+        words.map(|word| expand(word, |name| find(input.environment, name))).collect()
     };
-    let argv: Vec<String> = command
-        .iter()
-        .chain(&args)
-        .map(|word| expand(word, |name| find(input.environment, name)))
-        .collect();
+    let (command, args) = (expanded(&input.container.command), expanded(&input.container.args));
+    // `ENTRYPOINT [""]` clears the entrypoint of a base image.
+    let entrypoint = if input.image.entrypoint == [""] { &[][..] } else { &input.image.entrypoint };
+    let argv = match (command.is_empty(), args.is_empty()) {
+        (false, _) => [command, args].concat(),
+        (true, false) => [entrypoint, &args].concat(),
+        (true, true) => [entrypoint, &input.image.cmd].concat(),
+    };
     if argv.is_empty() {
         return Err(ConfigError("no command specified".to_owned()));
     }
@@ -278,13 +291,14 @@ fn capabilities(input: &SpecInput<'_>) -> Result<BTreeSet<String>, ConfigError> 
     Ok(set)
 }
 
-fn wants_seccomp(input: &SpecInput<'_>) -> bool {
-    if is_privileged(input.container) {
-        return false;
-    }
-    let own = input.container.security_context.as_ref().and_then(|c| c.seccomp_profile.as_ref());
-    let pod = input.spec.security_context.as_ref().and_then(|c| c.seccomp_profile.as_ref());
-    own.or(pod).is_some_and(|profile| profile.type_ == "RuntimeDefault")
+/// The profile of a container that gets a seccomp filter.
+pub(crate) fn seccomp_profile<'a>(
+    spec: &'a PodSpec,
+    container: &'a Container,
+) -> Option<&'a SeccompProfile> {
+    let own = container.security_context.as_ref().and_then(|c| c.seccomp_profile.as_ref());
+    let pod = spec.security_context.as_ref().and_then(|c| c.seccomp_profile.as_ref());
+    own.or(pod).filter(|profile| profile.type_ != "Unconfined" && !is_privileged(container))
 }
 
 fn mounts(input: &SpecInput<'_>) -> Vec<Value> {
@@ -364,7 +378,19 @@ fn oom_score(input: &SpecInput<'_>) -> i64 {
         Qos::Guaranteed => -997,
         Qos::BestEffort => 1000,
         Qos::Burstable => {
-            let request = amount(input.container, "requests", "memory").map_or(0, Quantity::units);
+            let memory =
+                |of: &Container| amount(of, "requests", "memory").map_or(0, Quantity::units);
+            let mut request = memory(input.container);
+            // A sidecar is not killed before the containers that it serves.
+            let is_init = input
+                .spec
+                .init_containers
+                .iter()
+                .flatten()
+                .any(|it| it.name == input.container.name);
+            if is_init && input.container.restart_policy.as_deref() == Some("Always") {
+                request = request.max(input.spec.containers.iter().map(memory).min().unwrap_or(0));
+            }
             (1000 - request.saturating_mul(1000) / input.host.memory.max(1)).clamp(3, 999)
         }
     };
@@ -392,19 +418,24 @@ mod tests {
         run_on(&host(), json!({"containers": [container]}))
     }
 
-    /// Builds the first container of a pod.
+    /// Builds the first container of a pod, which may be an init container.
     fn run_on(host: &Host, spec: Value) -> (Value, Option<Vec<String>>) {
         let spec: PodSpec = serde_json::from_value(spec).expect("a spec");
         let image = ImageConfig {
-            env: vec!["PATH=/bin".into(), "A=image".into()],
+            env: ["PATH=/bin", "A=image", "", "UNSET", "=x"].map(String::from).into(),
             entrypoint: vec!["/entry".into()],
-            cmd: vec!["default".into()],
+            cmd: vec!["$$ $(A)".into()],
             ..ImageConfig::default()
         };
         build(&SpecInput {
             pids_of: None,
             spec: &spec,
-            container: &spec.containers[0],
+            container: spec
+                .init_containers
+                .as_ref()
+                .unwrap_or(&spec.containers)
+                .first()
+                .expect("one"),
             image: &image,
             environment: &[("A".into(), "pod".into())],
             user: &User { uid: 1, gid: 2, groups: vec![3] },
@@ -421,7 +452,7 @@ mod tests {
     #[test]
     fn command_and_args_replace_what_the_image_says() {
         let args = |container| run(container).0["process"]["args"].clone();
-        assert_eq!(args(json!({"name": "c"})), json!(["/entry", "default"]));
+        assert_eq!(args(json!({"name": "c"})), json!(["/entry", "$$ $(A)"]));
         assert_eq!(
             args(json!({"name": "c", "args": ["x", "$(A)"]})),
             json!(["/entry", "x", "pod"])
@@ -477,6 +508,17 @@ mod tests {
         };
         assert_eq!(score("system-node-critical"), -997);
         assert_eq!(score("system-cluster-critical"), 1000);
+    }
+
+    #[test]
+    fn a_sidecar_is_not_killed_before_the_containers() {
+        let main = json!({"name": "c", "resources": {"requests": {"memory": "512Mi"}}});
+        let score = |policy: Option<&str>| {
+            let init = json!({"name": "i", "restartPolicy": policy});
+            let spec = json!({"initContainers": [init], "containers": [main]});
+            run_on(&host(), spec).0["process"]["oomScoreAdj"].clone()
+        };
+        assert_eq!([score(Some("Always")), score(None)], [500, 999]);
     }
 
     #[test]

@@ -73,12 +73,13 @@ const POD: Support = Fields(&[
 ]);
 
 const POD_SECURITY: Support = Fields(&[
+    ("appArmorProfile", All),
     ("fsGroup", All),
     ("fsGroupChangePolicy", All),
     ("runAsGroup", All),
     ("runAsNonRoot", All),
     ("runAsUser", All),
-    ("seccompProfile", SECCOMP),
+    ("seccompProfile", All),
     ("supplementalGroups", All),
     ("supplementalGroupsPolicy", Values(&["Merge", "Strict"])),
     ("sysctls", Each(&Fields(&[("name", Values(&SAFE_SYSCTLS)), ("value", All)]))),
@@ -101,8 +102,6 @@ const SAFE_SYSCTLS: [&str; 14] = [
     "net.ipv4.tcp_syncookies",
     "net.ipv4.tcp_wmem",
 ];
-
-const SECCOMP: Support = Fields(&[("type", Values(&["RuntimeDefault", "Unconfined"]))]);
 
 const VOLUME: Support = Union(&[
     ("name", All),
@@ -249,6 +248,7 @@ const PROBE: Support = Union(&[
 
 const CONTAINER_SECURITY: Support = Fields(&[
     ("allowPrivilegeEscalation", All),
+    ("appArmorProfile", All),
     ("capabilities", Fields(&[("add", All), ("drop", All)])),
     ("privileged", All),
     ("procMount", Values(&["Default", "Unmasked"])),
@@ -256,7 +256,7 @@ const CONTAINER_SECURITY: Support = Fields(&[
     ("runAsGroup", All),
     ("runAsNonRoot", All),
     ("runAsUser", All),
-    ("seccompProfile", SECCOMP),
+    ("seccompProfile", All),
 ]);
 
 /// The fields of a pod's spec that are set and not supported, as dotted paths; empty if all are.
@@ -350,7 +350,7 @@ mod tests {
         let spec = json!({
             "containers": [{
                 "name": "a", "lifecycle": {"preStop": {"tcpSocket": {"port": 1}}},
-                "securityContext": {"seccompProfile": {"type": "Localhost"}},
+                "securityContext": {"procMount": "Other"},
             }],
             "volumes": [
                 {"name": "v", "nfs": {"path": "/"}}, {"name": "m", "emptyDir": {"medium": "HugePages"}},
@@ -364,7 +364,7 @@ mod tests {
             found,
             [
                 "spec.containers[0].lifecycle.preStop.tcpSocket",
-                "spec.containers[0].securityContext.seccompProfile.type=\"Localhost\"",
+                "spec.containers[0].securityContext.procMount=\"Other\"",
                 "spec.hostUsers=false",
                 "spec.volumes[0].nfs",
                 "spec.volumes[1].emptyDir.medium=\"HugePages\"",

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use serde_json::Value;
 
+use super::super::host::{apparmor, seccomp};
 use super::super::pod::env::{ConfigError, PodContext, environment};
-use super::super::pod::oci::{Qos, SpecInput, build, is_privileged};
+use super::super::pod::oci::{Qos, SpecInput, build, is_privileged, seccomp_profile};
 use super::super::pod::plan::{FAILED_MOUNT, id, latest_attempt};
 use super::super::pod::support::unsupported;
 use super::super::pod::user;
@@ -127,7 +128,8 @@ impl Worker {
         let (reference, image) = self.images.take(&container.name)?;
         let volume_use_files = self.mount_images(&container.name).await?;
         let request = self.request(spec, container, attempt, &reference, image, &context).await?;
-        let request = StartRequest { volume_use_files, ..request };
+        let mut request = StartRequest { volume_use_files, ..request };
+        self.add_profiles(&mut request.spec, spec, container).await.map_err(create_error)?;
         let id = request.id.clone();
         self.filter_devices(&container.name, &id).await.map_err(create_error)?;
         let outcome = self.shim.start(request).await;
@@ -152,6 +154,28 @@ impl Worker {
             }
             _ => Err(create_error(message)),
         }
+    }
+
+    /// Adds the node's AppArmor and seccomp profiles to a runtime spec. They also hold for the
+    /// programs that are run in the container later.
+    async fn add_profiles(
+        &self,
+        oci: &mut Value,
+        spec: &PodSpec,
+        container: &Container,
+    ) -> Result<(), String> {
+        let config = &self.shared.config;
+        let (profile, root) = (apparmor::Profile::of(spec, container), config.cgroup_root.clone());
+        if let Some(name) = run_blocking(move || profile.prepare(&root)).await? {
+            oci["process"]["apparmorProfile"] = name.into();
+        }
+        if let Some(name) =
+            seccomp_profile(spec, container).and_then(|it| it.localhost_profile.clone())
+        {
+            let data_dir = config.data_dir.clone();
+            oci["linux"]["seccomp"] = run_blocking(move || seccomp::read(&data_dir, &name)).await?;
+        }
+        Ok(())
     }
 
     /// The pod was checked for unsupported fields before it had ephemeral containers.
