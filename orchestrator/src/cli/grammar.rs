@@ -2,7 +2,7 @@
 
 use clap::{Parser, Subcommand};
 
-use super::args::{Apiserver, Component, Dns, Down, Env, Image, Ingress, Kubelet, Proxy, Shim, Up};
+use super::args::{Apiserver, Component, Dns, Down, Env, Ingress, Kubelet, Proxy, Shim, Up};
 use up::options::{KubeletOptions, UpOptions};
 
 const AFTER_HELP: &str = "\
@@ -26,6 +26,7 @@ pub(super) struct Args {
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Start a whole cluster in this process: store, API server, scheduler, controllers, node
+    #[group(skip)]
     Up {
         #[command(flatten)]
         args: Box<Up>,
@@ -38,7 +39,7 @@ pub(super) enum Command {
     Env(Env),
     /// Pull, import, list and remove container images of this node
     #[command(subcommand)]
-    Image(Image),
+    Image(super::image::Command),
     /// Run the API server alone against a store
     Apiserver(Apiserver),
     /// Run the scheduler alone against a store
@@ -46,6 +47,7 @@ pub(super) enum Command {
     /// Run the controllers alone against a store
     Controllers(Component),
     /// Run the node agent alone against a store
+    #[group(skip)]
     Kubelet {
         #[command(flatten)]
         args: Box<Kubelet>,

@@ -55,7 +55,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Up { args, options } => up::run_with(*args, &options),
         Command::Down(args) => up::down::run(&args),
         Command::Env(args) => env::run(&args),
-        Command::Image(command) => image::run(&command),
+        Command::Image(command) => command.run(),
         Command::Apiserver(args) => standalone::apiserver(&args),
         Command::Scheduler(args) => standalone::scheduler(&args),
         Command::Controllers(args) => standalone::controllers(&args),

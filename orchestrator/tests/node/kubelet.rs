@@ -254,6 +254,7 @@ impl Drop for Node {
         }
         let _ = cgroup::kill_all(&self.cgroup_root, Duration::from_secs(5));
         let _ = cgroup::remove(&self.cgroup_root);
+        let _ = cgroup::remove(&format!("{}-shims", self.cgroup_root));
     }
 }
 

@@ -298,6 +298,7 @@ async fn prepare(
     if !cgroup::is_mounted() {
         return Err(KubeletError::NoCgroups);
     }
+    host::prepare(&config.data_dir)?;
     if let Err(error) = cgroup::set_node_weight(&config.cgroup_root, host::processors()) {
         logging::warn!(%error, "pods and the rest of the node share the processors evenly");
     }
@@ -466,6 +467,9 @@ impl PodWorkers {
             let others = others.filter(|other| !other.gone && other.rejection.is_none());
             update.rejection =
                 admission::check_ports(&update.object, others.map(|other| other.object)).err();
+        }
+        if new && !update.gone && update.rejection.is_none() {
+            update.rejection = host::apparmor::admit(&update.object).err();
         }
         if !ended && !update.gone && update.rejection.is_none() {
             // A pod admitted by an earlier kubelet stays, whatever the capacity is now.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::worker::kill_shim;
-use super::{cgroup, network};
+use super::{cgroup, host, network};
 use shim::{STATE_FILE, State};
 
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,7 +60,9 @@ fn remove_pods(config: &TeardownConfig) -> Vec<String> {
             kill_shim(state.pid, &directory);
         }
     }
+    remove_cgroup(&host::shims::cgroup(&config.cgroup_root), &mut failures);
     remove_cgroup(&config.cgroup_root, &mut failures);
+    failures.extend(host::apparmor::unload_default(&config.cgroup_root).err());
     for uid in &uids {
         for shared in cgroup::below_shared_root(uid) {
             remove_cgroup(&shared, &mut failures);

@@ -52,6 +52,8 @@ pub(crate) fn write_etc(
     for (name, text) in files {
         let path = etc.join(name);
         std::fs::write(&path, text).map_err(disk(&path))?;
+        // For every user of the container, whatever this process's umask is.
+        std::fs::set_permissions(&path, PermissionsExt::from_mode(0o644)).map_err(disk(&path))?;
     }
     Ok(warnings)
 }

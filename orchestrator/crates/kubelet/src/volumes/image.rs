@@ -14,9 +14,9 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{OFlag, open};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::mount::{MntFlags, umount2};
 use nix::sys::stat::Mode;
-use nix::unistd::{chdir, chroot, fchdir};
+use nix::unistd::{chroot, fchdir};
 
 use super::namespace;
 use super::volume_mount::absolute;
@@ -57,6 +57,7 @@ pub(super) fn make(
             // Remove the remains of an interrupted attempt.
             let _ = std::fs::remove_dir_all(&volume.source);
             std::fs::create_dir_all(&volume.source)?;
+            std::fs::set_permissions(&volume.source, Permissions::from_mode(0o755))?;
             match resolve(&root, &volume.target) {
                 Ok(path) => copy(&path, &volume.source),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -79,26 +80,24 @@ pub(crate) fn mount_image(
     // An overlay without an upper directory needs two lower ones.
     let (at, empty) = (super::directory(pod_dir, volume), pod_dir.join("empty"));
     std::fs::create_dir_all(&empty)?;
-    let options = format!("lowerdir={}:{}", layers.join(":"), empty.display());
+    let lower: Vec<PathBuf> = layers.iter().map(|it| layers_dir.join(it)).chain([empty]).collect();
     let mounted = namespace::within(shim, || {
         // At the first start nothing is mounted.
         let _ = umount2(&at, MntFlags::MNT_DETACH);
-        chdir(layers_dir)?;
-        mount(Some("overlay"), &at, Some("overlay"), MsFlags::MS_RDONLY, Some(options.as_str()))
+        images::overlay::mount(&lower, None, &at)
     });
-    Ok(mounted??)
+    mounted?
 }
 
 /// Where the image's files can be read as one tree, in a mount namespace that ends soon.
 fn open_image(declared: &ImageVolumes, at: &Path) -> io::Result<PathBuf> {
-    if let [only] = declared.layers.as_slice() {
-        return Ok(declared.layers_dir.join(only));
+    let lower: Vec<PathBuf> =
+        declared.layers.iter().map(|it| declared.layers_dir.join(it)).collect();
+    match lower.as_slice() {
+        [] => {}
+        [only] => return Ok(only.clone()),
+        _ => images::overlay::mount(&lower, None, at)?,
     }
-    // Relative names keep the option string within the kernel's one page.
-    chdir(&declared.layers_dir)?;
-    let options = format!("lowerdir={}", declared.layers.join(":"));
-    let flags = MsFlags::MS_RDONLY;
-    mount(Some("overlay"), at, Some("overlay"), flags, Some(options.as_str()))?;
     Ok(at.to_owned())
 }
 

@@ -27,7 +27,7 @@ mod hosts;
 mod image;
 mod inside;
 mod mounts;
-mod namespace;
+pub(crate) mod namespace;
 mod ownership;
 pub(super) mod persistent;
 mod stage;

@@ -24,7 +24,7 @@ pub(super) fn within<T: Send>(pid: i32, work: impl FnOnce() -> T + Send) -> io::
 }
 
 /// Runs `work` in a private mount namespace, which disappears afterwards with all its mounts.
-pub(super) fn in_private_namespace<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
+pub(crate) fn in_private_namespace<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
     let enter = || {
         unshare(CloneFlags::CLONE_NEWNS)?;
         let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;

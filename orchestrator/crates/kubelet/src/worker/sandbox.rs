@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::PodSpec;
 
 use super::super::pod::limits::PodLimits;
 use super::super::pod::plan::{SANDBOX, is_finished};
-use super::super::{cgroup, volumes};
+use super::super::{cgroup, host, volumes};
 use super::{Worker, mark_lost, run_blocking};
 use api::Object;
 use client::Severity;
@@ -41,6 +41,7 @@ impl Worker {
             Some((watch, state)) => {
                 logging::info!(pod = %self.key, "adopted");
                 self.state = state;
+                host::shims::detach(&self.shared.config.cgroup_root, &self.state).await;
                 self.watch = Some(watch);
                 self.sandbox_ms = Some(self.created_ms());
                 self.address = self.known_address();
@@ -156,6 +157,7 @@ impl Worker {
         self.shim.spawn(program, &sandbox).await.map_err(|error| error.to_string())?;
         let mut watch = self.shim.watch().await.map_err(|error| error.to_string())?;
         self.state = watch.next().await.ok_or("the shim ended at once")?;
+        host::shims::detach(&self.shared.config.cgroup_root, &self.state).await;
         self.watch = Some(watch);
         if let Some(address) = address {
             let path = format!("/proc/{}/ns/net", self.state.pid);
