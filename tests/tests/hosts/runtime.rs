@@ -27,7 +27,7 @@ fn after(script: &str, command: &Command) -> Command {
     shell
 }
 
-/// Imports an image whose lowest layer is busybox. `layers` follow it, each with one file of that
+/// Imports an image with busybox and an `/etc`. `layers` follow, each with one file of that
 /// name; `config` is the image's.
 fn import(cluster: &Cluster, name: &str, layers: &[String], config: &Value) {
     let dir = tempfile::tempdir_in(cluster.dir()).expect("the folder is ours");
@@ -42,11 +42,15 @@ fn import(cluster: &Cluster, name: &str, layers: &[String], config: &Value) {
     for applet in ["sh", "cat", "grep", "ls", "mount", "sleep", "stat", "unshare", "wc"] {
         symlink("busybox", bin.join(applet)).expect("is new");
     }
+    // As in images with systemd, it leads to a file that is not there.
+    std::fs::create_dir(dir.path().join("etc")).expect("is new");
+    symlink("../run/stub-resolv.conf", dir.path().join("etc/resolv.conf")).expect("is new");
+    std::fs::write(dir.path().join("etc/passwd"), "web:x:1000:0::/srv:\n").expect("is new");
     let mut archives = Vec::new();
-    for member in std::iter::once("bin").chain(layers.iter().map(String::as_str)) {
+    for member in ["bin", "etc"].into_iter().chain(layers.iter().map(String::as_str)) {
         let archive = format!("{member}.tar");
         if !archives.contains(&archive) {
-            if member != "bin" {
+            if !dir.path().join(member).exists() {
                 std::fs::write(dir.path().join(member), member).expect("is new");
             }
             run(inside("tar").args(["--mode=a+rX", "-cf", &archive, member]));

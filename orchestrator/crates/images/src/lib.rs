@@ -50,3 +50,4 @@ pub use progress::Progress;
 pub use pull::{Cause, Login, PullError, Puller, Sources};
 pub use reference::{Reference, ReferenceError};
 pub use store::{Image, ImageConfig, ImageStore, Imported};
+pub use unpack::follow as follow_links;

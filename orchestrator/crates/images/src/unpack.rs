@@ -333,8 +333,9 @@ fn resolve(root: &Path, path: &Path) -> io::Result<PathBuf> {
     follow(path, |at| std::fs::read_link(root.join(at)).ok())
 }
 
-/// Follows every symbolic link in `path`, where `link` says what a place links to.
-pub(super) fn follow(path: &Path, link: impl Fn(&Path) -> Option<PathBuf>) -> io::Result<PathBuf> {
+/// Follows every symbolic link in `path`, where `link` says what a place links to. Places and the
+/// result are relative to a root, which no link leaves.
+pub fn follow(path: &Path, link: impl Fn(&Path) -> Option<PathBuf>) -> io::Result<PathBuf> {
     let mut found = PathBuf::new();
     let mut left: Vec<OsString> = parts(path);
     let mut links = 0;

@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use libcontainer::container::builder::ContainerBuilder;
+use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::Signal;
@@ -17,7 +18,7 @@ use super::console::ConsoleSocket;
 use super::executor::PodExecutor;
 use super::helper::{Helper, builder, chain};
 use super::protocol::{ExecRequest, StartRequest};
-use super::{devices, home, workdir};
+use super::{devices, home, links, workdir};
 
 /// A program being started: the shim's ends of its streams, and the helper that reports the
 /// outcome.
@@ -48,9 +49,7 @@ pub(super) fn launch(
     let files = request.volume_use_files.iter().chain([&request.use_file]);
     let use_locks = files.map(|file| lock_image(file)).collect::<io::Result<_>>()?;
     mount_root(&bundle, request)?;
-    let launched = workdir::make(&bundle.join("rootfs"), &request.spec)
-        .and_then(|()| write_spec(&bundle, request))
-        .and_then(|()| start_init(pod, &bundle, request));
+    let launched = write_spec(&bundle, request).and_then(|()| start_init(pod, &bundle, request));
     if launched.is_err() {
         unmount_root(pod, &request.id);
     }
@@ -82,15 +81,23 @@ fn mount_root(bundle: &Path, request: &StartRequest) -> io::Result<()> {
         std::fs::create_dir_all(bundle.join("empty"))?;
         lower.push(bundle.join("empty"));
     }
-    images::overlay::mount(&lower, Some(bundle), &root)
-        .map_err(|error| io::Error::other(format!("cannot mount the image: {error}")))
+    images::overlay::mount(&lower, Some(bundle), &root).map_err(|error| {
+        let cause = match error.raw_os_error() {
+            Some(number) => Errno::from_raw(number).to_string(),
+            None => error.to_string(),
+        };
+        io::Error::other(format!("cannot mount the image: {cause}"))
+    })
 }
 
+/// Completes the spec for the mounted root, makes its working directory, and writes it.
 fn write_spec(bundle: &Path, request: &StartRequest) -> io::Result<()> {
-    let mut spec = request.spec.clone();
+    let (root, mut spec) = (bundle.join("rootfs"), request.spec.clone());
+    links::resolve(&root, &mut spec)?;
+    workdir::make(&root, &spec)?;
     let readonly = spec.pointer("/root/readonly").and_then(Value::as_bool);
     spec["root"] = serde_json::json!({
-        "path": bundle.join("rootfs"),
+        "path": root,
         "readonly": readonly.unwrap_or(false),
     });
     home::preset(&mut spec["process"]);

@@ -29,6 +29,7 @@ mod exec;
 mod executor;
 mod helper;
 mod home;
+mod links;
 mod live;
 mod log;
 mod pause;

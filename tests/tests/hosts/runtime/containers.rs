@@ -65,11 +65,11 @@ fn nothing_of_the_caller_is_inherited(cluster: &Cluster) {
     let raw = json!({"name": "raw", "image": "box:1", "command": ["sleep", "600"]});
     create(cluster, "user", json!({"containers": [container, raw]}));
     in_phase(cluster, "user", &["Running"]);
-    let script = "umask; stat -c %a / /etc /etc/resolv.conf /etc/hosts; echo $HOME
+    let script = "umask; stat -Lc %a / /run /etc/resolv.conf /etc/hosts; echo $HOME
         cat /proc/self/oom_score_adj /proc/1/oom_score_adj; grep Umask /proc/1/status";
     let said = run(cluster.kubectl_command("exec user -c c -- sh -c").arg(script));
     let said = Vec::from_iter(said.split_whitespace()).join(" ");
-    assert_eq!(said, "0022 755 755 644 644 / 1000 1000 Umask: 0022");
+    assert_eq!(said, "0022 755 755 644 644 /srv 1000 1000 Umask: 0022");
     let ignored = cluster.kubectl("exec user -c raw -- grep SigIgn /proc/1/status");
     // The C library keeps real-time signals to itself; the last digits are the classic ones.
     assert!(ignored.trim().ends_with("0000000"), "{ignored}");
