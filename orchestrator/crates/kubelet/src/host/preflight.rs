@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
+use nix::libc;
 use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, statfs};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
@@ -51,10 +52,21 @@ impl fmt::Display for Finding {
 /// nothing behind. Without root, no overlay is mounted for a trial.
 pub fn preflight(data_dir: &Path) -> Vec<Finding> {
     let disk = disk_of(data_dir);
-    [cgroups(), overlay(&disk), noexec(&disk), seccomp(), apparmor_parser()]
+    [kernel(), cgroups(), overlay(&disk), noexec(&disk), seccomp(), apparmor_parser()]
         .into_iter()
         .flatten()
         .collect()
+}
+
+/// libcontainer makes every bind mount with `mount_setattr`, the youngest call that pods need.
+fn kernel() -> Option<Finding> {
+    // SAFETY: the kernel refuses attributes of size 0 before it reads any pointer.
+    #[expect(unsafe_code, reason = "distributions backport calls, so the version does not tell")]
+    let result =
+        unsafe { libc::syscall(libc::SYS_mount_setattr, -1, 0_usize, 0, 0_usize, 0_usize) };
+    let message = "the kernel lacks mount_setattr, which containers need";
+    (Errno::result(result) == Err(Errno::ENOSYS))
+        .then(|| Finding::fatal("/boot", message, "install Linux 5.12 or newer, and reboot"))
 }
 
 fn cgroups() -> Option<Finding> {

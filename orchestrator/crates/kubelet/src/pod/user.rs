@@ -38,7 +38,7 @@ pub fn resolve(
     let non_root =
         own.and_then(|c| c.run_as_non_root).or_else(|| pod.and_then(|p| p.run_as_non_root));
     let (image_name, image_group) = match image_user.split_once(':') {
-        Some((user, group)) => (user, Some(group)),
+        Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
         None => (image_user, None),
     };
     let image_uid = lookup(image_name, passwd, 2);
@@ -150,6 +150,7 @@ mod tests {
         assert_eq!(run(json!({}), json!({}), ""), user(0, 0));
         assert_eq!(run(json!({}), json!({}), "web"), user(33, 34));
         assert_eq!(run(json!({}), json!({}), "web:www"), user(33, 35));
+        assert_eq!(run(json!({}), json!({}), "web:"), user(33, 34));
         assert_eq!(run(json!({}), json!({}), "7:8"), user(7, 8));
         assert_eq!(run(json!({"runAsUser": 5}), json!({}), "web:www"), user(5, 0));
         assert_eq!(
