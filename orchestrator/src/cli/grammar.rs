@@ -2,7 +2,7 @@
 
 use clap::{Parser, Subcommand};
 
-use super::args::{Apiserver, Component, Dns, Down, Env, Image, Ingress, Kubelet, Proxy, Shim, Up};
+use super::args::{Apiserver, Component, Dns, Down, Env, Ingress, Kubelet, Proxy, Shim, Up};
 use up::options::{KubeletOptions, UpOptions};
 
 const AFTER_HELP: &str = "\
@@ -39,7 +39,7 @@ pub(super) enum Command {
     Env(Env),
     /// Pull, import, list and remove container images of this node
     #[command(subcommand)]
-    Image(Image),
+    Image(super::image::Command),
     /// Run the API server alone against a store
     Apiserver(Apiserver),
     /// Run the scheduler alone against a store

@@ -28,6 +28,8 @@ mod devices;
 mod exec;
 mod executor;
 mod helper;
+mod home;
+mod links;
 mod live;
 mod log;
 mod pause;
