@@ -63,6 +63,11 @@ impl Pool {
         Ok(Some(address))
     }
 
+    /// The uids of the pods that hold an address.
+    pub(crate) fn holders(&self) -> Vec<String> {
+        self.record.lock().unwrap_or_else(PoisonError::into_inner).held.keys().cloned().collect()
+    }
+
     /// Frees the address of `uid`, if it holds one.
     pub fn release(&self, uid: &str) -> io::Result<()> {
         let mut record = self.record.lock().unwrap_or_else(PoisonError::into_inner);

@@ -12,21 +12,34 @@
 //! default route. Ports of the bridge are in hairpin mode, so a pod reaches itself through a
 //! Service; bridged packets pass netfilter, so pods of one node reach each other through one.
 //!
-//! Everything speaks rtnetlink; no program is run.
+//! The host may change under it. `sync` keeps the `bridge`, `forwarding` and the accept rules in the
+//! host's `firewall` in place, whenever `monitor` sees a change. All this speaks netlink; programs
+//! are run only for iptables-legacy and firewalld.
 
-mod chains;
+mod bridge;
 mod deprecated;
+mod firewall;
+mod forwarding;
 mod ipam;
 mod link;
+mod monitor;
+mod netlink;
+mod nftables;
 mod preflight;
+#[doc(hidden)]
+pub mod programs;
 pub mod resolv_conf;
 mod routes;
+mod ruleset;
+mod sync;
+mod sysctl;
 
 pub use link::in_namespace;
 
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 pub use ipam::Pool;
 pub use preflight::{Finding, preflight};
@@ -79,23 +92,56 @@ pub struct NetworkConfig {
     pub metric: u32,
 }
 
+/// The pod network's settings that have defaults.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// The MTU of new pods; by default that of the pods that run, or else of the default route.
+    pub mtu: Option<u32>,
+    /// Leaves the host's firewall alone, and logs the rules that it lacks.
+    pub no_firewall_rules: bool,
+    /// The file that pods take the node's resolvers from, instead of `/etc/resolv.conf`.
+    pub resolv_conf: Option<PathBuf>,
+}
+
 /// The node's pod network.
 #[derive(Debug)]
 pub struct Network {
     config: NetworkConfig,
+    options: Options,
     pool: Pool,
+    /// For the next pod.
+    mtu: AtomicU32,
 }
 
 impl Network {
-    /// Makes the bridge and its routes, and reads which pod holds which address.
+    /// [`Self::open_with`] the default options.
     #[tasks::boxed]
     pub async fn open(config: NetworkConfig, record: &Path) -> Result<Self, NetworkError> {
+        Self::open_with(config, Options::default(), record).await
+    }
+
+    /// Reads which pod holds which address, makes the bridge and its routes, and opens the host's
+    /// firewall for it. [`Self::maintain`] keeps them so.
+    #[tasks::boxed]
+    pub async fn open_with(
+        config: NetworkConfig,
+        options: Options,
+        record: &Path,
+    ) -> Result<Self, NetworkError> {
         let pool =
             Pool::open(config.pod_cidr, record).map_err(kernel(record.display().to_string()))?;
-        link::ensure_bridge(&config, pool.gateway()).await?;
-        claim(config.cluster_cidr, config.metric).await?;
-        sysctls(&config.bridge)?;
-        Ok(Self { config, pool })
+        // Where br_netfilter cannot be loaded, preflight says what will not work.
+        preflight::bridge_netfilter();
+        let network = Self { config, options, pool, mtu: AtomicU32::new(bridge::DEFAULT_MTU) };
+        // `maintain` logs what is wrong with the firewall.
+        network.sync().await?;
+        Ok(network)
+    }
+
+    /// The resolver configuration that pods inherit from the node.
+    pub fn resolv_conf(&self) -> resolv_conf::ResolvConf {
+        self.options.resolv_conf.as_deref().map_or_else(resolv_conf::of_node, resolv_conf::read)
     }
 
     /// The node's address on the bridge.
@@ -115,7 +161,7 @@ impl Network {
     #[tasks::boxed]
     pub async fn attach(&self, uid: &str, netns: OwnedFd) -> Result<Ipv4Addr, NetworkError> {
         let address = self.address(uid)?;
-        link::connect(&self.config, uid, &netns).await?;
+        link::connect(&self.config, uid, &netns, self.mtu.load(Ordering::Relaxed)).await?;
         link::configure(netns, address, self.config.pod_cidr, self.pool.gateway()).await?;
         Ok(address)
     }
@@ -138,11 +184,22 @@ pub fn alias(owner: &str) -> &str {
     &owner[..owner.floor_char_boundary(ALIAS_BYTES)]
 }
 
-/// Removes the bridge and the interfaces of its pods. Not an error if there are none. Where the bridge
-/// is shared, `uids` tell which pods are ours.
+/// Removes the bridge, the interfaces of its pods, and what the host's firewall and forwarding have
+/// for them. Not an error if there are none. Where the bridge is shared, `uids` tell which pods are
+/// ours.
 #[tasks::boxed]
 pub async fn remove(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
-    link::remove_bridge(bridge, uids).await
+    link::remove_bridge(bridge, uids).await?;
+    let links = link::with_netlink(async |handle| link::all(&handle).await).await?;
+    // The last cluster turns forwarding off.
+    let is_last = !links.iter().filter_map(link::name_of).any(bridge::is_cluster_bridge);
+    let links = if is_last { bridge::host_links(&links) } else { Vec::new() };
+    let bridge = bridge.to_owned();
+    let removed = tokio::task::spawn_blocking(move || {
+        let closed = firewall::close(&bridge).map_err(kernel("removing firewall rules"));
+        forwarding::disable(&bridge, &links).map_err(kernel("turning off forwarding")).and(closed)
+    });
+    removed.await.map_err(|error| kernel("removing")(std::io::Error::other(error)))?
 }
 
 /// The IPv4 routes of the main table.
@@ -161,35 +218,4 @@ pub async fn claim(range: Cidr, metric: u32) -> Result<(), NetworkError> {
 /// Removes the routes that `own` picks.
 pub async fn remove_routes(own: impl Fn(&Route) -> bool) -> Result<(), NetworkError> {
     routes::remove(own).await
-}
-
-/// Settings the pod network needs in the node's network namespace.
-fn sysctls(bridge: &str) -> Result<(), NetworkError> {
-    let set = |name: &str, value: &str| {
-        let path = format!("/proc/sys/net/{name}");
-        match std::fs::read_to_string(&path) {
-            Ok(present) if present.trim() == value => Ok(()),
-            _ => std::fs::write(&path, value).map_err(kernel(path)),
-        }
-    };
-    set("ipv4/ip_forward", "1")?;
-    // Replies from a Service return by another path than the request took, so `rp_filter` must be
-    // loose. The kernel uses the higher of the link's own setting and that for all links.
-    let filter = |link: &str| format!("ipv4/conf/{link}/rp_filter");
-    let is_strict = |link: &str| {
-        let path = format!("/proc/sys/net/{}", filter(link));
-        std::fs::read_to_string(path).is_ok_and(|on| on.trim() == "1")
-    };
-    if is_strict("all") || is_strict(bridge) {
-        set(&filter(bridge), "2")?;
-    }
-    // The node's own programs reach node ports at 127.0.0.1: their packets cross the bridge under that
-    // address before they get another. The packet filter keeps everybody else's out.
-    set(&format!("ipv4/conf/{bridge}/route_localnet"), "1")?;
-    // Absent where br_netfilter cannot be loaded; Services then work between nodes and from the node,
-    // not between two pods of one node, and preflight says so.
-    if preflight::bridge_netfilter() {
-        set("bridge/bridge-nf-call-iptables", "1")?;
-    }
-    Ok(())
 }

@@ -14,11 +14,11 @@ use futures_util::TryStreamExt;
 use nix::sched::{CloneFlags, setns};
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkMessage};
 use rtnetlink::{
-    Handle, LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth,
-    RouteMessageBuilder, new_connection,
+    Handle, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder,
+    new_connection,
 };
 
-use super::{NetworkConfig, NetworkError, SHARED_BRIDGE, alias, kernel};
+use super::{NetworkConfig, NetworkError, SHARED_BRIDGE, kernel, sysctl};
 use api::Cidr;
 
 /// Runs `operation` with a netlink connection of its own.
@@ -48,13 +48,17 @@ pub(super) fn is(error: &rtnetlink::Error, errno: nix::Error) -> bool {
         if message.to_io().raw_os_error() == Some(errno as i32))
 }
 
-async fn index_of(handle: &Handle, name: &str) -> Result<Option<u32>, NetworkError> {
+pub(super) async fn index_of(handle: &Handle, name: &str) -> Result<Option<u32>, NetworkError> {
     let mut links = handle.link().get().match_name(name.to_owned()).execute();
     match links.try_next().await {
         Ok(link) => Ok(link.map(|link| link.header.index)),
         Err(error) if is(&error, nix::Error::ENODEV) => Ok(None),
         Err(error) => Err(failed(name)(error)),
     }
+}
+
+pub(super) async fn all(handle: &Handle) -> Result<Vec<LinkMessage>, NetworkError> {
+    handle.link().get().execute().try_collect().await.map_err(failed("links"))
 }
 
 /// The node's end of a pod's pair: short, and derivable from the uid alone.
@@ -64,43 +68,15 @@ pub(super) fn host_link(uid: &str) -> String {
     format!("ve{}", &hex[hex.len().saturating_sub(12)..])
 }
 
-/// A MAC address derived from the IP address, so that stale neighbour entries are never wrong.
-fn hardware_address(address: Ipv4Addr) -> Vec<u8> {
-    [&[0x0a, 0x58][..], &address.octets()].concat()
+/// Whether the name is one that [`host_link`] makes.
+pub(super) fn is_host_link(name: &str) -> bool {
+    let hex = name.strip_prefix("ve").unwrap_or_default();
+    hex.len() == 12 && hex.chars().all(|digit| digit.is_ascii_hexdigit())
 }
 
-/// Makes the bridge and its address.
-pub(super) async fn ensure_bridge(
-    config: &NetworkConfig,
-    gateway: Ipv4Addr,
-) -> Result<(), NetworkError> {
-    with_netlink(async |handle| {
-        let name = config.bridge.as_str();
-        if index_of(&handle, name).await?.is_none() {
-            let bridge = LinkBridge::new(name).address(hardware_address(gateway)).up().build();
-            match handle.link().add(bridge).execute().await {
-                Err(error) if !is(&error, nix::Error::EEXIST) => return Err(failed(name)(error)),
-                _ => {}
-            }
-        }
-        let index = index_of(&handle, name)
-            .await?
-            .ok_or_else(|| kernel(name)(io::ErrorKind::NotFound.into()))?;
-        // `ip link` shows whose it is.
-        let up = LinkUnspec::new_with_index(index)
-            .up()
-            .append_extra_attribute(LinkAttribute::IfAlias(alias(&config.owner).to_owned()))
-            .build();
-        handle.link().set(up).execute().await.map_err(failed(name))?;
-        handle
-            .address()
-            .add(index, gateway.into(), config.pod_cidr.prefix_length())
-            .replace()
-            .execute()
-            .await
-            .map_err(failed(format!("{name}: address {gateway}")))
-    })
-    .await
+/// A MAC address derived from the IP address, so that stale neighbour entries are never wrong.
+pub(super) fn hardware_address(address: Ipv4Addr) -> Vec<u8> {
+    [&[0x0a, 0x58][..], &address.octets()].concat()
 }
 
 /// Makes the pair with one end in `netns`, and plugs the other into the bridge.
@@ -108,6 +84,7 @@ pub(super) async fn connect(
     config: &NetworkConfig,
     uid: &str,
     netns: &OwnedFd,
+    mtu: u32,
 ) -> Result<(), NetworkError> {
     let name = host_link(uid);
     with_netlink(async |handle| {
@@ -119,21 +96,31 @@ pub(super) async fn connect(
         }
         let inside = LinkMessageBuilder::<LinkUnspec>::new()
             .name("eth0".to_owned())
+            .mtu(mtu)
             .append_extra_attribute(LinkAttribute::NetNsFd(netns.as_raw_fd()))
             .build();
         let pair = LinkMessageBuilder::<LinkVeth>::new(&name, "eth0")
             .set_info_data(InfoData::Veth(InfoVeth::Peer(inside)))
             .controller(bridge)
+            .mtu(mtu)
             .up()
             .build();
         handle.link().add(pair).execute().await.map_err(failed(name.clone()))?;
         let index = index_of(&handle, &name)
             .await?
             .ok_or_else(|| kernel(name.clone())(io::ErrorKind::NotFound.into()))?;
-        let port = LinkBridgePort::new(index).hairpin(true).build();
-        handle.link().set_port(port).execute().await.map_err(failed(format!("{name}: hairpin")))
+        set_hairpin(&handle, index, &name).await
     })
     .await
+}
+
+pub(super) async fn set_hairpin(
+    handle: &Handle,
+    port: u32,
+    name: &str,
+) -> Result<(), NetworkError> {
+    let port = LinkBridgePort::new(port).hairpin(true).build();
+    handle.link().set_port(port).execute().await.map_err(failed(format!("{name}: hairpin")))
 }
 
 /// Inside the pod: loopback, the address, the default route.
@@ -144,6 +131,8 @@ pub(super) async fn configure(
     gateway: Ipv4Addr,
 ) -> Result<(), NetworkError> {
     in_namespace(netns, move || async move {
+        // Pods inherit this from a Kubernetes node, and VPN servers in pods rely on it.
+        sysctl::set("ipv4/ip_forward", "1").map_err(kernel("the pod's network"))?;
         with_netlink(async |handle| {
             // Loopback is the first link of every namespace.
             let lo = LinkUnspec::new_with_index(1).up().build();
@@ -217,8 +206,7 @@ pub(super) async fn disconnect(uid: &str) -> Result<(), NetworkError> {
 pub(super) async fn remove_bridge(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
     with_netlink(async |handle| {
         let Some(index) = index_of(&handle, bridge).await? else { return Ok(()) };
-        let links: Vec<_> =
-            handle.link().get().execute().try_collect().await.map_err(failed("links"))?;
+        let links = all(&handle).await?;
         let own: BTreeSet<String> = uids.iter().map(|uid| host_link(uid)).collect();
         let mut others = Vec::new();
         for link in &links {
@@ -263,5 +251,6 @@ mod tests {
         let one = host_link("6f1c2a34-5b6c-4d7e-8f90-a1b2c3d4e5f6");
         let two = host_link("6f1c2a34-5b6c-4d7e-8f90-a1b2c3d4e5f7");
         assert!(one.len() <= 15 && one != two, "{one} {two}");
+        assert!(is_host_link(&one) && !is_host_link("veth1a2b3c4"));
     }
 }

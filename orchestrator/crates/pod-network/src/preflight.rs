@@ -2,7 +2,10 @@
 
 use std::fmt;
 use std::path::Path;
-use std::process::Command;
+
+use crate::firewall::{self, Blocked};
+use crate::programs;
+use crate::ruleset::Hook;
 
 const LOG_TARGET: &str = "orchestrator::kubelet::network::preflight";
 
@@ -11,14 +14,14 @@ const LOG_TARGET: &str = "orchestrator::kubelet::network::preflight";
 pub enum Finding {
     /// A firewall drops forwarded packets by default.
     ForwardDrop {
-        /// Which chain: table and name.
+        /// Which chain: family, table and name.
         chain: String,
         /// The bridge that its packets come from and go to.
         bridge: String,
     },
     /// A firewall drops incoming packets by default.
     InputDrop {
-        /// Which chain: table and name.
+        /// Which chain: family, table and name.
         chain: String,
         /// The bridge that pods' packets come from.
         bridge: String,
@@ -29,18 +32,16 @@ pub enum Finding {
 
 impl fmt::Display for Finding {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let describe = |chain: &String, hook, bridge: &String| {
+            Blocked { chain: chain.clone(), hook }.describe(bridge)
+        };
         match self {
-            Self::ForwardDrop { chain, bridge } => write!(
-                out,
-                "the firewall chain {chain} drops forwarded packets, pods may not reach each other \
-                 or the outside; allow them with: iptables -I FORWARD -i {bridge} -j ACCEPT; \
-                 iptables -I FORWARD -o {bridge} -j ACCEPT"
-            ),
-            Self::InputDrop { chain, bridge } => write!(
-                out,
-                "the firewall chain {chain} drops incoming packets, pods may not reach the cluster's \
-                 name server or the API; allow them with: iptables -I INPUT -i {bridge} -j ACCEPT"
-            ),
+            Self::ForwardDrop { chain, bridge } => {
+                out.write_str(&describe(chain, Hook::Forward, bridge))
+            }
+            Self::InputDrop { chain, bridge } => {
+                out.write_str(&describe(chain, Hook::Input, bridge))
+            }
             Self::BridgeNetfilter => write!(
                 out,
                 "bridged packets do not pass netfilter, so pods of this node will not reach each \
@@ -50,16 +51,15 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Looks for everything in the way of pods on `bridge`.
+/// Looks for everything in the way of pods on `bridge` that the node cannot mend itself. Changes
+/// nothing, except that it loads br_netfilter.
 pub fn preflight(bridge: &str) -> Vec<Finding> {
-    // No nf_tables in the kernel: nothing of it can drop.
-    let chains = super::chains::base_chains().unwrap_or_default();
-    let drops = chains.into_iter().filter(|chain| chain.drops).map(|found| {
-        let (chain, bridge) = (format!("{} {}", found.table, found.name), bridge.to_owned());
-        if found.forwards {
-            Finding::ForwardDrop { chain, bridge }
-        } else {
-            Finding::InputDrop { chain, bridge }
+    let drops = firewall::locked(bridge).into_iter().filter_map(|Blocked { chain, hook }| {
+        let bridge = bridge.to_owned();
+        match hook {
+            Hook::Forward => Some(Finding::ForwardDrop { chain, bridge }),
+            Hook::Input => Some(Finding::InputDrop { chain, bridge }),
+            Hook::Output => None,
         }
     });
     let mut findings: Vec<_> = drops.collect();
@@ -77,8 +77,7 @@ pub(super) fn bridge_netfilter() -> bool {
         return true;
     }
     let loader = std::fs::read_to_string("/proc/sys/kernel/modprobe").unwrap_or_default();
-    let loaded = Command::new(loader.trim()).arg("br_netfilter").output();
-    if let Err(error) = loaded {
+    if let Err(error) = programs::run(loader.trim(), &["br_netfilter"]) {
         tracing::debug!(target: LOG_TARGET, %error, "no module can be loaded here");
     }
     present()

@@ -19,17 +19,22 @@ pub struct ResolvConf {
     pub options: Vec<String>,
 }
 
-/// The resolver that pods inherit from this node.
-pub fn of_node() -> ResolvConf {
-    let read = |path: &str| std::fs::read_to_string(Path::new(path)).unwrap_or_default();
-    reachable(ResolvConf::parse(&read(RESOLV_CONF)), || {
-        ResolvConf::parse(&read(SYSTEMD_RESOLV_CONF))
-    })
+/// Reads a file in the format of `resolv.conf`; one that cannot be read counts as empty.
+pub fn read(path: &Path) -> ResolvConf {
+    let bytes = std::fs::read(path).unwrap_or_default();
+    ResolvConf::parse(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}'))
 }
 
-/// The node's upstream name servers.
+/// The resolver that pods inherit from this node.
+pub fn of_node() -> ResolvConf {
+    reachable(read(Path::new(RESOLV_CONF)), || read(Path::new(SYSTEMD_RESOLV_CONF)))
+}
+
+/// The name servers that programs on the node ask, in order. A stub on the node's loopback is among
+/// them: only that of systemd-resolved knows which domains belong to a VPN.
 pub fn name_servers() -> Vec<IpAddr> {
-    of_node().servers.iter().filter_map(|server| server.parse().ok()).collect()
+    let own = read(Path::new(RESOLV_CONF)).addresses();
+    if own.is_empty() { read(Path::new(SYSTEMD_RESOLV_CONF)).addresses() } else { own }
 }
 
 /// `own`, unless all its servers listen on the node's loopback, where no pod reaches them.
@@ -62,6 +67,11 @@ impl ResolvConf {
             }
         }
         found
+    }
+
+    /// The addresses of its servers.
+    pub fn addresses(&self) -> Vec<IpAddr> {
+        self.servers.iter().filter_map(|server| server.parse().ok()).collect()
     }
 
     /// No server of it can be reached from another network namespace.

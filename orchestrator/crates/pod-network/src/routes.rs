@@ -10,7 +10,7 @@ use rtnetlink::packet_route::route::{
 use rtnetlink::{Handle, RouteMessageBuilder};
 
 use super::NetworkError;
-use super::link::{failed, is, name_of, with_netlink};
+use super::link::{self, failed, is, name_of, with_netlink};
 use api::Cidr;
 
 /// A route of the node's main table.
@@ -58,7 +58,8 @@ pub async fn route_via(range: Cidr, gateway: Ipv4Addr, metric: u32) -> Result<()
 /// The IPv4 routes of the main table.
 pub(super) async fn all() -> Result<Vec<Route>, NetworkError> {
     with_netlink(async |handle| {
-        Ok(list(&handle).await?.into_iter().map(|(_, read)| read).collect())
+        let links = link::all(&handle).await?;
+        Ok(list(&handle, &links).await?.into_iter().map(|(_, read)| read).collect())
     })
     .await
 }
@@ -66,7 +67,8 @@ pub(super) async fn all() -> Result<Vec<Route>, NetworkError> {
 /// Removes the routes that `own` picks.
 pub(super) async fn remove(own: impl Fn(&Route) -> bool) -> Result<(), NetworkError> {
     with_netlink(async |handle| {
-        for (route, read) in list(&handle).await?.into_iter().filter(|(_, read)| own(read)) {
+        let routes = list(&handle, &link::all(&handle).await?).await?;
+        for (route, read) in routes.into_iter().filter(|(_, read)| own(read)) {
             match handle.route().del(route).execute().await {
                 Err(error) if !is(&error, nix::Error::ESRCH) => {
                     return Err(failed(format!("route {}", read.range))(error));
@@ -79,13 +81,14 @@ pub(super) async fn remove(own: impl Fn(&Route) -> bool) -> Result<(), NetworkEr
     .await
 }
 
-async fn list(handle: &Handle) -> Result<Vec<(RouteMessage, Route)>, NetworkError> {
-    let links: Vec<_> =
-        handle.link().get().execute().try_collect().await.map_err(failed("links"))?;
+pub(super) async fn list(
+    handle: &Handle,
+    links: &[LinkMessage],
+) -> Result<Vec<(RouteMessage, Route)>, NetworkError> {
     let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
     let routes: Vec<_> =
         handle.route().get(all).execute().try_collect().await.map_err(failed("routes"))?;
-    let read = |route: RouteMessage| read(&route, &links).map(|read| (route, read));
+    let read = |route: RouteMessage| read(&route, links).map(|read| (route, read));
     Ok(routes.into_iter().filter_map(read).collect())
 }
 

@@ -1,0 +1,79 @@
+//! IP forwarding for pods, without making the machine a router for its neighbours.
+//!
+//! `net.ipv4.ip_forward` is left to the administrator and to programs such as Docker. While it is
+//! off, forwarding is turned on link by link, and a table drops what would be routed from one of
+//! those links to another:
+//!
+//! ```text
+//! table ip forward-orch-… {
+//!   chain from { hook forward; iifname eth0 oifname != eth0 goto to; the same for each link }
+//!   chain to { oifname eth0 drop; the same for each link } }
+//! ```
+//!
+//! The kernel keeps the record: it takes any number but 0 for "on", and ours is 2. Turning
+//! `ip_forward` on sets every link to 1. Then no link is ours, the table goes, and `down` leaves
+//! forwarding to whoever asked for it.
+
+use std::io;
+
+use crate::nftables::{self, Batch, FAMILY_IPV4};
+use crate::sysctl;
+
+const OFF: &str = "0";
+const ON: &str = "1";
+const ON_FOR_PODS: &str = "2";
+const CHAINS: [&str; 2] = ["from", "to"];
+
+/// Turns forwarding on for `bridge` and for the host's `links`.
+pub(crate) fn enable(bridge: &str, links: &[String]) -> io::Result<()> {
+    let is_router = sysctl::get("ipv4/ip_forward").is_some_and(|value| value != OFF);
+    let is_ours = |link: &&str| matches!(setting(link).as_deref(), Some(OFF | ON_FOR_PODS));
+    let ours: Vec<&str> = links.iter().map(String::as_str).filter(is_ours).collect();
+    // On a router, a link that does not forward is the administrator's choice.
+    let ours = if is_router { Vec::new() } else { ours };
+    isolate(bridge, if ours.len() > 1 { &ours } else { &[] })?;
+    for link in ours.into_iter().chain([bridge]) {
+        if setting(link).as_deref() == Some(OFF) {
+            set(link, ON_FOR_PODS).or_else(|_| set(link, ON))?;
+        }
+    }
+    Ok(())
+}
+
+/// Turns forwarding off for those of `links` that forward for pods only, and removes the table.
+pub(crate) fn disable(bridge: &str, links: &[String]) -> io::Result<()> {
+    let mut ours = links.iter().filter(|link| setting(link).as_deref() == Some(ON_FOR_PODS));
+    ours.try_for_each(|link| set(link, OFF))?;
+    isolate(bridge, &[])
+}
+
+/// Makes the table separate `links`, or removes it if there are none.
+fn isolate(bridge: &str, links: &[&str]) -> io::Result<()> {
+    let name = format!("forward-{bridge}");
+    // Without nf_tables there is no table.
+    let table = nftables::tables(|found| found == name).unwrap_or_default().pop();
+    let is_current = table.map_or(links.is_empty(), |table| {
+        CHAINS.iter().all(|chain| {
+            let rules = table.chain(chain).into_iter().flat_map(|chain| &chain.rules);
+            let named = rules.flat_map(|rule| &rule.links).map(|(_, link)| link.as_str());
+            !links.is_empty() && named.eq(links.iter().copied())
+        })
+    });
+    if is_current {
+        return Ok(());
+    }
+    let mut batch = Batch::new(FAMILY_IPV4, &name);
+    batch.delete_table();
+    if !links.is_empty() {
+        batch.isolate(CHAINS, links);
+    }
+    batch.commit()
+}
+
+fn setting(link: &str) -> Option<String> {
+    sysctl::get(&format!("ipv4/conf/{link}/forwarding"))
+}
+
+fn set(link: &str, value: &str) -> io::Result<()> {
+    sysctl::set(&format!("ipv4/conf/{link}/forwarding"), value)
+}

@@ -1,0 +1,85 @@
+//! The kernel's notifications about links, addresses, routes, forwarding and packet filters.
+//!
+//! A notification only says that it is time to look again. Those that pods cause by coming and
+//! going are skipped, and so are those about set elements, which Services and policies cause.
+
+use std::io;
+
+use nix::errno::Errno;
+use rtnetlink::sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
+use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, SocketAddr, TokioSocket};
+
+use crate::netlink::{find, messages, text};
+use crate::{link, nftables};
+
+/// The multicast groups of links (1), IPv4 addresses (5), routes (7) and settings (24), as bits.
+const ROUTE_GROUPS: u32 = 1 | (1 << 4) | (1 << 6) | (1 << 23);
+const NFTABLES_GROUP: u32 = 1 << 6;
+
+const NEW_LINK: u16 = 16;
+const DEL_LINK: u16 = 17;
+const LINK_HEADER_BYTES: usize = 16;
+const LINK_NAME: u16 = 3;
+const NEW_SETTING: u16 = 80;
+const DEL_SETTING: u16 = 81;
+const SETTING_HEADER_BYTES: usize = 4;
+const SETTING_RP_FILTER: u16 = 3;
+
+/// Listens in the network namespace of the thread that opened it.
+pub(crate) struct Monitor {
+    routes: TokioSocket,
+    /// None in a kernel without netfilter's netlink.
+    filters: Option<TokioSocket>,
+}
+
+impl Monitor {
+    pub(crate) fn open() -> io::Result<Self> {
+        let listen = |protocol, groups| {
+            let mut socket = TokioSocket::new(protocol)?;
+            socket.socket_mut().bind(&SocketAddr::new(0, groups))?;
+            io::Result::Ok(socket)
+        };
+        let filters = listen(NETLINK_NETFILTER, NFTABLES_GROUP).ok();
+        Ok(Self { routes: listen(NETLINK_ROUTE, ROUTE_GROUPS)?, filters })
+    }
+
+    /// Returns after a change that may concern the pod network. Cancel safe.
+    pub(crate) async fn changed(&mut self) -> io::Result<()> {
+        let Self { routes, filters } = self;
+        let filters = async {
+            match filters {
+                Some(socket) => next(socket, |kind, _| nftables::changes_rules(kind)).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            changed = next(routes, concerns_host) => changed,
+            changed = filters => changed,
+        }
+    }
+}
+
+async fn next(socket: &mut TokioSocket, matters: fn(u16, &[u8]) -> bool) -> io::Result<()> {
+    loop {
+        match socket.recv_from_full().await {
+            Ok((datagram, _)) if messages(&datagram).any(|(kind, body)| matters(kind, body)) => {
+                return Ok(());
+            }
+            Ok(_) => {}
+            // Notifications were lost.
+            Err(error) if error.raw_os_error() == Some(Errno::ENOBUFS as i32) => return Ok(()),
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+fn concerns_host(kind: u16, body: &[u8]) -> bool {
+    let after = |header: usize| body.get(header..).unwrap_or_default();
+    match kind {
+        NEW_LINK | DEL_LINK => !link::is_host_link(&text(after(LINK_HEADER_BYTES), LINK_NAME)),
+        // A new link announces all its settings; a change of forwarding announces only that.
+        NEW_SETTING => find(after(SETTING_HEADER_BYTES), SETTING_RP_FILTER).is_none(),
+        DEL_SETTING => false,
+        _ => true,
+    }
+}

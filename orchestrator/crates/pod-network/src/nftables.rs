@@ -1,0 +1,326 @@
+//! Reads and changes the host's nf_tables over netlink, with the few expressions that this takes.
+//!
+//! `iptables` of every current distribution is a front end of nf_tables, so the rules of Docker and
+//! ufw show here. Rules are written as `iptables -i LINK -j ACCEPT` writes them, since it refuses to
+//! work on a table that holds any other form. The constants are those of
+//! `linux/netfilter/nf_tables.h`.
+
+use std::io;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+
+use nix::sys::socket::{
+    AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, setsockopt, socket,
+    sockopt,
+};
+use nix::sys::time::{TimeVal, TimeValLike as _};
+
+use crate::netlink::{attribute, attributes, find, message, messages, nested, text};
+use crate::ruleset::{Chain, Hook, Missing, Rule, Scope, Side, Table, Verdict};
+
+pub(crate) const FAMILY_INET: u8 = 1;
+pub(crate) const FAMILY_IPV4: u8 = 2;
+
+const SUBSYSTEM: u8 = 10;
+const BATCH_BEGIN: u16 = 0x10;
+const BATCH_END: u16 = 0x11;
+const NEW_TABLE: u8 = 0;
+const GET_TABLE: u8 = 1;
+const DEL_TABLE: u8 = 2;
+const NEW_CHAIN: u8 = 3;
+const GET_CHAIN: u8 = 4;
+const NEW_RULE: u8 = 6;
+const GET_RULE: u8 = 7;
+const DEL_RULE: u8 = 8;
+
+const ERROR: u16 = 2;
+const DONE: u16 = 3;
+const F_REQUEST: u16 = 0x1;
+const F_ACK: u16 = 0x4;
+const F_DUMP: u16 = 0x300;
+const F_CREATE: u16 = 0x400;
+const F_APPEND: u16 = 0x800;
+
+/// The attribute that names the table, in messages of every kind.
+const TABLE_NAME: u16 = 1;
+const TABLE_FLAGS: u16 = 2;
+const TABLE_DORMANT: u32 = 1;
+const TABLE_OWNER: u32 = 2;
+const CHAIN_NAME: u16 = 3;
+const CHAIN_HOOK: u16 = 4;
+const CHAIN_POLICY: u16 = 5;
+const CHAIN_TYPE: u16 = 7;
+const RULE_CHAIN: u16 = 2;
+const RULE_HANDLE: u16 = 3;
+const RULE_EXPRESSIONS: u16 = 4;
+const RULE_POSITION: u16 = 6;
+
+const HOOK_INPUT: u32 = 1;
+const HOOK_FORWARD: u32 = 2;
+const HOOK_OUTPUT: u32 = 3;
+const META_IN_NAME: u32 = 6;
+const META_OUT_NAME: u32 = 7;
+const NETWORK_HEADER: u32 = 1;
+/// Where the addresses begin in an IPv4 header.
+const ADDRESSES_OFFSET: u32 = 12;
+const REGISTER: u32 = 1;
+const EQUAL: u32 = 0;
+const NOT_EQUAL: u32 = 1;
+const DROP: u32 = 0;
+const ACCEPT: u32 = 1;
+const JUMP: u32 = (-3_i32).cast_unsigned();
+const GOTO: u32 = (-4_i32).cast_unsigned();
+
+const RESPONSE_TIMEOUT_S: i64 = 10;
+const DATAGRAM_BYTES: usize = 64 << 10;
+
+/// Whether a notification of this type tells of a table, a chain or a rule.
+pub(crate) fn changes_rules(kind: u16) -> bool {
+    matches!(kind.to_be_bytes(), [SUBSYSTEM, NEW_TABLE..=DEL_RULE])
+}
+
+/// The active tables that filter IPv4 at a [`Hook`], of those whose name is `wanted`.
+pub(crate) fn tables(wanted: impl Fn(&str) -> bool) -> io::Result<Vec<Table>> {
+    let mut tables = Vec::new();
+    dump(GET_TABLE, 0, &[], |family, table| {
+        let (name, flags) = (text(table, TABLE_NAME), number(table, TABLE_FLAGS).unwrap_or(0));
+        let is_active = [FAMILY_INET, FAMILY_IPV4].contains(&family) && flags & TABLE_DORMANT == 0;
+        if is_active && wanted(&name) {
+            let owned = flags & TABLE_OWNER != 0;
+            tables.push(Table { family, name, owned, chains: Vec::new() });
+        }
+    })?;
+    dump(GET_CHAIN, 0, &[], |family, chain| {
+        let name = text(chain, TABLE_NAME);
+        if let Some(table) = tables.iter_mut().find(|one| one.family == family && one.name == name)
+        {
+            table.chains.push(read_chain(chain));
+        }
+    })?;
+    tables.retain(|table| table.chains.iter().any(|chain| chain.hook.is_some()));
+    for table in &mut tables {
+        dump(GET_RULE, table.family, &string(TABLE_NAME, &table.name), |_, rule| {
+            let name = text(rule, RULE_CHAIN);
+            if let Some(chain) = table.chains.iter_mut().find(|chain| chain.name == name) {
+                chain.rules.push(read_rule(rule));
+            }
+        })?;
+    }
+    Ok(tables)
+}
+
+fn read_chain(chain: &[u8]) -> Chain {
+    let hook = match find(chain, CHAIN_HOOK).and_then(|hook| number(hook, 1)) {
+        Some(HOOK_INPUT) => Some(Hook::Input),
+        Some(HOOK_FORWARD) => Some(Hook::Forward),
+        Some(HOOK_OUTPUT) => Some(Hook::Output),
+        _ => None,
+    };
+    let drops = number(chain, CHAIN_POLICY) == Some(DROP);
+    Chain { name: text(chain, CHAIN_NAME), hook, drops, rules: Vec::new() }
+}
+
+fn read_rule(bytes: &[u8]) -> Rule {
+    let handle = find(bytes, RULE_HANDLE).and_then(|handle| handle.try_into().ok());
+    let mut rule = Rule { handle: handle.map_or(0, u64::from_be_bytes), ..Rule::default() };
+    // The link name that the previous expression has loaded.
+    let mut loaded = None;
+    for (_, expression) in attributes(find(bytes, RULE_EXPRESSIONS).unwrap_or_default()) {
+        let data = find(expression, 2).unwrap_or_default();
+        match (text(expression, 1).as_str(), loaded.take()) {
+            ("meta", _) if number(data, 2) == Some(META_IN_NAME) => loaded = Some(Side::In),
+            ("meta", _) if number(data, 2) == Some(META_OUT_NAME) => loaded = Some(Side::Out),
+            ("cmp", Some(side)) if number(data, 2) == Some(EQUAL) => {
+                rule.links.push((side, text(find(data, 3).unwrap_or_default(), 1)));
+            }
+            ("payload", _)
+                if number(data, 2) == Some(NETWORK_HEADER)
+                    && number(data, 3) >= Some(ADDRESSES_OFFSET) =>
+            {
+                rule.scope = Scope::Addresses;
+            }
+            ("counter" | "log", _) => {}
+            ("match", _) if text(data, 1) == "comment" => {}
+            ("reject", _) => rule.verdict = Verdict::Refuse,
+            ("immediate", _) => rule.verdict = read_verdict(data).unwrap_or(Verdict::Other),
+            ("target", _) => {
+                rule.verdict = match text(data, 1).as_str() {
+                    "REJECT" => Verdict::Refuse,
+                    "LOG" | "NFLOG" => Verdict::Continue,
+                    _ => Verdict::Other,
+                };
+            }
+            // A verdict map, or a statement that does more than to match.
+            ("lookup", _) if find(data, 3).is_some() => rule.verdict = Verdict::Other,
+            ("queue" | "dynset" | "exthdr" | "flow_offload", _) => {
+                (rule.scope, rule.verdict) = (rule.scope.max(Scope::Kind), Verdict::Other);
+            }
+            _ => rule.scope = rule.scope.max(Scope::Kind),
+        }
+    }
+    rule
+}
+
+fn read_verdict(immediate: &[u8]) -> Option<Verdict> {
+    let verdict = find(find(immediate, 2)?, 2)?;
+    match number(verdict, 1)? {
+        ACCEPT => Some(Verdict::Accept),
+        DROP => Some(Verdict::Refuse),
+        JUMP | GOTO => Some(Verdict::Jump(text(verdict, 2))),
+        _ => None,
+    }
+}
+
+/// One transaction on one table.
+pub(crate) struct Batch<'a> {
+    family: u8,
+    table: &'a str,
+    /// The type, flags and attributes of each message.
+    messages: Vec<(u8, u16, Vec<u8>)>,
+}
+
+impl<'a> Batch<'a> {
+    pub(crate) fn new(family: u8, table: &'a str) -> Self {
+        Self { family, table, messages: Vec::new() }
+    }
+
+    /// Adds a rule that accepts the packets of `link`.
+    pub(crate) fn accept(&mut self, missing: Missing<'_>, link: &str) {
+        let rule = [link_name(missing.side, EQUAL, link), verdict(ACCEPT, None)];
+        self.add_rule(missing.chain, missing.before, &rule);
+    }
+
+    pub(crate) fn delete_rule(&mut self, chain: &str, handle: u64) {
+        let rule = [string(RULE_CHAIN, chain), attribute(RULE_HANDLE, &handle.to_be_bytes())];
+        self.push(DEL_RULE, 0, &rule);
+    }
+
+    /// Creating the table first makes the deletion succeed whether or not it exists.
+    pub(crate) fn delete_table(&mut self) {
+        self.push(NEW_TABLE, F_CREATE, &[]);
+        self.push(DEL_TABLE, 0, &[]);
+    }
+
+    /// Creates the table, with the `chains` that drop what is routed from one of `links` to another.
+    pub(crate) fn isolate(&mut self, [from, to]: [&str; 2], links: &[&str]) {
+        let hook = nested(CHAIN_HOOK, &[word(1, HOOK_FORWARD), word(2, 0)]);
+        self.push(NEW_TABLE, F_CREATE, &[]);
+        self.push(NEW_CHAIN, F_CREATE, &[string(CHAIN_NAME, to)]);
+        let base = [string(CHAIN_NAME, from), hook, string(CHAIN_TYPE, "filter")];
+        self.push(NEW_CHAIN, F_CREATE, &base);
+        for link in links {
+            // Bridged packets pass this hook too, with the bridge on both sides.
+            let (arrives, leaves) =
+                (link_name(Side::In, EQUAL, link), link_name(Side::Out, NOT_EQUAL, link));
+            self.add_rule(from, None, &[arrives, leaves, verdict(GOTO, Some(to))]);
+            self.add_rule(to, None, &[link_name(Side::Out, EQUAL, link), verdict(DROP, None)]);
+        }
+    }
+
+    fn add_rule(&mut self, chain: &str, before: Option<u64>, expressions: &[Vec<u8>]) {
+        let mut rule = vec![string(RULE_CHAIN, chain), nested(RULE_EXPRESSIONS, expressions)];
+        rule.extend(before.map(|handle| attribute(RULE_POSITION, &handle.to_be_bytes())));
+        self.push(NEW_RULE, if before.is_some() { F_CREATE } else { F_CREATE | F_APPEND }, &rule);
+    }
+
+    fn push(&mut self, kind: u8, flags: u16, attributes: &[Vec<u8>]) {
+        let attributes = [string(TABLE_NAME, self.table), attributes.concat()].concat();
+        self.messages.push((kind, flags, attributes));
+    }
+
+    /// Commits all of it, or returns the first error and changes nothing.
+    pub(crate) fn commit(mut self) -> io::Result<()> {
+        // Errors are reported in order, before the acknowledgement of the last message.
+        let Some((_, flags, _)) = self.messages.last_mut() else { return Ok(()) };
+        *flags |= F_ACK;
+        let mut bytes = message(BATCH_BEGIN, F_REQUEST, &[0, 0, 0, SUBSYSTEM]);
+        for (kind, flags, attributes) in &self.messages {
+            bytes.extend(request(*kind, *flags, self.family, attributes));
+        }
+        bytes.extend(message(BATCH_END, F_REQUEST, &[0, 0, 0, SUBSYSTEM]));
+        exchange(&bytes, |_, _| {})
+    }
+}
+
+/// The expressions that compare the name of a packet's link.
+fn link_name(side: Side, operator: u32, link: &str) -> Vec<u8> {
+    let key = if side == Side::In { META_IN_NAME } else { META_OUT_NAME };
+    let compare = [word(1, REGISTER), word(2, operator), nested(3, &[string(1, link)])];
+    [expression("meta", &[word(1, REGISTER), word(2, key)]), expression("cmp", &compare)].concat()
+}
+
+/// The expressions that count a packet and decide on it.
+fn verdict(code: u32, chain: Option<&str>) -> Vec<u8> {
+    let verdict = [word(1, code), chain.map(|chain| string(2, chain)).unwrap_or_default()];
+    let immediate = [word(1, 0), nested(2, &[nested(2, &verdict)])];
+    [expression("counter", &[]), expression("immediate", &immediate)].concat()
+}
+
+fn expression(name: &str, data: &[Vec<u8>]) -> Vec<u8> {
+    nested(1, &[string(1, name), nested(2, data)])
+}
+
+fn string(kind: u16, value: &str) -> Vec<u8> {
+    attribute(kind, &[value.as_bytes(), &[0]].concat())
+}
+
+fn word(kind: u16, value: u32) -> Vec<u8> {
+    attribute(kind, &value.to_be_bytes())
+}
+
+fn number(attributes: &[u8], kind: u16) -> Option<u32> {
+    Some(u32::from_be_bytes(find(attributes, kind)?.try_into().ok()?))
+}
+
+fn request(kind: u8, flags: u16, family: u8, attributes: &[u8]) -> Vec<u8> {
+    let body = [&[family, 0, 0, 0], attributes].concat();
+    message(u16::from_be_bytes([SUBSYSTEM, kind]), F_REQUEST | flags, &body)
+}
+
+fn dump(kind: u8, family: u8, filter: &[u8], each: impl FnMut(u8, &[u8])) -> io::Result<()> {
+    exchange(&request(kind, F_DUMP, family, filter), each)
+}
+
+/// Sends a request, and calls `each` with the family and the attributes of each object in the
+/// response. Blocks until the end of a dump, an acknowledgement or an error.
+fn exchange(request: &[u8], mut each: impl FnMut(u8, &[u8])) -> io::Result<()> {
+    let fd = open()?;
+    send(fd.as_raw_fd(), request, MsgFlags::empty())?;
+    let mut buffer = vec![0; DATAGRAM_BYTES];
+    loop {
+        let length = recv(fd.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
+        for (kind, body) in messages(&buffer[..length]) {
+            let Some((head, attributes)) = body.split_first_chunk() else { continue };
+            match (kind, i32::from_ne_bytes(*head)) {
+                (DONE | ERROR, 0..) => return Ok(()),
+                (DONE | ERROR, errno) => return Err(io::Error::from_raw_os_error(-errno)),
+                _ => each(head[0], attributes),
+            }
+        }
+    }
+}
+
+fn open() -> io::Result<OwnedFd> {
+    let protocol = SockProtocol::NetlinkNetFilter;
+    let fd = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?;
+    setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::seconds(RESPONSE_TIMEOUT_S))?;
+    Ok(fd)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_reads_back_as_it_was_written() {
+        let mut batch = Batch::new(FAMILY_IPV4, "t");
+        batch.isolate(["from", "to"], &["eth0"]);
+        let rules = batch.messages.iter().filter(|(kind, ..)| *kind == NEW_RULE);
+        let read = rules.map(|(.., rule)| read_rule(rule));
+        let read: Vec<_> = read.map(|rule| (rule.links, rule.scope, rule.verdict)).collect();
+        let expected = [
+            (vec![(Side::In, "eth0".to_owned())], Scope::Kind, Verdict::Jump("to".to_owned())),
+            (vec![(Side::Out, "eth0".to_owned())], Scope::All, Verdict::Refuse),
+        ];
+        assert_eq!(read, expected);
+    }
+}

@@ -1,0 +1,295 @@
+//! A firewall's tables, as far as they matter to pods, and the rules that they lack. No sockets.
+//!
+//! An accept in one table does not undo a drop in another, so pods' packets must be accepted in
+//! every chain that refuses by default. The accept rules go right before that default:
+//!
+//! ```text
+//! chain forward { policy drop
+//!   jump DOCKER-USER                    the administrator's rules still come first
+//!   ip daddr 192.168.0.0/16 drop
+//!   iifname orch-… accept               ours
+//!   oifname orch-… accept               ours
+//!   limit rate 3/minute log             the default: last rules that log or refuse without
+//!   meta l4proto tcp reject }           naming an address or a link, and the policy
+//! ```
+
+/// The kernel's limit for nested jumps.
+const JUMPS_MAX: u32 = 16;
+
+/// A table of nf_tables, or the table `filter` of iptables-legacy.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Table {
+    /// The protocol family, by the kernel's number.
+    pub(crate) family: u8,
+    pub(crate) name: String,
+    /// Only the process that made it may change it.
+    pub(crate) owned: bool,
+    pub(crate) chains: Vec<Chain>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Chain {
+    pub(crate) name: String,
+    /// Set for a base chain that filters pods' packets.
+    pub(crate) hook: Option<Hook>,
+    /// Its policy is `drop`.
+    pub(crate) drops: bool,
+    pub(crate) rules: Vec<Rule>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Hook {
+    /// From pods to the node: the name server, the API, the kubelet.
+    Input,
+    Forward,
+    /// From the node to pods: probes, Ingresses, webhooks.
+    Output,
+}
+
+impl Hook {
+    /// The sides on which packets at this hook can have the bridge.
+    pub(crate) fn sides(self) -> &'static [Side] {
+        match self {
+            Self::Input => &[Side::In],
+            Self::Forward => &[Side::In, Side::Out],
+            Self::Output => &[Side::Out],
+        }
+    }
+}
+
+/// A packet's input or output link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Side {
+    In,
+    Out,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Rule {
+    /// Its handle in nf_tables, its number in iptables-legacy.
+    pub(crate) handle: u64,
+    /// The link names that it matches.
+    pub(crate) links: Vec<(Side, String)>,
+    /// What else it matches.
+    pub(crate) scope: Scope,
+    pub(crate) verdict: Verdict,
+}
+
+/// The packets that a rule matches, from wide to narrow.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Scope {
+    #[default]
+    All,
+    /// By protocol, state or rate, say.
+    Kind,
+    Addresses,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// None: the rule counts or logs.
+    #[default]
+    Continue,
+    Accept,
+    /// `drop` or `reject`.
+    Refuse,
+    Jump(String),
+    Other,
+}
+
+/// An accept rule that a chain lacks.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Missing<'a> {
+    pub(crate) chain: &'a str,
+    pub(crate) hook: Hook,
+    pub(crate) side: Side,
+    /// The handle of the rule that it must precede; none at the chain's end.
+    pub(crate) before: Option<u64>,
+}
+
+impl Rule {
+    /// The side on which the rule accepts all packets of the link, if that is all it does.
+    fn accepts(&self, link: &str) -> Option<Side> {
+        let [(side, name)] = &self.links[..] else { return None };
+        (name == link && self.scope == Scope::All && self.verdict == Verdict::Accept)
+            .then_some(*side)
+    }
+}
+
+impl Table {
+    /// The rules that must be added for the packets of `bridge` to pass.
+    pub(crate) fn missing(&self, bridge: &str) -> Vec<Missing<'_>> {
+        let mut missing = Vec::new();
+        for chain in &self.chains {
+            let Some(hook) = chain.hook else { continue };
+            let (end, refuses) =
+                self.last_word(chain, 0).unwrap_or((chain.rules.len(), chain.drops));
+            if !refuses {
+                continue;
+            }
+            let reached = &chain.rules[..end];
+            let default = reached.iter().rev().take_while(|rule| self.is_default(rule, 0)).count();
+            let before = chain.rules.get(end - default).map(|rule| rule.handle);
+            let is_open = |side| reached.iter().any(|rule| rule.accepts(bridge) == Some(side));
+            let closed = hook.sides().iter().copied().filter(|side| !is_open(*side));
+            missing.extend(closed.map(|side| Missing { chain: &chain.name, hook, side, before }));
+        }
+        missing
+    }
+
+    /// The accept rules for `bridge` in the base chains: each one's chain, side and handle.
+    pub(crate) fn added(&self, bridge: &str) -> Vec<(&str, Side, u64)> {
+        let mut added = Vec::new();
+        for chain in self.chains.iter().filter(|chain| chain.hook.is_some()) {
+            let ours =
+                |rule: &Rule| Some((chain.name.as_str(), rule.accepts(bridge)?, rule.handle));
+            added.extend(chain.rules.iter().filter_map(ours));
+        }
+        added
+    }
+
+    /// Whether any rule names the link.
+    pub(crate) fn names(&self, link: &str) -> bool {
+        let rules = self.chains.iter().flat_map(|chain| &chain.rules);
+        rules.flat_map(|rule| &rule.links).any(|(_, name)| name == link)
+    }
+
+    pub(crate) fn chain(&self, name: &str) -> Option<&Chain> {
+        self.chains.iter().find(|chain| chain.name == name)
+    }
+
+    /// The first rule that decides for every packet: its position, and whether it refuses.
+    fn last_word(&self, chain: &Chain, depth: u32) -> Option<(usize, bool)> {
+        let refuses = |rule: &Rule| match &rule.verdict {
+            _ if rule.scope != Scope::All || !rule.links.is_empty() => None,
+            Verdict::Accept => Some(false),
+            Verdict::Refuse => Some(true),
+            Verdict::Jump(to) if depth < JUMPS_MAX => {
+                self.last_word(self.chain(to)?, depth + 1).map(|(_, refuses)| refuses)
+            }
+            Verdict::Jump(_) | Verdict::Continue | Verdict::Other => None,
+        };
+        chain.rules.iter().enumerate().find_map(|(nth, rule)| Some((nth, refuses(rule)?)))
+    }
+
+    /// Whether the rule only logs or refuses, and is not aimed at an address or a link.
+    fn is_default(&self, rule: &Rule, depth: u32) -> bool {
+        match &rule.verdict {
+            _ if rule.scope == Scope::Addresses || !rule.links.is_empty() => false,
+            Verdict::Continue | Verdict::Refuse => true,
+            Verdict::Jump(to) if depth < JUMPS_MAX => self.chain(to).is_some_and(|chain| {
+                chain.rules.iter().all(|rule| self.is_default(rule, depth + 1))
+            }),
+            Verdict::Jump(_) | Verdict::Accept | Verdict::Other => false,
+        }
+    }
+
+    /// Reads the output of `iptables -S`.
+    pub(crate) fn from_iptables(text: &str) -> Self {
+        let mut chains: Vec<Chain> = Vec::new();
+        for line in text.lines() {
+            let words: Vec<&str> = line.split_whitespace().collect();
+            match words[..] {
+                ["-P" | "-N", name, ..] => {
+                    let hook = match name {
+                        "INPUT" => Some(Hook::Input),
+                        "FORWARD" => Some(Hook::Forward),
+                        "OUTPUT" => Some(Hook::Output),
+                        _ => None,
+                    };
+                    let drops = words.get(2) == Some(&"DROP");
+                    chains.push(Chain { name: name.to_owned(), hook, drops, rules: Vec::new() });
+                }
+                ["-A", name, ..] => {
+                    if let Some(chain) = chains.iter_mut().find(|chain| chain.name == name) {
+                        let handle = chain.rules.last().map_or(1, |last| last.handle + 1);
+                        chain.rules.push(Rule { handle, ..iptables_rule(line) });
+                    }
+                }
+                _ => {}
+            }
+        }
+        Self { name: "filter".to_owned(), chains, ..Self::default() }
+    }
+}
+
+fn iptables_rule(line: &str) -> Rule {
+    // Quoted text, as of a comment, counts as one word.
+    let unquoted = line.replace("\\\"", "").split('"').step_by(2).collect::<Vec<_>>().join("text");
+    let (mut words, mut rule) = (unquoted.split_whitespace().skip(2), Rule::default());
+    while let Some(word) = words.next() {
+        match word {
+            "-i" | "-o" => {
+                let side = if word == "-i" { Side::In } else { Side::Out };
+                rule.links.extend(words.next().map(|name| (side, name.to_owned())));
+            }
+            "-s" | "-d" | "--match-set" | "--src-range" | "--dst-range" => {
+                rule.scope = Scope::Addresses;
+            }
+            // A match module shows in its options.
+            "-m" | "--comment" => drop(words.next()),
+            "-j" | "-g" => {
+                rule.verdict = match words.next().unwrap_or_default() {
+                    "ACCEPT" => Verdict::Accept,
+                    "DROP" | "REJECT" => Verdict::Refuse,
+                    "LOG" | "NFLOG" => Verdict::Continue,
+                    chain => Verdict::Jump(chain.to_owned()),
+                };
+                break;
+            }
+            _ => rule.scope = rule.scope.max(Scope::Kind),
+        }
+    }
+    rule
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The missing rules as `CHAIN side before`.
+    fn missing(rules: &str) -> String {
+        let table = Table::from_iptables(&rules.replace("; ", "\n"));
+        let line = |one: &Missing<'_>| format!("{} {:?} {:?}", one.chain, one.side, one.before);
+        table.missing("br").iter().map(line).collect::<Vec<_>>().join(", ")
+    }
+
+    #[test]
+    fn accept_rules_go_right_before_a_chains_default() {
+        for (rules, expected) in [
+            ("-P INPUT ACCEPT; -P FORWARD ACCEPT; -A INPUT -s 192.0.2.1/32 -j DROP", ""),
+            ("-P FORWARD DROP", "FORWARD In None, FORWARD Out None"),
+            ("-P OUTPUT DROP; -A OUTPUT -o lo -j ACCEPT", "OUTPUT Out None"),
+            ("-P INPUT DROP; -A INPUT -j ACCEPT", ""),
+            ("-P FORWARD DROP; -A FORWARD -i br -j ACCEPT", "FORWARD Out None"),
+            ("-P INPUT DROP; -A INPUT ! -i br -j ACCEPT", "INPUT In None"),
+            ("-P INPUT DROP; -A INPUT -i br -p udp -j ACCEPT", "INPUT In None"),
+            ("-P INPUT DROP; -A INPUT -d 192.0.2.1/32 -j DROP", "INPUT In None"),
+            ("-P INPUT ACCEPT; -A INPUT -j REJECT; -A INPUT -i br -j ACCEPT", "INPUT In Some(1)"),
+            (
+                "-P INPUT ACCEPT; -A INPUT -i lo -j ACCEPT; -A INPUT -p tcp -j REJECT; \
+                 -A INPUT -m comment --comment \"not -j \\\"ACCEPT\" -j REJECT --reject-with x",
+                "INPUT In Some(2)",
+            ),
+            // The layout of ufw with `default reject`.
+            (
+                "-P INPUT DROP; -N user; -N logging; -N reject; -A INPUT -j user; \
+                 -A INPUT -j logging; -A INPUT -j reject; -A user -p tcp --dport 22 -j ACCEPT; \
+                 -A logging -m limit --limit 3/min -j LOG; -A reject -j REJECT",
+                "INPUT In Some(2)",
+            ),
+        ] {
+            assert_eq!(missing(rules), expected, "{rules}");
+        }
+    }
+
+    #[test]
+    fn only_plain_accept_rules_for_the_bridge_count_as_added() {
+        let table = Table::from_iptables(
+            "-P FORWARD DROP\n-N own\n-A FORWARD -i other -j ACCEPT\n-A FORWARD -o br -j ACCEPT\n\
+             -A FORWARD -i br -o eth0 -j ACCEPT\n-A own -i br -j ACCEPT\n",
+        );
+        assert_eq!(table.added("br"), [("FORWARD", Side::Out, 2)]);
+        assert!(table.names("eth0") && !table.names("eth1"));
+    }
+}

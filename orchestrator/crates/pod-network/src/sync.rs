@@ -1,0 +1,74 @@
+//! Keeps the host as pods need it: bridge, routes, forwarding and firewall.
+//!
+//! A sync reads what is there and changes only what is wrong, so the notifications of its own
+//! changes cause one more sync and no further one.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+
+use crate::monitor::Monitor;
+use crate::{Network, NetworkError, bridge, firewall, forwarding, kernel, sysctl};
+
+const LOG_TARGET: &str = "orchestrator::kubelet::network";
+/// Changes come in bursts, as when a firewall is reloaded; a sync waits this long for the rest.
+const SETTLE: Duration = Duration::from_millis(250);
+/// How often a failed sync is repeated, and iptables-legacy is read, which notifies nobody.
+const RECHECK: Duration = Duration::from_secs(10);
+
+impl Network {
+    /// Repairs the pod network whenever the host's links, routes or firewall change. Never returns.
+    #[tasks::boxed]
+    pub async fn maintain(&self) -> Infallible {
+        let mut problems = Vec::new();
+        loop {
+            let Err(error) = self.follow_host(&mut problems).await;
+            tracing::warn!(target: LOG_TARGET, %error, "cannot watch the host's network");
+            sleep(RECHECK).await;
+        }
+    }
+
+    async fn follow_host(&self, logged: &mut Vec<String>) -> io::Result<Infallible> {
+        let mut monitor = Monitor::open()?;
+        let mut recheck = interval(RECHECK);
+        recheck.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        recheck.reset();
+        loop {
+            let problems = self.sync().await.unwrap_or_else(|error| vec![error.to_string()]);
+            for problem in problems.iter().filter(|problem| !logged.contains(problem)) {
+                tracing::warn!(target: LOG_TARGET, "{problem}");
+            }
+            *logged = problems;
+            loop {
+                tokio::select! {
+                    changed = monitor.changed() => break changed?,
+                    _ = recheck.tick() => {
+                        if !logged.is_empty() || firewall::has_legacy() {
+                            break;
+                        }
+                    }
+                }
+            }
+            let _ = timeout(SETTLE, async { while monitor.changed().await.is_ok() {} }).await;
+        }
+    }
+
+    /// One sync. Returns what is wrong with the firewall, which does not keep the node from starting.
+    pub(crate) async fn sync(&self) -> Result<Vec<String>, NetworkError> {
+        let host = bridge::ensure(&self.config, &self.pool).await?;
+        self.mtu.store(self.options.mtu.unwrap_or(host.mtu), Ordering::Relaxed);
+        let (bridge, allowed) = (self.config.bridge.clone(), !self.options.no_firewall_rules);
+        let synced = tokio::task::spawn_blocking(move || {
+            sysctl::configure_bridge(&bridge).map_err(kernel(bridge.as_str()))?;
+            let mut problems = firewall::open(&bridge, allowed);
+            problems.extend(firewall::open_legacy(&bridge, allowed));
+            let forwarding = forwarding::enable(&bridge, &host.links).err();
+            problems.extend(forwarding.map(|error| format!("cannot turn on forwarding: {error}")));
+            Ok(problems)
+        });
+        synced.await.map_err(|error| kernel("syncing")(io::Error::other(error)))?
+    }
+}
