@@ -16,7 +16,7 @@
 //! the table of an earlier process keeps working until then. For the same reason a stopping proxy
 //! leaves the table behind; `down` calls [`teardown`]. The proxy also replaces the whole table
 //! after the kernel rejects a transaction (which then changed nothing), and after `guard` sees the
-//! table deleted.
+//! table deleted. A kernel that can never take the table ends the proxy at once ([`preflight`]).
 
 mod conntrack;
 mod deprecated;
@@ -35,6 +35,7 @@ mod view;
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -45,12 +46,12 @@ use api::Cidr;
 use client::view::{EndpointSlice, SERVICE_NAME_LABEL, Service};
 use client::view::{Index, ObjectRef, View as _};
 use client::{Cache, Context, Severity};
-use guard::TableMonitor;
+use guard::{Removal, TableMonitor};
 use health::HealthChecks;
 use host_ports::HostPorts;
 use message::EncodedBatch;
 use neighbours::Neighbours;
-use plan::{Changes, Element, Plan};
+use plan::{Changes, Element, Frontend, Plan, Protocol};
 use ruleset::{Ranges, Writer};
 use socket::Socket;
 
@@ -82,12 +83,26 @@ pub struct ProxyConfig {
 /// Why the proxy cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("cannot open nf_tables, the kernel's packet filter: {0}")]
+    #[error("cannot use nf_tables, the kernel's packet filter: {0}{remedy}", remedy = .0.remedy())]
     Open(#[source] KernelError),
     #[error("cannot set the route of the Service range")]
     Route(#[source] io::Error),
     #[error("cannot remove the proxy's table: {0}")]
     Remove(#[source] KernelError),
+}
+
+/// Checks that the kernel would take the proxy's table. Changes nothing, except that the kernel
+/// loads the modules for it. Blocks, and needs root.
+pub fn preflight() -> Result<(), Error> {
+    let range = "192.0.2.0/24".parse().expect("a range");
+    let frontend =
+        Frontend { address: Ipv4Addr::new(192, 0, 2, 1), protocol: Protocol::Tcp, port: 1 };
+    // A Service with session affinity needs every kind of expression.
+    let service = Element::Service { frontend, count: 1, affinity: Some(1) };
+    let mut writer =
+        Writer::new("preflight-orchestrator", Ranges { cluster: range, service: range });
+    let table = writer.replace(&[service]).dry_run();
+    Socket::open().and_then(|mut socket| socket.commit(&table)).map_err(Error::Open)
 }
 
 /// Keeps the kernel's table in sync with the Services, until `stop`.
@@ -99,6 +114,9 @@ pub async fn run(
 ) -> Result<(), Error> {
     let ranges = Ranges { cluster: config.cluster_cidr, service: config.service_cidr };
     install_service_route(ranges.service, config.metric).await.map_err(Error::Route)?;
+    let checked = tokio::task::spawn_blocking(preflight).await;
+    checked.map_err(|error| Error::Open(io::Error::other(error).into()))??;
+    let route = routes::maintain(ranges.service, config.metric);
     let mut kernel = Kernel::open(&config.table, ranges).map_err(Error::Open)?;
     let mut monitor =
         TableMonitor::open(&config.table).map_err(|error| Error::Open(error.into()))?;
@@ -121,6 +139,7 @@ pub async fn run(
     tokio::select! {
         result = services => result,
         Err(error) = policies => Err(Error::Open(error)),
+        Err(error) = route => Err(Error::Route(error)),
         () = async { pods.await; std::future::pending().await } => Ok(()),
     }
 }
@@ -151,9 +170,12 @@ async fn write(
             () = stop.cancelled() => return Ok(()),
             () = dirty.wait() => {}
             () = tokio::time::sleep(RETRY), if full_sync => {}
-            removed = monitor.removed() => {
-                removed.map_err(|error| Error::Open(error.into()))?;
-                full_sync = full_sync || !kernel.table_exists().await;
+            removed = monitor.removed(kernel.socket.as_ref()) => {
+                let removal = removed.map_err(|error| Error::Open(error.into()))?;
+                full_sync |= removal == Removal::Seen || !kernel.table_exists().await;
+                if full_sync {
+                    monitor.settle().await;
+                }
             }
         }
     }

@@ -27,6 +27,7 @@ pub(super) const GET_TABLE: u16 = 1;
 pub(super) const DEL_TABLE: u16 = 2;
 pub(super) const NEW_CHAIN: u16 = 3;
 pub(super) const NEW_RULE: u16 = 6;
+pub(super) const DEL_RULE: u16 = 8;
 pub(super) const NEW_SET: u16 = 9;
 pub(super) const NEW_ELEMENT: u16 = 12;
 pub(super) const GET_ELEMENT: u16 = 13;
@@ -116,6 +117,14 @@ pub(super) struct EncodedBatch {
     pub(super) acknowledged: u32,
     /// The first unused sequence number.
     pub(super) next: u32,
+}
+
+impl EncodedBatch {
+    /// Cuts off the end message: the kernel then checks the transaction and aborts it.
+    pub(super) fn dry_run(mut self) -> Self {
+        self.bytes.truncate(self.bytes.len() - HEADER_BYTES - 4);
+        self
+    }
 }
 
 /// One message about the table outside any transaction, which is answered by an acknowledgement or an
@@ -224,6 +233,8 @@ impl Attributes<'_> {
 pub(super) struct Received<'a> {
     pub(super) kind: u16,
     pub(super) sequence: u32,
+    /// In a notification, the port of the socket that made the change.
+    pub(super) port: u32,
     /// What follows the netlink header.
     pub(super) body: &'a [u8],
 }
@@ -238,6 +249,7 @@ pub(super) fn messages(mut datagram: &[u8]) -> impl Iterator<Item = Received<'_>
         let received = Received {
             kind: u16::from_ne_bytes([header[4], header[5]]),
             sequence: u32::from_ne_bytes(word(8)),
+            port: u32::from_ne_bytes(word(12)),
             body,
         };
         datagram = datagram.get(length.next_multiple_of(4)..).unwrap_or_default();

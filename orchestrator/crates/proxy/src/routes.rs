@@ -7,17 +7,34 @@
 //!
 //! The route's metric identifies its cluster on this machine.
 
+use std::convert::Infallible;
 use std::io;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_route::route::{RouteProtocol, RouteScope};
 
+use super::guard::RouteMonitor;
 use api::Cidr;
 
 /// Above the numbers that routing daemons have taken.
 const PROTOCOL: RouteProtocol = RouteProtocol::Other(201);
-const LOOPBACK_INDEX: u32 = 1;
+pub(super) const LOOPBACK_INDEX: u32 = 1;
+/// Routes are often deleted in bursts; the route is added again at most this often.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// Adds the route again whenever another program may have deleted it.
+pub(super) async fn maintain(service: Cidr, metric: u32) -> io::Result<Infallible> {
+    let mut monitor = RouteMonitor::open()?;
+    loop {
+        if let Err(error) = install(service, metric).await {
+            logging::warn!(%error, "cannot set the route of the Service range");
+        }
+        tokio::time::sleep(PAUSE).await;
+        monitor.removed().await?;
+    }
+}
 
 /// Adds the route, replacing that of an earlier run.
 pub(super) async fn install(service: Cidr, metric: u32) -> io::Result<()> {

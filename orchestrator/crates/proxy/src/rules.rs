@@ -26,6 +26,7 @@ const META_PROTOCOL: u32 = 16;
 pub(super) const EQUAL: u32 = 0;
 pub(super) const NOT_EQUAL: u32 = 1;
 const LOOPBACK_INDEX: u32 = 1;
+const TCP_SYN: u8 = 2;
 const STATE_ESTABLISHED: u32 = 2;
 const STATE_RELATED: u32 = 4;
 const STATE_NEW: u32 = 8;
@@ -44,6 +45,39 @@ pub(super) fn translate(rule: &mut Attributes<'_>, endpoint: u32) {
         nat.u32(2, u32::from(FAMILY_IPV4));
         nat.u32(3, endpoint);
         nat.u32(5, endpoint + 1);
+    });
+}
+
+/// Lowers the segment size that a SYN announces to what the routes in both directions carry.
+pub(super) fn clamp_segment_size(rule: &mut Attributes<'_>) {
+    load_meta(rule, META_PROTOCOL, KEY);
+    compare(rule, EQUAL, &[6]);
+    load_payload(rule, BASE_TRANSPORT, 13, 1, KEY); // the flags
+    expression(rule, "bitwise", |bitwise| {
+        bitwise.u32(1, KEY);
+        bitwise.u32(2, KEY);
+        bitwise.u32(3, 1);
+        bitwise.nest(4, |mask| mask.bytes(1, &[TCP_SYN]));
+        bitwise.nest(5, |xor| xor.bytes(1, &[0]));
+    });
+    compare(rule, EQUAL, &[TCP_SYN]);
+    expression(rule, "rt", |route| {
+        route.u32(1, KEY);
+        route.u32(2, 3); // its segment size
+    });
+    expression(rule, "byteorder", |order| {
+        order.u32(1, KEY);
+        order.u32(2, KEY);
+        order.u32(3, 1); // to the network's
+        order.u32(4, 2);
+        order.u32(5, 2);
+    });
+    expression(rule, "exthdr", |option| {
+        option.u8(2, 2); // the maximum segment size
+        option.u32(3, 2);
+        option.u32(4, 2);
+        option.u32(6, 1); // a TCP option
+        option.u32(7, KEY);
     });
 }
 

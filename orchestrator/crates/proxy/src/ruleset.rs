@@ -31,6 +31,9 @@
 //!     ip saddr 10.244.0.0/16 ip daddr != 10.244.0.0/16 oif != lo masquerade }
 //!   chain loopback { type filter hook prerouting priority raw
 //!     ip daddr 127.0.0.0/8 iif != lo drop }
+//!   chain mss { type filter hook forward priority mangle
+//!     ip saddr 10.244.0.0/16 tcp flags syn tcp option maxseg size set rt mtu
+//!     the same for ip daddr }
 //!   chain forward { type filter hook forward priority filter
 //!     ip daddr 10.96.0.0/12 meta l4proto tcp reject with tcp reset
 //!     ip daddr 10.96.0.0/12 reject
@@ -54,6 +57,9 @@
 //! reply is translated back. So are local packets to a node port at 127.0.0.1, which a pod could
 //! not answer. The bridge lets them pass (`route_localnet`), and the chain `loopback` keeps other
 //! hosts away from local listeners.
+//!
+//! The chain `mss` keeps TCP working over a route that carries less than the pod's own link, as a
+//! VPN does that came up after the pod, also where ICMP is dropped.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -65,8 +71,8 @@ use super::message::{
 use super::plan::{Changes, Element, Frontend, Protocol};
 use super::rules::{
     Address, CLIENT, DATA, DROP, EQUAL, GOTO, JUMP, KEY, NOT_EQUAL, NUMBER, RETURN, VERDICT,
-    compare_address, drop_from_outside, expression, load_address, load_frontend,
-    load_protocol_and_port, load_source_range, lookup, loopback, masquerade_outside,
+    clamp_segment_size, compare_address, drop_from_outside, expression, load_address,
+    load_frontend, load_protocol_and_port, load_source_range, lookup, loopback, masquerade_outside,
     new_connection, reject, rule, to_this_node, translate, verdict,
 };
 use api::Cidr;
@@ -201,6 +207,13 @@ impl Writer {
             compare_address(rule, Address::Destination, loopback(), EQUAL);
             drop_from_outside(rule);
         });
+        base_chain(batch, "mss", "filter", HOOK_FORWARD, -150);
+        for pod in [Address::Source, Address::Destination] {
+            rule(batch, "mss", |rule| {
+                compare_address(rule, pod, self.ranges.cluster, EQUAL);
+                clamp_segment_size(rule);
+            });
+        }
         for (name, hook) in [("forward", HOOK_FORWARD), ("local", HOOK_OUTPUT)] {
             base_chain(batch, name, "filter", hook, 0);
             reject(batch, name, |rule| {

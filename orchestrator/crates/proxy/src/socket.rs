@@ -10,8 +10,8 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 
 use nix::errno::Errno;
 use nix::sys::socket::{
-    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, send,
-    setsockopt, socket, sockopt,
+    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, getsockname,
+    recv, send, setsockopt, socket, sockopt,
 };
 use nix::sys::time::{TimeVal, TimeValLike as _};
 
@@ -47,6 +47,16 @@ impl Error {
         matches!(errno, Errno::EPROTONOSUPPORT | Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT)
     }
 
+    /// What to do about it, if it means that the kernel lacks a part of nf_tables. An expression
+    /// or a chain type whose module is absent gives `ENOENT`.
+    pub(super) fn remedy(&self) -> &'static str {
+        if !self.is_unsupported() && !self.is_missing() {
+            return "";
+        }
+        "; the kernel lacks a module: modprobe -a nf_tables nft_chain_nat nft_ct nft_fib_ipv4 \
+         nft_masq nft_nat nft_numgen nft_reject_ipv4 (after an upgrade of the kernel, reboot first)"
+    }
+
     /// Whether the object to change does not exist (`ENOENT`).
     pub(super) fn is_missing(&self) -> bool {
         matches!(self, Self::Refused { errno: Errno::ENOENT, .. })
@@ -75,6 +85,11 @@ impl Socket {
         setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::seconds(RESPONSE_TIMEOUT_S))?;
         setsockopt(&fd, sockopt::RcvBufForce, &RECEIVE_BUFFER)?;
         Ok(Self { fd, send_buffer: 0 })
+    }
+
+    /// The port by which notifications name this socket.
+    pub(super) fn port(&self) -> Option<u32> {
+        getsockname::<NetlinkAddr>(self.fd.as_raw_fd()).ok().map(|address| address.pid())
     }
 
     /// Commits a batch: all of it, or an error and nothing of it.

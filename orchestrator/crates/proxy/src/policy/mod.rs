@@ -18,7 +18,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 
-use super::guard::TableMonitor;
+use super::guard::{Removal, TableMonitor};
 use super::message::{self, Batch, EncodedBatch, GET_TABLE};
 use super::socket::Socket;
 use super::{DirtySet, KernelError, RETRY, commit, ruleset, view};
@@ -82,9 +82,12 @@ pub(super) async fn enforce(
         tokio::select! {
             () = dirty.wait(), if !stale => {}
             () = tokio::time::sleep(RETRY), if stale => {}
-            removed = monitor.removed() => {
-                removed?;
-                stale |= !rules.is_empty() && !kernel.table_exists().await;
+            removed = monitor.removed(kernel.socket.as_ref()) => {
+                stale |= removed? == Removal::Seen
+                    || (!rules.is_empty() && !kernel.table_exists().await);
+                if stale {
+                    monitor.settle().await;
+                }
             }
         }
     }
