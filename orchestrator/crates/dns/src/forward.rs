@@ -1,7 +1,12 @@
-//! Forwards queries for names outside the cluster to the node's resolvers, with a bounded cache.
+//! Forwards queries for names outside the cluster, with a bounded cache for each server.
+//!
+//! Servers are asked in order, as resolv.conf(5) says: the first may know names that the others do
+//! not. The next is asked when one fails or is silent. A server that was silent is still asked
+//! first, but for a while it is given little time.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use hickory_resolver::TokioResolver;
@@ -20,8 +25,13 @@ const CACHE_TTL_MAX: Duration = Duration::from_secs(30);
 /// The timeout of one attempt; clients give up after five seconds.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const ATTEMPTS: usize = 1;
+/// The timeout for a server that was silent, and for how long it applies.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(200);
+const SUSPECT_FOR: Duration = Duration::from_secs(30);
+/// With more servers than this in use, their caches are dropped and begun anew.
+const SERVERS_MAX: usize = 64;
 /// How often the node's resolver configuration is reread: a laptop changes networks.
-const RECHECK: Duration = Duration::from_secs(5);
+const RECHECK: Duration = Duration::from_secs(1);
 
 /// The response of an upstream resolver.
 #[derive(Debug, Default)]
@@ -32,26 +42,38 @@ pub(super) struct UpstreamResponse {
     pub(super) authority: Option<Record>,
 }
 
-/// Forwards queries to the node's resolvers.
-pub(super) struct Forwarder {
-    /// Returns the current addresses of the resolvers.
-    servers: Box<dyn Fn() -> Vec<SocketAddr> + Send + Sync>,
-    in_flight: Arc<Semaphore>,
-    current: Mutex<Option<Current>>,
+impl UpstreamResponse {
+    fn failed() -> Self {
+        Self { code: ResponseCode::ServFail, ..Self::default() }
+    }
 }
 
-/// The resolver configuration as last read.
-struct Current {
-    servers: Vec<SocketAddr>,
-    checked: Instant,
-    resolver: Option<Arc<TokioResolver>>,
+/// Forwards queries to the node's resolvers, or to the servers of their domain.
+pub(super) struct Forwarder {
+    /// Returns the current addresses of the node's resolvers.
+    read_resolvers: Box<dyn Fn() -> Vec<SocketAddr> + Send + Sync>,
+    /// What that last returned, and when.
+    resolvers: Mutex<Option<(Vec<SocketAddr>, Instant)>>,
+    servers: Mutex<BTreeMap<SocketAddr, Arc<Server>>>,
+    in_flight: Arc<Semaphore>,
+}
+
+/// One upstream server.
+struct Server {
+    resolver: TokioResolver,
+    /// When it last let the full timeout pass, unless it has answered since.
+    silent: Mutex<Option<Instant>>,
 }
 
 impl Forwarder {
-    /// `servers` is called periodically. It must not return this server, or queries would loop.
-    pub(super) fn new(servers: impl Fn() -> Vec<SocketAddr> + Send + Sync + 'static) -> Self {
-        let in_flight = Arc::new(Semaphore::new(IN_FLIGHT));
-        Self { servers: Box::new(servers), in_flight, current: Mutex::default() }
+    /// `resolvers` is called periodically. It must not return this server, or queries would loop.
+    pub(super) fn new(resolvers: impl Fn() -> Vec<SocketAddr> + Send + Sync + 'static) -> Self {
+        Self {
+            read_resolvers: Box::new(resolvers),
+            resolvers: Mutex::default(),
+            servers: Mutex::default(),
+            in_flight: Arc::new(Semaphore::new(IN_FLIGHT)),
+        }
     }
 
     /// A permit for one more forwarded query; `None` if too many are in flight.
@@ -59,14 +81,70 @@ impl Forwarder {
         Arc::clone(&self.in_flight).try_acquire_owned().ok()
     }
 
-    /// Resolves a name upstream, within the time that a client would wait.
-    pub(super) async fn lookup(&self, name: &Name, kind: RecordType) -> UpstreamResponse {
-        let failed =
-            UpstreamResponse { code: ResponseCode::ServFail, ..UpstreamResponse::default() };
-        let Some(resolver) = self.resolver() else { return failed };
-        let mut name = name.clone();
+    /// Resolves a name at `servers`, by default the node's resolvers.
+    pub(super) async fn lookup(
+        &self,
+        name: &Name,
+        kind: RecordType,
+        servers: Option<&[SocketAddr]>,
+    ) -> UpstreamResponse {
+        let servers = servers.map_or_else(|| self.resolvers(), <[_]>::to_vec);
+        let (mut name, mut response) = (name.clone(), UpstreamResponse::failed());
         name.set_fqdn(true);
-        match resolver.lookup(name, kind).await {
+        for (nth, address) in servers.iter().enumerate() {
+            let Some(server) = self.server(*address) else { continue };
+            response = server.lookup(&name, kind, nth + 1 == servers.len()).await;
+            if matches!(response.code, ResponseCode::NoError | ResponseCode::NXDomain) {
+                break;
+            }
+        }
+        response
+    }
+
+    /// The node's resolvers as they are now.
+    fn resolvers(&self) -> Vec<SocketAddr> {
+        let mut last = lock(&self.resolvers);
+        if let Some((resolvers, _)) = last.as_ref().filter(|(_, at)| at.elapsed() < RECHECK) {
+            return resolvers.clone();
+        }
+        let now = (self.read_resolvers)();
+        if last.as_ref().is_none_or(|(before, _)| *before != now) {
+            // On another network, cached answers may be wrong.
+            lock(&self.servers).clear();
+            if now.is_empty() {
+                logging::warn!("this node has no resolvers: only names of the cluster are known");
+            }
+        }
+        *last = Some((now.clone(), Instant::now()));
+        now
+    }
+
+    fn server(&self, address: SocketAddr) -> Option<Arc<Server>> {
+        let mut servers = lock(&self.servers);
+        if let Some(server) = servers.get(&address) {
+            return Some(Arc::clone(server));
+        }
+        if servers.len() >= SERVERS_MAX {
+            servers.clear();
+        }
+        let server = Arc::new(Server { resolver: build(address)?, silent: Mutex::default() });
+        servers.insert(address, Arc::clone(&server));
+        Some(server)
+    }
+}
+
+impl Server {
+    /// The last server of a list gets all the time that the client has.
+    async fn lookup(&self, name: &Name, kind: RecordType, is_last: bool) -> UpstreamResponse {
+        let is_suspect = lock(&self.silent).is_some_and(|at| at.elapsed() < SUSPECT_FOR);
+        let patience = match (is_last, is_suspect) {
+            (true, _) => 2 * TIMEOUT,
+            (false, true) => SHORT_TIMEOUT,
+            (false, false) => TIMEOUT,
+        };
+        let outcome =
+            tokio::time::timeout(patience, self.resolver.lookup(name.clone(), kind)).await;
+        let response = match outcome.unwrap_or(Err(NetError::Timeout)) {
             Ok(found) => UpstreamResponse {
                 answers: found.answers().to_vec(),
                 ..UpstreamResponse::default()
@@ -80,37 +158,27 @@ impl Forwarder {
                 UpstreamResponse { code, ..UpstreamResponse::default() }
             }
             Err(error) => {
-                logging::debug!(%error, "the node's resolvers do not answer");
-                failed
+                logging::debug!(%error, "a name server does not answer");
+                if !is_suspect {
+                    *lock(&self.silent) = Some(Instant::now());
+                }
+                return UpstreamResponse::failed();
             }
-        }
-    }
-
-    /// The node's resolvers as they are now; `None` if there are none.
-    fn resolver(&self) -> Option<Arc<TokioResolver>> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(cached) = current.as_ref().filter(|cached| cached.checked.elapsed() < RECHECK) {
-            return cached.resolver.clone();
-        }
-        let servers = (self.servers)();
-        let cached = current.take().filter(|cached| cached.servers == servers);
-        let resolver = cached.map_or_else(|| build(&servers), |cached| cached.resolver);
-        *current = Some(Current { servers, checked: Instant::now(), resolver: resolver.clone() });
-        resolver
+        };
+        *lock(&self.silent) = None;
+        response
     }
 }
 
-fn build(servers: &[SocketAddr]) -> Option<Arc<TokioResolver>> {
-    if servers.is_empty() {
-        logging::warn!("this node has no resolvers: only names of the cluster are known");
-        return None;
-    }
-    let server = |at: &SocketAddr| {
-        let mut server = NameServerConfig::udp_and_tcp(at.ip());
-        server.connections.iter_mut().for_each(|connection| connection.port = at.port());
-        server
-    };
-    let config = ResolverConfig::from_name_servers(servers.iter().map(server).collect());
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A resolver for one server, which repeats by TCP what was truncated.
+fn build(address: SocketAddr) -> Option<TokioResolver> {
+    let mut server = NameServerConfig::udp_and_tcp(address.ip());
+    server.connections.iter_mut().for_each(|connection| connection.port = address.port());
+    let config = ResolverConfig::from_name_servers(vec![server]);
     let provider = TokioRuntimeProvider::default();
     let mut options = ResolverOpts::default();
     options.timeout = TIMEOUT;
@@ -123,8 +191,5 @@ fn build(servers: &[SocketAddr]) -> Option<Arc<TokioResolver>> {
     // The node's `/etc/hosts` does not apply to pods.
     options.use_hosts_file = ResolveHosts::Never;
     let built = TokioResolver::builder_with_config(config, provider).with_options(options).build();
-    built
-        .inspect_err(|error| logging::warn!(%error, "cannot ask this node's resolvers"))
-        .ok()
-        .map(Arc::new)
+    built.inspect_err(|error| logging::warn!(%address, %error, "cannot ask a name server")).ok()
 }

@@ -7,11 +7,14 @@
 //!
 //! `zone` resolves cluster names from the cached `objects`, `reply` turns a query into a response,
 //! `server` owns the sockets, `forward` queries the node's resolvers, and `publish` maintains the
-//! `kube-dns` Service. Queries for cluster names are never forwarded.
+//! `kube-dns` Service. Queries for cluster names are never forwarded. `custom` holds the
+//! administrator's own names and forwarders, from flags and from a `config_map`.
 //!
 //! The server runs beside the kubelet and not in a pod: it is there before the first pod is, and the
 //! same address leads to the next process after a restart.
 
+mod config_map;
+mod custom;
 mod forward;
 mod objects;
 mod publish;
@@ -23,16 +26,21 @@ mod tests;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use hickory_resolver::proto::rr::Name;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+
+pub use custom::Custom;
 
 use api::Cidr;
 use api::cluster_dns::PORT;
 use client::Context;
 use forward::Forwarder;
 use objects::Caches;
+use pod_network::resolv_conf;
 use reply::Responder;
 use server::Sockets;
 use zone::Zone;
@@ -50,6 +58,16 @@ pub struct Config {
     pub listen: Ipv4Addr,
 }
 
+/// The name server's settings that have defaults.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// The file that names the upstream servers, instead of `/etc/resolv.conf`.
+    pub resolv_conf: Option<PathBuf>,
+    /// Own names and forwarders, to which those of the ConfigMap are added.
+    pub custom: Custom,
+}
+
 /// Why the name server cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -59,9 +77,21 @@ pub enum Error {
     Listen(Ipv4Addr, #[source] io::Error),
 }
 
-/// Serves DNS until `stop`.
+/// [`run_with`] the default options.
 #[tasks::boxed]
 pub async fn run(context: Context, config: Config, stop: CancellationToken) -> Result<(), Error> {
+    run_with(context, config, Options::default(), stop).await
+}
+
+/// Serves DNS until `stop`.
+#[tasks::boxed]
+pub async fn run_with(
+    context: Context,
+    config: Config,
+    options: Options,
+    stop: CancellationToken,
+) -> Result<(), Error> {
+    let Options { resolv_conf, custom: flags } = options;
     let domain = Name::from_ascii(format!("{}.", config.domain));
     let domain = domain.map_err(|_| Error::Domain(config.domain.clone()))?;
     let failed = |error| Error::Listen(config.listen, error);
@@ -69,25 +99,34 @@ pub async fn run(context: Context, config: Config, stop: CancellationToken) -> R
     let server = SocketAddrV4::new(config.listen, sockets.port().map_err(failed)?);
     let objects = Caches::of(&context);
     let own = [IpAddr::from(config.service), config.listen.into()];
+    let (current, mut custom) = watch::channel(Arc::default());
     let responder = Arc::new(Responder {
         zone: Zone::new(domain, [config.cluster_cidr, config.service_cidr], config.service),
         objects: objects.clone(),
-        forwarder: Forwarder::new(move || upstream_servers(&own)),
+        custom: custom.clone(),
+        forwarder: Forwarder::new(move || upstream_servers(resolv_conf.as_deref(), &own)),
     });
-    tokio::select! {
-        () = stop.cancelled() => return Ok(()),
-        () = objects.synced() => {}
-    }
     let api = context.api("cluster-dns");
+    let serving = async {
+        // Answer nothing before all is known: a client would keep a wrong NXDOMAIN.
+        let _ = tokio::join!(objects.synced(), custom.changed());
+        tokio::join!(
+            sockets.serve(responder),
+            publish::run(&api, &objects, config.service, server),
+            config_map::warn_of_coredns(&api, &objects),
+        );
+    };
     tokio::select! {
-        () = sockets.serve(responder, &stop) => {}
-        () = publish::run(&api, &objects, config.service, server) => {}
+        () = stop.cancelled() => {}
+        () = serving => {}
+        () = config_map::follow(&api, &config.domain, &flags, &current) => {}
     }
     Ok(())
 }
 
-/// The node's resolvers, except this server itself.
-fn upstream_servers(own: &[IpAddr]) -> Vec<SocketAddr> {
-    let servers = pod_network::resolv_conf::name_servers().into_iter();
+/// The resolvers of the node, or of `file`, except this server itself.
+fn upstream_servers(file: Option<&Path>, own: &[IpAddr]) -> Vec<SocketAddr> {
+    let of_file = |file| resolv_conf::read(file).addresses();
+    let servers = file.map_or_else(resolv_conf::name_servers, of_file).into_iter();
     servers.filter(|server| !own.contains(server)).map(|server| (server, PORT).into()).collect()
 }

@@ -1,4 +1,5 @@
-//! The Service `kube-dns`, by which pods find the name server, and the slice that leads to it.
+//! The Service `kube-dns`, by which pods find the name server, with the slice and the Endpoints
+//! that lead to it.
 //!
 //! A `kube-dns` Service with a selector belongs to a user's own name server, such as CoreDNS: its
 //! pods answer instead of this process.
@@ -10,9 +11,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-use super::objects::Caches;
+use super::objects::{Caches, on_change};
 use api::cluster_dns::{NAME, NAMESPACE};
-use api::{Key, kinds};
+use api::kinds::endpoints::SKIP_MIRROR;
+use api::{Key, Kind, kinds};
 use client::api::{Api, Error};
 use client::view::{SERVICE_NAME_LABEL, View as _};
 use registry::{DeleteOptions, Part};
@@ -20,7 +22,7 @@ use registry::{DeleteOptions, Part};
 /// Pause after a write that failed.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Makes both objects, and makes them again when somebody removes or changes them. Never returns.
+/// Makes the three objects, and makes them again when somebody removes or changes them. Never returns.
 pub(super) async fn run(api: &Api, objects: &Caches, address: Ipv4Addr, server: SocketAddrV4) {
     let changed = Arc::new(Notify::new());
     let (service, slice) = (Arc::clone(&changed), Arc::clone(&changed));
@@ -35,15 +37,20 @@ pub(super) async fn run(api: &Api, objects: &Caches, address: Ipv4Addr, server: 
             slice.notify_one();
         }
     });
-    loop {
-        match publish(api, address, server).await {
-            Ok(()) => changed.notified().await,
-            Err(error) => {
-                logging::warn!(%error, "cannot publish the cluster's name server");
-                tokio::time::sleep(RETRY).await;
+    let key = Key::namespaced(NAMESPACE, NAME);
+    let endpoints = on_change(api, &kinds::ENDPOINTS, &key, |_| changed.notify_one());
+    let publishing = async {
+        loop {
+            match publish(api, address, server).await {
+                Ok(()) => changed.notified().await,
+                Err(error) => {
+                    logging::warn!(%error, "cannot publish the cluster's name server");
+                    tokio::time::sleep(RETRY).await;
+                }
             }
         }
-    }
+    };
+    tokio::join!(endpoints, publishing);
 }
 
 async fn publish(api: &Api, address: Ipv4Addr, server: SocketAddrV4) -> Result<(), Error> {
@@ -54,21 +61,30 @@ async fn publish(api: &Api, address: Ipv4Addr, server: SocketAddrV4) -> Result<(
     };
     let selector = service.get("/spec/selector").and_then(Value::as_object);
     if selector.is_some_and(|selector| !selector.is_empty()) {
+        // The Endpoints are the endpoints controller's from now on.
         return api.delete(&kinds::ENDPOINT_SLICE, &key, &DeleteOptions::default()).await;
     }
-    let desired = slice(server);
-    if api.get(&kinds::ENDPOINT_SLICE, &key).await?.is_none() {
-        api.create(&kinds::ENDPOINT_SLICE, desired).await?;
-        return Ok(());
+    ensure(api, &kinds::ENDPOINT_SLICE, slice(server), &["addressType", "endpoints", "ports"])
+        .await?;
+    ensure(api, &kinds::ENDPOINTS, endpoints(server), &["subsets"]).await
+}
+
+/// Creates the object, or restores its labels and these fields.
+async fn ensure(api: &Api, kind: &Kind, desired: Value, fields: &[&str]) -> Result<(), Error> {
+    let key = Key::namespaced(NAMESPACE, NAME);
+    if api.get(kind, &key).await?.is_none() {
+        return api.create(kind, desired).await.map(drop);
     }
     let change = |object: &mut api::Object| {
-        object.set_label(SERVICE_NAME_LABEL, NAME);
-        for field in ["addressType", "endpoints", "ports"] {
+        for (label, value) in desired["metadata"]["labels"].as_object().into_iter().flatten() {
+            object.set_label(label, value.as_str().unwrap_or_default());
+        }
+        for field in fields {
             object.set(&format!("/{field}"), desired[field].clone());
         }
         Ok(())
     };
-    api.modify(&kinds::ENDPOINT_SLICE, &key, Part::Main, change).await.map(drop)
+    api.modify(kind, &key, Part::Main, change).await.map(drop)
 }
 
 fn service(address: Ipv4Addr) -> Value {
@@ -101,9 +117,27 @@ fn slice(server: SocketAddrV4) -> Value {
         },
         "addressType": "IPv4",
         "endpoints": [{"addresses": [server.ip().to_string()], "conditions": {"ready": true}}],
-        "ports": [
-            {"name": "dns", "protocol": "UDP", "port": server.port()},
-            {"name": "dns-tcp", "protocol": "TCP", "port": server.port()},
-        ],
+        "ports": ports(server),
     })
+}
+
+/// For clients that read no slices. It is not mirrored, since the slice is there already.
+fn endpoints(server: SocketAddrV4) -> Value {
+    json!({
+        "apiVersion": "v1",
+        "kind": "Endpoints",
+        "metadata": {
+            "namespace": NAMESPACE,
+            "name": NAME,
+            "labels": {"k8s-app": NAME, SKIP_MIRROR: "true"},
+        },
+        "subsets": [{"addresses": [{"ip": server.ip().to_string()}], "ports": ports(server)}],
+    })
+}
+
+fn ports(server: SocketAddrV4) -> Value {
+    json!([
+        {"name": "dns", "protocol": "UDP", "port": server.port()},
+        {"name": "dns-tcp", "protocol": "TCP", "port": server.port()},
+    ])
 }

@@ -1,5 +1,7 @@
 //! Turns a DNS query message into its response.
 
+use std::sync::Arc;
+
 use hickory_resolver::proto::op::{
     Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode,
 };
@@ -7,8 +9,9 @@ use hickory_resolver::proto::rr::{DNSClass, Name, Record, RecordType};
 use hickory_resolver::proto::serialize::binary::{
     BinDecodable, BinDecoder, BinEncodable, BinEncoder,
 };
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 
+use super::custom::Custom;
 use super::forward::Forwarder;
 use super::zone::{Lookup, Objects, Zone};
 
@@ -43,6 +46,7 @@ pub(super) struct PendingQuery {
 pub(super) struct Responder<O> {
     pub(super) zone: Zone,
     pub(super) objects: O,
+    pub(super) custom: watch::Receiver<Arc<Custom>>,
     pub(super) forwarder: Forwarder,
 }
 
@@ -78,7 +82,7 @@ impl<O: Objects> Responder<O> {
     fn answer(&self, mut response: Response, query: &Query) -> Reply {
         let message = &mut response.message;
         let kind = query.query_type();
-        let answer = self.zone.answer(query.name(), kind, &self.objects);
+        let answer = self.zone.answer(query.name(), kind, &self.objects, &self.custom.borrow());
         message.metadata.authoritative = answer != Lookup::Elsewhere;
         let name = match answer {
             Lookup::Records(answers, extra) => {
@@ -90,7 +94,9 @@ impl<O: Objects> Responder<O> {
                 if answer == Lookup::NoName {
                     message.metadata.response_code = ResponseCode::NXDomain;
                 }
-                message.authorities = vec![self.zone.authority()];
+                if self.zone.holds(query.name()) {
+                    message.authorities = vec![self.zone.authority()];
+                }
                 return Reply::Ready(response);
             }
             Lookup::Alias(aliases, target) => {
@@ -109,7 +115,8 @@ impl<O: Objects> Responder<O> {
     /// Forwards the query, and completes the response with the upstream records.
     pub(super) async fn finish(&self, pending: PendingQuery) -> Response {
         let PendingQuery { mut response, name, kind, .. } = pending;
-        let upstream = self.forwarder.lookup(&name, kind).await;
+        let custom = Arc::clone(&self.custom.borrow());
+        let upstream = self.forwarder.lookup(&name, kind, custom.forwarders(&name)).await;
         let message = &mut response.message;
         message.metadata.response_code = upstream.code;
         message.answers.extend(upstream.answers);

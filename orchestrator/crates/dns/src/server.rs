@@ -15,7 +15,6 @@ use nix::sys::socket::{
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
 use super::objects::Caches;
 use super::reply::{Reply, Responder};
@@ -57,15 +56,10 @@ impl Sockets {
         Ok(self.streams.local_addr()?.port())
     }
 
-    /// Serves queries until `stop`.
-    pub(super) async fn serve(self, responder: Arc<Names>, stop: &CancellationToken) {
+    /// Serves queries. Never returns.
+    pub(super) async fn serve(self, responder: Arc<Names>) {
         let datagrams = serve_datagrams(Arc::new(self.datagrams), &responder);
-        let streams = serve_streams(&self.streams, &responder);
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = datagrams => {}
-            () = streams => {}
-        }
+        tokio::join!(datagrams, serve_streams(&self.streams, &responder));
     }
 }
 

@@ -8,6 +8,7 @@ use hickory_resolver::proto::op::{Edns, Message, MessageType, OpCode, Query, Res
 use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType, rdata};
 use serde_json::{Value, json};
 
+use super::custom::Custom;
 use super::forward::Forwarder;
 use super::reply::{Reply, Responder};
 use super::zone::{Lookup, Objects, Zone};
@@ -70,6 +71,20 @@ impl Objects for FakeCluster {
         };
         self.slices.iter().filter(|(.., slice)| holds(slice)).cloned().collect()
     }
+
+    fn node_addresses(&self, name: &str) -> Vec<IpAddr> {
+        Vec::from_iter((name == "n1").then(|| IpAddr::from([192, 0, 2, 11])))
+    }
+}
+
+fn custom() -> Custom {
+    let mut custom = Custom::default();
+    let hosts = "203.0.113.5 nas.home *.apps.home\n203.0.113.6 one.apps.home";
+    let aliases = "git.home web.default.svc.cluster.local\nfar.home example.com\nn.home n1";
+    for (key, text) in [("hosts", hosts), ("aliases", aliases)] {
+        assert_eq!(custom.read(key, text, "cluster.local"), [""; 0]);
+    }
+    custom
 }
 
 fn cluster() -> FakeCluster {
@@ -136,7 +151,7 @@ fn resolve(question: &str) -> String {
         lines.sort();
         lines.join(", ")
     };
-    match zone().answer(&name, kind, &cluster()) {
+    match zone().answer(&name, kind, &cluster(), &custom()) {
         Lookup::Records(records, extra) if extra.is_empty() => show(&records),
         Lookup::Records(records, extra) => format!("{} + {}", show(&records), show(&extra)),
         Lookup::Alias(records, target) => format!("{} then {target}", show(&records)),
@@ -232,8 +247,31 @@ fn addresses_have_names() {
     }
 }
 
+/// Goal: own names and those of nodes are answered, and their neighbours are not.
+#[test]
+fn own_names_and_nodes_are_known() {
+    for (question, answer) in [
+        ("N1. A", "A 192.0.2.11"),
+        ("n1. AAAA", "NoData"),
+        ("n2. A", "Elsewhere"),
+        ("nas.home. A", "A 203.0.113.5"),
+        ("nas.home. MX", "NoData"),
+        ("x.nas.home. A", "Elsewhere"),
+        ("a.b.apps.home. A", "A 203.0.113.5"),
+        ("one.apps.home. A", "A 203.0.113.6"),
+        ("apps.home. A", "Elsewhere"),
+        ("git.home. A", "A 10.96.7.7, CNAME web.default.svc.cluster.local."),
+        ("n.home. A", "A 192.0.2.11, CNAME n1."),
+        ("far.home. CNAME", "CNAME example.com."),
+        ("5.113.0.203.in-addr.arpa. PTR", "PTR nas.home."),
+    ] {
+        assert_eq!(resolve(question), answer, "{question}");
+    }
+}
+
 fn responder(objects: FakeCluster, servers: Vec<std::net::SocketAddr>) -> Responder<FakeCluster> {
-    Responder { zone: zone(), objects, forwarder: Forwarder::new(move || servers.clone()) }
+    let (_, custom) = tokio::sync::watch::channel(Arc::default());
+    Responder { zone: zone(), objects, custom, forwarder: Forwarder::new(move || servers.clone()) }
 }
 
 fn question(name: &str, kind: RecordType) -> Message {

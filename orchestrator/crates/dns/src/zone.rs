@@ -7,6 +7,8 @@
 //! | `_port._protocol.service.namespace.svc` | the same addresses, and their port as SRV |
 //! | `10-244-0-7.namespace.pod` | the address that the name says |
 //!
+//! Outside that domain, it answers for the [`Custom`] names and for the names of nodes.
+//!
 //! A name that exists without a record of the queried type gives NODATA. With NXDOMAIN, resolvers
 //! would assume that the other types are absent too.
 
@@ -18,6 +20,7 @@ use hickory_resolver::proto::rr::rdata::{CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_resolver::proto::rr::{Name, RData, Record, RecordType};
 use serde_json::Value;
 
+use super::custom::{self, Custom};
 use api::Cidr;
 use client::view::{EndpointSlice, Service};
 
@@ -38,6 +41,8 @@ pub(super) trait Objects {
     fn service_at(&self, address: IpAddr) -> Option<(String, String)>;
     /// The slices with an endpoint of this address, each with namespace and name of its Service.
     fn slices_at(&self, address: IpAddr) -> Vec<(String, String, Arc<EndpointSlice>)>;
+    /// The internal addresses of the node of this name.
+    fn node_addresses(&self, name: &str) -> Vec<IpAddr>;
 }
 
 /// The result of a lookup in the zone.
@@ -107,14 +112,25 @@ impl Zone {
         Self { domain, ranges, server }
     }
 
+    /// Whether the name lies in the cluster's domain.
+    pub(super) fn holds(&self, name: &Name) -> bool {
+        self.domain.zone_of(name)
+    }
+
     /// Answers one question.
-    pub(super) fn answer(&self, name: &Name, kind: RecordType, objects: &impl Objects) -> Lookup {
-        if !self.domain.zone_of(name) {
-            return self.reverse(name, kind, objects);
+    pub(super) fn answer(
+        &self,
+        name: &Name,
+        kind: RecordType,
+        objects: &impl Objects,
+        custom: &Custom,
+    ) -> Lookup {
+        if !self.is_own(name, objects, custom) {
+            return self.reverse(name, kind, objects, custom);
         }
         let (mut aliases, mut name) = (Vec::new(), name.clone());
         while aliases.len() < ALIASES_MAX {
-            let alias = match self.find(&name, objects) {
+            let alias = match self.find(&name, objects, custom) {
                 None if aliases.is_empty() => return Lookup::NoName,
                 None => break,
                 Some(Entry::Alias(alias)) => alias,
@@ -127,7 +143,7 @@ impl Zone {
                 RecordType::A | RecordType::AAAA => {}
                 _ => return Lookup::NoData,
             }
-            if !self.domain.zone_of(&target) {
+            if !self.is_own(&target, objects, custom) {
                 return Lookup::Alias(aliases, target);
             }
             name = target;
@@ -144,7 +160,15 @@ impl Zone {
         record(&self.domain, TTL, RData::SOA(soa))
     }
 
-    fn find(&self, name: &Name, objects: &impl Objects) -> Option<Entry> {
+    /// Whether the name is answered here.
+    fn is_own(&self, name: &Name, objects: &impl Objects, custom: &Custom) -> bool {
+        self.holds(name) || outside(name, objects, custom).is_some()
+    }
+
+    fn find(&self, name: &Name, objects: &impl Objects, custom: &Custom) -> Option<Entry> {
+        if !self.holds(name) {
+            return outside(name, objects, custom);
+        }
         let own = name.iter().count() - self.domain.iter().count();
         let labels: Vec<String> = name
             .iter()
@@ -229,12 +253,19 @@ impl Zone {
     }
 
     /// A reverse lookup. An unknown address is forwarded, unless it is in the cluster's ranges.
-    fn reverse(&self, name: &Name, kind: RecordType, objects: &impl Objects) -> Lookup {
+    fn reverse(
+        &self,
+        name: &Name,
+        kind: RecordType,
+        objects: &impl Objects,
+        custom: &Custom,
+    ) -> Lookup {
         let Some(address) = reversed(name) else { return Lookup::Elsewhere };
         let names = match objects.service_at(address) {
             Some((namespace, service)) => vec![self.name_in_zone(&[&service, &namespace, "svc"])],
             None => self.hosts_at(address, objects),
         };
+        let names = if names.is_empty() { custom.names_at(address) } else { names };
         let own = |range: &Cidr| matches!(address, IpAddr::V4(address) if range.contains(address));
         match (names.is_empty(), kind) {
             (true, _) if self.ranges.iter().any(own) => Lookup::NoName,
@@ -264,6 +295,17 @@ impl Zone {
         // Object names are valid DNS labels, so this fails only if the whole name is too long.
         name.unwrap_or_else(|_| self.domain.clone())
     }
+}
+
+/// A custom name, or else the name of a node.
+fn outside(name: &Name, objects: &impl Objects, custom: &Custom) -> Option<Entry> {
+    let addresses = match custom.entry(name) {
+        Some(custom::Entry::Alias(target)) => return Some(Entry::Alias(target.to_ascii())),
+        Some(custom::Entry::Addresses(addresses)) => addresses.iter().copied().collect(),
+        None => objects.node_addresses(name.to_lowercase().to_ascii().trim_end_matches('.')),
+    };
+    let target = |address| Target { host: Vec::new(), address, port: None };
+    (!addresses.is_empty()).then(|| Entry::Targets(addresses.into_iter().map(target).collect()))
 }
 
 /// The address encoded in a pod's DNS name. Does not check that a pod has it.
