@@ -2,6 +2,9 @@
 //!
 //! It has the provisioner name that k3s and kind use, so that their classes work as they are. Sizes
 //! are recorded and not enforced. It removes nothing but direct children of its own directory.
+//!
+//! A PersistentVolume's path cannot be changed, but the data directory can be moved. So a volume is
+//! known by the last part of its path ([`locate`]).
 
 use std::fs::Permissions;
 use std::io;
@@ -21,6 +24,8 @@ use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue, 
 use registry::Part;
 
 const PROVISIONER: &str = "rancher.io/local-path";
+/// The directory of the volumes, below the data directory.
+const ROOT: &str = "storage";
 const CLASS: &str = "local-path";
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 /// The annotation that names the node on which a volume lies.
@@ -42,6 +47,15 @@ struct LocalPath {
     claims: Cache<PersistentVolumeClaim>,
     volumes: Cache<PersistentVolume>,
     classes: Cache<StorageClass>,
+}
+
+/// The present place of a volume that was provisioned at `recorded`; `None` if it is not ours.
+pub(super) fn locate(data_dir: &Path, volume: &str, recorded: &Path) -> Option<PathBuf> {
+    let name = recorded.file_name()?.to_str()?;
+    let is_ours = name.split_once('_')?.0 == volume && recorded.parent()?.ends_with(ROOT);
+    let present = data_dir.join(ROOT).join(name);
+    // What is only at the recorded place belongs to another cluster, or to another provisioner.
+    (is_ours && (present.exists() || !recorded.exists())).then_some(present)
 }
 
 /// Provisions volumes below `root` until `stop`.
@@ -203,12 +217,10 @@ impl LocalPath {
     }
 
     /// The directory of a volume that was provisioned here.
-    fn directory<'a>(&self, volume: &'a PersistentVolume) -> Option<&'a Path> {
-        let path = Path::new(volume.spec.local["path"].as_str()?);
-        let (name, _) = path.file_name()?.to_str()?.split_once('_')?;
-        let here =
-            volume.meta.annotation(NODE) == Some(&self.node) && path.parent() == Some(&self.root);
-        (here && name == volume.meta.name).then_some(path)
+    fn directory(&self, volume: &PersistentVolume) -> Option<PathBuf> {
+        let recorded = Path::new(volume.spec.local["path"].as_str()?);
+        volume.meta.annotation(NODE).filter(|node| *node == self.node)?;
+        locate(self.root.parent()?, &volume.meta.name, recorded)
     }
 
     async fn reclaim(&self, key: &Key, api: &Api) -> Result<(), Error> {
@@ -223,10 +235,10 @@ impl LocalPath {
             && volume.spec.persistent_volume_reclaim_policy == "Delete";
         if volume.meta.is_deleting() && phase != "Bound" {
             if destroy
-                && let Err(error) = tokio::fs::remove_dir_all(path).await
+                && let Err(error) = tokio::fs::remove_dir_all(&path).await
                 && error.kind() != io::ErrorKind::NotFound
             {
-                let error = disk(path, &error);
+                let error = disk(&path, &error);
                 api.report(
                     &ObjectRef::to(&*volume),
                     Severity::Warning,
@@ -267,4 +279,28 @@ fn unsupported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'
 
 fn disk(path: &Path, error: &io::Error) -> Error {
     Status::internal(format!("{}: {error}", path.display())).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_is_found_in_the_present_data_directory() {
+        let dir = tempfile::tempdir().expect("a directory for the test");
+        let at = |path: &str| dir.path().join(path);
+        for made in ["new/storage/copied_n_c", "old/storage/copied_n_c", "old/storage/left_n_c"] {
+            std::fs::create_dir_all(at(made)).expect("is new");
+        }
+        for (volume, recorded, expected) in [
+            ("copied", "old/storage/copied_n_c", Some("new/storage/copied_n_c")),
+            ("copied", "new/storage/copied_n_c", Some("new/storage/copied_n_c")),
+            ("lost", "old/storage/lost_n_c", Some("new/storage/lost_n_c")),
+            ("left", "old/storage/left_n_c", None),
+            ("other", "old/storage/copied_n_c", None),
+            ("copied", "opt/copied_n_c", None),
+        ] {
+            assert_eq!(locate(&at("new"), volume, &at(recorded)), expected.map(at), "{recorded}");
+        }
+    }
 }

@@ -70,9 +70,10 @@ impl Root {
         Ok(beside.collect::<io::Result<Vec<_>>>()?.iter().any(|entry| entry.path() == path))
     }
 
-    /// Makes it a shared mount, so that what a driver mounts in its container reaches the node.
+    /// Makes the folders that every kubelet has. Makes it a shared mount, so that what a driver
+    /// mounts in its container reaches the node.
     pub(super) fn prepare(&self) -> io::Result<()> {
-        for part in [REGISTRY, "plugins", "pods"] {
+        for part in [REGISTRY, "plugins", "pods", "device-plugins", "pod-resources"] {
             std::fs::create_dir_all(self.0.join(part))?;
         }
         volumes::share_on_node(&self.0)

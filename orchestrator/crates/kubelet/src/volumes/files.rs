@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
+use pod_network::resolv_conf::ResolvConf;
 
 use super::dns::{self, Dns, Warning};
 use super::{VolumeError, disk, hosts};
@@ -32,6 +33,7 @@ pub(crate) fn write_etc(
     hostname: &str,
     address: &str,
     dns: &Dns,
+    of_node: ResolvConf,
 ) -> Result<Vec<Warning>, VolumeError> {
     let Some(spec) = &pod.spec else { return Ok(Vec::new()) };
     let etc = pod_dir.join("etc");
@@ -40,8 +42,7 @@ pub(crate) fn write_etc(
     let namespace = meta.namespace.as_deref().unwrap_or("default");
     let text = |field: &Option<String>| field.clone().unwrap_or_default();
     let name = format!("{}_{namespace}({})", text(&meta.name), text(&meta.uid));
-    let (resolver, warnings) =
-        dns::resolver(spec, namespace, &name, dns, pod_network::resolv_conf::of_node());
+    let (resolver, warnings) = dns::resolver(spec, namespace, &name, dns, of_node);
     let hosts = if spec.host_network == Some(true) {
         hosts::of_node(spec, &std::fs::read_to_string("/etc/hosts").unwrap_or_default())
     } else {

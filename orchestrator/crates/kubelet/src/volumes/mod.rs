@@ -1,7 +1,7 @@
 //! A pod's volumes and the files every container gets, laid out in the pod's directory.
 //!
 //! ```text
-//! pods/<uid>/volumes/<name>/     emptyDir; and what the node writes out: configMap, secret,
+//! pods/<uid>/volumes/<name>/     emptyDir, nfs; and what the node writes out: configMap, secret,
 //!                                downwardAPI and projected, mounted read-only
 //! pods/<uid>/mounts/<container>/ parts of volumes and paths of the node, made ready for a container
 //! pods/<uid>/etc/hosts …         hosts, hostname, resolv.conf
@@ -16,7 +16,7 @@
 //! [`ownership`] applies `fsGroup`. [`mounts`] builds a container's bind mounts: [`volume_mount`]
 //! resolves each `volumeMount` (pure), [`stage`] prepares subpaths and host paths, [`image`] the
 //! volumes that images declare. [`files`] writes the rest, with the help of [`dns`] and [`hosts`]
-//! (pure).
+//! (pure). [`persistent`] finds the volumes behind claims, and [`nfs`] mounts shares.
 
 mod atomic;
 mod content;
@@ -28,6 +28,7 @@ mod image;
 mod inside;
 mod mounts;
 mod namespace;
+pub(super) mod nfs;
 mod ownership;
 pub(super) mod persistent;
 mod stage;
@@ -61,8 +62,8 @@ pub(super) enum VolumeError {
         /// What is missing or wrong.
         message: String,
     },
-    /// A CSI driver has not published the volume yet.
-    #[error("waiting for a CSI driver")]
+    /// A CSI driver or an NFS server is still at work.
+    #[error("waiting for a volume to be mounted")]
     Pending,
     /// A file system operation failed.
     #[error("{path}: {source}")]
@@ -148,6 +149,7 @@ pub(super) fn set_up(
                 && volume.persistent_volume_claim.is_none()
                 && volume.ephemeral.is_none()
                 && volume.csi.is_none()
+                && volume.nfs.is_none()
         });
         own.map(|volume| set_up_one(pod, volume, pod_dir, context)).collect::<Vec<_>>()
     };

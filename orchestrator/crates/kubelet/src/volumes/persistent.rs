@@ -1,6 +1,6 @@
-//! The volumes behind a pod's claims, and its inline CSI volumes. Each is a path of the node (`local`,
-//! `hostPath`) or is published at one, so it is replaced by a hostPath volume before a container's
-//! mounts are made.
+//! The volumes behind a pod's claims, and its inline CSI and NFS volumes. An NFS share is mounted in
+//! the pod's directory. Every other is a path of the node (`local`, `hostPath`) or is published at
+//! one, so it is replaced by a hostPath volume before a container's mounts are made.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -8,25 +8,42 @@ use std::path::Path;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{
-    HostPathVolumeSource, PersistentVolume, PersistentVolumeSpec, PodSpec,
+    HostPathVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeSpec, PodSpec,
 };
 
+use super::nfs::Share;
 use super::ownership::{self, Access};
 use super::{VolumeError, directory, fs_group, host_path};
-use crate::Shared;
 use crate::csi::Mount;
+use crate::{Shared, local_path};
 use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 use api::validate::error::text;
 use api::{Key, Object};
 use client::view::{self, ClaimUse, CsiVolume, Meta, PersistentVolumeClaim};
 use registry::Registry;
 
-/// A volume of the pod, and the path that stands behind its claim.
+/// A volume of the pod, and what stands behind it.
 pub(crate) struct Claimed {
     name: String,
-    source: HostPathVolumeSource,
-    /// `fsGroup` applies to it.
-    managed: bool,
+    source: Source,
+}
+
+enum Source {
+    /// A path of the node; `managed` if `fsGroup` applies to it.
+    Path {
+        source: HostPathVolumeSource,
+        managed: bool,
+    },
+    Nfs(Share),
+}
+
+/// The NFS shares among a pod's volumes, by the names of these.
+pub(crate) fn shares(all: &[Claimed]) -> Vec<(String, Share)> {
+    let share = |one: &Claimed| match &one.source {
+        Source::Nfs(share) => Some((one.name.clone(), share.clone())),
+        Source::Path { .. } => None,
+    };
+    all.iter().filter_map(share).collect()
 }
 
 /// Resolves the pod's claims to their volumes, and requests all its CSI volumes at once.
@@ -39,13 +56,13 @@ pub(crate) async fn resolve(
     for volume in pod.items("/spec/volumes") {
         let name = text(volume, "name");
         let failed = |message| VolumeError::SetUp { volume: name.to_owned(), message };
+        let claim_is_read_only = volume["persistentVolumeClaim"]["readOnly"] == true;
         let publish = |id, persistent, spec: serde_json::Value| {
-            let read_only = spec["csi"]["readOnly"] == true
-                || volume["persistentVolumeClaim"]["readOnly"] == true;
+            let read_only = spec["csi"]["readOnly"] == true || claim_is_read_only;
             let mount = Mount { pod: Arc::clone(pod), persistent, spec, read_only };
             let done =
                 shared.csi.mount(id, name, mount).ok_or(VolumeError::Pending)?.map_err(failed)?;
-            Ok((existing(done.path.to_string_lossy().into_owned()), done.chown))
+            Ok(existing(&done.path, done.chown))
         };
         let found = if let Some(used) = view.claims.iter().find(|used| used.volume == name) {
             let (persistent, spec) = find(shared.registry(), &view.meta, used)
@@ -57,7 +74,8 @@ pub(crate) async fn resolve(
                     Some(persistent),
                     serde_json::json!(spec),
                 ),
-                None => of_node(spec).map_err(|why| failed(format!("PV {persistent}: {why}"))),
+                None => built_in(&persistent, spec, claim_is_read_only, &shared.config.data_dir)
+                    .map_err(|why| failed(format!("PV {persistent}: {why}"))),
             }
         } else if let Some(source) = volume.get("csi") {
             publish(
@@ -65,10 +83,13 @@ pub(crate) async fn resolve(
                 None,
                 volume.clone(),
             )
+        } else if let Some(source) = volume.get("nfs") {
+            let (server, path) = (text(source, "server"), text(source, "path"));
+            Ok(Source::Nfs(Share::new(server, path, Vec::new(), source["readOnly"] == true)))
         } else {
             continue;
         };
-        all.push(found.map(|(source, managed)| Claimed { name: name.to_owned(), source, managed }));
+        all.push(found.map(|source| Claimed { name: name.to_owned(), source }));
     }
     all.into_iter().collect()
 }
@@ -97,33 +118,50 @@ async fn find(
     Ok((name.clone(), spec))
 }
 
-fn of_node(spec: PersistentVolumeSpec) -> Result<(HostPathVolumeSource, bool), &'static str> {
-    match (spec.local, spec.host_path) {
-        _ if spec.mount_options.is_some_and(|all| !all.is_empty()) => {
-            Err("mountOptions are not supported")
+/// The source of a PersistentVolume that needs no driver. As in Kubernetes, the pod's claim decides
+/// whether a share is `read_only`.
+fn built_in(
+    name: &str,
+    spec: PersistentVolumeSpec,
+    read_only: bool,
+    data_dir: &Path,
+) -> Result<Source, &'static str> {
+    let options = spec.mount_options.unwrap_or_default();
+    match (spec.nfs, spec.local, spec.host_path) {
+        (Some(nfs), ..) => Ok(Source::Nfs(Share::new(&nfs.server, &nfs.path, options, read_only))),
+        (_, None, None) => Err("only csi, nfs, local and hostPath volumes are supported"),
+        _ if !options.is_empty() => Err("mountOptions are not supported"),
+        (_, Some(local), _) => {
+            let recorded = Path::new(&local.path);
+            let present = local_path::locate(data_dir, name, recorded);
+            Ok(existing(present.as_deref().unwrap_or(recorded), true))
         }
-        (Some(local), _) => Ok((existing(local.path), true)),
-        (_, Some(source)) => Ok((source, false)),
-        _ => Err("only csi, local and hostPath volumes are supported"),
+        (_, _, Some(source)) => Ok(Source::Path { source, managed: false }),
     }
 }
 
-fn existing(path: String) -> HostPathVolumeSource {
-    HostPathVolumeSource { path, type_: Some("Directory".into()) }
+fn existing(path: &Path, managed: bool) -> Source {
+    let path = path.to_string_lossy().into_owned();
+    Source::Path { source: HostPathVolumeSource { path, type_: Some("Directory".into()) }, managed }
 }
 
-/// Prepares the paths, and returns the spec with `hostPath` volumes in place of its claims.
+/// Prepares the paths, and returns the spec with `hostPath` and `nfs` volumes in place of its claims.
 pub(crate) fn substitute(
     mut spec: PodSpec,
     all: Vec<Claimed>,
     pod_dir: &Path,
 ) -> Result<PodSpec, VolumeError> {
-    for Claimed { name, source, managed } in all {
+    for Claimed { name, source } in all {
         let failed = |message| VolumeError::SetUp { volume: name.clone(), message };
-        host_path::check(&source).map_err(failed)?;
         let Some(volume) = spec.volumes.iter_mut().flatten().find(|one| one.name == name) else {
             continue;
         };
+        let Source::Path { source, managed } = source else {
+            // It is mounted already: only the volume's type matters from here on.
+            volume.nfs.get_or_insert_with(NFSVolumeSource::default);
+            continue;
+        };
+        host_path::check(&source).map_err(failed)?;
         volume.host_path = Some(source.clone());
         if managed && !super::volume_mount::is_read_only(volume) {
             let done = directory(pod_dir, &name);

@@ -92,10 +92,11 @@ impl ResolvedMount {
     }
 }
 
-/// Volumes that the kubelet writes are read-only whatever the mount says, and so are claims and CSI
-/// volumes with `readOnly`.
+/// Volumes that the kubelet writes are read-only whatever the mount says, and so are claims, CSI
+/// and NFS volumes with `readOnly`.
 pub(super) fn is_read_only(volume: &Volume) -> bool {
-    (volume.empty_dir.is_none() && volume.host_path.is_none())
+    (volume.empty_dir.is_none() && volume.host_path.is_none() && volume.nfs.is_none())
+        || volume.nfs.as_ref().is_some_and(|source| source.read_only == Some(true))
         || volume.csi.as_ref().is_some_and(|source| source.read_only == Some(true))
         || volume
             .persistent_volume_claim
