@@ -9,10 +9,11 @@ use serde_json::json;
 use super::lock;
 use api::kinds::INGRESS_CLASS;
 use api::kinds::ingress::{CLASS_ANNOTATION, DEFAULT_ANNOTATION};
+use api::validate::names::dns_subdomain;
 use api::{Key, Object};
 use client::api::uid_precondition;
-use client::view::{Ingress, IngressClass};
-use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
+use client::view::{Ingress, IngressClass, ObjectRef};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 const CLASS: &str = "orchestrator";
@@ -57,9 +58,7 @@ impl Publisher {
         let (mut classes, mut ingresses) = (self.classes.list(), self.ingresses.list());
         classes.retain(|class| is_ours(class));
         ingresses.retain(|ingress| {
-            let named = ingress.spec.ingress_class_name.as_deref();
-            let named = named.or_else(|| ingress.meta.annotation(CLASS_ANNOTATION));
-            let takes = |class: &Arc<IngressClass>| match named {
+            let takes = |class: &Arc<IngressClass>| match class_of(ingress) {
                 Some(name) => class.meta.name == name,
                 None => class.meta.annotation(DEFAULT_ANNOTATION) == Some("true"),
             };
@@ -110,6 +109,26 @@ impl Publisher {
         api.update(ingress, Part::Status, set).await
     }
 
+    /// Tells the author of an Ingress whose class does not exist how to have it served.
+    fn report_missing_class(&self, ingress: &Ingress, api: &Api) {
+        let is_missing =
+            |name: &&str| *name != CLASS && self.classes.get(&Key::cluster(*name)).is_none();
+        let Some(name) = class_of(ingress).filter(is_missing) else { return };
+        // The annotation may hold any text, which must not get into a command.
+        if !dns_subdomain(name).is_empty() {
+            return;
+        }
+        let class = json!({
+            "apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
+            "metadata": {"name": name}, "spec": {"controller": CONTROLLER},
+        });
+        let message = format!(
+            "There is no IngressClass {name:?}. Install its controller, or let the built-in one \
+             serve that class: echo '{class}' | kubectl apply -f -"
+        );
+        api.report(&ObjectRef::to(ingress), Severity::Warning, "IngressClassNotFound", message);
+    }
+
     /// Ours is the default class while no other controller has a class.
     async fn write_class(&self, api: &Api) -> Result<(), Error> {
         let (key, default) = (Key::cluster(CLASS), (!self.has_other()).to_string());
@@ -132,6 +151,11 @@ impl Publisher {
     }
 }
 
+fn class_of(ingress: &Ingress) -> Option<&str> {
+    let named = ingress.spec.ingress_class_name.as_deref();
+    named.or_else(|| ingress.meta.annotation(CLASS_ANNOTATION))
+}
+
 fn is_ours(class: &IngressClass) -> bool {
     class.spec.controller.as_deref() == Some(CONTROLLER)
 }
@@ -148,6 +172,9 @@ impl Controller for Publisher {
         let Item::Status(key) = item else {
             return self.write_class(api).await.map(|()| Next::Await);
         };
+        if let Some(ingress) = self.ingresses.get(key) {
+            self.report_missing_class(&ingress, api);
+        }
         let wanted = lock(&self.served).get(key).copied();
         if let Some((ingress, wanted)) = self.ingresses.get(key).zip(wanted) {
             self.write_status(&ingress, wanted, api).await?;
