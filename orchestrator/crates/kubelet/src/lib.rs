@@ -111,7 +111,10 @@ pub struct KubeletConfig {
 /// The kubelet's settings that have defaults.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
-pub struct Options {}
+pub struct Options {
+    /// Of the pod network.
+    pub network: network::Options,
+}
 
 impl KubeletConfig {
     /// A stand-in for the `kubernetes` Service, until the real one can be read.
@@ -273,6 +276,7 @@ pub async fn run_with(
                 background_stop.clone()
             )),
             Box::pin(shared.csi.run(shared.config.context.separate(), background_stop.clone())),
+            background_stop.run_until_cancelled(shared.network.maintain()),
             images::gc::run(shared.images.clone(), background_stop.clone()),
             node_pods::follow(
                 store,
@@ -310,7 +314,8 @@ async fn prepare(
     let image_dir = config.data_dir.join("images");
     let images = tokio::task::spawn_blocking(move || ImageStore::open(image_dir));
     let record = config.data_dir.join("kubelet/addresses.json");
-    let network = Network::open(config.network.clone(), &record).await?;
+    let network =
+        Network::open_with(config.network.clone(), options.network.clone(), &record).await?;
     let images = match images.await {
         Ok(images) => images?,
         Err(error) => std::panic::resume_unwind(error.into_panic()),

@@ -116,6 +116,7 @@ const VOLUME: Support = Union(&[
     ("ephemeral", All),
     ("hostPath", All),
     ("image", All),
+    ("nfs", All),
     ("persistentVolumeClaim", All),
     ("projected", Fields(&[("defaultMode", All), ("sources", Each(&PROJECTION))])),
     (

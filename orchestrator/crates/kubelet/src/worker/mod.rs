@@ -126,6 +126,7 @@ pub(super) struct Worker {
     trust_bundles: Option<watch::Receiver<i64>>,
     /// Notifies a pod that waits for volumes when a CSI driver has published one.
     published: Option<watch::Receiver<()>>,
+    nfs: volumes::nfs::Mounter,
     /// The last status that was written.
     written: Value,
     retry: bool,
@@ -166,6 +167,7 @@ impl Worker {
             references: None,
             trust_bundles: None,
             published: None,
+            nfs: volumes::nfs::Mounter::default(),
             tokens: tokens::Tokens::default(),
             certificates: certificates::Certificates::default(),
             written: object.get("/status").cloned().unwrap_or(Value::Null),
@@ -448,6 +450,7 @@ impl Worker {
             }
             Some(()) = room => {}
             Some(()) = published => self.refresh().await,
+            Some(()) = self.nfs.next() => self.refresh().await,
             () = clock => {}
         }
         None

@@ -92,6 +92,7 @@ impl Worker {
     /// Handles the shim's death: kills its containers and marks them lost, but keeps their recorded
     /// states.
     pub(super) async fn handle_shim_loss(&mut self) {
+        self.nfs = volumes::nfs::Mounter::default();
         self.watch = None;
         self.sandbox_ms = None;
         mark_lost(&mut self.state);
@@ -192,9 +193,10 @@ impl Worker {
         let limits = PodLimits::of(&self.pod.spec.clone().unwrap_or_default());
         let address = address
             .map_or_else(|| self.shared.config.node_ip.to_string(), |address| address.to_string());
+        let resolv_conf = self.shared.network.resolv_conf();
         run_blocking(move || {
             cgroup::create(&group, &limits).map_err(|error| format!("cgroup {group}: {error}"))?;
-            volumes::write_etc(&pod, &dir, &hostname, &address, &dns)
+            volumes::write_etc(&pod, &dir, &hostname, &address, &dns, resolv_conf)
                 .map_err(|error| error.to_string())
         })
         .await
@@ -229,6 +231,7 @@ impl Worker {
 
     /// Ends the shim, by force if it will not.
     async fn end_shim(&mut self) {
+        self.nfs = volumes::nfs::Mounter::default();
         self.watch = None;
         self.sandbox_ms = None;
         let pid = self.state.pid;

@@ -206,6 +206,7 @@ impl Worker {
         self.published = Some(self.shared.csi.changes());
         let claimed = Box::pin(volumes::persistent::resolve(&self.shared, &self.object)).await?;
         self.published = None;
+        self.nfs.mount(volumes::persistent::shares(&claimed), &self.dir, self.state.pid)?;
         let dir = self.dir.clone();
         run_blocking(move || volumes::persistent::substitute(spec, claimed, &dir)).await
     }
