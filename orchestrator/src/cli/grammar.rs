@@ -3,6 +3,7 @@
 use clap::{Parser, Subcommand};
 
 use super::args::{Apiserver, Component, Dns, Down, Env, Image, Ingress, Kubelet, Proxy, Shim, Up};
+use up::network::{DnsOptions, ResolverOptions};
 use up::options::{KubeletOptions, UpOptions};
 
 const AFTER_HELP: &str = "\
@@ -26,6 +27,7 @@ pub(super) struct Args {
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Start a whole cluster in this process: store, API server, scheduler, controllers, node
+    #[group(skip)]
     Up {
         #[command(flatten)]
         args: Box<Up>,
@@ -46,6 +48,7 @@ pub(super) enum Command {
     /// Run the controllers alone against a store
     Controllers(Component),
     /// Run the node agent alone against a store
+    #[group(skip)]
     Kubelet {
         #[command(flatten)]
         args: Box<Kubelet>,
@@ -55,7 +58,15 @@ pub(super) enum Command {
     /// Run the Service proxy alone against a store
     Proxy(Proxy),
     /// Run the cluster's name server alone against a store
-    Dns(Dns),
+    #[group(skip)]
+    Dns {
+        #[command(flatten)]
+        args: Box<Dns>,
+        #[command(flatten)]
+        resolver: ResolverOptions,
+        #[command(flatten)]
+        options: DnsOptions,
+    },
     /// Run the ingress controller alone against a store
     Ingress(Ingress),
     /// Run the cloud controller of this machine alone against a store

@@ -61,7 +61,9 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Controllers(args) => standalone::controllers(&args),
         Command::Kubelet { args, options } => standalone::kubelet_with(&args, &options),
         Command::Proxy(args) => standalone::proxy(&args),
-        Command::Dns(args) => standalone::dns(&args),
+        Command::Dns { args, resolver, options } => {
+            standalone::dns_with(&args, &resolver, &options)
+        }
         Command::Ingress(args) => standalone::ingress(&args),
         Command::CloudController(args) => standalone::cloud_controller(&args),
         Command::Shim(_) => anyhow::bail!("the shim role is started by the kubelet only"),

@@ -170,6 +170,7 @@ fn pure_folders_touch_neither_clock_nor_chance_nor_world() {
         "orchestrator/crates/controllers/src/job/plan.rs",
         "orchestrator/crates/controllers/src/statefulset/plan.rs",
         "orchestrator/crates/controllers/src/volume/plan.rs",
+        "orchestrator/crates/dns/src/custom.rs",
         "orchestrator/crates/dns/src/zone.rs",
         "orchestrator/crates/ingress/src/annotations.rs",
         "orchestrator/crates/ingress/src/path.rs",
@@ -369,8 +370,11 @@ fn the_shim_has_no_thread_and_alone_makes_containers() {
 
 #[test]
 fn no_program_is_run_but_the_shim_and_modprobe() {
-    let runners =
-        ["orchestrator/crates/shim/src/", "orchestrator/crates/pod-network/src/preflight.rs"];
+    let runners = [
+        "orchestrator/crates/shim/src/",
+        "orchestrator/crates/pod-network/src/programs.rs",
+        "orchestrator/crates/kubelet/src/volumes/nfs.rs",
+    ];
     let builds = ["orchestrator/crates/images/build.rs"];
     forbid(&["Command::new"], &["orchestrator/crates/"], &[&runners[..], &builds].concat());
 }

@@ -45,7 +45,6 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 const LOG_DIR: &str = "/var/log/pods";
 const LEASE_NAMESPACE: &str = "kube-node-lease";
-const DOMAIN: &str = "cluster.local";
 /// The only client a kubelet admits.
 const KUBELET_CLIENT: &str = "kube-apiserver-kubelet-client";
 const API_SERVICE_PORT: u16 = 443;
@@ -190,6 +189,7 @@ impl Cluster {
     ) -> anyhow::Result<()> {
         let started = Timestamp::now();
         let name = &setup.config.node_name;
+        let resolver = &setup.options.kubelet.network.resolver;
         let images = setup.config.node.as_ref().map(|node| node.images.clone());
         let config = KubeletSetup {
             name,
@@ -198,6 +198,7 @@ impl Cluster {
             data_dir: setup.data_dir,
             pki: setup.pki,
             dns: Some(dns_service(setup.ranges)?.into()),
+            domain: resolver.cluster_domain(),
             images: images.unwrap_or_default(),
         };
         let config = config.config(context.clone(), listener, setup.advertise)?;
@@ -208,7 +209,9 @@ impl Cluster {
         let config = proxy_config(name, setup.ranges, setup.footprint);
         let proxy = proxy::run(context.clone(), config, self.edge.token());
         self.edge.spawn("proxy", &self.root, proxy);
-        let names = dns::run(context.clone(), dns_config(setup.ranges)?, self.edge.token());
+        let config = dns_config(setup.ranges, resolver.cluster_domain())?;
+        let options = setup.options.dns.build(resolver)?;
+        let names = dns::run_with(context.clone(), config, options, self.edge.token());
         self.edge.spawn("cluster DNS", &self.root, names);
 
         // The Node may be from an earlier run; only a fresh heartbeat shows that this kubelet is
@@ -353,6 +356,7 @@ pub(super) struct KubeletSetup<'a> {
     pub(super) pki: &'a Pki,
     /// The name server that pods are given; none leaves them the node's own.
     pub(super) dns: Option<IpAddr>,
+    pub(super) domain: &'a str,
     pub(super) images: Sources,
 }
 
@@ -382,7 +386,7 @@ impl KubeletSetup<'_> {
                 owner: self.data_dir.display().to_string(),
                 metric: self.footprint.metric,
             },
-            dns: Dns { server: self.dns, domain: DOMAIN.to_owned() },
+            dns: Dns { server: self.dns, domain: self.domain.to_owned() },
             api_service: (api_service, API_SERVICE_PORT),
             listener,
             token_keys: self.pki.token_keys.clone(),
@@ -414,9 +418,9 @@ fn dns_service(ranges: Ranges) -> anyhow::Result<Ipv4Addr> {
 
 /// The configuration of the cluster's name server. It listens at the node's address on the
 /// cluster's own bridge.
-pub(super) fn dns_config(ranges: Ranges) -> anyhow::Result<dns::Config> {
+pub(super) fn dns_config(ranges: Ranges, domain: &str) -> anyhow::Result<dns::Config> {
     Ok(dns::Config {
-        domain: DOMAIN.to_owned(),
+        domain: domain.to_owned(),
         cluster_cidr: ranges.cluster,
         service_cidr: ranges.service,
         service: dns_service(ranges)?,

@@ -26,6 +26,7 @@ pub mod down;
 mod exposure;
 pub mod footprint;
 mod host;
+pub mod network;
 pub mod options;
 mod progress;
 pub mod ranges;
@@ -63,6 +64,7 @@ pub fn run_with(args: args::Up, options: &UpOptions) -> anyhow::Result<()> {
     let host_name = host::name().context("cannot read the host name")?;
     let config = Config::new(args, &host_name)?;
     options.kubelet.build()?;
+    options.dns.build(&options.kubelet.network.resolver)?;
     logging::filter(&config.log_level)?;
     if config.node.is_some() {
         root::require("a node (leave it out with --no-node)")?;

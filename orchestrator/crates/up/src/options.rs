@@ -7,17 +7,23 @@
 pub struct UpOptions {
     #[command(flatten)]
     pub kubelet: KubeletOptions,
+    #[command(flatten)]
+    pub dns: crate::network::DnsOptions,
 }
 
 /// Further flags of the node, for `up` and for `kubelet`.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
-pub struct KubeletOptions {}
+pub struct KubeletOptions {
+    #[command(flatten)]
+    pub network: crate::network::NetworkOptions,
+}
 
 impl KubeletOptions {
     /// Validates the flags and builds the kubelet's options.
     pub(crate) fn build(&self) -> anyhow::Result<kubelet::Options> {
-        let options = kubelet::Options::default();
+        let mut options = kubelet::Options::default();
+        options.network = self.network.build()?;
         Ok(options)
     }
 }

@@ -12,6 +12,7 @@ use super::cluster::{ApiserverSetup, KubeletSetup};
 use super::config::{self, absolute};
 use super::data_dir::DataDir;
 use super::footprint::Footprint;
+use super::network::{DnsOptions, ResolverOptions};
 use super::options::KubeletOptions;
 use super::ranges::{Ranges, RequestedRanges};
 use super::record::{NodeTrace, Record};
@@ -104,6 +105,7 @@ pub fn kubelet(args: &args::Kubelet) -> anyhow::Result<()> {
 
 /// Runs the kubelet alone. Its pods outlive it.
 pub fn kubelet_with(args: &args::Kubelet, options: &KubeletOptions) -> anyhow::Result<()> {
+    let domain = options.network.resolver.cluster_domain();
     let options = options.build()?;
     let (ranges, footprint) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     crate::root::require("the node agent")?;
@@ -128,6 +130,7 @@ pub fn kubelet_with(args: &args::Kubelet, options: &KubeletOptions) -> anyhow::R
             data_dir: data.path(),
             pki: &pki,
             dns: args.cluster_dns,
+            domain,
             images: images.clone(),
         };
         let config = setup.config(component.context.clone(), listener, api)?;
@@ -176,15 +179,25 @@ pub fn proxy(args: &args::Proxy) -> anyhow::Result<()> {
     })
 }
 
-/// Runs the cluster's name server alone.
+/// [`dns_with`] the default options.
 pub fn dns(args: &args::Dns) -> anyhow::Result<()> {
+    dns_with(args, &ResolverOptions::default(), &DnsOptions::default())
+}
+
+/// Runs the cluster's name server alone.
+pub fn dns_with(
+    args: &args::Dns,
+    resolver: &ResolverOptions,
+    options: &DnsOptions,
+) -> anyhow::Result<()> {
+    let options = options.build(resolver)?;
     let (ranges, _) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     crate::root::require("the cluster's name server (its port is below 1024)")?;
-    let mut config = cluster::dns_config(ranges)?;
+    let mut config = cluster::dns_config(ranges, resolver.cluster_domain())?;
     config.listen = args.dns_address.unwrap_or(config.listen);
     run(&args.component, Some(ranges), async |component| {
         let stop = component.tasks.token();
-        let dns = dns::run(component.context.clone(), config, stop);
+        let dns = dns::run_with(component.context.clone(), config, options, stop);
         component.tasks.spawn("cluster DNS", &component.tasks, dns);
         Ok(())
     })
