@@ -18,8 +18,9 @@ use crate::ruleset::{Hook, Side, Table};
 const FIREWALLD: &str = "inet firewalld";
 const FIREWALL_CMD: &str = "firewall-cmd";
 const LEGACY: &str = "iptables-legacy";
-/// Prefixes of the tables in which clusters keep their Services and NetworkPolicies.
-const OWN_TABLES: [&str; 2] = ["orchestrator", "policy-orchestrator"];
+/// Prefixes of the tables that are left alone: those of clusters' Services and NetworkPolicies, and
+/// the one with which firewalld drops everything while it reloads.
+const SKIPPED: [&str; 3] = ["orchestrator", "policy-orchestrator", "firewalld_policy_drop"];
 
 /// A chain that refuses pods' packets.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -175,7 +176,7 @@ fn blocked(table: &Table, label: &str, bridge: &str) -> Vec<Blocked> {
 }
 
 fn foreign_tables() -> io::Result<Vec<Table>> {
-    nftables::tables(|name| !OWN_TABLES.iter().any(|own| name.starts_with(own)))
+    nftables::tables(|name| !SKIPPED.iter().any(|prefix| name.starts_with(prefix)))
 }
 
 /// The table as `nft` names it.

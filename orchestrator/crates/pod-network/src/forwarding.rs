@@ -6,8 +6,8 @@
 //!
 //! ```text
 //! table ip forward-orch-… {
-//!   chain from { hook forward; iifname eth0 oifname != eth0 goto to; the same for each link }
-//!   chain to { oifname eth0 drop; the same for each link } }
+//!   chain arriving { hook forward; iifname eth0 oifname != eth0 goto leaving; so for each link }
+//!   chain leaving { oifname eth0 drop; so for each link } }
 //! ```
 //!
 //! The kernel keeps the record: it takes any number but 0 for "on", and ours is 2. Turning
@@ -22,7 +22,8 @@ use crate::sysctl;
 const OFF: &str = "0";
 const ON: &str = "1";
 const ON_FOR_PODS: &str = "2";
-const CHAINS: [&str; 2] = ["from", "to"];
+/// Not keywords of `nft`, which could then not load a saved ruleset.
+const CHAINS: [&str; 2] = ["arriving", "leaving"];
 
 /// Turns forwarding on for `bridge` and for the host's `links`.
 pub(crate) fn enable(bridge: &str, links: &[String]) -> io::Result<()> {

@@ -69,6 +69,7 @@ const DROP: u32 = 0;
 const ACCEPT: u32 = 1;
 const JUMP: u32 = (-3_i32).cast_unsigned();
 const GOTO: u32 = (-4_i32).cast_unsigned();
+const RETURN: u32 = (-5_i32).cast_unsigned();
 
 const RESPONSE_TIMEOUT_S: i64 = 10;
 const DATAGRAM_BYTES: usize = 64 << 10;
@@ -165,6 +166,7 @@ fn read_verdict(immediate: &[u8]) -> Option<Verdict> {
     match number(verdict, 1)? {
         ACCEPT => Some(Verdict::Accept),
         DROP => Some(Verdict::Refuse),
+        RETURN => Some(Verdict::Return),
         JUMP | GOTO => Some(Verdict::Jump(text(verdict, 2))),
         _ => None,
     }

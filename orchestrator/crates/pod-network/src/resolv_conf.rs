@@ -21,8 +21,19 @@ pub struct ResolvConf {
 
 /// Reads a file in the format of `resolv.conf`; one that cannot be read counts as empty.
 pub fn read(path: &Path) -> ResolvConf {
-    let bytes = std::fs::read(path).unwrap_or_default();
-    ResolvConf::parse(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}'))
+    ResolvConf::parse(&decode(&std::fs::read(path).unwrap_or_default()))
+}
+
+/// Text in UTF-8, or in the encoding that its byte order mark names.
+fn decode(bytes: &[u8]) -> String {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        String::from_utf16_lossy(&Vec::from_iter(rest.as_chunks().0.iter().copied().map(unit)))
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
+    }
 }
 
 /// The resolver that pods inherit from this node.
@@ -107,6 +118,13 @@ impl ResolvConf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_byte_order_mark_names_the_encoding() {
+        for bytes in [&b"ab"[..], b"\xef\xbb\xbfab", b"\xff\xfea\0b\0", b"\xfe\xff\0a\0b"] {
+            assert_eq!(decode(bytes), "ab", "{bytes:?}");
+        }
+    }
 
     #[test]
     fn servers_that_only_the_node_reaches_give_way_to_those_behind_them() {

@@ -94,6 +94,7 @@ pub(crate) enum Verdict {
     /// `drop` or `reject`.
     Refuse,
     Jump(String),
+    Return,
     Other,
 }
 
@@ -167,9 +168,12 @@ impl Table {
             Verdict::Jump(to) if depth < JUMPS_MAX => {
                 self.last_word(self.chain(to)?, depth + 1).map(|(_, refuses)| refuses)
             }
-            Verdict::Jump(_) | Verdict::Continue | Verdict::Other => None,
+            Verdict::Jump(_) | Verdict::Return | Verdict::Continue | Verdict::Other => None,
         };
-        chain.rules.iter().enumerate().find_map(|(nth, rule)| Some((nth, refuses(rule)?)))
+        // After a `return`, the calling chain decides for some packets.
+        let rules =
+            chain.rules.iter().take_while(|rule| depth == 0 || rule.verdict != Verdict::Return);
+        rules.enumerate().find_map(|(nth, rule)| Some((nth, refuses(rule)?)))
     }
 
     /// Whether the rule only logs or refuses, and is not aimed at an address or a link.
@@ -180,7 +184,7 @@ impl Table {
             Verdict::Jump(to) if depth < JUMPS_MAX => self.chain(to).is_some_and(|chain| {
                 chain.rules.iter().all(|rule| self.is_default(rule, depth + 1))
             }),
-            Verdict::Jump(_) | Verdict::Accept | Verdict::Other => false,
+            Verdict::Jump(_) | Verdict::Return | Verdict::Accept | Verdict::Other => false,
         }
     }
 
@@ -233,6 +237,7 @@ fn iptables_rule(line: &str) -> Rule {
                     "ACCEPT" => Verdict::Accept,
                     "DROP" | "REJECT" => Verdict::Refuse,
                     "LOG" | "NFLOG" => Verdict::Continue,
+                    "RETURN" => Verdict::Return,
                     chain => Verdict::Jump(chain.to_owned()),
                 };
                 break;
@@ -270,6 +275,10 @@ mod tests {
                 "-P INPUT ACCEPT; -A INPUT -i lo -j ACCEPT; -A INPUT -p tcp -j REJECT; \
                  -A INPUT -m comment --comment \"not -j \\\"ACCEPT\" -j REJECT --reject-with x",
                 "INPUT In Some(2)",
+            ),
+            (
+                "-P INPUT DROP; -N local; -A INPUT -j local; -A local -p tcp -j RETURN; -A local -j DROP",
+                "INPUT In None",
             ),
             // The layout of ufw with `default reject`.
             (
