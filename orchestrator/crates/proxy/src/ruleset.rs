@@ -31,7 +31,7 @@
 //!     ip saddr 10.244.0.0/16 ip daddr != 10.244.0.0/16 oif != lo masquerade }
 //!   chain loopback { type filter hook prerouting priority raw
 //!     ip daddr 127.0.0.0/8 iif != lo drop }
-//!   chain mss { type filter hook forward priority mangle
+//!   chain clamp { type filter hook forward priority mangle
 //!     ip saddr 10.244.0.0/16 tcp flags syn tcp option maxseg size set rt mtu
 //!     the same for ip daddr }
 //!   chain forward { type filter hook forward priority filter
@@ -58,7 +58,7 @@
 //! not answer. The bridge lets them pass (`route_localnet`), and the chain `loopback` keeps other
 //! hosts away from local listeners.
 //!
-//! The chain `mss` keeps TCP working over a route that carries less than the pod's own link, as a
+//! The chain `clamp` keeps TCP working over a route that carries less than the pod's own link, as a
 //! VPN does that came up after the pod, also where ICMP is dropped.
 
 use std::collections::BTreeSet;
@@ -207,9 +207,9 @@ impl Writer {
             compare_address(rule, Address::Destination, loopback(), EQUAL);
             drop_from_outside(rule);
         });
-        base_chain(batch, "mss", "filter", HOOK_FORWARD, -150);
+        base_chain(batch, "clamp", "filter", HOOK_FORWARD, -150);
         for pod in [Address::Source, Address::Destination] {
-            rule(batch, "mss", |rule| {
+            rule(batch, "clamp", |rule| {
                 compare_address(rule, pod, self.ranges.cluster, EQUAL);
                 clamp_segment_size(rule);
             });

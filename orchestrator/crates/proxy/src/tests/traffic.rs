@@ -17,13 +17,13 @@ use nix::sched::{CloneFlags, unshare};
 
 use super::super::KernelError;
 use super::super::guard::TableMonitor;
-use super::super::message::{Batch, DEL_TABLE};
+use super::super::message::{self, Batch, DEL_TABLE, F_CREATE, GET_TABLE, NEW_TABLE};
 use super::super::plan::{
     Changes, Element, Endpoint, Frontend, Plan, Protocol, Service, ServicePort, Slice,
 };
 use super::super::ruleset::{self, Ranges, Writer};
 use super::super::socket::Socket;
-use super::super::{conntrack, routes};
+use super::super::{conntrack, routes, rules};
 
 const TABLE: &str = "orchestrator-test";
 const VIP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
@@ -414,20 +414,21 @@ fn a_removal_by_somebody_else_is_noticed() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("a runtime").block_on(async {
             let mut monitor = TableMonitor::open(TABLE).expect("a socket");
-            let noticed = async |monitor: &mut TableMonitor, wait| {
-                tokio::time::timeout(wait, monitor.removed()).await.is_ok()
+            let noticed = async |monitor: &mut TableMonitor, own: &Socket, wait| {
+                tokio::time::timeout(wait, monitor.removed(Some(own))).await.is_ok()
             };
             let service = Element::Hairpin(VIP);
             node.commit(&Changes { add: vec![service], ..Changes::default() });
+            node.socket.commit(&node.writer.replace(&[service])).expect("it is replaced");
             assert!(
-                !noticed(&mut monitor, Duration::from_millis(50)).await,
-                "an element is no removal"
+                !noticed(&mut monitor, &node.socket, Duration::from_millis(50)).await,
+                "neither an element nor our own replacement is a removal"
             );
             node.socket.commit(&node.writer.query_table()).expect("the table is there");
 
             let mut other = Socket::open().expect("a socket");
             other.commit(&ruleset::remove(TABLE, 1)).expect("removed");
-            assert!(noticed(&mut monitor, WAIT).await);
+            assert!(noticed(&mut monitor, &node.socket, WAIT).await);
             let error =
                 node.socket.commit(&node.writer.query_table()).expect_err("the table is gone");
             assert!(matches!(error, KernelError::Refused { errno: Errno::ENOENT, .. }), "{error}");
@@ -435,6 +436,29 @@ fn a_removal_by_somebody_else_is_noticed() {
             node.socket.commit(&table).expect("it is back");
             node.socket.commit(&node.writer.query_table()).expect("the table is there");
         });
+    });
+}
+
+/// Goal: a dry run changes nothing, and a part that the kernel lacks is told with its remedy.
+#[test]
+fn a_dry_run_shows_what_the_kernel_lacks() {
+    if !::tests::root("a_dry_run_shows_what_the_kernel_lacks") {
+        return;
+    }
+    in_namespace(|| {
+        crate::preflight().expect("this kernel has all");
+        let mut socket = Socket::open().expect("a socket");
+        let mut tables = 0;
+        socket.dump(&message::list(message::kind(GET_TABLE)), |_| tables += 1).expect("a list");
+        assert_eq!(tables, 0);
+
+        let mut batch = Batch::new(TABLE, 2);
+        batch.push(NEW_TABLE, F_CREATE, |_| {});
+        ruleset::chain(&mut batch, "c");
+        rules::rule(&mut batch, "c", |rule| rules::expression(rule, "absent", |_| {}));
+        let error = socket.commit(&batch.finish().dry_run()).expect_err("there is no such module");
+        let told = crate::Error::Open(error).to_string();
+        assert!(told.contains("modprobe -a nf_tables"), "{told}");
     });
 }
 
