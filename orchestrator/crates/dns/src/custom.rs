@@ -33,7 +33,9 @@ impl Custom {
     pub fn add_host(&mut self, name: &str, address: &str, domain: &str) -> Result<(), String> {
         let address = address.parse().map_err(|_| format!("{address:?} is not an IP address"))?;
         let entry = self.entries.entry(outside(name, domain)?);
-        let Entry::Addresses(addresses) = entry.or_insert(Entry::Addresses(BTreeSet::new())) else {
+        let Entry::Addresses(addresses) =
+            entry.or_insert_with(|| Entry::Addresses(BTreeSet::new()))
+        else {
             return Err(format!("{name} is an alias already"));
         };
         addresses.insert(address);
