@@ -183,10 +183,8 @@ fn a_firewall_that_locks_its_table_is_asked_or_named() {
     let (commands, mut pipe) = std::io::pipe().expect("a pipe");
     let mut nft = node.command("nft");
     let mut nft = nft.arg("-i").stdin(commands).stdout(Stdio::null()).spawn().expect("nft starts");
-    for table in ["firewalld", "locked"] {
-        let chain = "chain forward { type filter hook forward priority 10; reject; }";
-        writeln!(pipe, "table inet {table} {{ flags owner; {chain}; }}").expect("nft reads");
-    }
+    let chain = "chain forward { type filter hook forward priority 10; reject; }";
+    writeln!(pipe, "table inet locked {{ flags owner; {chain}; }}").expect("nft reads");
     shows(&node, "nft list tables", |tables| tables.contains("locked"));
     let mut cluster = Cluster::start(Arc::clone(&node), &FLAGS, |_| ());
     let bridge = sh(&node, "ip -brief link show type bridge | cut -d' ' -f1").trim().to_owned();
@@ -197,15 +195,20 @@ fn a_firewall_that_locks_its_table_is_asked_or_named() {
     let script = format!(
         "echo \"$@\" >>{}
          echo 'insert rule inet firewalld forward iifname {bridge} counter' >/proc/{}/fd/0
-         until nft list table inet firewalld | grep -q {bridge}; do sleep 0.1; done",
+         for _ in $(seq 100); do nft list ruleset | grep -q {bridge} && exit; sleep 0.1; done",
         calls.display(),
         nft.id()
     );
     restart_with_program(&mut cluster, "firewall-cmd", &script);
+    // The table exists only while the script does, or a real firewall-cmd would be called.
+    writeln!(pipe, "table inet firewalld {{ flags owner; {chain}; }}").expect("nft reads");
+    shows(&node, "nft list ruleset", |rules| rules.contains(&format!("iifname \"{bridge}\"")));
     let called = std::fs::read_to_string(calls).expect("it ran");
     assert_eq!(called, format!("--zone=trusted --add-interface={bridge}\n"));
 
     cluster.terminate();
+    drop(pipe);
+    nft.wait().expect("nft ends with its input, and its tables with it");
     sh(&node, "iptables-nft -P FORWARD DROP");
     cluster.flags.push("--no-firewall-rules".to_owned());
     cluster.up_again();
@@ -215,6 +218,4 @@ fn a_firewall_that_locks_its_table_is_asked_or_named() {
         std::fs::read_to_string(&log).ok()?.contains(advice).then_some(())
     });
     assert_eq!(sh(&node, "iptables-nft -S FORWARD"), "-P FORWARD DROP\n");
-    drop(pipe);
-    nft.wait().expect("nft ends with its input");
 }
