@@ -354,7 +354,7 @@ mod tests {
                 "securityContext": {"seccompProfile": {"type": "Localhost"}},
             }],
             "volumes": [
-                {"name": "v", "nfs": {"path": "/"}}, {"name": "m", "emptyDir": {"medium": "HugePages"}},
+                {"name": "v", "iscsi": {"lun": 1}}, {"name": "m", "emptyDir": {"medium": "HugePages"}},
                 {"name": "t", "projected": {"sources": [
                     {"secret": {"name": "s"}}, {"podCertificate": {"path": "token"}}]}}],
             "hostPID": true, "hostUsers": false,
@@ -367,7 +367,7 @@ mod tests {
                 "spec.containers[0].lifecycle.preStop.tcpSocket",
                 "spec.containers[0].securityContext.seccompProfile.type=\"Localhost\"",
                 "spec.hostUsers=false",
-                "spec.volumes[0].nfs",
+                "spec.volumes[0].iscsi",
                 "spec.volumes[1].emptyDir.medium=\"HugePages\"",
                 "spec.volumes[2].projected.sources[1].podCertificate.path",
             ]
