@@ -37,7 +37,10 @@ pub(super) fn deprecation(ingress: &Object) -> Option<String> {
 /// Warns that nothing acts on an Ingress whose class does not exist.
 pub fn unserved(ingress: &Object) -> String {
     let why = match class(ingress) {
-        Some(class) => format!("there is no IngressClass {class:?}"),
+        Some(class) => format!(
+            "there is no IngressClass {class:?}; one of that name with the controller \
+             orchestrator.local/ingress would make the built-in one serve it"
+        ),
         None => "it names no IngressClass and none is the default".to_owned(),
     };
     format!("no ingress controller serves this Ingress yet: {why}")
@@ -92,7 +95,9 @@ mod tests {
     fn an_unserved_ingress_is_told_why() {
         assert_eq!(
             unserved(&ingress(None, Some("nginx"))),
-            "no ingress controller serves this Ingress yet: there is no IngressClass \"nginx\""
+            "no ingress controller serves this Ingress yet: there is no IngressClass \"nginx\"; \
+             one of that name with the controller orchestrator.local/ingress would make the \
+             built-in one serve it"
         );
         assert_eq!(
             unserved(&ingress(None, None)),
