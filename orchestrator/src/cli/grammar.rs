@@ -3,6 +3,7 @@
 use clap::{Parser, Subcommand};
 
 use super::args::{Apiserver, Component, Dns, Down, Env, Ingress, Kubelet, Proxy, Shim, Up};
+use up::network::{DnsOptions, ResolverOptions};
 use up::options::{KubeletOptions, UpOptions};
 
 const AFTER_HELP: &str = "\
@@ -57,7 +58,15 @@ pub(super) enum Command {
     /// Run the Service proxy alone against a store
     Proxy(Proxy),
     /// Run the cluster's name server alone against a store
-    Dns(Dns),
+    #[group(skip)]
+    Dns {
+        #[command(flatten)]
+        args: Box<Dns>,
+        #[command(flatten)]
+        resolver: ResolverOptions,
+        #[command(flatten)]
+        options: DnsOptions,
+    },
     /// Run the ingress controller alone against a store
     Ingress(Ingress),
     /// Run the cloud controller of this machine alone against a store

@@ -170,6 +170,7 @@ fn pure_folders_touch_neither_clock_nor_chance_nor_world() {
         "orchestrator/crates/controllers/src/job/plan.rs",
         "orchestrator/crates/controllers/src/statefulset/plan.rs",
         "orchestrator/crates/controllers/src/volume/plan.rs",
+        "orchestrator/crates/dns/src/custom.rs",
         "orchestrator/crates/dns/src/zone.rs",
         "orchestrator/crates/ingress/src/annotations.rs",
         "orchestrator/crates/ingress/src/path.rs",
@@ -371,7 +372,8 @@ fn the_shim_has_no_thread_and_alone_makes_containers() {
 fn no_program_is_run_but_the_shim_and_modprobe() {
     let runners = [
         "orchestrator/crates/shim/src/",
-        "orchestrator/crates/pod-network/src/preflight.rs",
+        "orchestrator/crates/pod-network/src/programs.rs",
+        "orchestrator/crates/kubelet/src/volumes/nfs.rs",
         "orchestrator/crates/kubelet/src/host/apparmor.rs",
     ];
     let builds = ["orchestrator/crates/images/build.rs"];

@@ -19,17 +19,33 @@ pub struct ResolvConf {
     pub options: Vec<String>,
 }
 
-/// The resolver that pods inherit from this node.
-pub fn of_node() -> ResolvConf {
-    let read = |path: &str| std::fs::read_to_string(Path::new(path)).unwrap_or_default();
-    reachable(ResolvConf::parse(&read(RESOLV_CONF)), || {
-        ResolvConf::parse(&read(SYSTEMD_RESOLV_CONF))
-    })
+/// Reads a file in the format of `resolv.conf`; one that cannot be read counts as empty.
+pub fn read(path: &Path) -> ResolvConf {
+    ResolvConf::parse(&decode(&std::fs::read(path).unwrap_or_default()))
 }
 
-/// The node's upstream name servers.
+/// Text in UTF-8, or in the encoding that its byte order mark names.
+fn decode(bytes: &[u8]) -> String {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        String::from_utf16_lossy(&Vec::from_iter(rest.as_chunks().0.iter().copied().map(unit)))
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
+    }
+}
+
+/// The resolver that pods inherit from this node.
+pub fn of_node() -> ResolvConf {
+    reachable(read(Path::new(RESOLV_CONF)), || read(Path::new(SYSTEMD_RESOLV_CONF)))
+}
+
+/// The name servers that programs on the node ask, in order. A stub on the node's loopback is among
+/// them: only that of systemd-resolved knows which domains belong to a VPN.
 pub fn name_servers() -> Vec<IpAddr> {
-    of_node().servers.iter().filter_map(|server| server.parse().ok()).collect()
+    let own = read(Path::new(RESOLV_CONF)).addresses();
+    if own.is_empty() { read(Path::new(SYSTEMD_RESOLV_CONF)).addresses() } else { own }
 }
 
 /// `own`, unless all its servers listen on the node's loopback, where no pod reaches them.
@@ -62,6 +78,11 @@ impl ResolvConf {
             }
         }
         found
+    }
+
+    /// The addresses of its servers.
+    pub fn addresses(&self) -> Vec<IpAddr> {
+        self.servers.iter().filter_map(|server| server.parse().ok()).collect()
     }
 
     /// No server of it can be reached from another network namespace.
@@ -97,6 +118,13 @@ impl ResolvConf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_byte_order_mark_names_the_encoding() {
+        for bytes in [&b"ab"[..], b"\xef\xbb\xbfab", b"\xff\xfea\0b\0", b"\xfe\xff\0a\0b"] {
+            assert_eq!(decode(bytes), "ab", "{bytes:?}");
+        }
+    }
 
     #[test]
     fn servers_that_only_the_node_reaches_give_way_to_those_behind_them() {

@@ -31,6 +31,7 @@ mod host_watch;
 mod node_name;
 mod notify;
 mod range_change;
+pub mod network;
 pub mod options;
 mod progress;
 pub mod ranges;
@@ -80,6 +81,7 @@ pub fn run_with(mut args: args::Up, options: &UpOptions) -> anyhow::Result<()> {
     args.node_name = args.node_name.or_else(|| node_name::recorded(&args.data.data_dir));
     let config = Config::new(args, &host_name)?;
     options.kubelet.build()?;
+    options.dns.build(&options.kubelet.network.resolver)?;
     logging::filter(&config.log_level)?;
     if config.node.is_some() {
         root::require("a node (leave it out with --no-node)")?;

@@ -13,6 +13,8 @@ pub struct UpOptions {
     pub tls_san: Vec<String>,
     #[command(flatten)]
     pub kubelet: KubeletOptions,
+    #[command(flatten)]
+    pub dns: crate::network::DnsOptions,
 }
 
 /// Further flags of the node, for `up` and for `kubelet`.
@@ -23,12 +25,15 @@ pub struct KubeletOptions {
     /// route]
     #[arg(long, value_name = "IP")]
     pub node_ip: Option<Ipv4Addr>,
+    #[command(flatten)]
+    pub network: crate::network::NetworkOptions,
 }
 
 impl KubeletOptions {
     /// Validates the flags and builds the kubelet's options.
     pub(crate) fn build(&self) -> anyhow::Result<kubelet::Options> {
-        let options = kubelet::Options::default();
+        let mut options = kubelet::Options::default();
+        options.network = self.network.build()?;
         Ok(options)
     }
 }

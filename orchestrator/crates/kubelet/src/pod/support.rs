@@ -115,6 +115,7 @@ const VOLUME: Support = Union(&[
     ("ephemeral", All),
     ("hostPath", All),
     ("image", All),
+    ("nfs", All),
     ("persistentVolumeClaim", All),
     ("projected", Fields(&[("defaultMode", All), ("sources", Each(&PROJECTION))])),
     (
@@ -353,7 +354,7 @@ mod tests {
                 "securityContext": {"procMount": "Other"},
             }],
             "volumes": [
-                {"name": "v", "nfs": {"path": "/"}}, {"name": "m", "emptyDir": {"medium": "HugePages"}},
+                {"name": "v", "iscsi": {"lun": 1}}, {"name": "m", "emptyDir": {"medium": "HugePages"}},
                 {"name": "t", "projected": {"sources": [
                     {"secret": {"name": "s"}}, {"podCertificate": {"path": "token"}}]}}],
             "hostPID": true, "hostUsers": false,
@@ -366,7 +367,7 @@ mod tests {
                 "spec.containers[0].lifecycle.preStop.tcpSocket",
                 "spec.containers[0].securityContext.procMount=\"Other\"",
                 "spec.hostUsers=false",
-                "spec.volumes[0].nfs",
+                "spec.volumes[0].iscsi",
                 "spec.volumes[1].emptyDir.medium=\"HugePages\"",
                 "spec.volumes[2].projected.sources[1].podCertificate.path",
             ]
