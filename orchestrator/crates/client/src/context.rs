@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::api::Api;
 use super::cache::{AnyCache, Cache};
+use super::clock;
 use super::election::Election;
 use super::events::Recorder;
 use super::reflector::Reflector;
@@ -28,6 +30,7 @@ pub struct Context {
     /// The recorder of Events.
     pub events: Recorder,
     identity: Option<Arc<str>>,
+    clock_jumps: watch::Sender<()>,
 }
 
 impl Context {
@@ -45,7 +48,14 @@ impl Context {
             }),
             requested: Arc::default(),
         };
-        Self { registry, caches, events, identity: None }
+        let clock_jumps = watch::Sender::default();
+        tasks.spawn("clock", root, clock::watch_jumps(clock_jumps.clone(), tasks.token()));
+        Self { registry, caches, events, identity: None, clock_jumps }
+    }
+
+    /// Notifies when the wall clock has jumped, after which timers for a time of day are wrong.
+    pub fn clock_jumps(&self) -> watch::Receiver<()> {
+        self.clock_jumps.subscribe()
     }
 
     /// A context for another component: it shares the caches, but waits only for those that it

@@ -5,7 +5,8 @@
 //! This module does the rest:
 //!
 //! - *When*: a change in a cache puts a key into the [`WorkQueue`] queue; so does a resync for all
-//!   keys, so that a missed signal would cost minutes and not for ever.
+//!   keys, so that a missed signal would cost minutes and not for ever. A jump of the wall clock
+//!   causes a resync, because a requeue delay may stand for a time of day.
 //! - *How many at once*: at most `WORKERS` keys, never two runs of one key.
 //! - *Again after failure*: with the back-off of the queue.
 //! - *The revision barrier*: a run is over only when the caches show what the run wrote. The next
@@ -166,6 +167,7 @@ async fn run_workers<K: Ord + Clone + Debug>(
     // An earlier term of leadership may have ended in the middle of runs.
     work.queue().recover();
     let mut resync = tokio::time::interval(RESYNC);
+    let mut clock_jumps = api.context().clock_jumps();
     let mut running = FuturesUnordered::new();
     loop {
         while running.len() < WORKERS {
@@ -187,6 +189,7 @@ async fn run_workers<K: Ord + Clone + Debug>(
             Some((key, outcome)) = running.next(), if !running.is_empty() => {
                 work.queue().done(key, outcome);
             }
+            Ok(()) = clock_jumps.changed() => resync.reset_immediately(),
             _ = resync.tick() => {
                 let mut queue = work.queue();
                 controller.keys().into_iter().for_each(|key| queue.add(key));

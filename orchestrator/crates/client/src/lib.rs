@@ -7,6 +7,7 @@
 
 pub mod api;
 pub mod cache;
+pub mod clock;
 pub mod condition;
 mod context;
 mod deprecated;
