@@ -15,6 +15,9 @@ use client::view::{CronJob, CronJobStatus, Job, Reference};
 const MISSED_MANY: i64 = 100;
 /// Added to the requeue delay to allow for clock skew.
 const SKEW: SignedDuration = SignedDuration::from_millis(100);
+/// A clock that is set back by more than this has been corrected, and the schedule follows the new
+/// time. After a smaller step no Job runs twice. The rule and the number are those of cron(8).
+const CORRECTION: SignedDuration = SignedDuration::from_hours(3);
 
 /// The actions of one reconcile, in the order they are performed.
 #[derive(Debug, Default)]
@@ -38,6 +41,8 @@ pub(super) struct Plan {
 pub(super) struct ScheduleEdit {
     seen: Option<(String, Option<String>)>,
     at: Option<Timestamp>,
+    /// When the last scheduled time was found to lie in the future.
+    corrected: Option<Timestamp>,
 }
 
 impl ScheduleEdit {
@@ -47,6 +52,21 @@ impl ScheduleEdit {
             self.at = Some(now);
         }
     }
+
+    /// The time after which scheduled times count.
+    fn since(&mut self, cron: &CronJob, now: Timestamp) -> Timestamp {
+        self.at = self.at.map(|at| at.min(now));
+        let last = cron.status.last_schedule_time.or(cron.meta.created);
+        self.corrected = last
+            .filter(|last| predates_correction(*last, now))
+            .map(|_| self.corrected.map_or(now, |at| at.min(now)));
+        self.corrected.or(last).max(self.at).unwrap_or(now)
+    }
+}
+
+/// Whether a stamp was made by a clock that was far ahead and has been corrected since.
+fn predates_correction(stamp: Timestamp, now: Timestamp) -> bool {
+    stamp.duration_since(now) > CORRECTION
 }
 
 /// The time zone of the schedule.
@@ -68,13 +88,13 @@ pub(super) fn plan(
     now: Timestamp,
 ) -> Plan {
     edit.observe(cron, now);
-    let last = cron.status.last_schedule_time.or(cron.meta.created).max(edit.at).unwrap_or(now);
+    let last = edit.since(cron, now);
     let mut plan = Plan { status: cron.status.clone(), ..Plan::default() };
-    plan.sync_active_jobs(jobs, gone);
+    plan.sync_active_jobs(jobs, gone, now);
     let complete = |job: &&Arc<Job>| job.condition("Complete").is_some();
     let failed = |job: &&Arc<Job>| job.condition("Failed").is_some();
-    plan.prune_history(jobs.iter().filter(complete), cron.spec.successful_jobs_history_limit);
-    plan.prune_history(jobs.iter().filter(failed), cron.spec.failed_jobs_history_limit);
+    plan.prune_history(jobs.iter().filter(complete), cron.spec.successful_jobs_history_limit, now);
+    plan.prune_history(jobs.iter().filter(failed), cron.spec.failed_jobs_history_limit, now);
     if !cron.meta.is_deleting() && !cron.spec.suspend {
         match schedule(cron) {
             Ok(schedule) => plan.schedule_next_run(cron, &schedule, jobs, last, now),
@@ -112,7 +132,7 @@ impl Plan {
     }
 
     /// Brings the list of active Jobs up to date.
-    fn sync_active_jobs(&mut self, jobs: &[Arc<Job>], gone: &BTreeSet<String>) {
+    fn sync_active_jobs(&mut self, jobs: &[Arc<Job>], gone: &BTreeSet<String>, now: Timestamp) {
         for one in std::mem::take(&mut self.status.active) {
             let ended = jobs.iter().find(|job| job.meta.uid == one.uid).and_then(|job| job.end());
             match ended {
@@ -128,8 +148,10 @@ impl Plan {
             }
         }
         let ends = jobs.iter().filter(|job| job.condition("Complete").is_some());
-        let last = ends.filter_map(|job| job.status.completion_time).max();
-        self.status.last_successful_time = self.status.last_successful_time.max(last);
+        let ends = ends.filter_map(|job| job.status.completion_time);
+        let ends = ends.chain(self.status.last_successful_time);
+        self.status.last_successful_time =
+            ends.max_by_key(|end| (!predates_correction(*end, now), *end));
     }
 
     /// Deletes the oldest finished Jobs beyond a history limit.
@@ -137,10 +159,14 @@ impl Plan {
         &mut self,
         ended: impl Iterator<Item = &'a Arc<Job>>,
         limit: Option<usize>,
+        now: Timestamp,
     ) {
         let Some(limit) = limit else { return };
         let mut ended: Vec<&Arc<Job>> = ended.filter(|job| !job.meta.is_deleting()).collect();
-        let start = |job: &Job| (job.status.start_time.is_none(), job.status.start_time);
+        let start = |job: &Job| {
+            let start = job.status.start_time;
+            (start.is_none(), start.filter(|start| !predates_correction(*start, now)))
+        };
         ended.sort_by_key(|job| (start(job), job.meta.name.clone()));
         ended.truncate(ended.len().saturating_sub(limit));
         self.delete.extend(ended.into_iter().cloned());

@@ -199,3 +199,28 @@ fn a_new_schedule_does_not_apply_to_the_past() {
     world.sleep();
     assert_eq!(world.run(true), at(27 * 60));
 }
+
+#[test]
+fn a_corrected_clock_is_followed_and_a_small_step_back_repeats_nothing() {
+    const YEARS: i64 = 5 * 365 * 24 * 60;
+    let mut world = World::new(&json!({"successfulJobsHistoryLimit": 1}));
+    let run_and_complete = |world: &mut World, minute| {
+        let name = world.run(true);
+        assert_eq!(name, at(minute));
+        world.end(&name.expect("is made"), "Complete");
+        assert_eq!(world.run(true), None);
+    };
+    world.wait(YEARS);
+    run_and_complete(&mut world, YEARS);
+    world.wait(-YEARS);
+    assert_eq!(world.run(true), None);
+    world.sleep();
+    run_and_complete(&mut world, 10);
+    assert_eq!(world.jobs.keys().next().cloned(), at(10), "the Job of the wrong year is the older");
+    assert_eq!(world.cron["status"]["lastSuccessfulTime"], "2026-01-01T00:10:00Z");
+
+    world.wait(-60);
+    assert_eq!(world.run(true), None);
+    world.sleep();
+    assert_eq!(world.run(true), at(20));
+}
