@@ -123,6 +123,9 @@ pub(super) fn available_in(pod: &Pod, min_ready_seconds: i64, now: Timestamp) ->
         return None;
     }
     let since = pod.ready_since().unwrap_or(now);
+    if client::clock::is_ahead(since, now) {
+        return None;
+    }
     let left = since.as_second() + min_ready_seconds - now.as_second();
     u64::try_from(left).ok().filter(|left| *left > 0).map(Duration::from_secs)
 }

@@ -20,6 +20,9 @@ impl FailedPodBackoff {
     /// The backoff that remains before a failed pod may be deleted.
     pub(super) fn remaining(&self, set: &Meta, node: &str, now: Timestamp) -> Option<Duration> {
         let (last, wait) = self.0.get(&(set.uid.clone(), set.generation, node.to_owned()))?;
+        if client::clock::is_ahead(*last, now) {
+            return None;
+        }
         let remaining = *wait - now.duration_since(*last);
         Duration::try_from(remaining).ok().filter(|remaining| !remaining.is_zero())
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::count;
+use client::clock;
 use client::view::Pod;
 
 const BACKOFF_INITIAL: SignedDuration = SignedDuration::from_secs(10);
@@ -26,7 +27,7 @@ pub(super) fn finished_at(pod: &Pod) -> Timestamp {
 
 /// The backoff that remains after `failures` consecutive failures, the latest at `last`.
 pub(super) fn remaining(failures: i64, last: Timestamp, now: Timestamp) -> Option<Duration> {
-    if failures <= 0 {
+    if failures <= 0 || clock::is_ahead(last, now) {
         return None;
     }
     let doublings = u32::try_from(failures - 1).unwrap_or(u32::MAX).min(6);
@@ -60,5 +61,17 @@ impl Backoff {
     /// The backoff that remains.
     pub(super) fn remaining(&self, now: Timestamp) -> Option<Duration> {
         remaining(count(self.failures.len()), self.failures.first()?.0, now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_from_before_the_clock_was_set_back_causes_no_wait() {
+        let now = Timestamp::UNIX_EPOCH;
+        let ahead = |seconds| remaining(1, now + SignedDuration::from_secs(seconds), now);
+        assert_eq!([ahead(1), ahead(86_400)], [Some(Duration::from_secs(11)), None]);
     }
 }
