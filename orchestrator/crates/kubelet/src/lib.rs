@@ -363,11 +363,13 @@ struct PodWorkers {
     /// The channel to each worker, by pod uid.
     updates: BTreeMap<String, watch::Sender<PodUpdate>>,
     workers: JoinSet<(String, WorkerExit)>,
+    static_pods: static_pods::StaticPods,
 }
 
 impl PodWorkers {
     fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, updates: BTreeMap::new(), workers: JoinSet::new() }
+        let static_pods = static_pods::StaticPods::new(&shared);
+        Self { shared, updates: BTreeMap::new(), workers: JoinSet::new(), static_pods }
     }
 
     async fn run(
@@ -385,6 +387,11 @@ impl PodWorkers {
                 () = stop.cancelled() => break,
                 Some(ended) = self.workers.join_next(), if !self.workers.is_empty() => {
                     self.worker_exited(ended);
+                    self.sync_static_pods();
+                }
+                () = self.static_pods.scan_due(), if first.is_none() => {
+                    self.read_manifests().await;
+                    self.sync_static_pods();
                 }
                 change = changes.recv() => match change {
                     Some(Change::Now(object)) => match &mut first {
@@ -397,6 +404,7 @@ impl PodWorkers {
                     },
                     Some(Change::Synced) => {
                         if let Some(first) = first.take() {
+                            self.read_manifests().await;
                             self.sync_initial_pods(first);
                         }
                     }
@@ -404,9 +412,7 @@ impl PodWorkers {
                 },
             }
         }
-        if *shutdown.stop_pods.borrow() {
-            self.stop_pods(shutdown).await;
-        }
+        self.shut_down(shutdown).await;
         // This stops the workers, not the pods: their shims hold them.
         self.workers.shutdown().await;
     }
@@ -415,8 +421,12 @@ impl PodWorkers {
         pods.sort_by_key(|pod| {
             (!self.shared.pod_dir(pod.uid()).exists(), pod.creation_timestamp())
         });
+        let (mirrors, pods): (Vec<_>, Vec<_>) = pods.into_iter().partition(|pod| is_mirror(pod));
+        self.static_pods.mirrors = mirrors.into_iter().map(|pod| (pod.key(), pod)).collect();
+        self.resume_static_pods();
         pods.into_iter().for_each(|pod| self.update_pod(pod));
         self.clear_orphans();
+        self.sync_static_pods();
         self.shared.csi.release(|uid| !self.updates.contains_key(uid));
     }
 
@@ -428,12 +438,16 @@ impl PodWorkers {
         let replaced: Vec<String> = self
             .updates
             .iter()
+            .filter(|(_, update)| !is_static(&update.borrow().object))
             .filter(|(known, update)| **known != uid && update.borrow().object.key() == key)
             .map(|(known, _)| known.clone())
             .collect();
         for known in replaced {
             self.shared.allocations.release(&known);
             self.updates[&known].send_modify(|update| update.gone = true);
+        }
+        if is_mirror(&object) {
+            return self.update_mirror(&key, Some(object));
         }
         // Free a terminal pod's resources before admitting the pods scheduled in its place.
         if POD.scheme().terminal_phase(&object).is_some() {
@@ -444,16 +458,15 @@ impl PodWorkers {
                 update.object = object;
                 update.gone = false;
             }),
-            None => {
-                self.start_worker(PodUpdate { object, gone: false, stop: false, rejection: None })
-            }
+            None => self.start_worker(PodUpdate::new(object)),
         }
     }
 
     fn start_worker(&mut self, mut update: PodUpdate) {
         let uid = update.object.uid().to_owned();
         let directory = self.shared.pod_dir(&uid);
-        let new = !directory.exists() && !update.object.is_deleting();
+        let runs = !update.gone && !is_mirror(&update.object);
+        let new = runs && !directory.exists() && !update.object.is_deleting();
         let ended = POD.scheme().terminal_phase(&update.object).is_some();
         // A terminal pod without a directory needs no worker.
         if new && ended {
@@ -461,15 +474,18 @@ impl PodWorkers {
         }
         let allocated =
             worker::read_record(&directory).map_or_else(|| Arc::clone(&update.object), Arc::new);
-        if new && !update.gone {
+        if new {
             let others = self.updates.values().map(|other| other.borrow().clone());
             let others = others.filter(|other| !other.gone && other.rejection.is_none());
+            let others = others.filter(|other| !is_mirror(&other.object));
             update.rejection =
                 admission::check_ports(&update.object, others.map(|other| other.object)).err();
         }
-        if !ended && !update.gone && update.rejection.is_none() {
-            // A pod admitted by an earlier kubelet stays, whatever the capacity is now.
-            let capacity = if new { self.shared.capacity() } else { ResourceList::new() };
+        if runs && !ended && update.rejection.is_none() {
+            // A pod admitted by an earlier kubelet stays, whatever the capacity is now. A static
+            // pod has no scheduler to take it elsewhere.
+            let must_fit = new && !is_static(&update.object);
+            let capacity = if must_fit { self.shared.capacity() } else { ResourceList::new() };
             let requests = PodResources::of(&allocated).requests();
             update.rejection = self.shared.allocations.admit(&uid, requests, &capacity).err();
         }
@@ -484,7 +500,9 @@ impl PodWorkers {
     }
 
     fn pod_removed(&mut self, key: &Key) {
-        for update in self.updates.values().filter(|update| update.borrow().object.key() == *key) {
+        self.update_mirror(key, None);
+        let is_it = |object: &Object| object.key() == *key && !is_static(object);
+        for update in self.updates.values().filter(|update| is_it(&update.borrow().object)) {
             self.shared.allocations.release(update.borrow().object.uid());
             update.send_modify(|update| update.gone = true);
         }
@@ -493,7 +511,9 @@ impl PodWorkers {
     fn worker_exited(&mut self, ended: Result<(String, WorkerExit), tokio::task::JoinError>) {
         match ended {
             Ok((uid, _)) => {
-                self.updates.remove(&uid);
+                if let Some(update) = self.updates.remove(&uid) {
+                    self.static_pods.worker_exited(&update.borrow().object);
+                }
                 self.shared.allocations.release(&uid);
             }
             Err(error) if error.is_panic() => {
@@ -519,30 +539,13 @@ impl PodWorkers {
             match worker::read_record(&entry.path()) {
                 Some(object) => {
                     logging::info!(pod = %object.key(), "removing a pod that was deleted meanwhile");
-                    self.start_worker(PodUpdate {
-                        object: Arc::new(object),
-                        gone: true,
-                        stop: false,
-                        rejection: None,
-                    });
+                    self.start_worker(PodUpdate { gone: true, ..PodUpdate::new(Arc::new(object)) });
                 }
                 None => {
                     logging::warn!(uid, "removing a pod directory without a record");
                     let _ = std::fs::remove_dir_all(entry.path());
                 }
             }
-        }
-    }
-
-    /// Stops every pod gracefully and reports how many are left.
-    async fn stop_pods(&mut self, shutdown: &ShutdownHandle) {
-        for update in self.updates.values() {
-            update.send_modify(|update| update.stop = true);
-        }
-        shutdown.left.send_replace(Some(self.workers.len()));
-        while let Some(ended) = self.workers.join_next().await {
-            self.worker_exited(ended);
-            shutdown.left.send_replace(Some(self.workers.len()));
         }
     }
 }

@@ -45,7 +45,12 @@ impl LogReader {
         let lines = if self.query.tail_lines.is_some() { self.count(now).await? } else { 0 };
         let mut filter = Filter::new(&self.query, now, lines);
         let mut newer = self.parts_after(None).await?;
-        let mut part = newer.pop().ok_or(io::ErrorKind::NotFound)?;
+        let Some(mut part) = newer.pop() else {
+            // An eviction has removed the log, or the container ran on another machine.
+            let text = format!("unable to retrieve container logs for {}\n", self.container);
+            let _ = pieces.send(Ok(text.into())).await;
+            return Ok(());
+        };
         loop {
             // Check both before reading, so that all output written before an exit or a rotation is
             // read.

@@ -1,4 +1,4 @@
-//! Removing everything a kubelet made on this machine: `down`.
+//! Stopping the pods, and removing what a kubelet made on this machine: `down`.
 //!
 //! Works without a kubelet and without the registry, from the state on disk and in the kernel:
 //! shims by the pod directories, containers by cgroup, the pod network by the bridge. Failures are
@@ -7,8 +7,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::worker::kill_shim;
+use super::worker::{HISTORY_FILES, RunningPod, kill_shim, links_dir, remove_links};
 use super::{cgroup, network};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use shim::{STATE_FILE, State};
 
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,13 +28,74 @@ pub struct TeardownConfig {
     pub bridge: String,
 }
 
+/// The pods of a data directory that still run, reached through their shims.
+pub struct RunningPods(Vec<RunningPod>);
+
+impl RunningPods {
+    /// Asks every shim.
+    #[tasks::boxed]
+    pub async fn find(data_dir: &Path) -> Self {
+        let uids = uids(data_dir);
+        let pods = uids.iter().map(|uid| RunningPod::find(data_dir, uid));
+        Self(futures_util::future::join_all(pods).await.into_iter().flatten().collect())
+    }
+
+    /// The number of pods.
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// The longest of their grace periods.
+    pub fn grace_period(&self) -> Duration {
+        self.0.iter().map(RunningPod::grace_period).max().unwrap_or_default()
+    }
+
+    /// Stops them with their hooks and grace periods, while no kubelet runs. Without a `limit`
+    /// critical pods stop last; with one, all stop together and none takes longer. `on_progress`
+    /// gets the number of pods left.
+    #[tasks::boxed]
+    pub async fn stop(self, limit: Option<Duration>, on_progress: &(dyn Fn(usize) + Sync)) {
+        let mut left = self.count();
+        let (last, first): (Vec<_>, Vec<_>) =
+            self.0.into_iter().partition(|pod| limit.is_none() && pod.is_critical());
+        for group in [first, last] {
+            let mut stopping = FuturesUnordered::new();
+            for pod in group {
+                stopping.push(pod.stop(limit));
+            }
+            while stopping.next().await.is_some() {
+                left -= 1;
+                on_progress(left);
+            }
+        }
+    }
+}
+
+/// What is kept of each pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Keep {
+    Nothing,
+    /// Its logs, and how its containers ended.
+    History,
+}
+
 /// Removes every pod, process, mount, namespace, cgroup, link and log; returns the failures. Images
 /// stay: the caller removes them with the data directory.
 #[tasks::boxed]
 pub async fn teardown(config: &TeardownConfig) -> Vec<String> {
+    remove_node(config, Keep::Nothing).await
+}
+
+/// As [`teardown`], but keeps each pod's logs and exit codes for the next kubelet.
+#[tasks::boxed]
+pub async fn teardown_keeping_history(config: &TeardownConfig) -> Vec<String> {
+    remove_node(config, Keep::History).await
+}
+
+async fn remove_node(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     let owned = config.clone();
     let uids = uids(&config.data_dir);
-    let blocking = tokio::task::spawn_blocking(move || remove_pods(&owned)).await;
+    let blocking = tokio::task::spawn_blocking(move || remove_pods(&owned, keep)).await;
     let mut failures = blocking.unwrap_or_else(|error| vec![format!("removing the pods: {error}")]);
     if let Err(error) = network::remove(&config.bridge, &uids).await {
         failures.push(error.to_string());
@@ -47,7 +110,7 @@ fn uids(data_dir: &Path) -> Vec<String> {
     names.map(|name| name.to_string_lossy().into_owned()).collect()
 }
 
-fn remove_pods(config: &TeardownConfig) -> Vec<String> {
+fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     let mut failures = Vec::new();
     let pods = config.data_dir.join("pods");
     let uids = uids(&config.data_dir);
@@ -65,17 +128,37 @@ fn remove_pods(config: &TeardownConfig) -> Vec<String> {
         for shared in cgroup::below_shared_root(uid) {
             remove_cgroup(&shared, &mut failures);
         }
-        remove(&pods.join(uid), &mut failures);
-        remove_logs(&config.log_dir, uid, &mut failures);
     }
-    remove(&pods, &mut failures);
+    remove_links(&config.log_dir, &uids);
+    for uid in &uids {
+        if keep == Keep::History {
+            remove_all_but_history(&pods.join(uid), &mut failures);
+        } else {
+            remove_logs(&config.log_dir, uid, &mut failures);
+            remove(&pods.join(uid), &mut failures);
+        }
+    }
+    if keep == Keep::Nothing {
+        remove(&pods, &mut failures);
+    }
     failures.extend(
         super::csi::Root::of(&config.data_dir).unmount().err().map(|error| error.to_string()),
     );
     remove(&config.data_dir.join("kubelet"), &mut failures);
     // Only if nobody else's logs are there.
     let _ = std::fs::remove_dir(&config.log_dir);
+    let _ = std::fs::remove_dir(links_dir(&config.log_dir));
     failures
+}
+
+fn remove_all_but_history(pod_dir: &Path, failures: &mut Vec<String>) {
+    let entries = std::fs::read_dir(pod_dir).into_iter().flatten().flatten();
+    for entry in entries.filter(|entry| HISTORY_FILES.iter().all(|kept| entry.file_name() != *kept))
+    {
+        if std::fs::remove_file(entry.path()).is_err() {
+            remove(&entry.path(), failures);
+        }
+    }
 }
 
 fn remove_cgroup(cgroup: &str, failures: &mut Vec<String>) {
@@ -122,12 +205,13 @@ mod tests {
         std::fs::remove_dir(&odd).expect("is empty");
         std::fs::write(&odd, "").expect("written");
 
-        let failures = remove_pods(&TeardownConfig {
+        let config = TeardownConfig {
             data_dir: data_dir.clone(),
             log_dir: log_dir.clone(),
             cgroup_root: format!("/kubepods-none-{}", std::process::id()),
             bridge: "unused".into(),
-        });
+        };
+        let failures = remove_pods(&config, Keep::Nothing);
         assert_eq!(failures.len(), 1, "{failures:?}");
         assert!(failures[0].starts_with(&format!("{}: ", odd.display())), "{failures:?}");
         assert!(data_dir.read_dir().expect("there").next().is_none() && !log_dir.exists());

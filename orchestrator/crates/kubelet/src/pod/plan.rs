@@ -211,11 +211,11 @@ impl Planner<'_> {
             return;
         };
         let round_ms = self.round_ms();
-        if !self.stop_previous_round(round_ms) && self.initialize(round_ms.max(sandbox_ms)) {
+        if !self.stop_previous_round(round_ms) && self.initialize(round_ms, sandbox_ms) {
             self.run_main(round_ms);
         }
         for desired in &self.desired_pod.ephemeral {
-            self.step(desired, i64::MIN);
+            self.step(desired, false);
         }
         self.prune_old_attempts();
         self.plan_state.stops.retain(|id, _| self.state.containers.contains_key(id));
@@ -251,11 +251,16 @@ impl Planner<'_> {
 
     /// Runs the init containers and keeps sidecars running. Returns whether the main containers may
     /// run, which is always so once one of them has started.
-    fn initialize(&mut self, since: i64) -> bool {
-        let state = self.state;
+    fn initialize(&mut self, round_ms: i64, sandbox_ms: i64) -> bool {
+        let (state, inherited) = (self.state, self.plan_state.inherited.clone());
         let current = |desired: &DesiredContainer| {
-            latest_attempt(state, &desired.name).filter(|(_, container)| {
-                container.started_ms >= since || exit_status(&container.phase).is_none()
+            latest_attempt(state, &desired.name).filter(|(id, container)| {
+                let in_sandbox = match &inherited {
+                    Some(inherited) => !inherited.contains(*id),
+                    None => container.started_ms >= sandbox_ms,
+                };
+                (in_sandbox && container.started_ms >= round_ms)
+                    || exit_status(&container.phase).is_none()
             })
         };
         let desired_pod = self.desired_pod;
@@ -264,7 +269,7 @@ impl Planner<'_> {
         for (nth, desired) in desired_pod.init.iter().enumerate() {
             let passed = initialized || last.is_some_and(|last| nth < last);
             if desired.sidecar {
-                self.step(desired, since);
+                self.step(desired, current(desired).is_none());
                 if !passed && !self.is_up(&desired.name) {
                     return false;
                 }
@@ -272,7 +277,7 @@ impl Planner<'_> {
             }
             let end = current(desired).and_then(|(_, container)| exit_status(&container.phase));
             if !passed && end.is_none_or(|(code, _)| code != 0) {
-                self.step(desired, since);
+                self.step(desired, current(desired).is_none());
                 return false;
             }
         }
@@ -290,9 +295,10 @@ impl Planner<'_> {
     /// A container whose `postStart` hook runs holds back those after it.
     fn run_main(&mut self, round_ms: i64) {
         for desired in &self.desired_pod.main {
-            let started = self.step(desired, round_ms);
-            let hooked = latest_attempt(self.state, &desired.name)
-                .is_some_and(|(id, _)| self.observed.hooked.contains(id));
+            let latest = latest_attempt(self.state, &desired.name);
+            let previous_round = latest.is_some_and(|(_, one)| one.started_ms < round_ms);
+            let started = self.step(desired, previous_round);
+            let hooked = latest.is_some_and(|(id, _)| self.observed.hooked.contains(id));
             if hooked || (started && desired.post_start) {
                 return;
             }
@@ -300,8 +306,8 @@ impl Planner<'_> {
     }
 
     /// Starts or restarts one container if that is due; returns whether a start was planned. A
-    /// container started before `since` is restarted whatever its exit code.
-    fn step(&mut self, desired: &DesiredContainer, since: i64) -> bool {
+    /// container of a previous round is restarted whatever its exit code.
+    fn step(&mut self, desired: &DesiredContainer, previous_round: bool) -> bool {
         let Some((id, container)) = latest_attempt(self.state, &desired.name) else {
             return self.start(desired, 0);
         };
@@ -311,7 +317,6 @@ impl Planner<'_> {
             }
             return false;
         };
-        let previous_round = container.started_ms < since;
         if !previous_round && desired.restart_action(code) == RestartAction::NoRestart {
             return false;
         }
@@ -352,7 +357,8 @@ impl Planner<'_> {
             // First exit, or the count was lost with a kubelet or node restart: begin anew.
             None => 0,
         };
-        let until_ms = finished.saturating_add(delay_ms);
+        // The exit lies in the future if the clock has been set back since.
+        let until_ms = finished.min(self.now).saturating_add(delay_ms);
         if until_ms > self.now {
             self.plan.actions.push(Action::BackOff { name: container.name.clone() });
         }

@@ -16,10 +16,13 @@ use super::plan::{
     FAILED_MOUNT, PlanState, SANDBOX, any_running, exit_status, is_finished, latest_attempt,
 };
 use api::time;
+use api::validate::error::list;
 use shim::{ContainerPhase, ContainerState, State};
 
 #[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::deprecated::Known;
+
+const RUNTIME: &str = "orchestrator";
 
 /// The input from which a pod's status is built.
 #[derive(Clone, Copy)]
@@ -220,9 +223,28 @@ fn mount(mount: &VolumeMount) -> Value {
     value
 }
 
-/// The `containerID` in a status: runtime name, pod uid, and the id of the attempt.
+/// The `containerID` in a status: the runtime's name and 64 hexadecimal digits.
 pub fn container_id(uid: &str, id: &str) -> String {
-    format!("orchestrator://{uid}/{id}")
+    format!("{RUNTIME}://{}", container_digest(uid, id))
+}
+
+/// The digits of a `containerID`, from the pod's uid and the id of the attempt.
+pub(crate) fn container_digest(uid: &str, id: &str) -> String {
+    sha256_hex(&format!("{uid}/{id}"))
+}
+
+/// The `containerID` by which `status` knows an attempt. Older releases wrote the uid and the id
+/// themselves.
+pub(crate) fn reported_container_id(status: &Value, uid: &str, id: &str) -> String {
+    let former = format!("{RUNTIME}://{uid}/{id}");
+    let mut all =
+        list(&status["containerStatuses"]).iter().chain(list(&status["initContainerStatuses"]));
+    if all.any(|one| one["containerID"] == former) { former } else { container_id(uid, id) }
+}
+
+pub(super) fn sha256_hex(text: &str) -> String {
+    let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
+    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn states(
@@ -442,12 +464,22 @@ mod tests {
         assert_eq!(first["podIP"], "10.0.0.2");
         assert_eq!(condition_of(&first, "Ready")["status"], "True");
         assert_eq!(first["containerStatuses"][0]["ready"], true);
-        assert_eq!(first["containerStatuses"][0]["containerID"], "orchestrator://u/a-0");
+        assert_eq!(first["containerStatuses"][0]["containerID"], container_id("u", "a-0"));
         let observed =
             (&first["observedGeneration"], &condition_of(&first, "Ready")["observedGeneration"]);
         assert_eq!(observed, (&json!(3), &json!(3)));
         let second = run(&case, 60_000, &first);
         assert_eq!(second, first, "nothing changed, so nothing is written");
+    }
+
+    #[test]
+    fn a_container_is_known_by_its_digest_or_by_the_id_of_an_older_release() {
+        let new = "orchestrator://925c328450bdeaae0969e78b5a62a40781c40d18d160391999b0bd339d317969";
+        for id in [new, "orchestrator://u/a-0"] {
+            let status = json!({"initContainerStatuses": [{"containerID": id}]});
+            assert_eq!(reported_container_id(&status, "u", "a-0"), id);
+        }
+        assert_eq!(reported_container_id(&Value::Null, "u", "a-0"), new);
     }
 
     #[test]

@@ -53,6 +53,14 @@ pub(super) struct Stop {
     killed_ms: Option<i64>,
 }
 
+impl Stop {
+    pub(super) fn shift(&mut self, by_ms: i64) {
+        self.deadline_ms += by_ms;
+        self.kill_ms += by_ms;
+        self.killed_ms = self.killed_ms.map(|at| at + by_ms);
+    }
+}
+
 /// A container to stop, and how.
 struct StopRequest<'a> {
     id: &'a str,

@@ -36,6 +36,17 @@ enum State {
     Refused,
 }
 
+impl Certificates {
+    /// Makes every issued certificate due. Once the clock is set back it may not be valid yet.
+    pub(super) fn renew_all(&mut self) {
+        for (_, state) in &mut self.all {
+            if let State::Due(at) = state {
+                *at = 0;
+            }
+        }
+    }
+}
+
 impl Worker {
     /// Requests the certificates that are missing or due. A certificate serves until the next one
     /// is issued.

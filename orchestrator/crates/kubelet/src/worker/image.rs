@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 
 use super::super::pod::desired::RestartPolicy;
 use super::super::pod::plan::{StartFailure, Unhealthy, latest_attempt};
+use super::super::pod::static_pod::is_static;
 use super::start::{CREATE_RETRY_MS, StartError, create_error};
 use super::{Worker, now_ms, run_blocking};
 use api::Key;
@@ -79,6 +80,11 @@ impl Images {
     /// Takes the image that [`Worker::has_image`] found.
     pub(super) fn take(&mut self, container: &str) -> Result<(Reference, Image), StartError> {
         self.ready.remove(container).ok_or_else(|| create_error("the image was not looked for"))
+    }
+
+    /// Lets failed pulls be tried again at once.
+    pub(super) fn end_backoffs(&mut self) {
+        self.backoffs.values_mut().for_each(|backoff| backoff.until_ms = 0);
     }
 
     /// Waits for the next pull to end; names the container it was for.
@@ -335,7 +341,8 @@ impl Worker {
         };
         let spec = self.pod.spec.as_ref();
         let own = names(spec.and_then(|spec| spec.image_pull_secrets.clone()));
-        if !own.is_empty() {
+        // A static pod has no service account.
+        if !own.is_empty() || is_static(&self.object) {
             return own;
         }
         let account = spec.and_then(|spec| spec.service_account_name.as_deref());

@@ -13,27 +13,31 @@
 //! when everything of the pod is removed.
 
 mod certificates;
+mod clock;
 mod config;
 mod devices;
 mod disk;
 mod exits;
 mod hooks;
 mod image;
+mod links;
+mod mirror;
+mod offline;
 mod probing;
 mod resizing;
 mod sandbox;
+mod shutdown;
 mod start;
 mod status;
 mod tokens;
 mod termination;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::Value;
 use tokio::sync::watch;
@@ -47,12 +51,14 @@ use super::pod::plan::{
     latest_attempt, plan,
 };
 use super::pod::stop::signal_number;
-use super::pod::{references, resize};
+use super::pod::{references, resize, static_pod};
 use super::probes::Target;
 use super::{Shared, cgroup, volumes};
 use api::kinds::POD;
 use api::{Key, Object, schema};
 use client::Severity;
+use client::clock::JumpDetector;
+use clock::now_ms;
 use disk::Measuring;
 pub(super) use disk::bytes as disk_usage;
 use hooks::{HookType, Hooks};
@@ -61,7 +67,9 @@ use probing::{ProbeContext, Probes};
 use registry::{DeleteOptions, Preconditions};
 use shim::{ContainerPhase, ContainerState, Shim, ShimError, State, Watch};
 
-pub(super) use sandbox::{kill_shim, read_record};
+pub(super) use links::{links_dir, remove_links};
+pub(super) use offline::RunningPod;
+pub(super) use sandbox::{HISTORY_FILES, kill_shim, read_record};
 
 /// Pauses after failed writes to the registry.
 const WRITE_RETRY: Duration = Duration::from_millis(500);
@@ -71,14 +79,22 @@ const SIGKILL: i32 = 9;
 /// The input of a pod worker; only the latest update counts.
 #[derive(Debug, Clone)]
 pub(super) struct PodUpdate {
-    /// The pod as the registry has it.
+    /// The pod as the registry has it, or a static pod as its file has it.
     pub(super) object: Arc<Object>,
     /// The pod was removed from the registry: clean up, and write no status.
     pub(super) gone: bool,
     /// The node is shutting down and stops its pods.
     pub(super) stop: bool,
+    /// The longest grace period that the node's shutdown allows.
+    pub(super) grace_max_ms: Option<i64>,
     /// Set if admission rejected the pod, which is final.
     pub(super) rejection: Option<Rejection>,
+}
+
+impl PodUpdate {
+    pub(super) fn new(object: Arc<Object>) -> Self {
+        Self { object, gone: false, stop: false, grace_max_ms: None, rejection: None }
+    }
 }
 
 /// How a worker ended.
@@ -131,6 +147,12 @@ pub(super) struct Worker {
     retry: bool,
     /// When volumes that could not be brought up to date are tried again.
     refresh_ms: Option<i64>,
+    clock: JumpDetector,
+    clock_jumps: watch::Receiver<()>,
+    /// The containers, by id, whose logs have been linked.
+    linked: BTreeSet<String>,
+    /// Set for a static pod.
+    mirror: Option<mirror::Mirror>,
 }
 
 impl Worker {
@@ -171,6 +193,10 @@ impl Worker {
             written: object.get("/status").cloned().unwrap_or(Value::Null),
             retry: false,
             refresh_ms: None,
+            clock: JumpDetector::default(),
+            clock_jumps: shared.config.context.clock_jumps(),
+            linked: BTreeSet::new(),
+            mirror: static_pod::is_static(&object).then(mirror::Mirror::default),
             shared,
             updates,
             object,
@@ -204,13 +230,15 @@ impl Worker {
             self.rotate_tokens().await;
         }
         let nothing_runs = self.state.containers.is_empty() && self.sandbox_ms.is_none();
-        if nothing_runs && self.desired_pod.deleting.is_none() && self.reject_if_unrunnable().await
-        {
-            let wake = self.wake(None, now_ms());
-            return self.wait(wake).await;
+        if nothing_runs && self.desired_pod.deleting.is_none() {
+            if self.reject_if_unrunnable().await {
+                let now = self.follow_clock();
+                return self.wait(self.wake(None, now)).await;
+            }
+            Box::pin(self.recover_history()).await;
         }
         Box::pin(self.resize()).await;
-        let now = now_ms();
+        let now = self.follow_clock();
         let observed = self.observe();
         let planned = plan(&self.desired_pod, &self.state, &observed, &mut self.plan_state, now);
         let acted = !planned.actions.is_empty();
@@ -225,7 +253,9 @@ impl Worker {
         }
         let stopping = self.updates.borrow().stop;
         if stopping && !any_running(&self.state) {
-            return Some(WorkerExit::Stopped);
+            // The update may be newer than the plan.
+            self.apply_update();
+            return None;
         }
         if Box::pin(self.await_exit_report()).await {
             return None;
@@ -261,7 +291,8 @@ impl Worker {
     fn wake(&self, planned: Option<i64>, now: i64) -> Option<i64> {
         let retry = self.retry.then(|| now + i64::try_from(WRITE_RETRY.as_millis()).unwrap_or(500));
         let all = [planned, retry, self.refresh_ms, self.tokens.due_ms(), self.resizing.retry_ms()];
-        all.into_iter().flatten().min()
+        let mirror = self.mirror.as_ref().and_then(|mirror| mirror.retry_ms);
+        all.into_iter().flatten().chain(mirror).min()
     }
 
     async fn execute(&mut self, action: Action) -> Option<WorkerExit> {
@@ -280,7 +311,8 @@ impl Worker {
             }
             Action::PreStop { id } => self.hook(&id, HookType::PreStop),
             Action::Terminate { id } => {
-                let signal = self.stop_signal(&id);
+                let name = self.state.containers.get(&id).map_or("", |one| one.name.as_str());
+                let signal = stop_signal(self.container(name), &self.dir, &id);
                 self.signal(&id, signal).await;
             }
             Action::Kill { id } => self.signal(&id, SIGKILL).await,
@@ -288,11 +320,13 @@ impl Worker {
             Action::ReleaseSandbox => {
                 self.release_sandbox().await;
                 self.reclaim_disk().await;
+                // The logs may be gone.
+                self.linked.clear();
             }
             Action::Remove => {
                 let update = self.updates.borrow().clone();
                 if update.stop && !update.gone && self.object.deletion_timestamp().is_none() {
-                    self.suspend_sandbox().await;
+                    Box::pin(self.stop_with_node()).await;
                     return Some(WorkerExit::Stopped);
                 }
                 return self.remove().await;
@@ -305,15 +339,6 @@ impl Worker {
         if let Err(error) = self.shim.signal(id, signal).await {
             self.shim_failed(&error).await;
         }
-    }
-
-    /// A container's stop signal: from the pod's spec, else from the image, else SIGTERM.
-    fn stop_signal(&self, id: &str) -> i32 {
-        let name = self.state.containers.get(id).map_or("", |one| one.name.as_str());
-        let hooks = self.container(name).and_then(|container| container.lifecycle.as_ref());
-        let from_spec = hooks.and_then(|hooks| hooks.stop_signal.clone());
-        let named = from_spec.or_else(|| start::image_stop_signal(&self.dir, id));
-        named.and_then(|name| signal_number(&name)).unwrap_or(SIGTERM)
     }
 
     /// Runs a hook of a container that runs, if it has one.
@@ -329,6 +354,8 @@ impl Worker {
     async fn forget(&mut self, id: &str) {
         let outcome = self.shim.forget(id).await;
         let Some(container) = self.state.containers.remove(id) else { return };
+        self.log_link(id, &container).remove();
+        self.linked.remove(id);
         let bundle = self.dir.join("containers").join(id);
         let log = self.log_file(&container.name, container.attempt);
         let message = volumes::message_file(&self.dir, id);
@@ -354,7 +381,7 @@ impl Worker {
     }
 
     /// Updates the state that derives from the containers' states: probes, hooks, disk measurement,
-    /// termination messages, and the view for the server.
+    /// links to logs, termination messages, and the view for the server.
     fn sync_derived_state(&mut self) {
         let context = ProbeContext {
             pod: &self.pod,
@@ -368,6 +395,7 @@ impl Worker {
         self.probes.follow(&context);
         self.hooks.follow(&self.state);
         self.measure_later();
+        self.link_logs();
         for (id, container) in &self.state.containers {
             let Some((code, _)) = exit_status(&container.phase) else { continue };
             if self.messages.contains_key(id) {
@@ -448,6 +476,7 @@ impl Worker {
             }
             Some(()) = room => {}
             Some(()) = published => self.refresh().await,
+            Ok(()) = self.clock_jumps.changed() => {}
             () = clock => {}
         }
         None
@@ -465,7 +494,10 @@ impl Worker {
 
     fn apply_update(&mut self) {
         let update = self.updates.borrow_and_update().clone();
-        if update.object.resource_version() >= self.object.resource_version() {
+        if let Some(mirror) = &mut self.mirror {
+            // A static pod never changes, so the update is about its mirror pod.
+            mirror.stale = true;
+        } else if update.object.resource_version() >= self.object.resource_version() {
             self.object = update.object;
         }
         match schema::typed(&POD.definition, &self.object) {
@@ -502,7 +534,12 @@ impl Worker {
 
     fn update_desired_pod(&mut self) {
         let update = self.updates.borrow();
-        self.desired_pod = DesiredPod::of(&self.object, &self.pod, update.gone || update.stop);
+        // A mirror pod gets a worker only if its static pod is gone, and only to be removed.
+        let terminate = update.gone || update.stop || static_pod::is_mirror(&self.object);
+        self.desired_pod = DesiredPod::of(&self.object, &self.pod, terminate);
+        if let Some((grace_ms, max_ms)) = self.desired_pod.deleting.zip(update.grace_max_ms) {
+            self.desired_pod.deleting = Some(grace_ms.min(max_ms));
+        }
         // A container stopped for a resize is restarted, whatever its exit code.
         for desired in &mut self.desired_pod.main {
             if latest_attempt(&self.state, &desired.name)
@@ -575,16 +612,19 @@ impl Worker {
     }
 }
 
+/// A container's stop signal: from the pod's spec, else from the image, else SIGTERM.
+fn stop_signal(container: Option<&Container>, pod_dir: &Path, id: &str) -> i32 {
+    let from_spec = container.and_then(|one| one.lifecycle.as_ref()?.stop_signal.clone());
+    let named = from_spec.or_else(|| start::image_stop_signal(pod_dir, id));
+    named.and_then(|name| signal_number(&name)).unwrap_or(SIGTERM)
+}
+
 /// The pod's failure, if its status already has the terminal phase Failed.
 fn failed(object: &Object) -> Option<PodFailure> {
     let text = |name: &str| object.text(&format!("/status/{name}")).unwrap_or_default().to_owned();
     let failure =
         || PodFailure { reason: text("reason"), message: text("message"), grace_ms: None };
     (text("phase") == "Failed").then(failure)
-}
-
-fn now_ms() -> i64 {
-    Timestamp::now().as_millisecond()
 }
 
 /// Runs `work` on tokio's blocking pool.

@@ -11,9 +11,9 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::super::pod::desired::millis;
 use super::super::pod::plan::{Unhealthy, latest_attempt};
-use super::super::pod::status::container_id;
-use super::super::probes::{ProbeResult, ProbeType, Schedule, Target, of, run_probe, timing};
-use super::now_ms;
+use super::super::pod::status::reported_container_id;
+use super::super::probes::{ProbeResult, ProbeType, Schedule, Target, of, run_probe};
+use super::clock::{now_ms, steady_ms};
 use shim::{ContainerPhase, ContainerState, Shim, State};
 
 /// Capacity of the queue of probe updates.
@@ -109,7 +109,8 @@ impl Probes {
         for (id, (one, container)) in running {
             let probes = self.containers.entry(id.clone()).or_insert_with(|| {
                 let uid = context.pod.metadata.uid.as_deref().unwrap_or_default();
-                ContainerProbes::new(container, context.status, &container_id(uid, id))
+                let container_id = reported_container_id(context.status, uid, id);
+                ContainerProbes::new(container, context.status, &container_id)
             });
             let active = probes.active(container, context.stopping);
             probes.tasks.retain(|probe_type, task| {
@@ -216,7 +217,9 @@ impl ContainerProbes {
         started_ms: i64,
     ) -> Option<Schedule> {
         let probe = of(container, probe_type)?;
-        let now = now_ms();
+        // Probes run on the monotonic clock, so that a jump neither hastens nor silences them.
+        let now = steady_ms();
+        let started_ms = now - (now_ms() - started_ms).max(0);
         // A container not known to be ready is probed at once: traffic waits for it.
         let known = self.resumed && (self.ready || probe_type != ProbeType::Readiness);
         Some(if known {
@@ -274,18 +277,15 @@ async fn probe(
     updates: mpsc::Sender<ProbeUpdate>,
 ) {
     let Some(probe) = of(&target.container, probe_type) else { return };
-    let timing = timing(probe);
-    // A clock that was set back must not silence the probe.
-    let pause_max = timing.period.max(timing.initial_delay);
     let grace_ms = probe.termination_grace_period_seconds.map(millis);
     loop {
-        let pause = u64::try_from(schedule.next_ms() - now_ms()).unwrap_or(0);
-        tokio::time::sleep(Duration::from_millis(pause).min(pause_max)).await;
+        let pause = u64::try_from(schedule.next_ms() - steady_ms()).unwrap_or(0);
+        tokio::time::sleep(Duration::from_millis(pause)).await;
         let result = run_probe_with_retries(probe, &target).await;
         let recorded = match &result {
-            ProbeResult::Success | ProbeResult::Warning(_) => schedule.record(true, now_ms()),
-            ProbeResult::Failure(_) => schedule.record(false, now_ms()),
-            ProbeResult::Unknown(_) => schedule.skip(now_ms()),
+            ProbeResult::Success | ProbeResult::Warning(_) => schedule.record(true, steady_ms()),
+            ProbeResult::Failure(_) => schedule.record(false, steady_ms()),
+            ProbeResult::Unknown(_) => schedule.skip(steady_ms()),
         };
         if recorded.verdict.is_some() || (recorded.counted && result != ProbeResult::Success) {
             let id = target.id.clone();

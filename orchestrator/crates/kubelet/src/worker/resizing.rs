@@ -16,7 +16,7 @@ use crate::cgroup;
 use crate::pod::limits::{PodLimits, containers};
 use crate::pod::plan::{Unhealthy, is_finished, latest_attempt};
 use crate::pod::resize::{self, IN_PROGRESS, PENDING, Step};
-use crate::pod::status::container_id;
+use crate::pod::status::reported_container_id;
 use api::resources::{PodResources, ResourceList};
 use api::time;
 use api::validate::error::text;
@@ -100,7 +100,8 @@ impl Worker {
     /// Goes on with a resize that an earlier kubelet has begun.
     pub(super) fn resume_resize(&mut self) {
         let behind = self.running_containers().filter_map(|(id, allocated)| {
-            let reported = resize::reported(&self.written, &container_id(&self.uid, id))?;
+            let container_id = reported_container_id(&self.written, &self.uid, id);
+            let reported = resize::reported(&self.written, &container_id)?;
             (Some(&reported) != allocated.resources.as_ref()).then(|| (id.clone(), reported))
         });
         self.resizing.actuated = behind.collect();

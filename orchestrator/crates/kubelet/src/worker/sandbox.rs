@@ -1,5 +1,6 @@
 //! The lifecycle of a pod's sandbox: creation, adoption, loss of the shim, release and cleanup.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -7,11 +8,12 @@ use k8s_openapi::api::core::v1::PodSpec;
 
 use super::super::pod::limits::PodLimits;
 use super::super::pod::plan::{SANDBOX, is_finished};
+use super::super::pod::recovery;
 use super::super::{cgroup, volumes};
 use super::{Worker, mark_lost, run_blocking};
 use api::Object;
 use client::Severity;
-use shim::{SANDBOX_FILE, Sandbox};
+use shim::{SANDBOX_FILE, STATE_FILE, Sandbox};
 
 /// How long processes may take to die of SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -19,6 +21,10 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_MS: i64 = 5_000;
 /// The pod as it was admitted, with the resources that are allocated to it.
 const RECORD_FILE: &str = "pod.json";
+/// The ids of the containers that ran in earlier sandboxes.
+const INHERITED_FILE: &str = "inherited.json";
+/// The entries of a pod's directory from which its status is built; `down` keeps them.
+pub(crate) const HISTORY_FILES: [&str; 3] = [RECORD_FILE, STATE_FILE, "messages"];
 
 /// Reads the pod recorded in a pod directory.
 pub(crate) fn read_record(pod_dir: &Path) -> Option<Object> {
@@ -43,6 +49,7 @@ impl Worker {
                 self.state = state;
                 self.watch = Some(watch);
                 self.sandbox_ms = Some(self.created_ms());
+                self.plan_state.inherited = self.read_inherited();
                 self.address = self.known_address();
                 self.filter_adopted_devices().await;
                 self.resume_resize();
@@ -57,6 +64,38 @@ impl Worker {
             }
         }
         self.sync_derived_state();
+    }
+
+    /// Takes the containers' history from the pod's status if the node has no record of it, as
+    /// after a restore onto another machine. Otherwise a pod that may run once would run again.
+    pub(super) async fn recover_history(&mut self) {
+        let state = recovery::state_of(&self.written, super::now_ms());
+        if state.containers.is_empty() {
+            return;
+        }
+        self.state = state;
+        self.messages = recovery::messages_of(&self.written);
+        let spec = self.pod.spec.clone().unwrap_or_default();
+        if let Err(error) = self.write_record(&spec).await {
+            logging::warn!(pod = %self.key, error, "the pod's history cannot be recorded");
+        }
+    }
+
+    fn read_inherited(&self) -> Option<BTreeSet<String>> {
+        serde_json::from_slice(&std::fs::read(self.dir.join(INHERITED_FILE)).ok()?).ok()
+    }
+
+    /// Records the containers so far: for the next shim, which carries their history on, and for
+    /// the planner, which runs init containers again in the new sandbox.
+    async fn bequeath_containers(&mut self) -> Result<(), String> {
+        let inherited: BTreeSet<String> = self.state.containers.keys().cloned().collect();
+        self.write_file(INHERITED_FILE, serde_json::json!(inherited).to_string()).await?;
+        self.plan_state.inherited = Some(inherited);
+        let recorded = self.shim.recorded_state().unwrap_or_default();
+        if recorded.containers.is_empty() && !self.state.containers.is_empty() {
+            self.write_file(STATE_FILE, serde_json::json!(self.state).to_string()).await?;
+        }
+        Ok(())
     }
 
     fn known_address(&self) -> Option<std::net::Ipv4Addr> {
@@ -139,6 +178,7 @@ impl Worker {
             Some(self.shared.network.address(&self.uid).map_err(|error| error.to_string())?)
         };
         self.write_record(&spec).await?;
+        self.bequeath_containers().await?;
         for warning in self.write_files(address).await? {
             self.event(Severity::Warning, warning.reason, warning.message);
         }
@@ -171,13 +211,20 @@ impl Worker {
     }
 
     pub(super) async fn write_record(&self, spec: &PodSpec) -> Result<(), String> {
-        let (dir, mut record) = (self.dir.clone(), Object::clone(&self.object));
+        let mut record = Object::clone(&self.object);
         record.set("/spec", serde_json::json!(spec));
+        record.set("/status/hostIP", self.shared.config.node_ip.to_string());
+        self.write_file(RECORD_FILE, record.as_value().to_string()).await
+    }
+
+    /// Replaces a file in the pod's directory.
+    async fn write_file(&self, name: &'static str, text: String) -> Result<(), String> {
+        let dir = self.dir.clone();
         let written = run_blocking(move || {
-            let fresh = dir.join(RECORD_FILE).with_added_extension("new");
+            let fresh = dir.join(name).with_added_extension("new");
             std::fs::create_dir_all(&dir)?;
-            std::fs::write(&fresh, record.as_value().to_string())?;
-            std::fs::rename(fresh, dir.join(RECORD_FILE))
+            std::fs::write(&fresh, text)?;
+            std::fs::rename(fresh, dir.join(name))
         });
         written.await.map_err(|error| format!("{}: {error}", self.dir.display()))
     }
@@ -253,8 +300,9 @@ impl Worker {
         }
     }
 
-    /// Removes the pod's directory and logs.
+    /// Removes the pod's directory, its logs and their links.
     pub(super) async fn remove_files(&self) -> Result<(), String> {
+        self.state.containers.iter().for_each(|(id, one)| self.log_link(id, one).remove());
         let dir = self.dir.clone();
         let logs = self.shared.log_dir(&self.key, &self.uid);
         run_blocking(move || super::disk::remove_all(&[dir, logs])).await

@@ -28,11 +28,13 @@ impl Worker {
         if !self.updates.borrow().gone {
             let new = self.build_status();
             self.commit_status(new).await;
+        } else if self.mirror.is_some() {
+            Box::pin(self.terminate_mirror()).await;
         }
     }
 
     /// The status of the pod. A container whose exit code is not known yet is at least not ready.
-    fn build_status(&self) -> Value {
+    pub(super) fn build_status(&self) -> Value {
         let exited = |id: &str| self.state.containers.get(id).is_some_and(has_unreported_exit);
         let host_ip = self.shared.config.node_ip.to_string();
         let address = self.host_or_pod_address().map(|address| address.to_string());
@@ -113,6 +115,9 @@ impl Worker {
 
     async fn commit_status(&mut self, new: Value) {
         self.retry = false;
+        if self.mirror.is_some() {
+            return Box::pin(self.commit_static_status(new)).await;
+        }
         // The node controller marks the pods of an unresponsive node not ready, and only their
         // kubelet undoes that.
         let marked =
@@ -120,25 +125,12 @@ impl Worker {
         if new == self.written && !marked {
             return;
         }
-        let fields = new.as_object().cloned().unwrap_or_default();
         let uid = self.uid.clone();
         let change = |object: &mut Object| {
             if object.uid() != uid {
                 return Err(Status::not_found(&POD, object.name()));
             }
-            // Remove a reason and message that no longer apply.
-            for stale in ["reason", "message"] {
-                if !fields.contains_key(stale) {
-                    object.remove(&format!("/status/{stale}"));
-                }
-            }
-            for (name, value) in &fields {
-                if name == "conditions" {
-                    merge_conditions(object, list(value));
-                } else {
-                    object.set(&format!("/status/{name}"), value.clone());
-                }
-            }
+            merge_status(object, &new);
             Ok(())
         };
         let shared = Arc::clone(&self.shared);
@@ -236,6 +228,21 @@ impl Worker {
         };
         let source = Source { component: "kubelet", host: &self.shared.config.node_name, field };
         self.shared.config.context.events.report_from(source, &about, severity, reason, message);
+    }
+}
+
+/// Sets the kubelet's fields of a pod's status, and leaves all others alone.
+pub(super) fn merge_status(pod: &mut Object, new: &Value) {
+    // Remove a reason and message that no longer apply.
+    for stale in ["reason", "message"].into_iter().filter(|name| new.get(name).is_none()) {
+        pod.remove(&format!("/status/{stale}"));
+    }
+    for (name, value) in new.as_object().into_iter().flatten() {
+        if name == "conditions" {
+            merge_conditions(pod, list(value));
+        } else {
+            pod.set(&format!("/status/{name}"), value.clone());
+        }
     }
 }
 

@@ -34,6 +34,11 @@ impl Tokens {
         self.0.iter().map(|(wanted, held)| (wanted.clone(), held.token.clone())).collect()
     }
 
+    /// Makes every token due. After a jump of the clock it may have expired, or not be valid yet.
+    pub(super) fn renew_all(&mut self) {
+        self.0.values_mut().for_each(|held| held.renew_ms = 0);
+    }
+
     fn needs(&self, wanted: &Token, now: i64) -> bool {
         self.0.get(wanted).is_none_or(|held| held.token.is_err() || held.renew_ms <= now)
     }

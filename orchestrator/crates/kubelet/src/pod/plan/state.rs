@@ -1,6 +1,6 @@
 //! The planner's state between calls: backoffs, stops in progress, and why the pod failed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::pod::stop::Stop;
 
@@ -54,11 +54,26 @@ pub struct PlanState {
     pub(in crate::pod) stops: BTreeMap<String, Stop>,
     /// When the termination of the whole pod began.
     pub(in crate::pod) stopping_ms: Option<i64>,
+    /// The containers, by id, that ran in earlier sandboxes. Unknown for a sandbox of an older
+    /// release, where the start times decide; those mislead once the clock has been set back.
+    pub(crate) inherited: Option<BTreeSet<String>>,
 }
 
 impl PlanState {
     /// The initial state, with the failure that an earlier kubelet reported, if any.
     pub fn with_failure(failed: Option<PodFailure>) -> Self {
         Self { failed, ..Self::default() }
+    }
+
+    /// Follows a jump of the clock to `now`: grace periods keep their length, and backoffs end.
+    pub(crate) fn follow_clock(&mut self, jump_ms: i64, now: i64) {
+        self.stopping_ms = self.stopping_ms.map(|since| since + jump_ms);
+        self.stops.values_mut().for_each(|stop| stop.shift(jump_ms));
+        let crashes = self.crashes.values_mut().map(|crash| &mut crash.until_ms);
+        let waits = self.waits.values_mut().map(|wait| &mut wait.until_ms);
+        // A container whose image is being pulled waits for the pull, not for a time.
+        for until_ms in crashes.chain(waits).filter(|until_ms| **until_ms != i64::MAX) {
+            *until_ms = now.min(*until_ms);
+        }
     }
 }

@@ -394,3 +394,48 @@ fn only_two_attempts_are_kept() {
         plan(&desired_pod("Always"), &history, &observed(), &mut PlanState::default(), 10);
     assert_eq!(steps(&planned), ["forget a-0"]);
 }
+
+const YEAR_MS: i64 = 365 * 86_400_000;
+
+#[test]
+fn no_backoff_outlasts_a_clock_that_is_set_back() {
+    let (desired_pod, mut plan_state) = (desired_pod("Always"), PlanState::default());
+    let mut steps_at = |attempt, now, jump_ms| {
+        if jump_ms != 0 {
+            plan_state.follow_clock(jump_ms, now);
+        }
+        let crashed = state(&[("a", attempt, YEAR_MS, exited(1, YEAR_MS))]);
+        steps(&plan(&desired_pod, &crashed, &observed(), &mut plan_state, now))
+    };
+    assert_eq!(steps_at(0, 0, 0), ["start a 1"], "it was set back before the kubelet started");
+    assert_eq!(steps_at(1, YEAR_MS, YEAR_MS), ["back off a"]);
+    assert_eq!(steps_at(1, 0, -YEAR_MS), ["start a 2"]);
+}
+
+#[test]
+fn a_grace_period_keeps_its_length_when_the_clock_jumps() {
+    let desired_pod = DesiredPod { deleting: Some(30_000), ..desired_pod("Always") };
+    let running = state(&[("a", 0, 0, RUNNING)]);
+    for jump_ms in [YEAR_MS, -YEAR_MS] {
+        let mut plan_state = PlanState::default();
+        plan(&desired_pod, &running, &observed(), &mut plan_state, 0);
+        plan_state.follow_clock(jump_ms, jump_ms + 1000);
+        let mut at = |now| steps(&plan(&desired_pod, &running, &observed(), &mut plan_state, now));
+        assert_eq!(at(jump_ms + 29_999), NOTHING);
+        assert_eq!(at(jump_ms + 30_000), ["kill a-0"]);
+    }
+}
+
+#[test]
+fn an_init_container_runs_once_in_each_sandbox_whatever_the_clock_says() {
+    let desired_pod =
+        desired_of(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}]}));
+    for (inherited, started_ms, next) in
+        [(Some("i-0"), YEAR_MS, "start i 1"), (None, -YEAR_MS, "start a 0")]
+    {
+        let inherited = Some(inherited.map(str::to_owned).into_iter().collect());
+        let mut plan_state = PlanState { inherited, ..PlanState::default() };
+        let done = state(&[("i", 0, started_ms, exited(0, started_ms))]);
+        assert_eq!(steps(&plan(&desired_pod, &done, &observed(), &mut plan_state, 0)), [next]);
+    }
+}

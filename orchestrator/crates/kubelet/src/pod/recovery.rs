@@ -1,0 +1,98 @@
+//! The history of a pod's containers as its status gives it, for a node that has no record of them.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::plan::id;
+use api::validate::error::{list, text};
+use shim::{ContainerPhase, ContainerState, State};
+
+/// The latest attempt of each container that has ever started. One whose exit the status does not
+/// show counts as lost at `now_ms`.
+pub(crate) fn state_of(status: &Value, now_ms: i64) -> State {
+    let container = |(id, attempt, one): (String, u32, &Value)| {
+        let time = |state: &Value, field| {
+            text(state, field).parse().map_or(now_ms, |at: Timestamp| at.as_millisecond())
+        };
+        let number = |value: &Value| value.as_i64().and_then(|it| i32::try_from(it).ok());
+        let (started_ms, phase) = match termination(one) {
+            Some(end) => {
+                let phase = ContainerPhase::Exited {
+                    code: number(&end["exitCode"]).unwrap_or(0),
+                    signal: number(&end["signal"]).unwrap_or(0),
+                    oom: end["reason"] == "OOMKilled",
+                    finished_ms: time(end, "finishedAt"),
+                };
+                (time(end, "startedAt"), phase)
+            }
+            None => {
+                let lost = ContainerPhase::Lost { finished_ms: now_ms };
+                (time(&one["state"]["running"], "startedAt"), lost)
+            }
+        };
+        let [name, image, image_id] =
+            ["name", "image", "imageID"].map(|it| text(one, it).to_owned());
+        (id, ContainerState { name, attempt, image, image_id, pid: 0, started_ms, phase })
+    };
+    State { containers: started(status).map(container).collect(), ..State::default() }
+}
+
+/// The termination messages of those attempts, by id.
+pub(crate) fn messages_of(status: &Value) -> BTreeMap<String, String> {
+    let message = |(id, _, one)| Some((id, text(termination(one)?, "message").to_owned()));
+    started(status).filter_map(message).collect()
+}
+
+/// The statuses of the containers that have started, with the id and number of the latest attempt.
+fn started(status: &Value) -> impl Iterator<Item = (String, u32, &Value)> {
+    let lists = ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"];
+    let all = lists.into_iter().flat_map(|name| list(&status[name]));
+    all.filter(|one| !text(one, "containerID").is_empty()).map(|one| {
+        let attempt = one["restartCount"].as_u64().and_then(|count| u32::try_from(count).ok());
+        let attempt = attempt.unwrap_or(0);
+        (id(text(one, "name"), attempt), attempt, one)
+    })
+}
+
+/// How the latest attempt ended. While a container waits to restart, that is its `lastState`.
+fn termination(container: &Value) -> Option<&Value> {
+    let last = container["lastState"].get("terminated");
+    let last = last.filter(|end| end["containerID"] == container["containerID"]);
+    container["state"].get("terminated").or(last)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn exits_and_restart_counts_are_kept_and_a_running_container_is_lost() {
+        let end = |id: &str| {
+            json!({"terminated": {
+                "containerID": id, "exitCode": 3, "finishedAt": "1970-01-01T00:00:02Z", "message": "bye",
+            }})
+        };
+        let status = json!({
+            "initContainerStatuses": [{"name": "done", "containerID": "1", "state": end("1")}],
+            "containerStatuses": [
+                {"name": "runs", "containerID": "3", "restartCount": 4, "lastState": end("2")},
+                {"name": "waits", "containerID": "4", "restartCount": 1, "lastState": end("4")},
+                {"name": "new", "restartCount": 0},
+            ],
+        });
+        let state = state_of(&status, 9000);
+        let phases = state.containers.iter().map(|(id, one)| (id.as_str(), one.phase.clone()));
+        let exited = ContainerPhase::Exited { code: 3, signal: 0, oom: false, finished_ms: 2000 };
+        let lost = ContainerPhase::Lost { finished_ms: 9000 };
+        assert_eq!(
+            Vec::from_iter(phases),
+            [("done-0", exited.clone()), ("runs-4", lost), ("waits-1", exited)]
+        );
+        assert_eq!(messages_of(&status)["done-0"], "bye");
+        assert_eq!(state_of(&Value::Null, 0), State::default());
+    }
+}

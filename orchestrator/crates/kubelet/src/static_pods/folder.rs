@@ -1,0 +1,164 @@
+//! The folder of static pod manifests, and the last valid pod of each file.
+//!
+//! A change of a file, or its removal, counts once two scans in a row have seen it. So neither a
+//! half-written file nor an editor that saves by renaming restarts a pod.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{File, Metadata};
+use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use api::{Key, Object};
+
+/// As upstream.
+const FILE_BYTES_MAX: u64 = 10 << 20;
+
+/// Changes whenever a file does: its inode, length and change time.
+type Stamp = (u64, u64, i64, i64);
+/// The manifests by file name, with their paths.
+type Listing = BTreeMap<String, (PathBuf, Stamp)>;
+
+/// The state of the folder, or of the single file that stands in its place.
+#[derive(Default)]
+pub(super) struct Folder {
+    path: PathBuf,
+    /// The last scan; none before the first.
+    seen: Option<Listing>,
+    /// The files as they were last read.
+    read: Listing,
+    /// The last valid pod of each file.
+    pods: BTreeMap<String, Arc<Object>>,
+    /// Why the folder could not be listed, once that has been reported.
+    failure: Option<String>,
+}
+
+/// The outcome of a scan.
+#[derive(Default)]
+pub(super) struct Scan {
+    /// New and changed files, by name; each is to be passed to [`Folder::accept`] if it is valid.
+    pub(super) changed: Vec<(String, PathBuf)>,
+    pub(super) removed: bool,
+    /// A change has been seen only once so far.
+    pub(super) unsettled: bool,
+}
+
+impl Folder {
+    /// `running` are the static pods of an earlier kubelet, by file: each stays while its file is
+    /// there but broken.
+    pub(super) fn new(path: PathBuf, running: BTreeMap<String, Arc<Object>>) -> Self {
+        Self { path, pods: running, ..Self::default() }
+    }
+
+    /// Compares the folder with the last scan. A folder that cannot be listed changes nothing, and
+    /// each such failure is returned once.
+    pub(super) fn scan(&mut self) -> Result<Scan, String> {
+        let listing = match list(&self.path) {
+            Ok(listing) => listing,
+            Err(error) => {
+                let failure = format!("cannot read {}: {error}", self.path.display());
+                let known = self.failure.replace(failure.clone()).as_ref() == Some(&failure);
+                return if known { Ok(Scan::default()) } else { Err(failure) };
+            }
+        };
+        self.failure = None;
+        let before = self.seen.replace(listing.clone()).unwrap_or_else(|| listing.clone());
+        let is_there = |name: &String| listing.contains_key(name) || before.contains_key(name);
+        let count = self.pods.len();
+        self.pods.retain(|name, _| is_there(name));
+        self.read.retain(|name, _| is_there(name));
+        let (removed, unsettled) = (self.pods.len() < count, listing != before);
+        let mut changed = Vec::new();
+        for (name, file) in listing {
+            if before.get(&name) == Some(&file) && self.read.get(&name) != Some(&file) {
+                changed.push((name.clone(), file.0.clone()));
+                self.read.insert(name, file);
+            }
+        }
+        Ok(Scan { changed, removed, unsettled })
+    }
+
+    /// Takes the pod of a file. Returns the name of another file with a pod of the same name.
+    pub(super) fn accept(&mut self, file: &str, pod: Object) -> Option<&str> {
+        let key = pod.key();
+        // The same pod keeps the time at which it was first seen.
+        if self.pods.get(file).is_none_or(|known| known.uid() != pod.uid()) {
+            self.pods.insert(file.to_owned(), Arc::new(pod));
+        }
+        let mut others = self.pods.iter().filter(|(other, _)| *other != file);
+        others.find(|(_, pod)| pod.key() == key).map(|(other, _)| other.as_str())
+    }
+
+    /// The pods to run. Of several with one name, that of the first file by name counts.
+    pub(super) fn pods(&self) -> Vec<Arc<Object>> {
+        let mut keys = BTreeSet::<Key>::new();
+        self.pods.values().filter(|pod| keys.insert(pod.key())).cloned().collect()
+    }
+}
+
+/// Reads a manifest.
+pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other("it is larger than 10 MiB"));
+    }
+    Ok(bytes)
+}
+
+fn list(path: &Path) -> io::Result<Listing> {
+    let paths = match std::fs::read_dir(path) {
+        Ok(entries) => entries.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?,
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => vec![path.to_owned()],
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        Err(error) => return Err(error),
+    };
+    let manifest = |path: PathBuf| {
+        let name = path.file_name()?.to_string_lossy().into_owned();
+        // Hidden files, and the backups of editors.
+        if name.starts_with(['.', '#']) || name.ends_with('~') {
+            return None;
+        }
+        // A link that leads nowhere is a broken manifest, not a removed one.
+        let file = path.metadata().or_else(|_| path.symlink_metadata()).ok()?;
+        (file.is_file() || file.is_symlink()).then(|| (name, (path, stamp(&file))))
+    };
+    Ok(paths.into_iter().filter_map(manifest).collect())
+}
+
+fn stamp(file: &Metadata) -> Stamp {
+    (file.ino(), file.len(), file.ctime(), file.ctime_nsec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api::kinds::POD;
+
+    #[test]
+    fn a_change_counts_when_it_has_been_seen_twice() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let write =
+            |name: &str, text: &str| std::fs::write(dir.path().join(name), text).expect("ours");
+        let scan = |folder: &mut Folder| {
+            let changed = folder.scan().expect("is readable").changed;
+            changed.into_iter().map(|(name, _)| name).collect::<Vec<_>>().join(",")
+        };
+        let pod = || Object::new(&POD, &Key::namespaced("default", "web"));
+        ["a web", "copy", ".a.swp", "a~"].into_iter().for_each(|name| write(name, "1"));
+        std::fs::create_dir(dir.path().join("folder")).expect("is made");
+        let mut folder = Folder::new(dir.path().to_owned(), BTreeMap::new());
+        assert_eq!(scan(&mut folder), "a web,copy", "the first scan does not wait");
+        assert_eq!(folder.accept("a web", pod()), None);
+        assert_eq!(folder.accept("copy", pod()), Some("a web"));
+        assert_eq!(folder.pods().len(), 1);
+
+        write("a web", "22");
+        assert_eq!([(); 3].map(|()| scan(&mut folder)), ["", "a web", ""]);
+        assert_eq!(scan(&mut Folder::new(dir.path().join("copy"), BTreeMap::new())), "copy");
+        std::fs::remove_dir_all(dir.path()).expect("is removed");
+        let left = [(); 2].map(|()| (scan(&mut folder), folder.pods().len()).1);
+        assert_eq!(left, [1, 0]);
+    }
+}

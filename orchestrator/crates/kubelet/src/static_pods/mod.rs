@@ -1,0 +1,207 @@
+//! Static pods: pods that this node runs from files, whatever the API says.
+//!
+//! ```text
+//! manifest ──▶ static pod ──▶ worker ──status──▶ mirror pod, in the API
+//!                               ▲                    │
+//!                               └───── changed ──────┘
+//! ```
+//!
+//! [`folder`] finds the changed files and `pod::static_pod` turns each into a pod. This module keeps
+//! one worker running for each. A pod starts only when its predecessor of the same name is removed.
+//! A mirror pod without a static pod gets a worker that deletes it.
+
+mod folder;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::pod::static_pod::{FILE, Origin, from_manifest, is_mirror, is_static, mirrors};
+use crate::worker::{PodUpdate, read_record, run_blocking};
+use crate::{PodWorkers, Shared};
+use api::kinds::{NODE, POD};
+use api::{Key, Object};
+use client::view::ObjectRef;
+use client::{Severity, Source};
+use folder::Folder;
+
+/// The default folder of the manifests, in the data directory.
+const FOLDER: &str = "pod-manifests";
+const SCAN_EVERY: Duration = Duration::from_secs(2);
+/// The pause before the scan that confirms a change.
+const SETTLE: Duration = Duration::from_millis(300);
+const INVALID: &str = "InvalidStaticPod";
+
+/// The static pods that the manifests ask for, and the mirror pods that the API has.
+pub(crate) struct StaticPods {
+    folder: Folder,
+    next_scan: Instant,
+    /// The mirror pods that are bound to this node.
+    pub(crate) mirrors: BTreeMap<Key, Arc<Object>>,
+    /// The workers may differ from the manifests.
+    dirty: bool,
+}
+
+impl StaticPods {
+    pub(crate) fn new(shared: &Shared) -> Self {
+        let data_dir = &shared.config.data_dir;
+        let path = shared.options.pod_manifest_path.clone().unwrap_or_else(|| {
+            // Only for the user to find: a missing folder is an empty one.
+            let _ = std::fs::create_dir(data_dir.join(FOLDER));
+            data_dir.join(FOLDER)
+        });
+        let pods = std::fs::read_dir(data_dir.join("pods")).into_iter().flatten().flatten();
+        let running = pods.filter_map(|entry| {
+            let mut pod = read_record(&entry.path()).filter(is_static)?;
+            pod.set("/status", serde_json::json!({"phase": "Pending"}));
+            Some((pod.annotation(FILE)?.to_owned(), Arc::new(pod)))
+        });
+        let folder = Folder::new(path, running.collect());
+        Self { folder, next_scan: Instant::now(), mirrors: BTreeMap::new(), dirty: true }
+    }
+
+    pub(crate) async fn scan_due(&self) {
+        tokio::time::sleep_until(self.next_scan).await;
+    }
+
+    pub(crate) fn worker_exited(&mut self, pod: &Object) {
+        self.dirty |= is_static(pod);
+        // The watch may not have reported the removal yet.
+        if is_mirror(pod) && self.mirrors.get(&pod.key()).is_some_and(|it| it.uid() == pod.uid()) {
+            self.mirrors.remove(&pod.key());
+        }
+    }
+}
+
+impl PodWorkers {
+    /// Reads the manifests that have changed. A broken one is reported, and keeps its former pod.
+    pub(crate) async fn read_manifests(&mut self) {
+        let scan = self.static_pods.folder.scan().unwrap_or_else(|failure| {
+            self.shared.warn_about_node(INVALID, failure);
+            folder::Scan::default()
+        });
+        self.static_pods.next_scan =
+            Instant::now() + if scan.unsettled { SETTLE } else { SCAN_EVERY };
+        self.static_pods.dirty |= scan.removed || !scan.changed.is_empty();
+        for (file, path) in scan.changed {
+            let problems = match load(Arc::clone(&self.shared), file.clone(), path.clone()).await {
+                Ok((pod, mut warnings)) => {
+                    let twin = self.static_pods.folder.accept(&file, pod);
+                    warnings.extend(twin.map(|twin| {
+                        format!(
+                            "{twin} has a pod of the same name; only {} is used",
+                            twin.min(&file)
+                        )
+                    }));
+                    warnings
+                }
+                Err(error) => vec![error],
+            };
+            if !problems.is_empty() {
+                let text = format!("{}: {}", path.display(), problems.join("; "));
+                self.shared.warn_about_node(INVALID, text);
+            }
+        }
+    }
+
+    /// Starts the workers of the static pods that an earlier kubelet has left. Each goes on from the
+    /// status of its mirror pod, so that it stays ready and keeps its times.
+    pub(crate) fn resume_static_pods(&mut self) {
+        for mut pod in self.static_pods.folder.pods() {
+            if !self.shared.pod_dir(pod.uid()).exists() {
+                continue;
+            }
+            let mirror = self.static_pods.mirrors.get(&pod.key()).filter(|it| mirrors(it, &pod));
+            // Only the node decides that a static pod has ended.
+            if let Some(mirror) = mirror.filter(|it| POD.scheme().terminal_phase(it).is_none()) {
+                Arc::make_mut(&mut pod).copy(mirror, "/status");
+            }
+            self.start_worker(PodUpdate::new(pod));
+        }
+    }
+
+    /// Stops and starts static pods as the manifests say, and removes mirror pods that are left over.
+    pub(crate) fn sync_static_pods(&mut self) {
+        if !std::mem::take(&mut self.static_pods.dirty) {
+            return;
+        }
+        let desired = self.static_pods.folder.pods();
+        for (uid, update) in &self.updates {
+            if is_static(&update.borrow().object) && desired.iter().all(|pod| pod.uid() != uid) {
+                self.shared.allocations.release(uid);
+                update.send_modify(|update| update.gone = true);
+            }
+        }
+        for pod in desired {
+            if self.static_worker(&pod.key()).is_none() {
+                self.start_worker(PodUpdate::new(pod));
+            }
+        }
+        for mirror in Vec::from_iter(self.static_pods.mirrors.values().cloned()) {
+            self.remove_if_orphaned(mirror);
+        }
+    }
+
+    /// Takes a change of the mirror pod with this key; `None` if no such pod exists any more.
+    pub(crate) fn update_mirror(&mut self, key: &Key, mirror: Option<Arc<Object>>) {
+        if let Some(update) = self.static_worker(key) {
+            update.send_modify(|_| {});
+        }
+        match mirror {
+            Some(mirror) => {
+                self.static_pods.mirrors.insert(key.clone(), Arc::clone(&mirror));
+                self.remove_if_orphaned(mirror);
+            }
+            None => drop(self.static_pods.mirrors.remove(key)),
+        }
+    }
+
+    fn remove_if_orphaned(&mut self, mirror: Arc<Object>) {
+        if self.static_worker(&mirror.key()).is_none() && !self.updates.contains_key(mirror.uid()) {
+            self.start_worker(PodUpdate::new(mirror));
+        }
+    }
+
+    fn static_worker(&self, key: &Key) -> Option<&watch::Sender<PodUpdate>> {
+        self.updates.values().find(|update| {
+            let pod = &update.borrow().object;
+            is_static(pod) && pod.key() == *key
+        })
+    }
+}
+
+async fn load(
+    shared: Arc<Shared>,
+    file: String,
+    path: PathBuf,
+) -> Result<(Object, Vec<String>), String> {
+    run_blocking(move || {
+        let (node, cluster) = (&shared.config.node_name, &shared.config.cgroup_root);
+        let origin = Origin { file: &file, node, cluster, now: Timestamp::now() };
+        from_manifest(&folder::read(&path).map_err(|error| error.to_string())?, &origin)
+    })
+    .await
+}
+
+impl Shared {
+    /// Reports a problem that has no pod in the API to show it: in the log, and as an event of the
+    /// Node.
+    pub(crate) fn warn_about_node(&self, reason: &str, message: String) {
+        logging::warn!(reason, "{message}");
+        let name = &self.config.node_name;
+        // As upstream's kubelet, whose events name the node in place of its uid.
+        let about = ObjectRef {
+            kind: NODE.clone(),
+            key: Key::cluster(name),
+            uid: name.clone(),
+            revision: 0,
+        };
+        let source = Source { component: "kubelet", host: name, field: "" };
+        self.config.context.events.report_from(source, &about, Severity::Warning, reason, message);
+    }
+}
