@@ -3,22 +3,51 @@
 //! It works from the machine's state, not from flags: pods are found by their directories and
 //! cgroups, the network by names that belong to the data directory. So it can be run after any
 //! crash, and run again when it was interrupted; other clusters are not touched.
+//!
+//! Pods are stopped gracefully first. A running `up` is asked to do that, as by Ctrl-C, because
+//! hooks and programs that shut down may need its DNS and its API. Pods that run after it has ended,
+//! or without it, are stopped through their shims.
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use super::config::absolute;
-use super::data_dir::DataDir;
+use super::data_dir::{self, DataDir};
 use super::footprint::Footprint;
 use super::progress::Progress;
 use super::record::{NodeTrace, Record};
 use super::{claim, cluster};
 use crate::{args, root};
 use kubeconfig::{Caller, Target};
+use kubelet::RunningPods;
+
+/// `--purge` deletes what pods would save, except on host paths and network volumes.
+const PURGE_GRACE: Duration = Duration::from_secs(5);
+/// The time that `up` gets to stop, besides the pods' grace periods.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const STOP_POLL: Duration = Duration::from_millis(100);
+
+/// Further flags of `down`.
+#[derive(Debug, Clone, Default, clap::Args)]
+#[non_exhaustive]
+pub struct DownOptions {
+    /// The longest time that a pod gets to stop, such as 10s; 0 kills all at once [default: each
+    /// pod's terminationGracePeriodSeconds; with --purge at most 5s]
+    #[arg(long, value_name = "DURATION", value_parser = crate::pod_flags::duration)]
+    pub grace_period: Option<Duration>,
+}
+
+/// [`run_with`] the default options.
+pub fn run(args: &args::Down) -> anyhow::Result<()> {
+    run_with(args, &DownOptions::default())
+}
 
 /// Runs `down`.
-pub fn run(args: &args::Down) -> anyhow::Result<()> {
+pub fn run_with(args: &args::Down, options: &DownOptions) -> anyhow::Result<()> {
     let path = absolute(&args.data.data_dir)?;
     let at = || format!("cannot read data directory {}", path.display());
     let record = Record::read(&path).with_context(at)?;
@@ -27,14 +56,19 @@ pub fn run(args: &args::Down) -> anyhow::Result<()> {
         root::require("taking pods and their network down")?;
     }
     let mut progress = Progress::new();
+    let runtime = super::runtime()?;
+    let limit = options.grace_period.or_else(|| args.purge.then_some(PURGE_GRACE));
+    if had_node && record.is_some() && limit.is_none() {
+        runtime.block_on(interrupt_up(&path, &mut progress));
+    }
     let data = DataDir::take_over(&path, |holder| {
         progress.begin(&format!("stopping process {holder}"));
     })?;
     if had_node {
         let trace = record.as_ref().and_then(|record| record.node.as_ref());
-        let runtime = super::runtime()?;
+        runtime.block_on(stop_pods(&path, limit, &mut progress));
         let footprint = runtime.block_on(claim::footprint(&path, trace));
-        runtime.block_on(take_down(&path, &footprint, &mut progress))?;
+        runtime.block_on(take_down(&path, &footprint, args.purge, &mut progress))?;
         forget_names(&path, record.as_ref())?;
     }
     if args.purge {
@@ -50,15 +84,75 @@ pub fn run(args: &args::Down) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Has the process that holds the data directory stop its pods, and waits until it has ended.
+async fn interrupt_up(data_dir: &Path, progress: &mut Progress) {
+    let pods = RunningPods::find(data_dir).await;
+    let holder = || match DataDir::open(data_dir) {
+        Err(data_dir::Error::InUse { holder, .. }) => holder.parse().ok().filter(|pid| *pid > 0),
+        _ => None,
+    };
+    let Some(pid) = (pods.count() > 0).then(holder).flatten() else { return };
+    if kill(Pid::from_raw(pid), Signal::SIGINT).is_err() {
+        return;
+    }
+    progress.begin(&format!("stopping process {pid}"));
+    announce(&pods, None, progress);
+    // Ordinary pods, then critical ones.
+    let deadline = Instant::now() + 2 * pods.grace_period() + STOP_TIMEOUT;
+    let mut shown = pods.count();
+    while holder() == Some(pid) && Instant::now() < deadline {
+        tokio::time::sleep(STOP_POLL).await;
+        let left = RunningPods::find(data_dir).await.count();
+        if std::mem::replace(&mut shown, left) != left {
+            show_left(left, progress);
+        }
+    }
+    if shown == 0 {
+        progress.done("pods", "stopped");
+    }
+}
+
+/// Stops the pods that run without a kubelet.
+async fn stop_pods(data_dir: &Path, limit: Option<Duration>, progress: &mut Progress) {
+    if limit == Some(Duration::ZERO) {
+        return;
+    }
+    let pods = RunningPods::find(data_dir).await;
+    if pods.count() > 0 {
+        announce(&pods, limit, progress);
+        pods.stop(limit, &|left| show_left(left, progress)).await;
+        progress.done("pods", "stopped");
+    }
+}
+
+fn announce(pods: &RunningPods, limit: Option<Duration>, progress: &mut Progress) {
+    let seconds = pods.grace_period().min(limit.unwrap_or(Duration::MAX)).as_secs();
+    progress.begin(&format!(
+        "Stopping the pods, each within {seconds} s at most; `down --grace-period 0` kills them at once."
+    ));
+    show_left(pods.count(), progress);
+}
+
+fn show_left(count: usize, progress: &Progress) {
+    if count > 0 {
+        progress.print(&format!("  {count} left"));
+    }
+}
+
 /// Removes pods, network and table. Every step is tried; the failures are joined into one error.
 async fn take_down(
     data_dir: &Path,
     footprint: &Footprint,
+    purge: bool,
     progress: &mut Progress,
 ) -> anyhow::Result<()> {
-    let mut failures =
-        kubelet::teardown(&cluster::teardown_config(data_dir.to_owned(), footprint)).await;
-    progress.done("pods", "removed, with their mounts, cgroups, logs and network");
+    let config = cluster::teardown_config(data_dir.to_owned(), footprint);
+    let (mut failures, what) = if purge {
+        (kubelet::teardown(&config).await, "mounts, cgroups, logs and network")
+    } else {
+        (kubelet::teardown_keeping_history(&config).await, "mounts, cgroups and network; logs stay")
+    };
+    progress.done("pods", &format!("removed, with their {what}"));
     // A shared bridge that is still there serves other pods, and so do the table and routes beside it.
     let routes = kubelet::network::list_routes().await.unwrap_or_default();
     if !footprint.is_shared() || routes.iter().all(|route| !footprint.is_on_bridge(route)) {
