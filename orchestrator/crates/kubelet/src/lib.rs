@@ -3,7 +3,8 @@
 //! Reading order: [`pod`] decides (pure), each pod's `worker` acts, and `volumes` sets up its
 //! mounts. `configs` watches the ConfigMaps and Secrets that pods refer to, `node` maintains the
 //! Node and its Lease, `server` serves the apiserver. Three crates are re-exported: [`shim`] holds
-//! a pod's processes, [`images`] stores and pulls images, [`network`] connects pods.
+//! a pod's processes, [`images`] stores and pulls images, [`network`] connects pods. `static_pods`
+//! runs pods from files, and `shutdown` stops all pods with the node.
 //!
 //! On disk, below the data directory: `pods/<uid>/` (one pod: its shim's socket and state, its
 //! volumes, the bundles of its containers), `kubelet/addresses.json` (pod IP allocations),
@@ -27,6 +28,8 @@ pub mod pod;
 pub mod probes;
 mod running;
 mod server;
+mod shutdown;
+mod static_pods;
 mod stats;
 mod streaming;
 mod port_forward;
@@ -46,7 +49,8 @@ use tokio_util::sync::CancellationToken;
 
 pub use device_filter::DeviceFilter;
 pub use server::ServerTls;
-pub use teardown::{TeardownConfig, teardown};
+pub use shutdown::ShutdownGracePeriods;
+pub use teardown::{RunningPods, TeardownConfig, teardown, teardown_keeping_history};
 pub use volumes::Dns;
 
 pub use images;
@@ -65,6 +69,7 @@ use configs::Configs;
 use images::{ImageError, ImageStore, Puller, Sources};
 use network::{Network, NetworkConfig, NetworkError};
 use pod::oci::Host;
+use pod::static_pod::{is_mirror, is_static};
 use registry::{Actor, Registry};
 use running::Running;
 use server::Server;
@@ -111,7 +116,12 @@ pub struct KubeletConfig {
 /// The kubelet's settings that have defaults.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
-pub struct Options {}
+pub struct Options {
+    /// The folder or file of static pods; by default `pod-manifests` in the data directory.
+    pub pod_manifest_path: Option<PathBuf>,
+    /// The time that pods get when the machine shuts down.
+    pub shutdown: ShutdownGracePeriods,
+}
 
 impl KubeletConfig {
     /// A stand-in for the `kubernetes` Service, until the real one can be read.
@@ -160,6 +170,7 @@ pub enum KubeletError {
 #[derive(Debug, Clone, Default)]
 pub struct ShutdownHandle {
     stop_pods: watch::Sender<bool>,
+    machine: watch::Sender<bool>,
     left: watch::Sender<Option<usize>>,
 }
 
@@ -167,6 +178,11 @@ impl ShutdownHandle {
     /// Makes the shutdown stop all pods. Otherwise they keep running for the next kubelet.
     pub fn stop_pods(&self) {
         self.stop_pods.send_replace(true);
+    }
+
+    /// Makes the shutdown that of the machine: pods stop within [`Options::shutdown`].
+    pub fn shut_down_node(&self) {
+        self.machine.send_replace(true);
     }
 
     /// The number of pods still stopping, once the shutdown has begun: for a progress display.
@@ -193,6 +209,8 @@ struct Shared {
     allocations: Allocations,
     nodes: Cache<Node>,
     csi: csi::Csi,
+    /// Cancelled when the node begins to stop its pods.
+    shutting_down: CancellationToken,
 }
 
 impl Shared {
@@ -250,6 +268,7 @@ pub async fn run_with(
         pod_cidr: shared.config.network.pod_cidr,
         port: listener.local_addr().map_or(10250, |address| address.port()),
         data_dir: shared.config.data_dir.clone(),
+        shutting_down: shared.shutting_down.clone(),
     };
     let (sender, changes) = mpsc::channel(CHANGES);
     let registry = shared.registry().clone();
@@ -307,6 +326,8 @@ async fn prepare(
         std::fs::create_dir_all(&path).map_err(directory(path))?;
     }
     std::fs::create_dir_all(&config.log_dir).map_err(directory(config.log_dir.clone()))?;
+    // A log collector mounts it before any container has a link there.
+    let _ = std::fs::create_dir_all(worker::links_dir(&config.log_dir));
     let image_dir = config.data_dir.join("images");
     let images = tokio::task::spawn_blocking(move || ImageStore::open(image_dir));
     let record = config.data_dir.join("kubelet/addresses.json");
@@ -351,6 +372,7 @@ async fn prepare(
         allocations,
         nodes,
         csi,
+        shutting_down: CancellationToken::new(),
     };
     let shared = Arc::new(shared);
     let server = Server::new(Arc::clone(&shared)).map_err(KubeletError::Tls)?;
