@@ -37,6 +37,7 @@ pub(super) struct NodeConfig {
     pub(super) pod_cidr: Cidr,
     pub(super) port: u16,
     pub(super) data_dir: std::path::PathBuf,
+    pub(super) shutting_down: CancellationToken,
 }
 
 /// Registers the node, then keeps it alive until `stop`.
@@ -89,7 +90,13 @@ pub(super) async fn run(
             }
         }
     };
-    stop.run_until_cancelled(futures_util::future::join(work, corrections)).await;
+    let shutdown = async {
+        node_config.shutting_down.cancelled().await;
+        if let Err(error) = Box::pin(register(&registry, &actor, &node_config)).await {
+            logging::warn!(%error, "the node's status cannot be written");
+        }
+    };
+    stop.run_until_cancelled(futures_util::future::join3(work, corrections, shutdown)).await;
 }
 
 /// Creates the Node object where it is missing, and brings its status up to date.
@@ -181,7 +188,11 @@ fn status(node_config: &NodeConfig, last: &Value, now: Timestamp) -> Value {
         ),
         ("DiskPressure", "False", "KubeletHasNoDiskPressure", "kubelet has no disk pressure"),
         ("PIDPressure", "False", "KubeletHasSufficientPID", "kubelet has sufficient PID available"),
-        ("Ready", "True", "KubeletReady", "kubelet is posting ready status"),
+        if node_config.shutting_down.is_cancelled() {
+            ("Ready", "False", "KubeletNotReady", "node is shutting down")
+        } else {
+            ("Ready", "True", "KubeletReady", "kubelet is posting ready status")
+        },
     ];
     let old = last.get("conditions").and_then(Value::as_array).cloned().unwrap_or_default();
     let seconds = time::seconds(now);
@@ -268,6 +279,7 @@ mod tests {
             pod_cidr: "10.244.0.0/24".parse().expect("a range"),
             port: 10250,
             data_dir: "/".into(),
+            shutting_down: CancellationToken::new(),
         };
         let first =
             status(&node_config, &Value::Null, "2026-01-01T00:00:00Z".parse().expect("a time"));
