@@ -206,7 +206,7 @@ impl Drop for Cluster {
         }
         // A test that failed half way leaves containers; `down` knows how to find them all.
         let _ = nix::sys::signal::kill(self.process.pid(), Signal::SIGKILL);
-        let _ = self.orchestrator(&["down", "--purge"]);
+        let _ = self.orchestrator(&["down", "--purge", "--grace-period", "0"]);
     }
 }
 

@@ -26,14 +26,21 @@ pub(super) struct Args {
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Start a whole cluster in this process: store, API server, scheduler, controllers, node
+    #[group(skip)]
     Up {
         #[command(flatten)]
         args: Box<Up>,
         #[command(flatten)]
         options: Box<UpOptions>,
     },
-    /// Stop `up` if it runs, then remove every pod, mount, namespace, cgroup, table and bridge it made
-    Down(Down),
+    /// Stop `up` if it runs, and its pods, then remove every mount, namespace, cgroup, table and bridge it made
+    #[group(skip)]
+    Down {
+        #[command(flatten)]
+        args: Down,
+        #[command(flatten)]
+        options: up::down::DownOptions,
+    },
     /// Print the variables that point kubectl and etcdctl at this cluster: eval "$(orchestrator env)"
     Env(Env),
     /// Pull, import, list and remove container images of this node
@@ -46,6 +53,7 @@ pub(super) enum Command {
     /// Run the controllers alone against a store
     Controllers(Component),
     /// Run the node agent alone against a store
+    #[group(skip)]
     Kubelet {
         #[command(flatten)]
         args: Box<Kubelet>,

@@ -53,7 +53,7 @@ pub fn shim(args: Vec<OsString>) -> ExitCode {
 fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Up { args, options } => up::run_with(*args, &options),
-        Command::Down(args) => up::down::run(&args),
+        Command::Down { args, options } => up::down::run_with(&args, &options),
         Command::Env(args) => env::run(&args),
         Command::Image(command) => image::run(&command),
         Command::Apiserver(args) => standalone::apiserver(&args),

@@ -369,8 +369,11 @@ fn the_shim_has_no_thread_and_alone_makes_containers() {
 
 #[test]
 fn no_program_is_run_but_the_shim_and_modprobe() {
-    let runners =
-        ["orchestrator/crates/shim/src/", "orchestrator/crates/pod-network/src/preflight.rs"];
+    let runners = [
+        "orchestrator/crates/shim/src/",
+        "orchestrator/crates/pod-network/src/preflight.rs",
+        "orchestrator/crates/up/src/signals.rs",
+    ];
     let builds = ["orchestrator/crates/images/build.rs"];
     forbid(&["Command::new"], &["orchestrator/crates/"], &[&runners[..], &builds].concat());
 }

@@ -247,13 +247,13 @@ impl Cluster {
         progress: &mut Progress,
     ) {
         if mode == ShutdownMode::LeavePods || !self.has_node {
-            progress.print(if self.has_node { "Stopping; pods stay." } else { "Stopping." });
+            progress.print(if self.has_node { mode.announcement() } else { "Stopping." });
             return self.abandon().await;
         }
-        progress.begin("Stopping the pods; Ctrl-C once more to leave them.");
+        progress.begin(mode.announcement());
         self.control.stop();
         let _ = self.control.wait(STAGE_TIMEOUT).await;
-        self.shutdown.stop_pods();
+        mode.request(&self.shutdown);
         self.node.stop();
         tokio::select! {
             _ = self.node.wait(PODS_TIMEOUT) => progress.done("pods", "stopped"),

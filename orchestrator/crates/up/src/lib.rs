@@ -12,7 +12,7 @@
 //! Stopping goes backwards. Ctrl-C first stops the controllers, which would replace a stopping pod,
 //! then the pods, gracefully; their objects stay, so the next `up` starts them again. A second
 //! Ctrl-C, or SIGTERM, leaves the containers running: they belong to their shims, and the next `up`
-//! adopts them.
+//! adopts them. While the machine shuts down, SIGTERM stops the pods too (`signals.rs`).
 
 mod access;
 pub mod args;
@@ -27,6 +27,7 @@ mod exposure;
 pub mod footprint;
 mod host;
 pub mod options;
+mod pod_flags;
 mod progress;
 pub mod ranges;
 pub mod record;

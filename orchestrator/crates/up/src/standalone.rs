@@ -15,7 +15,7 @@ use super::footprint::Footprint;
 use super::options::KubeletOptions;
 use super::ranges::{Ranges, RequestedRanges};
 use super::record::{NodeTrace, Record};
-use super::signals::Signals;
+use super::signals::{ShutdownMode, Signals};
 use super::{backend, cluster, host};
 use crate::args;
 use anyhow::Context as _;
@@ -33,6 +33,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The registry, context and task tree of a standalone component.
 struct Component {
+    shutdown: ShutdownHandle,
     registry: Registry,
     context: Context,
     tasks: Tasks,
@@ -132,7 +133,7 @@ pub fn kubelet_with(args: &args::Kubelet, options: &KubeletOptions) -> anyhow::R
         };
         let config = setup.config(component.context.clone(), listener, api)?;
         let stop = component.tasks.token();
-        let kubelet = kubelet::run_with(config, options, stop, ShutdownHandle::default());
+        let kubelet = kubelet::run_with(config, options, stop, component.shutdown.clone());
         component.tasks.spawn("kubelet", &component.tasks, kubelet);
         Ok(())
     })
@@ -237,14 +238,19 @@ fn run(
         let config = ranges.map(cluster::registry_config).unwrap_or_default();
         let registry = Registry::new(store, config);
         let context = Context::new(registry.clone(), &tasks, &tasks);
-        let component = Component { registry, context, tasks };
+        let component = Component { shutdown: ShutdownHandle::default(), registry, context, tasks };
         start(&component).await?;
+        let mut timeout = STOP_TIMEOUT;
         tokio::select! {
-            _ = signals.next() => {}
+            mode = signals.next() => if mode == ShutdownMode::ShutDownNode {
+                mode.request(&component.shutdown);
+                // The kubelet keeps to its --shutdown-grace-period.
+                timeout = Duration::from_secs(24 * 3600);
+            },
             () = component.tasks.stopping() => {}
         }
         component.tasks.stop();
-        Ok(component.tasks.wait(STOP_TIMEOUT).await?)
+        Ok(component.tasks.wait(timeout).await?)
     })
 }
 
