@@ -34,8 +34,14 @@ pub(super) enum Command {
         #[command(flatten)]
         options: Box<UpOptions>,
     },
-    /// Stop `up` if it runs, then remove every pod, mount, namespace, cgroup, table and bridge it made
-    Down(Down),
+    /// Stop `up` if it runs, and its pods, then remove every mount, namespace, cgroup, table and bridge it made
+    #[group(skip)]
+    Down {
+        #[command(flatten)]
+        args: Down,
+        #[command(flatten)]
+        options: up::down::DownOptions,
+    },
     /// Print the variables that point kubectl and etcdctl at this cluster: eval "$(orchestrator env)"
     Env(Env),
     /// Pull, import, list and remove container images of this node

@@ -375,6 +375,7 @@ fn no_program_is_run_but_the_shim_and_modprobe() {
         "orchestrator/crates/pod-network/src/programs.rs",
         "orchestrator/crates/kubelet/src/volumes/nfs.rs",
         "orchestrator/crates/kubelet/src/host/apparmor.rs",
+        "orchestrator/crates/up/src/signals.rs",
     ];
     let builds = ["orchestrator/crates/images/build.rs"];
     forbid(&["Command::new"], &["orchestrator/crates/"], &[&runners[..], &builds].concat());

@@ -3,7 +3,8 @@
 //! Reading order: [`pod`] decides (pure), each pod's `worker` acts, and `volumes` sets up its
 //! mounts. `configs` watches the ConfigMaps and Secrets that pods refer to, `node` maintains the
 //! Node and its Lease, `server` serves the apiserver. Three crates are re-exported: [`shim`] holds
-//! a pod's processes, [`images`] stores and pulls images, [`network`] connects pods.
+//! a pod's processes, [`images`] stores and pulls images, [`network`] connects pods. `static_pods`
+//! runs pods from files, and `shutdown` stops all pods with the node.
 //!
 //! On disk, below the data directory: `pods/<uid>/` (one pod: its shim's socket and state, its
 //! volumes, the bundles of its containers), `kubelet/addresses.json` (pod IP allocations),
@@ -27,6 +28,8 @@ pub mod pod;
 pub mod probes;
 mod running;
 mod server;
+mod shutdown;
+mod static_pods;
 mod stats;
 mod streaming;
 mod port_forward;
@@ -46,7 +49,8 @@ use tokio_util::sync::CancellationToken;
 
 pub use device_filter::DeviceFilter;
 pub use server::ServerTls;
-pub use teardown::{TeardownConfig, teardown};
+pub use shutdown::ShutdownGracePeriods;
+pub use teardown::{RunningPods, TeardownConfig, teardown, teardown_keeping_history};
 pub use volumes::Dns;
 
 pub use images;
@@ -65,6 +69,7 @@ use configs::Configs;
 use images::{ImageError, ImageStore, Puller, Sources};
 use network::{Network, NetworkConfig, NetworkError};
 use pod::oci::Host;
+use pod::static_pod::{is_mirror, is_static};
 use registry::{Actor, Registry};
 use running::Running;
 use server::Server;
@@ -114,6 +119,10 @@ pub struct KubeletConfig {
 pub struct Options {
     /// Of the pod network.
     pub network: network::Options,
+    /// The folder or file of static pods; by default `pod-manifests` in the data directory.
+    pub pod_manifest_path: Option<PathBuf>,
+    /// The time that pods get when the machine shuts down.
+    pub shutdown: ShutdownGracePeriods,
 }
 
 impl KubeletConfig {
@@ -163,6 +172,7 @@ pub enum KubeletError {
 #[derive(Debug, Clone, Default)]
 pub struct ShutdownHandle {
     stop_pods: watch::Sender<bool>,
+    machine: watch::Sender<bool>,
     left: watch::Sender<Option<usize>>,
 }
 
@@ -170,6 +180,11 @@ impl ShutdownHandle {
     /// Makes the shutdown stop all pods. Otherwise they keep running for the next kubelet.
     pub fn stop_pods(&self) {
         self.stop_pods.send_replace(true);
+    }
+
+    /// Makes the shutdown that of the machine: pods stop within [`Options::shutdown`].
+    pub fn shut_down_node(&self) {
+        self.machine.send_replace(true);
     }
 
     /// The number of pods still stopping, once the shutdown has begun: for a progress display.
@@ -196,6 +211,8 @@ struct Shared {
     allocations: Allocations,
     nodes: Cache<Node>,
     csi: csi::Csi,
+    /// Cancelled when the node begins to stop its pods.
+    shutting_down: CancellationToken,
 }
 
 impl Shared {
@@ -253,6 +270,7 @@ pub async fn run_with(
         pod_cidr: shared.config.network.pod_cidr,
         port: listener.local_addr().map_or(10250, |address| address.port()),
         data_dir: shared.config.data_dir.clone(),
+        shutting_down: shared.shutting_down.clone(),
     };
     let (sender, changes) = mpsc::channel(CHANGES);
     let registry = shared.registry().clone();
@@ -312,6 +330,8 @@ async fn prepare(
         std::fs::create_dir_all(&path).map_err(directory(path))?;
     }
     std::fs::create_dir_all(&config.log_dir).map_err(directory(config.log_dir.clone()))?;
+    // A log collector mounts it before any container has a link there.
+    let _ = std::fs::create_dir_all(worker::links_dir(&config.log_dir));
     let image_dir = config.data_dir.join("images");
     let images = tokio::task::spawn_blocking(move || ImageStore::open(image_dir));
     let record = config.data_dir.join("kubelet/addresses.json");
@@ -357,6 +377,7 @@ async fn prepare(
         allocations,
         nodes,
         csi,
+        shutting_down: CancellationToken::new(),
     };
     let shared = Arc::new(shared);
     let server = Server::new(Arc::clone(&shared)).map_err(KubeletError::Tls)?;
@@ -369,11 +390,13 @@ struct PodWorkers {
     /// The channel to each worker, by pod uid.
     updates: BTreeMap<String, watch::Sender<PodUpdate>>,
     workers: JoinSet<(String, WorkerExit)>,
+    static_pods: static_pods::StaticPods,
 }
 
 impl PodWorkers {
     fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, updates: BTreeMap::new(), workers: JoinSet::new() }
+        let static_pods = static_pods::StaticPods::new(&shared);
+        Self { shared, updates: BTreeMap::new(), workers: JoinSet::new(), static_pods }
     }
 
     async fn run(
@@ -391,6 +414,11 @@ impl PodWorkers {
                 () = stop.cancelled() => break,
                 Some(ended) = self.workers.join_next(), if !self.workers.is_empty() => {
                     self.worker_exited(ended);
+                    self.sync_static_pods();
+                }
+                () = self.static_pods.scan_due(), if first.is_none() => {
+                    self.read_manifests().await;
+                    self.sync_static_pods();
                 }
                 change = changes.recv() => match change {
                     Some(Change::Now(object)) => match &mut first {
@@ -403,6 +431,7 @@ impl PodWorkers {
                     },
                     Some(Change::Synced) => {
                         if let Some(first) = first.take() {
+                            self.read_manifests().await;
                             self.sync_initial_pods(first);
                         }
                     }
@@ -410,9 +439,7 @@ impl PodWorkers {
                 },
             }
         }
-        if *shutdown.stop_pods.borrow() {
-            self.stop_pods(shutdown).await;
-        }
+        self.shut_down(shutdown).await;
         // This stops the workers, not the pods: their shims hold them.
         self.workers.shutdown().await;
     }
@@ -421,8 +448,12 @@ impl PodWorkers {
         pods.sort_by_key(|pod| {
             (!self.shared.pod_dir(pod.uid()).exists(), pod.creation_timestamp())
         });
+        let (mirrors, pods): (Vec<_>, Vec<_>) = pods.into_iter().partition(|pod| is_mirror(pod));
+        self.static_pods.mirrors = mirrors.into_iter().map(|pod| (pod.key(), pod)).collect();
+        self.resume_static_pods();
         pods.into_iter().for_each(|pod| self.update_pod(pod));
         self.clear_orphans();
+        self.sync_static_pods();
         self.shared.csi.release(|uid| !self.updates.contains_key(uid));
     }
 
@@ -434,12 +465,16 @@ impl PodWorkers {
         let replaced: Vec<String> = self
             .updates
             .iter()
+            .filter(|(_, update)| !is_static(&update.borrow().object))
             .filter(|(known, update)| **known != uid && update.borrow().object.key() == key)
             .map(|(known, _)| known.clone())
             .collect();
         for known in replaced {
             self.shared.allocations.release(&known);
             self.updates[&known].send_modify(|update| update.gone = true);
+        }
+        if is_mirror(&object) {
+            return self.update_mirror(&key, Some(object));
         }
         // Free a terminal pod's resources before admitting the pods scheduled in its place.
         if POD.scheme().terminal_phase(&object).is_some() {
@@ -450,16 +485,15 @@ impl PodWorkers {
                 update.object = object;
                 update.gone = false;
             }),
-            None => {
-                self.start_worker(PodUpdate { object, gone: false, stop: false, rejection: None })
-            }
+            None => self.start_worker(PodUpdate::new(object)),
         }
     }
 
     fn start_worker(&mut self, mut update: PodUpdate) {
         let uid = update.object.uid().to_owned();
         let directory = self.shared.pod_dir(&uid);
-        let new = !directory.exists() && !update.object.is_deleting();
+        let runs = !update.gone && !is_mirror(&update.object);
+        let new = runs && !directory.exists() && !update.object.is_deleting();
         let ended = POD.scheme().terminal_phase(&update.object).is_some();
         // A terminal pod without a directory needs no worker.
         if new && ended {
@@ -467,18 +501,21 @@ impl PodWorkers {
         }
         let allocated =
             worker::read_record(&directory).map_or_else(|| Arc::clone(&update.object), Arc::new);
-        if new && !update.gone {
+        if new {
             let others = self.updates.values().map(|other| other.borrow().clone());
             let others = others.filter(|other| !other.gone && other.rejection.is_none());
+            let others = others.filter(|other| !is_mirror(&other.object));
             update.rejection =
                 admission::check_ports(&update.object, others.map(|other| other.object)).err();
         }
-        if new && !update.gone && update.rejection.is_none() {
+        if new && runs && update.rejection.is_none() {
             update.rejection = host::apparmor::admit(&update.object).err();
         }
-        if !ended && !update.gone && update.rejection.is_none() {
-            // A pod admitted by an earlier kubelet stays, whatever the capacity is now.
-            let capacity = if new { self.shared.capacity() } else { ResourceList::new() };
+        if runs && !ended && update.rejection.is_none() {
+            // A pod admitted by an earlier kubelet stays, whatever the capacity is now. A static
+            // pod has no scheduler to take it elsewhere.
+            let must_fit = new && !is_static(&update.object);
+            let capacity = if must_fit { self.shared.capacity() } else { ResourceList::new() };
             let requests = PodResources::of(&allocated).requests();
             update.rejection = self.shared.allocations.admit(&uid, requests, &capacity).err();
         }
@@ -493,7 +530,9 @@ impl PodWorkers {
     }
 
     fn pod_removed(&mut self, key: &Key) {
-        for update in self.updates.values().filter(|update| update.borrow().object.key() == *key) {
+        self.update_mirror(key, None);
+        let is_it = |object: &Object| object.key() == *key && !is_static(object);
+        for update in self.updates.values().filter(|update| is_it(&update.borrow().object)) {
             self.shared.allocations.release(update.borrow().object.uid());
             update.send_modify(|update| update.gone = true);
         }
@@ -502,7 +541,9 @@ impl PodWorkers {
     fn worker_exited(&mut self, ended: Result<(String, WorkerExit), tokio::task::JoinError>) {
         match ended {
             Ok((uid, _)) => {
-                self.updates.remove(&uid);
+                if let Some(update) = self.updates.remove(&uid) {
+                    self.static_pods.worker_exited(&update.borrow().object);
+                }
                 self.shared.allocations.release(&uid);
             }
             Err(error) if error.is_panic() => {
@@ -528,30 +569,13 @@ impl PodWorkers {
             match worker::read_record(&entry.path()) {
                 Some(object) => {
                     logging::info!(pod = %object.key(), "removing a pod that was deleted meanwhile");
-                    self.start_worker(PodUpdate {
-                        object: Arc::new(object),
-                        gone: true,
-                        stop: false,
-                        rejection: None,
-                    });
+                    self.start_worker(PodUpdate { gone: true, ..PodUpdate::new(Arc::new(object)) });
                 }
                 None => {
                     logging::warn!(uid, "removing a pod directory without a record");
                     let _ = std::fs::remove_dir_all(entry.path());
                 }
             }
-        }
-    }
-
-    /// Stops every pod gracefully and reports how many are left.
-    async fn stop_pods(&mut self, shutdown: &ShutdownHandle) {
-        for update in self.updates.values() {
-            update.send_modify(|update| update.stop = true);
-        }
-        shutdown.left.send_replace(Some(self.workers.len()));
-        while let Some(ended) = self.workers.join_next().await {
-            self.worker_exited(ended);
-            shutdown.left.send_replace(Some(self.workers.len()));
         }
     }
 }

@@ -27,6 +27,8 @@ pub struct KubeletOptions {
     pub node_ip: Option<Ipv4Addr>,
     #[command(flatten)]
     pub network: crate::network::NetworkOptions,
+    #[command(flatten)]
+    pub(crate) pods: crate::pod_flags::PodFlags,
 }
 
 impl KubeletOptions {
@@ -34,6 +36,7 @@ impl KubeletOptions {
     pub(crate) fn build(&self) -> anyhow::Result<kubelet::Options> {
         let mut options = kubelet::Options::default();
         options.network = self.network.build()?;
+        self.pods.apply(&mut options)?;
         Ok(options)
     }
 }
