@@ -3,16 +3,18 @@
 //!
 //! Pods bound by the scheduler fit, because it counts resources. A pod that sets `nodeName` itself
 //! was never counted: if it does not fit, it is rejected for good, with upstream's message. A
-//! resize is deferred until there is room.
+//! resize is deferred until there is room. A node under pressure rejects pods that would add to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use api::resources::{self, ResourceList, scalar};
+use super::eviction::{Pressure, is_critical};
+use super::pod::storage::EVICTED;
+use api::resources::{self, PodResources, QosClass, ResourceList, scalar};
 use api::{Object, Quantity};
-use client::view::{HostPort, Pod};
+use client::view::{HostPort, Pod, Taint, Toleration};
 
 /// Why a pod is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,6 +95,32 @@ pub(super) fn check_ports(
     })
 }
 
+/// Rejects a pod while the node is under pressure, unless it is critical. Memory pressure alone
+/// rejects only best-effort pods that do not tolerate it.
+pub(super) fn check_pressure(
+    pod: &Object,
+    pressures: &BTreeSet<Pressure>,
+) -> Result<(), Rejection> {
+    let bears_memory_pressure = || {
+        let taint = Taint { key: "node.kubernetes.io/memory-pressure".into(), ..Taint::default() };
+        let tolerates = |toleration: &serde_json::Value| {
+            serde_json::from_value(toleration.clone())
+                .is_ok_and(|it: Toleration| it.tolerates(&taint))
+        };
+        PodResources::of(pod).qos_class() != QosClass::BestEffort
+            || pod.items("/spec/tolerations").iter().any(tolerates)
+    };
+    let only_memory = pressures.iter().all(|pressure| *pressure == Pressure::Memory);
+    if pressures.is_empty() || is_critical(pod) || (only_memory && bears_memory_pressure()) {
+        return Ok(());
+    }
+    let conditions: Vec<&str> = pressures.iter().map(|pressure| pressure.condition()).collect();
+    Err(Rejection {
+        reason: EVICTED.to_owned(),
+        message: format!("The node had condition: [{}]. ", conditions.join(" ")),
+    })
+}
+
 fn shortage(resource: &str, amounts: [&ResourceList; 3]) -> Option<Rejection> {
     let [requested, used, capacity] = amounts.map(|amounts| scalar(amounts, resource));
     (requested > capacity.saturating_sub(used)).then(|| Rejection {
@@ -108,6 +136,25 @@ fn shortage(resource: &str, amounts: [&ResourceList; 3]) -> Option<Rejection> {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn pressure_rejects_by_qos_class_toleration_and_priority() {
+        let requests = json!([{"resources": {"requests": {"cpu": 1}}}]);
+        let pods = [
+            json!({}),
+            json!({"containers": requests}),
+            json!({"tolerations": [{"operator": "Exists"}]}),
+            json!({"priority": 2_000_000_000}),
+        ]
+        .map(|spec| Object::from_value(json!({"spec": spec})).expect("an object"));
+        let admitted = |pressures: &[Pressure]| {
+            let pressures = pressures.iter().copied().collect();
+            pods.each_ref().map(|pod| check_pressure(pod, &pressures).is_ok())
+        };
+        assert_eq!(admitted(&[]), [true; 4]);
+        assert_eq!(admitted(&[Pressure::Memory]), [false, true, true, true]);
+        assert_eq!(admitted(&[Pressure::Memory, Pressure::Pid]), [false, false, false, true]);
+    }
 
     #[test]
     fn what_does_not_fit_is_refused_in_upstreams_words() {

@@ -82,6 +82,27 @@ pub fn set_node_weight(cgroup_root: &str, processors: i64) -> io::Result<()> {
     set_weight(cgroup_root, shares(processors.saturating_mul(1000)))
 }
 
+/// Limits all pods together: their CPU weight in millicores, their memory and their processes.
+pub(super) fn limit_node(
+    cgroup_root: &str,
+    cpu: i64,
+    memory: Option<i64>,
+    pids: Option<i64>,
+) -> io::Result<()> {
+    let limit = |by, v1, v2, limit: Option<i64>, unlimited| match limit {
+        Some(limit) => set(cgroup_root, by, v1, v2, &limit.to_string()),
+        // An earlier start may have set a limit.
+        None if read(cgroup_root, by, if is_v2() { v2 } else { v1 }).is_some() => {
+            set(cgroup_root, by, v1, v2, unlimited)
+        }
+        None => Ok(()),
+    };
+    let unlimited = if is_v2() { "max" } else { "-1" };
+    let memory = limit("memory", "memory.limit_in_bytes", "memory.max", memory, unlimited);
+    let pids = limit("pids", "pids.max", "pids.max", pids, "max");
+    set_weight(cgroup_root, shares(cpu)).and(memory).and(pids)
+}
+
 /// Sets the CPU weight of a pod's QoS class to the sum of its pods' weights, after a pod was added
 /// or removed.
 pub fn update_qos_weight(pod_cgroup: &str) -> io::Result<()> {

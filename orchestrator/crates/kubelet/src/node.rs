@@ -1,153 +1,173 @@
 //! The Node object and its heartbeat.
 //!
-//! The Node object reports the machine's capacity and that the kubelet is ready. The Lease in
-//! `kube-node-lease` is renewed every 10 s, and the node controller judges liveness by it. The Node
-//! itself is written only when something changed, and every 5 min.
+//! The Node object reports the machine's capacity, its images, its pressure conditions, and that the
+//! kubelet is ready. The Lease in `kube-node-lease` is renewed every 10 s, and the node controller
+//! judges liveness by it. The Node itself is written only when something changed, and every 5 min.
 
-use std::net::IpAddr;
-use std::path::Path;
+mod allocatable;
+mod configz;
+mod marks;
+mod options;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::host;
+pub(super) use self::allocatable::{allocatable, capacity};
+pub(super) use self::configz::configz;
+pub use self::options::NodeOptions;
+use super::Shared;
+use super::eviction::Pressure;
+use super::worker::run_blocking;
 use api::kinds::{LEASE, NODE};
-use api::{Cidr, Key, Object, Status, time};
-use client::Cache;
-use client::view::Node;
-use registry::{Actor, Part, Registry, WriteOptions};
+use api::{Key, Object, Status, time};
+use client::view::{Node, ObjectRef};
+use client::{Severity, Source};
+use images::Image;
+use registry::{Part, WriteOptions};
 
 const HEARTBEAT: Duration = Duration::from_secs(10);
 const STATUS_EVERY: Duration = Duration::from_secs(300);
 const RETRY: Duration = Duration::from_millis(200);
 const LEASE_SECONDS: i64 = 40;
 const LEASE_NAMESPACE: &str = "kube-node-lease";
-/// Pods a node takes, as upstream's default.
-const PODS_MAX: i64 = 110;
+/// Bounds of `status.images`, as upstream's.
+const IMAGES_MAX: usize = 50;
+const NAMES_PER_IMAGE_MAX: usize = 5;
 /// The upstream kubelet version that this node reports.
 const KUBELET_VERSION: &str = "v1.37.0";
 
-/// The values that the Node object is built from.
-#[derive(Debug, Clone)]
-pub(super) struct NodeConfig {
-    pub(super) name: String,
-    pub(super) address: IpAddr,
-    pub(super) pod_cidr: Cidr,
-    pub(super) port: u16,
-    pub(super) data_dir: std::path::PathBuf,
-}
-
-/// Registers the node, then keeps it alive until `stop`.
-pub(super) async fn run(
-    registry: Registry,
-    actor: Actor,
-    node_config: NodeConfig,
-    nodes: &Cache<Node>,
-    stop: CancellationToken,
-) {
+/// Registers the node, then keeps it alive until `stop`. `port` is that of the kubelet's server.
+pub(super) async fn run(shared: &Shared, port: u16, stop: CancellationToken) {
     let work = async {
-        while let Err(error) = register(&registry, &actor, &node_config).await {
-            logging::warn!(%error, "the node cannot be registered yet");
-            tokio::time::sleep(RETRY).await;
-        }
-        logging::info!(node = node_config.name, "the node is ready");
-        let mut since_status = Duration::ZERO;
-        loop {
-            let renewed = renew(&registry, &actor, &node_config).await;
-            if let Err(error) = &renewed {
-                logging::warn!(%error, "the node's lease cannot be renewed");
-            }
-            let wait = if renewed.is_ok() { HEARTBEAT } else { RETRY };
-            tokio::time::sleep(wait).await;
-            since_status += wait;
-            if since_status >= STATUS_EVERY {
-                since_status = Duration::ZERO;
-                if let Err(error) = register(&registry, &actor, &node_config).await {
-                    logging::warn!(%error, "the node's status cannot be written");
-                }
-            }
-        }
+        let images = register(shared, port).await;
+        logging::info!(node = shared.config.node_name, "the node is ready");
+        tokio::join!(keep_lease(shared), keep_status(shared, port, images));
     };
-    // Rewrite the status when an extended resource was added to the capacity (the kubelet makes it
-    // allocatable), or when the node controller has set Ready to Unknown after missed heartbeats.
-    let corrections = async {
-        let (key, mut changes) = (Key::cluster(&node_config.name), nodes.revisions());
-        let stale = || {
-            nodes.get(&key).is_some_and(|node| {
-                node.status.capacity != node.status.allocatable
-                    || node.condition("Ready").is_some_and(|ready| ready.status == "Unknown")
-            })
-        };
-        while changes.changed().await.is_ok() {
-            while stale() {
-                if let Err(error) = Box::pin(register(&registry, &actor, &node_config)).await {
-                    logging::warn!(%error, "the node's status cannot be written");
-                }
-                tokio::time::sleep(RETRY).await;
-            }
-        }
-    };
-    stop.run_until_cancelled(futures_util::future::join(work, corrections)).await;
+    let work = futures_util::future::join(allocatable::enforce(shared), Box::pin(work));
+    stop.run_until_cancelled(work).await;
 }
 
-/// Creates the Node object where it is missing, and brings its status up to date.
-async fn register(
-    registry: &Registry,
-    actor: &Actor,
-    node_config: &NodeConfig,
-) -> Result<(), Status> {
-    let key = Key::cluster(node_config.name.as_str());
-    let labels = labels(&node_config.name);
-    match registry.get(&NODE, &key).await {
-        Ok(_) => {
-            let relabel = |node: &mut Object| {
-                for (name, value) in &labels {
-                    node.set_label(name, value);
-                }
-                if node.text("/spec/podCIDR").is_none() {
-                    node.set("/spec/podCIDR", node_config.pod_cidr.to_string());
-                    node.set("/spec/podCIDRs", vec![node_config.pod_cidr.to_string()]);
-                }
-                Ok(())
-            };
-            registry.modify(actor, &NODE, &key, Part::Main, relabel).await?;
+/// Emits an event about the node. Its uid there is its name, which `kubectl describe` looks for.
+pub(super) fn event(shared: &Shared, severity: Severity, reason: &str, message: String) {
+    let name = &shared.config.node_name;
+    let about =
+        ObjectRef { kind: NODE.clone(), key: Key::cluster(name), uid: name.clone(), revision: 0 };
+    let source = Source { component: "kubelet", host: name, field: "" };
+    shared.config.context.events.report_from(source, &about, severity, reason, message);
+}
+
+async fn keep_lease(shared: &Shared) {
+    loop {
+        let renewed = renew(shared).await;
+        if let Err(error) = &renewed {
+            logging::warn!(%error, "the node's lease cannot be renewed");
         }
+        tokio::time::sleep(if renewed.is_ok() { HEARTBEAT } else { RETRY }).await;
+    }
+}
+
+/// Writes the Node again whenever it is out of date. `images` are those that it lists.
+async fn keep_status(shared: &Shared, port: u16, mut images: Value) {
+    let key = Key::cluster(&shared.config.node_name);
+    let (mut nodes, mut pressures) =
+        (shared.nodes.revisions(), shared.evictions.pressures.subscribe());
+    let mut ticks = tokio::time::interval(HEARTBEAT);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    shared.nodes.synced().await;
+    loop {
+        // The cache needs a moment to show the last write.
+        tokio::time::sleep(RETRY).await;
+        let due = Instant::now() + STATUS_EVERY;
+        while shared.nodes.get(&key).is_some_and(|node| is_current(shared, &node)) {
+            tokio::select! {
+                Ok(()) = nodes.changed() => {}
+                Ok(()) = pressures.changed() => {}
+                now = ticks.tick() => if now >= due || list_images(shared).await != images {
+                    break;
+                },
+            }
+        }
+        images = Box::pin(register(shared, port)).await;
+    }
+}
+
+/// Whether the Node says what the kubelet would. Others change it too: they declare an extended
+/// resource, which the kubelet makes allocatable, or set Ready to Unknown after missed heartbeats.
+fn is_current(shared: &Shared, node: &Node) -> bool {
+    let pressures = shared.evictions.pressures.borrow();
+    let shows = |pressure: &Pressure| {
+        let condition = node.condition(pressure.condition());
+        condition.is_some_and(|it| it.is_true()) == pressures.contains(pressure)
+    };
+    node.status.allocatable == allocatable(&shared.options.node, node.status.capacity.clone())
+        && node.condition("Ready").is_some_and(|ready| ready.status != "Unknown")
+        && Pressure::ALL.iter().all(shows)
+}
+
+/// Writes the Node and its status, however long that takes. Returns the images that it lists.
+async fn register(shared: &Shared, port: u16) -> Value {
+    let images = list_images(shared).await;
+    while let Err(error) = try_register(shared, port, &images).await {
+        logging::warn!(%error, "the node cannot be registered yet");
+        tokio::time::sleep(RETRY).await;
+    }
+    images
+}
+
+async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), Status> {
+    let (registry, actor, name) = (shared.registry(), &shared.actor, &shared.config.node_name);
+    let key = Key::cluster(name);
+    let describe = |node: &mut Object| {
+        for (name, value) in labels(name) {
+            node.set_label(name, value);
+        }
+        marks::apply(node, &shared.options.node);
+        if node.text("/spec/podCIDR").is_none() {
+            let range = shared.config.network.pod_cidr.to_string();
+            node.set("/spec/podCIDR", range.as_str());
+            node.set("/spec/podCIDRs", vec![range]);
+        }
+        Ok(())
+    };
+    match registry.modify(actor, &NODE, &key, Part::Main, describe).await {
         Err(error) if error.is_not_found() => {
             let mut node = Object::new(&NODE, &key);
-            for (name, value) in &labels {
-                node.set_label(name, value);
-            }
-            node.set("/spec/podCIDR", node_config.pod_cidr.to_string());
-            node.set("/spec/podCIDRs", vec![node_config.pod_cidr.to_string()]);
-            match registry.create(actor, &NODE, node, &WriteOptions::default()).await {
-                Err(error) if !error.is_already_exists() => return Err(error),
-                _ => {}
-            }
+            describe(&mut node)?;
+            registry.create(actor, &NODE, node, &WriteOptions::default()).await?;
         }
-        Err(error) => return Err(error),
+        outcome => drop(outcome?),
     }
-    let now = Timestamp::now();
     let update = |node: &mut Object| {
-        let last = node.get("/status").cloned().unwrap_or(Value::Null);
-        let Value::Object(fields) = status(node_config, &last, now) else { return Ok(()) };
-        for (name, value) in fields {
-            node.set(&format!("/status/{name}"), value);
-        }
+        let pressures = shared.evictions.pressures.borrow().clone();
+        let conditions = conditions(node.items("/status/conditions"), &pressures, Timestamp::now());
+        node.set("/status/conditions", conditions);
+        allocatable::report(node, &shared.options.node, &shared.config.data_dir);
+        let addresses = json!([
+            {"type": "InternalIP", "address": shared.config.node_ip.to_string()},
+            {"type": "Hostname", "address": name},
+        ]);
+        node.set("/status/addresses", addresses);
+        node.set("/status/daemonEndpoints", json!({"kubeletEndpoint": {"Port": port}}));
+        node.set("/status/nodeInfo", node_info());
+        node.set("/status/images", images.clone());
         Ok(())
     };
     registry.modify(actor, &NODE, &key, Part::Status, update).await.map(drop)
 }
 
-fn labels(name: &str) -> [(&'static str, String); 5] {
-    let arch = architecture();
+/// The labels that every kubelet sets.
+fn labels(name: &str) -> [(&'static str, &str); 5] {
     [
-        ("kubernetes.io/hostname", name.to_owned()),
-        ("kubernetes.io/os", "linux".to_owned()),
-        ("kubernetes.io/arch", arch.to_owned()),
-        ("beta.kubernetes.io/os", "linux".to_owned()),
-        ("beta.kubernetes.io/arch", arch.to_owned()),
+        ("kubernetes.io/hostname", name),
+        ("kubernetes.io/os", "linux"),
+        ("kubernetes.io/arch", architecture()),
+        ("beta.kubernetes.io/os", "linux"),
+        ("beta.kubernetes.io/arch", architecture()),
     ]
 }
 
@@ -159,59 +179,50 @@ fn architecture() -> &'static str {
     }
 }
 
-/// This machine's capacity for pods.
-pub(super) fn capacity(data_dir: &Path) -> Value {
-    json!({
-        "cpu": host::processors().to_string(),
-        "memory": format!("{}Ki", host::memory() / 1024),
-        "ephemeral-storage": format!("{}Ki", host::storage(data_dir) / 1024),
-        "pods": PODS_MAX.to_string(),
-    })
+/// The kubelet's conditions, followed by those of other writers.
+fn conditions(old: &[Value], pressures: &BTreeSet<Pressure>, now: Timestamp) -> Vec<Value> {
+    let now = time::seconds(now);
+    let condition = |kind: &str, holds: bool, (reason, message): (&str, &str)| {
+        let status = if holds { "True" } else { "False" };
+        let same = old.iter().find(|one| one["type"] == kind && one["status"] == status);
+        let since = same.and_then(|one| one["lastTransitionTime"].as_str()).unwrap_or(&now);
+        json!({
+            "type": kind, "status": status, "reason": format!("Kubelet{reason}"),
+            "message": message, "lastHeartbeatTime": now, "lastTransitionTime": since,
+        })
+    };
+    let mut own = Vec::from(Pressure::ALL.map(|pressure| {
+        let holds = pressures.contains(&pressure);
+        condition(pressure.condition(), holds, pressure.describe(holds))
+    }));
+    own.push(condition("Ready", true, ("Ready", "kubelet is posting ready status")));
+    let others = old.iter().filter(|one| own.iter().all(|own| one["type"] != own["type"]));
+    own.iter().chain(others).cloned().collect()
 }
 
-fn status(node_config: &NodeConfig, last: &Value, now: Timestamp) -> Value {
-    let mut resources = last["capacity"].clone();
-    json_patch::merge(&mut resources, &capacity(&node_config.data_dir));
-    let wanted = [
-        (
-            "MemoryPressure",
-            "False",
-            "KubeletHasSufficientMemory",
-            "kubelet has sufficient memory available",
-        ),
-        ("DiskPressure", "False", "KubeletHasNoDiskPressure", "kubelet has no disk pressure"),
-        ("PIDPressure", "False", "KubeletHasSufficientPID", "kubelet has sufficient PID available"),
-        ("Ready", "True", "KubeletReady", "kubelet is posting ready status"),
-    ];
-    let old = last.get("conditions").and_then(Value::as_array).cloned().unwrap_or_default();
-    let seconds = time::seconds(now);
-    let conditions: Vec<Value> = wanted
-        .into_iter()
-        .map(|(kind, status, reason, message)| {
-            let since = old
-                .iter()
-                .find(|one| one["type"] == kind && one["status"] == status)
-                .and_then(|one| one["lastTransitionTime"].as_str())
-                .unwrap_or(&seconds)
-                .to_owned();
-            json!({
-                "type": kind, "status": status, "reason": reason, "message": message,
-                "lastHeartbeatTime": seconds, "lastTransitionTime": since,
-            })
-        })
-        .chain(old.iter().filter(|one| wanted.iter().all(|own| one["type"] != own.0)).cloned())
-        .collect();
-    json!({
-        "capacity": resources,
-        "allocatable": resources,
-        "conditions": conditions,
-        "addresses": [
-            {"type": "InternalIP", "address": node_config.address.to_string()},
-            {"type": "Hostname", "address": node_config.name},
-        ],
-        "daemonEndpoints": {"kubeletEndpoint": {"Port": node_config.port}},
-        "nodeInfo": node_info(),
-    })
+async fn list_images(shared: &Shared) -> Value {
+    let store = shared.images.clone();
+    images(&run_blocking(move || store.list()).await.unwrap_or_default())
+}
+
+/// The largest images, each with its names: by digest, then by tag.
+fn images(named: &BTreeMap<String, Image>) -> Value {
+    let mut by_id = BTreeMap::<&str, (u64, BTreeSet<String>, Vec<String>)>::new();
+    for (name, image) in named {
+        let (size, digests, tags) = by_id.entry(&image.config).or_default();
+        *size = image.size;
+        if let Ok(reference) = images::Reference::parse(name) {
+            digests.insert(format!("{}@{}", reference.name(), image.digest()));
+        }
+        tags.extend(Some(name).filter(|name| !name.contains('@')).cloned());
+    }
+    let mut all: Vec<_> = by_id.into_values().collect();
+    all.sort_by_key(|(size, ..)| std::cmp::Reverse(*size));
+    let entries = all.into_iter().take(IMAGES_MAX).map(|(size, digests, tags)| {
+        let names: Vec<_> = digests.into_iter().chain(tags).take(NAMES_PER_IMAGE_MAX).collect();
+        json!({"names": names, "sizeBytes": size})
+    });
+    entries.collect()
 }
 
 fn node_info() -> Value {
@@ -237,11 +248,12 @@ fn node_info() -> Value {
     })
 }
 
-async fn renew(registry: &Registry, actor: &Actor, node_config: &NodeConfig) -> Result<(), Status> {
-    let key = Key::namespaced(LEASE_NAMESPACE, node_config.name.as_str());
+async fn renew(shared: &Shared) -> Result<(), Status> {
+    let (registry, actor, name) = (shared.registry(), &shared.actor, &shared.config.node_name);
+    let key = Key::namespaced(LEASE_NAMESPACE, name.as_str());
     let now = time::micros(Timestamp::now());
     let refresh = |lease: &mut Object| {
-        lease.set("/spec/holderIdentity", node_config.name.as_str());
+        lease.set("/spec/holderIdentity", name.as_str());
         lease.set("/spec/leaseDurationSeconds", LEASE_SECONDS);
         lease.set("/spec/renewTime", now.as_str());
         Ok(())
@@ -261,21 +273,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_says_what_it_has_and_keeps_its_times() {
-        let node_config = NodeConfig {
-            name: "n".into(),
-            address: "192.0.2.1".parse().expect("an address"),
-            pod_cidr: "10.244.0.0/24".parse().expect("a range"),
-            port: 10250,
-            data_dir: "/".into(),
+    fn conditions_keep_their_times_until_they_change() {
+        let at = |time: &str| time.parse().expect("a time");
+        let (first, second) = ("2026-01-01T00:00:00Z", "2026-01-01T00:05:00Z");
+        let before = conditions(&[json!({"type": "Other"})], &BTreeSet::new(), at(first));
+        let after = conditions(&before, &[Pressure::Disk].into(), at(second));
+        let [_, disk, _, ready, other] = after.as_slice() else { panic!("{after:?}") };
+        assert_eq!([&ready["lastTransitionTime"], &ready["lastHeartbeatTime"]], [first, second]);
+        assert_eq!(disk["lastTransitionTime"], second);
+        assert_eq!(disk["reason"], "KubeletHasDiskPressure");
+        assert_eq!(other["type"], "Other");
+    }
+
+    #[test]
+    fn images_are_listed_by_size_with_all_their_names() {
+        let image = |name: &str, id: &str, size| {
+            let (config, manifest) = (id.to_owned(), format!("sha256:{id}"));
+            (name.to_owned(), Image { config, manifest, size, ..Image::default() })
         };
-        let first =
-            status(&node_config, &Value::Null, "2026-01-01T00:00:00Z".parse().expect("a time"));
-        let second = status(&node_config, &first, "2026-01-01T00:05:00Z".parse().expect("a time"));
-        let ready = |status: &Value| status["conditions"][3].clone();
-        assert_eq!(ready(&second)["lastTransitionTime"], "2026-01-01T00:00:00Z");
-        assert_eq!(ready(&second)["lastHeartbeatTime"], "2026-01-01T00:05:00Z");
-        assert_eq!(first["addresses"][0]["address"], "192.0.2.1");
-        assert_ne!(first["capacity"]["cpu"], "0");
+        let named =
+            [image("r.io/a:1", "1", 5), image("r.io/a:2", "1", 5), image("r.io/b:1", "2", 9)];
+        let listed = json!([
+            {"names": ["r.io/b@sha256:2", "r.io/b:1"], "sizeBytes": 9},
+            {"names": ["r.io/a@sha256:1", "r.io/a:1", "r.io/a:2"], "sizeBytes": 5},
+        ]);
+        assert_eq!(images(&named.into()), listed);
     }
 }

@@ -2,7 +2,7 @@
 //! forwarded ports, the pods it runs.
 //!
 //! The apiserver is admitted to all of it, by a certificate of the cluster's CA with the
-//! apiserver's name. Others get one request a connection, for statistics only, by a token. Of
+//! apiserver's name. Others get one request a connection, for statistics and settings, by a token. Of
 //! upstream's metrics endpoints only `/metrics/resource` exists; the others answer 501.
 
 use std::collections::BTreeSet;
@@ -31,12 +31,12 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-use super::Shared;
 use super::log_reader::LogReader;
 use super::logs::Query;
 use super::port_forward::{self, Pod};
 use super::stats::{self, Stats};
 use super::streaming::{self, StreamOptions};
+use super::{Shared, node};
 use api::limits::KUBELET_CONNECTIONS_MAX;
 use api::{Key, x509};
 use shim::Shim;
@@ -173,7 +173,8 @@ impl Server {
     }
 
     async fn handle_scraper(&self, request: Request<Incoming>) -> Response<Body> {
-        let Some(subresource @ ("metrics" | "stats")) = request.uri().path().split('/').nth(1)
+        let Some(subresource @ ("metrics" | "stats" | "configz")) =
+            request.uri().path().split('/').nth(1)
         else {
             return text(StatusCode::FORBIDDEN, "Forbidden: only the apiserver is admitted");
         };
@@ -194,6 +195,7 @@ impl Server {
         match parts.as_slice() {
             ["healthz"] => text(StatusCode::OK, "ok"),
             ["pods"] => self.pods(),
+            ["configz"] => document("application/json", node::configz(&self.shared).to_string()),
             ["stats", "summary"] => {
                 let brief =
                     head.uri.query().is_some_and(|it| it.contains("only_cpu_and_memory=true"));

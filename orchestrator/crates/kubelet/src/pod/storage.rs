@@ -11,8 +11,12 @@ use api::quantity::{Format, Quantity};
 use api::resources::{PodResources, scalar};
 
 const RESOURCE: &str = "ephemeral-storage";
-/// Pods of this priority or more are critical, and never evicted for their disk.
-const CRITICAL: i32 = 2_000_000_000;
+/// Pods of this priority or more are critical, and never evicted.
+pub(crate) const CRITICAL: i32 = 2_000_000_000;
+/// The reason in the status of an evicted pod.
+pub(crate) const EVICTED: &str = "Evicted";
+/// The grace period of a pod that is evicted at once.
+pub(crate) const EVICTION_GRACE_MS: i64 = 1_000;
 
 /// Bytes in use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -23,6 +27,12 @@ pub struct Usage {
     pub volumes: BTreeMap<String, i64>,
     /// `/etc/hosts` and its neighbours, and termination messages.
     pub files: i64,
+}
+
+impl Usage {
+    pub(crate) fn total(&self) -> i64 {
+        self.containers.values().chain(self.volumes.values()).sum::<i64>() + self.files
+    }
 }
 
 /// The volumes that count.
@@ -53,9 +63,8 @@ pub fn exceeded(spec: &PodSpec, usage: &Usage) -> Option<String> {
             ));
         }
     }
-    let total: i64 = usage.containers.values().chain(usage.volumes.values()).sum();
     if let Some(limit) = pod_limit(spec)
-        && total + usage.files > limit
+        && usage.total() > limit
     {
         return Some(format!(
             "Pod ephemeral local storage usage exceeds the total limit of containers {}. ",

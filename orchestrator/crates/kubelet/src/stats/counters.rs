@@ -10,10 +10,10 @@ use crate::{cgroup, host};
 /// The memory of a cgroup, by the names of the Summary API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Memory {
+pub(crate) struct Memory {
     usage_bytes: i64,
     /// The usage without the page cache that the kernel can take back at once.
-    pub(super) working_set_bytes: i64,
+    pub(crate) working_set_bytes: i64,
     rss_bytes: i64,
     page_faults: i64,
     major_page_faults: i64,
@@ -22,7 +22,7 @@ pub(super) struct Memory {
 }
 
 /// The machine's own cgroup.
-pub(super) const ROOT: &str = "/";
+pub(crate) const ROOT: &str = "/";
 
 /// Nanoseconds of processor time since the cgroup was made.
 pub(super) fn cpu(group: &str) -> Option<i64> {
@@ -34,7 +34,7 @@ pub(super) fn cpu(group: &str) -> Option<i64> {
     number(group, "cpuacct", "cpuacct.usage")
 }
 
-pub(super) fn memory(group: &str) -> Option<Memory> {
+pub(crate) fn memory(group: &str) -> Option<Memory> {
     let (stat, v2) = (cgroup::read(group, "memory", "memory.stat")?, cgroup::is_v2());
     let of = |old: &str, new: &str| field(&stat, if v2 { new } else { old });
     let rss_bytes = of("total_rss", "anon");
@@ -42,10 +42,7 @@ pub(super) fn memory(group: &str) -> Option<Memory> {
     let usage_bytes =
         cgroup::memory_usage(group).unwrap_or_else(|| rss_bytes + of("total_cache", "file"));
     let working_set_bytes = (usage_bytes - of("total_inactive_file", "inactive_file")).max(0);
-    let limit = number(group, "memory", if v2 { "memory.max" } else { "memory.limit_in_bytes" });
-    // v1 reports "no limit" as a number near `i64::MAX`.
-    let limit =
-        limit.filter(|bytes| *bytes < 1 << 62).or_else(|| (group == ROOT).then(host::memory));
+    let limit = memory_limit(group).or_else(|| (group == ROOT).then(host::memory));
     Some(Memory {
         usage_bytes,
         working_set_bytes,
@@ -56,7 +53,18 @@ pub(super) fn memory(group: &str) -> Option<Memory> {
     })
 }
 
-fn number(group: &str, controller: &str, file: &str) -> Option<i64> {
+pub(crate) fn memory_limit(group: &str) -> Option<i64> {
+    let file = if cgroup::is_v2() { "memory.max" } else { "memory.limit_in_bytes" };
+    // v1 reports "no limit" as a number near `i64::MAX`.
+    number(group, "memory", file).filter(|bytes| *bytes < 1 << 62)
+}
+
+/// Processes and threads.
+pub(crate) fn tasks(group: &str) -> Option<i64> {
+    number(group, "pids", "pids.current")
+}
+
+pub(crate) fn number(group: &str, controller: &str, file: &str) -> Option<i64> {
     cgroup::read(group, controller, file)?.trim().parse().ok()
 }
 

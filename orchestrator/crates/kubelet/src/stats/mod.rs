@@ -4,7 +4,8 @@
 //! without a recent one, the request takes two samples a second apart.
 
 mod access;
-mod counters;
+pub(crate) mod counters;
+pub(crate) mod files;
 mod render;
 
 use std::collections::BTreeMap;

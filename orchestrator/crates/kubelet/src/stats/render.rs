@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::counters::{self, ROOT};
-use super::{Pod, Sample};
-use crate::worker::disk_usage;
+use super::{Pod, Sample, files};
+use crate::eviction::signals;
 use crate::{Shared, cgroup};
 use api::time;
 use api::validate::error::text;
@@ -16,8 +16,14 @@ use api::validate::error::text;
 pub(super) fn summary(sample: &Sample, shared: &Shared, full: bool) -> Value {
     let (now, mut node) = (time::seconds(sample.time), usage(sample, ROOT));
     node["nodeName"] = shared.config.node_name.as_str().into();
+    if node["memory"].is_object() {
+        node["memory"]["availableBytes"] = signals::memory().available.into();
+    }
     if full {
-        node["fs"] = counters::disk(&shared.config.data_dir, &now);
+        let (data_dir, pids) = (&shared.config.data_dir, signals::pids());
+        node["fs"] = counters::disk(data_dir, &now);
+        node["runtime"] = json!({"imageFs": counters::disk(&data_dir.join("images"), &now)});
+        node["rlimit"] = json!({"time": now, "maxpid": pids.capacity, "curproc": pids.capacity - pids.available});
         node["network"] = counters::network("thread-self", &now);
     }
     let pods = sample.pods.iter().map(|pod| {
@@ -70,7 +76,7 @@ fn add_storage(stats: &mut Value, Pod { object, state, .. }: &Pod, shared: &Shar
     };
     let mut total = 0;
     let mut measure = |path: PathBuf| {
-        let bytes = disk_usage(&[path]);
+        let bytes = files::usage(&[path]).bytes;
         total += bytes;
         used(bytes)
     };

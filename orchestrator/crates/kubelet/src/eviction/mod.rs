@@ -1,0 +1,238 @@
+//! Node-pressure eviction: when memory, disk or process ids run short, the kubelet ends pods before
+//! the kernel ends something else.
+//!
+//! ```text
+//! signals ─▶ tracker ─┬─▶ pressure conditions ─▶ the Node's status, admission
+//!                     └─▶ shortage ─▶ remove unused images ─▶ rank ─▶ one pod's worker
+//! ```
+//!
+//! `policy`, `tracker` and `rank` are pure. Pods are evicted one at a time, and the signals are read
+//! again once the pod's processes and files are gone. Pods are measured only during a shortage.
+
+mod policy;
+mod rank;
+pub(crate) mod signals;
+mod tracker;
+mod writers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+pub use self::policy::{Amount, Policy, Signal};
+pub(crate) use self::policy::{Pressure, Resource};
+use self::rank::Candidate;
+pub(crate) use self::rank::{LOW_ON_RESOURCE, is_critical};
+use self::tracker::{Assessment, Shortage, Tracker};
+pub use self::writers::Writers;
+pub(crate) use self::writers::marked;
+use crate::pod::plan::PodFailure;
+use crate::pod::storage::EVICTION_GRACE_MS;
+use crate::stats::counters;
+use crate::stats::files::{self, PodFiles};
+use crate::worker::run_blocking;
+use crate::{Shared, cgroup, node};
+use api::Object;
+use api::kinds::POD;
+use api::resources::PodResources;
+use client::Severity;
+use shim::State;
+
+/// Between two readings of the signals: upstream's interval, and ours near a threshold.
+const INTERVAL: Duration = Duration::from_secs(10);
+const INTERVAL_NEAR: Duration = Duration::from_secs(2);
+/// How long an evicted pod may take to free its resources, beyond its grace period.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The eviction manager's decisions, for the rest of the kubelet.
+#[derive(Default)]
+pub(crate) struct Evictions {
+    pub(crate) pressures: watch::Sender<BTreeSet<Pressure>>,
+    /// The pod that is being evicted, by uid.
+    victim: watch::Sender<Option<(String, PodFailure)>>,
+}
+
+impl Evictions {
+    /// Waits until this pod is to be evicted.
+    pub(crate) async fn of(&self, uid: &str) -> PodFailure {
+        let mut victim = self.victim.subscribe();
+        loop {
+            let now = victim.borrow_and_update().clone();
+            if let Some((_, failure)) = now.filter(|(chosen, _)| chosen == uid) {
+                return failure;
+            }
+            victim.changed().await.expect("the sender is borrowed");
+        }
+    }
+
+    /// Reports that the pod holds no more resources.
+    pub(crate) fn reclaimed(&self, uid: &str) {
+        self.victim.send_if_modified(|victim| victim.take_if(|(it, _)| it == uid).is_some());
+    }
+}
+
+/// Watches the signals and evicts pods until `stop`. The pressure conditions are set when this is
+/// first polled.
+pub(crate) async fn run(shared: &Arc<Shared>, stop: CancellationToken) {
+    let mut manager = Manager {
+        shared,
+        tracker: Tracker::new(&shared.options.node.eviction),
+        started: Instant::now(),
+        reported: None,
+        evicted: BTreeSet::new(),
+    };
+    let work = async {
+        // Nothing is reclaimed yet: the pods are not adopted, and their images look unused.
+        let mut assessment = manager.assess();
+        loop {
+            tokio::time::sleep(if assessment.is_near { INTERVAL_NEAR } else { INTERVAL }).await;
+            assessment = manager.assess();
+            while let Some(shortage) = assessment.shortage
+                && manager.relieve(shortage).await
+            {
+                assessment = manager.assess();
+            }
+        }
+    };
+    stop.run_until_cancelled(work).await;
+}
+
+struct Manager<'a> {
+    shared: &'a Arc<Shared>,
+    tracker: Tracker,
+    started: Instant,
+    /// The lasting shortage that an event has announced.
+    reported: Option<Signal>,
+    /// By uid: pods that were chosen, and whose status does not say yet that they have ended.
+    evicted: BTreeSet<String>,
+}
+
+impl Manager<'_> {
+    /// Reads the signals and publishes the pressure conditions.
+    fn assess(&mut self) -> Assessment {
+        let assessment = self.tracker.update(signals::observe(self.shared), self.started.elapsed());
+        let (pressures, node) = (&self.shared.evictions.pressures, &self.shared.config.node_name);
+        let before = pressures.borrow().clone();
+        for changed in before.symmetric_difference(&assessment.pressures) {
+            let (reason, message) = changed.describe(!before.contains(changed));
+            logging::warn!("{message}");
+            let text = format!("Node {node} status is now: Node{reason}");
+            node::event(self.shared, Severity::Normal, &format!("Node{reason}"), text);
+        }
+        if before != assessment.pressures {
+            pressures.send_replace(assessment.pressures.clone());
+        }
+        self.reported = self.reported.filter(|_| assessment.shortage.is_some());
+        assessment
+    }
+
+    /// Removes images or evicts one pod. Returns whether anything was freed.
+    async fn relieve(&mut self, shortage: Shortage) -> bool {
+        let (signal, resource) = (shortage.signal, shortage.signal.resource());
+        if self.reported.replace(signal) != Some(signal) {
+            let text = format!("Attempting to reclaim {}", resource.name());
+            node::event(self.shared, Severity::Warning, "EvictionThresholdMet", text);
+        }
+        if signal.pressure() == Pressure::Disk && self.remove_images(signal).await {
+            return true;
+        }
+        let mut pods = self.shared.running.states();
+        pods.retain(|(pod, _)| POD.scheme().terminal_phase(pod).is_none() && !is_critical(pod));
+        self.evicted.retain(|uid| pods.iter().any(|(pod, _)| pod.uid() == uid));
+        pods.retain(|(pod, _)| !self.evicted.contains(pod.uid()));
+        let shared = Arc::clone(self.shared);
+        let measured = run_blocking(move || {
+            let measure = |(pod, state)| measure(&shared, signal, pod, &state);
+            pods.into_iter().filter_map(measure).collect()
+        });
+        let Some(victim) = rank::first(resource, measured.await) else {
+            // Those that are left get another turn: a busy worker may have missed its request.
+            self.evicted.clear();
+            return false;
+        };
+        let failure = rank::failure(&victim, &shortage, &self.shared.options.node.eviction);
+        self.evict(&victim.pod, failure).await;
+        true
+    }
+
+    /// Removes the unused images that can be pulled again, if they are on the disk that is short.
+    async fn remove_images(&self, signal: Signal) -> bool {
+        let data_dir = &self.shared.config.data_dir;
+        if files::device(&disk_of(self.shared, signal)) != files::device(&data_dir.join("images")) {
+            return false;
+        }
+        let store = self.shared.images.clone();
+        match run_blocking(move || images::gc::remove_unused(&store)).await {
+            Ok(removed) if removed.is_empty() => false,
+            Ok(removed) => {
+                logging::info!(images = removed.join(", "), "removed to free disk space");
+                true
+            }
+            Err(error) => {
+                logging::warn!(%error, "unused images cannot be removed");
+                false
+            }
+        }
+    }
+
+    /// Has the pod's worker fail it, and waits until its resources are free.
+    async fn evict(&mut self, pod: &Object, failure: PodFailure) {
+        logging::warn!(pod = %pod.key(), why = failure.message, "evicting");
+        let own_ms =
+            pod.int("/spec/terminationGracePeriodSeconds").unwrap_or(30).saturating_mul(1000);
+        let grace_ms = failure.grace_ms.map_or(own_ms, |grace_ms| grace_ms.min(own_ms));
+        let patience = Duration::from_millis(grace_ms.unsigned_abs()) + CLEANUP_TIMEOUT;
+        let (victim, began) = (&self.shared.evictions.victim, Instant::now());
+        self.evicted.insert(pod.uid().to_owned());
+        victim.send_replace(Some((pod.uid().to_owned(), failure)));
+        let (dir, mut changes) = (self.shared.pod_dir(pod.uid()), victim.subscribe());
+        while victim.borrow().is_some() && dir.exists() && began.elapsed() < patience {
+            let _ = tokio::time::timeout(INTERVAL_NEAR, changes.wait_for(Option::is_none)).await;
+            // A pod's long grace period must not hold up a hard eviction.
+            let shortage = self.assess().shortage;
+            if grace_ms > EVICTION_GRACE_MS && shortage.is_some_and(|shortage| shortage.is_hard) {
+                break;
+            }
+        }
+        victim.send_replace(None);
+    }
+}
+
+/// A directory on the disk of a signal.
+fn disk_of(shared: &Shared, signal: Signal) -> PathBuf {
+    let is_images = matches!(signal, Signal::ImageFs | Signal::ImageFsInodes);
+    shared.config.data_dir.join(if is_images { "images" } else { "pods" })
+}
+
+/// What a pod uses of a signal. A pod without a directory was never started, and is no candidate.
+fn measure(shared: &Shared, signal: Signal, pod: Arc<Object>, state: &State) -> Option<Candidate> {
+    let dir = Some(shared.pod_dir(pod.uid())).filter(|dir| dir.exists())?;
+    let class = PodResources::of(&pod).qos_class();
+    let group = cgroup::of_pod(&shared.config.cgroup_root, class, pod.uid());
+    let files = || {
+        let (logs, spec) = (shared.log_dir(&pod.key(), pod.uid()), pod.typed::<Pod>().ok()?.spec?);
+        Some(PodFiles::new(&dir, &logs, &spec, state).on_disk_of(&disk_of(shared, signal)))
+    };
+    let (used, containers) = match signal.resource() {
+        Resource::Memory => {
+            let of = |group: &str| Some(counters::memory(group)?.working_set_bytes);
+            let containers = state.containers.iter().filter_map(|(id, container)| {
+                Some((container.name.clone(), of(&format!("{group}/{id}"))?))
+            });
+            (of(&group).unwrap_or(0), containers.collect())
+        }
+        Resource::Storage => {
+            let usage = files()?.bytes();
+            (usage.total(), usage.containers)
+        }
+        Resource::Inodes => (files::usage(&files()?.all()).inodes, BTreeMap::new()),
+        Resource::Pids => (counters::tasks(&group).unwrap_or(0), BTreeMap::new()),
+    };
+    Some(Candidate { pod, used, containers })
+}

@@ -1,0 +1,117 @@
+//! Eviction without a kubelet, for a disk so full that the store cannot run.
+//!
+//! Room that is freed for the store goes to whoever writes first. A pod that keeps taking it would
+//! keep the store down, and with it the kubelet that should evict the pod. So such a pod is killed
+//! from outside, and a mark in its directory tells the next kubelet to report the eviction.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+
+use super::rank::{LOW_ON_RESOURCE, is_critical};
+use super::signals;
+use crate::pod::oci::Qos;
+use crate::pod::plan::PodFailure;
+use crate::pod::storage::{EVICTED, EVICTION_GRACE_MS};
+use crate::stats::files::{self, PodFiles};
+use crate::{TeardownConfig, cgroup, server, worker};
+use api::Key;
+use shim::Shim;
+
+/// An empty file, which needs no block of the disk.
+const MARK: &str = "evicted";
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The node's pods other than critical ones, with what each has written so far.
+#[derive(Debug)]
+pub struct Writers(Vec<(Writer, Written)>);
+
+#[derive(Debug)]
+struct Writer {
+    key: Key,
+    dir: PathBuf,
+    cgroup: String,
+    paths: Vec<PathBuf>,
+}
+
+#[derive(Debug)]
+struct Written {
+    files: files::DiskUsage,
+    /// By its processes to any disk, which covers persistent volumes and host paths.
+    io_bytes: i64,
+}
+
+impl Writers {
+    /// Finds the pods by their directories, and measures them.
+    pub fn measure(node: &TeardownConfig) -> Self {
+        let dirs = std::fs::read_dir(node.data_dir.join("pods")).into_iter().flatten().flatten();
+        let writers = dirs.filter_map(|entry| Writer::at(entry.path(), node));
+        let measured = writers.map(|writer| {
+            let written = writer.written();
+            (writer, written)
+        });
+        Self(measured.collect())
+    }
+
+    /// Evicts the pods that have since written `bytes` or taken the last inodes, and returns them.
+    pub fn evict(self, bytes: i64) -> Vec<Key> {
+        let mut evicted = Vec::new();
+        for (writer, before) in self.0 {
+            let (now, [_, inodes]) = (writer.written(), signals::disk(&writer.dir));
+            let grown = (now.files.bytes - before.files.bytes).max(now.io_bytes - before.io_bytes);
+            let took_inodes = now.files.inodes > before.files.inodes
+                && inodes.is_some_and(|inodes| inodes.available == 0);
+            if grown < bytes && !took_inodes {
+                continue;
+            }
+            if let Err(error) = writer.evict() {
+                logging::warn!(pod = %writer.key, %error, "the pod's eviction is incomplete");
+            }
+            evicted.push(writer.key);
+        }
+        evicted
+    }
+}
+
+impl Writer {
+    fn at(dir: PathBuf, node: &TeardownConfig) -> Option<Self> {
+        let pod = worker::read_record(&dir).filter(|pod| !is_critical(pod))?;
+        let spec = pod.typed::<Pod>().ok()?.spec?;
+        let (namespace, uid) = (pod.namespace().unwrap_or_default(), pod.uid());
+        let logs = server::log_directory(&node.log_dir, namespace, pod.name(), uid);
+        let state = Shim::at(&dir).recorded_state().unwrap_or_default();
+        let paths = PodFiles::new(&dir, &logs, &spec, &state).on_disk_of(&dir).all();
+        let cgroup = cgroup::of_pod(&node.cgroup_root, Qos::of(&spec), uid);
+        Some(Self { key: pod.key(), dir, cgroup, paths })
+    }
+
+    fn written(&self) -> Written {
+        let of_process = |pid: i32| {
+            let text = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+            text.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<i64>().ok())
+        };
+        let io_bytes = cgroup::processes(&self.cgroup).into_iter().filter_map(of_process).sum();
+        Written { files: files::usage(&self.paths), io_bytes }
+    }
+
+    fn evict(&self) -> io::Result<()> {
+        cgroup::kill_all(&self.cgroup, KILL_TIMEOUT)?;
+        // First, since the mark needs an inode.
+        let removed = worker::remove_all(&self.paths).map_err(io::Error::other);
+        std::fs::write(self.dir.join(MARK), "").and(removed)
+    }
+}
+
+/// The failure of a pod that was evicted while no kubelet ran.
+pub(crate) fn marked(pod_dir: &Path) -> Option<PodFailure> {
+    pod_dir.join(MARK).exists().then(|| PodFailure {
+        reason: EVICTED.to_owned(),
+        message: format!(
+            "{LOW_ON_RESOURCE}ephemeral-storage. The disk was full, and the pod took the room that \
+             was freed for the cluster's store. "
+        ),
+        grace_ms: Some(EVICTION_GRACE_MS),
+    })
+}

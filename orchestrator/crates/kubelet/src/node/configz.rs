@@ -1,0 +1,68 @@
+//! `/configz`: the kubelet's settings, as the fields of a `KubeletConfiguration`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+
+use crate::Shared;
+use crate::eviction::{Amount, Signal, signals};
+use crate::pod::oci::PIDS_MAX;
+use api::quantity::Format;
+use api::resources::ResourceList;
+use client::view::Taint;
+
+pub(crate) fn configz(shared: &Shared) -> Value {
+    let (config, node) = (&shared.config, &shared.options.node);
+    let (eviction, observed) = (&node.eviction, signals::observe(shared));
+    let amounts = |amounts: &BTreeMap<Signal, Amount>| -> Map<String, Value> {
+        let text = |(signal, amount): (&Signal, &Amount)| {
+            let capacity = observed.get(signal).map_or(0, |observed| observed.capacity);
+            (signal.name().to_owned(), amount.text(signal.resource(), capacity).into())
+        };
+        amounts.iter().map(text).collect()
+    };
+    let soft = eviction.soft.iter().map(|(signal, (amount, _))| (*signal, *amount)).collect();
+    let grace = eviction.soft.iter().map(|(signal, (_, grace))| (signal.name(), duration(*grace)));
+    json!({"kubeletconfig": {
+        "apiVersion": "kubelet.config.k8s.io/v1beta1",
+        "kind": "KubeletConfiguration",
+        "cgroupDriver": "cgroupfs",
+        "cgroupRoot": config.cgroup_root,
+        "cgroupsPerQOS": true,
+        "clusterDNS": Vec::from_iter(config.dns.server),
+        "clusterDomain": config.dns.domain,
+        "enforceNodeAllocatable": ["pods"],
+        "evictionHard": amounts(&eviction.hard),
+        "evictionMaxPodGracePeriod": eviction.max_pod_grace_period,
+        "evictionMinimumReclaim": amounts(&eviction.minimum_reclaim),
+        "evictionPressureTransitionPeriod": duration(eviction.pressure_transition_period),
+        "evictionSoft": amounts(&soft),
+        "evictionSoftGracePeriod": grace.collect::<BTreeMap<_, _>>(),
+        "kubeReserved": quantities(&node.kube_reserved),
+        "maxPods": node.max_pods,
+        "nodeLeaseDurationSeconds": super::LEASE_SECONDS,
+        "nodeStatusMaxImages": super::IMAGES_MAX,
+        "nodeStatusReportFrequency": duration(super::STATUS_EVERY),
+        "podLogsDir": config.log_dir.display().to_string(),
+        "podPidsLimit": PIDS_MAX,
+        "registerWithTaints": node.taints.iter().map(Taint::to_value).collect::<Value>(),
+        "systemReserved": quantities(&node.system_reserved),
+    }})
+}
+
+fn quantities(list: &ResourceList) -> BTreeMap<&str, String> {
+    let format =
+        |name| if matches!(name, "cpu" | "pid") { Format::Decimal } else { Format::Binary };
+    list.iter().map(|(name, it)| (name.as_str(), it.to_text(format(name.as_str())))).collect()
+}
+
+/// As Go writes a duration: `1h0m0s`, `5m0s`, `1.5s`.
+fn duration(span: Duration) -> String {
+    let (minutes, seconds) = (span.as_secs() / 60, span.as_secs_f64() % 60.0);
+    match minutes {
+        0 => format!("{seconds}s"),
+        1..60 => format!("{minutes}m{seconds}s"),
+        _ => format!("{}h{}m{seconds}s", minutes / 60, minutes % 60),
+    }
+}
