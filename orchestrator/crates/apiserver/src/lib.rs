@@ -123,16 +123,36 @@ pub enum Error {
 /// Serves until `stop`, then until running requests are done, at most a few seconds.
 #[tasks::boxed]
 pub async fn run(config: Config, stop: CancellationToken) -> Result<(), Error> {
+    run_guarded(config, Box::new(|validator| validator), stop).await
+}
+
+/// Wraps the validator that every write of a client passes, to add checks to it.
+pub type Guard =
+    Box<dyn FnOnce(Arc<dyn registry::Validator>) -> Arc<dyn registry::Validator> + Send>;
+
+/// [`run`] with further checks of the clients' writes.
+#[tasks::boxed]
+pub async fn run_guarded(
+    config: Config,
+    guard: Guard,
+    stop: CancellationToken,
+) -> Result<(), Error> {
     let caches = Tasks::new();
     let _stop_caches = caches.token().drop_guard();
     let context = Context::new(config.registry.clone(), &caches, &caches);
-    let served = caches.token().run_until_cancelled(Box::pin(serve(config, &context, stop))).await;
+    let served =
+        caches.token().run_until_cancelled(Box::pin(serve(config, guard, &context, stop))).await;
     caches.stop();
     caches.wait(STOP_TIMEOUT).await?;
     served.unwrap_or(Ok(()))
 }
 
-async fn serve(config: Config, context: &Context, stop: CancellationToken) -> Result<(), Error> {
+async fn serve(
+    config: Config,
+    guard: Guard,
+    context: &Context,
+    stop: CancellationToken,
+) -> Result<(), Error> {
     registry::claim(config.registry.store()).await?;
     config.registry.repair().await?;
     let definitions = registry::custom::Definitions::read(&config.registry, true).await?;
@@ -148,7 +168,7 @@ async fn serve(config: Config, context: &Context, stop: CancellationToken) -> Re
         config.oidc,
     );
     let server = Arc::new(dispatch::Server::new(
-        config.registry.validated_by(authorizer.clone()),
+        config.registry.validated_by(guard(authorizer.clone())),
         tokens,
         authorizer,
         config.audit.map(Arc::new),

@@ -47,6 +47,11 @@ pub async fn run(store: ImageStore, stop: CancellationToken) {
     }
 }
 
+/// Removes every image that may go, however full the disk is, and returns their names.
+pub fn remove_unused(store: &ImageStore) -> Result<Vec<String>, ImageError> {
+    collect(store, || Ok(100))
+}
+
 /// Removes images from above the high threshold down to the low one; `used` gives the disk usage in
 /// percent.
 fn collect(

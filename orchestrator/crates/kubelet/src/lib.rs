@@ -19,6 +19,7 @@ mod configs;
 mod csi;
 mod deprecated;
 mod device_filter;
+pub mod eviction;
 mod local_path;
 mod log_reader;
 mod logs;
@@ -45,6 +46,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 pub use device_filter::DeviceFilter;
+pub use node::NodeOptions;
 pub use server::ServerTls;
 pub use teardown::{TeardownConfig, teardown};
 pub use volumes::Dns;
@@ -111,7 +113,10 @@ pub struct KubeletConfig {
 /// The kubelet's settings that have defaults.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
-pub struct Options {}
+pub struct Options {
+    /// Labels, taints, reservations and eviction.
+    pub node: NodeOptions,
+}
 
 impl KubeletConfig {
     /// A stand-in for the `kubernetes` Service, until the real one can be read.
@@ -191,6 +196,7 @@ struct Shared {
     selinux: bool,
     running: Arc<Running>,
     allocations: Allocations,
+    evictions: eviction::Evictions,
     nodes: Cache<Node>,
     csi: csi::Csi,
 }
@@ -200,12 +206,15 @@ impl Shared {
         &self.config.context.registry
     }
 
-    /// The node's capacity, including the extended resources declared in its Node object.
-    fn capacity(&self) -> ResourceList {
+    /// What pods may request, including the extended resources declared in the Node object.
+    fn allocatable(&self) -> ResourceList {
         let node = self.nodes.get(&Key::cluster(&self.config.node_name));
         let mut capacity = node.map(|node| node.status.capacity.clone()).unwrap_or_default();
-        capacity.extend(api::resources::read(&node::capacity(&self.config.data_dir)));
-        capacity
+        capacity.extend(api::resources::read(&node::capacity(
+            &self.options.node,
+            &self.config.data_dir,
+        )));
+        node::allocatable(&self.options.node, capacity)
     }
 
     fn pod_dir(&self, uid: &str) -> PathBuf {
@@ -244,27 +253,16 @@ pub async fn run_with(
     shutdown: ShutdownHandle,
 ) -> Result<(), KubeletError> {
     let (shared, server, listener) = prepare(config, options).await?;
-    let node_config = node::NodeConfig {
-        name: shared.config.node_name.clone(),
-        address: shared.config.node_ip,
-        pod_cidr: shared.config.network.pod_cidr,
-        port: listener.local_addr().map_or(10250, |address| address.port()),
-        data_dir: shared.config.data_dir.clone(),
-    };
+    let port = listener.local_addr().map_or(10250, |address| address.port());
     let (sender, changes) = mpsc::channel(CHANGES);
-    let registry = shared.registry().clone();
-    let store = registry.store().clone();
+    let store = shared.registry().store().clone();
     // Heartbeats continue while pods stop, so that the node is not marked as dead meanwhile.
     let background_stop = CancellationToken::new();
     let background = async {
         tokio::join!(
-            node::run(
-                registry,
-                shared.actor.clone(),
-                node_config,
-                &shared.nodes,
-                background_stop.clone()
-            ),
+            // First, so that the Node's status and admission know of pressure from the start.
+            Box::pin(eviction::run(&shared, stop.clone())),
+            node::run(&shared, port, background_stop.clone()),
             server.run(listener, background_stop.clone()),
             Box::pin(local_path::run(
                 shared.config.context.separate(),
@@ -297,9 +295,6 @@ async fn prepare(
 ) -> Result<(Arc<Shared>, Server, TcpListener), KubeletError> {
     if !cgroup::is_mounted() {
         return Err(KubeletError::NoCgroups);
-    }
-    if let Err(error) = cgroup::set_node_weight(&config.cgroup_root, host::processors()) {
-        logging::warn!(%error, "pods and the rest of the node share the processors evenly");
     }
     let directory =
         |path: PathBuf| move |source| KubeletError::Directory { path: path.clone(), source };
@@ -349,6 +344,7 @@ async fn prepare(
         selinux,
         running,
         allocations,
+        evictions: eviction::Evictions::default(),
         nodes,
         csi,
     };
@@ -464,12 +460,16 @@ impl PodWorkers {
         if new && !update.gone {
             let others = self.updates.values().map(|other| other.borrow().clone());
             let others = others.filter(|other| !other.gone && other.rejection.is_none());
-            update.rejection =
-                admission::check_ports(&update.object, others.map(|other| other.object)).err();
+            let pressures = self.shared.evictions.pressures.borrow().clone();
+            update.rejection = admission::check_pressure(&update.object, &pressures)
+                .and_then(|()| {
+                    admission::check_ports(&update.object, others.map(|other| other.object))
+                })
+                .err();
         }
         if !ended && !update.gone && update.rejection.is_none() {
             // A pod admitted by an earlier kubelet stays, whatever the capacity is now.
-            let capacity = if new { self.shared.capacity() } else { ResourceList::new() };
+            let capacity = if new { self.shared.allocatable() } else { ResourceList::new() };
             let requests = PodResources::of(&allocated).requests();
             update.rejection = self.shared.allocations.admit(&uid, requests, &capacity).err();
         }

@@ -156,7 +156,8 @@ impl Cluster {
         };
         let config = config.config(registry.clone(), listeners.api)?;
         let stop = self.front.token();
-        self.front.spawn("API server", &self.root, apiserver::run(config, stop));
+        let guard = super::reserve::guard(setup.config, setup.data_dir);
+        self.front.spawn("API server", &self.root, apiserver::run_guarded(config, guard, stop));
 
         let context = Context::new(registry.clone(), &self.control, &self.root);
         let control = controllers::Config {
@@ -201,7 +202,7 @@ impl Cluster {
             images: images.unwrap_or_default(),
         };
         let config = config.config(context.clone(), listener, setup.advertise)?;
-        let options = setup.options.kubelet.build()?;
+        let options = super::node_flags::control_plane(setup.options.kubelet.build()?);
         let kubelet = kubelet::run_with(config, options, self.node.token(), self.shutdown.clone());
         self.node.spawn("kubelet", &self.root, kubelet);
 

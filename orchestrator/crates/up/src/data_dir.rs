@@ -144,8 +144,11 @@ fn try_lock(path: &Path) -> Result<Result<Flock<fs::File>, String>, Error> {
     let mut holder = String::new();
     match Flock::lock(file.try_clone().map_err(at)?, FlockArg::LockExclusiveNonblock) {
         Ok(lock) => {
-            file.set_len(0).map_err(at)?;
-            file.write_all(std::process::id().to_string().as_bytes()).map_err(at)?;
+            // In place: a full disk would not give the block back. Until the file is cut, the
+            // blank keeps a reader from taking the rest of an older pid for part of this one.
+            let pid = std::process::id().to_string();
+            file.write_all(format!("{pid} ").as_bytes()).map_err(at)?;
+            file.set_len(pid.len() as u64).map_err(at)?;
             Ok(Ok(lock))
         }
         Err((_, Errno::EWOULDBLOCK)) => {

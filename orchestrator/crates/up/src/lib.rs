@@ -26,10 +26,13 @@ pub mod down;
 mod exposure;
 pub mod footprint;
 mod host;
+mod node_flags;
+mod oom;
 pub mod options;
 mod progress;
 pub mod ranges;
 pub mod record;
+mod reserve;
 pub mod root;
 mod signals;
 pub mod standalone;
@@ -71,7 +74,11 @@ pub fn run_with(args: args::Up, options: &UpOptions) -> anyhow::Result<()> {
     let data = DataDir::open(&config.data_dir)?;
     logging::to_file(&data.path().join("orchestrator.log"), &config.log_level)?;
     let runtime = runtime()?;
-    let result = runtime.block_on(serve(&config, options, &host_name, &data, &mut progress));
+    oom::protect();
+    let serve = async |progress: &mut Progress| {
+        Box::pin(serve(&config, options, &host_name, &data, progress)).await
+    };
+    let result = runtime.block_on(reserve::keep(&config, data.path(), &mut progress, serve));
     // A task still blocking a pool thread must not keep the process alive.
     runtime.shutdown_background();
     result
@@ -140,9 +147,11 @@ async fn serve(
         ranges: Some(ranges),
         node: node.or_else(|| before.and_then(|record| record.node)),
     };
-    record
-        .write(data.path())
-        .with_context(|| format!("cannot write to data directory {}", data.path().display()))?;
+    if let Err(error) = record.write(data.path()) {
+        backend.shutdown().await;
+        return Err(error)
+            .context(format!("cannot write to data directory {}", data.path().display()));
+    }
     let setup = Setup {
         advertise: host::advertised(config.api, ranges)
             .context("cannot list this machine's addresses")?,

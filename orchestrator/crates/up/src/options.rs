@@ -12,12 +12,16 @@ pub struct UpOptions {
 /// Further flags of the node, for `up` and for `kubelet`.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
-pub struct KubeletOptions {}
+pub struct KubeletOptions {
+    #[command(flatten)]
+    node: crate::node_flags::NodeFlags,
+}
 
 impl KubeletOptions {
     /// Validates the flags and builds the kubelet's options.
     pub(crate) fn build(&self) -> anyhow::Result<kubelet::Options> {
-        let options = kubelet::Options::default();
+        let mut options = kubelet::Options::default();
+        options.node = self.node.build()?;
         Ok(options)
     }
 }

@@ -107,6 +107,7 @@ pub fn kubelet_with(args: &args::Kubelet, options: &KubeletOptions) -> anyhow::R
     let options = options.build()?;
     let (ranges, footprint) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     crate::root::require("the node agent")?;
+    crate::oom::protect();
     let host_name = host::name().context("cannot read the host name")?;
     let name = config::node_name(args.node_name.as_deref(), &host_name)?;
     let images = config::image_sources(&args.registries)?;

@@ -51,7 +51,7 @@ const READONLY_PATHS: [&str; 5] =
     ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// More processes than this in one container are refused: a fork bomb stays in its pod.
-pub(super) const PIDS_MAX: i64 = 8192;
+pub(crate) const PIDS_MAX: i64 = 8192;
 pub(crate) const CPU_PERIOD_US: i64 = 100_000;
 
 /// A bind mount of a directory or file of the node into the container.

@@ -54,7 +54,7 @@ use api::kinds::POD;
 use api::{Key, Object, schema};
 use client::Severity;
 use disk::Measuring;
-pub(super) use disk::bytes as disk_usage;
+pub(super) use disk::remove_all;
 use hooks::{HookType, Hooks};
 use image::Images;
 use probing::{ProbeContext, Probes};
@@ -184,6 +184,7 @@ impl Worker {
     pub(super) async fn run(mut self) -> WorkerExit {
         self.apply_update();
         self.adopt().await;
+        Box::pin(self.resume_eviction()).await;
         loop {
             let end = self.sync_pod().await;
             if let Some(end) = end {
@@ -445,6 +446,9 @@ impl Worker {
                 if let Ok(usage) = usage {
                     self.evict_if_over_limit(&usage);
                 }
+            }
+            failure = self.shared.evictions.of(&self.uid), if self.plan_state.failed.is_none() => {
+                Box::pin(self.evict(failure)).await;
             }
             Some(()) = room => {}
             Some(()) = published => self.refresh().await,

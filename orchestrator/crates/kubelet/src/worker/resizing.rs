@@ -126,7 +126,7 @@ impl Worker {
             let admitted = self.shared.allocations.admit(
                 &self.uid,
                 wanted.requests(),
-                &self.shared.capacity(),
+                &self.shared.allocatable(),
             );
             admitted.map_err(|rejection| ("Deferred", rejection.message))
         } else {

@@ -139,6 +139,7 @@ impl Worker {
                     object.set(&format!("/status/{name}"), value.clone());
                 }
             }
+            super::disk::mark_disruption(object, self.plan_state.failed.as_ref());
             Ok(())
         };
         let shared = Arc::clone(&self.shared);
