@@ -28,9 +28,10 @@ pub(super) struct Candidate {
 /// Whether the pod is static or has a system priority. Such a pod is never evicted for pressure,
 /// and is admitted in spite of it.
 pub(crate) fn is_critical(pod: &Object) -> bool {
-    pod.annotation("kubernetes.io/config.mirror").is_some()
-        || pod.annotation("kubernetes.io/config.source").is_some_and(|source| source != "api")
-        || priority(pod) >= i64::from(CRITICAL)
+    // A pod from the API has a `resourceVersion`, whatever its annotations say.
+    let is_static = pod.resource_version().is_none()
+        && pod.annotation("kubernetes.io/config.source") == Some("file");
+    is_static || priority(pod) >= i64::from(CRITICAL)
 }
 
 fn priority(pod: &Object) -> i64 {
@@ -130,12 +131,13 @@ mod tests {
 
     #[test]
     fn static_pods_and_system_priorities_are_critical() {
-        let critical = |priority, source: &str| {
-            let mut pod = Object::clone(&candidate(&("p", priority, 0, 0)).pod);
-            pod.set_annotation("kubernetes.io/config.source", source);
-            is_critical(&pod)
-        };
-        assert!(critical(2_000_000_000, "api") && critical(0, "file"));
-        assert!(!critical(1_000_000_000, "api"));
+        let of_priority = |priority| Object::clone(&candidate(&("p", priority, 0, 0)).pod);
+        assert!(is_critical(&of_priority(2_000_000_000)));
+        let mut pod = of_priority(1_000_000_000);
+        assert!(!is_critical(&pod));
+        pod.set_annotation("kubernetes.io/config.source", "file");
+        assert!(is_critical(&pod));
+        pod.set_resource_version(7);
+        assert!(!is_critical(&pod), "a client can write any annotation");
     }
 }
