@@ -121,8 +121,10 @@ async fn make_room(reserve: &Reserve, progress: &Progress) {
             sleep(INTERVAL_LOW).await;
         }
     }
-    if reserve.held() == 0 && reserve.room().own < STEP {
+    if reserve.held() == 0 {
         progress.warn("the disk reserve is used up; waiting for room");
+        // Under a quota the disk shows room that the store does not get.
+        sleep(INTERVAL).await;
         while reserve.room().own < STEP {
             sleep(INTERVAL_LOW).await;
         }
