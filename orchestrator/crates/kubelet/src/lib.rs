@@ -20,6 +20,7 @@ mod configs;
 mod csi;
 mod deprecated;
 mod device_filter;
+pub mod eviction;
 mod local_path;
 mod log_reader;
 mod logs;
@@ -48,6 +49,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 pub use device_filter::DeviceFilter;
+pub use node::NodeOptions;
 pub use server::ServerTls;
 pub use shutdown::ShutdownGracePeriods;
 pub use teardown::{RunningPods, TeardownConfig, teardown, teardown_keeping_history};
@@ -123,6 +125,8 @@ pub struct Options {
     pub pod_manifest_path: Option<PathBuf>,
     /// The time that pods get when the machine shuts down.
     pub shutdown: ShutdownGracePeriods,
+    /// Labels, taints, reservations and eviction.
+    pub node: NodeOptions,
 }
 
 impl KubeletConfig {
@@ -209,6 +213,7 @@ struct Shared {
     selinux: bool,
     running: Arc<Running>,
     allocations: Allocations,
+    evictions: eviction::Evictions,
     nodes: Cache<Node>,
     csi: csi::Csi,
     /// Cancelled when the node begins to stop its pods.
@@ -220,12 +225,15 @@ impl Shared {
         &self.config.context.registry
     }
 
-    /// The node's capacity, including the extended resources declared in its Node object.
-    fn capacity(&self) -> ResourceList {
+    /// What pods may request, including the extended resources declared in the Node object.
+    fn allocatable(&self) -> ResourceList {
         let node = self.nodes.get(&Key::cluster(&self.config.node_name));
         let mut capacity = node.map(|node| node.status.capacity.clone()).unwrap_or_default();
-        capacity.extend(api::resources::read(&node::capacity(&self.config.data_dir)));
-        capacity
+        capacity.extend(api::resources::read(&node::capacity(
+            &self.options.node,
+            &self.config.data_dir,
+        )));
+        node::allocatable(&self.options.node, capacity)
     }
 
     fn pod_dir(&self, uid: &str) -> PathBuf {
@@ -264,28 +272,16 @@ pub async fn run_with(
     shutdown: ShutdownHandle,
 ) -> Result<(), KubeletError> {
     let (shared, server, listener) = prepare(config, options).await?;
-    let node_config = node::NodeConfig {
-        name: shared.config.node_name.clone(),
-        address: shared.config.node_ip,
-        pod_cidr: shared.config.network.pod_cidr,
-        port: listener.local_addr().map_or(10250, |address| address.port()),
-        data_dir: shared.config.data_dir.clone(),
-        shutting_down: shared.shutting_down.clone(),
-    };
+    let port = listener.local_addr().map_or(10250, |address| address.port());
     let (sender, changes) = mpsc::channel(CHANGES);
-    let registry = shared.registry().clone();
-    let store = registry.store().clone();
+    let store = shared.registry().store().clone();
     // Heartbeats continue while pods stop, so that the node is not marked as dead meanwhile.
     let background_stop = CancellationToken::new();
     let background = async {
         tokio::join!(
-            node::run(
-                registry,
-                shared.actor.clone(),
-                node_config,
-                &shared.nodes,
-                background_stop.clone()
-            ),
+            // First, so that the Node's status and admission know of pressure from the start.
+            Box::pin(eviction::run(&shared, stop.clone())),
+            node::run(&shared, port, background_stop.clone()),
             server.run(listener, background_stop.clone()),
             Box::pin(local_path::run(
                 shared.config.context.separate(),
@@ -321,9 +317,6 @@ async fn prepare(
         return Err(KubeletError::NoCgroups);
     }
     host::prepare(&config.data_dir)?;
-    if let Err(error) = cgroup::set_node_weight(&config.cgroup_root, host::processors()) {
-        logging::warn!(%error, "pods and the rest of the node share the processors evenly");
-    }
     let directory =
         |path: PathBuf| move |source| KubeletError::Directory { path: path.clone(), source };
     for path in ["pods", "kubelet"].map(|part| config.data_dir.join(part)) {
@@ -375,6 +368,7 @@ async fn prepare(
         selinux,
         running,
         allocations,
+        evictions: eviction::Evictions::default(),
         nodes,
         csi,
         shutting_down: CancellationToken::new(),
@@ -505,8 +499,12 @@ impl PodWorkers {
             let others = self.updates.values().map(|other| other.borrow().clone());
             let others = others.filter(|other| !other.gone && other.rejection.is_none());
             let others = others.filter(|other| !is_mirror(&other.object));
-            update.rejection =
-                admission::check_ports(&update.object, others.map(|other| other.object)).err();
+            let pressures = self.shared.evictions.pressures.borrow().clone();
+            update.rejection = admission::check_pressure(&update.object, &pressures)
+                .and_then(|()| {
+                    admission::check_ports(&update.object, others.map(|other| other.object))
+                })
+                .err();
         }
         if new && runs && update.rejection.is_none() {
             update.rejection = host::apparmor::admit(&update.object).err();
@@ -515,7 +513,7 @@ impl PodWorkers {
             // A pod admitted by an earlier kubelet stays, whatever the capacity is now. A static
             // pod has no scheduler to take it elsewhere.
             let must_fit = new && !is_static(&update.object);
-            let capacity = if must_fit { self.shared.capacity() } else { ResourceList::new() };
+            let capacity = if must_fit { self.shared.allocatable() } else { ResourceList::new() };
             let requests = PodResources::of(&allocated).requests();
             update.rejection = self.shared.allocations.admit(&uid, requests, &capacity).err();
         }

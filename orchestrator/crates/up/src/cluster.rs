@@ -145,7 +145,8 @@ impl Cluster {
         };
         let config = config.config(registry.clone(), share(&listeners.api)?)?;
         let stop = self.front.token();
-        self.front.spawn("API server", &self.root, apiserver::run(config, stop));
+        let guard = super::reserve::guard(setup.config, setup.data_dir);
+        self.front.spawn("API server", &self.root, apiserver::run_guarded(config, guard, stop));
 
         let context = Context::new(registry.clone(), &self.control, &self.root);
         let control = controllers::Config {
@@ -198,7 +199,7 @@ impl Cluster {
             images: images.unwrap_or_default(),
         };
         let config = config.config(context.clone(), listener, setup.node_ip)?;
-        let options = setup.options.kubelet.build()?;
+        let options = super::node_flags::control_plane(setup.options.kubelet.build()?);
         let kubelet = kubelet::run_with(config, options, self.node.token(), self.shutdown.clone());
         self.node.spawn("kubelet", &self.root, kubelet);
 

@@ -29,6 +29,8 @@ pub struct KubeletOptions {
     pub network: crate::network::NetworkOptions,
     #[command(flatten)]
     pub(crate) pods: crate::pod_flags::PodFlags,
+    #[command(flatten)]
+    node: crate::node_flags::NodeFlags,
 }
 
 impl KubeletOptions {
@@ -37,6 +39,7 @@ impl KubeletOptions {
         let mut options = kubelet::Options::default();
         options.network = self.network.build()?;
         self.pods.apply(&mut options)?;
+        options.node = self.node.build()?;
         Ok(options)
     }
 }

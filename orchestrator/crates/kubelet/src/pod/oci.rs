@@ -53,7 +53,7 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 /// The umask of every process in a container, as under runc.
 const UMASK: u32 = 0o022;
 /// More processes than this in one container are refused: a fork bomb stays in its pod.
-pub(super) const PIDS_MAX: i64 = 8192;
+pub(crate) const PIDS_MAX: i64 = 8192;
 pub(crate) const CPU_PERIOD_US: i64 = 100_000;
 
 /// A bind mount of a directory or file of the node into the container.

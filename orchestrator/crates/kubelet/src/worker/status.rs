@@ -131,6 +131,7 @@ impl Worker {
                 return Err(Status::not_found(&POD, object.name()));
             }
             merge_status(object, &new);
+            super::disk::mark_disruption(object, self.plan_state.failed.as_ref());
             Ok(())
         };
         let shared = Arc::clone(&self.shared);
