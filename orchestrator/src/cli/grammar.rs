@@ -26,6 +26,7 @@ pub(super) struct Args {
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Start a whole cluster in this process: store, API server, scheduler, controllers, node
+    #[group(skip)]
     Up {
         #[command(flatten)]
         args: Box<Up>,
@@ -46,6 +47,7 @@ pub(super) enum Command {
     /// Run the controllers alone against a store
     Controllers(Component),
     /// Run the node agent alone against a store
+    #[group(skip)]
     Kubelet {
         #[command(flatten)]
         args: Box<Kubelet>,
