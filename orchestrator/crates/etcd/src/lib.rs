@@ -19,6 +19,8 @@ mod gets;
 mod txn;
 mod buffer;
 mod watch;
+mod transform;
+mod maintenance;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +35,9 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 
 use self::error::CallKind;
 pub use self::error::StoreError;
+pub use self::maintenance::SnapshotStream;
+use self::transform::Transform;
+pub use self::transform::Transformer;
 pub use self::txn::{Txn, TxnResponse};
 pub use self::watch::{EventKind, WatchBatch, WatchEvent, WatchFrom, WatchStream};
 
@@ -172,6 +177,7 @@ pub struct Store {
     channel: Channel,
     gets: Arc<gets::GetBatcher>,
     buffers: Arc<buffer::WatchBuffers>,
+    transform: Transform,
 }
 
 impl Store {
@@ -194,7 +200,21 @@ impl Store {
             gets: Arc::new(gets::GetBatcher::start(channel.clone())),
             channel,
             buffers: Arc::default(),
+            transform: Transform::default(),
         }
+    }
+
+    /// A handle on the same store whose values below `prefix` pass through `transformer`, in place
+    /// of an earlier one.
+    #[must_use]
+    pub fn with_transformer(&self, prefix: String, transformer: Arc<dyn Transformer>) -> Self {
+        Self { transform: Transform::new(prefix.into(), transformer), ..self.clone() }
+    }
+
+    /// A handle on the same store that reads and writes values in their stored form.
+    #[must_use]
+    pub fn without_transformer(&self) -> Self {
+        Self { transform: Transform::default(), ..self.clone() }
     }
 
     fn lease(&self) -> LeaseClient<Channel> {
@@ -203,7 +223,9 @@ impl Store {
 
     /// The key as it is now.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Entry>, StoreError> {
-        self.gets.get(key.into()).await
+        let mut found = self.gets.get(key.into()).await?;
+        found.iter_mut().try_for_each(|entry| self.transform.read(entry))?;
+        Ok(found)
     }
 
     /// Reads a range in one consistent view.
@@ -215,9 +237,11 @@ impl Store {
             async move { kv.range(request).await }
         })
         .await?;
+        let mut entries: Vec<Entry> = response.kvs.into_iter().map(entry).collect();
+        entries.iter_mut().try_for_each(|entry| self.transform.read(entry))?;
         Ok(RangeResponse {
             revision: response.header.map_or(0, |header| header.revision),
-            entries: response.kvs.into_iter().map(entry).collect(),
+            entries,
             count: response.count,
             more: response.more,
         })
@@ -237,12 +261,15 @@ impl Store {
     /// Runs a transaction. Repeated on failure only when it cannot write.
     #[tasks::boxed]
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, StoreError> {
-        if txn.is_read_only() {
-            return read_only(&self.channel, &txn).await;
-        }
-        let mut kv = kv(&self.channel);
-        let response = once(kv.txn(txn.into_request()), CallKind::Write).await?;
-        Ok(TxnResponse::from_wire(response))
+        let mut response = if txn.is_read_only() {
+            read_only(&self.channel, &txn).await?
+        } else {
+            let (mut kv, mut request) = (kv(&self.channel), txn.into_request());
+            self.transform.write(&mut request)?;
+            TxnResponse::from_wire(once(kv.txn(request), CallKind::Write).await?)
+        };
+        response.reads.iter_mut().flatten().try_for_each(|entry| self.transform.read(entry))?;
+        Ok(response)
     }
 
     /// Watches a range until the stream is dropped or fails.
@@ -251,7 +278,7 @@ impl Store {
         let client = WatchClient::new(self.channel.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        WatchStream::start(client, from, &self.buffers).await
+        WatchStream::start(client, from, &self.buffers, self.transform.clone()).await
     }
 
     /// Compacts history before `revision`. A revision that is already compacted is no error.
@@ -355,11 +382,19 @@ async fn read_only(channel: &Channel, txn: &Txn) -> Result<TxnResponse, StoreErr
 }
 
 /// One attempt, bounded in time.
-async fn once<T>(
+fn once<T>(
+    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    call_kind: CallKind,
+) -> impl Future<Output = Result<T, StoreError>> {
+    once_within(CALL_TIMEOUT, call, call_kind)
+}
+
+async fn once_within<T>(
+    timeout: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     call_kind: CallKind,
 ) -> Result<T, StoreError> {
-    match tokio::time::timeout(CALL_TIMEOUT, call).await {
+    match tokio::time::timeout(timeout, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(StoreError::from_status(&status, call_kind)),
         Err(_) => {

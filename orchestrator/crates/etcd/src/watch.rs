@@ -18,6 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::buffer::{self, BufferReceiver, WatchBuffers};
 use super::error::CallKind;
+use super::transform::Transform;
 use super::{Entry, StoreError, entry};
 
 /// Requests waiting to be sent on one watch: its creation, and progress requests, of which a third
@@ -77,6 +78,7 @@ pub struct WatchStream {
     receiver: BufferReceiver,
     requests: mpsc::Sender<pb::WatchRequest>,
     ended: bool,
+    transform: Transform,
     /// The task that reads from the store; aborted on drop.
     _reader: JoinSet<()>,
 }
@@ -90,6 +92,7 @@ impl WatchStream {
         mut client: super::WatchClient,
         from: WatchFrom,
         buffers: &Arc<WatchBuffers>,
+        transform: Transform,
     ) -> Result<Self, StoreError> {
         let (requests, waiting) = mpsc::channel(REQUESTS_WAITING_MAX);
         let create = pb::WatchCreateRequest {
@@ -116,7 +119,7 @@ impl WatchStream {
         let receiver = buffers.open();
         let mut reader = JoinSet::new();
         reader.spawn(read(responses, Arc::clone(buffers), receiver.watch()));
-        Ok(Self { receiver, requests, ended: false, _reader: reader })
+        Ok(Self { receiver, requests, ended: false, transform, _reader: reader })
     }
 
     /// Asks for a progress report as soon as everything so far is delivered.
@@ -134,7 +137,7 @@ impl WatchStream {
         if self.ended {
             return None;
         }
-        let item = self.receiver.take().await;
+        let item = self.receiver.take().await.and_then(|batch| self.transform.read_events(batch));
         self.ended = item.is_err();
         Some(item)
     }
