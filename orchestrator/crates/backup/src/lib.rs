@@ -1,1 +1,37 @@
-//! Snapshots of a cluster, in a folder or in S3.
+//! Protects a cluster's data: snapshots, in a folder or in S3, and Secrets encrypted at rest.
+//!
+//! In reading order: the [`archive`] that a snapshot is, the [`folder`] and the [`s3`] bucket that
+//! hold snapshots, the pure [`schedule`] with its retention, and [`encryption`]. The commands are
+//! in the crate `up`, which knows the data directory and the embedded store.
+
+pub mod archive;
+pub mod folder;
+pub mod s3;
+mod credentials;
+pub mod schedule;
+
+pub mod encryption;
+
+use jiff::Timestamp;
+
+/// A snapshot in a listing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Listed {
+    pub name: String,
+    /// Its path or `s3://` URL.
+    pub location: String,
+    pub size: u64,
+    pub created: Timestamp,
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
+    use ring::rand::{SecureRandom as _, SystemRandom};
+    let mut bytes = [0; N];
+    let filled = SystemRandom::new().fill(&mut bytes);
+    filled.map_err(|_| anyhow::anyhow!("the system gives no random numbers"))?;
+    Ok(bytes)
+}

@@ -1,0 +1,100 @@
+//! Credentials for S3, and AWS's credentials file.
+
+use std::path::Path;
+
+use anyhow::Context as _;
+
+/// A text that must not reach a log.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Sensitive(pub String);
+
+impl From<String> for Sensitive {
+    fn from(text: String) -> Self {
+        Self(text)
+    }
+}
+
+impl std::fmt::Debug for Sensitive {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("…")
+    }
+}
+
+/// An access key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AccessKey {
+    pub id: String,
+    pub secret: Sensitive,
+    pub session_token: Option<Sensitive>,
+}
+
+impl AccessKey {
+    /// Reads one profile of a file in the format of `~/.aws/credentials`.
+    pub fn read(path: &Path, profile: &str) -> anyhow::Result<Self> {
+        let bytes =
+            std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+        parse(&decode(&bytes), profile).with_context(|| {
+            format!(
+                "{} has no profile [{profile}] with aws_access_key_id and aws_secret_access_key",
+                path.display()
+            )
+        })
+    }
+}
+
+/// Lines before the first heading belong to the profile `default`.
+fn parse(text: &str, profile: &str) -> Option<AccessKey> {
+    let (mut section, mut fields) = ("default", Vec::new());
+    for line in text.lines().map(str::trim) {
+        if let Some((heading, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+            section = heading.trim().trim_start_matches("profile ").trim();
+        } else if section == profile {
+            fields.extend(line.split_once('='));
+        }
+    }
+    let field = |name: &str| {
+        let (_, value) = fields.iter().rfind(|(key, _)| key.trim().eq_ignore_ascii_case(name))?;
+        // A comment may follow.
+        Some(value.split_whitespace().next()?.trim_matches(['"', '\'']).to_owned())
+    };
+    Some(AccessKey {
+        id: field("aws_access_key_id")?,
+        secret: field("aws_secret_access_key")?.into(),
+        session_token: field("aws_session_token").map(Sensitive),
+    })
+}
+
+/// UTF-8, or what a byte order mark says.
+pub(crate) fn decode(bytes: &[u8]) -> String {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        String::from_utf16_lossy(&Vec::from_iter(rest.as_chunks().0.iter().copied().map(unit)))
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn profiles_are_read_as_any_editor_saves_them() {
+        let text = "\u{feff}[default]\r\naws_access_key_id = A\r\n# aws_access_key_id = old\r\n\
+                    aws_secret_access_key=s/+= ; note\r\n[profile b]\r\nAWS_ACCESS_KEY_ID=B\r\n\
+                    aws_secret_access_key=\"t\"\r\naws_session_token=u\r\n";
+        let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        for bytes in [text.as_bytes(), &little, &big] {
+            let fields = |profile| {
+                let key = parse(&decode(bytes), profile)?;
+                Some(format!("{} {} {:?}", key.id, key.secret.0, key.session_token.map(|it| it.0)))
+            };
+            assert_eq!(fields("default").as_deref(), Some("A s/+= None"));
+            assert_eq!(fields("b").as_deref(), Some("B t Some(\"u\")"));
+            assert_eq!(fields("c"), None);
+        }
+    }
+}

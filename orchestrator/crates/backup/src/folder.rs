@@ -1,0 +1,183 @@
+//! Snapshots in a folder.
+//!
+//! A snapshot is written under a hidden name, synced and renamed, so it appears whole or not at
+//! all. Its writer holds a lock on the hidden file: one without a lock is left from a crash, and
+//! the next save removes it.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use crate::Listed;
+use crate::archive::{self, Manifest, Writer};
+use etcd::{SnapshotStream, Store, StoreError};
+
+const PART_PREFIX: &str = ".orchestrator-snapshot-";
+/// What a save leaves free, for the store may live on the same disk.
+const SPARE_BYTES: u64 = 32 << 20;
+/// Parts of the store's snapshot that wait for the disk.
+const PARTS_WAITING_MAX: usize = 2;
+
+/// A file to include: its name in the archive, and its path.
+pub type Included = (PathBuf, PathBuf);
+
+/// Saves the store and `files` at `path`, an absolute one, and returns the file's size.
+#[tasks::boxed]
+pub async fn save(
+    store: &Store,
+    manifest: Manifest,
+    files: Vec<Included>,
+    path: PathBuf,
+) -> anyhow::Result<u64> {
+    let stream = store.snapshot().await.context("cannot read the store")?;
+    let size = stream.size();
+    let (sender, receiver) = mpsc::channel(PARTS_WAITING_MAX);
+    // If this future is dropped, the writer finds the store cut short and removes its file.
+    let writer = tokio::task::spawn_blocking(move || {
+        let mut store = Received { parts: receiver, part: Bytes::new() };
+        write(&path, &manifest, &files, size, &mut store)
+            .with_context(|| format!("cannot save {}", path.display()))
+    });
+    let forwarded = forward(stream, sender).await;
+    let written = writer.await?;
+    forwarded.context("cannot read the store")?;
+    written
+}
+
+async fn forward(mut stream: SnapshotStream, to: mpsc::Sender<Bytes>) -> Result<(), StoreError> {
+    while let Some(part) = stream.recv().await? {
+        if to.send(part).await.is_err() {
+            // The writer has failed, and says why.
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// The store's snapshot on the blocking side.
+struct Received {
+    parts: mpsc::Receiver<Bytes>,
+    part: Bytes,
+}
+
+impl Read for Received {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.part.is_empty() {
+            let Some(part) = self.parts.blocking_recv() else { return Ok(0) };
+            self.part = part;
+        }
+        let count = buffer.len().min(self.part.len());
+        buffer[..count].copy_from_slice(&self.part.split_to(count));
+        Ok(count)
+    }
+}
+
+fn write(
+    path: &Path,
+    manifest: &Manifest,
+    files: &[Included],
+    store_size: u64,
+    store: &mut dyn Read,
+) -> anyhow::Result<u64> {
+    let dir = path.parent().context("it names no file")?;
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    remove_abandoned(dir);
+    ensure_room(dir, store_size)?;
+    let part = dir.join(format!("{PART_PREFIX}{}", crate::hex(&crate::random::<8>()?)));
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&part)?;
+    // Where the file system has no locks, `remove_abandoned` gets none either.
+    let _ = file.lock();
+    let mut fill = || {
+        let mut writer = Writer::new(&file, manifest)?;
+        files.iter().try_for_each(|(name, path)| writer.append_file(name, path))?;
+        writer.append(Path::new(archive::STORE), 0o600, store_size, store)?;
+        writer.finish()?.sync_all()?;
+        fs::rename(&part, path)?;
+        File::open(dir)?.sync_all()?;
+        anyhow::Ok(file.metadata()?.len())
+    };
+    fill().inspect_err(|_| drop(fs::remove_file(&part)))
+}
+
+/// Refuses unless the store would fit uncompressed.
+fn ensure_room(dir: &Path, store_size: u64) -> anyhow::Result<()> {
+    // Some network file systems report no size.
+    let stats = nix::sys::statvfs::statvfs(dir).ok().filter(|stats| stats.blocks() > 0);
+    let Some(stats) = stats else { return Ok(()) };
+    let free = u128::from(stats.blocks_available()) * u128::from(stats.fragment_size());
+    let needed = u128::from(store_size + SPARE_BYTES);
+    ensure!(
+        free >= needed,
+        "its disk has {} MiB free, and {} MiB are needed; make room, or choose another with \
+         --etcd-snapshot-dir",
+        free >> 20,
+        needed.div_ceil(1 << 20)
+    );
+    Ok(())
+}
+
+fn remove_abandoned(dir: &Path) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        // An empty file may be one whose writer is about to lock it.
+        if entry.file_name().to_string_lossy().starts_with(PART_PREFIX)
+            && entry.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0)
+            && File::options().write(true).open(entry.path()).is_ok_and(|it| it.try_lock().is_ok())
+        {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}
+
+/// The snapshots in a folder, whatever their names. A missing folder has none.
+pub fn list(dir: &Path) -> anyhow::Result<Vec<Listed>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.with_context(|| format!("cannot read {}", dir.display()))?,
+    };
+    let listed = entries.flatten().filter_map(|entry| {
+        let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+        let metadata = fs::metadata(&path).ok();
+        let size = metadata.filter(|it| it.is_file() && !name.starts_with(PART_PREFIX))?.len();
+        let created = archive::manifest(&path).ok()?.created();
+        Some(Listed { name, location: path.display().to_string(), size, created })
+    });
+    Ok(listed.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_save_leaves_a_whole_snapshot_or_nothing_and_tidies_up_after_a_crash() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let names = || {
+            let entries = fs::read_dir(dir.path()).expect("ours").flatten();
+            let mut names: Vec<_> = entries.map(|entry| entry.file_name()).collect();
+            names.sort();
+            names
+        };
+        let [crashed, busy] = ["crashed", "busy"].map(|name| format!("{PART_PREFIX}{name}"));
+        for name in [&crashed, &busy, "notes.tar.zst"] {
+            fs::write(dir.path().join(name), "x").expect("ours");
+        }
+        let writer = File::open(dir.path().join(&busy)).expect("ours");
+        writer.lock().expect("nobody has it");
+
+        let manifest = Manifest::new("n1", false, jiff::Timestamp::UNIX_EPOCH);
+        let path = dir.path().join("one");
+        write(&path, &manifest, &[], 9, &mut &b"store"[..]).expect_err("the store is cut short");
+        let full = write(&path, &manifest, &[], 1 << 60, &mut io::empty()).expect_err("no room");
+        assert!(full.to_string().contains("MiB are needed"), "{full}");
+        assert_eq!(names(), [busy.as_str(), "notes.tar.zst"]);
+
+        write(&path, &manifest, &[], 5, &mut &b"store"[..]).expect("saved");
+        let listed = list(dir.path()).expect("ours");
+        assert_eq!(Vec::from_iter(listed.iter().map(|one| &one.name)), ["one"]);
+    }
+}

@@ -1,0 +1,109 @@
+//! When a scheduled snapshot is due, and which ones retention removes. The time is an argument.
+//!
+//! The [`Ledger`] outlives the process. It has the time of the last snapshot, so that times missed
+//! while the machine was off or asleep are made up for, by one snapshot. It also names the
+//! snapshots that the schedule made, in the order of making. Retention removes only those: never a
+//! manual snapshot or another cluster's, and never the newest because a clock was wrong.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use api::schedule::Schedule;
+
+/// What the schedule has done.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Ledger {
+    /// When it last saved, or first ran, in seconds since 1970.
+    last: i64,
+    /// Since when the clock is behind `last`. Not stored, so that a clock which is wrong at every
+    /// boot does not cause a snapshot each time that it is corrected.
+    #[serde(skip)]
+    behind_since: Option<Timestamp>,
+    /// Its snapshots in the folder, oldest first.
+    pub local: Vec<String>,
+    /// Its snapshots in S3, oldest first.
+    pub s3: Vec<String>,
+}
+
+impl Ledger {
+    /// The ledger of a schedule that begins now.
+    pub fn new(now: Timestamp) -> Self {
+        Self { last: now.as_second(), ..Self::default() }
+    }
+
+    /// When the next snapshot is due; not after `now` if one is due already.
+    pub fn next(&mut self, schedule: &Schedule, now: Timestamp) -> Option<Timestamp> {
+        let last = Timestamp::from_second(self.last).unwrap_or(Timestamp::MAX);
+        self.behind_since = (now < last).then(|| self.behind_since.map_or(now, |at| at.min(now)));
+        schedule.next(self.behind_since.unwrap_or(last))
+    }
+
+    /// Records a snapshot in the folder.
+    pub fn saved(&mut self, name: String, retention: usize, now: Timestamp) {
+        (self.last, self.behind_since) = (now.as_second(), None);
+        record(&mut self.local, name, retention);
+    }
+
+    /// The newest snapshot, unless it is in S3.
+    pub fn to_upload(&self) -> Option<&String> {
+        self.local.last().filter(|name| !self.s3.contains(name))
+    }
+}
+
+/// Appends a name. Without retention no earlier one is needed again, and the list stays short.
+pub fn record(names: &mut Vec<String>, name: String, retention: usize) {
+    if retention == 0 {
+        names.clear();
+    }
+    names.push(name);
+}
+
+/// The names beyond the newest `retention`; 0 retains all.
+pub fn expired(names: &[String], retention: usize) -> &[String] {
+    if retention == 0 { &[] } else { &names[..names.len().saturating_sub(retention)] }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Shows the ledger these times of a clock, and returns those at which it saves.
+    fn saves<'a>(times: &[&'a str]) -> Vec<&'a str> {
+        let schedule = Schedule::parse("0 */12 * * *", jiff::tz::TimeZone::UTC).expect("valid");
+        let at = |time: &str| format!("{time}:00Z").parse::<Timestamp>().expect("valid");
+        let mut ledger = Ledger::new(at("2030-01-01T09:00"));
+        let due = times.iter().copied().filter(|time| {
+            let due = ledger.next(&schedule, at(time)).is_some_and(|next| next <= at(time));
+            if due {
+                ledger.saved((*time).to_owned(), 5, at(time));
+            }
+            due
+        });
+        due.collect()
+    }
+
+    #[test]
+    fn missed_times_are_made_up_for_once() {
+        let times = ["2030-01-01T11:59", "2030-01-01T12:00", "2030-01-01T12:01"];
+        assert_eq!(saves(&times), ["2030-01-01T12:00"]);
+        assert_eq!(saves(&["2030-03-01T08:00", "2030-03-01T08:01"]), ["2030-03-01T08:00"]);
+    }
+
+    #[test]
+    fn a_clock_that_goes_back_neither_stops_nor_repeats_the_schedule() {
+        let was_ahead = ["2040-01-01T01:00", "2030-01-01T10:00", "2030-01-01T12:00"];
+        assert_eq!(saves(&was_ahead), ["2040-01-01T01:00", "2030-01-01T12:00"]);
+        let behind_at_boot = ["1970-01-01T00:01", "2030-01-01T10:00"];
+        assert_eq!(saves(&behind_at_boot), [""; 0]);
+        let stepped = ["2030-01-01T12:00", "2030-01-01T11:59", "2030-01-01T12:00"];
+        assert_eq!(saves(&stepped), ["2030-01-01T12:00"]);
+    }
+
+    #[test]
+    fn retention_goes_by_the_order_of_making() {
+        let names = ["2040", "2030", "2031"].map(str::to_owned);
+        assert_eq!(expired(&names, 2), ["2040"]);
+        assert!(expired(&names, 4).is_empty() && expired(&names, 0).is_empty());
+    }
+}
