@@ -1,0 +1,166 @@
+//! How a command reaches the cluster's store, whether `up` runs or not.
+//!
+//! While `up` runs, the command is a client like `etcdctl`. Otherwise it takes the data directory
+//! and runs the embedded store itself, without a socket. Snapshots and changes of the encryption
+//! keys exclude each other by a lock, so that a snapshot holds the keys of its Secrets.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+
+use super::config::{self, absolute};
+use super::data_dir::{self, DataDir};
+use super::record::Record;
+use super::{args, backend, root};
+use etcd::Store;
+
+/// The embedded store, in the data directory.
+pub(super) const STORE: &str = "store";
+/// Certificates and keys, in the data directory.
+pub(super) const PKI: &str = "pki";
+/// Marks an embedded store that is left from before the cluster moved to a remote one.
+const STORE_UNUSED: &str = "store.unused";
+const LOCK: &str = "maintenance.lock";
+const LOCK_POLL: Duration = Duration::from_millis(100);
+/// The page cache of a store that a command runs.
+const CACHE_BYTES: usize = 4 << 20;
+
+/// Waits for the maintenance lock, which is held until the file is dropped.
+pub(super) async fn lock(data_dir: &Path) -> anyhow::Result<File> {
+    let path = data_dir.join(LOCK);
+    let unusable = || format!("cannot lock {}", path.display());
+    let file = File::options().append(true).create(true).mode(0o600).open(&path);
+    let file = file.with_context(unusable)?;
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            Err(TryLockError::WouldBlock) => tokio::time::sleep(LOCK_POLL).await,
+            Err(TryLockError::Error(error)) => return Err(error).with_context(unusable),
+        }
+    }
+}
+
+/// Records which store `up` uses, so that no snapshot is taken of the other.
+pub(super) fn record_store(data_dir: &Path, is_remote: bool) -> anyhow::Result<()> {
+    let marker = data_dir.join(STORE_UNUSED);
+    let unused = is_remote && data_dir.join(STORE).exists();
+    let changed = match (unused, marker.exists()) {
+        (true, false) => fs::write(&marker, ""),
+        (false, true) => fs::remove_file(&marker),
+        _ => Ok(()),
+    };
+    changed.with_context(|| format!("cannot write {}", marker.display()))
+}
+
+/// Whether the cluster's data are in the embedded store.
+pub(super) fn uses_embedded_store(data_dir: &Path) -> bool {
+    data_dir.join(STORE).exists() && !data_dir.join(STORE_UNUSED).exists()
+}
+
+/// Runs `work` on the embedded store in `dir`, which nobody else may be using.
+pub(super) async fn with_stopped_store<T>(
+    dir: PathBuf,
+    work: impl AsyncFnOnce(&Store) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let mut config = store::config::Config::new("default", dir);
+    config.disk.cache_bytes = CACHE_BYTES;
+    let node = Box::pin(store::Node::start(config)).await.context("store")?;
+    let result = work(&Store::from_channel(node.connect())).await;
+    node.shutdown().await;
+    result
+}
+
+/// The cluster that a command works on.
+#[derive(Debug, Clone, clap::Args)]
+pub struct Target {
+    #[command(flatten)]
+    data: args::Data,
+    #[command(flatten)]
+    store: args::Store,
+}
+
+impl Target {
+    /// The data directory, which must hold a cluster.
+    pub(super) fn data_dir(&self) -> anyhow::Result<PathBuf> {
+        let dir = absolute(&self.data.data_dir)?;
+        match dir.join(PKI).try_exists() {
+            Ok(true) => DataDir::prepare(&dir)?,
+            Ok(false) => {
+                bail!("{} holds no cluster yet; `orchestrator up` makes one", dir.display())
+            }
+            Err(error) => return Err(unreadable(&dir, error)),
+        }
+        ensure_owner(&dir)?;
+        Ok(dir)
+    }
+
+    /// Whether the store runs outside `up`.
+    pub(super) fn is_remote(&self) -> bool {
+        !self.store.store_endpoints.is_empty() || !uses_embedded_store(&self.data.data_dir)
+    }
+
+    /// Runs `work` on the store, under the maintenance lock. Values are in their stored form.
+    pub(super) async fn with_store<T>(
+        &self,
+        work: impl AsyncFnOnce(&Store) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let dir = self.data_dir()?;
+        let _lock = lock(&dir).await?;
+        if !self.is_remote() {
+            match DataDir::open(&dir) {
+                Ok(_held) => return with_stopped_store(dir.join(STORE), work).await,
+                Err(data_dir::Error::InUse { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let (store, _) = Box::pin(backend::connect(&self.endpoints(&dir)?)).await?;
+        work(&store).await
+    }
+
+    /// The store of the flags, or else that of the last `up`.
+    fn endpoints(&self, dir: &Path) -> anyhow::Result<args::Store> {
+        if !self.store.store_endpoints.is_empty() {
+            config::check_endpoints(&self.store)?;
+            return Ok(self.store.clone());
+        }
+        let record = Record::read(dir).map_err(|error| unreadable(dir, error))?;
+        let access = record.map(|record| record.store).filter(|it| !it.endpoints.is_empty());
+        let access = access.with_context(|| {
+            format!("`up` has not run in {}; name the store with --store-endpoints", dir.display())
+        })?;
+        // The store's certificate does not name the wildcard address.
+        let dialable = |url: &String| {
+            url.replace("://0.0.0.0:", "://127.0.0.1:").replace("://[::]:", "://127.0.0.1:")
+        };
+        Ok(args::Store {
+            store_endpoints: access.endpoints.iter().map(dialable).collect(),
+            store_cacert: access.cacert,
+            store_cert: access.cert,
+            store_key: access.key,
+        })
+    }
+}
+
+/// Refuses the cluster of another user, whose `up` could not read the files that we would make.
+pub(super) fn ensure_owner(dir: &Path) -> anyhow::Result<()> {
+    let owner = fs::metadata(dir.join(PKI)).ok().map(|metadata| metadata.uid());
+    match owner.filter(|owner| *owner != nix::unistd::geteuid().as_raw()) {
+        Some(uid) => bail!(
+            "the cluster in {} belongs to another user; run this with sudo -u '#{uid}'",
+            dir.display()
+        ),
+        None => Ok(()),
+    }
+}
+
+/// The error for a data directory that cannot be read; it names `sudo` where that would help.
+pub(super) fn unreadable(dir: &Path, error: io::Error) -> anyhow::Error {
+    let what = format!("data directory {}", dir.display());
+    let denied = error.kind() == io::ErrorKind::PermissionDenied;
+    let needs_root = root::require(&what).err().filter(|_| denied);
+    needs_root.unwrap_or_else(|| anyhow::Error::new(error).context(format!("cannot read {what}")))
+}

@@ -1,0 +1,213 @@
+//! Scheduled snapshots inside `up`: the loop around [`Ledger`].
+//!
+//! Each turn saves if a snapshot is due, then uploads the newest if S3 lacks it. Retention follows
+//! a success in the same place only. A failure is logged, reported as an Event of the Node, and
+//! tried again with a growing pause; it never stops the cluster.
+
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use jiff::Timestamp;
+
+use super::args::{Settings, SnapshotOptions};
+use super::contents;
+use crate::cluster::Setup;
+use crate::config::StoreConfig;
+use crate::{backend, maintenance};
+use api::schedule::Schedule;
+use api::{Key, kinds};
+use backup::archive::Manifest;
+use backup::s3::Bucket;
+use backup::schedule::{Ledger, expired, record};
+use client::view::ObjectRef;
+use client::{Context, Severity};
+use tasks::Tasks;
+
+const COMPONENT: &str = "snapshotter";
+const LEDGER: &str = "snapshot-schedule.json";
+/// A sleep does not notice a suspend or a change of the clock, so none is longer than this.
+const SLEEP_MAX: Duration = Duration::from_secs(60);
+const RETRY_MIN: Duration = Duration::from_secs(5);
+/// Shorter than the life of an Event, so that a lasting failure stays visible.
+const RETRY_MAX: Duration = Duration::from_secs(30 * 60);
+
+struct Snapshotter {
+    context: Context,
+    options: SnapshotOptions,
+    schedule: Schedule,
+    store: StoreConfig,
+    node: String,
+    data_dir: PathBuf,
+    folder: PathBuf,
+    settings: Settings,
+    ledger: Ledger,
+}
+
+/// Starts the schedule, if there is one.
+pub(crate) fn start(
+    setup: &Setup<'_>,
+    context: &Context,
+    tasks: &Tasks,
+    root: &Tasks,
+) -> anyhow::Result<()> {
+    let (options, config) = (&setup.options.snapshots, setup.config);
+    let is_remote = matches!(config.store, StoreConfig::Remote(_));
+    maintenance::record_store(setup.data_dir, is_remote)?;
+    let Some(schedule) = options.schedule(is_remote)? else { return Ok(()) };
+    if let Some(warning) = options.places.unused_bucket() {
+        logging::warn!("{warning}");
+    }
+    let private_registry = config.node.as_ref().and_then(|node| node.images.registries.clone());
+    let snapshotter = Snapshotter {
+        context: context.separate(),
+        options: options.clone(),
+        schedule,
+        store: config.store.clone(),
+        node: config.node_name.clone(),
+        data_dir: setup.data_dir.to_owned(),
+        folder: options.places.folder(setup.data_dir)?,
+        settings: Settings { private_registry, config: options.config.clone() },
+        ledger: Ledger::new(Timestamp::now()),
+    };
+    let stop = tasks.token();
+    tasks.spawn(COMPONENT, root, async move {
+        stop.run_until_cancelled(Box::pin(snapshotter.run())).await;
+        Ok::<(), Infallible>(())
+    });
+    Ok(())
+}
+
+impl Snapshotter {
+    /// Never returns.
+    async fn run(mut self) {
+        let stored = tokio::fs::read(self.data_dir.join(LEDGER)).await.unwrap_or_default();
+        if let Ok(ledger) = serde_json::from_slice(&stored) {
+            self.ledger = ledger;
+        } else if let Err(error) = self.write_ledger().await {
+            logging::warn!("{error:#}");
+        }
+        let mut retry = RETRY_MIN;
+        loop {
+            let mut pause = SLEEP_MAX;
+            if let Err(error) = Box::pin(self.turn()).await {
+                logging::error!("a scheduled snapshot failed: {error:#}");
+                self.report(Severity::Warning, "SnapshotFailed", format!("{error:#}"));
+                (pause, retry) = (retry, (retry * 2).min(RETRY_MAX));
+            } else {
+                retry = RETRY_MIN;
+            }
+            match self.until_due() {
+                // It is still due because it failed.
+                Duration::ZERO if retry > RETRY_MIN => {}
+                until_due => pause = pause.min(until_due),
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    fn until_due(&mut self) -> Duration {
+        let now = Timestamp::now();
+        let Some(next) = self.ledger.next(&self.schedule, now) else { return Duration::MAX };
+        now.duration_until(next).try_into().unwrap_or(Duration::ZERO)
+    }
+
+    async fn turn(&mut self) -> anyhow::Result<()> {
+        if self.until_due().is_zero() {
+            let name = self.save().await?;
+            self.report_saved(&self.folder.join(&name).display().to_string());
+            self.ledger.saved(name, self.options.retention(), Timestamp::now());
+            let pruned = self.prune_folder().await;
+            self.write_ledger().await.and(pruned)?;
+        }
+        let name = self.ledger.to_upload().filter(|_| self.options.places.etcd_s3).cloned();
+        if let Some(name) = name
+            && self.is_in_folder(&name).await
+            && let Some(bucket) = self.options.places.bucket()?
+        {
+            bucket.upload(&self.folder.join(&name), &name).await?;
+            self.report_saved(&bucket.url(&name));
+            let pruned = self.prune_bucket(&bucket, name).await;
+            self.write_ledger().await.and(pruned)?;
+        }
+        Ok(())
+    }
+
+    async fn save(&self) -> anyhow::Result<String> {
+        // A remote store gets a connection of its own, so that a slow disk holds up no watch.
+        let (store, is_remote) = match &self.store {
+            StoreConfig::Embedded(_) => (self.context.registry.store().clone(), false),
+            StoreConfig::Remote(remote) => (Box::pin(backend::connect(remote)).await?.0, true),
+        };
+        let _lock = maintenance::lock(&self.data_dir).await?;
+        let manifest = Manifest::new(&self.node, is_remote, Timestamp::now());
+        let name = manifest.file_name(self.options.name())?;
+        let (data_dir, settings) = (self.data_dir.clone(), self.settings.clone());
+        let files = move || contents::files(&data_dir, &settings);
+        let files = tokio::task::spawn_blocking(files).await??;
+        backup::folder::save(&store, manifest, files, self.folder.join(&name)).await?;
+        Ok(name)
+    }
+
+    /// True also when the folder cannot be read.
+    async fn is_in_folder(&self, name: &str) -> bool {
+        tokio::fs::try_exists(self.folder.join(name)).await.unwrap_or(true)
+    }
+
+    async fn prune_folder(&mut self) -> anyhow::Result<()> {
+        // A snapshot that somebody removed does not count as retained.
+        let mut present = Vec::new();
+        for name in &self.ledger.local {
+            if self.is_in_folder(name).await {
+                present.push(name.clone());
+            }
+        }
+        self.ledger.local.clone_from(&present);
+        for name in expired(&present, self.options.retention()) {
+            let path = self.folder.join(name);
+            let removed = tokio::fs::remove_file(&path).await;
+            removed.with_context(|| format!("cannot delete {}", path.display()))?;
+            self.ledger.local.retain(|other| other != name);
+        }
+        Ok(())
+    }
+
+    /// Records `uploaded`, and deletes the snapshots that it makes expire.
+    async fn prune_bucket(&mut self, bucket: &Bucket, uploaded: String) -> anyhow::Result<()> {
+        let retention = self.options.s3_retention();
+        record(&mut self.ledger.s3, uploaded.clone(), retention);
+        // Credentials that may only upload are enough as long as nothing expires.
+        if expired(&self.ledger.s3, retention).is_empty() {
+            return Ok(());
+        }
+        let listed = bucket.list().await?;
+        self.ledger.s3.retain(|name| *name == uploaded || listed.iter().any(|it| it.name == *name));
+        for name in expired(&self.ledger.s3.clone(), retention) {
+            bucket.delete(name).await?;
+            self.ledger.s3.retain(|other| other != name);
+        }
+        Ok(())
+    }
+
+    async fn write_ledger(&self) -> anyhow::Result<()> {
+        let (path, text) = (self.data_dir.join(LEDGER), serde_json::to_vec_pretty(&self.ledger)?);
+        let write = move || {
+            pki::write_atomic(&path, &text, 0o600)
+                .with_context(|| format!("cannot write {}", path.display()))
+        };
+        tokio::task::spawn_blocking(write).await?
+    }
+
+    fn report_saved(&self, location: &str) {
+        logging::info!(location, "saved a snapshot");
+        self.report(Severity::Normal, "SnapshotSaved", format!("Saved {location}"));
+    }
+
+    fn report(&self, severity: Severity, reason: &str, message: String) {
+        // As in the kubelet's Events, the name stands for the uid.
+        let (key, uid) = (Key::cluster(&self.node), self.node.clone());
+        let node = ObjectRef { kind: kinds::NODE.clone(), key, uid, revision: 0 };
+        self.context.events.report(COMPONENT, &node, severity, reason, message);
+    }
+}
