@@ -40,6 +40,12 @@ pub(super) enum Command {
     /// Pull, import, list and remove container images of this node
     #[command(subcommand)]
     Image(Image),
+    /// Save, list and restore snapshots of the cluster: its store, keys and settings
+    #[command(subcommand)]
+    Snapshot(Box<up::snapshot::Command>),
+    /// Encrypt Secrets in the store and rotate their keys, also while `up` runs
+    #[command(subcommand)]
+    SecretsEncrypt(up::secrets_encrypt::Command),
     /// Run the API server alone against a store
     Apiserver(Apiserver),
     /// Run the scheduler alone against a store

@@ -56,6 +56,8 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Down(args) => up::down::run(&args),
         Command::Env(args) => env::run(&args),
         Command::Image(command) => image::run(&command),
+        Command::Snapshot(command) => up::snapshot::run(&command),
+        Command::SecretsEncrypt(command) => up::secrets_encrypt::run(&command),
         Command::Apiserver(args) => standalone::apiserver(&args),
         Command::Scheduler(args) => standalone::scheduler(&args),
         Command::Controllers(args) => standalone::controllers(&args),

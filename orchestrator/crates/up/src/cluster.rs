@@ -171,6 +171,7 @@ impl Cluster {
         let lease_namespace = Key::cluster(LEASE_NAMESPACE);
         wait_until(&namespaces, || namespaces.get(&lease_namespace).is_some()).await;
         progress.done("control plane", &format!("https://{}", setup.config.api));
+        super::snapshot::start(setup, &context, &self.control, &self.root)?;
 
         if let Some(listener) = listeners.kubelet {
             let edge = Context::new(registry.clone(), &self.edge, &self.root);

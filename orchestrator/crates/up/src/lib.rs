@@ -26,12 +26,15 @@ pub mod down;
 mod exposure;
 pub mod footprint;
 mod host;
+mod maintenance;
 pub mod options;
 mod progress;
 pub mod ranges;
 pub mod record;
 pub mod root;
+pub mod secrets_encrypt;
 mod signals;
+pub mod snapshot;
 pub mod standalone;
 
 use std::net::{IpAddr, SocketAddr};
@@ -63,12 +66,14 @@ pub fn run_with(args: args::Up, options: &UpOptions) -> anyhow::Result<()> {
     let host_name = host::name().context("cannot read the host name")?;
     let config = Config::new(args, &host_name)?;
     options.kubelet.build()?;
+    options.snapshots.check()?;
     logging::filter(&config.log_level)?;
     if config.node.is_some() {
         root::require("a node (leave it out with --no-node)")?;
     }
     let mut progress = Progress::new();
     let data = DataDir::open(&config.data_dir)?;
+    snapshot::finish_restore(data.path())?;
     logging::to_file(&data.path().join("orchestrator.log"), &config.log_level)?;
     let runtime = runtime()?;
     let result = runtime.block_on(serve(&config, options, &host_name, &data, &mut progress));
@@ -118,7 +123,7 @@ async fn serve(
     let ranges = choose_ranges(config, before.as_ref(), &footprint, progress).await?;
     let pki = certificates(config, ranges, host_name, data, progress)?;
 
-    let backend = Backend::start(&config.store, &pki, data.path()).await?;
+    let mut backend = Backend::start(&config.store, &pki, data.path()).await?;
     let what = match &config.store {
         StoreConfig::Embedded(listen) => listen.url.clone(),
         StoreConfig::Remote(_) => {
@@ -131,6 +136,8 @@ async fn serve(
             .warn("the store listens without TLS: every local user can read and change everything");
     }
 
+    backend.store =
+        secrets_encrypt::start(&options.encryption, &backend.store, data.path(), progress).await?;
     let kubeconfig = write_kubeconfig(config, &pki)?;
     // A node that once ran here leaves traces that `down` must find, also after a `--no-node`.
     let node = config.node.is_some().then(|| NodeTrace::of(ranges, &footprint));

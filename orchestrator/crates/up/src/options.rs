@@ -7,6 +7,10 @@
 pub struct UpOptions {
     #[command(flatten)]
     pub kubelet: KubeletOptions,
+    #[command(flatten)]
+    pub encryption: crate::secrets_encrypt::EncryptionOptions,
+    #[command(flatten)]
+    pub snapshots: crate::snapshot::SnapshotOptions,
 }
 
 /// Further flags of the node, for `up` and for `kubelet`.

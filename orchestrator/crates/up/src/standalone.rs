@@ -263,7 +263,8 @@ async fn connect(args: &args::Component) -> anyhow::Result<Store> {
         };
     }
     config::check_endpoints(&requested)?;
-    Ok(backend::connect(&requested).await?.0)
+    let (store, _) = backend::connect(&requested).await?;
+    Ok(super::secrets_encrypt::with_keys(&store, &absolute(&args.data.data_dir)?))
 }
 
 fn pki_dir(data: &args::Data) -> anyhow::Result<std::path::PathBuf> {
