@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::eviction::{Pressure, is_critical};
+use super::eviction::Pressure;
+use super::pod::static_pod::is_critical;
 use super::pod::storage::EVICTED;
 use api::resources::{self, PodResources, QosClass, ResourceList, scalar};
 use api::{Object, Quantity};

@@ -289,8 +289,8 @@ mod tests {
     fn conditions_keep_their_times_until_they_change() {
         let at = |time: &str| time.parse().expect("a time");
         let (first, second) = ("2026-01-01T00:00:00Z", "2026-01-01T00:05:00Z");
-        let before = conditions(&[json!({"type": "Other"})], &BTreeSet::new(), at(first));
-        let after = conditions(&before, &[Pressure::Disk].into(), at(second));
+        let before = conditions(&[json!({"type": "Other"})], &BTreeSet::new(), false, at(first));
+        let after = conditions(&before, &[Pressure::Disk].into(), false, at(second));
         let [_, disk, _, ready, other] = after.as_slice() else { panic!("{after:?}") };
         assert_eq!([&ready["lastTransitionTime"], &ready["lastHeartbeatTime"]], [first, second]);
         assert_eq!(disk["lastTransitionTime"], second);

@@ -34,6 +34,7 @@ mod range_change;
 pub mod network;
 mod node_flags;
 mod oom;
+mod maintenance;
 pub mod options;
 mod pod_flags;
 mod progress;
@@ -41,8 +42,10 @@ pub mod ranges;
 pub mod record;
 mod reserve;
 pub mod root;
+pub mod secrets_encrypt;
 mod signals;
 mod stall;
+pub mod snapshot;
 pub mod standalone;
 
 use std::net::{IpAddr, SocketAddr};
@@ -86,6 +89,7 @@ pub fn run_with(mut args: args::Up, options: &UpOptions) -> anyhow::Result<()> {
     let config = Config::new(args, &host_name)?;
     options.kubelet.build()?;
     options.dns.build(&options.kubelet.network.resolver)?;
+    options.snapshots.check()?;
     logging::filter(&config.log_level)?;
     if config.node.is_some() {
         root::require("a node (leave it out with --no-node)")?;

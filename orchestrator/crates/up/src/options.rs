@@ -15,6 +15,10 @@ pub struct UpOptions {
     pub kubelet: KubeletOptions,
     #[command(flatten)]
     pub dns: crate::network::DnsOptions,
+    #[command(flatten)]
+    pub encryption: crate::secrets_encrypt::EncryptionOptions,
+    #[command(flatten)]
+    pub snapshots: crate::snapshot::SnapshotOptions,
 }
 
 /// Further flags of the node, for `up` and for `kubelet`.

@@ -9,7 +9,7 @@ use super::policy::{Policy, Resource};
 use super::tracker::Shortage;
 use crate::pod::desired::millis;
 use crate::pod::plan::PodFailure;
-use crate::pod::storage::{CRITICAL, EVICTED, EVICTION_GRACE_MS};
+use crate::pod::storage::{EVICTED, EVICTION_GRACE_MS};
 use api::Object;
 use api::resources::{self, PodResources, scalar};
 
@@ -23,15 +23,6 @@ pub(super) struct Candidate {
     pub(super) used: i64,
     /// By container, for memory and storage.
     pub(super) containers: BTreeMap<String, i64>,
-}
-
-/// Whether the pod is static or has a system priority. Such a pod is never evicted for pressure,
-/// and is admitted in spite of it.
-pub(crate) fn is_critical(pod: &Object) -> bool {
-    // A pod from the API has a `resourceVersion`, whatever its annotations say.
-    let is_static = pod.resource_version().is_none()
-        && pod.annotation("kubernetes.io/config.source") == Some("file");
-    is_static || priority(pod) >= i64::from(CRITICAL)
 }
 
 fn priority(pod: &Object) -> i64 {
@@ -131,6 +122,7 @@ mod tests {
 
     #[test]
     fn static_pods_and_system_priorities_are_critical() {
+        use crate::pod::static_pod::is_critical;
         let of_priority = |priority| Object::clone(&candidate(&("p", priority, 0, 0)).pod);
         assert!(is_critical(&of_priority(2_000_000_000)));
         let mut pod = of_priority(1_000_000_000);

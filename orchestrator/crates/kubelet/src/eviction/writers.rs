@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::rank::{LOW_ON_RESOURCE, is_critical};
+use super::rank::LOW_ON_RESOURCE;
+use crate::pod::static_pod::is_critical;
 use super::signals;
 use crate::pod::oci::Qos;
 use crate::pod::plan::PodFailure;
