@@ -1,1 +1,69 @@
-//! Applies a folder of manifests to the cluster.
+//! Applies a folder of manifests to the cluster, and keeps it applied.
+//!
+//! ```text
+//! folder ─ list ─▶ changed? ─▶ text ─▶ parse ─▶ plan ─▶ write: server-side apply, prune
+//! ```
+//!
+//! An idle round reads no file and asks no store: it compares the files' metadata with the last
+//! listing, and the cached revision of each object with that of its last apply.
+//!
+//! Pruning errs on the side of keeping. It deletes only objects that the folder created, and never
+//! a namespace, claim, volume or custom resource definition. It pauses while the folder is missing
+//! or a file cannot be parsed, and spares the objects of a file that is empty, skipped or failing.
+
+mod folder;
+mod parse;
+mod plan;
+mod reconcile;
+mod state;
+pub mod text;
+mod write;
+
+use std::convert::Infallible;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use client::Context;
+use reconcile::Reconciler;
+pub use state::Summary;
+
+/// The field manager, and the source of events.
+const COMPONENT: &str = "manifests";
+const ROUND_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Where the manifests are.
+#[derive(Debug, Clone)]
+pub struct Config {
+    folder: PathBuf,
+    data_dir: PathBuf,
+    /// The folder is the default one, which is made for the user.
+    create: bool,
+}
+
+impl Config {
+    /// `folder`, or else `manifests` in the data directory.
+    pub fn new(data_dir: PathBuf, folder: Option<PathBuf>) -> Self {
+        let create = folder.is_none();
+        Self { folder: folder.unwrap_or_else(|| data_dir.join("manifests")), data_dir, create }
+    }
+}
+
+/// Runs until the context's token is cancelled.
+#[tasks::boxed]
+pub async fn run(context: Context, config: Config) -> Result<(), Infallible> {
+    let stop = context.token();
+    let mut reconciler = Reconciler::new(context, config.clone());
+    // An empty folder in the place of a lost one would have every object pruned.
+    if config.create && !reconciler.has_applied() {
+        let _ = std::fs::DirBuilder::new().mode(0o700).create(&config.folder);
+    }
+    let rounds = async {
+        loop {
+            Box::pin(reconciler.round()).await;
+            tokio::time::sleep(ROUND_INTERVAL).await;
+        }
+    };
+    stop.run_until_cancelled(rounds).await;
+    Ok(())
+}

@@ -1,0 +1,175 @@
+//! Lists and reads the files of the folder.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use crate::parse::{self, Document};
+use crate::text;
+
+const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
+/// As in k3s, `app.yaml.skip` has `app.yaml` ignored.
+const SKIP_SUFFIX: &str = ".skip";
+/// Of files and folders together. Also ends a loop of symbolic links.
+const ENTRIES_MAX: usize = 10_000;
+const FILE_BYTES_MAX: u64 = 32 << 20;
+/// The stack for parsing YAML: address space, mostly untouched.
+const YAML_STACK_BYTES: usize = 32 << 20;
+
+/// What the folder holds, by paths relative to it. Equal listings mean equal contents.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Listing {
+    pub(crate) exists: bool,
+    files: BTreeMap<String, Stamp>,
+    skipped: Vec<String>,
+    errors: Vec<String>,
+}
+
+/// Changes when a file is written or replaced. No program can set the time of the last change back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Stamp {
+    inode: u64,
+    bytes: u64,
+    changed: (i64, i64),
+}
+
+/// What the files of a [`Listing`] declare.
+#[derive(Debug, Default)]
+pub(crate) struct Contents {
+    pub(crate) documents: Vec<Document>,
+    /// Files that are skipped or empty. `helm template > app.yaml` leaves one when it fails.
+    pub(crate) suspended: Vec<String>,
+    /// Files and folders that cannot be read or parsed.
+    pub(crate) errors: Vec<String>,
+}
+
+/// Lists the folder and its subfolders, without opening a file.
+pub(crate) fn list(folder: &Path) -> Listing {
+    let mut listing = Listing { exists: true, ..Listing::default() };
+    let (mut pending, mut entries) = (vec![String::new()], 0);
+    while let Some(prefix) = pending.pop() {
+        let path = folder.join(&prefix);
+        let names = match names_in(&path) {
+            Ok(names) => names,
+            Err(error) if prefix.is_empty() && error.kind() == ErrorKind::NotFound => {
+                return Listing::default();
+            }
+            Err(error) => {
+                listing.errors.push(format!("{}: {error}", path.display()));
+                continue;
+            }
+        };
+        entries += names.len();
+        if entries > ENTRIES_MAX {
+            let error = format!("{}: more than {ENTRIES_MAX} files", folder.display());
+            return Listing { exists: true, errors: vec![error], ..Listing::default() };
+        }
+        for name in &names {
+            let file = format!("{prefix}{name}");
+            match fs::metadata(folder.join(&file)) {
+                Ok(found) if found.is_dir() => pending.push(file + "/"),
+                _ if names.binary_search(&format!("{name}{SKIP_SUFFIX}")).is_ok() => {
+                    listing.skipped.push(file);
+                }
+                Ok(found) if found.is_file() && is_manifest(name) => {
+                    let changed = (found.ctime(), found.ctime_nsec());
+                    let stamp = Stamp { inode: found.ino(), bytes: found.len(), changed };
+                    listing.files.insert(file, stamp);
+                }
+                Ok(_) => {}
+                // A dangling link may stand for a folder on a disk that is not mounted.
+                Err(error) => listing.errors.push(format!("{file}: {error}")),
+            }
+        }
+    }
+    listing
+}
+
+/// Sorted, and without hidden names: `.git`, the lock files of editors.
+fn names_in(folder: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(folder)?.take(ENTRIES_MAX + 1) {
+        names.push(entry?.file_name().to_string_lossy().into_owned());
+    }
+    names.retain(|name| !name.starts_with('.'));
+    names.sort();
+    Ok(names)
+}
+
+fn is_manifest(name: &str) -> bool {
+    let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
+    EXTENSIONS.iter().any(|known| known.eq_ignore_ascii_case(extension))
+}
+
+/// Reads and parses the listed files. Blocks.
+pub(crate) fn read(folder: &Path, listing: &Listing) -> io::Result<Contents> {
+    let read_all = || {
+        let (suspended, errors) = (listing.skipped.clone(), listing.errors.clone());
+        let mut contents = Contents { documents: Vec::new(), suspended, errors };
+        for (file, stamp) in &listing.files {
+            match read_file(folder, file, *stamp) {
+                Ok(None) => contents.suspended.push(file.clone()),
+                Ok(Some(documents)) => contents.documents.extend(documents),
+                Err(error) => contents.errors.push(error),
+            }
+        }
+        contents
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().stack_size(YAML_STACK_BYTES);
+        let reading = thread.spawn_scoped(scope, read_all)?;
+        reading.join().map_err(|_| io::Error::other("the parser panicked"))
+    })
+}
+
+/// `None` for an empty file.
+fn read_file(folder: &Path, file: &str, stamp: Stamp) -> Result<Option<Vec<Document>>, String> {
+    if stamp.bytes > FILE_BYTES_MAX {
+        return Err(format!("{file}: larger than {} MiB; split it", FILE_BYTES_MAX >> 20));
+    }
+    let bytes = fs::read(folder.join(file)).map_err(|error| format!("{file}: {error}"))?;
+    let documents = text::decode(&bytes).and_then(|text| {
+        (!text.trim().is_empty()).then(|| parse::documents(file, &text)).transpose()
+    });
+    documents.map_err(|error| format!("{file}:{}: {}", error.line, error.message))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn only_manifests_are_read() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let object = r#"{"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a"}}"#;
+        let files = "a.yaml,B.YML,my apps/c.json,.git/d.yaml,a.yaml~,README.md,e.yaml,e.yaml.skip";
+        for file in files.split(',').map(|file| dir.path().join(file)) {
+            fs::create_dir_all(file.parent().expect("a folder")).expect("made");
+            fs::write(file, object).expect("written");
+        }
+        fs::write(dir.path().join("empty.yaml"), "").expect("written");
+        let listing = list(dir.path());
+        let contents = read(dir.path(), &listing).expect("read");
+        let files = Vec::from_iter(contents.documents.iter().map(|one| one.file.as_str()));
+        assert_eq!(files, ["B.YML", "a.yaml", "my apps/c.json"]);
+        assert_eq!(contents.suspended, ["e.yaml", "empty.yaml"]);
+        assert_eq!(contents.errors, [""; 0]);
+        assert_eq!(list(dir.path()), listing);
+        assert!(!list(&dir.path().join("absent")).exists);
+    }
+
+    #[test]
+    fn dangling_links_and_loops_are_errors() {
+        let dir = tempfile::tempdir().expect("a directory");
+        symlink("absent", dir.path().join("apps")).expect("linked");
+        assert!(list(dir.path()).errors[0].starts_with("apps: No such file"));
+        for name in ["a", "b"] {
+            symlink(".", dir.path().join(name)).expect("linked");
+        }
+        assert!(list(dir.path()).errors[0].ends_with("more than 10000 files"));
+    }
+}

@@ -1,0 +1,88 @@
+//! The text of a YAML or JSON file, however an editor saved it.
+
+use serde_saphyr::granit_parser::{Event, Parser};
+
+const BOM: char = '\u{feff}';
+
+/// A mistake in a file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LineError {
+    /// Counted from 1.
+    pub line: usize,
+    /// Never quotes a value, which may be a secret.
+    pub message: String,
+}
+
+impl LineError {
+    /// A mistake in this line.
+    pub fn new(line: usize, message: impl Into<String>) -> Self {
+        Self { line, message: message.into() }
+    }
+}
+
+/// Decodes UTF-8 or UTF-16, with or without a byte order mark. Lines of the result end in `\n`.
+///
+/// Bytes of another encoding, such as Windows-1252, are tolerated in comments. In a value they are
+/// an error, because the encoding can only be guessed.
+pub fn decode(bytes: &[u8]) -> Result<String, LineError> {
+    // Without a mark, the zero byte of the first character tells, as in the YAML specification.
+    let (text, is_valid) = match bytes {
+        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(bytes, u16::from_le_bytes),
+        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(bytes, u16::from_be_bytes),
+        _ => (String::from_utf8_lossy(bytes).into_owned(), str::from_utf8(bytes).is_ok()),
+    };
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    // Files that were joined by `cat` have a mark at the start of each.
+    let text: String =
+        text.split_inclusive('\n').map(|line| line.trim_start_matches(BOM)).collect();
+    // The parser would take a zero for the end of the text.
+    let zero = text.lines().position(|line| line.contains('\0')).map(|index| index + 1);
+    match zero.or_else(|| if is_valid { None } else { line_of_damaged_value(&text) }) {
+        Some(line) => Err(LineError::new(line, "this is not UTF-8 text; save the file as UTF-8")),
+        None => Ok(text),
+    }
+}
+
+/// The text, and whether it is free of replacement characters.
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> (String, bool) {
+    let (pairs, rest) = bytes.as_chunks::<2>();
+    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
+    // Half a character remains where a UTF-8 tool has appended to the file.
+    let tail = if rest.is_empty() || rest == b"\n" { "" } else { "\0" };
+    (String::from_utf16_lossy(&units) + tail, String::from_utf16(&units).is_ok())
+}
+
+fn line_of_damaged_value(text: &str) -> Option<usize> {
+    Parser::new_from_str(text).map_while(Result::ok).find_map(|(event, span)| match event {
+        Event::Scalar(value, ..) if value.contains(char::REPLACEMENT_CHARACTER) => {
+            Some(span.start.line())
+        }
+        _ => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_usual_encoding_gives_the_same_text() {
+        let (text, windows) = ("a: größe 🙂\nb: 2\n", "\u{feff}a: größe 🙂\r\nb: 2\r\n");
+        for saved in [text, windows] {
+            let little: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let big: Vec<u8> = saved.encode_utf16().flat_map(u16::to_be_bytes).collect();
+            for bytes in [saved.as_bytes(), &little, &big] {
+                assert_eq!(decode(bytes).as_deref(), Ok(text));
+            }
+        }
+        assert_eq!(decode(windows.repeat(2).as_bytes()), Ok(text.repeat(2)));
+        assert_eq!(decode(b"").as_deref(), Ok(""));
+    }
+
+    #[test]
+    fn another_encoding_is_tolerated_only_in_comments() {
+        assert!(decode(b"# Gr\xf6\xdfe\na: 1 # \xe4\n").is_ok());
+        assert_eq!(decode(b"a: 1\nb: Gr\xf6\xdfe\n").expect_err("a value").line, 2);
+        assert_eq!(decode(b"a: 1\n\0\0\0\0").expect_err("cut short by a crash").line, 2);
+    }
+}

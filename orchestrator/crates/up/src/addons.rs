@@ -1,0 +1,31 @@
+//! The manifests folder of `up`.
+
+use std::path::PathBuf;
+
+use super::cluster::Setup;
+use super::config::absolute;
+use client::Context;
+use tasks::Tasks;
+
+/// Where the manifests are.
+#[derive(Debug, Clone, Default, clap::Args)]
+#[non_exhaustive]
+pub struct ManifestOptions {
+    /// Folder whose .yaml, .yml and .json files are kept applied; removing a file deletes what it
+    /// created, except namespaces, claims, volumes and CRDs [default: DATA_DIR/manifests]
+    #[arg(long, value_name = "DIR")]
+    pub manifests_dir: Option<PathBuf>,
+}
+
+/// Starts applying the folder.
+pub(super) fn start(
+    setup: &Setup<'_>,
+    context: &Context,
+    tasks: &Tasks,
+    root: &Tasks,
+) -> anyhow::Result<()> {
+    let folder = setup.options.manifests.manifests_dir.as_deref().map(absolute).transpose()?;
+    let config = manifests::Config::new(setup.data_dir.to_owned(), folder);
+    tasks.spawn("manifests", root, manifests::run(context.separate(), config));
+    Ok(())
+}
