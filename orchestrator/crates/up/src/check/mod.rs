@@ -1,0 +1,121 @@
+//! `orchestrator check`: what this machine lacks for a cluster, and the remedy.
+//!
+//! `up` and `status` print the same findings, without the notes. A healthy machine has none.
+
+mod ports;
+mod procfs;
+mod system;
+
+use std::fmt;
+use std::io::Write as _;
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+
+use super::config::Config;
+use super::footprint::Footprint;
+use super::options::UpOptions;
+use super::record::Record;
+use super::{args, host};
+pub(crate) use procfs::lock_holder;
+use system::System;
+
+/// How much a finding matters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Severity {
+    /// The cluster cannot start, or can run no pod.
+    Fatal,
+    /// Something will not work.
+    Warning,
+    /// Worth knowing; only `check` prints it.
+    Note,
+}
+
+/// One line: what is wrong, then the remedy.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Finding {
+    pub(crate) severity: Severity,
+    pub(crate) text: String,
+}
+
+impl Severity {
+    fn finding(self, text: impl fmt::Display) -> Finding {
+        Finding { severity: self, text: text.to_string() }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let label = match self.severity {
+            Severity::Fatal => "fatal",
+            Severity::Warning => "warning",
+            Severity::Note => "note",
+        };
+        write!(to, "{label}: {}", self.text)
+    }
+}
+
+/// Runs `check` for a cluster with these flags. Fails if a finding is fatal.
+pub fn run(args: args::Up, options: &UpOptions) -> anyhow::Result<ExitCode> {
+    let config = Config::new(args, &host::name().context("cannot read the host name")?)?;
+    options.kubelet.build()?;
+    let record = Record::read(&config.data_dir).ok().flatten();
+    let trace = record.and_then(|record| record.node);
+    let node = config.node.is_some().then(|| Footprint::of(&config.data_dir, trace.as_ref()));
+    let mut findings = all(&config.data_dir, node.as_ref());
+    // A cluster that runs holds its own ports.
+    if lock_holder(&config.data_dir).is_none() {
+        findings.extend(ports::findings(&config));
+    }
+    findings.sort();
+    let mut out = std::io::stdout().lock();
+    findings.iter().try_for_each(|finding| writeln!(out, "{finding}"))?;
+    if findings.iter().any(|finding| finding.severity == Severity::Fatal) {
+        return Ok(ExitCode::FAILURE);
+    }
+    writeln!(out, "This machine can run the cluster.")?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// What `up` and `status` print, the worst first. `node` is `None` for a control plane alone.
+pub(crate) fn findings(data_dir: &Path, node: Option<&Footprint>) -> Vec<Finding> {
+    let mut findings = all(data_dir, node);
+    findings.retain(|finding| finding.severity != Severity::Note);
+    findings.sort();
+    findings
+}
+
+fn all(data_dir: &Path, node: Option<&Footprint>) -> Vec<Finding> {
+    let system = System::at("/");
+    let mut findings = system.control_plane_findings(data_dir);
+    let Some(footprint) = node else { return findings };
+    findings.extend(system.node_findings());
+    if nix::unistd::geteuid().is_root() {
+        findings.extend(component_findings(footprint));
+    } else {
+        let text = "a node needs root, and so do some checks; use sudo, or --no-node";
+        findings.push(Severity::Fatal.finding(text));
+    }
+    findings
+}
+
+/// What the node's components find when they try the kernel.
+fn component_findings(footprint: &Footprint) -> Vec<Finding> {
+    let network = pod_network::preflight(&footprint.bridge).into_iter();
+    let mut findings: Vec<Finding> = network.map(|one| Severity::Warning.finding(one)).collect();
+    if let Some(error) = kubelet::DeviceFilter::load().and_then(|filter| filter.error()) {
+        let text = format!("only privileged containers can start: {error}");
+        findings.push(Severity::Warning.finding(text));
+    }
+    findings
+}
+
+/// A size for people: `812 KiB`, `3.4 GiB`.
+pub(crate) fn size(bytes: u64) -> String {
+    match bytes {
+        ..0x10_0000 => format!("{} KiB", bytes >> 10),
+        0x10_0000..0x4000_0000 => format!("{} MiB", bytes >> 20),
+        _ => format!("{}.{} GiB", bytes >> 30, ((bytes >> 20) % 1024) * 10 / 1024),
+    }
+}
