@@ -154,6 +154,7 @@ impl Cluster {
             access: &setup.config.access,
             compact_every: setup.config.compact_every,
         };
+        super::status::record_api_address(setup.data_dir, listeners.api.local_addr()?);
         let config = config.config(registry.clone(), listeners.api)?;
         let stop = self.front.token();
         self.front.spawn("API server", &self.root, apiserver::run(config, stop));
@@ -171,6 +172,7 @@ impl Cluster {
         let lease_namespace = Key::cluster(LEASE_NAMESPACE);
         wait_until(&namespaces, || namespaces.get(&lease_namespace).is_some()).await;
         progress.done("control plane", &format!("https://{}", setup.config.api));
+        super::addons::start(setup, &context, &self.control, &self.root)?;
 
         if let Some(listener) = listeners.kubelet {
             let edge = Context::new(registry.clone(), &self.edge, &self.root);

@@ -15,8 +15,10 @@
 //! adopts them.
 
 mod access;
+mod addons;
 pub mod args;
 mod backend;
+pub mod check;
 mod claim;
 mod cluster;
 pub mod config;
@@ -33,6 +35,7 @@ pub mod record;
 pub mod root;
 mod signals;
 pub mod standalone;
+pub mod status;
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -111,11 +114,14 @@ async fn serve(
         .with_context(|| format!("cannot read data directory {}", data.path().display()))?;
     let node = before.as_ref().and_then(|record| record.node.as_ref());
     let footprint = claim::footprint(data.path(), node).await;
+    for finding in check::findings(data.path(), config.node.as_ref().map(|_| &footprint)) {
+        progress.print(&format!("  {finding}"));
+    }
     let listeners = match Listeners::bind(config).await {
         Ok(listeners) => listeners,
         Err(error) => return Err(claim::with_neighbours(error, &footprint).await),
     };
-    let ranges = choose_ranges(config, before.as_ref(), &footprint, progress).await?;
+    let ranges = choose_ranges(config, before.as_ref(), &footprint).await?;
     let pki = certificates(config, ranges, host_name, data, progress)?;
 
     let backend = Backend::start(&config.store, &pki, data.path()).await?;
@@ -195,24 +201,16 @@ async fn supervise(
     }
 }
 
-/// Chooses the cluster's address ranges, and prints the preflight warnings.
+/// Chooses the cluster's address ranges.
 async fn choose_ranges(
     config: &Config,
     before: Option<&Record>,
     footprint: &Footprint,
-    progress: &Progress,
 ) -> anyhow::Result<Ranges> {
     if config.node.is_none() {
         return config.ranges.or(before.map(Record::ranges).unwrap_or_default());
     }
-    let ranges = claim::claim(config.ranges, before, footprint).await?;
-    for finding in pod_network::preflight(&footprint.bridge) {
-        progress.warn(&finding.to_string());
-    }
-    if let Some(error) = kubelet::DeviceFilter::load().and_then(|filter| filter.error()) {
-        progress.warn(&format!("only privileged containers can start: {error}"));
-    }
-    Ok(ranges)
+    claim::claim(config.ranges, before, footprint).await
 }
 
 fn certificates(
