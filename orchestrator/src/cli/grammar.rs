@@ -1,8 +1,11 @@
 //! The sub-commands.
 
+use std::path::PathBuf;
+
 use clap::{Parser, Subcommand};
 
 use super::args::{Apiserver, Component, Dns, Down, Env, Image, Ingress, Kubelet, Proxy, Shim, Up};
+use up::args::Data;
 use up::options::{KubeletOptions, UpOptions};
 
 const AFTER_HELP: &str = "\
@@ -11,6 +14,7 @@ Getting started:
 In a second terminal:
   kubectl apply -f orchestrator/examples/hello.yaml
   kubectl get pods -o wide           three replicas behind a Service
+  sudo orchestrator status           whether the cluster is well, and if not why
   eval \"$(sudo orchestrator env)\"    then etcdctl, as root, reads the cluster's store
   sudo orchestrator down --purge     remove everything it made";
 
@@ -20,12 +24,17 @@ In a second terminal:
 pub(super) struct Args {
     #[command(subcommand)]
     pub(super) command: Command,
+    /// YAML file whose keys are the flags of `up`, e.g. `api-port: 6444`; FILE.d/*.yaml are read
+    /// after it, and flags win over both [default: /etc/orchestrator/config.yaml, if it exists]
+    #[arg(long, global = true, value_name = "FILE", env = "ORCHESTRATOR_CONFIG")]
+    pub(super) config: Option<PathBuf>,
 }
 
 /// Every role of the binary.
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Start a whole cluster in this process: store, API server, scheduler, controllers, node
+    #[group(skip)]
     Up {
         #[command(flatten)]
         args: Box<Up>,
@@ -34,6 +43,15 @@ pub(super) enum Command {
     },
     /// Stop `up` if it runs, then remove every pod, mount, namespace, cgroup, table and bridge it made
     Down(Down),
+    /// Say whether the cluster is well, and if not why; exits with 0 if well, 1 if not, 3 if not running
+    Status(Data),
+    /// Say what this machine lacks for `up` with these flags, and the remedy; exits with 1 if it is fatal
+    Check {
+        #[command(flatten)]
+        args: Box<Up>,
+        #[command(flatten)]
+        options: Box<UpOptions>,
+    },
     /// Print the variables that point kubectl and etcdctl at this cluster: eval "$(orchestrator env)"
     Env(Env),
     /// Pull, import, list and remove container images of this node
@@ -46,6 +64,7 @@ pub(super) enum Command {
     /// Run the controllers alone against a store
     Controllers(Component),
     /// Run the node agent alone against a store
+    #[group(skip)]
     Kubelet {
         #[command(flatten)]
         args: Box<Kubelet>,

@@ -1,14 +1,17 @@
 //! The command line: what can be typed, and how an answer or an error is shown.
 //!
-//! `grammar` lists the sub-commands and `args` their flags; this file sends each to the module that
-//! does the work. An error is one line on standard error that names the thing and, where there is one,
-//! the way out. Exit codes: 0 done, 1 refused or failed, 2 the command line itself was wrong.
+//! `grammar` lists the sub-commands and `args` their flags, and `settings` adds the flags of the
+//! configuration file; this file sends each sub-command to the module that does the work. An error is
+//! one line on standard error that names the thing and, where there is one, the way out. Exit codes:
+//! 0 done, 1 refused or failed, 2 the command line or the configuration file was wrong.
 
 pub mod args;
 mod deprecated;
 pub mod env;
 mod grammar;
 pub mod image;
+mod k3s;
+mod settings;
 
 pub use logging;
 pub use up::root;
@@ -17,32 +20,33 @@ use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use clap::Parser as _;
-
-use grammar::{Args, Command};
+use grammar::Command;
+use settings::Failure;
 use up::standalone;
 
 /// Runs the sub-command named by the process's arguments.
 pub fn main() -> ExitCode {
-    let args = match Args::try_parse() {
-        Ok(args) => args,
+    let words: Vec<OsString> = std::env::args_os().collect();
+    let (args, sources) = match settings::parse(&words, settings::DEFAULT_FILE.as_ref()) {
+        Ok(parsed) => parsed,
         // Help and version are "errors" of the parser too: it knows where each is printed.
-        Err(error) if !error.use_stderr() => {
+        Err(Failure::Usage(error)) if !error.use_stderr() => {
             let _ = error.print();
             return ExitCode::SUCCESS;
         }
-        Err(error) => {
-            let _ = writeln!(std::io::stderr(), "{}", one_line(&error.to_string()));
+        Err(failure) => {
+            let _ = writeln!(std::io::stderr(), "{}", explain(failure, &words));
             return ExitCode::from(2);
         }
     };
-    match run(args.command) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            print_error(&error);
-            ExitCode::FAILURE
-        }
+    if let (Command::Up { .. } | Command::Check { .. }, Some(note)) = (&args.command, &sources.note)
+    {
+        let _ = writeln!(std::io::stdout(), "{note}");
     }
+    run(args.command).unwrap_or_else(|error| {
+        print_error(&anyhow::Error::msg(sources.annotate(format!("{error:#}"))));
+        ExitCode::FAILURE
+    })
 }
 
 /// The hidden role that holds one pod's containers. No thread may exist when this is called.
@@ -50,10 +54,12 @@ pub fn shim(args: Vec<OsString>) -> ExitCode {
     shim::main(args)
 }
 
-fn run(command: Command) -> anyhow::Result<()> {
-    match command {
+fn run(command: Command) -> anyhow::Result<ExitCode> {
+    let done = match command {
         Command::Up { args, options } => up::run_with(*args, &options),
         Command::Down(args) => up::down::run(&args),
+        Command::Status(args) => return up::status::run(&args),
+        Command::Check { args, options } => return up::check::run(*args, &options),
         Command::Env(args) => env::run(&args),
         Command::Image(command) => image::run(&command),
         Command::Apiserver(args) => standalone::apiserver(&args),
@@ -66,12 +72,21 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::CloudController(args) => standalone::cloud_controller(&args),
         Command::Shim(_) => anyhow::bail!("the shim role is started by the kubelet only"),
         Command::Version => version(),
-    }
+    };
+    done.map(|()| ExitCode::SUCCESS)
 }
 
 fn version() -> anyhow::Result<()> {
     writeln!(std::io::stdout(), "orchestrator {}", env!("CARGO_PKG_VERSION"))?;
     Ok(())
+}
+
+fn explain(failure: Failure, words: &[OsString]) -> String {
+    match failure {
+        Failure::Settings(message) => format!("error: {message}"),
+        Failure::Usage(error) => k3s::explain(&error, words)
+            .map_or_else(|| one_line(&error.to_string()), |hint| format!("error: {hint}")),
+    }
 }
 
 /// The parser's error in one line, without its usage outline: the error, the flags it concerns, its
@@ -99,10 +114,16 @@ mod tests {
             (&["up", "--api-port", "x"], "invalid value 'x' for '--api-port <PORT>'"),
             (&["image", "rm"], "required arguments were not provided: <NAME>"),
             (&["down", "--purg"], "a similar argument exists: '--purge'"),
+            (&["server"], "unknown command \"server\": use `orchestrator up`"),
+            (&["up", "--https-listen-port=1"], "unknown flag --https-listen-port: use --api-port"),
+            (&["up", "--disable", "traefik"], "unknown flag --disable: use --no-ingress"),
+            (&["up", "--disable=servicelb,traefik"], "--no-cloud-controller; use --no-ingress"),
+            (&["up", "--kube-apiserver-arg=oidc-client-id=a"], "use --oidc-client-id"),
+            (&["up", "-d", "/data"], "unknown flag -d: use --data-dir"),
         ] {
-            let words = ["orchestrator"].iter().chain(words);
-            let error = Args::try_parse_from(words).expect_err("it is wrong").to_string();
-            let line = one_line(&error);
+            let words = Vec::from_iter(["orchestrator"].iter().chain(words).map(OsString::from));
+            let failure = settings::parse(&words, "/dev/null".as_ref()).expect_err("it is wrong");
+            let line = explain(failure, &words);
             assert!(line.contains(says), "{line}");
             assert!(!line.contains('\n') && !line.contains("Usage"), "{line}");
         }

@@ -1,0 +1,192 @@
+//! Hints for those who type a command, flag or configuration key of k3s.
+//!
+//! They replace clap's tips, which go by spelling: `server` is not a misspelt `scheduler`.
+
+use std::ffi::OsString;
+
+use clap::error::{ContextKind, ErrorKind};
+use clap::{Command, CommandFactory as _};
+
+use super::grammar::Args;
+use super::settings::flag;
+
+/// Names separated by blanks, and their hint. A name that ends in `*` is a prefix. The first
+/// matching row counts.
+type Table = [(&'static str, &'static str)];
+
+const ONE_MACHINE: &str = "a cluster has one machine; others cannot join it yet";
+
+const COMMANDS: &Table = &[
+    ("server start", "use `orchestrator up`"),
+    ("stop killall uninstall reset", "use `orchestrator down`; with --purge it deletes the data"),
+    ("agent token", ONE_MACHINE),
+    ("kubectl", "kubectl is not built in; install it, and `orchestrator up` writes its kubeconfig"),
+    ("crictl ctr", "there is no containerd; use `orchestrator image` for images, kubectl for pods"),
+    ("etcd-snapshot", "use `orchestrator snapshot`"),
+    ("certificate", "certificates renew themselves; `orchestrator status` shows when they end"),
+    ("check-config", "use `orchestrator check`"),
+];
+
+const FLAGS: &Table = &[
+    ("d", "use --data-dir"),
+    ("c", "use --config"),
+    ("i advertise-address flannel-iface", "use --node-ip"),
+    (
+        "node-external-ip node-external-dns node-internal-dns",
+        "use --tls-san to reach the API by it",
+    ),
+    ("tls-san-security", "certificates have only this machine's names and those of --tls-san"),
+    ("bind-address apiserver-bind-address", "use --api-address"),
+    ("https-listen-port advertise-port apiserver-port supervisor-port", "use --api-port"),
+    ("o write-kubeconfig", "use --kubeconfig"),
+    (
+        "write-kubeconfig-mode write-kubeconfig-group",
+        "under sudo the kubeconfig belongs to the caller; --kubeconfig names another file",
+    ),
+    ("debug v vmodule", "use --log-level"),
+    ("l log alsologtostderr", "the log is orchestrator.log in the folder of --data-dir"),
+    ("datastore-endpoint", "use --store-endpoints for an etcd; SQL databases are not supported"),
+    ("datastore-cafile", "use --store-cacert"),
+    ("datastore-certfile", "use --store-cert"),
+    ("datastore-keyfile", "use --store-key"),
+    ("disable-etcd", "use --store-endpoints"),
+    ("cluster-init", "leave it out: the embedded store is the default, and speaks etcd's API"),
+    ("cluster-reset cluster-reset-restore-path", "use `orchestrator snapshot restore`"),
+    ("etcd-expose-metrics", "the store serves /metrics at --store-listen"),
+    ("etcd-snapshot-compress", "leave it out: snapshots are always compressed"),
+    (
+        "etcd-snapshot-reconcile-interval",
+        "leave it out: `orchestrator snapshot ls` lists them anew",
+    ),
+    ("etcd-s3-config-secret", "use --etcd-s3-credentials-file"),
+    ("etcd-s3-proxy", "set the variable HTTPS_PROXY"),
+    ("etcd-s3-bucket-lookup-type", "see --etcd-s3-endpoint"),
+    ("secrets-encryption-provider", "use --secrets-encryption, which has one cipher"),
+    ("t s token* agent-token* server lb-server-port vpn-auth* embedded-registry", ONE_MACHINE),
+    ("with-node-id", "use --node-name"),
+    ("disable-agent", "use --no-node"),
+    ("disable-cloud-controller servicelb-namespace", "see --no-cloud-controller"),
+    ("disable-helm-controller helm-*", "there is no Helm controller; see --manifests-dir"),
+    (
+        "disable-apiserver disable-scheduler disable-controller-manager disable-kube-proxy",
+        "it cannot be left out, but each part also runs alone, as `orchestrator apiserver` does",
+    ),
+    ("disable-network-policy", "NetworkPolicies are always enforced"),
+    (
+        "flannel-* no-flannel",
+        "pods are on a built-in bridge, without CNI; see --cluster-cidr, --mtu",
+    ),
+    ("egress-selector-mode", "leave it out: the API server reaches pods directly"),
+    ("cluster-dns", "the name server has the tenth address of --service-cidr"),
+    ("service-node-port-range", "the range is always 30000-32767"),
+    ("default-local-storage-path", "volumes are in the folder of --data-dir"),
+    ("system-default-registry airgap-extra-registry", "there are no system images to pull"),
+    ("image-credential-provider-*", "put credentials into the file of --private-registry"),
+    (
+        "docker container-runtime-endpoint image-service-endpoint default-runtime snapshotter \
+         pause-image nonroot-devices prefer-bundled-bin",
+        "leave it out: the container runtime is built in",
+    ),
+    ("rootless", "a node needs root; with --no-node the control plane runs without"),
+    ("selinux", "containers get no SELinux labels"),
+    ("protect-kernel-defaults", "`orchestrator check` reports the kernel's settings"),
+    ("enable-pprof supervisor-metrics", "leave it out: there is no supervisor"),
+];
+
+/// The values of `--disable`.
+const COMPONENTS: &Table = &[
+    ("traefik", "use --no-ingress"),
+    ("servicelb", "use --no-cloud-controller"),
+    ("local-storage", "local-storage is built in: make another StorageClass the default"),
+    ("coredns", "the name server is built in and always runs"),
+    ("metrics-server", "resource metrics are built in: an APIService replaces them"),
+    ("runtimes", "no RuntimeClasses are installed"),
+];
+
+fn look_up(table: &Table, name: &str) -> Option<&'static str> {
+    let matches = |pattern: &str| match pattern.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix),
+        None => name == pattern,
+    };
+    table.iter().find(|(names, _)| names.split(' ').any(matches)).map(|(_, hint)| *hint)
+}
+
+/// The message for an unknown word of the command line, if k3s knows that word.
+pub(super) fn explain(error: &clap::Error, words: &[OsString]) -> Option<String> {
+    let words = Vec::from_iter(words.iter().filter_map(|word| word.to_str()));
+    match error.kind() {
+        ErrorKind::InvalidSubcommand => {
+            let name = error.get(ContextKind::InvalidSubcommand)?.to_string();
+            let hint = look_up(COMMANDS, &name).filter(|_| words.get(1) == Some(&&*name))?;
+            Some(format!("unknown command {name:?}: {hint}"))
+        }
+        ErrorKind::UnknownArgument => {
+            let typed = error.get(ContextKind::InvalidArg)?.to_string();
+            let name = typed.strip_prefix('-')?.trim_start_matches('-');
+            let separate = words.windows(2).filter(|pair| pair[0] == typed).map(|pair| pair[1]);
+            let attached =
+                words.iter().filter_map(|word| word.strip_prefix(&typed)?.strip_prefix('='));
+            let values = Vec::from_iter(separate.chain(attached).map(str::to_owned));
+            let hint = flag_hint(Args::command().find_subcommand("up")?, name, &values)?;
+            Some(format!("unknown flag {typed}: {hint}"))
+        }
+        _ => None,
+    }
+}
+
+/// The hint for a flag of k3s that was given these values.
+pub(super) fn flag_hint(up: &Command, name: &str, values: &[String]) -> Option<String> {
+    let mut hints = Vec::new();
+    if name == "disable" {
+        let components = values.iter().flat_map(|value| value.split(','));
+        hints.extend(components.filter_map(|one| look_up(COMPONENTS, one.trim())).map(From::from));
+        if hints.is_empty() {
+            hints.push("see --no-ingress and --no-cloud-controller".to_owned());
+        }
+    } else if name == "etcd-arg" || (name.starts_with("kube") && name.ends_with("-arg")) {
+        // Where we have a component's flag, it has upstream's name.
+        let inner =
+            values.iter().filter_map(|value| value.trim_start_matches('-').split('=').next());
+        hints.extend(inner.filter(|one| flag(up, one).is_some()).map(|one| format!("use --{one}")));
+        if hints.is_empty() || hints.len() < values.len() {
+            hints.push("the components take only the flags of `orchestrator up`".to_owned());
+        }
+    } else {
+        hints.push(look_up(FLAGS, name)?.to_owned());
+    }
+    Some(hints.join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_flag_and_command_that_a_hint_names_exists() {
+        let mut grammar = Args::command();
+        grammar.build();
+        let mut absent = Vec::new();
+        for (_, hint) in COMMANDS.iter().chain(FLAGS).chain(COMPONENTS) {
+            let mut command = grammar.find_subcommand("up");
+            for quoted in hint.split('`').filter_map(|part| part.strip_prefix("orchestrator ")) {
+                command = quoted.split(' ').try_fold(&grammar, Command::find_subcommand);
+                absent.extend(command.is_none().then_some(quoted));
+            }
+            let words = hint.split([' ', ',', ';']).filter_map(|word| word.strip_prefix("--"));
+            absent.extend(words.filter(|name| command.and_then(|of| flag(of, name)).is_none()));
+        }
+        assert_eq!(absent, [""; 0]);
+    }
+
+    #[test]
+    fn no_hint_is_for_a_word_that_works() {
+        let grammar = Args::command();
+        let up = grammar.find_subcommand("up").expect("it has `up`");
+        for name in up.get_arguments().filter_map(|arg| arg.get_long()) {
+            assert_eq!(flag_hint(up, name, &[]), None, "--{name}");
+        }
+        for name in grammar.get_subcommands().map(Command::get_name) {
+            assert_eq!(look_up(COMMANDS, name), None, "{name}");
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Reads the configuration file and its drop-ins.
+//!
+//! A value is taken as the text that was typed, like a word of the command line. So YAML's types
+//! never turn `0644`, `1.10` or `no` into something else.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, ErrorKind, Read as _};
+use std::path::{Path, PathBuf};
+
+use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
+
+use manifests::text::{self, LineError};
+
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// One key of one file.
+#[derive(Debug, Clone)]
+pub(super) struct Setting {
+    pub(super) key: String,
+    /// Written `key+`: it adds to the list of earlier files.
+    pub(super) appends: bool,
+    /// Empty for a key without a value.
+    pub(super) values: Vec<String>,
+    pub(super) file: PathBuf,
+    pub(super) line: usize,
+}
+
+impl Setting {
+    /// `FILE:LINE`.
+    pub(super) fn place(&self) -> String {
+        format!("{}:{}", self.file.display(), self.line)
+    }
+}
+
+/// Why the files cannot be used.
+#[derive(Debug)]
+pub(super) enum Error {
+    Read(PathBuf, io::Error),
+    Syntax(PathBuf, LineError),
+}
+
+/// The settings of `path` and then of `PATH.d/*.yaml`, by name. `None` if neither exists.
+pub(super) fn read(path: &Path) -> Result<Option<Vec<Setting>>, Error> {
+    let folder = path.with_added_extension("d");
+    let drop_ins = drop_ins(&folder).map_err(|error| Error::Read(folder, error));
+    let mut settings = match read_one(path) {
+        Err(Error::Read(_, error)) if error.kind() == ErrorKind::NotFound => None,
+        settings => Some(settings?),
+    };
+    for file in drop_ins? {
+        settings.get_or_insert_default().extend(read_one(&file)?);
+    }
+    Ok(settings)
+}
+
+fn drop_ins(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(folder) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut files = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().to_ascii_lowercase();
+        if !name.starts_with('.') && (name.ends_with(".yaml") || name.ends_with(".yml")) {
+            files.push(entry.path());
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+fn read_one(path: &Path) -> Result<Vec<Setting>, Error> {
+    let mut bytes = Vec::new();
+    let read = fs::File::open(path).and_then(|file| {
+        let mut limited = file.take(FILE_BYTES_MAX);
+        limited.read_to_end(&mut bytes)?;
+        if limited.limit() == 0 { Err(ErrorKind::FileTooLarge.into()) } else { Ok(()) }
+    });
+    read.map_err(|error| Error::Read(path.to_owned(), error))?;
+    let settings = text::decode(&bytes).and_then(|text| parse(path, &text));
+    settings.map_err(|error| Error::Syntax(path.to_owned(), error))
+}
+
+fn parse(path: &Path, text: &str) -> Result<Vec<Setting>, LineError> {
+    let mut events = Vec::new();
+    for event in Parser::new_from_str(text) {
+        let (event, span) =
+            event.map_err(|error| LineError::new(error.marker().line(), error.info()))?;
+        if event.is_node() || matches!(event, Event::SequenceEnd | Event::MappingEnd) {
+            events.push((event, span.start.line()));
+        }
+    }
+    let mut reader = Reader { events: events.into_iter(), anchors: BTreeMap::new() };
+    let mut settings: Vec<Setting> = Vec::new();
+    while let Some((document, line)) = reader.events.next() {
+        match document {
+            Event::MappingStart(..) => {}
+            Event::Scalar(text, style, ..) if is_null(&text, style) => continue,
+            _ => return Err(LineError::new(line, NOT_A_KEY)),
+        }
+        while let Some(setting) = reader.setting(path)? {
+            if let Some(first) = settings.iter().find(|first| first.key == setting.key) {
+                let why = format!("{} is already set in line {}", first.key, first.line);
+                return Err(LineError::new(setting.line, why));
+            }
+            settings.push(setting);
+        }
+    }
+    Ok(settings)
+}
+
+const NOT_A_KEY: &str = "expected `key: value`, such as `api-port: 6444`";
+
+/// The nodes of a file, with their lines.
+struct Reader<'a> {
+    events: std::vec::IntoIter<(Event<'a>, usize)>,
+    anchors: BTreeMap<usize, Vec<String>>,
+}
+
+impl<'a> Reader<'a> {
+    /// The next key and its value; `None` at the end of the mapping.
+    fn setting(&mut self, file: &Path) -> Result<Option<Setting>, LineError> {
+        // Other text is not quoted in errors: it may be a secret that has lost its key.
+        let is_name = |key: &str| key.chars().all(|c| c.is_alphanumeric() || "-_+".contains(c));
+        let (key, line) = match self.events.next() {
+            None | Some((Event::MappingEnd, _)) => return Ok(None),
+            Some((Event::Scalar(key, ..), line)) if is_name(&key) => (key, line),
+            Some((_, line)) => return Err(LineError::new(line, NOT_A_KEY)),
+        };
+        let values = self.events.next().and_then(|(event, _)| self.values(event, true));
+        let values = values.ok_or_else(|| {
+            let why = "takes a value, or a list of values, each written as on the command line";
+            LineError::new(line, format!("{key} {why}"))
+        })?;
+        let (appends, key) = (key.ends_with('+'), key.trim_end_matches('+').to_owned());
+        Ok(Some(Setting { key, appends, values, file: file.to_owned(), line }))
+    }
+
+    /// The values of the node that `event` begins; `None` if it is nested too deeply.
+    fn values(&mut self, event: Event<'a>, may_be_list: bool) -> Option<Vec<String>> {
+        let anchor = event.anchor_id();
+        let mut values = Vec::new();
+        match event {
+            Event::Scalar(text, style, ..) if is_null(&text, style) => {}
+            Event::Scalar(text, ..) => values.push(text.trim_end_matches('\n').to_owned()),
+            Event::Alias(anchor) => {
+                values.clone_from(self.anchors.get(&anchor)?);
+                // Lists of lists could double with every line.
+                if values.len() > 1 && !may_be_list {
+                    return None;
+                }
+            }
+            Event::SequenceStart(..) if may_be_list => loop {
+                match self.events.next()?.0 {
+                    Event::SequenceEnd => break,
+                    item => values.extend(self.values(item, false)?),
+                }
+            },
+            _ => return None,
+        }
+        self.anchors.extend(anchor.map(|anchor| (anchor, values.clone())));
+        Some(values)
+    }
+}
+
+fn is_null(text: &str, style: ScalarStyle) -> bool {
+    style == ScalarStyle::Plain && matches!(text, "" | "~" | "null" | "Null" | "NULL")
+}

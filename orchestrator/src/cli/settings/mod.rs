@@ -1,0 +1,272 @@
+//! Parses the command line together with the configuration file.
+//!
+//! The file's keys are the long flags of `up`, taken from the grammar. Each becomes a word
+//! `--key=value` for every sub-command that has such a flag, unless the command line or a variable
+//! sets it. The words exist only in memory, so the process list shows no secret.
+
+mod file;
+mod value;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory as _, Parser as _};
+
+use super::grammar::Args;
+use file::Setting;
+
+pub(super) const DEFAULT_FILE: &str = "/etc/orchestrator/config.yaml";
+const DATA_DIR: &str = "data-dir";
+
+/// Why nothing is run.
+#[derive(Debug)]
+pub(super) enum Failure {
+    Usage(clap::Error),
+    Settings(String),
+}
+
+/// Where the flags came from.
+#[derive(Debug, Default)]
+pub(super) struct Sources {
+    /// Which file was used, or why it was not.
+    pub(super) note: Option<String>,
+    /// `FILE:LINE` of each flag that a file has set.
+    places: BTreeMap<String, String>,
+}
+
+impl Sources {
+    /// Adds file and line to an error that names flags which a file has set.
+    pub(super) fn annotate(&self, message: String) -> String {
+        let words = message.split(|c: char| !c.is_alphanumeric() && c != '-');
+        let flags: BTreeSet<&str> = words.filter_map(|word| word.strip_prefix("--")).collect();
+        let places = flags.into_iter().filter_map(|flag| {
+            self.places.get(flag).map(|place| format!("{flag} is set in {place}"))
+        });
+        let places = Vec::from_iter(places).join(", ");
+        if places.is_empty() { message } else { format!("{message} ({places})") }
+    }
+}
+
+/// The settings of all files, one for each key.
+type Settings = BTreeMap<String, Setting>;
+
+/// The command or a sub-command, as it was typed.
+struct Level<'a> {
+    command: &'a Command,
+    matches: &'a ArgMatches,
+    /// The index of the word after its name.
+    position: usize,
+}
+
+impl Level<'_> {
+    fn is_given(&self, arg: &Arg) -> bool {
+        let source = self.matches.value_source(arg.get_id().as_str());
+        matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable))
+    }
+
+    /// Whether the flag is given, or one that excludes it.
+    fn overrides(&self, arg: &Arg) -> bool {
+        let excludes = |one: &Arg, other: &Arg| {
+            let excluded = self.command.get_arg_conflicts_with(one);
+            excluded.iter().any(|excluded| excluded.get_id() == other.get_id())
+        };
+        let mut given = self.command.get_arguments().filter(|other| self.is_given(other));
+        self.is_given(arg) || given.any(|other| excludes(arg, other) || excludes(other, arg))
+    }
+
+    fn given_data_dir(&self) -> Option<&Path> {
+        let arg = flag(self.command, DATA_DIR).filter(|arg| self.is_given(arg))?;
+        self.matches.get_raw(arg.get_id().as_str())?.next().map(Path::new)
+    }
+}
+
+/// Parses `words`, of which the first is the program.
+pub(super) fn parse(words: &[OsString], default_file: &Path) -> Result<(Args, Sources), Failure> {
+    let grammar = Args::command();
+    let up = grammar.find_subcommand("up").expect("the grammar has `up`");
+    let (mut words, switched_off) = resolve_switches(words, up);
+    let matches = match grammar.clone().try_get_matches_from(&words) {
+        // The file may have what is missing.
+        Err(error) if error.kind() == clap::error::ErrorKind::MissingRequiredArgument => {
+            grammar.clone().ignore_errors(true).try_get_matches_from(&words)
+        }
+        matches => matches,
+    };
+    let matches = matches.map_err(Failure::Usage)?;
+    let levels = levels(&grammar, &matches, &words);
+
+    let mut sources = Sources::default();
+    let named = matches.get_one::<PathBuf>("config").map(PathBuf::as_path);
+    // `snapshot restore` writes the file that it is given.
+    let is_restored = named.is_some_and(|file| !file.exists())
+        && levels.iter().any(|level| level.command.get_name() == "restore");
+    if !is_restored && levels.iter().any(|level| flag(level.command, DATA_DIR).is_some()) {
+        let data_dir = levels.iter().find_map(Level::given_data_dir);
+        let loaded = load(up, named, default_file, data_dir).map_err(Failure::Settings)?;
+        let (mut settings, note) = loaded;
+        settings.retain(|key, _| !switched_off.contains(key));
+        sources.note = note;
+        for level in levels.iter().rev() {
+            let added = words_for(level, &settings, &mut sources);
+            words.splice(level.position..level.position, added);
+        }
+    }
+    match Args::try_parse_from(words) {
+        Ok(args) => Ok((args, sources)),
+        Err(error) if sources.places.is_empty() => Err(Failure::Usage(error)),
+        // Each value is valid by now: flags exclude or require one another.
+        Err(error) => Err(Failure::Settings(relation_error(&error, &sources))),
+    }
+}
+
+/// The flag of this long name or alias.
+pub(super) fn flag<'a>(command: &'a Command, long: &str) -> Option<&'a Arg> {
+    let is_alias = |arg: &Arg| arg.get_all_aliases().is_some_and(|all| all.contains(&long));
+    command.get_arguments().find(|arg| arg.get_long() == Some(long) || is_alias(arg))
+}
+
+/// Rewrites `--switch=true` and `--switch=false`, which clap refuses. Returns the switches that are
+/// off: nothing else could override a file's `true`.
+fn resolve_switches(words: &[OsString], up: &Command) -> (Vec<OsString>, Vec<String>) {
+    let (mut kept, mut off) = (Vec::new(), Vec::new());
+    for word in words {
+        let pair = word.to_str().and_then(|word| word.strip_prefix("--")?.split_once('='));
+        let switch = pair.filter(|(name, _)| flag(up, name).is_some_and(is_switch));
+        match switch.and_then(|(name, text)| Some((name, value::boolean(text)?))) {
+            Some((name, true)) => kept.push(format!("--{name}").into()),
+            Some((name, false)) => off.push(name.to_owned()),
+            None => kept.push(word.clone()),
+        }
+    }
+    (kept, off)
+}
+
+fn is_switch(arg: &Arg) -> bool {
+    matches!(arg.get_action(), ArgAction::SetTrue | ArgAction::SetFalse)
+}
+
+fn levels<'a>(grammar: &'a Command, matches: &'a ArgMatches, words: &[OsString]) -> Vec<Level<'a>> {
+    let top = Level { command: grammar, matches, position: 1 };
+    let below = |level: &Level<'a>| {
+        let (name, matches) = level.matches.subcommand()?;
+        let command = level.command.find_subcommand(name)?;
+        let is_name = |at: &usize| {
+            let named = level.command.find_subcommand(&words[*at]);
+            named.is_some_and(|named| named.get_name() == name) && words[at - 1] != "--config"
+        };
+        let position = (level.position..words.len()).find(is_name)? + 1;
+        Some(Level { command, matches, position })
+    };
+    std::iter::successors(Some(top), below).collect()
+}
+
+/// The settings that apply, and the note for [`Sources`]. `data_dir` is that of a flag or variable.
+fn load(
+    up: &Command,
+    named: Option<&Path>,
+    default_file: &Path,
+    data_dir: Option<&Path>,
+) -> Result<(Settings, Option<String>), String> {
+    let path = named.unwrap_or(default_file);
+    let ignored = |why: String| Ok((Settings::new(), Some(format!("{} {why}", path.display()))));
+    // The default file is that of one cluster: another must not take its ports, or its snapshots.
+    let own_dir = data_dir.filter(|_| named.is_none());
+    let read = match file::read(path) {
+        Ok(Some(read)) => read,
+        Ok(None) if named.is_none() => return Ok(Default::default()),
+        Ok(None) => return Err(format!("--config {}: no such file", path.display())),
+        Err(file::Error::Read(file, error)) if error.kind() == ErrorKind::PermissionDenied => {
+            if own_dir.is_some() && !nix::unistd::geteuid().is_root() {
+                return ignored("is ignored: this user cannot read it".to_owned());
+            }
+            let sudo = up::root::require(&format!("reading {}", file.display())).err();
+            let plain = || format!("cannot read {}: {error}", file.display());
+            return Err(sudo.map_or_else(plain, |sudo| sudo.to_string()));
+        }
+        Err(file::Error::Read(file, error)) => {
+            return Err(format!("cannot read {}: {error}", file.display()));
+        }
+        Err(file::Error::Syntax(file, error)) => {
+            return Err(format!("{}:{}: {}", file.display(), error.line, error.message));
+        }
+    };
+    if let Some(own_dir) = own_dir
+        && let Some(owner) = owner(up, &read).filter(|owner| !is_same(own_dir, owner))
+    {
+        let owner = owner.display();
+        return ignored(format!("is for the cluster in {owner}; use it here with --config"));
+    }
+    let settings = merge(up, read)?;
+    let note = (!settings.is_empty()).then(|| format!("settings from {}", path.display()));
+    Ok((settings, note))
+}
+
+/// The data directory that the settings are for: the one they name, or the default one if it holds
+/// a cluster. Otherwise they are for whichever directory a flag names.
+fn owner(up: &Command, settings: &[Setting]) -> Option<PathBuf> {
+    let arg = flag(up, DATA_DIR)?;
+    let named = settings.iter().rfind(|setting| setting.key == DATA_DIR);
+    let named = named.and_then(|setting| value::checked(arg, setting).ok()?.pop());
+    named.map(PathBuf::from).or_else(|| {
+        let default = PathBuf::from(arg.get_default_values().first()?);
+        (!matches!(up::record::Record::read(&default), Ok(None))).then_some(default)
+    })
+}
+
+fn is_same(given: &Path, owner: &Path) -> bool {
+    let real = |path: &Path| path.canonicalize().or_else(|_| std::path::absolute(path)).ok();
+    real(given) == real(owner)
+}
+
+/// Checks every key and value. A later file replaces the value of an earlier one.
+fn merge(up: &Command, read: Vec<Setting>) -> Result<Settings, String> {
+    let mut settings = Settings::new();
+    for mut setting in read {
+        let at = |why| format!("{}: {why}", setting.place());
+        let arg = flag(up, &setting.key).ok_or_else(|| at(value::unknown_key(up, &setting)))?;
+        setting.values = value::checked(arg, &setting).map_err(at)?;
+        setting.key = arg.get_long().map_or(setting.key, str::to_owned);
+        if let Some(earlier) = settings.remove(&setting.key).filter(|_| setting.appends) {
+            setting.values.splice(..0, earlier.values);
+        }
+        if !setting.values.is_empty() {
+            settings.insert(setting.key.clone(), setting);
+        }
+    }
+    Ok(settings)
+}
+
+/// The words that the settings add to one sub-command.
+fn words_for(level: &Level<'_>, settings: &Settings, sources: &mut Sources) -> Vec<OsString> {
+    let mut words = Vec::new();
+    for (key, setting) in settings {
+        let Some(arg) = flag(level.command, key).filter(|arg| !level.overrides(arg)) else {
+            continue;
+        };
+        let word =
+            |value| if is_switch(arg) { format!("--{key}") } else { format!("--{key}={value}") };
+        words.extend(setting.values.iter().map(|value| word(value).into()));
+        sources.places.insert(key.clone(), setting.place());
+    }
+    words
+}
+
+/// clap names a missing flag, but not the one that requires it. The flags of a group share their
+/// first word, as `--store-cert` and `--store-key` do.
+fn relation_error(error: &clap::Error, sources: &Sources) -> String {
+    let line = super::one_line(error.to_string().trim_start_matches("error: "));
+    if error.kind() != clap::error::ErrorKind::MissingRequiredArgument {
+        return sources.annotate(line);
+    }
+    let group = |key: &str| format!("--{}", key.split('-').next().unwrap_or(key));
+    match sources.places.iter().find(|(key, _)| line.contains(&group(key))) {
+        Some((key, place)) => format!("{line} ({key} is set in {place})"),
+        None => line,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,146 @@
+//! The configuration file, from its bytes to the parsed flags.
+
+use super::*;
+use crate::cli::args::{Image, Up};
+use crate::cli::grammar::Command as Sub;
+
+/// A folder with `config.yaml`, which stands for the default file.
+struct Etc(tempfile::TempDir);
+
+impl Etc {
+    fn with(text: &str) -> Self {
+        let etc = Self(tempfile::tempdir().expect("a directory"));
+        std::fs::create_dir(etc.path("config.yaml.d")).expect("made");
+        etc.write("config.yaml", text);
+        etc
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        std::fs::write(self.path(name), text).expect("written");
+    }
+
+    fn parse(&self, line: &str) -> Result<(Args, Sources), String> {
+        let line =
+            format!("orchestrator {}", line.replace("ETC", &self.0.path().to_string_lossy()));
+        let words = Vec::from_iter(line.split_whitespace().map(OsString::from));
+        parse(&words, &self.path("config.yaml")).map_err(|why| crate::cli::explain(why, &words))
+    }
+
+    fn up(&self, flags: &str) -> Up {
+        match self.parse(&format!("up {flags}")).expect("it parses").0.command {
+            Sub::Up { args, .. } => *args,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn values_are_taken_as_they_were_typed() {
+    let up = Etc::with(
+        "---\n# A comment\nno-node: Yes\nno-ingress: false\napi-port: '7443' # quoted\n\
+         node-name: &name no\noidc-issuer-url: https://a\noidc-client-id: 0644\n\
+         oidc-username-prefix: '-'\noidc-groups-prefix: 1.10\noidc-groups-claim: *name\n\
+         oidc-signing-algs: RS256,ES256\noidc-required-claim:\n- a=1,2\n- b=--x\n\
+         cluster-cidr:\nservice-cidr: ''\nstore-endpoints: []\nkubeconfig: my files/k\n",
+    )
+    .up("");
+    assert!(up.no_node && !up.exposure.no_ingress);
+    assert_eq!((up.api_port, up.cidrs.cluster_cidr, up.cidrs.service_cidr), (7443, None, None));
+    let access = up.access;
+    let texts = [up.node_name, access.oidc_client_id, access.oidc_username_prefix];
+    assert_eq!(texts.map(Option::unwrap_or_default), ["no", "0644", "-"]);
+    let texts = [access.oidc_groups_prefix, access.oidc_groups_claim];
+    assert_eq!(texts.map(Option::unwrap_or_default), ["1.10", "no"]);
+    assert_eq!(access.oidc_signing_algs, ["RS256", "ES256"]);
+    assert_eq!(access.oidc_required_claim, ["a=1,2", "b=--x"]);
+    assert!(up.kubeconfig.is_some_and(|path| path.is_absolute() && path.ends_with("my files/k")));
+    for empty in ["", "\n", "# api-port: 1\n", "---\n", "\u{feff}", "{}", "---\n...\n"] {
+        assert_eq!(Etc::with(empty).up("").api_port, 6443, "{empty:?}");
+    }
+}
+
+#[test]
+fn flags_win_over_drop_ins_and_those_over_the_file() {
+    let etc = Etc::with(
+        "api-port: 1\nkubelet-port: 1\nno-node: true\nstore-endpoints: [a]\nstore-cert: /c\n",
+    );
+    etc.write("config.yaml.d/20.yml", "api-port: 3\nstore-endpoints+: [b, c]\n");
+    etc.write("config.yaml.d/10.yaml", "api-port: 2\nkubelet-port:\n");
+    etc.write("config.yaml.d/30.yaml.bak", "api-port: 9\n");
+    let up = etc.up("--store-key k");
+    assert_eq!((up.api_port, up.kubelet_port, up.no_node), (3, 10250, true));
+    assert_eq!(up.store.store_endpoints, ["a", "b", "c"]);
+    let up = etc.up("--store-key k --api-port 4 --no-node=false --store-endpoints d");
+    assert_eq!((up.api_port, up.no_node, up.store.store_endpoints), (4, false, vec!["d".into()]));
+    assert!(etc.up("--store-key k --store-listen x").store.store_endpoints.is_empty());
+}
+
+#[test]
+fn every_command_finds_the_same_cluster_and_no_other_takes_its_settings() {
+    let etc = Etc::with("data-dir: data\napi-port: 1\n");
+    let data = etc.path("data");
+    let command = |line| etc.parse(line).expect("it parses").0.command;
+    assert!(matches!(command("env"), Sub::Env(env) if env.data.data_dir == data));
+    assert!(matches!(command("status"), Sub::Status(status) if status.data_dir == data));
+    assert!(matches!(command("image list"), Sub::Image(Image::Ls(ls)) if ls.data.data_dir == data));
+    assert!(
+        matches!(command("image rm -- a"), Sub::Image(Image::Rm(rm)) if rm.data.data_dir == data)
+    );
+    assert_eq!(etc.up("--data-dir ETC/data/").api_port, 1);
+    assert_eq!(etc.up("--data-dir ETC/other").api_port, 6443);
+    let note = etc.parse("up --data-dir ETC/other").expect("it parses").1.note;
+    assert!(note.is_some_and(|note| note.contains("is for the cluster in")));
+    let named = etc.up("--data-dir ETC/other --config ETC/config.yaml");
+    assert_eq!((named.api_port, named.data.data_dir), (1, etc.path("other")));
+    assert!(etc.parse("up --config ETC/absent").expect_err("absent").ends_with("no such file"));
+    assert!(Etc::with("[").parse("version").is_ok(), "it has no flag that a file could set");
+}
+
+#[test]
+fn mistakes_name_their_line_and_no_secret() {
+    for (text, says) in [
+        ("api-prot: 1", "config.yaml:2: unknown key \"api-prot\": did you mean \"api-port\"?"),
+        ("dataDir: /a", "did you mean \"data-dir\"?"),
+        ("--no-node: true", "did you mean \"no-node\"?"),
+        ("purge: true", "config.yaml:2: unknown key \"purge\": the keys are the flags of"),
+        ("token: hunter2", "config.yaml:2: unknown key \"token\": a cluster has one machine"),
+        ("disable: [traefik]", "unknown key \"disable\": use no-ingress"),
+        ("log-level: debug", "config.yaml:2: log-level is already set in line 1"),
+        ("api-port: 70000", "config.yaml:2: invalid value for api-port: 70000 is not in"),
+        ("oidc-signing-algs: hunter2", "possible values: RS256"),
+        ("no-node: hunter2", "config.yaml:2: no-node takes true or false"),
+        ("api-port: [1, 2]", "takes one value"),
+        ("oidc-required-claim:\n  a: hunter2", "config.yaml:2: oidc-required-claim takes a value"),
+        ("kubeconfig: ~/.kube/config", "config.yaml:2: kubeconfig: ~ and variables"),
+        ("key=hunter2: a", "config.yaml:2: expected `key: value`"),
+        ("node-name: a: hunter2", "config.yaml:2: "),
+        ("store-cert: /a", "store-cert is set in "),
+        ("store-listen: a\nstore-endpoints: hunter2", "config.yaml:3"),
+    ] {
+        let error = Etc::with(&format!("log-level: info\n{text}\n")).parse("up").expect_err(text);
+        assert!(error.contains(says) && !error.contains("hunter2"), "{error}");
+        assert!(!error.contains('\n'), "{error}");
+    }
+}
+
+#[test]
+fn a_later_error_about_a_flag_names_the_line_that_set_it() {
+    let (_, sources) = Etc::with("\nnode-name: A\n").parse("up").expect("it parses");
+    assert!(sources.annotate("--node-name \"A\": no".into()).ends_with("config.yaml:2)"));
+    assert_eq!(sources.annotate("--node-names".into()), "--node-names");
+}
+
+/// Goal: a flag that is added later is a key without further work.
+#[test]
+fn every_flag_of_up_is_a_switch_or_takes_one_value_at_a_time() {
+    let grammar = Args::command();
+    let up = grammar.find_subcommand("up").expect("it has `up`");
+    for arg in up.get_arguments() {
+        let takes_value = matches!(arg.get_action(), ArgAction::Set | ArgAction::Append);
+        assert!(arg.get_long().is_some() && (takes_value || is_switch(arg)), "{arg:?}");
+    }
+}
