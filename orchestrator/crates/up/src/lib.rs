@@ -115,7 +115,7 @@ async fn serve(
     let node = before.as_ref().and_then(|record| record.node.as_ref());
     let footprint = claim::footprint(data.path(), node).await;
     for finding in check::findings(data.path(), config.node.as_ref().map(|_| &footprint)) {
-        progress.print(&format!("  {finding}"));
+        progress.warn(&finding.text);
     }
     let listeners = match Listeners::bind(config).await {
         Ok(listeners) => listeners,
