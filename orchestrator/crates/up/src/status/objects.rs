@@ -86,6 +86,8 @@ pub(super) enum PodState {
     /// A word by which such pods are counted.
     Fine(&'static str),
     Failing(String),
+    /// It has failed, and nothing will replace it.
+    Lost(String),
 }
 
 /// `warning` is the last event of that type about the pod.
@@ -103,8 +105,12 @@ pub(super) fn pod(pod: &Object, warning: Option<&str>, now: Timestamp) -> PodSta
     }
     match phase {
         "Succeeded" => return PodState::Fine("completed"),
-        // It is over: its controller, if it has one, makes another.
-        "Failed" => return PodState::Fine("failed"),
+        // Its controller has made another, or has given up and says so itself.
+        "Failed" if pod.controller().is_some() => return PodState::Fine("failed"),
+        "Failed" => {
+            let why = containers_failure(pod).unwrap_or_else(|| reason(&pod.as_value()["status"]));
+            return PodState::Lost(format!("Failed, {why}"));
+        }
         _ if pod.condition("Ready").is_some_and(|ready| ready["status"] == "True") => {
             return PodState::Fine("running");
         }
@@ -115,10 +121,7 @@ pub(super) fn pod(pod: &Object, warning: Option<&str>, now: Timestamp) -> PodSta
         Some(unscheduled) => return PodState::Failing(reason(unscheduled)),
         None => {}
     }
-    let containers = ["/status/initContainerStatuses", "/status/containerStatuses"];
-    if let Some(why) =
-        containers.iter().flat_map(|list| pod.items(list)).find_map(container_failure)
-    {
+    if let Some(why) = containers_failure(pod) {
         return PodState::Failing(why);
     }
     let unready =
@@ -131,6 +134,11 @@ pub(super) fn pod(pod: &Object, warning: Option<&str>, now: Timestamp) -> PodSta
         (_, true) => PodState::Failing(format!("{phase}, and still not ready")),
         (_, false) => PodState::Fine("starting"),
     }
+}
+
+fn containers_failure(pod: &Object) -> Option<String> {
+    let lists = ["/status/initContainerStatuses", "/status/containerStatuses"];
+    lists.iter().flat_map(|list| pod.items(list)).find_map(container_failure)
 }
 
 fn container_failure(status: &Value) -> Option<String> {
@@ -160,22 +168,27 @@ pub(super) fn served_service(object: &Object) -> Option<Key> {
     Some(Key::namespaced(namespace, service))
 }
 
-/// The webhooks of a configuration whose Services are not among `served`.
+/// One line for each Service of a configuration's webhooks that is not among `served`.
 pub(super) fn webhooks(kind: &Kind, configuration: &Object, served: &BTreeSet<Key>) -> Vec<Line> {
     let line = |webhook: &Value| {
-        let (name, service) = (webhook["name"].as_str()?, &webhook["clientConfig"]["service"]);
+        let service = &webhook["clientConfig"]["service"];
         let service = Key::namespaced(service["namespace"].as_str()?, service["name"].as_str()?);
-        let text = format!("{name}: Service {service} has no ready endpoint");
+        let text = format!("Service {service} has no ready endpoint");
         let remove = format!("kubectl delete {} {}", kind.singular, configuration.name());
         (!served.contains(&service)).then(|| match webhook["failurePolicy"].as_str() {
-            Some("Ignore") => Health::Warning.line("webhooks", format!("{text}, so it is skipped")),
+            Some("Ignore") => {
+                Health::Warning.line("webhooks", format!("{text}, so its webhook is skipped"))
+            }
             _ => Health::Problem.line(
                 "webhooks",
-                format!("{text}, so the writes that it checks fail; mend it, or run: {remove}"),
+                format!("{text}, so its webhook refuses writes; mend it, or run: {remove}"),
             ),
         })
     };
-    configuration.items("/webhooks").iter().filter_map(line).collect()
+    let mut lines = Vec::from_iter(configuration.items("/webhooks").iter().filter_map(line));
+    lines.sort_by(|one, other| one.text.cmp(&other.text));
+    lines.dedup();
+    lines
 }
 
 #[cfg(test)]
@@ -204,6 +217,7 @@ mod tests {
         ) {
             PodState::Fine(word) => word.to_owned(),
             PodState::Failing(why) => format!("! {why}"),
+            PodState::Lost(why) => why,
         };
         let waiting = |reason| {
             let last = json!({"terminated": {"exitCode": 137, "reason": "OOMKilled"}});
@@ -220,7 +234,10 @@ mod tests {
         let running = json!({"phase": "Running"});
         assert_eq!(judge(&running, Some("Unhealthy"), 60), "starting");
         assert_eq!(judge(&running, Some("Unhealthy"), 600), "! Unhealthy");
-        assert_eq!(judge(&json!({"phase": "Failed"}), Some("Evicted"), 600), "failed");
+        assert_eq!(
+            judge(&json!({"phase": "Failed", "reason": "Evicted"}), None, 0),
+            "Failed, Evicted"
+        );
     }
 
     #[test]

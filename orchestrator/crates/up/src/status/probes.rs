@@ -133,16 +133,15 @@ async fn pods(registry: &Registry) -> anyhow::Result<Vec<Line>> {
     let (mut counts, mut lines, now) = (BTreeMap::new(), Vec::new(), Timestamp::now());
     each(registry, &kinds::POD, |pod| {
         let warning = warnings.get(pod.uid()).map(|(_, text)| text.as_str());
-        let state = match objects::pod(&pod, warning, now) {
-            PodState::Fine(state) => state,
-            PodState::Failing(why) => {
-                lines.push(Health::Problem.line("pods", format!("{}: {why}", pod.key())));
-                return;
-            }
-        };
-        *counts.entry(state).or_insert(0_usize) += 1;
+        let line = |health: Health, why| health.line("pods", format!("{}: {why}", pod.key()));
+        match objects::pod(&pod, warning, now) {
+            PodState::Fine(state) => *counts.entry(state).or_insert(0_usize) += 1,
+            PodState::Failing(why) => lines.push(line(Health::Problem, why)),
+            PodState::Lost(why) => lines.push(line(Health::Warning, why)),
+        }
     })
     .await?;
+    lines.sort_by_key(|line| line.health != Health::Problem);
     if !counts.is_empty() {
         let counts = Vec::from_iter(counts.iter().map(|(state, count)| format!("{count} {state}")));
         lines.insert(0, Health::Ok.line("pods", counts.join(", ")));
