@@ -98,7 +98,8 @@ fn yaml_values(text: &str) -> Result<Vec<(usize, Value)>, LineError> {
 
 fn syntax_error(document: &str, lines_before: usize) -> Option<LineError> {
     let error = Parser::new_from_str(document).find_map(Result::err)?;
-    Some(LineError::new(lines_before + error.marker().line(), error.info()))
+    let error = LineError::syntax(document, &error);
+    Some(LineError::new(lines_before + error.line, error.message))
 }
 
 /// Adds an object, or the items of a list.
@@ -218,6 +219,7 @@ data:
             ("a.yaml", "a: 1\nb: hunter2: c\n", 6, "not allowed"),
             ("a.yaml", "\nreplicas: hunter2\n", 6, "apiVersion is missing"),
             ("a.yaml", "hunter2\n", 5, "not a Kubernetes object"),
+            ("a.yaml", "a:\u{a0}1\nb: 2\n", 5, "no-break space"),
             ("a.yaml", "{apiVersion: v1, kind: Pod, metadata: {generateName: a}}", 5, "name is"),
             ("app/kustomization.yaml", "", 1, "kubectl kustomize"),
             ("a.json", "", 1, "expected value"),

@@ -1,6 +1,6 @@
 //! The text of a YAML or JSON file, however an editor saved it.
 
-use serde_saphyr::granit_parser::{Event, Parser};
+use serde_saphyr::granit_parser::{Event, Parser, ScanError};
 
 const BOM: char = '\u{feff}';
 
@@ -17,6 +17,16 @@ impl LineError {
     /// A mistake in this line.
     pub fn new(line: usize, message: impl Into<String>) -> Self {
         Self { line, message: message.into() }
+    }
+
+    /// A syntax error of `text`. If the likely cause is invisible, it is named instead.
+    pub fn syntax(text: &str, error: &ScanError) -> Self {
+        let is_pasted = |line: &str| line.starts_with('\u{a0}') || line.contains(":\u{a0}");
+        let line = error.marker().line();
+        match text.lines().take(line).position(is_pasted) {
+            Some(index) => Self::new(index + 1, "replace the no-break space (U+00A0) with a blank"),
+            None => Self::new(line, error.info()),
+        }
     }
 }
 

@@ -23,6 +23,10 @@ pub(crate) async fn apply(
     let mut config = document.object();
     match apply_config(registry, kind, id, &document.file, &mut config).await {
         Ok(revision) => Ok(revision),
+        // `helm template` leaves the namespace out.
+        Err(status) if status.is_not_found() && status.message.starts_with("namespaces ") => {
+            Err(format!("{}; add a Namespace to the folder", status.message))
+        }
         Err(status) if kind.kind == "Secret" => Err(without_secrets(status.message, &config)),
         Err(status) => Err(status.message),
     }

@@ -86,8 +86,7 @@ fn read_one(path: &Path) -> Result<Vec<Setting>, Error> {
 fn parse(path: &Path, text: &str) -> Result<Vec<Setting>, LineError> {
     let mut events = Vec::new();
     for event in Parser::new_from_str(text) {
-        let (event, span) =
-            event.map_err(|error| LineError::new(error.marker().line(), error.info()))?;
+        let (event, span) = event.map_err(|error| LineError::syntax(text, &error))?;
         if event.is_node() || matches!(event, Event::SequenceEnd | Event::MappingEnd) {
             events.push((event, span.start.line()));
         }
