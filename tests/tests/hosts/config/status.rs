@@ -1,0 +1,63 @@
+//! `status` of a cluster that is well, broken, hung and stopped.
+
+use nix::sys::signal::Signal;
+
+use super::await_status;
+use tests::cluster::Cluster;
+
+const BROKEN: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: too-big}
+spec:
+  containers: [{name: c, image: "testbox:v1", resources: {requests: {cpu: 1000}}}]
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: no-image}
+spec:
+  containers: [{name: c, image: "absent:v1", imagePullPolicy: Never}]
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: no-volume}
+spec:
+  containers: [{name: c, image: "testbox:v1", volumeMounts: [{name: v, mountPath: /v}]}]
+  volumes: [{name: v, configMap: {name: absent}}]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingWebhookConfiguration
+metadata: {name: guard}
+webhooks:
+- name: guard.example.com
+  admissionReviewVersions: [v1]
+  sideEffects: None
+  clientConfig: {service: {namespace: default, name: guard}}
+  rules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [secrets]}]
+"#;
+
+#[test]
+fn status_says_why_a_cluster_is_not_well() {
+    if !tests::root("status_says_why_a_cluster_is_not_well") {
+        return;
+    }
+    let mut cluster = Cluster::up("status");
+    let well = ["is well", "n1 is Ready", "6443 is ready", "valid until", "orchestrator.log"];
+    await_status(&cluster, 0, &well);
+
+    cluster.apply(BROKEN);
+    let reasons = [
+        "is not well",
+        "default/too-big: Unschedulable",
+        "default/no-image: container c: ErrImageNeverPull",
+        "configmap \"absent\" not found",
+        "Service default/guard has no ready endpoint",
+        "kubectl delete validatingwebhookconfiguration guard",
+    ];
+    await_status(&cluster, 1, &reasons);
+
+    cluster.process.signal(Signal::SIGSTOP);
+    await_status(&cluster, 1, &["https://127.0.0.1:2379: no answer within", "valid until"]);
+    cluster.process.kill();
+    await_status(&cluster, 3, &["is not running", "starts it", "orchestrator.log"]);
+}
