@@ -176,6 +176,10 @@ fn pure_folders_touch_neither_clock_nor_chance_nor_world() {
         "orchestrator/crates/ingress/src/path.rs",
         "orchestrator/crates/kubelet/src/pod/",
         "orchestrator/crates/proxy/src/plan.rs",
+        "orchestrator/crates/backup/src/schedule.rs",
+        "orchestrator/crates/manifests/src/parse.rs",
+        "orchestrator/crates/manifests/src/plan.rs",
+        "orchestrator/crates/up/src/status/objects.rs",
         "orchestrator/crates/scheduler/src/decide.rs",
         "orchestrator/crates/streams/src/channels.rs",
     ];
@@ -369,7 +373,7 @@ fn the_shim_has_no_thread_and_alone_makes_containers() {
 }
 
 #[test]
-fn no_program_is_run_but_the_shim_and_modprobe() {
+fn only_named_files_run_programs() {
     let runners = [
         "orchestrator/crates/shim/src/",
         "orchestrator/crates/pod-network/src/programs.rs",

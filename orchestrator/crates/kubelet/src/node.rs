@@ -150,7 +150,8 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
     }
     let update = |node: &mut Object| {
         let pressures = shared.evictions.pressures.borrow().clone();
-        let (old, shutting_down) = (node.items("/status/conditions"), shared.shutting_down.is_cancelled());
+        let (old, shutting_down) =
+            (node.items("/status/conditions"), shared.shutting_down.is_cancelled());
         let conditions = conditions(old, &pressures, shutting_down, Timestamp::now());
         node.set("/status/conditions", conditions);
         allocatable::report(node, &shared.options.node, &shared.config.data_dir);
@@ -187,7 +188,12 @@ fn architecture() -> &'static str {
 }
 
 /// The kubelet's conditions, followed by those of other writers.
-fn conditions(old: &[Value], pressures: &BTreeSet<Pressure>, shutting_down: bool, now: Timestamp) -> Vec<Value> {
+fn conditions(
+    old: &[Value],
+    pressures: &BTreeSet<Pressure>,
+    shutting_down: bool,
+    now: Timestamp,
+) -> Vec<Value> {
     let now = time::seconds(now);
     let condition = |kind: &str, holds: bool, (reason, message): (&str, &str)| {
         let status = if holds { "True" } else { "False" };

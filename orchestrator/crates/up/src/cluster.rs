@@ -143,6 +143,7 @@ impl Cluster {
             access: &setup.config.access,
             compact_every: setup.config.compact_every,
         };
+        super::status::record_api_address(setup.data_dir, listeners.api.local_addr()?);
         let config = config.config(registry.clone(), share(&listeners.api)?)?;
         let stop = self.front.token();
         let guard = super::reserve::guard(setup.config, setup.data_dir);
@@ -162,6 +163,7 @@ impl Cluster {
         wait_until(&namespaces, || namespaces.get(&lease_namespace).is_some()).await;
         progress.done("control plane", &format!("https://{}", setup.config.api));
         super::snapshot::start(setup, &context, &self.control, &self.root)?;
+        super::addons::start(setup, &context, &self.control, &self.root)?;
 
         if let Some(listener) = &listeners.kubelet {
             super::exposure::start(setup, &context, &self.control, &self.root);

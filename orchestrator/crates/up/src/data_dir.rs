@@ -22,7 +22,7 @@ const FORMAT_PREFIX: &str = "orchestrator data ";
 /// The root of an ext4 file system has this folder.
 const LOST_AND_FOUND: &str = "lost+found";
 /// Folders that a user may fill before the first start.
-const USER_FOLDERS: [&str; 2] = ["manifests", "static-pods"];
+const USER_FOLDERS: [&str; 2] = ["manifests", "pod-manifests"];
 
 /// How long a process has to release the lock after SIGTERM.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);

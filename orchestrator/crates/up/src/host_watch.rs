@@ -18,18 +18,18 @@ const POLL: Duration = Duration::from_secs(2);
 
 /// The state of the machine at the start of the parts.
 #[derive(Debug)]
-pub(super) struct HostWatch<'a> {
-    pub(super) host_name: &'a str,
+pub(super) struct HostWatch {
+    pub(super) host_name: String,
     pub(super) node_ip: IpAddr,
     /// The address that a flag gave the node.
     pub(super) fixed_ip: Option<IpAddr>,
     pub(super) certificates_good_for: Range<OffsetDateTime>,
     pub(super) ranges: Ranges,
     /// `None` without a node.
-    pub(super) footprint: Option<&'a Footprint>,
+    pub(super) footprint: Option<Footprint>,
 }
 
-impl HostWatch<'_> {
+impl HostWatch {
     /// Waits for a change that calls for a restart, and describes it. Meanwhile warns of new routes
     /// that overlap the cluster's ranges.
     pub(super) async fn changed(&self) -> String {
@@ -61,7 +61,7 @@ impl HostWatch<'_> {
         if now >= self.certificates_good_for.end {
             return Some("the certificates are due for renewal".to_owned());
         }
-        if let Some(name) = host::name().ok().filter(|name| name != self.host_name) {
+        if let Some(name) = host::name().ok().filter(|name| *name != self.host_name) {
             return Some(format!("the host name is now {name}"));
         }
         let address = host::node_address(self.ranges, self.fixed_ip, Some(self.node_ip)).ok()?;
@@ -69,7 +69,7 @@ impl HostWatch<'_> {
     }
 
     async fn overlaps(&self) -> Vec<String> {
-        match self.footprint {
+        match &self.footprint {
             Some(footprint) => claim::overlaps(self.ranges, footprint).await,
             None => Vec::new(),
         }

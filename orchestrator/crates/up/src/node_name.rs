@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 
-use super::config;
+use super::{args, config};
 
 const FILE: &str = "node-name";
 
@@ -13,8 +13,14 @@ pub(super) fn resolve(flag: Option<&str>, data_dir: &Path, host: &str) -> anyhow
     config::node_name(flag.or(recorded(data_dir).as_deref()), host)
 }
 
+/// The flags, with the name of the last start for a default.
+pub(super) fn with_recorded(mut args: args::Up) -> args::Up {
+    args.node_name = args.node_name.or_else(|| recorded(&args.data.data_dir));
+    args
+}
+
 /// The name at the last start. Earlier releases wrote it only into the node's certificate.
-pub(super) fn recorded(data_dir: &Path) -> Option<String> {
+fn recorded(data_dir: &Path) -> Option<String> {
     match std::fs::read_to_string(data_dir.join(FILE)) {
         Ok(text) => Some(text.trim().to_owned()),
         Err(_) => data_dir.join("pods").exists().then(|| pki::node_name(&data_dir.join("pki")))?,

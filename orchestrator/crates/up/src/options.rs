@@ -3,6 +3,8 @@
 
 use std::net::Ipv4Addr;
 
+pub use crate::addons::ManifestOptions;
+
 /// Further flags of `up`.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
@@ -19,6 +21,17 @@ pub struct UpOptions {
     pub encryption: crate::secrets_encrypt::EncryptionOptions,
     #[command(flatten)]
     pub snapshots: crate::snapshot::SnapshotOptions,
+    #[command(flatten)]
+    pub manifests: ManifestOptions,
+}
+
+impl UpOptions {
+    /// Validates the flags, before a file or a port is touched.
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
+        self.kubelet.build()?;
+        self.dns.build(&self.kubelet.network.resolver)?;
+        self.snapshots.check()
+    }
 }
 
 /// Further flags of the node, for `up` and for `kubelet`.

@@ -11,10 +11,10 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::rank::LOW_ON_RESOURCE;
-use crate::pod::static_pod::is_critical;
 use super::signals;
 use crate::pod::oci::Qos;
 use crate::pod::plan::PodFailure;
+use crate::pod::static_pod::is_critical;
 use crate::pod::storage::{EVICTED, EVICTION_GRACE_MS};
 use crate::stats::files::{self, PodFiles};
 use crate::{TeardownConfig, cgroup, server, worker};

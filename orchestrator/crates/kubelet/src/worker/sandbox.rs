@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::PodSpec;
 
 use super::super::pod::limits::PodLimits;
 use super::super::pod::plan::{SANDBOX, is_finished};
-use super::super::{cgroup, host, volumes};
 use super::super::pod::recovery;
+use super::super::{cgroup, host, volumes};
 use super::{Worker, mark_lost, run_blocking};
 use api::Object;
 use client::Severity;

@@ -39,12 +39,12 @@ const PROBE_TIME: Duration = Duration::from_millis(500);
 const PROBE_PAUSE_MAX: Duration = Duration::from_secs(120);
 
 /// Runs `serve`, and again whenever a full disk has ended it.
-pub(crate) async fn keep(
+pub(crate) async fn keep<T>(
     config: &Config,
     data_dir: &Path,
     progress: &mut Progress,
-    mut serve: impl AsyncFnMut(&mut Progress) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
+    mut serve: impl AsyncFnMut(&mut Progress) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     if !matches!(config.store, StoreConfig::Embedded(_)) {
         return serve(progress).await;
     }

@@ -1,0 +1,289 @@
+//! The process of `up`: what it takes once, and each run of the store and the parts within it.
+
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::Context as _;
+
+use super::backend::Backend;
+use super::cluster::{Cluster, Listeners, Setup};
+use super::config::{Config, StoreConfig};
+use super::data_dir::DataDir;
+use super::footprint::Footprint;
+use super::host_watch::HostWatch;
+use super::options::UpOptions;
+use super::progress::Progress;
+use super::ranges::Ranges;
+use super::record::{KubeconfigEntry, NodeTrace, Record};
+use super::signals::{ShutdownMode, Signals};
+use super::{LOG_FILE, check, claim, host, node_name, notify, secrets_encrypt, stall};
+use kubeconfig::{Caller, Entry};
+use pki::{Pki, Role};
+
+/// How one run of the parts ended.
+pub(super) enum Outcome {
+    Stopped,
+    /// They are to be started again, for this reason.
+    Restart(String),
+}
+
+/// What `up` keeps while its parts restart.
+pub(super) struct Process<'a> {
+    config: &'a Config,
+    options: &'a UpOptions,
+    data: &'a DataDir,
+    signals: Signals,
+    listeners: Listeners,
+    footprint: Footprint,
+    ranges: Ranges,
+    /// As last written; at first that of the process before.
+    record: Record,
+    /// Whether this process has added the cluster to the kubeconfig.
+    has_context: bool,
+    /// Whether the cluster has been ready in this process.
+    was_ready: bool,
+}
+
+impl<'a> Process<'a> {
+    /// Checks the machine, and takes its ports and address ranges.
+    pub(super) async fn start(
+        config: &'a Config,
+        options: &'a UpOptions,
+        data: &'a DataDir,
+        progress: &mut Progress,
+    ) -> anyhow::Result<Self> {
+        let signals = Signals::listen()?;
+        let (version, path) = (env!("CARGO_PKG_VERSION"), data.path().display());
+        progress.print(&format!("orchestrator {version}, data in {path}, log in {LOG_FILE} there"));
+        let before = Record::read(data.path())
+            .with_context(|| format!("cannot read data directory {path}"))?;
+        let node = before.as_ref().and_then(|record| record.node.as_ref());
+        let footprint = claim::footprint(data.path(), node).await;
+        for finding in check::findings(data.path(), config.node.as_ref().map(|_| &footprint)) {
+            progress.warn(&finding.text);
+        }
+        let listeners = match Listeners::bind(config).await {
+            Ok(listeners) => listeners,
+            Err(error) => return Err(claim::with_neighbours(error, &footprint).await),
+        };
+        if let Some(node_ip) = options.kubelet.node_ip {
+            host::check_node_ip(node_ip)?;
+        }
+        let ranges = choose_ranges(config, before.as_ref(), &footprint, progress).await?;
+        Ok(Self {
+            config,
+            options,
+            data,
+            signals,
+            listeners,
+            footprint,
+            ranges,
+            record: before.unwrap_or_default(),
+            has_context: false,
+            was_ready: false,
+        })
+    }
+
+    /// Starts the store and the parts, and runs them until they are to stop or to restart.
+    pub(super) async fn serve(&mut self, progress: &mut Progress) -> anyhow::Result<Outcome> {
+        if self.config.node.is_some() {
+            let renamed = node_name::record(self.data.path(), &self.config.node_name);
+            if let Some(warning) = renamed.with_context(|| self.cannot_write())? {
+                progress.warn(&warning);
+            }
+        }
+        let host_name = host::name().context("cannot read the host name")?;
+        let api_ip = Some(self.config.api.ip()).filter(|ip| host::is_specific(*ip));
+        let fixed_ip = self.options.kubelet.node_ip.map(IpAddr::from).or(api_ip);
+        // Before the certificates are made, so that they name this address or a later one.
+        let node_ip = host::node_address(self.ranges, fixed_ip, None)
+            .context("cannot list this machine's addresses")?;
+        let pki = self.certificates(&host_name, progress)?;
+        let watch = HostWatch {
+            host_name,
+            node_ip,
+            fixed_ip,
+            certificates_good_for: pki.good_for()?,
+            ranges: self.ranges,
+            footprint: self.config.node.as_ref().map(|_| self.footprint.clone()),
+        };
+        let backend = start_store(self.config, &pki, self.data, progress).await?;
+        let outcome = self.run_parts(&backend, &pki, &watch, progress).await;
+        backend.shutdown().await;
+        outcome
+    }
+
+    async fn run_parts(
+        &mut self,
+        backend: &Backend,
+        pki: &Pki,
+        watch: &HostWatch,
+        progress: &mut Progress,
+    ) -> anyhow::Result<Outcome> {
+        let (config, options, data_dir) = (self.config, self.options, self.data.path());
+        let store =
+            secrets_encrypt::start(&options.encryption, &backend.store, data_dir, progress).await?;
+        let kubeconfig = self.write_kubeconfig(pki, progress)?;
+        self.write_record(backend, &kubeconfig)?;
+        self.has_context = true;
+
+        let node_ip = watch.node_ip;
+        let api_ip = if host::is_specific(config.api.ip()) { config.api.ip() } else { node_ip };
+        let advertise = SocketAddr::new(api_ip, config.api.port());
+        let (ranges, footprint) = (self.ranges, &self.footprint);
+        let setup = Setup { config, options, ranges, footprint, pki, data_dir, advertise, node_ip };
+        let cluster = Cluster::new(config.node.is_some());
+        let start = async {
+            let log = data_dir.join(LOG_FILE);
+            tokio::select! {
+                started = Box::pin(cluster.start(&setup, store, &self.listeners, progress)) => started?,
+                never = stall::report(&log) => match never {},
+            }
+            notify::ready("The cluster is ready");
+            if std::mem::replace(&mut self.was_ready, true) {
+                progress.print(&format!("The cluster is ready again after {}.", progress.total()));
+            } else {
+                print_ready(progress, &kubeconfig, config.node.is_some());
+            }
+            std::future::pending().await
+        };
+        let outcome = tokio::select! {
+            failure = start => failure,
+            failure = cluster.failed() => Err(failure),
+            reason = backend.failed() => Err(anyhow::anyhow!("store: {reason}")),
+            change = watch.changed() => Ok(Outcome::Restart(change)),
+            mode = self.signals.next() => {
+                notify::stopping();
+                if self.was_ready || mode == ShutdownMode::ShutDownNode {
+                    cluster.stop(mode, &mut self.signals, progress).await;
+                    Ok(Outcome::Stopped)
+                } else {
+                    stop_early(mode, progress)
+                }
+            }
+        };
+        cluster.abandon().await;
+        outcome
+    }
+
+    fn cannot_write(&self) -> String {
+        format!("cannot write to data directory {}", self.data.path().display())
+    }
+
+    fn certificates(&self, host_name: &str, progress: &mut Progress) -> anyhow::Result<Pki> {
+        let config = self.config;
+        let names = host::names(host_name, &config.node_name, self.ranges, config.api.ip())
+            .context("cannot list this machine's addresses")?;
+        let now = time::OffsetDateTime::now_utc();
+        let domain = self.options.kubelet.network.resolver.cluster_domain();
+        let sans =
+            [&self.options.tls_san[..], &[format!("kubernetes.default.svc.{domain}")]].concat();
+        let pki = Pki::open_with(&self.data.path().join("pki"), &names, &sans, now)?;
+        let detail = match pki.renewed.len() {
+            0 => String::new(),
+            count => format!("{count} made"),
+        };
+        progress.done("certificates", &detail);
+        Ok(pki)
+    }
+
+    /// Writes the kubeconfig; returns its path and context.
+    fn write_kubeconfig(&self, pki: &Pki, progress: &Progress) -> anyhow::Result<KubeconfigEntry> {
+        let admin = pki.identity(Role::Admin)?;
+        let api = self.config.api;
+        let host = if api.ip().is_unspecified() { IpAddr::from([127, 0, 0, 1]) } else { api.ip() };
+        let entry = Entry {
+            server: format!("https://{}", SocketAddr::new(host, api.port())),
+            ca_pem: pki.ca_pem.clone(),
+            cert_pem: admin.cert_pem,
+            key_pem: pki::to_sec1(&admin.key_pem).unwrap_or(admin.key_pem),
+        };
+        let target = kubeconfig::locate(self.config.kubeconfig.as_deref(), &Caller::from_env())?;
+        if let Some(written) = self.record.kubeconfig.as_ref().filter(|_| self.has_context) {
+            // The user may be editing the file, which is no reason to end a running cluster.
+            if let Err(error) = kubeconfig::refresh(&target, &written.context, &entry) {
+                progress.warn(&format!("{:#}", anyhow::Error::from(error)));
+            }
+            return Ok(written.clone());
+        }
+        let context = kubeconfig::add(&target, &entry)?;
+        Ok(KubeconfigEntry { path: target.path, context })
+    }
+
+    fn write_record(
+        &mut self,
+        backend: &Backend,
+        kubeconfig: &KubeconfigEntry,
+    ) -> anyhow::Result<()> {
+        // A node that once ran here leaves traces that `down` must find, also after a `--no-node`.
+        let node = self.config.node.is_some().then(|| NodeTrace::of(self.ranges, &self.footprint));
+        let record = Record {
+            store: backend.access.clone(),
+            kubeconfig: Some(kubeconfig.clone()),
+            ranges: Some(self.ranges),
+            node: node.or_else(|| self.record.node.clone()),
+        };
+        if record != self.record {
+            record.write(self.data.path()).with_context(|| self.cannot_write())?;
+            self.record = record;
+        }
+        Ok(())
+    }
+}
+
+fn stop_early(mode: ShutdownMode, progress: &Progress) -> anyhow::Result<Outcome> {
+    progress.print("Stopped before it was ready; pods stay as they are.");
+    anyhow::ensure!(mode != ShutdownMode::StopPods, "interrupted");
+    Ok(Outcome::Stopped)
+}
+
+async fn start_store(
+    config: &Config,
+    pki: &Pki,
+    data: &DataDir,
+    progress: &mut Progress,
+) -> anyhow::Result<Backend> {
+    let backend = Backend::start(&config.store, pki, data.path()).await?;
+    let what = match &config.store {
+        StoreConfig::Embedded(listen) => listen.url.clone(),
+        StoreConfig::Remote(_) => {
+            format!("{} (not in this process)", backend.access.endpoints.join(","))
+        }
+    };
+    progress.done("store", &what);
+    if matches!(&config.store, StoreConfig::Embedded(listen) if !listen.tls) {
+        progress
+            .warn("the store listens without TLS: every local user can read and change everything");
+    }
+    Ok(backend)
+}
+
+/// Chooses the cluster's address ranges.
+async fn choose_ranges(
+    config: &Config,
+    before: Option<&Record>,
+    footprint: &Footprint,
+    progress: &Progress,
+) -> anyhow::Result<Ranges> {
+    if config.node.is_none() {
+        return config.ranges.or(before.map(Record::ranges).unwrap_or_default());
+    }
+    let ranges = claim::claim(config.ranges, before, footprint).await?;
+    claim::overlaps(ranges, footprint).await.iter().for_each(|overlap| progress.warn(overlap));
+    Ok(ranges)
+}
+
+fn print_ready(progress: &Progress, kubeconfig: &KubeconfigEntry, with_node: bool) {
+    let KubeconfigEntry { path, context } = kubeconfig;
+    progress
+        .print(&format!("The cluster is ready after {}. In a second terminal:", progress.total()));
+    progress.print(&format!(
+        "  kubectl get nodes     context \"{context}\" in {} is current",
+        path.display()
+    ));
+    progress.print("  orchestrator env      variables for etcdctl");
+    progress.print(if with_node {
+        "Ctrl-C stops the pods and this process; pressed twice, the pods stay."
+    } else {
+        "Ctrl-C stops this process."
+    });
+}
