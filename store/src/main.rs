@@ -6,6 +6,7 @@
 //! signals, it exits with 0. Started under the name `etcd` it prints its version as etcd does, for
 //! scripts that read it.
 
+mod manual;
 mod notify;
 
 use std::error::Error;
@@ -30,10 +31,13 @@ fn main() -> ExitCode {
     if let Some(code) = store::offline::dispatch(std::env::args_os()) {
         return code;
     }
+    if let Some(code) = manual::dispatch() {
+        return code;
+    }
     let name = std::env::args_os().next().unwrap_or_default();
     let as_etcd = Path::new(&name).file_name().is_some_and(|name| name == "etcd");
     match parse_request() {
-        Ok(Request::Help) => print(&Config::help()),
+        Ok(Request::Help) => print(&format!("{}\n{}", Config::help(), manual::HELP)),
         Ok(Request::Version) => print(&version(as_etcd)),
         Ok(Request::Run(config, warnings)) => {
             if let Err(error) = store::logging::install(&config.log) {
