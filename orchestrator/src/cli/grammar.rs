@@ -26,6 +26,7 @@ pub(super) struct Args {
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Start a whole cluster in this process: store, API server, scheduler, controllers, node
+    #[group(skip)]
     Up {
         #[command(flatten)]
         args: Box<Up>,
@@ -46,6 +47,7 @@ pub(super) enum Command {
     /// Run the controllers alone against a store
     Controllers(Component),
     /// Run the node agent alone against a store
+    #[group(skip)]
     Kubelet {
         #[command(flatten)]
         args: Box<Kubelet>,
@@ -63,6 +65,13 @@ pub(super) enum Command {
     /// Hold the containers of one pod (started by the kubelet)
     #[command(hide = true, disable_help_flag = true)]
     Shim(Shim),
+    /// Install or remove the systemd service, where no package does
+    #[command(subcommand)]
+    Service(super::service::Service),
+    /// Print the completion script for a shell
+    Completion(super::manual::Completion),
+    /// Write the manual pages into a directory
+    Man(super::manual::Man),
     /// Print the version
     Version,
 }

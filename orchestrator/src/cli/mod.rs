@@ -9,6 +9,9 @@ mod deprecated;
 pub mod env;
 mod grammar;
 pub mod image;
+mod init;
+mod manual;
+mod service;
 
 pub use logging;
 pub use up::root;
@@ -24,6 +27,9 @@ use up::standalone;
 
 /// Runs the sub-command named by the process's arguments.
 pub fn main() -> ExitCode {
+    if init::is_needed() {
+        return init::run().inspect_err(print_error).unwrap_or(ExitCode::FAILURE);
+    }
     let args = match Args::try_parse() {
         Ok(args) => args,
         // Help and version are "errors" of the parser too: it knows where each is printed.
@@ -65,6 +71,9 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Ingress(args) => standalone::ingress(&args),
         Command::CloudController(args) => standalone::cloud_controller(&args),
         Command::Shim(_) => anyhow::bail!("the shim role is started by the kubelet only"),
+        Command::Service(service) => service.run(),
+        Command::Completion(completion) => completion.run(),
+        Command::Man(man) => man.run(),
         Command::Version => version(),
     }
 }

@@ -265,7 +265,7 @@ fn arrows_between_crates_point_one_way() {
 
 /// The store's modules, from the top down.
 const STORE_LAYERS: [&str; 15] = [
-    "main notify node",
+    "main manual notify node",
     "offline",
     "listen pings metered",
     "cluster",
