@@ -1,0 +1,27 @@
+# The scripts of the .rpm. $1 is the number of versions that are installed afterwards.
+
+%post
+if [ "$1" = 1 ]; then
+  echo "Settings are in /etc/orchestrator/config.yaml. To start and use the cluster, run as root:"
+  echo "  systemctl enable --now orchestrator"
+  echo "  kubectl --kubeconfig /etc/orchestrator/kubeconfig get nodes"
+fi
+if [ -d /run/systemd/system ]; then
+  systemctl daemon-reload || true
+  # A restart leaves the pods running.
+  [ "$1" = 1 ] || systemctl --no-block try-restart orchestrator.service || true
+fi
+
+%preun
+if [ "$1" = 0 ]; then
+  systemctl --quiet --no-reload disable orchestrator.service || true
+  if [ -d /run/systemd/system ]; then
+    systemctl stop orchestrator.service || true
+    /usr/bin/orchestrator down || echo "Pods may still be running; a reboot ends them." >&2
+  fi
+fi
+
+%postun
+if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
+  systemctl daemon-reload || true
+fi
