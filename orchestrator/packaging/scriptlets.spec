@@ -16,8 +16,8 @@ fi
 if [ "$1" = 0 ]; then
   systemctl --quiet --no-reload disable orchestrator.service || true
   if [ -d /run/systemd/system ]; then
-    systemctl stop orchestrator.service || true
     /usr/bin/orchestrator down || echo "Pods may still be running; a reboot ends them." >&2
+    systemctl stop orchestrator.service || true
   fi
 fi
 

@@ -37,8 +37,10 @@ const COMPLETIONS: [(Shell, &str); 3] = [
 /// What can be done with the service.
 #[derive(Debug, Subcommand)]
 pub(super) enum Service {
-    /// Copy this program to /usr/local/bin and run `up` as a systemd service, now and at each boot.
-    /// Run it again to upgrade; no pod restarts
+    /// Run `up` as a systemd service, now and at each boot
+    ///
+    /// Copies this program to /usr/local/bin, with completion and manual pages. Run it again to
+    /// upgrade: no pod restarts. The service keeps its kubeconfig in /etc/orchestrator/kubeconfig.
     Install {
         #[command(flatten)]
         system: System,
@@ -147,12 +149,12 @@ fn uninstall(system: &System) -> anyhow::Result<()> {
         return Ok(());
     };
     if system.root.is_none() {
-        system.systemctl(&["stop", NAME])?;
         // As a program of its own, so that it reads the settings as it always does.
         let mut down = Command::new("/proc/self/exe");
         down.arg("down").args(installation.flags_of_down()).env_remove("ORCHESTRATOR_DATA_DIR");
         let status = down.status().context("cannot run `down`")?;
-        ensure!(status.success(), "`down` failed, so the service is stopped but still installed");
+        ensure!(status.success(), "`down` failed, so the service stays installed");
+        system.systemctl(&["stop", NAME])?;
     }
     system.systemctl(&["--quiet", "disable", NAME])?;
     manual_files().try_for_each(|(path, _)| system.remove(&path))?;
