@@ -30,6 +30,7 @@ fn main() -> ExitCode {
         ])
         .arg("--target")
         .arg(variable("TARGET"))
+        .args(std::env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")))
         .arg("-o")
         .arg(&program)
         .arg("testbox/main.rs")
