@@ -1,5 +1,7 @@
 //! The images, as pods of our own cluster, and `up` as process 1.
 
+use std::process::Command;
+
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tests::cluster::Cluster;
@@ -42,6 +44,10 @@ fn the_images_run_a_store_and_a_cluster() {
     }
     let mut outer = Cluster::up("images");
     for image in build(&outer.dir().join("packages"), &["--format=image"]) {
+        // skopeo reads it by podman's library.
+        let archive = format!("docker-archive:{}", image.display());
+        let config = run(Command::new("skopeo").args(["inspect", "--config", &archive]));
+        assert!(config.contains("\"Volumes\""), "{config}");
         let output = outer.orchestrator(&["image", "import", &image.to_string_lossy()]);
         assert!(output.status.success(), "{}", text(&output));
     }
