@@ -4,8 +4,10 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Identical functions are kept once, and relocations are packed.
-const SMALLER: [&str; 2] = ["-Wl,--icf=all", "-Wl,-z,pack-relative-relocs"];
+/// Keeps identical functions once.
+const FOLD: &str = "-Wl,--icf=all";
+/// Packs relocations. The binary then needs glibc 2.36, so packages go without.
+const PACK: &str = "-Wl,-z,pack-relative-relocs";
 
 fn variable(name: &str) -> OsString {
     std::env::var_os(name).expect("cargo sets it for build scripts")
@@ -28,7 +30,9 @@ fn works(option: &str) -> bool {
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    for option in SMALLER {
+    println!("cargo::rerun-if-env-changed=ORCHESTRATOR_PORTABLE");
+    let portable = std::env::var_os("ORCHESTRATOR_PORTABLE").is_some();
+    for option in if portable { &[FOLD][..] } else { &[FOLD, PACK] } {
         if variable("PROFILE") == "release" && works(option) {
             println!("cargo::rustc-link-arg-bins={option}");
         }

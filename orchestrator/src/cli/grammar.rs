@@ -103,6 +103,13 @@ pub(super) enum Command {
     /// Hold the containers of one pod (started by the kubelet)
     #[command(hide = true, disable_help_flag = true)]
     Shim(Shim),
+    /// Install or remove the systemd service, where no package does
+    #[command(subcommand)]
+    Service(super::service::Service),
+    /// Print the completion script for a shell
+    Completion(super::manual::Completion),
+    /// Write the manual pages into a directory
+    Man(super::manual::Man),
     /// Print the version
     Version,
 }

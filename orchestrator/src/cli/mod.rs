@@ -10,7 +10,10 @@ mod deprecated;
 pub mod env;
 mod grammar;
 pub mod image;
+mod init;
 mod k3s;
+mod manual;
+mod service;
 mod settings;
 
 pub use logging;
@@ -26,6 +29,9 @@ use up::standalone;
 
 /// Runs the sub-command named by the process's arguments.
 pub fn main() -> ExitCode {
+    if init::is_needed() {
+        return init::run().inspect_err(print_error).unwrap_or(ExitCode::FAILURE);
+    }
     let words: Vec<OsString> = std::env::args_os().collect();
     let (args, sources) = match settings::parse(&words, settings::DEFAULT_FILE.as_ref()) {
         Ok(parsed) => parsed,
@@ -75,6 +81,9 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Ingress(args) => standalone::ingress(&args),
         Command::CloudController(args) => standalone::cloud_controller(&args),
         Command::Shim(_) => anyhow::bail!("the shim role is started by the kubelet only"),
+        Command::Service(service) => service.run(),
+        Command::Completion(completion) => completion.run(),
+        Command::Man(man) => man.run(),
         Command::Version => version(),
     };
     done.map(|()| ExitCode::SUCCESS)

@@ -4,6 +4,11 @@ use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
+/// Whether systemd runs this process, and no person at a terminal.
+pub(super) fn is_service() -> bool {
+    std::env::var_os("NOTIFY_SOCKET").is_some_and(|name| !name.is_empty())
+}
+
 /// The start is over; `status` is what `systemctl status` shows.
 pub(super) fn ready(status: &str) {
     send(&format!("READY=1\nSTATUS={}", status.replace('\n', " ")));
@@ -22,7 +27,7 @@ fn send(message: &str) {
             .map_or_else(|| SocketAddr::from_pathname(&name), SocketAddr::from_abstract_name)?;
         UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &socket)
     };
-    if !name.is_empty()
+    if is_service()
         && let Err(error) = deliver()
     {
         logging::warn!(%error, "cannot notify systemd");

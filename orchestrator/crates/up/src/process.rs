@@ -274,6 +274,11 @@ async fn choose_ranges(
 
 fn print_ready(progress: &Progress, kubeconfig: &KubeconfigEntry, with_node: bool) {
     let KubeconfigEntry { path, context } = kubeconfig;
+    if notify::is_service() {
+        let (total, path) = (progress.total(), path.display());
+        return progress
+            .print(&format!("The cluster is ready after {total}; its kubeconfig is {path}."));
+    }
     progress
         .print(&format!("The cluster is ready after {}. In a second terminal:", progress.total()));
     progress.print(&format!(

@@ -19,8 +19,8 @@ use kubelet::ShutdownHandle;
 const SYSTEMD: &str = "/run/systemd/system";
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Programs that run one command as a container's first process, and end with it.
-const CONTAINER_INITS: [&str; 6] =
-    ["catatonit", "docker-init", "dumb-init", "podman-init", "tini", "tini-static"];
+const CONTAINER_INITS: [&str; 7] =
+    ["catatonit", "docker-init", "dumb-init", "orchestrator", "podman-init", "tini", "tini-static"];
 
 /// Whether a shutdown stops the pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
