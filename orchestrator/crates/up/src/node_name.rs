@@ -10,7 +10,8 @@ const FILE: &str = "node-name";
 
 /// The flag's name; else that of the last start; else the host's.
 pub(super) fn resolve(flag: Option<&str>, data_dir: &Path, host: &str) -> anyhow::Result<String> {
-    config::node_name(flag.or(recorded(data_dir).as_deref()), host)
+    let name = flag.map(str::to_owned).or_else(|| recorded(data_dir));
+    config::node_name(name.as_deref(), host)
 }
 
 /// The flags, with the name of the last start for a default.

@@ -3,6 +3,7 @@
 use super::*;
 use crate::cli::args::{Image, Up};
 use crate::cli::grammar::Command as Sub;
+use crate::cli::image::Command as ImageCommand;
 
 /// A folder with `config.yaml`, which stands for the default file.
 struct Etc(tempfile::TempDir);
@@ -86,9 +87,11 @@ fn every_command_finds_the_same_cluster_and_no_other_takes_its_settings() {
     let command = |line| etc.parse(line).expect("it parses").0.command;
     assert!(matches!(command("env"), Sub::Env(env) if env.data.data_dir == data));
     assert!(matches!(command("status"), Sub::Status(status) if status.data_dir == data));
-    assert!(matches!(command("image list"), Sub::Image(Image::Ls(ls)) if ls.data.data_dir == data));
     assert!(
-        matches!(command("image rm -- a"), Sub::Image(Image::Rm(rm)) if rm.data.data_dir == data)
+        matches!(command("image list"), Sub::Image(ImageCommand::Image(Image::Ls(ls))) if ls.data.data_dir == data)
+    );
+    assert!(
+        matches!(command("image rm -- a"), Sub::Image(ImageCommand::Image(Image::Rm(rm))) if rm.data.data_dir == data)
     );
     assert_eq!(etc.up("--data-dir ETC/data/").api_port, 1);
     assert_eq!(etc.up("--data-dir ETC/other").api_port, 6443);
