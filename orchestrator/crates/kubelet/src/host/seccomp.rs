@@ -15,6 +15,22 @@ pub(crate) fn read(data_dir: &Path, name: &str) -> Result<Value, String> {
     let path = if installed.exists() { installed } else { Path::new(ROOT).join(name) };
     let text = std::fs::read(&path)
         .map_err(|error| format!("cannot load seccomp profile {path:?}: {error}"))?;
-    serde_json::from_slice(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text))
-        .map_err(|error| format!("decoding seccomp profile failed {path:?}: {error}"))
+    decode(&text).map_err(|error| format!("decoding seccomp profile failed {path:?}: {error}"))
+}
+
+/// Fills in the numbers that a condition omits. Go reads them as 0, so the Security Profiles
+/// Operator leaves zeros out, but libcontainer requires them.
+fn decode(text: &[u8]) -> serde_json::Result<Value> {
+    fn items<'a>(object: &'a mut Value, field: &str) -> impl Iterator<Item = &'a mut Value> {
+        object.get_mut(field).and_then(Value::as_array_mut).into_iter().flatten()
+    }
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
+    let mut profile = serde_json::from_slice(text)?;
+    let conditions = items(&mut profile, "syscalls").flat_map(|entry| items(entry, "args"));
+    for condition in conditions.filter_map(Value::as_object_mut) {
+        for field in ["index", "value"] {
+            condition.entry(field).or_insert_with(|| 0.into());
+        }
+    }
+    Ok(profile)
 }
