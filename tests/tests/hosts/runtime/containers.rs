@@ -99,7 +99,7 @@ fn a_program_that_cannot_be_executed_says_why(cluster: &Cluster) {
     assert_eq!(output.status.code(), Some(255));
 }
 
-/// A 32-bit program that exits with 7, if this machine can build and run one.
+/// Builds `i386`, a 32-bit program that exits with 7, and says whether this machine runs it.
 fn program_of_32_bits(dir: &Path) -> bool {
     let source = "void _start(void) { __asm__(\"int $0x80\" :: \"a\"(1), \"b\"(7)); }";
     std::fs::write(dir.join("i386.c"), source).expect("the folder is ours");
@@ -112,28 +112,33 @@ fn program_of_32_bits(dir: &Path) -> bool {
 fn the_filter_follows_the_capabilities(cluster: &Cluster) {
     let programs = cluster.dir().join("programs");
     std::fs::create_dir(&programs).expect("is new");
-    let last = if program_of_32_bits(&programs) { "7" } else { "127" };
-    let script = "exec 2>/dev/null; mount -t tmpfs none /dev/shm && echo mounted
-        unshare -U sleep 0 && echo unshared; /programs/i386; echo $?";
+    let program = if program_of_32_bits(&programs) { "/programs/i386" } else { "(exit 7)" };
+    let script = format!(
+        "exec 2>/dev/null; mount -t tmpfs none /dev/shm && echo mounted
+        unshare -U sleep 0 && echo unshared; {program}; echo $?"
+    );
     let containers = [("admin", &["SYS_ADMIN"][..]), ("plain", &[])].map(|(name, added)| {
         let security = json!({
             "capabilities": {"add": added}, "seccompProfile": {"type": "RuntimeDefault"},
             "appArmorProfile": {"type": "Unconfined"},
         });
-        let mut container = shell(name, script, &security);
+        let mut container = shell(name, &script, &security);
         container["volumeMounts"] = json!([{"name": "programs", "mountPath": "/programs"}]);
         container
     });
     let volumes = json!([{"name": "programs", "hostPath": {"path": programs}}]);
     create(cluster, "filtered", json!({"containers": containers, "volumes": volumes}));
     in_phase(cluster, "filtered", &["Succeeded", "Failed"]);
-    assert_eq!(log(cluster, "filtered", "admin"), format!("mounted unshared {last}"));
-    assert_eq!(log(cluster, "filtered", "plain"), last);
+    assert_eq!(log(cluster, "filtered", "admin"), "mounted unshared 7");
+    assert_eq!(log(cluster, "filtered", "plain"), "7");
 }
 
 fn a_profile_of_the_node_is_applied(cluster: &Cluster) {
-    let refused =
-        json!({"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO", "errnoRet": 28});
+    // "The first argument is not 0", with the zeros left out as Go programs write it.
+    let refused = json!({
+        "names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO", "errnoRet": 28,
+        "args": [{"op": "SCMP_CMP_NE"}],
+    });
     let profile = json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [refused]}).to_string();
     // An init container installs the profile, as the DaemonSets for this purpose do.
     let mut install = shell("install", &format!("echo '{profile}' >/seccomp/own.json"), &json!({}));

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tests::cluster::Cluster;
 use tests::process::eventually;
 
-use super::{after, create, in_phase};
+use super::{create, in_phase};
 
 fn read(pid: i32, file: &str) -> String {
     std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default()
@@ -26,14 +26,17 @@ fn up_from_a_replaced_file(cluster: &mut Cluster) {
     up.args(usual.get_args().map(|word| if word == built { installed.as_os_str() } else { word }));
     up.env("HOME", cluster.dir()).env_remove("SUDO_USER");
     cluster.terminate();
-    cluster.up_again_by(&mut after("echo 100 >/proc/self/oom_score_adj", &up));
+    cluster.up_again_by(&mut up);
 }
 
-/// The directories of a top-level cgroup, in every hierarchy.
-fn directories(cgroup: &str) -> Vec<PathBuf> {
+/// What there is of this name at the top of each mounted cgroup hierarchy.
+fn in_hierarchies(name: &str) -> Vec<PathBuf> {
     let mount = Path::new("/sys/fs/cgroup");
     let hierarchies = mount.read_dir().expect("is mounted").flatten().map(|entry| entry.path());
-    let all = hierarchies.chain([mount.to_owned()]).map(|root| root.join(cgroup));
+    // On v2 the directories in the mount are cgroups, and on v1 some are links to others.
+    let is_v1 = !mount.join("cgroup.procs").exists();
+    let hierarchies = hierarchies.filter(|root| is_v1 && !root.is_symlink());
+    let all = hierarchies.chain([mount.to_owned()]).map(|root| root.join(name));
     all.filter(|path| path.exists()).collect()
 }
 
@@ -58,11 +61,13 @@ fn shims_outlive_the_service_and_its_binary() {
     let root = cluster.cgroup_root(uid);
     for pid in [shim, pause, program] {
         let cgroups = read(pid, "cgroup");
-        assert!(cgroups.lines().all(|line| line.contains(&format!(":/{root}"))), "{cgroups}");
+        // The file also lists hierarchies that are not mounted here.
+        let moved = cgroups.matches(&format!(":/{root}")).count();
+        assert_eq!(moved, in_hierarchies("cgroup.procs").len(), "{cgroups}");
     }
     assert_eq!((read(shim, "comm").trim(), read(shim, "environ").as_str()), ("orchestrator", ""));
     let score = |pid| read(pid, "oom_score_adj").trim().parse::<i32>().expect("a number");
-    assert_eq!(score(shim), score(cluster.process.pid().as_raw()) + 1);
+    assert_eq!(score(shim), score(cluster.process.pid().as_raw()).min(999) + 1);
 
     // At the machine's shutdown every process gets SIGTERM. The shim stays for its container only.
     cluster.terminate();
@@ -79,7 +84,7 @@ fn shims_outlive_the_service_and_its_binary() {
     assert_eq!((&ended["exitCode"], &ended["reason"]), (&json!(137), &json!("Error")));
 
     let shims = format!("{root}-shims");
-    assert!(!directories(&shims).is_empty());
+    assert!(!in_hierarchies(&shims).is_empty());
     cluster.purge();
-    assert_eq!(directories(&shims), Vec::<PathBuf>::new());
+    assert_eq!(in_hierarchies(&shims), Vec::<PathBuf>::new());
 }
