@@ -8,7 +8,6 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
 use nix::mount::MsFlags;
 use nix::sys::stat::Mode;
@@ -31,19 +30,13 @@ pub fn mount(lower: &[PathBuf], writable: Option<&Path>, target: &Path) -> io::R
         directory(&writable.join(name))
     });
     let (upper, work) = (upper?, work?);
-    let options = format!("{options},upperdir={},workdir={}", upper.as_raw_fd(), work.as_raw_fd());
-    let attempt = |options: &str| {
-        // A volatile mount leaves a mark here even if it fails. The kernel would answer every later
-        // attempt with EINVAL, whatever else is wrong.
-        let _ = std::fs::remove_dir_all(writable.join("work/work"));
-        mount_by_numbers(target, MsFlags::empty(), options)
-    };
-    // A container's root is thrown away with it: no need to sync it to disk at unmount. Kernels
-    // before 5.10 do not know the option.
-    match attempt(&format!("{options},volatile")) {
-        Err(Errno::EINVAL) => Ok(attempt(&options)?),
-        outcome => Ok(outcome?),
-    }
+    // An earlier volatile mount, even one that failed, has left a mark here, because of which the
+    // kernel would answer EINVAL.
+    let _ = std::fs::remove_dir_all(writable.join("work/work"));
+    // Volatile, because a container's root is thrown away with it: unmounting need not sync it.
+    let options =
+        format!("{options},upperdir={},workdir={},volatile", upper.as_raw_fd(), work.as_raw_fd());
+    Ok(mount_by_numbers(target, MsFlags::empty(), &options)?)
 }
 
 fn mount_by_numbers(target: &Path, flags: MsFlags, options: &str) -> nix::Result<()> {

@@ -58,7 +58,8 @@ pub fn preflight(data_dir: &Path) -> Vec<Finding> {
         .collect()
 }
 
-/// libcontainer makes every bind mount with `mount_setattr`, the youngest call that pods need.
+/// libcontainer calls `mount_setattr` for every mount of a container, and has no fallback. It is the
+/// newest call that pods need.
 fn kernel() -> Option<Finding> {
     // SAFETY: the kernel refuses attributes of size 0 before it reads any pointer.
     #[expect(unsafe_code, reason = "distributions backport calls, so the version does not tell")]
