@@ -73,9 +73,7 @@ fn collect(
         let last = file.and_then(|file| file.modified()).unwrap_or(SystemTime::UNIX_EPOCH);
         now.duration_since(last).unwrap_or_default()
     };
-    // A name with a digest is what is left of an image that another one replaced.
-    let spare = |name: &str, image: &Image| image.is_pulled() || name.contains('@');
-    let spare = images.into_iter().filter(|(name, image)| spare(name, image));
+    let spare = images.into_iter().filter(|(name, image)| is_spare(name, image));
     let mut old: Vec<_> = spare.map(|(name, image)| (unused_since(&image), name)).collect();
     old.retain(|(age, _)| *age >= AGE_MIN);
     old.sort_by(|one, other| other.cmp(one));
@@ -91,6 +89,11 @@ fn collect(
         }
     }
     Ok(removed)
+}
+
+/// Whether an image can be pulled again, or was replaced by another: then its name has a digest.
+pub(super) fn is_spare(name: &str, image: &Image) -> bool {
+    image.is_pulled() || name.contains('@')
 }
 
 /// How much of the store's disk is used, in percent.

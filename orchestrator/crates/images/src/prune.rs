@@ -2,6 +2,7 @@
 
 use super::builtin;
 use super::error::ImageError;
+use super::gc::is_spare;
 use super::reference::Reference;
 use super::store::ImageStore;
 
@@ -11,9 +12,8 @@ impl ImageStore {
     pub fn prune(&self, imported: bool) -> Result<Vec<String>, ImageError> {
         let mut removed = Vec::new();
         for (name, image) in self.list()? {
-            // A name with a digest is what is left of an image that another one replaced.
-            let wanted = imported || image.is_pulled() || name.contains('@');
-            if !wanted || builtin::holds(&Reference::parse(&name)?) || !self.is_unused(&image)? {
+            let may_go = imported || is_spare(&name, &image);
+            if !may_go || builtin::holds(&Reference::parse(&name)?) || !self.is_unused(&image)? {
                 continue;
             }
             match self.remove(&name) {
