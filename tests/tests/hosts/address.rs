@@ -142,8 +142,10 @@ fn the_node_keeps_its_name_and_moves_its_ranges() {
     shows(&cluster, "service kubernetes", ".spec.clusterIP", "172.21.0.1");
     shows(&cluster, "servicecidr kubernetes", ".spec.cidrs[0]", "172.21.0.0/16");
     shows(&cluster, "node n1", ".spec.podCIDR}{.metadata.labels.rack", "172.22.0.0/247");
+    // The short name is the pod's own, in its /etc/hosts.
     eventually("the pod finds its Service by name", || {
-        cluster.try_kubectl("exec web -- testbox get web:8000").status.success().then_some(())
+        let output = cluster.try_kubectl("exec web -- testbox get web.default.svc:8000");
+        output.status.success().then_some(())
     });
 }
 
