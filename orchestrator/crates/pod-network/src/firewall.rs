@@ -13,14 +13,15 @@ use std::io;
 
 use crate::nftables::{self, Batch, FAMILY_INET};
 use crate::programs;
-use crate::ruleset::{Hook, Side, Table};
+use crate::ruleset::{COMMENT, Hook, Side, Table};
 
 const FIREWALLD: &str = "inet firewalld";
 const FIREWALL_CMD: &str = "firewall-cmd";
 const LEGACY: &str = "iptables-legacy";
-/// Prefixes of the tables that are left alone: those of clusters' Services and NetworkPolicies, and
-/// the one with which firewalld drops everything while it reloads.
-const SKIPPED: [&str; 3] = ["orchestrator", "policy-orchestrator", "firewalld_policy_drop"];
+/// Prefixes of the tables that are left alone: those of clusters, and the one with which firewalld
+/// drops everything while it reloads.
+const SKIPPED: [&str; 4] =
+    ["orchestrator", "policy-orchestrator", "forward-orch", "firewalld_policy_drop"];
 
 /// A chain that refuses pods' packets.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,7 +91,7 @@ pub(crate) fn open(bridge: &str, allowed: bool) -> Vec<String> {
 
 fn open_table(table: &Table, bridge: &str) -> io::Result<()> {
     if label(table) == FIREWALLD {
-        let trusted = trust(&format!("--add-interface={bridge}"));
+        let trusted = trust(&[&format!("--add-interface={bridge}")]);
         if trusted.is_ok() || table.owned {
             return trusted;
         }
@@ -114,7 +115,7 @@ pub(crate) fn open_legacy(bridge: &str, allowed: bool) -> Vec<String> {
     };
     mend(&blocked(&table, LEGACY, bridge), bridge, allowed, || {
         table.missing(bridge).iter().try_for_each(|missing| {
-            let rule = [option(missing.side), bridge, "-j", "ACCEPT"];
+            let rule = legacy_rule(missing.side, bridge);
             let number = missing.before.map(|number| number.to_string());
             let place = match &number {
                 Some(number) => vec!["-I", missing.chain, number],
@@ -125,15 +126,14 @@ pub(crate) fn open_legacy(bridge: &str, allowed: bool) -> Vec<String> {
     })
 }
 
-/// Removes what [`open`] and [`open_legacy`] have added. Goes on after a failure, and returns the
-/// first.
+/// Removes what [`open`] and [`open_legacy`] have added, and leaves the administrator's own rules
+/// for the bridge. Goes on after a failure, and returns the first.
 pub(crate) fn close(bridge: &str) -> io::Result<()> {
     let mut outcomes = Vec::new();
     for table in foreign_tables().unwrap_or_default() {
         let added = table.added(bridge);
         if label(&table) == FIREWALLD && added.is_empty() && table.names(bridge) {
-            // It fails if the administrator has chosen another zone, which is not ours to undo.
-            let _ = trust(&format!("--remove-interface={bridge}"));
+            distrust(bridge);
         } else if !table.owned {
             let mut batch = Batch::new(table.family, &table.name);
             added.into_iter().for_each(|(chain, _, handle)| batch.delete_rule(chain, handle));
@@ -142,7 +142,7 @@ pub(crate) fn close(bridge: &str) -> io::Result<()> {
     }
     // Rules that cannot be read were not added either.
     for (chain, side, _) in legacy_table().unwrap_or_default().added(bridge) {
-        outcomes.push(legacy(&["-D", chain, option(side), bridge, "-j", "ACCEPT"]).map(drop));
+        outcomes.push(legacy(&[&["-D", chain][..], &legacy_rule(side, bridge)].concat()).map(drop));
     }
     outcomes.into_iter().collect()
 }
@@ -188,8 +188,21 @@ fn option(side: Side) -> &'static str {
     if side == Side::In { "-i" } else { "-o" }
 }
 
-fn trust(change: &str) -> io::Result<()> {
-    programs::run(FIREWALL_CMD, &["--zone=trusted", change]).map(drop)
+/// Runs `firewall-cmd` on the zone `trusted`.
+fn trust(arguments: &[&str]) -> io::Result<()> {
+    programs::run(FIREWALL_CMD, &[&["--zone=trusted"], arguments].concat()).map(drop)
+}
+
+/// Takes the bridge out of the zone, unless firewalld's configuration puts it there.
+fn distrust(bridge: &str) {
+    if trust(&["--permanent", &format!("--query-interface={bridge}")]).is_err() {
+        // It fails if the administrator has chosen another zone, which is not ours to undo.
+        let _ = trust(&[&format!("--remove-interface={bridge}")]);
+    }
+}
+
+fn legacy_rule(side: Side, bridge: &str) -> [&str; 8] {
+    [option(side), bridge, "-m", "comment", "--comment", COMMENT, "-j", "ACCEPT"]
 }
 
 fn legacy_table() -> io::Result<Table> {

@@ -2,11 +2,11 @@
 //!
 //! `net.ipv4.ip_forward` is left to the administrator and to programs such as Docker. While it is
 //! off, forwarding is turned on link by link, and a table drops what would be routed from one of
-//! those links to another:
+//! those links to another link of the host:
 //!
 //! ```text
 //! table ip forward-orch-… {
-//!   chain arriving { hook forward; iifname eth0 oifname != eth0 goto leaving; so for each link }
+//!   chain arriving { hook forward; iifname eth0 oifname != eth0 goto leaving; so for each of those }
 //!   chain leaving { oifname eth0 drop; so for each link } }
 //! ```
 //!
@@ -32,7 +32,8 @@ pub(crate) fn enable(bridge: &str, links: &[String]) -> io::Result<()> {
     let ours: Vec<&str> = links.iter().map(String::as_str).filter(is_ours).collect();
     // On a router, a link that does not forward is the administrator's choice.
     let ours = if is_router { Vec::new() } else { ours };
-    isolate(bridge, if ours.len() > 1 { &ours } else { &[] })?;
+    let all: Vec<&str> = links.iter().map(String::as_str).collect();
+    isolate(bridge, (!ours.is_empty() && all.len() > 1).then_some([&ours[..], &all[..]]))?;
     for link in ours.into_iter().chain([bridge]) {
         if setting(link).as_deref() == Some(OFF) {
             set(link, ON_FOR_PODS).or_else(|_| set(link, ON))?;
@@ -45,27 +46,28 @@ pub(crate) fn enable(bridge: &str, links: &[String]) -> io::Result<()> {
 pub(crate) fn disable(bridge: &str, links: &[String]) -> io::Result<()> {
     let mut ours = links.iter().filter(|link| setting(link).as_deref() == Some(ON_FOR_PODS));
     ours.try_for_each(|link| set(link, OFF))?;
-    isolate(bridge, &[])
+    isolate(bridge, None)
 }
 
-/// Makes the table separate `links`, or removes it if there are none.
-fn isolate(bridge: &str, links: &[&str]) -> io::Result<()> {
+/// Makes the table hold these `links`, a list for each of the [`CHAINS`], or removes it.
+fn isolate(bridge: &str, links: Option<[&[&str]; 2]>) -> io::Result<()> {
     let name = format!("forward-{bridge}");
     // Without nf_tables there is no table.
     let table = nftables::tables(|found| found == name).unwrap_or_default().pop();
-    let is_current = table.map_or(links.is_empty(), |table| {
-        CHAINS.iter().all(|chain| {
+    let is_current = match (table, links) {
+        (Some(table), Some(links)) => CHAINS.iter().zip(links).all(|(chain, links)| {
             let rules = table.chain(chain).into_iter().flat_map(|chain| &chain.rules);
             let named = rules.flat_map(|rule| &rule.links).map(|(_, link)| link.as_str());
-            !links.is_empty() && named.eq(links.iter().copied())
-        })
-    });
+            named.eq(links.iter().copied())
+        }),
+        (table, links) => table.is_none() && links.is_none(),
+    };
     if is_current {
         return Ok(());
     }
     let mut batch = Batch::new(FAMILY_IPV4, &name);
     batch.delete_table();
-    if !links.is_empty() {
+    if let Some(links) = links {
         batch.isolate(CHAINS, links);
     }
     batch.commit()

@@ -15,7 +15,7 @@ use nix::sys::socket::{
 use nix::sys::time::{TimeVal, TimeValLike as _};
 
 use crate::netlink::{attribute, attributes, find, message, messages, nested, text};
-use crate::ruleset::{Chain, Hook, Missing, Rule, Scope, Side, Table, Verdict};
+use crate::ruleset::{COMMENT, Chain, Hook, Missing, Rule, Scope, Side, Table, Verdict};
 
 pub(crate) const FAMILY_INET: u8 = 1;
 pub(crate) const FAMILY_IPV4: u8 = 2;
@@ -53,6 +53,7 @@ const RULE_CHAIN: u16 = 2;
 const RULE_HANDLE: u16 = 3;
 const RULE_EXPRESSIONS: u16 = 4;
 const RULE_POSITION: u16 = 6;
+const RULE_USER_DATA: u16 = 7;
 
 const HOOK_INPUT: u32 = 1;
 const HOOK_FORWARD: u32 = 2;
@@ -123,6 +124,7 @@ fn read_chain(chain: &[u8]) -> Chain {
 fn read_rule(bytes: &[u8]) -> Rule {
     let handle = find(bytes, RULE_HANDLE).and_then(|handle| handle.try_into().ok());
     let mut rule = Rule { handle: handle.map_or(0, u64::from_be_bytes), ..Rule::default() };
+    rule.is_ours = find(bytes, RULE_USER_DATA) == Some(&comment()[..]);
     // The link name that the previous expression has loaded.
     let mut loaded = None;
     for (_, expression) in attributes(find(bytes, RULE_EXPRESSIONS).unwrap_or_default()) {
@@ -140,7 +142,12 @@ fn read_rule(bytes: &[u8]) -> Rule {
                 rule.scope = Scope::Addresses;
             }
             ("counter" | "log", _) => {}
-            ("match", _) if text(data, 1) == "comment" => {}
+            ("match", _) => match text(data, 1).as_str() {
+                // Our comment takes this form when `iptables-restore` loads a saved rule.
+                "comment" => rule.is_ours = text(data, 3) == COMMENT,
+                "set" | "iprange" => rule.scope = Scope::Addresses,
+                _ => rule.scope = rule.scope.max(Scope::Kind),
+            },
             ("reject", _) => rule.verdict = Verdict::Refuse,
             ("immediate", _) => rule.verdict = read_verdict(data).unwrap_or(Verdict::Other),
             ("target", _) => {
@@ -170,6 +177,12 @@ fn read_verdict(immediate: &[u8]) -> Option<Verdict> {
         JUMP | GOTO => Some(Verdict::Jump(text(verdict, 2))),
         _ => None,
     }
+}
+
+/// Our comment as a rule's user data: the type 0, a length, and the text.
+fn comment() -> Vec<u8> {
+    let length = u8::try_from(COMMENT.len() + 1).expect("the comment is one word");
+    [&[0, length], COMMENT.as_bytes(), &[0]].concat()
 }
 
 /// One transaction on one table.
@@ -202,24 +215,28 @@ impl<'a> Batch<'a> {
         self.push(DEL_TABLE, 0, &[]);
     }
 
-    /// Creates the table, with the `chains` that drop what is routed from one of `links` to another.
-    pub(crate) fn isolate(&mut self, [from, to]: [&str; 2], links: &[&str]) {
+    /// Creates the table, with two chains that drop what is routed from one of the `sources` to
+    /// another link among the `targets`.
+    pub(crate) fn isolate(&mut self, [from, to]: [&str; 2], [sources, targets]: [&[&str]; 2]) {
         let hook = nested(CHAIN_HOOK, &[word(1, HOOK_FORWARD), word(2, 0)]);
         self.push(NEW_TABLE, F_CREATE, &[]);
         self.push(NEW_CHAIN, F_CREATE, &[string(CHAIN_NAME, to)]);
         let base = [string(CHAIN_NAME, from), hook, string(CHAIN_TYPE, "filter")];
         self.push(NEW_CHAIN, F_CREATE, &base);
-        for link in links {
+        for link in sources {
             // Bridged packets pass this hook too, with the bridge on both sides.
             let (arrives, leaves) =
                 (link_name(Side::In, EQUAL, link), link_name(Side::Out, NOT_EQUAL, link));
             self.add_rule(from, None, &[arrives, leaves, verdict(GOTO, Some(to))]);
+        }
+        for link in targets {
             self.add_rule(to, None, &[link_name(Side::Out, EQUAL, link), verdict(DROP, None)]);
         }
     }
 
     fn add_rule(&mut self, chain: &str, before: Option<u64>, expressions: &[Vec<u8>]) {
         let mut rule = vec![string(RULE_CHAIN, chain), nested(RULE_EXPRESSIONS, expressions)];
+        rule.push(attribute(RULE_USER_DATA, &comment()));
         rule.extend(before.map(|handle| attribute(RULE_POSITION, &handle.to_be_bytes())));
         self.push(NEW_RULE, if before.is_some() { F_CREATE } else { F_CREATE | F_APPEND }, &rule);
     }
@@ -315,13 +332,13 @@ mod tests {
     #[test]
     fn a_rule_reads_back_as_it_was_written() {
         let mut batch = Batch::new(FAMILY_IPV4, "t");
-        batch.isolate(["from", "to"], &["eth0"]);
+        batch.isolate(["from", "to"], [&["eth0"], &["eth1"]]);
         let rules = batch.messages.iter().filter(|(kind, ..)| *kind == NEW_RULE);
-        let read = rules.map(|(.., rule)| read_rule(rule));
+        let read = rules.map(|(.., rule)| read_rule(rule)).filter(|rule| rule.is_ours);
         let read: Vec<_> = read.map(|rule| (rule.links, rule.scope, rule.verdict)).collect();
         let expected = [
             (vec![(Side::In, "eth0".to_owned())], Scope::Kind, Verdict::Jump("to".to_owned())),
-            (vec![(Side::Out, "eth0".to_owned())], Scope::All, Verdict::Refuse),
+            (vec![(Side::Out, "eth1".to_owned())], Scope::All, Verdict::Refuse),
         ];
         assert_eq!(read, expected);
     }

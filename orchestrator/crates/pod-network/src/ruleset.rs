@@ -15,6 +15,8 @@
 
 /// The kernel's limit for nested jumps.
 const JUMPS_MAX: u32 = 16;
+/// The comment that tells our accept rules from the administrator's.
+pub(crate) const COMMENT: &str = "orchestrator";
 
 /// A table of nf_tables, or the table `filter` of iptables-legacy.
 #[derive(Debug, Clone, Default)]
@@ -73,6 +75,8 @@ pub(crate) struct Rule {
     /// What else it matches.
     pub(crate) scope: Scope,
     pub(crate) verdict: Verdict,
+    /// It has our [`COMMENT`].
+    pub(crate) is_ours: bool,
 }
 
 /// The packets that a rule matches, from wide to narrow.
@@ -138,13 +142,13 @@ impl Table {
         missing
     }
 
-    /// The accept rules for `bridge` in the base chains: each one's chain, side and handle.
+    /// Our accept rules for `bridge` in the base chains: each one's chain, side and handle.
     pub(crate) fn added(&self, bridge: &str) -> Vec<(&str, Side, u64)> {
         let mut added = Vec::new();
         for chain in self.chains.iter().filter(|chain| chain.hook.is_some()) {
-            let ours =
+            let place =
                 |rule: &Rule| Some((chain.name.as_str(), rule.accepts(bridge)?, rule.handle));
-            added.extend(chain.rules.iter().filter_map(ours));
+            added.extend(chain.rules.iter().filter(|rule| rule.is_ours).filter_map(place));
         }
         added
     }
@@ -231,7 +235,8 @@ fn iptables_rule(line: &str) -> Rule {
                 rule.scope = Scope::Addresses;
             }
             // A match module shows in its options.
-            "-m" | "--comment" => drop(words.next()),
+            "-m" => drop(words.next()),
+            "--comment" => rule.is_ours = words.next() == Some(COMMENT),
             "-j" | "-g" => {
                 rule.verdict = match words.next().unwrap_or_default() {
                     "ACCEPT" => Verdict::Accept,
@@ -293,11 +298,11 @@ mod tests {
     }
 
     #[test]
-    fn only_plain_accept_rules_for_the_bridge_count_as_added() {
-        let table = Table::from_iptables(
-            "-P FORWARD DROP\n-N own\n-A FORWARD -i other -j ACCEPT\n-A FORWARD -o br -j ACCEPT\n\
-             -A FORWARD -i br -o eth0 -j ACCEPT\n-A own -i br -j ACCEPT\n",
-        );
+    fn only_our_accept_rules_for_the_bridge_count_as_added() {
+        let rules = "-P FORWARD DROP\n-N own\n-A FORWARD -i other OURS\n-A FORWARD -o br OURS\n\
+                     -A FORWARD -i br -j ACCEPT\n-A FORWARD -i br -o eth0 OURS\n-A own -i br OURS";
+        let ours = "-m comment --comment orchestrator -j ACCEPT";
+        let table = Table::from_iptables(&rules.replace("OURS", ours));
         assert_eq!(table.added("br"), [("FORWARD", Side::Out, 2)]);
         assert!(table.names("eth0") && !table.names("eth1"));
     }

@@ -16,10 +16,13 @@ use super::{inside, ready, restart_with_program, sh, wait_for_account};
 
 const OUTSIDE: &str = "198.51.100.1:8080";
 const PRIVATE: &str = "203.0.113.1:8080";
+const ACCEPT: &str = "-m comment --comment orchestrator -j ACCEPT";
 const FLAGS: [&str; 2] = ["--resolv-conf", "/dev/null"];
+const BESIDE: [&str; 3] =
+    ["--api-port=7443", "--kubelet-port=10350", "--store-listen=https://127.0.0.1:3379"];
 
 /// Policies that drop, as Docker and ufw set them, in both kinds of iptables.
-const IPTABLES: &str = "for iptables in iptables-nft iptables-legacy; do
+const IPTABLES: &str = "for iptables in iptables-nft 'iptables-legacy -w'; do
     $iptables -A INPUT -i lo -j ACCEPT; $iptables -A OUTPUT -o lo -j ACCEPT
     $iptables -A FORWARD -d 198.51.100.7 -j DROP
     $iptables -A FORWARD -m limit --limit 3/min -j LOG
@@ -87,7 +90,7 @@ fn pods_pass_the_hosts_firewalls_whatever_is_reloaded_or_deleted() {
     let (node, _neighbours) = machine("firewall");
     sh(&node, IPTABLES);
     sh(&node, "ip link set eth0 mtu 1400; echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables");
-    let legacy_before = sh(&node, "iptables-legacy -S");
+    let legacy_before = sh(&node, "iptables-legacy -w -S");
     let mut cluster = Cluster::start(Arc::clone(&node), &FLAGS, |_| ());
     assert!(!cluster.process.output().contains("firewall"), "nothing is left to warn of");
     wait_for_account(&cluster);
@@ -104,11 +107,11 @@ fn pods_pass_the_hosts_firewalls_whatever_is_reloaded_or_deleted() {
     let bridge = sh(&node, "ip -brief link show type bridge | cut -d' ' -f1").trim().to_owned();
     let expected = format!(
         "-P FORWARD DROP\n-A FORWARD -d 198.51.100.7/32 -j DROP\n\
-         -A FORWARD -i {bridge} -j ACCEPT\n-A FORWARD -o {bridge} -j ACCEPT\n\
+         -A FORWARD -i {bridge} {ACCEPT}\n-A FORWARD -o {bridge} {ACCEPT}\n\
          -A FORWARD -m limit --limit 3/min -j LOG\n"
     );
     assert_eq!(sh(&node, "iptables-nft -S FORWARD"), expected);
-    assert_eq!(sorted(&sh(&node, "iptables-legacy -S FORWARD")), sorted(&expected));
+    assert_eq!(sorted(&sh(&node, "iptables-legacy -w -S FORWARD")), sorted(&expected));
 
     assert_eq!(cluster.kubectl("exec client -- testbox cat /sys/class/net/eth0/mtu"), "1400\n");
     sh(&node, "ip link set eth0 mtu 1300");
@@ -116,7 +119,7 @@ fn pods_pass_the_hosts_firewalls_whatever_is_reloaded_or_deleted() {
     let segment = getsockopt(&stream, sockopt::TcpMaxSeg).expect("a connected socket has one");
     assert!((1200..=1260).contains(&segment), "{segment} bytes fit the route as it is now");
 
-    sh(&node, &format!("iptables-legacy -D FORWARD -o {bridge} -j ACCEPT; {NFTABLES}"));
+    sh(&node, &format!("iptables-legacy -w -D FORWARD -o {bridge} {ACCEPT}; {NFTABLES}"));
     reaches(&client, &all);
     sh(&node, "nft flush table $(nft list tables | sed -n 's/^table \\(ip orchestrator\\)/\\1/p')");
     reaches(&client, &all);
@@ -135,7 +138,7 @@ fn pods_pass_the_hosts_firewalls_whatever_is_reloaded_or_deleted() {
     );
     eventually("the policy holds", || connect(&client, &web).is_none().then_some(()));
     cluster.purge();
-    assert_eq!(sh(&node, "iptables-legacy -S"), legacy_before);
+    assert_eq!(sh(&node, "iptables-legacy -w -S"), legacy_before);
     let left = sh(&node, "nft list ruleset");
     assert!(left.contains("reject") && !left.contains("orch"), "{left}");
     assert_eq!(sh(&node, "cat /proc/sys/net/bridge/bridge-nf-call-iptables"), "0\n");
@@ -163,6 +166,14 @@ fn the_machine_routes_for_its_neighbours_only_if_another_program_wants_it() {
     let _vpn = neighbour(&node, "forwarding-vpn", "tun0", "192.0.2");
     reaches(&client, &[OUTSIDE, PRIVATE, "192.0.2.1:8080"]);
     assert!(connect(&outside.path(), PRIVATE).is_none());
+
+    // Neither a second cluster that comes and goes changes that, nor a link that forwards anyway.
+    sh(&node, "echo 1 >/proc/sys/net/ipv4/conf/eth1/forwarding");
+    shows(&node, "nft list ruleset", |rules| !rules.contains("iifname \"eth1\""));
+    cluster.up_beside(&[&FLAGS[..], &BESIDE].concat()).purge();
+    reaches(&client, &[OUTSIDE, PRIVATE]);
+    assert!(connect(&outside.path(), PRIVATE).is_none());
+    sh(&node, "echo 0 >/proc/sys/net/ipv4/conf/eth1/forwarding");
     assert!(cluster.orchestrator(&["down"]).status.success());
     assert_eq!((sh(&node, settings), sh(&node, "nft list tables")), ("0\n".into(), String::new()));
 
@@ -218,4 +229,10 @@ fn a_firewall_that_locks_its_table_is_asked_or_named() {
         std::fs::read_to_string(&log).ok()?.contains(advice).then_some(())
     });
     assert_eq!(sh(&node, "iptables-nft -S FORWARD"), "-P FORWARD DROP\n");
+
+    // `down` leaves the administrator's rule, and knows its own also after a save and a restore.
+    let own = format!("-A FORWARD -i {bridge} -j ACCEPT");
+    sh(&node, &format!("iptables-nft {own}; iptables-nft -A FORWARD -o {bridge} {ACCEPT}"));
+    cluster.purge();
+    assert_eq!(sh(&node, "iptables-nft -S FORWARD"), format!("-P FORWARD DROP\n{own}\n"));
 }
