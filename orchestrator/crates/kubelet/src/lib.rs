@@ -1,10 +1,11 @@
 //! The kubelet: runs the pods that are bound to this node.
 //!
 //! Reading order: [`pod`] decides (pure), each pod's `worker` acts, and `volumes` sets up its
-//! mounts. `configs` watches the ConfigMaps and Secrets that pods refer to, `node` maintains the
-//! Node and its Lease, `server` serves the apiserver. Three crates are re-exported: [`shim`] holds
-//! a pod's processes, [`images`] stores and pulls images, [`network`] connects pods. `static_pods`
-//! runs pods from files, and `shutdown` stops all pods with the node.
+//! mounts. `pod_workers` admits pods and starts their workers, `static_pods` adds those from files,
+//! [`eviction`] ends pods when the node runs short, and `shutdown` stops all with the node. `configs`
+//! watches the ConfigMaps and Secrets that pods refer to, `node` maintains the Node and its Lease,
+//! `server` serves the apiserver. Three crates are re-exported: [`shim`] holds a pod's processes,
+//! [`images`] stores and pulls images, [`network`] connects pods.
 //!
 //! On disk, below the data directory: `pods/<uid>/` (one pod: its shim's socket and state, its
 //! volumes, the bundles of its containers), `kubelet/addresses.json` (pod IP allocations),
@@ -26,6 +27,7 @@ mod log_reader;
 mod logs;
 mod node;
 pub mod pod;
+mod pod_workers;
 pub mod probes;
 mod running;
 mod server;
@@ -38,14 +40,12 @@ mod teardown;
 mod volumes;
 mod worker;
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 pub use device_filter::DeviceFilter;
@@ -61,21 +61,19 @@ pub use pod_network::resolv_conf::name_servers;
 pub use shim;
 
 use admission::Allocations;
-use api::kinds::POD;
-use api::resources::{PodResources, ResourceList};
-use api::{Key, Object};
-use client::node_pods::{self, Change};
+use api::Key;
+use api::resources::ResourceList;
+use client::node_pods;
 use client::view::{Node, Service, ServicePort};
 use client::{Cache, Context};
 use configs::Configs;
 use images::{ImageError, ImageStore, Puller, Sources};
 use network::{Network, NetworkConfig, NetworkError};
 use pod::oci::Host;
-use pod::static_pod::{is_mirror, is_static};
+use pod_workers::PodWorkers;
 use registry::{Actor, Registry};
 use running::Running;
 use server::Server;
-use worker::{PodUpdate, Worker, WorkerExit};
 
 #[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::deprecated::{AtEnd, Leftovers};
@@ -376,204 +374,4 @@ async fn prepare(
     let shared = Arc::new(shared);
     let server = Server::new(Arc::clone(&shared)).map_err(KubeletError::Tls)?;
     Ok((shared, server, listener))
-}
-
-/// The pods of this node, one worker each.
-struct PodWorkers {
-    shared: Arc<Shared>,
-    /// The channel to each worker, by pod uid.
-    updates: BTreeMap<String, watch::Sender<PodUpdate>>,
-    workers: JoinSet<(String, WorkerExit)>,
-    static_pods: static_pods::StaticPods,
-}
-
-impl PodWorkers {
-    fn new(shared: Arc<Shared>) -> Self {
-        let static_pods = static_pods::StaticPods::new(&shared);
-        Self { shared, updates: BTreeMap::new(), workers: JoinSet::new(), static_pods }
-    }
-
-    async fn run(
-        mut self,
-        mut changes: mpsc::Receiver<Change>,
-        stop: &CancellationToken,
-        shutdown: &ShutdownHandle,
-    ) {
-        // Admission needs the extended resources.
-        stop.run_until_cancelled(self.shared.nodes.synced()).await;
-        // Collect the initial list, so that pods already on this node are admitted before new ones.
-        let mut first = Some(Vec::new());
-        loop {
-            tokio::select! {
-                () = stop.cancelled() => break,
-                Some(ended) = self.workers.join_next(), if !self.workers.is_empty() => {
-                    self.worker_exited(ended);
-                    self.sync_static_pods();
-                }
-                () = self.static_pods.scan_due(), if first.is_none() => {
-                    self.read_manifests().await;
-                    self.sync_static_pods();
-                }
-                change = changes.recv() => match change {
-                    Some(Change::Now(object)) => match &mut first {
-                        Some(first) => first.push(object),
-                        None => self.update_pod(object),
-                    },
-                    Some(Change::Gone(key)) => match &mut first {
-                        Some(first) => first.retain(|object| object.key() != key),
-                        None => self.pod_removed(&key),
-                    },
-                    Some(Change::Synced) => {
-                        if let Some(first) = first.take() {
-                            self.read_manifests().await;
-                            self.sync_initial_pods(first);
-                        }
-                    }
-                    None => break,
-                },
-            }
-        }
-        self.shut_down(shutdown).await;
-        // This stops the workers, not the pods: their shims hold them.
-        self.workers.shutdown().await;
-    }
-
-    fn sync_initial_pods(&mut self, mut pods: Vec<Arc<Object>>) {
-        pods.sort_by_key(|pod| {
-            (!self.shared.pod_dir(pod.uid()).exists(), pod.creation_timestamp())
-        });
-        let (mirrors, pods): (Vec<_>, Vec<_>) = pods.into_iter().partition(|pod| is_mirror(pod));
-        self.static_pods.mirrors = mirrors.into_iter().map(|pod| (pod.key(), pod)).collect();
-        self.resume_static_pods();
-        pods.into_iter().for_each(|pod| self.update_pod(pod));
-        self.clear_orphans();
-        self.sync_static_pods();
-        self.shared.csi.release(|uid| !self.updates.contains_key(uid));
-    }
-
-    /// Sends a pod to its worker, which is started if there is none.
-    fn update_pod(&mut self, object: Arc<Object>) {
-        let uid = object.uid().to_owned();
-        // A known pod of the same name but another uid has been replaced.
-        let key = object.key();
-        let replaced: Vec<String> = self
-            .updates
-            .iter()
-            .filter(|(_, update)| !is_static(&update.borrow().object))
-            .filter(|(known, update)| **known != uid && update.borrow().object.key() == key)
-            .map(|(known, _)| known.clone())
-            .collect();
-        for known in replaced {
-            self.shared.allocations.release(&known);
-            self.updates[&known].send_modify(|update| update.gone = true);
-        }
-        if is_mirror(&object) {
-            return self.update_mirror(&key, Some(object));
-        }
-        // Free a terminal pod's resources before admitting the pods scheduled in its place.
-        if POD.scheme().terminal_phase(&object).is_some() {
-            self.shared.allocations.release(&uid);
-        }
-        match self.updates.get(&uid) {
-            Some(update) => update.send_modify(|update| {
-                update.object = object;
-                update.gone = false;
-            }),
-            None => self.start_worker(PodUpdate::new(object)),
-        }
-    }
-
-    fn start_worker(&mut self, mut update: PodUpdate) {
-        let uid = update.object.uid().to_owned();
-        let directory = self.shared.pod_dir(&uid);
-        let runs = !update.gone && !is_mirror(&update.object);
-        let new = runs && !directory.exists() && !update.object.is_deleting();
-        let ended = POD.scheme().terminal_phase(&update.object).is_some();
-        // A terminal pod without a directory needs no worker.
-        if new && ended {
-            return;
-        }
-        let allocated =
-            worker::read_record(&directory).map_or_else(|| Arc::clone(&update.object), Arc::new);
-        if new {
-            let others = self.updates.values().map(|other| other.borrow().clone());
-            let others = others.filter(|other| !other.gone && other.rejection.is_none());
-            let others = others.filter(|other| !is_mirror(&other.object));
-            let pressures = self.shared.evictions.pressures.borrow().clone();
-            update.rejection = admission::check_pressure(&update.object, &pressures)
-                .and_then(|()| {
-                    admission::check_ports(&update.object, others.map(|other| other.object))
-                })
-                .err();
-        }
-        if new && runs && update.rejection.is_none() {
-            update.rejection = host::apparmor::admit(&update.object).err();
-        }
-        if runs && !ended && update.rejection.is_none() {
-            // A pod admitted by an earlier kubelet stays, whatever the capacity is now. A static
-            // pod has no scheduler to take it elsewhere.
-            let must_fit = new && !is_static(&update.object);
-            let capacity = if must_fit { self.shared.allocatable() } else { ResourceList::new() };
-            let requests = PodResources::of(&allocated).requests();
-            update.rejection = self.shared.allocations.admit(&uid, requests, &capacity).err();
-        }
-        let (sender, receiver) = watch::channel(update);
-        match Worker::new(Arc::clone(&self.shared), receiver, &allocated) {
-            Ok(worker) => {
-                self.updates.insert(uid.clone(), sender);
-                self.workers.spawn(async move { (uid, Box::pin(worker.run()).await) });
-            }
-            Err(error) => logging::error!(%error, "a pod bound here is no readable pod"),
-        }
-    }
-
-    fn pod_removed(&mut self, key: &Key) {
-        self.update_mirror(key, None);
-        let is_it = |object: &Object| object.key() == *key && !is_static(object);
-        for update in self.updates.values().filter(|update| is_it(&update.borrow().object)) {
-            self.shared.allocations.release(update.borrow().object.uid());
-            update.send_modify(|update| update.gone = true);
-        }
-    }
-
-    fn worker_exited(&mut self, ended: Result<(String, WorkerExit), tokio::task::JoinError>) {
-        match ended {
-            Ok((uid, _)) => {
-                if let Some(update) = self.updates.remove(&uid) {
-                    self.static_pods.worker_exited(&update.borrow().object);
-                }
-                self.shared.allocations.release(&uid);
-            }
-            Err(error) if error.is_panic() => {
-                // That pod is stuck until its next update; the others go on.
-                logging::error!(%error, "a pod's worker panicked");
-                self.updates.retain(|_, update| update.receiver_count() > 0);
-            }
-            Err(_) => {}
-        }
-    }
-
-    /// Cleans up the directories of pods that were deleted while no kubelet ran: each gets a worker
-    /// whose update is marked `gone`.
-    fn clear_orphans(&mut self) {
-        let Ok(entries) = std::fs::read_dir(self.shared.config.data_dir.join("pods")) else {
-            return;
-        };
-        for entry in entries.flatten() {
-            let uid = entry.file_name().to_string_lossy().into_owned();
-            if self.updates.contains_key(&uid) {
-                continue;
-            }
-            match worker::read_record(&entry.path()) {
-                Some(object) => {
-                    logging::info!(pod = %object.key(), "removing a pod that was deleted meanwhile");
-                    self.start_worker(PodUpdate { gone: true, ..PodUpdate::new(Arc::new(object)) });
-                }
-                None => {
-                    logging::warn!(uid, "removing a pod directory without a record");
-                    let _ = std::fs::remove_dir_all(entry.path());
-                }
-            }
-        }
-    }
 }

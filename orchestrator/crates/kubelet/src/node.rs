@@ -61,6 +61,12 @@ pub(super) fn event(shared: &Shared, severity: Severity, reason: &str, message: 
     shared.config.context.events.report_from(source, &about, severity, reason, message);
 }
 
+/// Reports a problem that has no pod in the API to show it: in the log, and as an event of the Node.
+pub(super) fn warn(shared: &Shared, reason: &str, message: String) {
+    logging::warn!(reason, "{message}");
+    event(shared, Severity::Warning, reason, message);
+}
+
 async fn keep_lease(shared: &Shared) {
     loop {
         let renewed = renew(shared).await;

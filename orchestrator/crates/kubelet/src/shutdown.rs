@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use crate::ShutdownHandle;
 use crate::pod::static_pod::is_critical;
-use crate::{PodWorkers, ShutdownHandle};
+use crate::pod_workers::PodWorkers;
 use api::Key;
 
 /// How long the kubelet waits for the Node to show that it is shutting down.

@@ -21,7 +21,6 @@ use crate::{Shared, cgroup, host};
 use api::quantity::Format;
 use api::resources::{self, ResourceList};
 use api::{Object, Quantity};
-use client::Severity;
 
 const ENFORCE_RETRY: Duration = Duration::from_secs(10);
 
@@ -83,8 +82,7 @@ pub(super) async fn enforce(shared: &Shared) {
             Ok(()) if fitting == memory => return,
             Err(error) if !std::mem::replace(&mut reported, true) => {
                 let text = format!("Failed to update Node Allocatable Limits {root:?}: {error}");
-                logging::warn!("{text}");
-                super::event(shared, Severity::Warning, "FailedNodeAllocatableEnforcement", text);
+                super::warn(shared, "FailedNodeAllocatableEnforcement", text);
             }
             _ => {}
         }

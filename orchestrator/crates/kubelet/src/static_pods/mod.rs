@@ -21,13 +21,13 @@ use jiff::Timestamp;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::pod::static_pod::{FILE, Origin, from_manifest, is_mirror, is_static, mirrors};
+use crate::pod::static_pod::{FILE, Origin, from_manifest, is_static, mirrors};
+use crate::pod_workers::PodWorkers;
 use crate::worker::{PodUpdate, read_record, run_blocking};
-use crate::{PodWorkers, Shared};
-use api::kinds::{NODE, POD};
+use crate::{Shared, node};
+use api::kinds::POD;
+use api::kinds::mirror_pod::is_mirror;
 use api::{Key, Object};
-use client::view::ObjectRef;
-use client::{Severity, Source};
 use folder::Folder;
 
 /// The default folder of the manifests, in the data directory.
@@ -82,7 +82,7 @@ impl PodWorkers {
     /// Reads the manifests that have changed. A broken one is reported, and keeps its former pod.
     pub(crate) async fn read_manifests(&mut self) {
         let scan = self.static_pods.folder.scan().unwrap_or_else(|failure| {
-            self.shared.warn_about_node(INVALID, failure);
+            node::warn(&self.shared, INVALID, failure);
             folder::Scan::default()
         });
         self.static_pods.next_scan =
@@ -104,7 +104,7 @@ impl PodWorkers {
             };
             if !problems.is_empty() {
                 let text = format!("{}: {}", path.display(), problems.join("; "));
-                self.shared.warn_about_node(INVALID, text);
+                node::warn(&self.shared, INVALID, text);
             }
         }
     }
@@ -186,22 +186,4 @@ async fn load(
         from_manifest(&folder::read(&path).map_err(|error| error.to_string())?, &origin)
     })
     .await
-}
-
-impl Shared {
-    /// Reports a problem that has no pod in the API to show it: in the log, and as an event of the
-    /// Node.
-    pub(crate) fn warn_about_node(&self, reason: &str, message: String) {
-        logging::warn!(reason, "{message}");
-        let name = &self.config.node_name;
-        // As upstream's kubelet, whose events name the node in place of its uid.
-        let about = ObjectRef {
-            kind: NODE.clone(),
-            key: Key::cluster(name),
-            uid: name.clone(),
-            revision: 0,
-        };
-        let source = Source { component: "kubelet", host: name, field: "" };
-        self.config.context.events.report_from(source, &about, Severity::Warning, reason, message);
-    }
 }

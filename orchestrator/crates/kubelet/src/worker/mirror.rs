@@ -9,7 +9,9 @@ use serde_json::Value;
 
 use super::status::merge_status;
 use super::{Worker, now_ms};
-use crate::pod::static_pod::{is_mirror, mirror_of, mirrors};
+use crate::node;
+use crate::pod::static_pod::{mirror_of, mirrors};
+use api::kinds::mirror_pod::is_mirror;
 use api::kinds::{NODE, POD};
 use api::{Key, Object, Status};
 use client::Severity;
@@ -60,7 +62,7 @@ impl Worker {
         if persists && mirror.refusal != error.message {
             mirror.refusal.clone_from(&error.message);
             let text = format!("Failed creating a mirror pod for {}: {error}", self.key);
-            self.shared.warn_about_node("FailedMirrorPod", text);
+            node::warn(&self.shared, "FailedMirrorPod", text);
         }
         mirror.pause_ms = (mirror.pause_ms * 2).clamp(RETRY_MIN_MS, RETRY_MAX_MS);
         mirror.retry_ms = Some(now_ms() + mirror.pause_ms);

@@ -55,6 +55,7 @@ use super::pod::{references, resize, static_pod};
 use super::probes::Target;
 use super::{Shared, cgroup, volumes};
 use api::kinds::POD;
+use api::kinds::mirror_pod::is_mirror;
 use api::{Key, Object, schema};
 use client::Severity;
 use client::clock::JumpDetector;
@@ -542,7 +543,7 @@ impl Worker {
     fn update_desired_pod(&mut self) {
         let update = self.updates.borrow();
         // A mirror pod gets a worker only if its static pod is gone, and only to be removed.
-        let terminate = update.gone || update.stop || static_pod::is_mirror(&self.object);
+        let terminate = update.gone || update.stop || is_mirror(&self.object);
         self.desired_pod = DesiredPod::of(&self.object, &self.pod, terminate);
         if let Some((grace_ms, max_ms)) = self.desired_pod.deleting.zip(update.grace_max_ms) {
             self.desired_pod.deleting = Some(grace_ms.min(max_ms));

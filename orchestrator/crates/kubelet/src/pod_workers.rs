@@ -1,0 +1,222 @@
+//! The set of pod workers: follows the pods that are bound to this node, admits the new ones, and
+//! keeps one worker running for each. `static_pods` and `shutdown` add their methods to it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::pod::static_pod::is_static;
+use crate::static_pods::StaticPods;
+use crate::worker::{self, PodUpdate, Worker, WorkerExit};
+use crate::{Shared, ShutdownHandle, admission, host};
+use api::kinds::POD;
+use api::kinds::mirror_pod::is_mirror;
+use api::resources::{PodResources, ResourceList};
+use api::{Key, Object};
+use client::node_pods::Change;
+
+/// The pods of this node, one worker each.
+pub(crate) struct PodWorkers {
+    pub(crate) shared: Arc<Shared>,
+    /// The channel to each worker, by pod uid.
+    pub(crate) updates: BTreeMap<String, watch::Sender<PodUpdate>>,
+    pub(crate) workers: JoinSet<(String, WorkerExit)>,
+    pub(crate) static_pods: StaticPods,
+}
+
+impl PodWorkers {
+    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        let static_pods = StaticPods::new(&shared);
+        Self { shared, updates: BTreeMap::new(), workers: JoinSet::new(), static_pods }
+    }
+
+    pub(crate) async fn run(
+        mut self,
+        mut changes: mpsc::Receiver<Change>,
+        stop: &CancellationToken,
+        shutdown: &ShutdownHandle,
+    ) {
+        // Admission needs the extended resources.
+        stop.run_until_cancelled(self.shared.nodes.synced()).await;
+        // Collect the initial list, so that pods already on this node are admitted before new ones.
+        let mut first = Some(Vec::new());
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => break,
+                Some(ended) = self.workers.join_next(), if !self.workers.is_empty() => {
+                    self.worker_exited(ended);
+                    self.sync_static_pods();
+                }
+                () = self.static_pods.scan_due(), if first.is_none() => {
+                    self.read_manifests().await;
+                    self.sync_static_pods();
+                }
+                change = changes.recv() => match change {
+                    Some(Change::Now(object)) => match &mut first {
+                        Some(first) => first.push(object),
+                        None => self.update_pod(object),
+                    },
+                    Some(Change::Gone(key)) => match &mut first {
+                        Some(first) => first.retain(|object| object.key() != key),
+                        None => self.pod_removed(&key),
+                    },
+                    Some(Change::Synced) => {
+                        if let Some(first) = first.take() {
+                            self.read_manifests().await;
+                            self.sync_initial_pods(first);
+                        }
+                    }
+                    None => break,
+                },
+            }
+        }
+        self.shut_down(shutdown).await;
+        // This stops the workers, not the pods: their shims hold them.
+        self.workers.shutdown().await;
+    }
+
+    fn sync_initial_pods(&mut self, mut pods: Vec<Arc<Object>>) {
+        pods.sort_by_key(|pod| {
+            (!self.shared.pod_dir(pod.uid()).exists(), pod.creation_timestamp())
+        });
+        let (mirrors, pods): (Vec<_>, Vec<_>) = pods.into_iter().partition(|pod| is_mirror(pod));
+        self.static_pods.mirrors = mirrors.into_iter().map(|pod| (pod.key(), pod)).collect();
+        self.resume_static_pods();
+        pods.into_iter().for_each(|pod| self.update_pod(pod));
+        self.clear_orphans();
+        self.sync_static_pods();
+        self.shared.csi.release(|uid| !self.updates.contains_key(uid));
+    }
+
+    /// Sends a pod to its worker, which is started if there is none.
+    fn update_pod(&mut self, object: Arc<Object>) {
+        let uid = object.uid().to_owned();
+        // A known pod of the same name but another uid has been replaced.
+        let key = object.key();
+        let replaced: Vec<String> = self
+            .updates
+            .iter()
+            .filter(|(_, update)| !is_static(&update.borrow().object))
+            .filter(|(known, update)| **known != uid && update.borrow().object.key() == key)
+            .map(|(known, _)| known.clone())
+            .collect();
+        for known in replaced {
+            self.shared.allocations.release(&known);
+            self.updates[&known].send_modify(|update| update.gone = true);
+        }
+        if is_mirror(&object) {
+            return self.update_mirror(&key, Some(object));
+        }
+        // Free a terminal pod's resources before admitting the pods scheduled in its place.
+        if POD.scheme().terminal_phase(&object).is_some() {
+            self.shared.allocations.release(&uid);
+        }
+        match self.updates.get(&uid) {
+            Some(update) => update.send_modify(|update| {
+                update.object = object;
+                update.gone = false;
+            }),
+            None => self.start_worker(PodUpdate::new(object)),
+        }
+    }
+
+    pub(crate) fn start_worker(&mut self, mut update: PodUpdate) {
+        let uid = update.object.uid().to_owned();
+        let directory = self.shared.pod_dir(&uid);
+        let runs = !update.gone && !is_mirror(&update.object);
+        let new = runs && !directory.exists() && !update.object.is_deleting();
+        let ended = POD.scheme().terminal_phase(&update.object).is_some();
+        // A terminal pod without a directory needs no worker.
+        if new && ended {
+            return;
+        }
+        let allocated =
+            worker::read_record(&directory).map_or_else(|| Arc::clone(&update.object), Arc::new);
+        if new {
+            let others = self.updates.values().map(|other| other.borrow().clone());
+            let others = others.filter(|other| !other.gone && other.rejection.is_none());
+            let others = others.filter(|other| !is_mirror(&other.object));
+            let pressures = self.shared.evictions.pressures.borrow().clone();
+            update.rejection = admission::check_pressure(&update.object, &pressures)
+                .and_then(|()| {
+                    admission::check_ports(&update.object, others.map(|other| other.object))
+                })
+                .err();
+        }
+        if new && update.rejection.is_none() {
+            update.rejection = host::apparmor::admit(&update.object).err();
+        }
+        if runs && !ended && update.rejection.is_none() {
+            // A pod admitted by an earlier kubelet stays, whatever the capacity is now. A static
+            // pod has no scheduler to take it elsewhere.
+            let must_fit = new && !is_static(&update.object);
+            let capacity = if must_fit { self.shared.allocatable() } else { ResourceList::new() };
+            let requests = PodResources::of(&allocated).requests();
+            update.rejection = self.shared.allocations.admit(&uid, requests, &capacity).err();
+        }
+        let (sender, receiver) = watch::channel(update);
+        match Worker::new(Arc::clone(&self.shared), receiver, &allocated) {
+            Ok(worker) => {
+                self.updates.insert(uid.clone(), sender);
+                self.workers.spawn(async move { (uid, Box::pin(worker.run()).await) });
+            }
+            Err(error) => logging::error!(%error, "a pod bound here is no readable pod"),
+        }
+    }
+
+    fn pod_removed(&mut self, key: &Key) {
+        self.update_mirror(key, None);
+        let is_it = |object: &Object| object.key() == *key && !is_static(object);
+        for update in self.updates.values().filter(|update| is_it(&update.borrow().object)) {
+            self.shared.allocations.release(update.borrow().object.uid());
+            update.send_modify(|update| update.gone = true);
+        }
+    }
+
+    pub(crate) fn worker_exited(
+        &mut self,
+        ended: Result<(String, WorkerExit), tokio::task::JoinError>,
+    ) {
+        match ended {
+            Ok((uid, _)) => {
+                if let Some(update) = self.updates.remove(&uid) {
+                    self.static_pods.worker_exited(&update.borrow().object);
+                }
+                self.shared.allocations.release(&uid);
+            }
+            Err(error) if error.is_panic() => {
+                // That pod is stuck until its next update; the others go on.
+                logging::error!(%error, "a pod's worker panicked");
+                self.updates.retain(|_, update| update.receiver_count() > 0);
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// Cleans up the directories of pods that were deleted while no kubelet ran: each gets a worker
+    /// whose update is marked `gone`.
+    fn clear_orphans(&mut self) {
+        let Ok(entries) = std::fs::read_dir(self.shared.config.data_dir.join("pods")) else {
+            return;
+        };
+        for entry in entries.flatten() {
+            let uid = entry.file_name().to_string_lossy().into_owned();
+            if self.updates.contains_key(&uid) {
+                continue;
+            }
+            match worker::read_record(&entry.path()) {
+                Some(object) => {
+                    logging::info!(pod = %object.key(), "removing a pod that was deleted meanwhile");
+                    self.start_worker(PodUpdate { gone: true, ..PodUpdate::new(Arc::new(object)) });
+                }
+                None => {
+                    logging::warn!(uid, "removing a pod directory without a record");
+                    let _ = std::fs::remove_dir_all(entry.path());
+                }
+            }
+        }
+    }
+}
