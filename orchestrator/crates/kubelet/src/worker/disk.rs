@@ -3,16 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use jiff::Timestamp;
-use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::super::eviction::{self, LOW_ON_RESOURCE};
+use super::super::eviction;
 use super::super::pod::plan::{PodFailure, any_running, is_finished};
 use super::super::pod::storage::{EVICTED, EVICTION_GRACE_MS, Usage, exceeded, is_limited};
 use super::super::stats::files::PodFiles;
 use super::{Worker, run_blocking};
-use api::{Object, time};
 use client::Severity;
 
 /// Between two measurements.
@@ -90,21 +87,6 @@ impl Worker {
             self.release_sandbox().await;
             self.reclaim_disk().await;
         }
-    }
-}
-
-/// Sets `DisruptionTarget` if the pod fails for node pressure: by it, a Job's failure policy tells
-/// that from the pod's own fault, such as exceeding its storage limit.
-pub(super) fn mark_disruption(pod: &mut Object, failure: Option<&PodFailure>) {
-    let Some(failure) = failure.filter(|it| it.message.starts_with(LOW_ON_RESOURCE)) else {
-        return;
-    };
-    if pod.condition("DisruptionTarget").is_none_or(|known| known["status"] != "True") {
-        pod.set_condition(json!({
-            "type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet",
-            "message": failure.message, "observedGeneration": pod.generation(),
-            "lastProbeTime": null, "lastTransitionTime": time::seconds(Timestamp::now()),
-        }));
     }
 }
 

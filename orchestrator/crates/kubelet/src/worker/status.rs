@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde_json::Value;
+use jiff::Timestamp;
+use serde_json::{Value, json};
 
 use super::super::admission::Rejection;
+use super::super::eviction::LOW_ON_RESOURCE;
 use super::super::pod::conditions::KUBELET_CONDITIONS;
+use super::super::pod::plan::PodFailure;
 use super::super::pod::resize::{IN_PROGRESS, PENDING};
 use super::super::pod::status::{StatusInput, refused, status};
 use super::super::pod::support::unsupported;
@@ -14,10 +17,10 @@ use super::super::probes::ProbeResult;
 use super::exits::has_unreported_exit;
 use super::hooks::{HookResult, HookType};
 use super::probing::ProbeUpdate;
-use super::{Worker, now_ms};
+use super::{Worker, now_ms, shutdown};
 use api::kinds::{POD, RUNTIME_CLASS};
 use api::validate::error::list;
-use api::{Key, Object, Status};
+use api::{Key, Object, Status, time};
 use client::view::ObjectRef;
 use client::{Severity, Source};
 use registry::Part;
@@ -131,7 +134,7 @@ impl Worker {
                 return Err(Status::not_found(&POD, object.name()));
             }
             merge_status(object, &new);
-            super::disk::mark_disruption(object, self.plan_state.failed.as_ref());
+            mark_disruption(object, self.plan_state.failed.as_ref());
             Ok(())
         };
         let shared = Arc::clone(&self.shared);
@@ -244,6 +247,20 @@ pub(super) fn merge_status(pod: &mut Object, new: &Value) {
         } else {
             pod.set(&format!("/status/{name}"), value.clone());
         }
+    }
+}
+
+/// Sets `DisruptionTarget` if the pod fails for the node's pressure or shutdown. By it a Job's
+/// failure policy tells these from the pod's own faults, such as exceeding its storage limit.
+fn mark_disruption(pod: &mut Object, failure: Option<&PodFailure>) {
+    let is_the_nodes = |why: &&str| why.starts_with(LOW_ON_RESOURCE) || *why == shutdown::MESSAGE;
+    let Some(message) = failure.map(|it| it.message.as_str()).filter(is_the_nodes) else { return };
+    if pod.condition("DisruptionTarget").is_none_or(|known| known["status"] != "True") {
+        pod.set_condition(json!({
+            "type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet",
+            "message": message, "observedGeneration": pod.generation(),
+            "lastProbeTime": null, "lastTransitionTime": time::seconds(Timestamp::now()),
+        }));
     }
 }
 
