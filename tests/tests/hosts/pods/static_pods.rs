@@ -36,7 +36,9 @@ fn a_static_pod_follows_its_file_and_not_its_mirror_pod() {
     assert_eq!(pids.len(), 1);
     assert_eq!(first["metadata"]["annotations"]["kubernetes.io/config.source"], "file");
     assert_eq!(first["metadata"]["ownerReferences"][0]["kind"], "Node");
-    assert!(cluster.kubectl("logs web-n1").contains("HOSTNAME=web-n1"));
+    eventually("it has logged", || {
+        cluster.kubectl("logs web-n1").contains("HOSTNAME=web-n1").then_some(())
+    });
     assert!(cluster.kubectl("exec web-n1 -- testbox env").contains("HOSTNAME=web-n1"));
     assert!(log_link(&first).exists());
 
@@ -69,4 +71,23 @@ fn a_static_pod_follows_its_file_and_not_its_mirror_pod() {
     std::fs::remove_file(folder.join("my web.json")).expect("is there");
     cluster.eventually_items("pods -A", "no pod is left", <[Value]>::is_empty);
     assert!(cluster.pids_of(hash(&third)).is_empty());
+}
+
+/// Method: an ordinary pod with the same limit starts later, so it is measured later.
+#[test]
+fn a_static_pod_is_not_evicted_for_its_storage_limit() {
+    if !tests::root("a_static_pod_is_not_evicted_for_its_storage_limit") {
+        return;
+    }
+    let cluster = Cluster::up("pods-static-limit");
+    let greedy = |name| {
+        let mut pod = manifest(cluster.dir(), name, "write /out/file 1 then sleep 600");
+        pod["spec"]["volumes"] = json!([{"name": "out", "emptyDir": {"sizeLimit": "1"}}]);
+        pod.to_string()
+    };
+    std::fs::write(cluster.data_dir().join("pod-manifests/a.json"), greedy("a")).expect("ours");
+    ready(&cluster, "a-n1", 0);
+    cluster.apply(&greedy("b"));
+    wait_for(&cluster, "b", "evicted", |pod| pod["status"]["reason"] == "Evicted");
+    assert_eq!(cluster.json("pod a-n1")["status"]["phase"], "Running");
 }

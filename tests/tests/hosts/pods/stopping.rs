@@ -123,16 +123,22 @@ fn pods_stop_in_order_when_the_machine_shuts_down_and_come_back_with_it() {
     let mut slow = manifest(cluster.dir(), "slow", "sleep 600");
     slow["spec"]["terminationGracePeriodSeconds"] = 600.into();
     slow["spec"]["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 600}}});
+    let mut once = manifest(cluster.dir(), "once", "write /out/scratch 1 then sleep 600");
+    once["spec"]["restartPolicy"] = "Never".into();
+    once["spec"]["volumes"] = json!([{"name": "out", "emptyDir": {}}]);
     let mut critical = manifest(cluster.dir(), "critical", "sleep 600");
     critical["spec"]["priorityClassName"] = "system-node-critical".into();
     let hook = ["testbox", "cat", "/out/db-closed", "then", "write", "/out/last", "1"];
     critical["spec"]["containers"][0]["lifecycle"] =
         json!({"preStop": {"exec": {"command": hook}}});
-    for pod in [database(&cluster, "db"), slow, critical] {
+    for pod in [database(&cluster, "db"), slow, once, critical] {
         cluster.apply(&pod.to_string());
     }
     let names = ["db", "slow", "critical"];
     let pods = names.map(|name| ready(&cluster, name, 0));
+    let once = cluster.data_dir().join("pods").join(uid(&ready(&cluster, "once", 0)));
+    let scratch = once.join("volumes/out/scratch");
+    eventually("it has written", || scratch.exists().then_some(()));
     cluster.terminate();
 
     std::fs::write(&state, "running\n").expect("ours");
@@ -160,4 +166,5 @@ fn pods_stop_in_order_when_the_machine_shuts_down_and_come_back_with_it() {
     for (name, before) in names.into_iter().zip(&pods) {
         assert_eq!(uid(&ready(&cluster, name, 1)), uid(before));
     }
+    eventually("the pod that has ended holds no disk", || (!scratch.exists()).then_some(()));
 }

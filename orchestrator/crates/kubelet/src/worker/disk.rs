@@ -7,6 +7,7 @@ use tokio::task::JoinSet;
 
 use super::super::eviction;
 use super::super::pod::plan::{PodFailure, any_running, is_finished};
+use super::super::pod::static_pod::is_critical;
 use super::super::pod::storage::{EVICTED, EVICTION_GRACE_MS, Usage, exceeded, is_limited};
 use super::super::stats::files::PodFiles;
 use super::{Worker, run_blocking};
@@ -19,9 +20,9 @@ const EVERY: Duration = Duration::from_secs(10);
 pub(super) type Measuring = JoinSet<Usage>;
 
 impl Worker {
-    /// Keeps a measurement scheduled while a pod with a storage limit runs.
+    /// Keeps a measurement scheduled while a pod with a storage limit runs, unless it is critical.
     pub(super) fn measure_later(&mut self) {
-        let limited = self.pod.spec.as_ref().is_some_and(is_limited);
+        let limited = self.pod.spec.as_ref().is_some_and(is_limited) && !is_critical(&self.object);
         if !limited || !any_running(&self.state) || self.plan_state.failed.is_some() {
             self.measuring.abort_all();
         } else if self.measuring.is_empty() {

@@ -147,6 +147,7 @@ impl Worker {
         // A finished pod gets no new sandbox whose release would free these.
         if self.plan_state.failed.is_some() || is_finished(&self.desired_pod, &self.state) {
             self.free_address_and_volumes().await;
+            self.reclaim_disk().await;
         }
     }
 
