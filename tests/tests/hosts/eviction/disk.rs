@@ -115,6 +115,11 @@ fn the_pod_that_fills_the_disk_is_evicted_and_the_node_recovers() {
         let _ = fs::write(many.join(nth.to_string()), "");
     }
     evicted(&cluster, "many", "inodes");
+    // The Node lags behind the kubelet, which would reject a pod that is bound too early.
+    eventually("the kubelet sees no more pressure", || {
+        let log = fs::read_to_string(cluster.data_dir().join("orchestrator.log")).ok()?;
+        log.rsplit_once("evicting")?.1.contains("has no disk pressure").then_some(())
+    });
     create(&cluster, "after", json!({}), json!({}));
     pressure(&cluster, "Disk", false);
     assert_eq!(cluster.json("pod quiet")["status"]["phase"], "Running");

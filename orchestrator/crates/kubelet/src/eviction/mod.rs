@@ -97,6 +97,9 @@ pub(crate) async fn run(shared: &Arc<Shared>, stop: CancellationToken) {
             while let Some(shortage) = assessment.shortage
                 && manager.relieve(shortage).await
             {
+                if shortage.signal.pressure() == Pressure::Disk {
+                    sync_disk(disk_of(shared, shortage.signal)).await;
+                }
                 assessment = manager.assess();
             }
         }
@@ -209,6 +212,13 @@ impl Manager<'_> {
 fn disk_of(shared: &Shared, signal: Signal) -> PathBuf {
     let is_images = matches!(signal, Signal::ImageFs | Signal::ImageFsInodes);
     shared.config.data_dir.join(if is_images { "images" } else { "pods" })
+}
+
+/// Btrfs and ZFS count deleted files as free only after their next commit. Without one, every other
+/// pod would be evicted meanwhile.
+async fn sync_disk(path: PathBuf) {
+    let sync = run_blocking(move || std::fs::File::open(path).map(nix::unistd::syncfs));
+    let _ = tokio::time::timeout(INTERVAL, sync).await;
 }
 
 /// What a pod uses of a signal. A pod without a directory was never started, and is no candidate.

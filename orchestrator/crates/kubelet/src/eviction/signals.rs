@@ -14,8 +14,8 @@ use crate::{Shared, host};
 pub(crate) fn observe(shared: &Shared) -> Observations {
     let (data_dir, machine) = (&shared.config.data_dir, memory());
     let limit = machine.capacity - shared.options.node.reserved("memory").units();
-    let allocatable = counters::memory(&shared.config.cgroup_root)
-        .map(|pods| remainder(limit, pods.working_set_bytes));
+    let allocatable = counters::unreclaimable_memory(&shared.config.cgroup_root)
+        .map(|used| remainder(limit, used));
     let [node_bytes, node_inodes] = disk(data_dir);
     let [image_bytes, image_inodes] = disk(&data_dir.join("images"));
     let all = [
@@ -43,7 +43,7 @@ pub(crate) fn memory() -> Observation {
     let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<i64>().ok());
     let machine = Observation { available: kib.map_or(capacity, |kib| kib * 1024), capacity };
     let container = counters::memory_limit(ROOT)
-        .and_then(|limit| Some(remainder(limit, counters::memory(ROOT)?.working_set_bytes)));
+        .and_then(|limit| Some(remainder(limit, counters::unreclaimable_memory(ROOT)?)));
     lesser(machine, container)
 }
 

@@ -76,7 +76,7 @@ pub(super) async fn enforce(shared: &Shared) {
     let mut reported = false;
     loop {
         // Adopted pods may exceed a new limit. Eviction chooses among them better than the kernel.
-        let used = counters::memory(root).map_or(0, |memory| memory.working_set_bytes);
+        let used = counters::unreclaimable_memory(root).unwrap_or(0);
         let fitting = memory.filter(|limit| used < *limit);
         match cgroup::limit_node(root, cpu, fitting, pids) {
             Ok(()) if fitting == memory => return,

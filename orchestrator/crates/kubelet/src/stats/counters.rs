@@ -53,6 +53,23 @@ pub(crate) fn memory(group: &str) -> Option<Memory> {
     })
 }
 
+/// The memory of a cgroup that the kernel cannot take back. Unlike the working set, this leaves out
+/// the active page cache, which grows to any limit under a program that reads files.
+pub(crate) fn unreclaimable_memory(group: &str) -> Option<i64> {
+    let stat = cgroup::read(group, "memory", "memory.stat")?;
+    Some((cgroup::memory_usage(group)? - reclaimable(&stat, cgroup::is_v2())).max(0))
+}
+
+/// The caches in a `memory.stat`. Files in a tmpfs are in none of these counters.
+fn reclaimable(stat: &str, v2: bool) -> i64 {
+    let names: &[&str] = if v2 {
+        &["active_file", "inactive_file", "slab_reclaimable"]
+    } else {
+        &["total_active_file", "total_inactive_file"]
+    };
+    names.iter().map(|name| field(stat, name)).sum()
+}
+
 pub(crate) fn memory_limit(group: &str) -> Option<i64> {
     let file = if cgroup::is_v2() { "memory.max" } else { "memory.limit_in_bytes" };
     // v1 reports "no limit" as a number near `i64::MAX`.
@@ -100,4 +117,17 @@ pub(super) fn network(process: &str, time: &str) -> Value {
     let mut stats = all.iter().find(|one| one["name"] == "eth0").cloned().unwrap_or_default();
     (stats["time"], stats["interfaces"]) = (time.into(), all.into());
     stats
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_page_cache_is_reclaimable_and_shared_memory_is_not() {
+        let v2 =
+            "anon 1\nfile 70\nshmem 10\ninactive_file 20\nactive_file 40\nslab_reclaimable 5\n";
+        let v1 = "active_file 1\ntotal_shmem 10\ntotal_inactive_file 20\ntotal_active_file 40\n";
+        assert_eq!([reclaimable(v2, true), reclaimable(v1, false)], [65, 60]);
+    }
 }
