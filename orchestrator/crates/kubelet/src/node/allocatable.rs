@@ -21,7 +21,6 @@ use crate::{Shared, cgroup, host};
 use api::quantity::Format;
 use api::resources::{self, ResourceList};
 use api::{Object, Quantity};
-use client::Severity;
 
 const ENFORCE_RETRY: Duration = Duration::from_secs(10);
 
@@ -77,14 +76,13 @@ pub(super) async fn enforce(shared: &Shared) {
     let mut reported = false;
     loop {
         // Adopted pods may exceed a new limit. Eviction chooses among them better than the kernel.
-        let used = counters::memory(root).map_or(0, |memory| memory.working_set_bytes);
+        let used = counters::unreclaimable_memory(root).unwrap_or(0);
         let fitting = memory.filter(|limit| used < *limit);
         match cgroup::limit_node(root, cpu, fitting, pids) {
             Ok(()) if fitting == memory => return,
             Err(error) if !std::mem::replace(&mut reported, true) => {
                 let text = format!("Failed to update Node Allocatable Limits {root:?}: {error}");
-                logging::warn!("{text}");
-                super::event(shared, Severity::Warning, "FailedNodeAllocatableEnforcement", text);
+                super::warn(shared, "FailedNodeAllocatableEnforcement", text);
             }
             _ => {}
         }
