@@ -78,6 +78,11 @@ impl Footprint {
     }
 }
 
+/// Whether the link is the bridge of a cluster, of this data directory or another.
+pub(crate) fn is_bridge(link: &str) -> bool {
+    link.starts_with(BRIDGE_PREFIX) || link == SHARED_BRIDGE
+}
+
 /// The bridge of the cluster that made a route, if one of ours did.
 pub fn bridge_behind(route: &Route) -> Option<String> {
     let by_name = route.link.clone().filter(|link| link.starts_with(BRIDGE_PREFIX));

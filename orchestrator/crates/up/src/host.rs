@@ -1,10 +1,12 @@
 //! What this machine is called and which addresses it has.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 
+use super::footprint::is_bridge;
 use super::ranges::Ranges;
 use api::Cidr;
 use pki::Names;
@@ -29,14 +31,14 @@ pub(super) fn routing_table() -> String {
 }
 
 /// Addresses by which others can reach this machine, in the interfaces' order. Not among them:
-/// loopback, link-local, and the cluster's own bridge, which comes and goes with the node.
-pub(super) fn addresses(cluster: Cidr) -> std::io::Result<Vec<IpAddr>> {
+/// loopback, link-local, and the bridges of clusters, which come and go with their nodes.
+fn addresses(cluster: Cidr) -> std::io::Result<Vec<IpAddr>> {
     Ok(outside(cluster)?.into_iter().map(|address| address.ip).collect())
 }
 
 fn outside(cluster: Cidr) -> std::io::Result<Vec<Address>> {
     let mut addresses = list()?;
-    addresses.retain(|address| is_outside(address.ip, cluster));
+    addresses.retain(|address| is_outside(address, cluster));
     Ok(addresses)
 }
 
@@ -58,8 +60,9 @@ fn list() -> std::io::Result<Vec<Address>> {
     Ok(addresses)
 }
 
-fn is_outside(address: IpAddr, cluster: Cidr) -> bool {
-    match address {
+fn is_outside(address: &Address, cluster: Cidr) -> bool {
+    match address.ip {
+        _ if is_bridge(&address.link) => false,
         IpAddr::V4(address) => !cluster.contains(address) && !address.is_link_local(),
         IpAddr::V6(address) => !address.is_unicast_link_local(),
     }
@@ -97,7 +100,11 @@ pub(super) fn node_address(
     current: Option<IpAddr>,
 ) -> std::io::Result<IpAddr> {
     let chosen = match fixed {
-        Some(fixed) => std::net::UdpSocket::bind((fixed, 0)).ok().map(|_| fixed),
+        Some(fixed) => match UdpSocket::bind((fixed, 0)) {
+            Err(error) if error.kind() == ErrorKind::AddrNotAvailable => None,
+            // Another error, such as a lack of descriptors, says nothing about the address.
+            _ => Some(fixed),
+        },
         None => choose(&outside(ranges.cluster)?, default_link(&routing_table()), current),
     };
     Ok(chosen.unwrap_or_else(|| ranges.bridge().into()))
@@ -151,6 +158,16 @@ mod tests {
             eth0 00000000 0102A8C0 0003 0 0 100 00000000 0 0 0";
         assert_eq!(default_link(table), Some("eth0"));
         assert_eq!(default_link(""), None);
+    }
+
+    /// Goal: a cluster on a machine without an address does not restart whenever a neighbour starts.
+    #[test]
+    fn the_bridge_of_another_cluster_has_no_address_of_the_machine() {
+        let counts = |link: &str| {
+            let address = Address { ip: [10, 245, 0, 1].into(), link: link.into(), running: true };
+            is_outside(&address, Ranges::default().cluster)
+        };
+        assert_eq!(["eth0", "orch-8badf00d", "orch0"].map(counts), [true, false, false]);
     }
 
     #[test]
