@@ -23,8 +23,34 @@ const YAML_STACK_BYTES: usize = 32 << 20;
 pub(crate) struct Listing {
     pub(crate) exists: bool,
     files: BTreeMap<String, Stamp>,
+    folders: Inodes,
     skipped: Vec<String>,
     errors: Vec<String>,
+}
+
+/// The inode of each folder, by the prefix of its files: `""`, `"apps/"`.
+pub(crate) type Inodes = BTreeMap<String, u64>;
+
+impl Listing {
+    /// The folders that had manifests under another inode, and have none now. Such a folder was not
+    /// emptied: it is most likely the mount point of a disk that is missing.
+    pub(crate) fn unmounted<'a>(&'a self, known: &'a Inodes) -> impl Iterator<Item = &'a str> {
+        let replaced = self.folders.iter().filter(|(prefix, inode)| {
+            known.get(*prefix).is_some_and(|known| known != *inode) && !self.has_files_in(prefix)
+        });
+        replaced.map(|(prefix, _)| prefix.as_str())
+    }
+
+    /// Notes the inodes of the folders that have manifests.
+    pub(crate) fn note_inodes(&self, known: &mut Inodes) {
+        let filled = self.folders.iter().filter(|(prefix, _)| self.has_files_in(prefix));
+        known.extend(filled.map(|(prefix, inode)| (prefix.clone(), *inode)));
+    }
+
+    fn has_files_in(&self, prefix: &str) -> bool {
+        let next = self.files.range(prefix.to_owned()..).next();
+        next.is_some_and(|(file, _)| file.starts_with(prefix))
+    }
 }
 
 /// Changes when a file is written or replaced. No program can set the time of the last change back.
@@ -51,21 +77,23 @@ pub(crate) fn list(folder: &Path) -> Listing {
     let (mut pending, mut entries) = (vec![String::new()], 0);
     while let Some(prefix) = pending.pop() {
         let path = folder.join(&prefix);
-        let names = match names_in(&path) {
-            Ok(names) => names,
-            Err(error) if prefix.is_empty() && error.kind() == ErrorKind::NotFound => {
-                return Listing::default();
-            }
-            Err(error) => {
-                listing.errors.push(format!("{}: {error}", path.display()));
-                continue;
-            }
-        };
+        let (inode, names) =
+            match fs::metadata(&path).and_then(|it| Ok((it.ino(), names_in(&path)?))) {
+                Ok(found) => found,
+                Err(error) if prefix.is_empty() && error.kind() == ErrorKind::NotFound => {
+                    return Listing::default();
+                }
+                Err(error) => {
+                    listing.errors.push(format!("{}: {error}", path.display()));
+                    continue;
+                }
+            };
         entries += names.len();
         if entries > ENTRIES_MAX {
             let error = format!("{}: more than {ENTRIES_MAX} files", folder.display());
             return Listing { exists: true, errors: vec![error], ..Listing::default() };
         }
+        listing.folders.insert(prefix.clone(), inode);
         for name in &names {
             let file = format!("{prefix}{name}");
             match fs::metadata(folder.join(&file)) {
@@ -160,6 +188,27 @@ mod tests {
         assert_eq!(contents.errors, [""; 0]);
         assert_eq!(list(dir.path()), listing);
         assert!(!list(&dir.path().join("absent")).exists);
+    }
+
+    #[test]
+    fn an_emptied_folder_is_told_from_an_empty_one_in_its_place() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let folder = dir.path().join("manifests");
+        for name in ["emptied", "mounted"] {
+            fs::create_dir_all(folder.join(name)).expect("made");
+            fs::write(folder.join(name).join("a.yaml"), "").expect("written");
+        }
+        let mut known = Inodes::new();
+        list(&folder).note_inodes(&mut known);
+        let unmounted = || Vec::from_iter(list(&folder).unmounted(&known).map(str::to_owned));
+
+        fs::remove_file(folder.join("emptied/a.yaml")).expect("removed");
+        fs::rename(folder.join("mounted"), dir.path().join("disk")).expect("moved");
+        fs::create_dir(folder.join("mounted")).expect("made");
+        fs::write(folder.join("mounted/NOT-MOUNTED"), "").expect("written");
+        assert_eq!(unmounted(), ["mounted/"]);
+        fs::write(folder.join("mounted/empty.yaml"), "").expect("written");
+        assert_eq!(unmounted(), [""; 0]);
     }
 
     #[test]

@@ -9,7 +9,8 @@
 //!
 //! Pruning errs on the side of keeping. It deletes only objects that the folder created, and never
 //! a namespace, claim, volume or custom resource definition. It pauses while the folder is missing
-//! or a file cannot be parsed, and spares the objects of a file that is empty, skipped or failing.
+//! or a file cannot be parsed, and spares the objects of a file that is empty, skipped or failing,
+//! or that lay on a disk which is no longer mounted.
 
 mod folder;
 mod parse;

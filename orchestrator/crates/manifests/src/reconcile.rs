@@ -72,12 +72,11 @@ impl Reconciler {
             State::default()
         });
         // Another folder knows nothing of what the former one declared.
-        let applied =
-            if saved.folder == config.folder { saved.applied.clone() } else { BTreeMap::new() };
+        let known = if saved.folder == config.folder { saved.clone() } else { State::default() };
         saved.folder.clone_from(&config.folder);
         let now = Instant::now();
         Self {
-            state: State { folder: config.folder.clone(), applied, failures: Vec::new() },
+            state: State { folder: config.folder.clone(), failures: Vec::new(), ..known },
             saved,
             kinds: context.registry.catalog().now(),
             context,
@@ -108,10 +107,15 @@ impl Reconciler {
         let due = self.objects.iter().filter(|(id, tracked)| self.is_due(id, tracked));
         let mut due: Vec<Id> = due.map(|(id, _)| id.clone()).collect();
         due.sort_by_key(Id::rank);
+        let changes = reloaded || !due.is_empty();
         for id in due {
             self.apply(id).await;
         }
         self.prune().await;
+        if changes {
+            self.listing.note_inodes(&mut self.state.inodes);
+            self.state.trim_inodes();
+        }
         self.report();
         self.save();
     }
@@ -207,7 +211,11 @@ impl Reconciler {
         let unapplied = self.objects.values();
         let unapplied = unapplied.filter(|one| !matches!(one.outcome, Outcome::Applied { .. }));
         let held = unapplied.map(|one| &one.document.file).chain(&self.contents.suspended);
-        let held: BTreeSet<&str> = held.map(String::as_str).collect();
+        let mut held: BTreeSet<&str> = held.map(String::as_str).collect();
+        for prefix in self.listing.unmounted(&self.state.inodes) {
+            let files = self.state.applied.values().map(String::as_str);
+            held.extend(files.filter(|file| file.starts_with(prefix)));
+        }
         let removed = plan::removed(&self.state.applied, |id| self.objects.contains_key(id), &held);
         self.prune_failures.clear();
         // Applying may have taken long, and the objects may be back.
@@ -230,6 +238,14 @@ impl Reconciler {
         let mut failures = Vec::new();
         if !self.listing.exists && (self.has_applied() || !self.config.create) {
             let message = format!("{} does not exist", self.config.folder.display());
+            failures.push(general("ReadManifestsFailed", message));
+        }
+        for prefix in self.listing.unmounted(&self.state.inodes) {
+            let message = format!(
+                "{} has no manifests, and is not the folder that had them: mount its disk, or \
+                 create an empty.yaml in it to have its objects deleted",
+                self.config.folder.join(prefix).display()
+            );
             failures.push(general("ReadManifestsFailed", message));
         }
         for error in &self.contents.errors {

@@ -3,12 +3,13 @@
 //! It is not in the store, because it describes this machine's folder. A store that is restored
 //! on another machine, beside an empty folder, therefore loses no object.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::folder::Inodes;
 use crate::plan::Id;
 
 const FILE: &str = "manifests.json";
@@ -19,10 +20,21 @@ pub(crate) struct State {
     /// Each object, with the file that declared it last.
     #[serde(with = "pairs")]
     pub(crate) applied: BTreeMap<Id, String>,
+    /// The folders of those files, as they were when they last had manifests.
+    #[serde(default)]
+    pub(crate) inodes: Inodes,
     pub(crate) failures: Vec<String>,
 }
 
 impl State {
+    /// Forgets the folders from which no object is left.
+    pub(crate) fn trim_inodes(&mut self) {
+        let files = BTreeSet::from_iter(self.applied.values());
+        self.inodes.retain(|prefix, _| {
+            files.range::<&String, _>(prefix..).next().is_some_and(|file| file.starts_with(prefix))
+        });
+    }
+
     pub(crate) fn read(data_dir: &Path) -> io::Result<Self> {
         match std::fs::read(data_dir.join(FILE)) {
             Ok(text) => Ok(serde_json::from_slice(&text)?),
@@ -51,7 +63,7 @@ pub struct Summary {
 impl Summary {
     /// Reads it from a data directory.
     pub fn read(data_dir: &Path) -> io::Result<Self> {
-        let State { folder, applied, failures } = State::read(data_dir)?;
+        let State { folder, applied, failures, .. } = State::read(data_dir)?;
         Ok(Self { folder, applied: applied.len(), failures })
     }
 }

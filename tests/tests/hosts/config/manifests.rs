@@ -130,7 +130,12 @@ fn mistakes_are_reported_and_lose_nothing() {
         await_status(&cluster, 0, &["3 applied from"]);
         (cluster, folder)
     };
-    // Two clusters, so that one wait serves both.
+    // Several clusters, so that one wait serves all.
+    let (mut unmounted, mount_point) = start("unmounted");
+    unmounted.terminate();
+    fs::rename(&mount_point, dir.path().join("disk")).expect("moved");
+    fs::create_dir(&mount_point).expect("made");
+    unmounted.up_again();
     let (orphan, lost) = start("lost");
     fs::rename(lost, dir.path().join("elsewhere")).expect("moved");
     let (cluster, folder) = start("mistakes");
@@ -151,7 +156,10 @@ fn mistakes_are_reported_and_lose_nothing() {
     ];
     await_status(&cluster, 1, &failures);
     await_status(&orphan, 1, &["lost folder does not exist"]);
+    await_status(&unmounted, 1, &["has no manifests", "mount its disk"]);
     std::thread::sleep(PRUNE_WINDOW);
+    unmounted.kubectl("get configmap broken misspelt removed");
+    write(&mount_point, "empty.yaml", "");
     orphan.kubectl("get configmap broken misspelt removed");
     cluster.kubectl("get configmap broken misspelt removed");
     let log = fs::read_to_string(cluster.data_dir().join("orchestrator.log")).expect("a log");
@@ -165,4 +173,5 @@ fn mistakes_are_reported_and_lose_nothing() {
     write(&folder, "broken.yaml", map("broken", "z"));
     await_get(&cluster, "configmap removed -o name", "");
     await_get(&cluster, "configmap broken misspelt -o jsonpath={..data.a}", "z x");
+    await_get(&unmounted, "configmap broken misspelt removed -o name", "");
 }
