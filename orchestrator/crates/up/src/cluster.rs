@@ -132,9 +132,8 @@ impl Cluster {
     ) -> anyhow::Result<()> {
         registry::claim(&store).await?;
         let registry = &Registry::new(store, registry_config(setup.ranges));
-        if Box::pin(super::range_change::apply(registry, setup.ranges, &setup.config.node_name))
-            .await?
-        {
+        let node = self.has_node.then_some(setup.config.node_name.as_str());
+        if Box::pin(super::range_change::apply(registry, setup.ranges, node)).await? {
             progress.warn("the Service range has changed; a Service keeps its address until you create it again");
         }
         let config = ApiserverSetup {

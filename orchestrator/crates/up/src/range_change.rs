@@ -7,28 +7,34 @@ use std::net::Ipv4Addr;
 
 use api::kinds::{NODE, SERVICE, SERVICE_CIDR};
 use api::{Key, Kind, Object, Status, cluster_dns};
-use registry::{Actor, DeleteOptions, Registry, WriteOptions};
+use registry::{Actor, DeleteOptions, Part, Registry, WriteOptions};
 
 use super::ranges::Ranges;
 
-/// Runs before any part does. Returns whether the Service range has changed.
-pub(super) async fn apply(registry: &Registry, ranges: Ranges, node: &str) -> Result<bool, Status> {
+/// Runs before any part does. `node` is `None` for a control plane alone, which leaves the objects
+/// of the kubelet and of the name server as they are. Returns whether the Service range has changed.
+pub(super) async fn apply(
+    registry: &Registry,
+    ranges: Ranges,
+    node: Option<&str>,
+) -> Result<bool, Status> {
     // No webhook can answer yet.
     let mover = Mover { registry: registry.admitted(), actor: Actor::system("system:apiserver") };
-    let ip_is_not = |nth| {
+    let has_other_ip = |nth| {
         move |service: &Object| {
             let ip = service.text("/spec/clusterIP").and_then(|ip| ip.parse::<Ipv4Addr>().ok());
-            ip != ranges.service.nth(nth)
+            ip.is_some() && ip != ranges.service.nth(nth)
         }
     };
     let other_range =
         |cidr: &Object| cidr.items("/spec/cidrs") != [ranges.service.to_string().as_str()];
     let api = Key::namespaced("default", "kubernetes");
-    let moved = mover.delete_if(&SERVICE, &api, ip_is_not(1)).await?.is_some();
+    let moved = mover.delete_if(&SERVICE, &api, has_other_ip(1)).await?.is_some();
     mover.delete_if(&SERVICE_CIDR, &Key::cluster("kubernetes"), other_range).await?;
+    let Some(node) = node else { return Ok(moved) };
     // One with a selector is the user's.
     let dns = Key::namespaced(cluster_dns::NAMESPACE, cluster_dns::NAME);
-    let stale = |it: &Object| it.get("/spec/selector").is_none() && ip_is_not(10)(it);
+    let stale = |it: &Object| it.get("/spec/selector").is_none() && has_other_ip(10)(it);
     mover.delete_if(&SERVICE, &dns, stale).await?;
     mover.move_node(node, &ranges.pods().to_string()).await?;
     Ok(moved)
@@ -50,17 +56,30 @@ impl Mover {
         let Some(object) = self.registry.find(kind, key).await?.filter(stale) else {
             return Ok(None);
         };
+        // The controller that would remove a finalizer cannot run before the cluster does.
+        if object.finalizers().next().is_some() {
+            let release = |object: &mut Object| {
+                object.remove("/metadata/finalizers");
+                Ok(())
+            };
+            self.registry.modify(&self.actor, kind, key, Part::Main, release).await?;
+            // That was all that an earlier deletion waited for.
+            if object.is_deleting() {
+                return Ok(Some(object));
+            }
+        }
         self.registry.delete(&self.actor, kind, key, &DeleteOptions::default()).await?;
         Ok(Some(object))
     }
 
-    /// Makes the Node again with its new range, and with the labels and taints that it had.
+    /// Makes the Node again with its new range, and with the labels, taints and finalizers that it had.
     async fn move_node(&self, name: &str, pod_cidr: &str) -> Result<(), Status> {
         let key = Key::cluster(name);
         let stale = |node: &Object| node.text("/spec/podCIDR").is_some_and(|cidr| cidr != pod_cidr);
         let Some(old) = self.delete_if(&NODE, &key, stale).await? else { return Ok(()) };
         let mut node = Object::new(&NODE, &key);
-        for field in ["/metadata/labels", "/metadata/annotations", "/spec"] {
+        for field in ["/metadata/labels", "/metadata/annotations", "/metadata/finalizers", "/spec"]
+        {
             node.copy(&old, field);
         }
         node.set("/spec/podCIDR", pod_cidr);
