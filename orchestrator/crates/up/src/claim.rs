@@ -39,22 +39,7 @@ pub(super) async fn claim(
 ) -> anyhow::Result<Ranges> {
     let _lock = lock_ranges().await;
     let routes = pod_network::list_routes().await?;
-    let ranges = match before {
-        Some(record) => {
-            let ranges = requested.or(record.ranges())?;
-            anyhow::ensure!(
-                ranges == record.ranges() || !routes.iter().any(|it| footprint.is_on_bridge(it)),
-                "the pods use the ranges {} and {}; to change one, run `orchestrator down` first",
-                record.ranges().cluster,
-                record.ranges().service
-            );
-            ranges
-        }
-        None => {
-            let taken = routes.iter().filter(|route| is_taken(route, footprint));
-            requested.or_free(&Vec::from_iter(taken.map(|route| route.range)))?
-        }
-    };
+    let ranges = choose(requested, before, footprint, &routes)?;
     if let Some(overlap) = find_overlaps(ranges, &routes, footprint).iter().find(|it| it.fatal) {
         anyhow::bail!("{}", overlap.message);
     }
@@ -66,6 +51,36 @@ pub(super) async fn claim(
     Ok(ranges)
 }
 
+/// What would overlap the ranges that [`claim`] would choose. Changes nothing.
+pub(super) async fn preview(
+    requested: RequestedRanges,
+    before: Option<&Record>,
+    footprint: &Footprint,
+) -> anyhow::Result<Vec<Overlap>> {
+    let routes = pod_network::list_routes().await?;
+    Ok(find_overlaps(choose(requested, before, footprint, &routes)?, &routes, footprint))
+}
+
+fn choose(
+    requested: RequestedRanges,
+    before: Option<&Record>,
+    footprint: &Footprint,
+    routes: &[Route],
+) -> anyhow::Result<Ranges> {
+    let Some(before) = before.map(Record::ranges) else {
+        let taken = routes.iter().filter(|route| is_taken(route, footprint));
+        return requested.or_free(&Vec::from_iter(taken.map(|route| route.range)));
+    };
+    let ranges = requested.or(before)?;
+    anyhow::ensure!(
+        ranges == before || !routes.iter().any(|route| footprint.is_on_bridge(route)),
+        "the pods use the ranges {} and {}; to change one, run `orchestrator down` first",
+        before.cluster,
+        before.service
+    );
+    Ok(ranges)
+}
+
 /// What overlaps the ranges now, a line each.
 pub(super) async fn overlaps(ranges: Ranges, footprint: &Footprint) -> Vec<String> {
     let routes = pod_network::list_routes().await.unwrap_or_default();
@@ -73,10 +88,10 @@ pub(super) async fn overlaps(ranges: Ranges, footprint: &Footprint) -> Vec<Strin
 }
 
 /// A route of somebody else that overlaps one of the cluster's ranges.
-struct Overlap {
+pub(super) struct Overlap {
     /// The cluster would cut the machine off from that whole network, or collide with another cluster.
-    fatal: bool,
-    message: String,
+    pub(super) fatal: bool,
+    pub(super) message: String,
 }
 
 fn find_overlaps(ranges: Ranges, routes: &[Route], footprint: &Footprint) -> Vec<Overlap> {

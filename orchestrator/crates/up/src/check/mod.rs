@@ -17,7 +17,7 @@ use super::config::Config;
 use super::footprint::Footprint;
 use super::options::UpOptions;
 use super::record::Record;
-use super::{args, host, node_name};
+use super::{args, claim, host, node_name};
 pub(crate) use procfs::lock_holder;
 use system::System;
 
@@ -62,9 +62,12 @@ pub fn run(args: args::Up, options: &UpOptions) -> anyhow::Result<ExitCode> {
     let config = Config::new(node_name::with_recorded(args), &host_name)?;
     options.check()?;
     let record = Record::read(&config.data_dir).ok().flatten();
-    let trace = record.and_then(|record| record.node);
-    let node = config.node.is_some().then(|| Footprint::of(&config.data_dir, trace.as_ref()));
+    let trace = record.as_ref().and_then(|record| record.node.as_ref());
+    let node = config.node.is_some().then(|| Footprint::of(&config.data_dir, trace));
     let mut findings = all(&config.data_dir, node.as_ref());
+    if let Some(footprint) = &node {
+        findings.extend(range_findings(&config, record.as_ref(), footprint));
+    }
     // A cluster that runs holds its own ports.
     if lock_holder(&config.data_dir).is_none() {
         findings.extend(ports::findings(&config));
@@ -102,6 +105,21 @@ fn all(data_dir: &Path, node: Option<&Footprint>) -> Vec<Finding> {
         findings.push(Severity::Fatal.finding(text));
     }
     findings
+}
+
+/// The routes that overlap the cluster's ranges.
+fn range_findings(config: &Config, record: Option<&Record>, node: &Footprint) -> Vec<Finding> {
+    let preview = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(claim::preview(config.ranges, record, node))
+    };
+    let finding = |overlap: claim::Overlap| {
+        if overlap.fatal { Severity::Fatal } else { Severity::Warning }.finding(overlap.message)
+    };
+    match preview() {
+        Ok(overlaps) => overlaps.into_iter().map(finding).collect(),
+        Err(error) => vec![Severity::Fatal.finding(format!("{error:#}"))],
+    }
 }
 
 /// What the node's components find when they try the kernel.
