@@ -110,6 +110,60 @@ fn the_cluster_follows_the_machines_address() {
 }
 
 #[test]
+fn a_restart_waits_for_the_store_and_obeys_ctrl_c() {
+    if !tests::root("address::a_restart_waits_for_the_store_and_obeys_ctrl_c") {
+        return;
+    }
+    let flags = ["--store-listen=https://198.51.100.2:2379"];
+    let mut cluster = Cluster::start(machine("waiting"), &flags, |_| ());
+    let before = serve(&cluster);
+    let uid = cluster.kubectl("get pod web -o jsonpath={.metadata.uid}");
+    for (change, says) in [
+        ("del", "waiting for the store"),
+        ("add", "is ready again"),
+        ("del", "waiting for the store"),
+    ] {
+        let from = cluster.process.output().len();
+        ip(&cluster.world, &format!("address {change} 198.51.100.2/24 dev eth0"));
+        cluster.process.wait_for(says, from);
+    }
+    assert_eq!(cluster.pids_of(&uid), before, "the pod was not restarted");
+    cluster.process.signal(Signal::SIGINT);
+    assert!(cluster.process.wait().success(), "{}", cluster.process.output());
+    eventually("the pod has stopped", || cluster.pids_of(&uid).is_empty().then_some(()));
+}
+
+#[test]
+fn a_node_with_a_finalizer_moves_and_check_sees_the_routes() {
+    if !tests::root("address::a_node_with_a_finalizer_moves_and_check_sees_the_routes") {
+        return;
+    }
+    let mut cluster = Cluster::start(machine("finalizer"), &[], |_| ());
+    for object in ["node n1", "servicecidr kubernetes"] {
+        cluster
+            .kubectl(&format!(r#"patch {object} -p {{"metadata":{{"finalizers":["a.io/b"]}}}}"#));
+    }
+    assert!(cluster.orchestrator(&["down"]).status.success());
+
+    ip(&cluster.world, "route add 10.0.0.0/8 dev eth0");
+    ip(&cluster.world, "route add 10.100.0.0/24 dev eth0");
+    let said = text(&cluster.orchestrator(&["check"]));
+    assert!(
+        said.contains("fatal: the Service range 10.96.0.0/12 overlaps 10.100.0.0/24"),
+        "{said}"
+    );
+    assert!(said.contains("warning: the pod range 10.244.0.0/16 overlaps 10.0.0.0/8"), "{said}");
+    let moved = ["--service-cidr=172.21.0.0/16", "--cluster-cidr=172.22.0.0/16"];
+    let said = text(&cluster.orchestrator(&["check", moved[0], moved[1]]));
+    assert!(!said.contains("overlaps"), "{said}");
+
+    cluster.flags = moved.map(String::from).into();
+    cluster.up_again();
+    shows(&cluster, "servicecidr kubernetes", ".spec.cidrs[0]", "172.21.0.0/16");
+    shows(&cluster, "node n1", ".metadata.finalizers[0]}{.spec.podCIDR", "a.io/b172.22.0.0/24");
+}
+
+#[test]
 fn the_node_keeps_its_name_and_moves_its_ranges() {
     if !tests::root("address::the_node_keeps_its_name_and_moves_its_ranges") {
         return;
@@ -171,7 +225,9 @@ fn certificates_follow_the_clock() {
     std::fs::rename(clock.with_extension("new"), &clock).expect("replaced");
     cluster.process.wait_for("the certificates are due for renewal", 0);
     cluster.process.wait_for("is ready again", 0);
-    cluster.kubectl("exec web -- testbox id");
+    eventually("the kubelet has adopted the pod", || {
+        cluster.try_kubectl("exec web -- testbox id").status.success().then_some(())
+    });
     assert_eq!(processes(&cluster), before, "the pod was not restarted");
 }
 
@@ -220,10 +276,11 @@ webhooks:
         up.get_args().map(|arg| if arg == "n1" { "n2".into() } else { arg.to_owned() }),
     );
     up = Command::new("nsenter");
+    tests::tools::without_settings(&mut up);
     cluster.process = Process::start(up.args(args), &cluster.dir().join("stalled.log"));
-    cluster.process.wait_for("Not ready yet", 0);
+    cluster.process.wait_for("policy.example.com", 0);
     let said = cluster.process.output();
-    assert!(said.contains("policy.example.com") && said.contains("was named n1"), "{said}");
+    assert!(said.contains("Not ready yet") && said.contains("was named n1"), "{said}");
     cluster.kubectl("delete validatingwebhookconfiguration policy");
     cluster.process.wait_for("is ready after", 0);
 }

@@ -61,6 +61,12 @@ impl Backend {
     }
 }
 
+/// Whether [`Backend::start`] has failed for a cause in the network, which may pass.
+pub(super) fn is_out_of_reach(config: &StoreConfig, error: &anyhow::Error) -> bool {
+    matches!(config, StoreConfig::Remote(_))
+        || matches!(error.downcast_ref(), Some(store::StartError::Listen(_)))
+}
+
 async fn embed(listen: &StoreListen, pki: &Pki, data_dir: &Path) -> anyhow::Result<Backend> {
     let server = pki.identity(Role::StoreServer)?;
     let [cacert, cert, key] = pki.store_client_files();

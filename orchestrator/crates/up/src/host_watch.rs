@@ -30,11 +30,10 @@ pub(super) struct HostWatch {
 }
 
 impl HostWatch {
-    /// Waits for a change that calls for a restart, and describes it. Meanwhile warns of new routes
-    /// that overlap the cluster's ranges.
-    pub(super) async fn changed(&self) -> String {
-        let (mut pending, mut routes) = (None, host::routing_table());
-        let mut overlaps = self.overlaps().await;
+    /// Waits for a change that calls for a restart, and describes it. Meanwhile warns of routes
+    /// that overlap the cluster's ranges, and keeps them in `reported`.
+    pub(super) async fn changed(&self, reported: &mut Vec<String>) -> String {
+        let (mut pending, mut routes) = (None, String::new());
         loop {
             tokio::time::sleep(POLL).await;
             // DHCP removes an address before it adds one: only a change that lasts counts.
@@ -44,8 +43,8 @@ impl HostWatch {
             };
             let now = host::routing_table();
             if std::mem::replace(&mut routes, now) != routes {
-                let known = std::mem::replace(&mut overlaps, self.overlaps().await);
-                for overlap in overlaps.iter().filter(|overlap| !known.contains(overlap)) {
+                let known = std::mem::replace(reported, self.overlaps().await);
+                for overlap in reported.iter().filter(|overlap| !known.contains(overlap)) {
                     logging::warn!("{overlap}");
                     Progress::new().warn(overlap);
                 }

@@ -106,6 +106,9 @@ pub fn run_with(args: args::Up, options: &UpOptions) -> anyhow::Result<()> {
                 std::mem::replace(&mut threads, runtime()?).shutdown_timeout(THREADS_TIMEOUT);
             }
             outcome => {
+                if let Err(error) = &outcome {
+                    logging::error!("{error:#}");
+                }
                 // A task still blocking a pool thread must not keep the process alive.
                 threads.shutdown_background();
                 return outcome.map(drop);

@@ -1,10 +1,12 @@
 //! The process of `up`: what it takes once, and each run of the store and the parts within it.
 
+use std::cell::Cell;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use anyhow::Context as _;
 
-use super::backend::Backend;
+use super::backend::{Backend, is_out_of_reach};
 use super::cluster::{Cluster, Listeners, Setup};
 use super::config::{Config, StoreConfig};
 use super::data_dir::DataDir;
@@ -17,7 +19,11 @@ use super::record::{KubeconfigEntry, NodeTrace, Record};
 use super::signals::{ShutdownMode, Signals};
 use super::{LOG_FILE, check, claim, host, node_name, notify, secrets_encrypt, stall};
 use kubeconfig::{Caller, Entry};
+use kubelet::RunningPods;
 use pki::{Pki, Role};
+
+/// Between two attempts to reach the store during a restart.
+const STORE_RETRY: Duration = Duration::from_secs(2);
 
 /// How one run of the parts ended.
 pub(super) enum Outcome {
@@ -35,6 +41,8 @@ pub(super) struct Process<'a> {
     listeners: Listeners,
     footprint: Footprint,
     ranges: Ranges,
+    /// The routes that overlap the ranges, as far as they have been reported.
+    overlaps: Vec<String>,
     /// As last written; at first that of the process before.
     record: Record,
     /// Whether this process has added the cluster to the kubeconfig.
@@ -68,7 +76,12 @@ impl<'a> Process<'a> {
         if let Some(node_ip) = options.kubelet.node_ip {
             host::check_node_ip(node_ip)?;
         }
-        let ranges = choose_ranges(config, before.as_ref(), &footprint, progress).await?;
+        let ranges = choose_ranges(config, before.as_ref(), &footprint).await?;
+        let mut overlaps = Vec::new();
+        if config.node.is_some() {
+            overlaps = claim::overlaps(ranges, &footprint).await;
+            overlaps.iter().for_each(|overlap| progress.warn(overlap));
+        }
         Ok(Self {
             config,
             options,
@@ -77,6 +90,7 @@ impl<'a> Process<'a> {
             listeners,
             footprint,
             ranges,
+            overlaps,
             record: before.unwrap_or_default(),
             has_context: false,
             was_ready: false,
@@ -106,7 +120,24 @@ impl<'a> Process<'a> {
             ranges: self.ranges,
             footprint: self.config.node.as_ref().map(|_| self.footprint.clone()),
         };
-        let backend = start_store(self.config, &pki, self.data, progress).await?;
+        let mut reported = String::new();
+        let backend = loop {
+            match start_store(self.config, &pki, self.data, progress).await {
+                // The change that caused the restart may also have cut off the store.
+                Err(error) if self.was_ready && is_out_of_reach(&self.config.store, &error) => {
+                    let line = format!("waiting for the store: {error:#}");
+                    if std::mem::replace(&mut reported, line) != reported {
+                        logging::warn!("{reported}");
+                        progress.warn(&reported);
+                    }
+                }
+                started => break started?,
+            }
+            if let Ok(mode) = tokio::time::timeout(STORE_RETRY, self.signals.next()).await {
+                notify::stopping();
+                return self.stop_without_parts(mode, progress).await;
+            }
+        };
         let outcome = self.run_parts(&backend, &pki, &watch, progress).await;
         backend.shutdown().await;
         outcome
@@ -132,12 +163,14 @@ impl<'a> Process<'a> {
         let (ranges, footprint) = (self.ranges, &self.footprint);
         let setup = Setup { config, options, ranges, footprint, pki, data_dir, advertise, node_ip };
         let cluster = Cluster::new(config.node.is_some());
+        let (log, is_ready) = (data_dir.join(LOG_FILE), Cell::new(false));
+        let with_log = |failure| anyhow::anyhow!("{failure}; the log is {}", log.display());
         let start = async {
-            let log = data_dir.join(LOG_FILE);
             tokio::select! {
                 started = Box::pin(cluster.start(&setup, store, &self.listeners, progress)) => started?,
                 never = stall::report(&log) => match never {},
             }
+            is_ready.set(true);
             notify::ready("The cluster is ready");
             if std::mem::replace(&mut self.was_ready, true) {
                 progress.print(&format!("The cluster is ready again after {}.", progress.total()));
@@ -148,21 +181,50 @@ impl<'a> Process<'a> {
         };
         let outcome = tokio::select! {
             failure = start => failure,
-            failure = cluster.failed() => Err(failure),
-            reason = backend.failed() => Err(anyhow::anyhow!("store: {reason}")),
-            change = watch.changed() => Ok(Outcome::Restart(change)),
+            failure = cluster.failed() => Err(with_log(format!("{failure:#}"))),
+            reason = backend.failed() => Err(with_log(format!("store: {reason}"))),
+            change = watch.changed(&mut self.overlaps) => Ok(Outcome::Restart(change)),
             mode = self.signals.next() => {
                 notify::stopping();
-                if self.was_ready || mode == ShutdownMode::ShutDownNode {
+                if is_ready.get() {
                     cluster.stop(mode, &mut self.signals, progress).await;
                     Ok(Outcome::Stopped)
                 } else {
-                    stop_early(mode, progress)
+                    cluster.abandon().await;
+                    self.stop_without_parts(mode, progress).await
                 }
             }
         };
         cluster.abandon().await;
         outcome
+    }
+
+    /// Obeys a signal that comes while the parts start, when the kubelet may not know the pods yet.
+    /// Ctrl-C during the first start only takes that start back.
+    async fn stop_without_parts(
+        &mut self,
+        mode: ShutdownMode,
+        progress: &mut Progress,
+    ) -> anyhow::Result<Outcome> {
+        let shutdown_period = self.options.kubelet.build()?.shutdown.total();
+        let limit = match mode {
+            ShutdownMode::StopPods if self.was_ready => None,
+            ShutdownMode::ShutDownNode if !shutdown_period.is_zero() => Some(shutdown_period),
+            _ => {
+                progress.print("Stopped before it was ready; pods stay as they are.");
+                anyhow::ensure!(mode != ShutdownMode::StopPods, "interrupted");
+                return Ok(Outcome::Stopped);
+            }
+        };
+        if self.config.node.is_some() {
+            progress.begin(mode.announcement());
+            let pods = RunningPods::find(self.data.path()).await;
+            tokio::select! {
+                () = pods.stop(limit, &|_| ()) => progress.done("pods", "stopped"),
+                _ = self.signals.next() => progress.print("Pods that still run stay."),
+            }
+        }
+        Ok(Outcome::Stopped)
     }
 
     fn cannot_write(&self) -> String {
@@ -197,14 +259,16 @@ impl<'a> Process<'a> {
             cert_pem: admin.cert_pem,
             key_pem: pki::to_sec1(&admin.key_pem).unwrap_or(admin.key_pem),
         };
-        let target = kubeconfig::locate(self.config.kubeconfig.as_deref(), &Caller::from_env())?;
+        let target = kubeconfig::locate(self.config.kubeconfig.as_deref(), &Caller::from_env());
         if let Some(written) = self.record.kubeconfig.as_ref().filter(|_| self.has_context) {
             // The user may be editing the file, which is no reason to end a running cluster.
-            if let Err(error) = kubeconfig::refresh(&target, &written.context, &entry) {
+            let refresh = |target| kubeconfig::refresh(&target, &written.context, &entry);
+            if let Err(error) = target.and_then(refresh) {
                 progress.warn(&format!("{:#}", anyhow::Error::from(error)));
             }
             return Ok(written.clone());
         }
+        let target = target?;
         let context = kubeconfig::add(&target, &entry)?;
         Ok(KubeconfigEntry { path: target.path, context })
     }
@@ -228,12 +292,6 @@ impl<'a> Process<'a> {
         }
         Ok(())
     }
-}
-
-fn stop_early(mode: ShutdownMode, progress: &Progress) -> anyhow::Result<Outcome> {
-    progress.print("Stopped before it was ready; pods stay as they are.");
-    anyhow::ensure!(mode != ShutdownMode::StopPods, "interrupted");
-    Ok(Outcome::Stopped)
 }
 
 async fn start_store(
@@ -262,14 +320,11 @@ async fn choose_ranges(
     config: &Config,
     before: Option<&Record>,
     footprint: &Footprint,
-    progress: &Progress,
 ) -> anyhow::Result<Ranges> {
     if config.node.is_none() {
         return config.ranges.or(before.map(Record::ranges).unwrap_or_default());
     }
-    let ranges = claim::claim(config.ranges, before, footprint).await?;
-    claim::overlaps(ranges, footprint).await.iter().for_each(|overlap| progress.warn(overlap));
-    Ok(ranges)
+    claim::claim(config.ranges, before, footprint).await
 }
 
 fn print_ready(progress: &Progress, kubeconfig: &KubeconfigEntry, with_node: bool) {
