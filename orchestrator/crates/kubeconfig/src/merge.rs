@@ -85,7 +85,8 @@ pub(super) fn refreshed(
         ("users", "user", "client-key-data", &entry.key_pem),
     ] {
         let held = find(&root, list, name).and_then(|held| held.get(part)?.as_object().cloned());
-        let mut fields = held.unwrap_or_default();
+        // The user may have put a file or a token in its place, and kubectl refuses to have both.
+        let Some(mut fields) = held.filter(|held| held.contains_key(field)) else { continue };
         fields.insert(field.into(), STANDARD.encode(pem).into());
         put(&mut root, list, name, part, fields.into())?;
     }
