@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 use super::args::{Apiserver, Component, Dns, Down, Env, Ingress, Kubelet, Proxy, Shim, Up};
+use super::help::{self, WithSections as _};
 use up::args::Data;
 use up::network::{DnsOptions, ResolverOptions};
 use up::options::{KubeletOptions, UpOptions};
@@ -36,6 +37,7 @@ pub(super) struct Args {
 pub(super) enum Command {
     /// Start a whole cluster in this process: store, API server, scheduler, controllers, node
     #[group(skip)]
+    #[command(with_sections(), after_help = help::AFTER_UP)]
     Up {
         #[command(flatten)]
         args: Box<Up>,
@@ -53,6 +55,7 @@ pub(super) enum Command {
     /// Say whether the cluster is well, and if not why; exits with 0 if well, 1 if not, 3 if not running
     Status(Data),
     /// Say what this machine lacks for `up` with these flags, and the remedy; exits with 1 if it is fatal
+    #[command(with_sections())]
     Check {
         #[command(flatten)]
         args: Box<Up>,

@@ -8,6 +8,7 @@ use clap::error::{ContextKind, ErrorKind};
 use clap::{Command, CommandFactory as _};
 
 use super::grammar::Args;
+use super::help::is_match;
 use super::settings::flag;
 
 /// Names separated by blanks, and their hint. A name that ends in `*` is a prefix. The first
@@ -104,10 +105,7 @@ const COMPONENTS: &Table = &[
 ];
 
 fn look_up(table: &Table, name: &str) -> Option<&'static str> {
-    let matches = |pattern: &str| match pattern.strip_suffix('*') {
-        Some(prefix) => name.starts_with(prefix),
-        None => name == pattern,
-    };
+    let matches = |pattern| is_match(pattern, name);
     table.iter().find(|(names, _)| names.split(' ').any(matches)).map(|(_, hint)| *hint)
 }
 

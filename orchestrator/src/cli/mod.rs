@@ -9,6 +9,7 @@ pub mod args;
 mod deprecated;
 pub mod env;
 mod grammar;
+mod help;
 pub mod image;
 mod init;
 mod k3s;

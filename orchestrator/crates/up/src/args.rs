@@ -10,7 +10,7 @@ use std::path::PathBuf;
 /// Where the cluster keeps its files.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Data {
-    /// Directory of the store's data, certificates, images and pods
+    /// Directory of all that the cluster keeps: its store, certificates, images, volumes and log
     #[arg(
         long,
         value_name = "DIR",
@@ -23,7 +23,7 @@ pub struct Data {
 /// A store that runs elsewhere: ours or etcd.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Store {
-    /// Endpoints of a running store (ours or etcd), separated by commas, e.g. https://10.0.0.5:2379
+    /// URLs of an etcd or `store` that runs elsewhere, separated by commas, e.g. https://10.0.0.5:2379
     #[arg(long, value_name = "URLS", value_delimiter = ',')]
     pub store_endpoints: Vec<String>,
     /// CA that signed the store's server certificate (PEM)
@@ -73,19 +73,19 @@ pub struct Access {
     /// Claim that names the user
     #[arg(long, value_name = "CLAIM", requires = "oidc_issuer_url", default_value = "sub")]
     pub oidc_username_claim: String,
-    /// Put before user names; - for nothing [default: URL#, and nothing for the claim email]
+    /// Prefix of user names; - for none [default: the provider's URL and #; none for the claim email]
     #[arg(long, value_name = "TEXT", requires = "oidc_issuer_url")]
     pub oidc_username_prefix: Option<String>,
     /// Claim that names the groups
     #[arg(long, value_name = "CLAIM", requires = "oidc_issuer_url")]
     pub oidc_groups_claim: Option<String>,
-    /// Put before group names
+    /// Prefix of group names
     #[arg(long, value_name = "TEXT", requires = "oidc_issuer_url")]
     pub oidc_groups_prefix: Option<String>,
     /// Claim that every token must have; may be repeated
     #[arg(long, value_name = "CLAIM=VALUE", requires = "oidc_issuer_url")]
     pub oidc_required_claim: Vec<String>,
-    /// Accepted signatures, separated by commas
+    /// Accepted signing algorithms, separated by commas
     #[arg(long, value_name = "NAMES",
         requires = "oidc_issuer_url", default_value = "RS256", value_delimiter = ',',
         value_parser = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384"])]
@@ -93,10 +93,10 @@ pub struct Access {
     /// Which requests are recorded: a Policy of audit.k8s.io/v1
     #[arg(long, value_name = "FILE", requires = "audit_log_path")]
     pub audit_policy_file: Option<PathBuf>,
-    /// Where they are recorded; - is standard output
+    /// File in which requests are recorded; - is standard output
     #[arg(long, value_name = "FILE", requires = "audit_policy_file")]
     pub audit_log_path: Option<PathBuf>,
-    /// Size at which that file is renamed to FILE.1 and begun anew
+    /// Size at which the audit log is renamed to FILE.1 and begun anew
     #[arg(long, value_name = "MIB", default_value = "100")]
     pub audit_log_maxsize: std::num::NonZeroU32,
 }
@@ -107,10 +107,10 @@ pub struct IngressPorts {
     /// Address the ingress controller listens on, once there is an Ingress
     #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
     pub ingress_address: IpAddr,
-    /// Its port for HTTP
+    /// Port at which Ingresses are served by HTTP
     #[arg(long, value_name = "PORT", default_value = "80")]
     pub ingress_http_port: NonZeroU16,
-    /// Its port for HTTPS
+    /// Port at which Ingresses are served by HTTPS
     #[arg(long, value_name = "PORT", default_value = "443")]
     pub ingress_https_port: NonZeroU16,
 }
@@ -150,7 +150,7 @@ pub struct Up {
     /// Run the control plane alone, without a node on this machine (needs no root)
     #[arg(long)]
     pub no_node: bool,
-    /// Name of this machine's node [default: as at the last start; at the first, the host name]
+    /// Name of this machine's node [default: that of the last start, else the host name]
     #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
     /// Address the API server listens on
@@ -159,7 +159,7 @@ pub struct Up {
     /// Port of the API server
     #[arg(long, value_name = "PORT", default_value_t = 6443)]
     pub api_port: u16,
-    /// Port of the node agent
+    /// Port of the node agent (kubelet), which serves logs, exec and metrics
     #[arg(long, value_name = "PORT", default_value_t = 10250)]
     pub kubelet_port: u16,
     #[command(flatten)]
@@ -168,7 +168,7 @@ pub struct Up {
     pub registries: Registries,
     #[command(flatten)]
     pub cidrs: Cidrs,
-    /// Seconds between two compactions of the store's history; 0 compacts never
+    /// Seconds between two compactions of the store's history; 0 turns them off
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     pub compaction_interval: u64,
     #[command(flatten)]
@@ -197,7 +197,7 @@ pub struct Registries {
     /// [default: /etc/orchestrator/registries.yaml, if it exists]
     #[arg(long, value_name = "FILE", env = "ORCHESTRATOR_PRIVATE_REGISTRY")]
     pub private_registry: Option<PathBuf>,
-    /// Ask only the mirrors of registries that have some in that file
+    /// Never fall back to a registry itself if --private-registry lists it under `mirrors`
     #[arg(long)]
     pub disable_default_registry_endpoint: bool,
 }
@@ -226,7 +226,7 @@ pub struct Apiserver {
     pub api_port: u16,
     #[command(flatten)]
     pub cidrs: Cidrs,
-    /// Seconds between two compactions of the store's history; 0 compacts never
+    /// Seconds between two compactions of the store's history; 0 turns them off
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     pub compaction_interval: u64,
     #[command(flatten)]

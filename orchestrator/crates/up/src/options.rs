@@ -38,7 +38,7 @@ impl UpOptions {
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
 pub struct KubeletOptions {
-    /// Address of the node, which the machine must have [default: that on the link of the default
+    /// Address of the node, one of this machine's [default: that of the interface with the default
     /// route]
     #[arg(long, value_name = "IP")]
     pub node_ip: Option<Ipv4Addr>,

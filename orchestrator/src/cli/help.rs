@@ -1,0 +1,84 @@
+//! The layout of `up --help`. Its flags are declared beside the code that uses them; here they are
+//! arranged by what a reader looks for.
+
+use clap::Command;
+
+pub(super) const AFTER_UP: &str = "\
+No flag is needed: `sudo orchestrator up` starts a cluster and makes it kubectl's current context.
+  sudo orchestrator up --tls-san k8s.example.com    reach it from other machines by that name
+  orchestrator up --no-node --data-dir ./cluster    the API alone, without root and without pods
+Every flag can be a key of /etc/orchestrator/config.yaml, such as `api-port: 6444`.";
+
+/// Each heading, and its flags in their order. Flags that are not named here come first.
+const SECTIONS: [(&str, &str); 12] = [
+    ("API server", "api-* tls-san"),
+    ("Node", "no-node node-* kubelet-port max-pods shutdown-*"),
+    (
+        "Network and DNS",
+        "cluster-cidr service-cidr mtu no-firewall-rules cluster-domain resolv-conf dns-*",
+    ),
+    ("Ingress and load balancers", "no-ingress ingress-* no-cloud-controller"),
+    ("Images", "private-registry disable-default-registry-endpoint"),
+    ("Manifests", "manifests-dir pod-manifest-path"),
+    ("Reserved resources and eviction", "system-reserved kube-reserved eviction-*"),
+    ("Store", "store-* compaction-interval secrets-encryption"),
+    ("Snapshots", "etcd-disable-snapshots etcd-snapshot-*"),
+    ("Snapshots in S3", "etcd-s3 etcd-s3-*"),
+    ("Sign-in by OpenID Connect", "oidc-*"),
+    ("Audit log", "audit-*"),
+];
+
+/// Whether `name` is `pattern`, or begins as one that ends in `*`.
+pub(super) fn is_match(pattern: &str, name: &str) -> bool {
+    pattern.strip_suffix('*').map_or(name == pattern, |prefix| name.starts_with(prefix))
+}
+
+/// A method, so that the grammar can name it in `#[command(..)]`.
+pub(super) trait WithSections {
+    /// Puts the flags under their headings.
+    fn with_sections(self) -> Self;
+}
+
+impl WithSections for Command {
+    fn with_sections(mut self) -> Self {
+        let mut position = 0;
+        for (heading, patterns) in SECTIONS {
+            for id in Vec::from_iter(patterns.split(' ').flat_map(|pattern| ids(&self, pattern))) {
+                position += 1;
+                // This also moves the flag to the end; headings appear in the order of their flags.
+                self = self.mut_arg(id, |arg| arg.help_heading(heading).display_order(position));
+            }
+        }
+        self
+    }
+}
+
+fn ids(command: &Command, pattern: &str) -> Vec<clap::Id> {
+    let flags = command.get_arguments();
+    let flags = flags.filter(|arg| arg.get_long().is_some_and(|name| is_match(pattern, name)));
+    flags.map(|arg| arg.get_id().clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+    use crate::cli::grammar::Args;
+
+    #[test]
+    fn the_help_of_up_has_its_sections_in_order_and_few_flags_outside_them() {
+        let mut grammar = Args::command();
+        grammar.build();
+        let up = grammar.find_subcommand_mut("up").expect("it has `up`");
+        for pattern in SECTIONS.iter().flat_map(|(_, patterns)| patterns.split(' ')) {
+            assert!(!ids(up, pattern).is_empty(), "no flag is {pattern}");
+        }
+        let outside = up.get_arguments().filter(|arg| arg.get_help_heading().is_none());
+        let outside = Vec::from_iter(outside.filter_map(clap::Arg::get_long));
+        assert!(outside.len() < 10, "{outside:?}");
+        let help = up.render_help().to_string();
+        let places = SECTIONS.map(|(heading, _)| help.find(&format!("\n{heading}:\n")));
+        assert!(places[0].is_some() && places.is_sorted(), "{help}");
+    }
+}
