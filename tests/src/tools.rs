@@ -1,6 +1,7 @@
 //! Where the binaries are: our own beside the running test, other people's in the tools folder.
 
 use std::path::PathBuf;
+use std::process::Command;
 
 /// The folder that cargo puts this build's binaries into.
 fn build_dir() -> PathBuf {
@@ -20,6 +21,11 @@ pub fn ours(name: &str) -> PathBuf {
     let path = build_dir().join(name);
     assert!(path.exists(), "{} is missing: run `cargo build --workspace --bins`", path.display());
     path
+}
+
+/// Keeps an `orchestrator` that the command starts from reading this machine's configuration file.
+pub fn without_settings(command: &mut Command) -> &mut Command {
+    command.env("ORCHESTRATOR_CONFIG", "/dev/null")
 }
 
 /// A client or peer that `tests/tools/fetch` brings, or `None` where it could not.

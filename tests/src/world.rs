@@ -6,6 +6,8 @@
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
+use crate::tools;
+
 /// A namespace named after the test and this process.
 pub struct World {
     name: String,
@@ -33,6 +35,7 @@ impl World {
     pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", self.path().display())).arg("--").arg(program);
+        tools::without_settings(&mut command);
         command
     }
 }

@@ -92,6 +92,7 @@ impl Servers {
 
 fn ours(data: &Path, store: &Server, port: u16) -> Command {
     let mut command = Command::new(tools::ours("orchestrator"));
+    tools::without_settings(&mut command);
     command.args(["apiserver", "--api-address=127.0.0.1", &format!("--api-port={port}")]);
     command.args(["--store-endpoints", &store.url(), "--data-dir"]).arg(data);
     command
