@@ -118,15 +118,15 @@ fn a_restart_waits_for_the_store_and_obeys_ctrl_c() {
     let mut cluster = Cluster::start(machine("waiting"), &flags, |_| ());
     let before = serve(&cluster);
     let uid = cluster.kubectl("get pod web -o jsonpath={.metadata.uid}");
-    for (change, says) in [
-        ("del", "waiting for the store"),
-        ("add", "is ready again"),
-        ("del", "waiting for the store"),
-    ] {
+    let change_address = |cluster: &mut Cluster, how: &str, says: &str| {
         let from = cluster.process.output().len();
-        ip(&cluster.world, &format!("address {change} 198.51.100.2/24 dev eth0"));
+        ip(&cluster.world, &format!("address {how} 198.51.100.2/24 dev eth0"));
         cluster.process.wait_for(says, from);
-    }
+    };
+    change_address(&mut cluster, "del", "waiting for the store");
+    change_address(&mut cluster, "add", "is ready again");
+    shows(&cluster, "node n1", ".status.addresses[0].address", "198.51.100.2");
+    change_address(&mut cluster, "del", "waiting for the store");
     assert_eq!(cluster.pids_of(&uid), before, "the pod was not restarted");
     cluster.process.signal(Signal::SIGINT);
     assert!(cluster.process.wait().success(), "{}", cluster.process.output());

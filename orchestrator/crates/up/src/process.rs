@@ -105,23 +105,14 @@ impl<'a> Process<'a> {
                 progress.warn(&warning);
             }
         }
-        let host_name = host::name().context("cannot read the host name")?;
-        let api_ip = Some(self.config.api.ip()).filter(|ip| host::is_specific(*ip));
-        let fixed_ip = self.options.kubelet.node_ip.map(IpAddr::from).or(api_ip);
-        // Before the certificates are made, so that they name this address or a later one.
-        let node_ip = host::node_address(self.ranges, fixed_ip, None)
-            .context("cannot list this machine's addresses")?;
-        let pki = self.certificates(&host_name, progress)?;
-        let watch = HostWatch {
-            host_name,
-            node_ip,
-            fixed_ip,
-            certificates_good_for: pki.good_for()?,
-            ranges: self.ranges,
-            footprint: self.config.node.as_ref().map(|_| self.footprint.clone()),
-        };
         let mut reported = String::new();
-        let backend = loop {
+        let (backend, pki, watch) = loop {
+            let (pki, watch) = self.survey()?;
+            match pki.renewed.len() {
+                0 if !reported.is_empty() => {}
+                0 => progress.done("certificates", ""),
+                count => progress.done("certificates", &format!("{count} made")),
+            }
             match start_store(self.config, &pki, self.data, progress).await {
                 // The change that caused the restart may also have cut off the store.
                 Err(error) if self.was_ready && is_out_of_reach(&self.config.store, &error) => {
@@ -131,7 +122,7 @@ impl<'a> Process<'a> {
                         progress.warn(&reported);
                     }
                 }
-                started => break started?,
+                started => break (started?, pki, watch),
             }
             if let Ok(mode) = tokio::time::timeout(STORE_RETRY, self.signals.next()).await {
                 notify::stopping();
@@ -141,6 +132,26 @@ impl<'a> Process<'a> {
         let outcome = self.run_parts(&backend, &pki, &watch, progress).await;
         backend.shutdown().await;
         outcome
+    }
+
+    /// Reads the machine's name and address, and brings the certificates up to date with them.
+    fn survey(&self) -> anyhow::Result<(Pki, HostWatch)> {
+        let host_name = host::name().context("cannot read the host name")?;
+        let api_ip = Some(self.config.api.ip()).filter(|ip| host::is_specific(*ip));
+        let fixed_ip = self.options.kubelet.node_ip.map(IpAddr::from).or(api_ip);
+        // Before the certificates are made, so that they name this address or a later one.
+        let node_ip = host::node_address(self.ranges, fixed_ip, None)
+            .context("cannot list this machine's addresses")?;
+        let pki = self.certificates(&host_name)?;
+        let watch = HostWatch {
+            host_name,
+            node_ip,
+            fixed_ip,
+            certificates_good_for: pki.good_for()?,
+            ranges: self.ranges,
+            footprint: self.config.node.as_ref().map(|_| self.footprint.clone()),
+        };
+        Ok((pki, watch))
     }
 
     async fn run_parts(
@@ -231,7 +242,7 @@ impl<'a> Process<'a> {
         format!("cannot write to data directory {}", self.data.path().display())
     }
 
-    fn certificates(&self, host_name: &str, progress: &mut Progress) -> anyhow::Result<Pki> {
+    fn certificates(&self, host_name: &str) -> anyhow::Result<Pki> {
         let config = self.config;
         let names = host::names(host_name, &config.node_name, self.ranges, config.api.ip())
             .context("cannot list this machine's addresses")?;
@@ -239,13 +250,7 @@ impl<'a> Process<'a> {
         let domain = self.options.kubelet.network.resolver.cluster_domain();
         let sans =
             [&self.options.tls_san[..], &[format!("kubernetes.default.svc.{domain}")]].concat();
-        let pki = Pki::open_with(&self.data.path().join("pki"), &names, &sans, now)?;
-        let detail = match pki.renewed.len() {
-            0 => String::new(),
-            count => format!("{count} made"),
-        };
-        progress.done("certificates", &detail);
-        Ok(pki)
+        Ok(Pki::open_with(&self.data.path().join("pki"), &names, &sans, now)?)
     }
 
     /// Writes the kubeconfig; returns its path and context.
