@@ -51,7 +51,7 @@ fn refusal(cluster: &Cluster, flags: &[&str]) -> String {
 }
 
 /// `up` without `--node-name`, under a host name of its own.
-fn up_named(cluster: &Cluster, host_name: &str) -> Command {
+pub(crate) fn up_named(cluster: &Cluster, host_name: &str) -> Command {
     let up = cluster.up_command();
     let mut command = Command::new("unshare");
     command.args(["--uts", "sh", "-c", r#"hostname "$0" && exec "$@""#, host_name]);

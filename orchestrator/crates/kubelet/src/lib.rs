@@ -49,6 +49,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 pub use device_filter::DeviceFilter;
+pub use local_path::locate as locate_volume;
 pub use node::NodeOptions;
 pub use server::ServerTls;
 pub use shutdown::ShutdownGracePeriods;

@@ -50,7 +50,7 @@ struct LocalPath {
 }
 
 /// The present place of a volume that was provisioned at `recorded`; `None` if it is not ours.
-pub(super) fn locate(data_dir: &Path, volume: &str, recorded: &Path) -> Option<PathBuf> {
+pub fn locate(data_dir: &Path, volume: &str, recorded: &Path) -> Option<PathBuf> {
     let name = recorded.file_name()?.to_str()?;
     let is_ours = name.split_once('_')?.0 == volume && recorded.parent()?.ends_with(ROOT);
     let present = data_dir.join(ROOT).join(name);

@@ -200,7 +200,7 @@ impl Pressure {
 
 impl Amount {
     /// The amount for a signal of that capacity.
-    pub(crate) fn of(self, capacity: i64) -> i64 {
+    pub fn of(self, capacity: i64) -> i64 {
         let Some(share) = self.share else { return self.quantity };
         let part = i128::from(capacity) * i128::from(share) / i128::from(WHOLE);
         i64::try_from(part).unwrap_or(i64::MAX).min(self.quantity)

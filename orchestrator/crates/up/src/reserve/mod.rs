@@ -71,6 +71,12 @@ pub(crate) async fn keep<T>(
     }
 }
 
+/// The free bytes that other writers must leave, so that the reserve can be whole.
+pub(crate) fn bytes_wanted(data_dir: &Path) -> u64 {
+    let reserve = Reserve::of(data_dir);
+    (WHOLE - reserve.held() + 2 * STEP) * reserve.room().piece_bytes
+}
+
 /// Releases and refills the reserve while the cluster runs.
 async fn adjust(reserve: &Reserve) -> Infallible {
     // After a restart the store first needs the room that was made for it.
