@@ -69,7 +69,7 @@ pub(super) async fn census(store: &Store, data_dir: &Path) -> anyhow::Result<Cen
     secrets(store, &key_file(data_dir)).census().await
 }
 
-/// Fails if a Secret cannot be decrypted.
+/// Fails if a Secret cannot be decrypted, unless another API server encrypted it.
 fn ensure_readable(census: &Census) -> anyhow::Result<()> {
     let Some(error) = &census.first_error else { return Ok(()) };
     anyhow::bail!(
@@ -84,7 +84,7 @@ fn is_unfinished(file: &KeyFile, keys: &Keys, census: &Census) -> bool {
     file.is_pending() || census.readable.keys().any(|form| *form != keys.form())
 }
 
-/// For a starting `up`: checks that every Secret can be read, enables encryption if asked to, and
+/// For a starting `up`: checks that no key of ours is lost, enables encryption if asked to, and
 /// finishes an interrupted change. Returns the handle for components.
 pub(super) async fn start(
     options: &EncryptionOptions,
@@ -96,6 +96,17 @@ pub(super) async fn start(
     let (values, keys) = (secrets(store, &file), file.load()?);
     let census = values.census().await?;
     ensure_readable(&census)?;
+    if let Some((first, _)) = census.unreadable.first() {
+        let text = format!(
+            "Secrets that kube-apiserver encrypted cannot be read, and lists leave them out ({}, \
+             first {}); if it used aesgcm, add its keys to {} and restart",
+            census.unreadable.len(),
+            name_of(first),
+            file.path().display()
+        );
+        logging::warn!("{text}");
+        progress.warn(&text);
+    }
     let must_enable = |keys: &Keys| options.secrets_encryption && keys.form() == Form::Plain;
     if must_enable(&keys) || is_unfinished(&file, &keys, &census) {
         registry::claim(store).await?;
@@ -216,6 +227,8 @@ async fn delete_unreadable(store: &Store, census: Census, force: bool) -> anyhow
         census.unreadable.iter().try_for_each(|(key, _)| writeln!(out, "{}", name_of(key)))?;
         anyhow::bail!("nothing was deleted; --force deletes these Secrets for good");
     }
+    // A kube-apiserver that still runs on this store can read them.
+    registry::claim(store).await?;
     for (key, revision) in census.unreadable {
         let txn = Txn::new().when_modified_at(key.clone(), revision).delete(key.clone());
         if store.txn(txn).await?.succeeded {

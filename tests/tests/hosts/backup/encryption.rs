@@ -127,6 +127,31 @@ fn an_interrupted_change_is_finished_and_a_missing_key_is_an_error() {
     assert!(cluster.items("secrets").is_empty());
 }
 
+/// Goal: a store that an earlier release took over keeps starting, and loses nothing.
+#[test]
+fn secrets_that_kube_apiserver_encrypted_are_left_as_they_are() {
+    if !tests::root("secrets_that_kube_apiserver_encrypted_are_left_as_they_are") {
+        return;
+    }
+    let mut cluster = Cluster::up_with("backup-theirs", &["--no-node"]);
+    cluster.kubectl("create secret generic ours --from-literal=k=v");
+    let theirs = ["aescbc", "aesgcm"].map(|name| (name, format!("k8s:enc:{name}:v1:key1:x")));
+    for (name, value) in &theirs {
+        let put = format!("put /registry/secrets/default/{name} {value}");
+        assert!(etcdctl(&cluster, &put).status.success());
+    }
+    cluster.terminate();
+    cluster.flags.push("--secrets-encryption".into());
+    cluster.up_again();
+    assert_says(&cluster.process.output(), "(2, first default/aescbc)");
+    assert_says(&succeeds(&cluster, "secrets-encrypt rotate-keys"), "1 rewritten");
+    assert_eq!(cluster.kubectl("get secrets -o name"), "secret/ours\n");
+    for (name, value) in &theirs {
+        assert_says(&text(&cluster.try_kubectl(&format!("get secret {name}"))), "cannot be read");
+        assert_eq!(stored(&cluster, name).trim(), value);
+    }
+}
+
 /// Starts `apiserver` on a copy of the certificates, first without the keys.
 fn lone_api_servers_decrypt_or_say_why_not(cluster: &Cluster) {
     let dir = tempfile::tempdir().expect("a directory");

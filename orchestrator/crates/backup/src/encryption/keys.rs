@@ -132,6 +132,20 @@ impl Keys {
         self.keys.iter().map(|key| key.name.as_str())
     }
 
+    /// Whether only another API server can have written this form: by another provider, or with a
+    /// key that is neither here nor named as [`Self::add_key`] names them.
+    pub(super) fn is_foreign(&self, form: &Form) -> bool {
+        let is_generated = |name: &str| {
+            let parts = Vec::from_iter(name.split('-'));
+            matches!(parts[..], ["key", day, unique] if day.len() == 8 && unique.len() == 8)
+        };
+        match form {
+            Form::Plain => false,
+            Form::AesGcm(name) => !is_generated(name) && self.names().all(|known| known != name),
+            Form::Other(_) => true,
+        }
+    }
+
     /// Enables encryption with a new key.
     pub fn add_key(&mut self, now: jiff::Timestamp) -> anyhow::Result<()> {
         let (day, unique) = (now.strftime("%Y%m%d"), crate::hex(&crate::random::<4>()?));

@@ -12,6 +12,9 @@
 //!
 //! After a crash the marker has the next start repeat the change. The previous key stays until
 //! the next change, because a write that was encrypted before step 2 may arrive after step 3.
+//!
+//! A store that was taken over may hold *foreign* values, which kube-apiserver encrypted with keys
+//! that were never here. They are passed on as they are stored, and no change touches them.
 
 mod keys;
 
@@ -91,10 +94,15 @@ impl KeyFile {
         self.write(keys)
     }
 
-    fn decrypt(&self, key: &[u8], stored: Bytes) -> anyhow::Result<Bytes> {
+    /// `None` for a foreign value.
+    fn decrypt(&self, key: &[u8], stored: &Bytes) -> anyhow::Result<Option<Bytes>> {
         let known = Arc::clone(&self.loaded.lock().unwrap_or_else(PoisonError::into_inner).1);
-        let value = known.decrypt(key, stored.clone());
-        value.or_else(|_| self.load()?.decrypt(key, stored)).with_context(|| {
+        let with_file = |_| {
+            let keys = self.load()?;
+            let is_ours = !keys.is_foreign(&Form::of(stored));
+            is_ours.then(|| keys.decrypt(key, stored.clone())).transpose()
+        };
+        known.decrypt(key, stored.clone()).map(Some).or_else(with_file).with_context(|| {
             format!("cannot decrypt {} with {}", String::from_utf8_lossy(key), self.path.display())
         })
     }
@@ -106,7 +114,8 @@ impl Transformer for KeyFile {
     }
 
     fn transform_from_storage(&self, key: &[u8], stored: Bytes) -> Result<Bytes, String> {
-        self.decrypt(key, stored).map_err(|error| format!("{error:#}"))
+        let value = self.decrypt(key, &stored).map_err(|error| format!("{error:#}"))?;
+        Ok(value.unwrap_or(stored))
     }
 }
 
@@ -117,7 +126,7 @@ pub struct Census {
     pub readable: BTreeMap<Form, usize>,
     /// The keys of the other values, with their revisions.
     pub unreadable: Vec<(Bytes, i64)>,
-    /// Why the first of them cannot be read.
+    /// Why the first of them that is not foreign cannot be read.
     pub first_error: Option<anyhow::Error>,
 }
 
@@ -141,11 +150,10 @@ impl<'a> Values<'a> {
         let (mut census, mut rest) = (Census::default(), Some(self.all()));
         while let Some(page) = self.next_page(&mut rest).await? {
             for Entry { key, value, mod_revision, .. } in page {
-                let form = Form::of(&value);
-                match self.keys.decrypt(&key, value) {
-                    Ok(_) => *census.readable.entry(form).or_default() += 1,
-                    Err(error) => {
-                        census.first_error.get_or_insert(error);
+                match self.keys.decrypt(&key, &value) {
+                    Ok(Some(_)) => *census.readable.entry(Form::of(&value)).or_default() += 1,
+                    unreadable => {
+                        census.first_error = census.first_error.or_else(|| unreadable.err());
                         census.unreadable.push((Bytes::copy_from_slice(&key), mod_revision));
                     }
                 }
@@ -176,7 +184,9 @@ impl<'a> Values<'a> {
             let (mut found, mut rest) = (false, Some(self.all()));
             while let Some(page) = self.next_page(&mut rest).await? {
                 for entry in page.into_iter().filter(|entry| Form::of(&entry.value) != wanted) {
-                    let value = self.keys.decrypt(&entry.key, entry.value)?;
+                    let Some(value) = self.keys.decrypt(&entry.key, &entry.value)? else {
+                        continue;
+                    };
                     let stored = keys.encrypt(&entry.key, value)?;
                     let txn = Txn::new()
                         .when_modified_at(entry.key.clone(), entry.mod_revision)
