@@ -18,21 +18,23 @@ use crate::archive::{self, Manifest, Writer};
 use etcd::{SnapshotStream, Store, StoreError};
 
 const PART_PREFIX: &str = ".orchestrator-snapshot-";
-/// What a save leaves free, for the store may live on the same disk.
-const SPARE_BYTES: u64 = 32 << 20;
+/// The least that a save leaves free, for the store may live on the same disk.
+const SPARE_BYTES_MIN: u64 = 32 << 20;
 /// Parts of the store's snapshot that wait for the disk.
 const PARTS_WAITING_MAX: usize = 2;
 
 /// A file to include: its name in the archive, and its path.
 pub type Included = (PathBuf, PathBuf);
 
-/// Saves the store and `files` at `path`, an absolute one, and returns the file's size.
+/// Saves the store and `files` at `path`, an absolute one, and returns the file's size. Refuses
+/// if fewer than `spare_bytes` might stay free on that disk.
 #[tasks::boxed]
 pub async fn save(
     store: &Store,
     manifest: Manifest,
     files: Vec<Included>,
     path: PathBuf,
+    spare_bytes: u64,
 ) -> anyhow::Result<u64> {
     let stream = store.snapshot().await.context("cannot read the store")?;
     let size = stream.size();
@@ -40,7 +42,7 @@ pub async fn save(
     // If this future is dropped, the writer finds the store cut short and removes its file.
     let writer = tokio::task::spawn_blocking(move || {
         let mut store = Received { parts: receiver, part: Bytes::new() };
-        write(&path, &manifest, &files, size, &mut store)
+        write(&path, &manifest, &files, size, &mut store, spare_bytes)
             .with_context(|| format!("cannot save {}", path.display()))
     });
     let forwarded = forward(stream, sender).await;
@@ -83,11 +85,13 @@ fn write(
     files: &[Included],
     store_size: u64,
     store: &mut dyn Read,
+    spare_bytes: u64,
 ) -> anyhow::Result<u64> {
     let dir = path.parent().context("it names no file")?;
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     remove_abandoned(dir);
-    ensure_room(dir, store_size)?;
+    let sizes = files.iter().filter_map(|(_, path)| Some(fs::metadata(path).ok()?.len()));
+    ensure_room(dir, store_size + sizes.sum::<u64>(), spare_bytes.max(SPARE_BYTES_MIN))?;
     let part = dir.join(format!("{PART_PREFIX}{}", crate::hex(&crate::random::<8>()?)));
     let file = File::options().write(true).create_new(true).mode(0o600).open(&part)?;
     // Where the file system has no locks, `remove_abandoned` gets none either.
@@ -104,19 +108,20 @@ fn write(
     fill().inspect_err(|_| drop(fs::remove_file(&part)))
 }
 
-/// Refuses unless the store would fit uncompressed.
-fn ensure_room(dir: &Path, store_size: u64) -> anyhow::Result<()> {
+/// Refuses unless `size` bytes would fit uncompressed.
+fn ensure_room(dir: &Path, size: u64, spare: u64) -> anyhow::Result<()> {
     // Some network file systems report no size.
     let stats = nix::sys::statvfs::statvfs(dir).ok().filter(|stats| stats.blocks() > 0);
     let Some(stats) = stats else { return Ok(()) };
     let free = u128::from(stats.blocks_available()) * u128::from(stats.fragment_size());
-    let needed = u128::from(store_size + SPARE_BYTES);
+    let needed = u128::from(size) + u128::from(spare);
     ensure!(
         free >= needed,
-        "its disk has {} MiB free, and {} MiB are needed; make room, or choose another with \
-         --etcd-snapshot-dir",
+        "its disk has {} MiB free, and {} MiB are needed, of which {} MiB must stay free for the \
+         cluster; make room, or choose another with --etcd-snapshot-dir",
         free >> 20,
-        needed.div_ceil(1 << 20)
+        needed.div_ceil(1 << 20),
+        spare >> 20
     );
     Ok(())
 }
@@ -171,12 +176,12 @@ mod tests {
 
         let manifest = Manifest::new("n1", false, jiff::Timestamp::UNIX_EPOCH);
         let path = dir.path().join("one");
-        write(&path, &manifest, &[], 9, &mut &b"store"[..]).expect_err("the store is cut short");
-        let full = write(&path, &manifest, &[], 1 << 60, &mut io::empty()).expect_err("no room");
+        write(&path, &manifest, &[], 9, &mut &b"store"[..], 0).expect_err("the store is cut short");
+        let full = write(&path, &manifest, &[], 1 << 60, &mut io::empty(), 0).expect_err("no room");
         assert!(full.to_string().contains("MiB are needed"), "{full}");
         assert_eq!(names(), [busy.as_str(), "notes.tar.zst"]);
 
-        write(&path, &manifest, &[], 5, &mut &b"store"[..]).expect("saved");
+        write(&path, &manifest, &[], 5, &mut &b"store"[..], 0).expect("saved");
         let listed = list(dir.path()).expect("ours");
         assert_eq!(Vec::from_iter(listed.iter().map(|one| &one.name)), ["one"]);
     }

@@ -10,12 +10,12 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 
 use super::config::{self, absolute};
 use super::data_dir::{self, DataDir};
 use super::record::Record;
-use super::{args, backend, root};
+use super::{args, backend, root, snapshot};
 use etcd::Store;
 
 /// The embedded store, in the data directory.
@@ -87,6 +87,12 @@ impl Target {
     /// The data directory, which must hold a cluster.
     pub(super) fn data_dir(&self) -> anyhow::Result<PathBuf> {
         let dir = absolute(&self.data.data_dir)?;
+        // The store and the keys may be of two different clusters.
+        ensure!(
+            !snapshot::is_restore_unfinished(&dir),
+            "a restore into {} is unfinished; `orchestrator up` finishes it",
+            dir.display()
+        );
         match dir.join(PKI).try_exists() {
             Ok(true) => DataDir::prepare(&dir)?,
             Ok(false) => {

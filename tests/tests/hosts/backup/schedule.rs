@@ -64,6 +64,23 @@ fn the_schedule_survives_restarts_and_failures_and_removes_only_its_own() {
     assert!(folder.join(manual).exists() && folder.join("notes.txt").exists());
 }
 
+#[test]
+fn the_schedule_leaves_the_room_that_keeps_pods_from_eviction() {
+    if !tests::root("the_schedule_leaves_the_room_that_keeps_pods_from_eviction") {
+        return;
+    }
+    let flags = [
+        "--etcd-snapshot-schedule-cron=@every 1s",
+        "--eviction-soft=nodefs.available<1Pi",
+        "--eviction-soft-grace-period=nodefs.available=1h",
+    ];
+    let cluster = Cluster::up_with("backup-room", &flags);
+    let events = cluster.eventually_items(FAILURES, "a refusal", |events| !events.is_empty());
+    assert_says(&events[0]["message"].to_string(), "must stay free for the cluster");
+    assert!(scheduled(&cluster).is_empty());
+    succeeds(&cluster, "snapshot save");
+}
+
 /// Starts SeaweedFS with the bucket `backups`, on loopback, with TLS by the CA `ca.pem` in `dir`.
 fn s3_server(weed: &Path, world: &World, dir: &Path) -> Process {
     Authority::new(&dir.join("ca.pem")).sign(&dir.join("s3"), |_| ());

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `data/pki/` | authorities, token keys and the encryption keys |
 //! | `data/cluster.json`, `data/node-name` | the address ranges, and the node's name |
-//! | `data/manifests/` | the manifests folder |
+//! | `data/manifests/`, `data/pod-manifests/` | the default folders of manifests and of static pods |
 //! | `etc/config.yaml`, `etc/config.yaml.d/`, `etc/registries.yaml` | the settings, wherever this machine has them |
 
 use std::path::{Path, PathBuf};
@@ -18,10 +18,14 @@ use backup::folder::Included;
 
 /// The folder of the snapshot that mirrors the data directory.
 pub(super) const DATA: &str = "data";
-pub(super) const MANIFESTS: &str = "manifests";
+const MANIFESTS: &str = "manifests";
+const POD_MANIFESTS: &str = "pod-manifests";
+/// The folders that the user fills, and may have mounted or linked.
+pub(super) const USER_FOLDERS: [&str; 2] = [MANIFESTS, POD_MANIFESTS];
 pub(super) const NODE_NAME: &str = "node-name";
 /// What is included of the data directory, if it is there.
-pub(super) const OF_DATA_DIR: [&str; 4] = [PKI, "cluster.json", NODE_NAME, MANIFESTS];
+pub(super) const OF_DATA_DIR: [&str; 5] =
+    [PKI, "cluster.json", NODE_NAME, MANIFESTS, POD_MANIFESTS];
 /// Ends a loop of symbolic links.
 const DEPTH_MAX: usize = 32;
 
@@ -71,7 +75,7 @@ pub(super) fn collect(
         ensure!(name.iter().count() < DEPTH_MAX, "{}: it is nested too deeply", unreadable());
         for entry in fs::read_dir(&path).with_context(unreadable)? {
             let entry = entry.with_context(unreadable)?;
-            // The manifests folder may be a checkout.
+            // A folder of manifests may be a checkout.
             if entry.file_name() != ".git" {
                 collect(name.join(entry.file_name()), entry.path(), files)?;
             }

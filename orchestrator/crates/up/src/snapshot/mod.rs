@@ -19,9 +19,9 @@ use jiff::Timestamp;
 
 pub use self::args::{Command, Ls, Restore, Save, SnapshotOptions};
 pub(crate) use self::scheduled::start;
-pub(crate) use self::swap::finish as finish_restore;
+pub(crate) use self::swap::{finish as finish_restore, is_unfinished as is_restore_unfinished};
 use crate::config::absolute;
-use crate::host;
+use crate::{host, node_name};
 use backup::archive::{self, Manifest};
 use backup::{Listed, folder};
 
@@ -37,11 +37,13 @@ pub fn run(command: &Command) -> anyhow::Result<()> {
 
 async fn save(args: &Save) -> anyhow::Result<()> {
     let (data_dir, bucket) = (args.target.data_dir()?, args.places.bucket()?);
-    let manifest = Manifest::new(&node_name(&data_dir)?, args.target.is_remote(), Timestamp::now());
+    let host = host::name().context("cannot read the host name")?;
+    let node = node_name::resolve(None, &data_dir, &host).unwrap_or(host);
+    let manifest = Manifest::new(&node, args.target.is_remote(), Timestamp::now());
     let path = destination(args, &data_dir, &manifest)?;
     let saved = args.target.with_store(async |store| {
         let files = contents::files(&data_dir, &args.settings)?;
-        folder::save(store, manifest, files, path.clone()).await
+        folder::save(store, manifest, files, path.clone(), 0).await
     });
     let size = size(Box::pin(saved).await?);
     let mut out = std::io::stdout();
@@ -58,13 +60,6 @@ async fn save(args: &Save) -> anyhow::Result<()> {
     }
     writeln!(out, "It holds the cluster's keys, so keep it private. Volumes are not included.")?;
     Ok(())
-}
-
-fn node_name(data_dir: &Path) -> anyhow::Result<String> {
-    match std::fs::read_to_string(data_dir.join(contents::NODE_NAME)) {
-        Ok(name) => Ok(name.trim().to_owned()),
-        Err(_) => host::name().context("cannot read the host name"),
-    }
 }
 
 fn destination(args: &Save, data_dir: &Path, manifest: &Manifest) -> anyhow::Result<PathBuf> {

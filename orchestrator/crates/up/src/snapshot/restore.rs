@@ -7,22 +7,21 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{Seek as _, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail, ensure};
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::args::Restore;
-use super::contents::{self, MANIFESTS};
+use super::contents::{self, NODE_NAME};
 use super::settings::{self, Setting};
 use super::swap::{self, Staging};
 use crate::config::absolute;
 use crate::data_dir::{self, DataDir};
 use crate::maintenance::{self, PKI, STORE};
 use crate::record::{NodeTrace, Record};
-use crate::secrets_encrypt;
+use crate::{node_name, secrets_encrypt};
 use api::kinds::PERSISTENT_VOLUME;
 use backup::archive::{self, Manifest};
 use etcd::{Range, Store};
@@ -30,8 +29,6 @@ use store::image::{self, Image};
 
 /// A week of writes at 1500 a second.
 const BUMP_MIN: i64 = 1_000_000_000;
-/// Missing volumes that are named one by one.
-const VOLUMES_SHOWN_MAX: usize = 10;
 
 pub(super) async fn run(args: &Restore) -> anyhow::Result<()> {
     let dir = absolute(&args.data.data_dir)?;
@@ -53,10 +50,12 @@ pub(super) async fn run(args: &Restore) -> anyhow::Result<()> {
     );
     let _held = held.map_or_else(|| take(&dir), Ok)?;
     let staging = Staging::new(&dir)?;
-    let staged = Box::pin(stage(args, &dir, &staging, file, manifest.is_some())).await;
+    let staged = Box::pin(stage(args, &dir, &staging, file, manifest.as_ref())).await;
     let Staged { mut notes, settings } = staged.with_context(nothing_changed)?;
     let aside = staging.commit()?;
     maintenance::record_store(&dir, false)?;
+    // For the user to copy volumes into. It may be there already.
+    let _ = fs::create_dir(dir.join("storage"));
 
     let what = manifest.as_ref().map_or_else(
         || "the store".to_owned(),
@@ -147,8 +146,9 @@ async fn stage(
     dir: &Path,
     staging: &Staging,
     mut file: File,
-    is_archive: bool,
+    manifest: Option<&Manifest>,
 ) -> anyhow::Result<Staged> {
+    let is_archive = manifest.is_some();
     let replaced = if is_archive { &[STORE, PKI][..] } else { &[STORE] };
     if let Some(name) = replaced.iter().find(|name| swap::is_elsewhere(dir, name)) {
         bail!("{} is a mount point or a link; unmount or remove it", dir.join(name).display());
@@ -156,9 +156,10 @@ async fn stage(
     let (new, scratch) = (staging.dir(), staging.scratch());
     let mut staged = Staged { notes: Vec::new(), settings: Vec::new() };
     file.rewind()?;
-    if is_archive {
+    if let Some(manifest) = manifest {
         archive::unpack(&mut file, &scratch)?;
-        staged.notes.extend(stage_data(&scratch.join(contents::DATA), &new, dir)?);
+        stage_data(&scratch.join(contents::DATA), &new, dir, &manifest.node)?;
+        staged.notes = spare_user_folders(&new, dir)?;
         staged.settings = settings::read(&scratch, &args.settings)?;
     } else {
         fs::create_dir(&scratch)?;
@@ -180,12 +181,17 @@ async fn stage(
 }
 
 /// Moves the snapshot's part of a data directory to `new`, with a record for this machine.
-fn stage_data(unpacked: &Path, new: &Path, dir: &Path) -> anyhow::Result<Option<String>> {
+fn stage_data(unpacked: &Path, new: &Path, dir: &Path, node: &str) -> anyhow::Result<()> {
     ensure!(unpacked.join(PKI).is_dir(), "it holds no keys");
     for name in contents::OF_DATA_DIR.into_iter().filter(|name| unpacked.join(name).exists()) {
         fs::rename(unpacked.join(name), new.join(name))?;
     }
-    if let Some(ranges) = Record::read(new)?.as_ref().map(Record::ranges) {
+    if let Some(saved) = Record::read(new)? {
+        // Earlier releases have no such file.
+        if saved.node.is_some() && !new.join(NODE_NAME).exists() {
+            node_name::record(new, node)?;
+        }
+        let ranges = saved.ranges();
         // `down` finds what an earlier cluster left on this machine by the rest of its record.
         let here = Record::read(dir).ok().flatten().unwrap_or_default();
         let has_pods = fs::read_dir(dir.join("pods")).is_ok_and(|mut pods| pods.next().is_some());
@@ -200,15 +206,21 @@ fn stage_data(unpacked: &Path, new: &Path, dir: &Path) -> anyhow::Result<Option<
         });
         Record { ranges: Some(ranges), node, ..here }.write(new)?;
     }
-    if !new.join(MANIFESTS).exists() || !swap::is_elsewhere(dir, MANIFESTS) {
-        return Ok(None);
-    }
-    let beside = format!("{MANIFESTS}.restored");
-    fs::rename(new.join(MANIFESTS), new.join(&beside))?;
-    Ok(Some(format!(
-        "{} is a mount point or a link, and stays; the snapshot's is beside it as {beside}.",
-        dir.join(MANIFESTS).display()
-    )))
+    Ok(())
+}
+
+/// Renames the staged folders whose place is taken by a mount point or a link. Returns a note each.
+fn spare_user_folders(new: &Path, dir: &Path) -> anyhow::Result<Vec<String>> {
+    let is_in_the_way = |name: &&str| new.join(name).exists() && swap::is_elsewhere(dir, name);
+    let renamed = contents::USER_FOLDERS.into_iter().filter(is_in_the_way).map(|name| {
+        let beside = format!("{name}.restored");
+        fs::rename(new.join(name), new.join(&beside))?;
+        Ok(format!(
+            "{} is a mount point or a link, and stays; the snapshot's is beside it as {beside}.",
+            dir.join(name).display()
+        ))
+    });
+    renamed.collect()
 }
 
 /// Builds a store from its snapshot, at a raised revision and with all history marked compacted:
@@ -234,11 +246,10 @@ fn bump(revision: i64, now: Timestamp) -> i64 {
 async fn volumes(store: &Store, dir: &Path) -> anyhow::Result<Vec<String>> {
     let all = store.range(&Range::prefix(registry::key::prefix(&PERSISTENT_VOLUME, None))).await?;
     let missing = all.entries.iter().filter_map(|entry| {
-        let volume: Value = serde_json::from_slice(&entry.value).ok()?;
-        let mut path = PathBuf::from(volume["spec"]["local"]["path"].as_str()?);
-        if volume["metadata"]["annotations"]["local.path.provisioner/selected-node"].is_string() {
-            path = dir.join("storage").join(path.file_name()?);
-        }
+        let volume = registry::codec::decode(entry).ok()?;
+        let recorded = Path::new(volume.get("/spec/local/path")?.as_str()?);
+        let moved = kubelet::locate_volume(dir, &volume.key().name, recorded);
+        let path = moved.as_deref().unwrap_or(recorded);
         (!path.exists()).then(|| format!("  {}", path.display()))
     });
     let missing: Vec<String> = missing.collect();
@@ -251,11 +262,12 @@ async fn volumes(store: &Store, dir: &Path) -> anyhow::Result<Vec<String>> {
     }
     if !missing.is_empty() {
         notes.push(format!(
-            "Directories of volumes are missing ({}). Their pods wait, with the event FailedMount, \
-             until you copy each back, or make it empty with `mkdir -p -m 777`:",
+            "Directories of volumes are missing ({}). Before you start the cluster, copy each back \
+             with `cp -a`, or make it empty with `mkdir -p -m 777`. A pod waits, with the event \
+             FailedMount, only until its directory exists, not until the copy is whole:",
             missing.len()
         ));
-        notes.extend(missing.into_iter().take(VOLUMES_SHOWN_MAX));
+        notes.extend(missing);
     }
     Ok(notes)
 }

@@ -2,20 +2,22 @@
 //!
 //! Each turn saves if a snapshot is due, then uploads the newest if S3 lacks it. Retention follows
 //! a success in the same place only. A failure is logged, reported as an Event of the Node, and
-//! tried again with a growing pause; it never stops the cluster.
+//! tried again with a growing pause; it never stops the cluster. Nor does a snapshot take the room
+//! that keeps pods from being evicted, or that of the disk reserve.
 
 use std::convert::Infallible;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use jiff::Timestamp;
+use nix::sys::statvfs::statvfs;
 
 use super::args::{Settings, SnapshotOptions};
 use super::contents;
 use crate::cluster::Setup;
 use crate::config::StoreConfig;
-use crate::{backend, maintenance};
+use crate::{backend, maintenance, reserve};
 use api::schedule::Schedule;
 use api::{Key, kinds};
 use backup::archive::Manifest;
@@ -23,6 +25,7 @@ use backup::s3::Bucket;
 use backup::schedule::{Ledger, expired, record};
 use client::view::ObjectRef;
 use client::{Context, Severity};
+use kubelet::eviction::{Amount, Policy, Signal};
 use tasks::Tasks;
 
 const COMPONENT: &str = "snapshotter";
@@ -42,6 +45,8 @@ struct Snapshotter {
     data_dir: PathBuf,
     folder: PathBuf,
     settings: Settings,
+    /// The node's eviction thresholds for free bytes on its disks.
+    thresholds: Vec<Amount>,
     ledger: Ledger,
 }
 
@@ -60,6 +65,7 @@ pub(crate) fn start(
         logging::warn!("{warning}");
     }
     let private_registry = config.node.as_ref().and_then(|node| node.images.registries.clone());
+    let eviction = setup.options.kubelet.build()?.node.eviction;
     let snapshotter = Snapshotter {
         context: context.separate(),
         options: options.clone(),
@@ -69,6 +75,7 @@ pub(crate) fn start(
         data_dir: setup.data_dir.to_owned(),
         folder: options.places.folder(setup.data_dir)?,
         settings: Settings { private_registry, config: options.config.clone() },
+        thresholds: if config.node.is_some() { disk_thresholds(&eviction) } else { Vec::new() },
         ledger: Ledger::new(Timestamp::now()),
     };
     let stop = tasks.token();
@@ -77,6 +84,25 @@ pub(crate) fn start(
         Ok::<(), Infallible>(())
     });
     Ok(())
+}
+
+fn disk_thresholds(policy: &Policy) -> Vec<Amount> {
+    let soft = policy.soft.iter().map(|(signal, (amount, _))| (signal, amount));
+    let all = policy.hard.iter().chain(soft);
+    let of_disks = all.filter(|(signal, _)| matches!(signal, Signal::NodeFs | Signal::ImageFs));
+    of_disks.map(|(_, amount)| *amount).collect()
+}
+
+/// The bytes that a snapshot in `folder` must leave free: none, unless it is on the cluster's disk.
+fn spare_bytes(folder: &Path, data_dir: &Path, thresholds: &[Amount]) -> u64 {
+    let size = |path: &Path| {
+        let disk = path.ancestors().find_map(|path| statvfs(path).ok())?;
+        Some(disk.fragment_size().saturating_mul(disk.blocks()))
+    };
+    // By size, since the subvolumes of one btrfs have different device numbers.
+    let Some(size) = size(data_dir).filter(|own| size(folder) == Some(*own)) else { return 0 };
+    let threshold = thresholds.iter().map(|amount| amount.of(size.cast_signed())).max();
+    threshold.map_or(0, i64::unsigned_abs) + reserve::bytes_wanted(data_dir)
 }
 
 impl Snapshotter {
@@ -144,9 +170,12 @@ impl Snapshotter {
         let manifest = Manifest::new(&self.node, is_remote, Timestamp::now());
         let name = manifest.file_name(self.options.name())?;
         let (data_dir, settings) = (self.data_dir.clone(), self.settings.clone());
-        let files = move || contents::files(&data_dir, &settings);
-        let files = tokio::task::spawn_blocking(files).await??;
-        backup::folder::save(&store, manifest, files, self.folder.join(&name)).await?;
+        let (folder, thresholds) = (self.folder.clone(), self.thresholds.clone());
+        let look = move || {
+            (contents::files(&data_dir, &settings), spare_bytes(&folder, &data_dir, &thresholds))
+        };
+        let (files, spare) = tokio::task::spawn_blocking(look).await?;
+        backup::folder::save(&store, manifest, files?, self.folder.join(&name), spare).await?;
         Ok(name)
     }
 

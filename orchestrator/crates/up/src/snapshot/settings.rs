@@ -1,8 +1,8 @@
 //! Restores the files of settings, which live outside the data directory.
 //!
-//! A file that exists is never overwritten: the snapshot's goes beside it, under a name that
-//! nothing reads. The configuration file and its drop-ins count as one, so that two machines'
-//! settings are not mixed.
+//! A file that sets something stays: the snapshot's goes beside it, under a name that nothing
+//! reads. A file of comments alone, as the package installs one, is moved aside instead. The
+//! configuration file and its drop-ins count as one, so that two machines' settings are not mixed.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -45,8 +45,18 @@ fn read_group(unpacked: &Path, group: &[Included]) -> anyhow::Result<Vec<Setting
             changed.push(Setting { text, mode, path, goes_beside: false });
         }
     }
-    let goes_beside = changed.iter().any(|setting| setting.path.symlink_metadata().is_ok());
+    let goes_beside = changed.iter().any(|setting| is_in_use(&setting.path));
     Ok(changed.into_iter().map(|setting| Setting { goes_beside, ..setting }).collect())
+}
+
+/// Whether something is at `path`, other than a file of comments and blank lines.
+fn is_in_use(path: &Path) -> bool {
+    let is_comment = |line: &str| line.is_empty() || line.starts_with('#');
+    let sets_nothing = |bytes: Vec<u8>| {
+        manifests::text::decode(&bytes).is_ok_and(|it| it.lines().map(str::trim).all(is_comment))
+    };
+    let found = path.symlink_metadata();
+    found.is_ok_and(|found| !(found.is_file() && fs::read(path).is_ok_and(sets_nothing)))
 }
 
 impl Setting {
@@ -54,6 +64,9 @@ impl Setting {
     pub(super) fn place(&self, data_dir: &Path) -> String {
         let write = |path: &Path| {
             path.parent().map_or(Ok(()), fs::create_dir_all)?;
+            if path.exists() {
+                fs::copy(path, swap::unused_name(&path.with_added_extension("before-restore")))?;
+            }
             pki::write_atomic(path, &self.text, self.mode & 0o777)
         };
         let shown = self.path.display();

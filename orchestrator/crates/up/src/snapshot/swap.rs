@@ -66,13 +66,18 @@ impl Drop for Staging {
     }
 }
 
+/// Whether a restore is committed, and some of its entries may not be in place yet.
+pub(crate) fn is_unfinished(data_dir: &Path) -> bool {
+    data_dir.join(READY).exists()
+}
+
 /// Finishes a committed restore, if there is one. The caller holds the data directory. Returns the
 /// folder of the replaced entries.
 pub(crate) fn finish(data_dir: &Path) -> anyhow::Result<Option<PathBuf>> {
-    let ready = data_dir.join(READY);
-    if !ready.exists() {
+    if !is_unfinished(data_dir) {
         return Ok(None);
     }
+    let ready = data_dir.join(READY);
     move_all(data_dir, &ready)
         .with_context(|| format!("cannot finish the restore that waits in {}", ready.display()))
 }
