@@ -1,12 +1,15 @@
 //! What clients count on, and the recorded answers of `tests/apidiff` do not hold.
 
+use std::process::Stdio;
+
 use orchestrator::api::kinds::{EVENT, SECRET, SERVICE_ACCOUNT};
 use orchestrator::api::{Key, bytes, object, time};
 use orchestrator::etcd::Txn;
 use orchestrator::registry::{key, token};
 use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use super::{Api, WEB, pki, tls};
+use super::{Api, PATIENCE, WEB, pki, tls};
 
 const CORE: &str = "/api/v1/namespaces/default";
 
@@ -15,11 +18,19 @@ impl Api {
         serde_json::from_str(&self.do_(&["get", "--raw", path]).await).expect("JSON")
     }
 
-    /// The events of a watch that ends after a second.
-    async fn watched(&self, path: &str, from: &str) -> Vec<Value> {
-        let path = format!("{path}?watch=1&timeoutSeconds=1&resourceVersion={from}");
-        let lines = self.do_(&["get", "--raw", &path]).await;
-        lines.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
+    /// The first `count` events of a watch.
+    async fn watched(&self, path: &str, from: &str, count: usize) -> Vec<Value> {
+        let path = format!("{path}?watch=1&resourceVersion={from}");
+        let mut command = self.command("admin", &["get", "--raw", &path]);
+        let mut kubectl = command.stdout(Stdio::piped()).spawn().expect("kubectl runs");
+        let mut lines = BufReader::new(kubectl.stdout.take().expect("piped")).lines();
+        let mut events = Vec::new();
+        while events.len() < count {
+            let line = tokio::time::timeout(PATIENCE, lines.next_line()).await;
+            let line = line.expect("an event comes").expect("text").expect("the watch lasts");
+            events.push(serde_json::from_str(&line).expect("JSON"));
+        }
+        events
     }
 
     /// The whole response to a request with headers and body in `rest`.
@@ -53,7 +64,7 @@ async fn unset_fields_are_written_as_go_writes_them() {
         has(&api.get(&format!("{events}/e")).await, &wanted);
         has(&api.get(&events).await["items"][0], &wanted);
         // The watch starts the cache, from which the next lists come.
-        has(&api.watched(&events, "").await[0]["object"], &wanted);
+        has(&api.watched(&events, "", 1).await[0]["object"], &wanted);
         for query in ["", "?pretty=1"] {
             has(&api.get(&format!("{events}{query}")).await["items"][0], &wanted);
         }
@@ -130,7 +141,7 @@ async fn a_deletion_shows_its_steps() {
     let Some(api) = Api::start().await else { return };
     let from = api.line("run p --image=x -o jsonpath={.metadata.resourceVersion}").await;
     api.line("delete pod p").await;
-    let events = api.watched(&format!("{CORE}/pods"), &from).await;
+    let events = api.watched(&format!("{CORE}/pods"), &from, 2).await;
     assert_eq!(Vec::from_iter(events.iter().map(|one| &one["type"])), ["MODIFIED", "DELETED"]);
     for event in events {
         assert!(event["object"]["metadata"]["deletionTimestamp"].is_string(), "{event}");
