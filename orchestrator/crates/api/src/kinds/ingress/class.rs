@@ -38,8 +38,8 @@ pub(super) fn deprecation(ingress: &Object) -> Option<String> {
 pub fn unserved(ingress: &Object) -> String {
     let why = match class(ingress) {
         Some(class) => format!(
-            "there is no IngressClass {class:?}; one of that name with the controller \
-             orchestrator.local/ingress would make the built-in one serve it"
+            "there is no IngressClass {class:?}; to use the built-in controller, create that class \
+             with spec.controller: orchestrator.local/ingress"
         ),
         None => "it names no IngressClass and none is the default".to_owned(),
     };
@@ -96,8 +96,8 @@ mod tests {
         assert_eq!(
             unserved(&ingress(None, Some("nginx"))),
             "no ingress controller serves this Ingress yet: there is no IngressClass \"nginx\"; \
-             one of that name with the controller orchestrator.local/ingress would make the \
-             built-in one serve it"
+             to use the built-in controller, create that class with spec.controller: \
+             orchestrator.local/ingress"
         );
         assert_eq!(
             unserved(&ingress(None, None)),
