@@ -37,7 +37,8 @@ pub fn api_reference(pod: &Object) -> Option<&'static str> {
     let is_set = |source: &Value, all: &[(&str, &'static str)]| {
         all.iter().find(|(field, _)| !source[field].is_null()).map(|(_, needs)| *needs)
     };
-    if !text(spec, "serviceAccountName").is_empty() {
+    // The second is the former name, which only defaulting copies to the first.
+    if ["serviceAccountName", "serviceAccount"].iter().any(|field| !text(spec, field).is_empty()) {
         Some("serviceaccounts")
     } else if uses_secrets(pod) {
         Some("secrets")
@@ -82,4 +83,30 @@ fn names_any(spec: &Value, source: &str) -> bool {
     let lists = ["initContainers", "containers", "ephemeralContainers"];
     lists.iter().flat_map(|field| list(&spec[field])).any(in_container)
         || list(&spec["volumes"]).iter().any(in_volume)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_reference_is_found_wherever_a_pod_can_make_one() {
+        let named = json!({"name": "a"});
+        let projected = |source| json!({"volumes": [{"projected": {"sources": [source]}}]});
+        for (spec, wanted) in [
+            (json!({"serviceAccount": "a"}), Some("serviceaccounts")),
+            (json!({"initContainers": [{"envFrom": [{"secretRef": named}]}]}), Some("secrets")),
+            (json!({"volumes": [{"iscsi": {"secretRef": named}}]}), Some("secrets")),
+            (projected(json!({"secret": named})), Some("secrets")),
+            (projected(json!({"configMap": named})), Some("configmaps")),
+            (projected(json!({"podCertificate": {}})), Some("podcertificates")),
+            (projected(json!({"downwardAPI": {}})), None),
+            (json!({"volumes": [{"name": "secret", "hostPath": {"path": "/"}}]}), None),
+        ] {
+            let pod = Object::from_value(json!({"spec": spec})).expect("an object");
+            assert_eq!(api_reference(&pod), wanted, "{spec}");
+        }
+    }
 }
