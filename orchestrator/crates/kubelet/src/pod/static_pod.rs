@@ -4,44 +4,29 @@
 //! pod has a uid of its own, and carries the static pod's in an annotation.
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::status::sha256_hex;
 use api::decode::{self, Format};
 use api::kinds::POD;
+use api::kinds::mirror_pod::{ANNOTATION as MIRROR, api_reference};
 use api::schema::{self, FieldValidation};
-use api::validate::error::list;
 use api::{Object, Status, lifecycle, validate};
-use client::references::{self, Reference};
+
+pub(crate) use api::kinds::mirror_pod::is_mirror;
 
 const SOURCE: &str = "kubernetes.io/config.source";
 const HASH: &str = "kubernetes.io/config.hash";
 const SEEN: &str = "kubernetes.io/config.seen";
-const MIRROR: &str = "kubernetes.io/config.mirror";
 /// The name of the manifest's file.
 pub(crate) const FILE: &str = "orchestrator.local/config.file";
 /// The priority of `system-cluster-critical`.
 const CRITICAL_PRIORITY: i64 = 2_000_000_000;
 
-/// Sources of volumes and projections that need an object of the API, and its resource.
-const API_SOURCES: [(&str, &str); 6] = [
-    ("csi", "csidrivers (via CSI volumes)"),
-    ("persistentVolumeClaim", "persistentvolumeclaims"),
-    ("ephemeral", "persistentvolumeclaims (via ephemeral volumes)"),
-    ("serviceAccountToken", "serviceaccounts (via projected volumes)"),
-    ("clusterTrustBundle", "clustertrustbundles"),
-    ("podCertificate", "podcertificates"),
-];
-
 /// Whether the pod comes from a file. A pod from the API has a `resourceVersion`, whatever its
 /// annotations say.
 pub(crate) fn is_static(pod: &Object) -> bool {
     pod.resource_version().is_none() && pod.annotation(SOURCE) == Some("file")
-}
-
-/// Whether the pod only stands for a static pod, and must not be run.
-pub(crate) fn is_mirror(pod: &Object) -> bool {
-    pod.annotation(MIRROR).is_some()
 }
 
 /// Whether `pod` is the mirror pod of this very static pod.
@@ -165,27 +150,6 @@ fn place_on_node(pod: &mut Object, uid: &str, origin: &Origin<'_>) {
     pod.set("/spec/nodeName", origin.node);
     // No taint evicts a static pod.
     pod.set_item("/spec/tolerations", &json!({"operator": "Exists", "effect": "NoExecute"}), true);
-}
-
-/// The first resource of the API that a pod needs in order to run.
-fn api_reference(pod: &Object) -> Option<&'static str> {
-    let spec = pod.get("/spec")?;
-    let is_set = |field: &str| spec[field].as_str().is_some_and(|name| !name.is_empty());
-    if is_set("serviceAccountName") || is_set("serviceAccount") {
-        return Some("serviceaccounts");
-    }
-    match references::of_spec(spec).last() {
-        Some(Reference::Secret(_)) => return Some("secrets"),
-        _ if !list(&spec["imagePullSecrets"]).is_empty() => return Some("secrets"),
-        Some(Reference::ConfigMap(_)) => return Some("configmaps"),
-        None if !list(&spec["resourceClaims"]).is_empty() => return Some("resourceclaims"),
-        None => {}
-    }
-    let volumes = list(&spec["volumes"]);
-    let projections = volumes.iter().flat_map(|volume| list(&volume["projected"]["sources"]));
-    let resource =
-        |source: &Value| API_SOURCES.iter().find(|(field, _)| source.get(field).is_some());
-    volumes.iter().chain(projections).find_map(resource).map(|(_, resource)| *resource)
 }
 
 #[cfg(test)]
