@@ -152,9 +152,11 @@ impl DesiredPod {
         let grace_ms = millis(spec.termination_grace_period_seconds.unwrap_or(30));
         let policy =
             RestartPolicy::of(spec.restart_policy.as_deref()).unwrap_or(RestartPolicy::Always);
-        let deleting = object
-            .deletion_timestamp()
-            .map(|_| millis(object.int("/metadata/deletionGracePeriodSeconds").unwrap_or(30)));
+        // As upstream, a forced deletion still sends the stop signal before it kills.
+        let deleting = object.deletion_timestamp().map(|_| {
+            let asked = object.int("/metadata/deletionGracePeriodSeconds").unwrap_or(30);
+            millis(asked).max(grace_ms.min(1000))
+        });
         let begun = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
         let list = |containers: &[Container], init| {
             containers.iter().map(|one| DesiredContainer::of(one, policy, init)).collect()
@@ -195,6 +197,20 @@ mod tests {
             .expect("an object");
         let pod = object.typed().expect("a pod");
         DesiredPod::of(&object, &pod, false)
+    }
+
+    #[test]
+    fn a_forced_deletion_leaves_time_for_the_stop_signal() {
+        for (asked, own, wanted_ms) in [(0, 30, 1000), (5, 30, 5000), (0, 0, 0)] {
+            let metadata = json!({
+                "deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": asked,
+            });
+            let spec = json!({"containers": [], "terminationGracePeriodSeconds": own});
+            let object = Object::from_value(json!({"metadata": metadata, "spec": spec}));
+            let object = object.expect("an object");
+            let desired_pod = DesiredPod::of(&object, &object.typed().expect("a pod"), true);
+            assert_eq!(desired_pod.deleting, Some(wanted_ms), "{asked} {own}");
+        }
     }
 
     #[test]
