@@ -12,9 +12,9 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
-/// Whether this process has to [`run`] as init.
+/// Whether this process has to [`run`] as init. `--config FILE` may come before the command.
 pub(super) fn is_needed() -> bool {
-    std::process::id() == 1 && std::env::args_os().nth(1).is_some_and(|command| command == "up")
+    std::process::id() == 1 && std::env::args_os().any(|word| word == "up")
 }
 
 /// Runs the same command line in a child, and returns its exit code as a shell would.

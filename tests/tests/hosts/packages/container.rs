@@ -87,7 +87,8 @@ fn process_1_reaps_orphans_and_stops_on_sigterm() {
     let (world, dir) = (World::new("init"), tempfile::tempdir().expect("a folder can be made"));
     let mut up = world.command("unshare");
     up.args(["--pid", "--kill-child", "--mount-proc"]).arg(tools::ours("orchestrator"));
-    up.args(["up", "--no-node", "--data-dir=data", "--kubeconfig=kubeconfig"]).current_dir(&dir);
+    up.args(["--config=/dev/null", "up", "--no-node", "--data-dir=data"]);
+    up.arg("--kubeconfig=kubeconfig").current_dir(&dir);
     let mut unshare = Process::start(&mut up, &dir.path().join("log"));
     unshare.wait_for("is ready", 0);
     let [init] = children(unshare.pid())[..] else { panic!("unshare has one child") };
