@@ -72,7 +72,7 @@ fn the_cluster_follows_the_machines_address() {
     let uses = |cluster: &Cluster, address: &str| {
         shows(cluster, "node n1", ".status.addresses[0].address", address);
         shows(cluster, "pod web", ".status.hostIP", address);
-        shows(cluster, "endpointslice kubernetes", ".endpoints[0].addresses[0]", address);
+        shows(cluster, "endpointslice kubernetes", ".endpoints[0].addresses[0]", "10.244.0.1");
         shows(cluster, "service web", ".status.loadBalancer.ingress[*].ip", address);
         shows(cluster, "ingress web", ".status.loadBalancer.ingress[*].ip", address);
         cluster.kubectl(&format!("--server=https://{address}:6443 exec web -- testbox id"));

@@ -169,7 +169,12 @@ impl<'a> Process<'a> {
         self.has_context = true;
 
         let node_ip = watch.node_ip;
-        let api_ip = if host::is_specific(config.api.ip()) { config.api.ip() } else { node_ip };
+        let api_ip = match config.api.ip() {
+            ip if host::is_specific(ip) => ip,
+            // Pods reach the API at an address that outlasts those of the machine.
+            _ if config.node.is_some() => self.ranges.bridge().into(),
+            _ => node_ip,
+        };
         let advertise = SocketAddr::new(api_ip, config.api.port());
         let (ranges, footprint) = (self.ranges, &self.footprint);
         let setup = Setup { config, options, ranges, footprint, pki, data_dir, advertise, node_ip };
