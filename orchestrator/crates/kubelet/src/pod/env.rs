@@ -33,11 +33,11 @@ pub struct PodContext {
     pub certificates: Vec<super::references::Credential>,
     /// Variables that lead to the API server and other services.
     pub services: Vec<(String, String)>,
-    /// The node's CPU in millicores: the default for a container without a limit.
+    /// The node's allocatable CPU in millicores: the default for a container without a limit.
     pub node_cpu_milli: i64,
-    /// The node's memory in bytes, likewise.
+    /// Its allocatable memory in bytes, likewise.
     pub node_memory: i64,
-    /// The node's disk in bytes.
+    /// Its allocatable disk in bytes, likewise.
     pub node_storage: i64,
 }
 

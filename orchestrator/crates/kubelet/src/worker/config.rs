@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::host;
 use super::super::pod::env::PodContext;
 use super::super::pod::plan::FAILED_MOUNT;
 use super::super::pod::references::{projections, references};
@@ -11,6 +10,7 @@ use super::super::pod::services;
 use super::super::volumes::{self, VolumeError};
 use super::start::CONFIG_ERROR;
 use super::{Worker, now_ms, run_blocking};
+use api::quantity::Quantity;
 use api::{Key, Status};
 use client::Severity;
 use client::view::{ClusterTrustBundle, Service};
@@ -38,6 +38,8 @@ impl Worker {
         let certificates = self.renew_certificates().await;
         let trust_bundles = self.follow_trust_bundles().await?;
         let config = &self.shared.config;
+        let allocatable = self.shared.allocatable();
+        let of_node = |name: &str| allocatable.get(name).copied().unwrap_or(Quantity::ZERO);
         let mut context = PodContext {
             pod_ip: self.host_or_pod_address().map(|ip| ip.to_string()).unwrap_or_default(),
             host_ip: config.node_ip.to_string(),
@@ -46,9 +48,9 @@ impl Worker {
             tokens: self.tokens.current(),
             certificates,
             trust_bundles,
-            node_cpu_milli: host::processors().saturating_mul(1000),
-            node_memory: host::memory(),
-            node_storage: host::storage(&config.data_dir),
+            node_cpu_milli: of_node("cpu").milli(),
+            node_memory: of_node("memory").units(),
+            node_storage: of_node("ephemeral-storage").units(),
             ..PodContext::default()
         };
         if let Some(references) = &mut self.references {
