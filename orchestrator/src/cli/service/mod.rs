@@ -103,20 +103,24 @@ fn install(system: &System, flags: Option<Vec<String>>) -> anyhow::Result<()> {
     system.systemctl(&["--quiet", "enable", NAME])?;
 
     let flags = installation.flags.iter().map(|flag| format!(" {}", up::root::quote(flag)));
-    say(&format!("{UNIT} runs: {PROGRAM} up{}", String::from_iter(flags)));
-    say(&format!("Settings are in {SETTINGS}."));
+    print_line(&format!("{UNIT} runs: {PROGRAM} up{}", String::from_iter(flags)));
+    print_line(&format!("Settings are in {SETTINGS}."));
     if copied {
         let source = up::root::quote(&source.to_string_lossy());
-        say(&format!("To upgrade after `cargo install`, run: sudo {source} service install"));
+        print_line(&format!(
+            "To upgrade after `cargo install`, run: sudo {source} service install"
+        ));
     }
     if system.root.is_none() {
-        say("Starting; `systemctl status orchestrator` shows the progress.");
+        print_line("Starting; `systemctl status orchestrator` shows the progress.");
         system.systemctl(&["daemon-reload"])?;
         system
             .systemctl(&["restart", NAME])
             .context("the service did not start; for the cause, run: journalctl -u orchestrator")?;
-        say("The cluster is ready. Unless the settings name another kubeconfig, run as root:");
-        say(&format!("  kubectl --kubeconfig {KUBECONFIG} get nodes"));
+        print_line(
+            "The cluster is ready. Unless the settings name another kubeconfig, run as root:",
+        );
+        print_line(&format!("  kubectl --kubeconfig {KUBECONFIG} get nodes"));
     }
     Ok(())
 }
@@ -145,7 +149,7 @@ fn uninstall(system: &System) -> anyhow::Result<()> {
         if let Some(unit) = system.packaged_unit() {
             bail!("a package has installed the service as {}; remove the package", unit.display());
         }
-        say("The service is not installed.");
+        print_line("The service is not installed.");
         return Ok(());
     };
     if system.root.is_none() {
@@ -166,8 +170,11 @@ fn uninstall(system: &System) -> anyhow::Result<()> {
         system.systemctl(&["daemon-reload"])?;
     }
     let flags = installation.flags_of_down().map(|flag| format!(" {}", up::root::quote(flag)));
-    say(&format!("The service is removed. {SETTINGS} and the data stay."));
-    say(&format!("To delete the data, run: orchestrator down --purge{}", String::from_iter(flags)));
+    print_line(&format!("The service is removed. {SETTINGS} and the data stay."));
+    print_line(&format!(
+        "To delete the data, run: orchestrator down --purge{}",
+        String::from_iter(flags)
+    ));
     Ok(())
 }
 
@@ -241,6 +248,6 @@ impl System {
 }
 
 /// A closed pipe is no reason to stop half way.
-fn say(line: &str) {
+fn print_line(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
