@@ -237,9 +237,9 @@ const LAYERS: [&[&str]; 8] = [
         "cloud",
         "manifests",
     ],
-    &["client", "shim", "pod-network", "kubeconfig", "streams", "backup"],
+    &["client", "shim", "pod-network", "kubeconfig", "streams", "backup", "join", "tunnel"],
     &["registry", "images", "cgroupfs"],
-    &["etcd", "pki"],
+    &["etcd", "pki", "rest", "metrics"],
     &["api", "tasks"],
     &["logging"],
 ];

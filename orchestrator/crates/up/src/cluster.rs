@@ -7,8 +7,8 @@
 //! | `edge` | proxy, DNS, and the caches of the node | third: they serve as long as there are pods |
 //! | `node` | kubelet | second, with the pods or without |
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,20 +18,19 @@ use tokio::sync::Notify;
 
 use super::config::{Config, StoreConfig};
 use super::footprint::Footprint;
+use super::node::{self, LEASE_NAMESPACE, NodeKeys, NodeSetup};
 use super::options::UpOptions;
 use super::progress::Progress;
 use super::ranges::Ranges;
 use super::signals::{ShutdownMode, Signals};
 use api::{Key, user};
 use apiserver::{Pem, StaticToken};
-use client::view::{Lease, Namespace, Node, View};
+use client::view::{Namespace, View};
 use client::{Cache, Context};
 use etcd::Store;
-use images::Sources;
-use kubelet::{Dns, KubeletConfig, ServerTls, ShutdownHandle, TeardownConfig};
+use join::Membership;
+use kubelet::ShutdownHandle;
 use pki::{Identity, Pki, Role};
-use pod_network::NetworkConfig;
-use proxy::ProxyConfig;
 use registry::{Actor, Registry};
 use tasks::Tasks;
 
@@ -40,23 +39,28 @@ const STAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pods may take as long as their grace periods say; this only keeps the number finite.
 const PODS_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-const LOG_DIR: &str = "/var/log/pods";
-const LEASE_NAMESPACE: &str = "kube-node-lease";
-/// The only client a kubelet admits.
-const KUBELET_CLIENT: &str = "kube-apiserver-kubelet-client";
-const API_SERVICE_PORT: u16 = 443;
-
 /// The settings that the components are started with.
 pub(super) struct Setup<'a> {
     pub(super) config: &'a Config,
     pub(super) options: &'a UpOptions,
     pub(super) ranges: Ranges,
+    /// This machine's part of the pod range, and the cluster's settings.
+    pub(super) membership: &'a Membership,
     pub(super) footprint: &'a Footprint,
     pub(super) pki: &'a Pki,
     pub(super) data_dir: &'a Path,
     /// Where the `kubernetes` Service leads to.
     pub(super) advertise: SocketAddr,
     pub(super) node_ip: IpAddr,
+}
+
+impl Setup<'_> {
+    /// The settings of this master's own node.
+    fn node(&self) -> anyhow::Result<NodeSetup<'_>> {
+        let Self { config, options, membership, footprint, data_dir, node_ip, pki, .. } = *self;
+        let keys = NodeKeys::of_master(pki)?;
+        Ok(NodeSetup { config, options, membership, footprint, data_dir, node_ip, keys })
+    }
 }
 
 /// The sockets, taken before anything else is touched. They stay open while the parts restart, so
@@ -91,18 +95,18 @@ pub(super) async fn bind(flag: &str, address: SocketAddr) -> anyhow::Result<TcpL
 }
 
 /// A handle to the socket for one run of a part.
-fn share(listener: &std::net::TcpListener) -> std::io::Result<TcpListener> {
+pub(super) fn share(listener: &std::net::TcpListener) -> std::io::Result<TcpListener> {
     TcpListener::from_std(listener.try_clone()?)
 }
 
 /// A running cluster.
 pub(super) struct Cluster {
-    root: Tasks,
+    pub(super) root: Tasks,
     front: Tasks,
     control: Tasks,
-    edge: Tasks,
-    node: Tasks,
-    shutdown: ShutdownHandle,
+    pub(super) edge: Tasks,
+    pub(super) node: Tasks,
+    pub(super) shutdown: ShutdownHandle,
     /// Set when this machine is a node.
     has_node: bool,
 }
@@ -167,56 +171,9 @@ impl Cluster {
         if let Some(listener) = &listeners.kubelet {
             super::exposure::start(setup, &context, &self.control, &self.root);
             let edge = Context::new(registry.clone(), &self.edge, &self.root);
-            self.start_node(setup, &edge, share(listener)?).await?;
+            Box::pin(node::start(self, &setup.node()?, &edge, share(listener)?)).await?;
             progress.done("node", &format!("{} is Ready", setup.config.node_name));
         }
-        Ok(())
-    }
-
-    /// Starts kubelet, proxy and DNS, and waits until the node is Ready.
-    async fn start_node(
-        &self,
-        setup: &Setup<'_>,
-        context: &Context,
-        listener: TcpListener,
-    ) -> anyhow::Result<()> {
-        let name = &setup.config.node_name;
-        // The Node may be from an earlier run; only a new heartbeat shows that this kubelet is up.
-        let leases: Cache<Lease> = context.caches.get();
-        let lease = Key::namespaced(LEASE_NAMESPACE, name);
-        let heartbeat = || leases.get(&lease).and_then(|lease| lease.spec.renew_time);
-        leases.synced().await;
-        let last_heartbeat = heartbeat();
-
-        let resolver = &setup.options.kubelet.network.resolver;
-        let images = setup.config.node.as_ref().map(|node| node.images.clone());
-        let config = KubeletSetup {
-            name,
-            ranges: setup.ranges,
-            footprint: setup.footprint,
-            data_dir: setup.data_dir,
-            pki: setup.pki,
-            dns: Some(dns_service(setup.ranges)?.into()),
-            domain: resolver.cluster_domain(),
-            images: images.unwrap_or_default(),
-        };
-        let config = config.config(context.clone(), listener, setup.node_ip)?;
-        let options = super::node_flags::control_plane(setup.options.kubelet.build()?);
-        let kubelet = kubelet::run_with(config, options, self.node.token(), self.shutdown.clone());
-        self.node.spawn("kubelet", &self.root, kubelet);
-
-        let config = proxy_config(name, setup.ranges, setup.footprint);
-        let proxy = proxy::run(context.clone(), config, self.edge.token());
-        self.edge.spawn("proxy", &self.root, proxy);
-        let config = dns_config(setup.ranges, resolver.cluster_domain())?;
-        let options = setup.options.dns.build(resolver)?;
-        let names = dns::run_with(context.clone(), config, options, self.edge.token());
-        self.edge.spawn("cluster DNS", &self.root, names);
-
-        wait_until(&leases, || heartbeat().is_some_and(|at| Some(at) != last_heartbeat)).await;
-        let nodes: Cache<Node> = context.caches.get();
-        let key = Key::cluster(name);
-        wait_until(&nodes, || nodes.get(&key).is_some_and(|node| is_ready(&node))).await;
         Ok(())
     }
 
@@ -276,18 +233,13 @@ async fn show_left(shutdown: &ShutdownHandle, progress: &Progress) {
 }
 
 /// Returns once the condition holds; it is checked after every change of the cache.
-async fn wait_until<T: View>(cache: &Cache<T>, condition: impl Fn() -> bool) {
+pub(super) async fn wait_until<T: View>(cache: &Cache<T>, condition: impl Fn() -> bool) {
     let changed = Arc::new(Notify::new());
     let notify = Arc::clone(&changed);
     cache.subscribe(move |_| notify.notify_one());
     while !condition() {
         changed.notified().await;
     }
-}
-
-fn is_ready(node: &Node) -> bool {
-    let conditions = &node.status.conditions;
-    conditions.iter().any(|condition| condition.kind == "Ready" && condition.status == "True")
 }
 
 /// The input of the API server's configuration.
@@ -339,95 +291,4 @@ fn pem(identity: Identity) -> Pem {
 fn admin_token(pki: &Pki) -> StaticToken {
     let user = Actor::new("kubernetes-admin", &[user::MASTERS]);
     StaticToken { token: pki.admin_token.clone(), user }
-}
-
-/// The input of the kubelet's configuration.
-pub(super) struct KubeletSetup<'a> {
-    pub(super) name: &'a str,
-    pub(super) ranges: Ranges,
-    pub(super) footprint: &'a Footprint,
-    pub(super) data_dir: &'a Path,
-    pub(super) pki: &'a Pki,
-    /// The name server that pods are given; none leaves them the node's own.
-    pub(super) dns: Option<IpAddr>,
-    pub(super) domain: &'a str,
-    pub(super) images: Sources,
-}
-
-impl KubeletSetup<'_> {
-    /// The kubelet's configuration.
-    pub(super) fn config(
-        &self,
-        context: Context,
-        listener: TcpListener,
-        node_ip: IpAddr,
-    ) -> anyhow::Result<KubeletConfig> {
-        let identity = self.pki.identity(Role::KubeletServer)?;
-        let api_service = self.ranges.service.nth(1).context("the Service range is too small")?;
-        Ok(KubeletConfig {
-            context,
-            node_name: self.name.to_owned(),
-            node_ip,
-            data_dir: self.data_dir.to_owned(),
-            log_dir: LOG_DIR.into(),
-            cgroup_root: self.footprint.cgroup_root.clone(),
-            program: std::env::current_exe().context("cannot find this program's file")?,
-            images: self.images.clone(),
-            network: NetworkConfig {
-                cluster_cidr: self.ranges.cluster,
-                pod_cidr: self.ranges.pods(),
-                bridge: self.footprint.bridge.clone(),
-                owner: self.data_dir.display().to_string(),
-                metric: self.footprint.metric,
-            },
-            dns: Dns { server: self.dns, domain: self.domain.to_owned() },
-            api_service: (api_service, API_SERVICE_PORT),
-            listener,
-            token_keys: self.pki.token_keys.clone(),
-            tls: ServerTls {
-                certificate: identity.cert_pem,
-                key: identity.key_pem,
-                client_ca: self.pki.ca_pem.clone(),
-                admitted: [KUBELET_CLIENT.to_owned()].into(),
-            },
-        })
-    }
-}
-
-/// The configuration of the Service proxy of node `name`.
-pub(super) fn proxy_config(name: &str, ranges: Ranges, footprint: &Footprint) -> ProxyConfig {
-    ProxyConfig {
-        node_name: name.to_owned(),
-        cluster_cidr: ranges.cluster,
-        service_cidr: ranges.service,
-        table: footprint.table.clone(),
-        metric: footprint.metric,
-    }
-}
-
-/// Where pods find the cluster's name server: by custom the tenth address of the Service range.
-fn dns_service(ranges: Ranges) -> anyhow::Result<Ipv4Addr> {
-    ranges.service.nth(10).context("the Service range is too small")
-}
-
-/// The configuration of the cluster's name server. It listens at the node's address on the
-/// cluster's own bridge.
-pub(super) fn dns_config(ranges: Ranges, domain: &str) -> anyhow::Result<dns::Config> {
-    Ok(dns::Config {
-        domain: domain.to_owned(),
-        cluster_cidr: ranges.cluster,
-        service_cidr: ranges.service,
-        service: dns_service(ranges)?,
-        listen: ranges.bridge(),
-    })
-}
-
-/// The configuration for tearing the node down, for `down`.
-pub(super) fn teardown_config(data_dir: PathBuf, footprint: &Footprint) -> TeardownConfig {
-    TeardownConfig {
-        data_dir,
-        log_dir: LOG_DIR.into(),
-        cgroup_root: footprint.cgroup_root.clone(),
-        bridge: footprint.bridge.clone(),
-    }
 }

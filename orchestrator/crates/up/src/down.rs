@@ -20,7 +20,7 @@ use super::data_dir::{self, DataDir};
 use super::footprint::Footprint;
 use super::progress::Progress;
 use super::record::{NodeTrace, Record};
-use super::{claim, cluster};
+use super::{claim, node};
 use crate::{args, root};
 use kubeconfig::{Caller, Target};
 use kubelet::RunningPods;
@@ -146,7 +146,7 @@ async fn take_down(
     purge: bool,
     progress: &mut Progress,
 ) -> anyhow::Result<()> {
-    let config = cluster::teardown_config(data_dir.to_owned(), footprint);
+    let config = node::teardown_config(data_dir.to_owned(), footprint);
     let (mut failures, what) = if purge {
         (kubelet::teardown(&config).await, "mounts, cgroups, logs and network")
     } else {

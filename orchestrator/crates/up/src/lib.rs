@@ -32,6 +32,7 @@ mod host;
 mod host_watch;
 mod maintenance;
 pub mod network;
+mod node;
 mod node_flags;
 mod node_name;
 mod notify;

@@ -177,7 +177,28 @@ impl<'a> Process<'a> {
         };
         let advertise = SocketAddr::new(api_ip, config.api.port());
         let (ranges, footprint) = (self.ranges, &self.footprint);
-        let setup = Setup { config, options, ranges, footprint, pki, data_dir, advertise, node_ip };
+        let settings = join::Settings {
+            cluster_cidr: ranges.cluster,
+            service_cidr: ranges.service,
+            domain: options.kubelet.network.resolver.cluster_domain().to_owned(),
+            tls_sans: options.tls_san.clone(),
+            api_vip: None,
+            transport: join::Transport::Vxlan { port: 8472, vni: 1 },
+        };
+        let (role, pod_cidr) = (join::Role::Master, ranges.pods());
+        let membership =
+            &join::Membership { role, joined_at: None, masters: Vec::new(), pod_cidr, settings };
+        let setup = Setup {
+            config,
+            options,
+            ranges,
+            membership,
+            footprint,
+            pki,
+            data_dir,
+            advertise,
+            node_ip,
+        };
         let cluster = Cluster::new(config.node.is_some());
         let (log, is_ready) = (data_dir.join(LOG_FILE), Cell::new(false));
         let with_log = |failure| anyhow::anyhow!("{failure}; the log is {}", log.display());

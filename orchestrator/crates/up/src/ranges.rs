@@ -32,17 +32,22 @@ impl Default for Ranges {
 }
 
 impl Ranges {
+    /// Those in a cluster's settings.
+    pub(crate) fn of(settings: &join::Settings) -> Self {
+        Self { cluster: settings.cluster_cidr, service: settings.service_cidr }
+    }
+
     /// Where pods find the API: the first address of the Service range.
     pub fn api_service(&self) -> IpAddr {
         self.service.nth(1).expect("the range was checked to have more than one address").into()
     }
 
-    /// The node's part of the pod range. There is one node, so it is the first.
+    /// The first node's part of the pod range.
     pub fn pods(&self) -> Cidr {
         known(&format!("{}/{CLUSTER_PREFIX_MAX}", self.cluster.network()))
     }
 
-    /// The node's own address on its bridge: the first of its part.
+    /// The first node's address on its bridge: the first of its part.
     pub fn bridge(&self) -> Ipv4Addr {
         self.pods().nth(1).expect("a node's part has 256 addresses")
     }

@@ -8,11 +8,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use super::cluster::{ApiserverSetup, KubeletSetup};
+use super::cluster::ApiserverSetup;
 use super::config::{self, absolute};
 use super::data_dir::DataDir;
 use super::footprint::Footprint;
 use super::network::{DnsOptions, ResolverOptions};
+use super::node::{self, KubeletSetup, NodeKeys};
 use super::options::KubeletOptions;
 use super::ranges::{Ranges, RequestedRanges};
 use super::record::{NodeTrace, Record};
@@ -132,9 +133,10 @@ pub fn kubelet_with(args: &args::Kubelet, options: &KubeletOptions) -> anyhow::R
         let setup = KubeletSetup {
             name: &name,
             ranges,
+            pod_cidr: ranges.pods(),
             footprint: &footprint,
             data_dir: data.path(),
-            pki: &pki,
+            keys: &NodeKeys::of_master(&pki)?,
             dns: args.cluster_dns,
             domain,
             images: images.clone(),
@@ -178,7 +180,7 @@ pub fn proxy(args: &args::Proxy) -> anyhow::Result<()> {
     let node_name =
         node_name::resolve(args.node_name.as_deref(), &args.component.data.data_dir, &host_name)?;
     run(&args.component, Some(ranges), async |component| {
-        let config = cluster::proxy_config(&node_name, ranges, &footprint);
+        let config = node::proxy_config(&node_name, ranges, &footprint);
         let stop = component.tasks.token();
         let proxy = proxy::run(component.context.clone(), config, stop);
         component.tasks.spawn("proxy", &component.tasks, proxy);
@@ -200,7 +202,7 @@ pub fn dns_with(
     let options = options.build(resolver)?;
     let (ranges, _) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     crate::root::require("the cluster's name server (its port is below 1024)")?;
-    let mut config = cluster::dns_config(ranges, resolver.cluster_domain())?;
+    let mut config = node::dns_config(ranges, ranges.pods(), resolver.cluster_domain())?;
     config.listen = args.dns_address.unwrap_or(config.listen);
     run(&args.component, Some(ranges), async |component| {
         let stop = component.tasks.token();

@@ -21,9 +21,9 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) use self::admission::guard;
 use self::pieces::{Reserve, STEP, WHOLE};
-use crate::cluster::teardown_config;
 use crate::config::{Config, StoreConfig};
 use crate::footprint::Footprint;
+use crate::node::teardown_config;
 use crate::progress::Progress;
 use crate::record::Record;
 use crate::signals::Signals;

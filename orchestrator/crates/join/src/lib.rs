@@ -1,0 +1,7 @@
+//! How machines join a cluster: tokens, credentials and the cluster's settings.
+
+mod membership;
+mod settings;
+
+pub use membership::{Membership, Role};
+pub use settings::{Settings, Transport};

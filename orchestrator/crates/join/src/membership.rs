@@ -1,0 +1,56 @@
+//! What a machine knows of the cluster that it belongs to: one file in its data directory.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Settings;
+use api::Cidr;
+
+const FILE: &str = "membership.json";
+
+/// What a machine does in the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    /// It runs pods, and holds no key but its own.
+    Node,
+    /// It also has a member of the store and the control plane.
+    Master,
+}
+
+/// A machine's place in its cluster, as last seen.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Membership {
+    /// What it does.
+    pub role: Role,
+    /// The `HOST:PORT` that it joined at; none on the first master.
+    pub joined_at: Option<String>,
+    /// The API servers of the masters.
+    pub masters: Vec<SocketAddr>,
+    /// Its part of the pod range.
+    pub pod_cidr: Cidr,
+    /// The cluster's settings.
+    pub settings: Settings,
+}
+
+impl Membership {
+    /// Reads it from a data directory; `None` if the machine belongs to no cluster yet.
+    pub fn read(data_dir: &Path) -> io::Result<Option<Self>> {
+        match std::fs::read(data_dir.join(FILE)) {
+            Ok(text) => Ok(Some(serde_json::from_slice(&text)?)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Replaces the file.
+    pub fn write(&self, data_dir: &Path) -> io::Result<()> {
+        let mut text = serde_json::to_vec_pretty(self)?;
+        text.push(b'\n');
+        pki::write_atomic(&data_dir.join(FILE), &text, 0o600)
+    }
+}

@@ -1,0 +1,1 @@
+//! The connection by which a master reaches a node that accepts none.

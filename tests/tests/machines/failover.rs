@@ -1,0 +1,1 @@
+//! Masters fail and are upgraded.

@@ -1,0 +1,1 @@
+//! Joining by token, and what a node may do.

@@ -1,0 +1,1 @@
+//! A cluster of many machines on one: `up --masters --nodes`.

@@ -1,0 +1,10 @@
+//! A cluster of many machines.
+
+mod failover;
+mod join;
+mod local;
+mod members;
+mod node;
+mod pod_network;
+mod services;
+mod tunnel;

@@ -1,0 +1,1 @@
+//! Masters join, move, leave and are restored.

@@ -1,0 +1,1 @@
+//! A node that works through the API.

@@ -1,0 +1,1 @@
+//! Pods on several nodes reach each other.

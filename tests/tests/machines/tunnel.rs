@@ -1,0 +1,1 @@
+//! Reaching nodes that accept no connection.
