@@ -88,6 +88,11 @@ impl Tasks {
         self.spawn_boxed(token, name, root.clone(), part);
     }
 
+    /// Runs work that may end by itself, such as one connection. It is dropped when the tree stops.
+    pub fn spawn_transient(&self, work: BoxFuture<'static, ()>) {
+        self.tracker.spawn(self.token().run_until_cancelled_owned(work));
+    }
+
     /// Not generic, so that tokio's task is compiled once and not for every part.
     fn spawn_boxed(
         &self,

@@ -1,0 +1,126 @@
+//! One HTTP/2 connection, to the first of several servers that is ready.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use http::{Request, Response, Uri};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use super::tls::SERVER_NAME;
+use api::Status;
+use tasks::Tasks;
+
+/// How long a server may take to accept a connection and say that it is ready.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The head start that a server has over the next.
+const STAGGER: Duration = Duration::from_millis(200);
+/// A silent server is pinged after this time, and left if it stays silent as long again.
+const PING_AFTER: Duration = Duration::from_secs(2);
+
+/// A connection to a server that was ready when it was made.
+pub(super) struct Connection {
+    pub(super) server: String,
+    sender: http2::SendRequest<Full<Bytes>>,
+}
+
+impl Connection {
+    pub(super) fn is_open(&self) -> bool {
+        !self.sender.is_closed()
+    }
+
+    pub(super) async fn send(&self, request: Request<Bytes>) -> Result<Response<Incoming>, String> {
+        let mut request = request.map(Full::new);
+        let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
+        let uri = Uri::builder().scheme("https").authority(&*self.server).path_and_query(path);
+        *request.uri_mut() = uri.build().map_err(|error| error.to_string())?;
+        self.sender.clone().send_request(request).await.map_err(|error| with_cause(&error))
+    }
+}
+
+/// hyper's own messages, such as "http2 error", say little.
+fn with_cause(error: &hyper::Error) -> String {
+    let cause = std::error::Error::source(error);
+    cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
+}
+
+/// Makes connections.
+pub(super) struct Dialer {
+    tls: TlsConnector,
+    executor: Executor,
+}
+
+impl Dialer {
+    pub(super) fn new(tls: rustls::ClientConfig, tasks: &Tasks) -> Self {
+        Self { tls: Arc::new(tls).into(), executor: Executor(tasks.clone()) }
+    }
+
+    pub(super) async fn dial(&self, server: &str, alpn: &[u8]) -> io::Result<TlsStream<TcpStream>> {
+        let dialing = async {
+            let stream = TcpStream::connect(server).await?;
+            stream.set_nodelay(true)?;
+            let name = SERVER_NAME.try_into().map_err(io::Error::other)?;
+            self.tls.with_alpn(vec![alpn.to_vec()]).connect(name, stream).await
+        };
+        timeout(CONNECT_TIMEOUT, Box::pin(dialing)).await.map_err(|_| io::ErrorKind::TimedOut)?
+    }
+
+    /// Tries the servers in their order, without waiting for one that is silent.
+    pub(super) async fn first_ready(&self, servers: &[String]) -> Result<Connection, Status> {
+        let mut attempts = FuturesUnordered::new();
+        for (nth, server) in (0..).zip(servers) {
+            attempts.push(async move {
+                sleep(STAGGER * nth).await;
+                let attempt = timeout(CONNECT_TIMEOUT, Box::pin(self.connect(server))).await;
+                let attempt = attempt.unwrap_or_else(|_| Err("no answer".to_owned()));
+                attempt.map_err(|why| format!("{server}: {why}"))
+            });
+        }
+        let mut failures = Vec::new();
+        while let Some(attempt) = attempts.next().await {
+            match attempt {
+                Ok(connection) => return Ok(connection),
+                Err(why) => failures.push(why),
+            }
+        }
+        failures.sort();
+        Err(Status::unavailable(format!("no master can be reached ({})", failures.join("; "))))
+    }
+
+    async fn connect(&self, server: &str) -> Result<Connection, String> {
+        let stream = self.dial(server, b"h2").await.map_err(|error| error.to_string())?;
+        let mut builder = http2::Builder::new(self.executor.clone());
+        builder.timer(TokioTimer::new()).keep_alive_while_idle(true);
+        builder.keep_alive_interval(PING_AFTER).keep_alive_timeout(PING_AFTER);
+        let (sender, driver) =
+            builder.handshake(TokioIo::new(stream)).await.map_err(|error| with_cause(&error))?;
+        // Its failure reaches every request and response body.
+        self.executor.0.spawn_transient(Box::pin(async { _ = driver.await }));
+        let connection = Connection { server: server.to_owned(), sender };
+        let mut probe = Request::new(Bytes::new());
+        *probe.uri_mut() = Uri::from_static("/readyz");
+        match connection.send(probe).await?.status() {
+            code if code.is_server_error() => Err("not ready".to_owned()),
+            _ => Ok(connection),
+        }
+    }
+}
+
+/// Runs hyper's background work in a tree of tasks.
+#[derive(Clone)]
+struct Executor(Tasks);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
+    fn execute(&self, work: F) {
+        self.0.spawn_transient(Box::pin(work));
+    }
+}

@@ -1,0 +1,95 @@
+//! Reads responses, and the `metav1.Status` of a refusal.
+
+use http::Response;
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Incoming;
+use serde_json::Value;
+
+use super::RESPONSE_TIMEOUT;
+use api::Status;
+use api::status::{Cause, Details};
+
+/// The largest response that is read whole. Lists come in pages.
+const BODY_MAX: usize = 256 << 20;
+
+/// The reasons of errors and causes that programs act on. Any other is read as empty, as client-go
+/// does.
+const REASONS: &[&str] = &[
+    "AlreadyExists",
+    "BadRequest",
+    "Conflict",
+    "Expired",
+    "Forbidden",
+    "Gone",
+    "InternalError",
+    "Invalid",
+    "MethodNotAllowed",
+    "NamespaceTerminating",
+    "NotFound",
+    "RequestEntityTooLarge",
+    "ResourceVersionTooLarge",
+    "ServerTimeout",
+    "ServiceUnavailable",
+    "Timeout",
+    "TooManyRequests",
+    "Unauthorized",
+];
+
+/// The JSON of a response, or its error.
+#[tasks::boxed]
+pub async fn read_json(response: Response<Incoming>) -> Result<Value, Status> {
+    let code = response.status();
+    let body = Limited::new(response.into_body(), BODY_MAX).collect();
+    let body = tokio::time::timeout(RESPONSE_TIMEOUT, body).await;
+    let body = body.unwrap_or_else(|late| Err(late.into()));
+    let body = body.map_err(|why| Status::unavailable(format!("the response broke off: {why}")))?;
+    let body = body.to_bytes();
+    match serde_json::from_slice(&body) {
+        Ok(value) if code.is_success() => Ok(value),
+        Ok(value) => Err(Status { code: code.as_u16(), ..refusal(&value) }),
+        Err(why) if code.is_success() => Err(Status::internal(why)),
+        Err(_) => Err(Status::new(code.as_u16(), "", String::from_utf8_lossy(&body).trim())),
+    }
+}
+
+/// The error in a `metav1.Status`, such as that of a watch's `ERROR` event.
+pub fn refusal(status: &Value) -> Status {
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let reason = |of: &Value| REASONS.iter().copied().find(|it| of["reason"] == *it).unwrap_or("");
+    let code = status["code"].as_u64().and_then(|code| code.try_into().ok()).unwrap_or(500);
+    let error = Status::new(code, reason(status), text(&status["message"]));
+    let Some(details) = status.get("details").filter(|it| it.is_object()) else { return error };
+    let causes = details["causes"].as_array().into_iter().flatten().map(|cause| Cause {
+        reason: reason(cause),
+        message: text(&cause["message"]),
+        field: text(&cause["field"]),
+    });
+    error.with(Details {
+        name: text(&details["name"]),
+        group: text(&details["group"]),
+        kind: text(&details["kind"]),
+        uid: text(&details["uid"]),
+        causes: causes.collect(),
+        retry_after_seconds: details["retryAfterSeconds"].as_u64().and_then(|s| s.try_into().ok()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use api::kinds::POD;
+
+    use super::*;
+
+    #[test]
+    fn errors_read_back_as_the_server_made_them() {
+        for error in [
+            Status::not_found(&POD, "web"),
+            Status::modified(&POD, "web"),
+            Status::expired("too old"),
+            Status::too_large_revision(9, 7),
+            Status::too_many_requests("later", 3),
+        ] {
+            assert_eq!(refusal(&error.to_value()), error);
+        }
+    }
+}
