@@ -1,9 +1,12 @@
 //! The flags of the pod network and of the cluster's name server.
 
+mod transport;
+
 use std::path::PathBuf;
 
 use anyhow::Context as _;
 
+pub use self::transport::TransportOptions;
 use api::validate::names::dns_subdomain;
 
 const DEFAULT_DOMAIN: &str = "cluster.local";
