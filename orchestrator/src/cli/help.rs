@@ -15,7 +15,8 @@ const SECTIONS: [(&str, &str); 12] = [
     ("Node", "no-node node-* kubelet-port max-pods shutdown-*"),
     (
         "Network and DNS",
-        "cluster-cidr service-cidr mtu no-firewall-rules cluster-domain resolv-conf dns-*",
+        "cluster-cidr service-cidr pod-network vxlan-port mtu no-firewall-rules no-network cni-* \
+         cluster-domain resolv-conf dns-*",
     ),
     ("Ingress and load balancers", "no-ingress ingress-* no-cloud-controller"),
     ("Images", "private-registry disable-default-registry-endpoint"),

@@ -73,10 +73,7 @@ const FLAGS: &Table = &[
         "it cannot be left out, but each part also runs alone, as `orchestrator apiserver` does",
     ),
     ("disable-network-policy", "NetworkPolicies are always enforced"),
-    (
-        "flannel-* no-flannel",
-        "pods are on a built-in bridge, without CNI; see --cluster-cidr, --mtu",
-    ),
+    ("flannel-* no-flannel", "see --pod-network vxlan|direct, or --no-network for a CNI plugin"),
     ("egress-selector-mode", "leave it out: the API server reaches pods directly"),
     ("cluster-dns", "the name server has the tenth address of --service-cidr"),
     ("service-node-port-range", "the range is always 30000-32767"),

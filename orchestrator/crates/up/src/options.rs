@@ -18,6 +18,8 @@ pub struct UpOptions {
     #[command(flatten)]
     pub dns: crate::network::DnsOptions,
     #[command(flatten)]
+    pub transport: crate::network::TransportOptions,
+    #[command(flatten)]
     pub encryption: crate::secrets_encrypt::EncryptionOptions,
     #[command(flatten)]
     pub snapshots: crate::snapshot::SnapshotOptions,
@@ -29,6 +31,7 @@ impl UpOptions {
     /// Validates the flags, before a file or a port is touched.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
         self.kubelet.build()?;
+        self.transport.check()?;
         self.dns.build(&self.kubelet.network.resolver)?;
         self.snapshots.check()
     }

@@ -183,7 +183,7 @@ impl<'a> Process<'a> {
             domain: options.kubelet.network.resolver.cluster_domain().to_owned(),
             tls_sans: options.tls_san.clone(),
             api_vip: None,
-            transport: join::Transport::Vxlan { port: 8472, vni: 1 },
+            transport: options.transport.requested(None, ranges.cluster),
         };
         let (role, pod_cidr) = (join::Role::Master, ranges.pods());
         let membership =
