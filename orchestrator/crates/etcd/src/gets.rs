@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
-use tonic::transport::Channel;
 
+use super::connection::Connection;
 use super::{Entry, Range, StoreError, Txn, read_only};
 
 /// Keys per call: this many of the largest values fit one response.
@@ -27,7 +27,7 @@ pub(super) struct GetBatcher {
 }
 
 impl GetBatcher {
-    pub(super) fn start(channel: Channel) -> Self {
+    pub(super) fn start(channel: Connection) -> Self {
         let ((queue, queued), mut task) = (mpsc::channel(PENDING_MAX), JoinSet::new());
         task.spawn(run(channel, queued));
         Self { queue, _task: task }
@@ -42,7 +42,7 @@ impl GetBatcher {
     }
 }
 
-async fn run(channel: Channel, mut queued: mpsc::Receiver<Get>) {
+async fn run(channel: Connection, mut queued: mpsc::Receiver<Get>) {
     let mut calls = JoinSet::new();
     while let Some(first) = queued.recv().await {
         while calls.try_join_next().is_some() {}
@@ -57,7 +57,7 @@ async fn run(channel: Channel, mut queued: mpsc::Receiver<Get>) {
     }
 }
 
-async fn call(channel: Channel, batch: Vec<Get>) {
+async fn call(channel: Connection, batch: Vec<Get>) {
     let txn = batch.iter().fold(Txn::new(), |txn, (key, _)| txn.read(&Range::key(key.clone())));
     let response = read_only(&channel, &txn).await;
     for (nth, (_, reply)) in batch.into_iter().enumerate() {

@@ -3,9 +3,10 @@
 //! One [`Store`] is a handle on a shared HTTP/2 channel; cloning it is cheap and clones may be used
 //! concurrently. Three rules hold for all calls:
 //!
-//! - **Reads are retried, writes never.** A read that found no server is tried again a few times
-//!   with a short pause. A write whose answer is lost returns [`StoreError::Unknown`], because only
-//!   the caller knows how to find out what became of it.
+//! - **No write is made twice.** A read that found no server is tried again a few times
+//!   with a short pause; so is a write that was not delivered, if there are other members to try.
+//!   A write whose answer is lost returns [`StoreError::Unknown`], because only the caller knows
+//!   how to find out what became of it.
 //! - **Every size and time is bounded**: messages, the wait for an answer, the silence after which
 //!   a connection counts as dead, and the events buffered for slow watchers.
 //! - **Nothing here knows what the keys mean.** Paths are built in `registry/key.rs`.
@@ -13,8 +14,11 @@
 //! The channel may be a network connection with certificates or an in-process pipe to an embedded
 //! store: [`Store::from_channel`] takes whatever `tonic` can talk through.
 
+mod connection;
 mod deprecated;
 mod error;
+mod fence;
+mod session;
 mod gets;
 mod txn;
 mod buffer;
@@ -22,7 +26,7 @@ mod watch;
 mod transform;
 mod maintenance;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,9 +37,12 @@ use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
+use self::connection::Connection;
 use self::error::CallKind;
 pub use self::error::StoreError;
+pub use self::fence::Fence;
 pub use self::maintenance::SnapshotStream;
+pub use self::session::{Lease, Session};
 use self::transform::Transform;
 pub use self::transform::Transformer;
 pub use self::txn::{Txn, TxnResponse};
@@ -44,7 +51,7 @@ pub use self::watch::{EventKind, WatchBatch, WatchEvent, WatchFrom, WatchStream}
 #[expect(deprecated, reason = "keeps the former path")]
 pub use crate::deprecated::{RangeAnswer, TxnAnswer};
 
-type WatchClient = pb::watch_client::WatchClient<Channel>;
+type WatchClient = pb::watch_client::WatchClient<Connection>;
 
 /// Largest response accepted: a page of 10 000 objects of 6 kB. The store itself limits requests to
 /// far less.
@@ -56,8 +63,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// … and dead when the probe is not answered within this.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pauses between the attempts of a read: about 1.5 s in all, longer than an election.
-const READ_PAUSES_MS: [u64; 5] = [20, 80, 200, 400, 800];
+/// Pauses between the attempts of a call: about 1.5 s in all, longer than an election.
+const RETRY_PAUSES_MS: [u64; 5] = [20, 80, 200, 400, 800];
 
 /// One key as the store holds it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -174,7 +181,8 @@ impl std::fmt::Debug for Tls {
 /// A handle on the store.
 #[derive(Debug, Clone)]
 pub struct Store {
-    channel: Channel,
+    channel: Connection,
+    session: Arc<Mutex<Weak<Session>>>,
     gets: Arc<gets::GetBatcher>,
     buffers: Arc<buffer::WatchBuffers>,
     transform: Transform,
@@ -182,21 +190,23 @@ pub struct Store {
 
 impl Store {
     /// A handle on a store at one or several `http://` or `https://` addresses. Connects at the
-    /// first call, and again whenever the connection is lost.
+    /// first call, and again whenever the connection is lost. It leaves a member that fails for
+    /// another within seconds.
     pub fn connect(endpoints: &[String], tls: Option<&Tls>) -> Result<Self, StoreError> {
         let endpoints: Vec<Endpoint> =
             endpoints.iter().map(|url| endpoint(url, tls)).collect::<Result<_, _>>()?;
-        let channel = match endpoints.as_slice() {
-            [] => return Err(StoreError::Config("no store endpoint is given".into())),
-            [one] => one.connect_lazy(),
-            _ => Channel::balance_list(endpoints.into_iter()),
-        };
-        Ok(Self::from_channel(channel))
+        let none = || StoreError::Config("no store endpoint is given".into());
+        Connection::to(endpoints).map(Self::over).ok_or_else(none)
     }
 
     /// A handle on the store at the other end of `channel`.
     pub fn from_channel(channel: Channel) -> Self {
+        Self::over(Connection::One(channel))
+    }
+
+    fn over(channel: Connection) -> Self {
         Self {
+            session: Arc::default(),
             gets: Arc::new(gets::GetBatcher::start(channel.clone())),
             channel,
             buffers: Arc::default(),
@@ -217,7 +227,7 @@ impl Store {
         Self { transform: Transform::default(), ..self.clone() }
     }
 
-    fn lease(&self) -> LeaseClient<Channel> {
+    fn lease(&self) -> LeaseClient<Connection> {
         LeaseClient::new(self.channel.clone())
     }
 
@@ -258,18 +268,36 @@ impl Store {
         }
     }
 
-    /// Runs a transaction. Repeated on failure only when it cannot write.
+    /// Runs a transaction. Within the scope of a [`Fence`], one that writes is subject to it.
     #[tasks::boxed]
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, StoreError> {
         let mut response = if txn.is_read_only() {
             read_only(&self.channel, &txn).await?
+        } else if let Some(fence) = Fence::current() {
+            let mut response = self.write(fence.guard(txn)?).await?;
+            fence.check(&mut response)?;
+            response
         } else {
-            let (mut kv, mut request) = (kv(&self.channel), txn.into_request());
-            self.transform.write(&mut request)?;
-            TxnResponse::from_wire(once(kv.txn(request), CallKind::Write).await?)
+            self.write(txn).await?
         };
         response.reads.iter_mut().flatten().try_for_each(|entry| self.transform.read(entry))?;
         Ok(response)
+    }
+
+    async fn write(&self, txn: Txn) -> Result<TxnResponse, StoreError> {
+        let (mut kv, mut request) = (kv(&self.channel), txn.into_request());
+        self.transform.write(&mut request)?;
+        if let Connection::Several(_) = self.channel {
+            for pause in RETRY_PAUSES_MS {
+                match once(kv.txn(request.clone()), CallKind::Write).await {
+                    Err(error) if error.is_unavailable() => {
+                        tokio::time::sleep(Duration::from_millis(pause)).await;
+                    }
+                    done => return done.map(TxnResponse::from_wire),
+                }
+            }
+        }
+        once(kv.txn(request), CallKind::Write).await.map(TxnResponse::from_wire)
     }
 
     /// Watches a range until the stream is dropped or fails.
@@ -366,14 +394,14 @@ fn endpoint(url: &str, tls: Option<&Tls>) -> Result<Endpoint, StoreError> {
     Ok(endpoint)
 }
 
-fn kv(channel: &Channel) -> KvClient<Channel> {
+fn kv(channel: &Connection) -> KvClient<Connection> {
     KvClient::new(channel.clone())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 /// Runs a transaction that cannot write.
-async fn read_only(channel: &Channel, txn: &Txn) -> Result<TxnResponse, StoreError> {
+async fn read_only(channel: &Connection, txn: &Txn) -> Result<TxnResponse, StoreError> {
     let response = retry_read(|| {
         let (mut kv, request) = (kv(channel), txn.clone().into_request());
         async move { kv.txn(request).await }
@@ -410,7 +438,7 @@ where
     F: FnMut() -> C,
     C: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 {
-    for pause in READ_PAUSES_MS {
+    for pause in RETRY_PAUSES_MS {
         match once(call(), CallKind::Read).await {
             Err(error) if error.is_unavailable() => {
                 logging::debug!(%error, "a read from the store is tried again");

@@ -80,6 +80,12 @@ impl Txn {
         self.compare(key.into(), CompareTarget::Version, TargetUnion::Version(version))
     }
 
+    /// Holds while the key is attached to this lease.
+    #[must_use]
+    pub fn when_leased(self, key: impl Into<Bytes>, lease: i64) -> Self {
+        self.compare(key.into(), CompareTarget::Lease, TargetUnion::Lease(lease))
+    }
+
     /// Holds while the key has exactly this value.
     #[must_use]
     pub fn when_value(self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {

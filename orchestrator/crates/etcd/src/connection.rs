@@ -1,0 +1,165 @@
+//! The way to the store: one channel, or the first of several that leads to a healthy member.
+//!
+//! With several, all calls go to one member, so that a client sees its own writes in its watches at
+//! once. That member is asked for its status every second, and after a failed call. When it is
+//! silent or has no leader, and another is well, the client moves there. Calls and watches that are
+//! still open at the former member fail then, and do not wait for a timeout.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, select_ok};
+use http_body::Frame;
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tonic::codegen::{Service, StdError};
+use tonic::transport::{Channel, Endpoint};
+
+const PROBE_EVERY: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause between two probes that follow failures.
+const PROBE_PAUSE: Duration = Duration::from_millis(100);
+
+/// What gRPC clients send through.
+#[derive(Debug, Clone)]
+pub(super) enum Connection {
+    One(Channel),
+    Several(Arc<Failover>),
+}
+
+#[derive(Debug)]
+pub(super) struct Failover {
+    current: watch::Receiver<Member>,
+    call_failed: Arc<Notify>,
+    _monitor: JoinSet<()>,
+}
+
+/// The member in use.
+#[derive(Debug, Clone)]
+struct Member {
+    channel: Channel,
+    /// Cancelled when the client has moved to another.
+    left: CancellationToken,
+}
+
+impl Member {
+    fn at(endpoint: &Endpoint) -> Self {
+        Self { channel: endpoint.connect_lazy(), left: CancellationToken::new() }
+    }
+}
+
+impl Connection {
+    /// `None` without an endpoint.
+    pub(super) fn to(endpoints: Vec<Endpoint>) -> Option<Self> {
+        let first = Member::at(endpoints.first()?);
+        if endpoints.len() == 1 {
+            return Some(Self::One(first.channel));
+        }
+        let (choice, current) = watch::channel(first);
+        let (call_failed, mut task) = (Arc::new(Notify::new()), JoinSet::new());
+        task.spawn(monitor(endpoints, choice, Arc::clone(&call_failed)));
+        Some(Self::Several(Arc::new(Failover { current, call_failed, _monitor: task })))
+    }
+}
+
+impl Service<Request<Body>> for Connection {
+    type Response = Response<Body>;
+    type Error = StdError;
+    type Future = BoxFuture<'static, Result<Response<Body>, StdError>>;
+
+    /// Readiness is awaited in the call, which chooses the channel.
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), StdError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        match self {
+            Self::One(channel) => send(channel.clone(), request).boxed(),
+            Self::Several(failover) => Arc::clone(failover).send(request).boxed(),
+        }
+    }
+}
+
+async fn send(mut channel: Channel, request: Request<Body>) -> Result<Response<Body>, StdError> {
+    std::future::poll_fn(|context| channel.poll_ready(context)).await?;
+    Ok(channel.call(request).await?)
+}
+
+impl Failover {
+    async fn send(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>, StdError> {
+        let Member { channel, left } = self.current.borrow().clone();
+        let sent = left.run_until_cancelled(send(channel, request)).await.ok_or_else(moved)?;
+        let response = sent.inspect_err(|_| self.call_failed.notify_one())?;
+        Ok(response
+            .map(|body| Body::new(UntilLeft { body, left: Box::pin(left.cancelled_owned()) })))
+    }
+}
+
+fn moved() -> tonic::Status {
+    tonic::Status::unavailable("the member has failed; another is used from now on")
+}
+
+/// A response that fails when the client leaves its member.
+struct UntilLeft {
+    body: Body,
+    left: Pin<Box<WaitForCancellationFutureOwned>>,
+}
+
+impl http_body::Body for UntilLeft {
+    type Data = bytes::Bytes;
+    type Error = tonic::Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Self::Data>, Self::Error>>> {
+        match Pin::new(&mut self.body).poll_frame(context) {
+            Poll::Pending => self.left.as_mut().poll(context).map(|()| Some(Err(moved()))),
+            ready => ready,
+        }
+    }
+}
+
+async fn monitor(endpoints: Vec<Endpoint>, choice: watch::Sender<Member>, failed: Arc<Notify>) {
+    let mut in_use = 0;
+    loop {
+        let current = choice.borrow().clone();
+        if is_healthy(current.channel).await {
+            sleep(PROBE_PAUSE).await;
+            let _ = timeout(PROBE_EVERY, failed.notified()).await;
+            continue;
+        }
+        let others = endpoints.iter().enumerate().filter(|(nth, _)| *nth != in_use);
+        let probes = others.map(|(nth, endpoint)| {
+            let other = Member::at(endpoint);
+            async move { is_healthy(other.channel.clone()).await.then_some((nth, other)).ok_or(()) }
+                .boxed()
+        });
+        let healthy = select_ok(probes).await.map(|(first, _)| first);
+        if let Ok((nth, other)) = healthy {
+            let [from, to] = [in_use, nth].map(|nth| endpoints[nth].uri());
+            logging::warn!(%from, %to, "moving to another member of the store");
+            choice.send_replace(other);
+            current.left.cancel();
+            in_use = nth;
+        }
+        sleep(PROBE_PAUSE).await;
+    }
+}
+
+async fn is_healthy(channel: Channel) -> bool {
+    let mut client = MaintenanceClient::new(channel);
+    match timeout(PROBE_TIMEOUT, client.status(pb::StatusRequest {})).await {
+        Ok(Ok(status)) => status.get_ref().leader != 0 && !status.get_ref().is_learner,
+        Ok(Err(_)) | Err(_) => false,
+    }
+}
