@@ -2,6 +2,7 @@
 
 mod membership;
 mod settings;
+pub mod version;
 
 pub use membership::{Membership, Role};
 pub use settings::{Settings, Transport};

@@ -5,6 +5,8 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use api::Cidr;
+use etcd::{Entry, Store, StoreError, Txn, WatchFrom};
+use registry::key;
 
 /// The settings of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +24,66 @@ pub struct Settings {
     pub api_vip: Option<Ipv4Addr>,
     /// How packets of pods travel between nodes.
     pub transport: Transport,
+}
+
+impl Settings {
+    /// The settings in the store; `None` until the first master has started.
+    #[tasks::boxed]
+    pub async fn read(store: &Store) -> Result<Option<Self>, StoreError> {
+        store.get(key::SETTINGS).await?.as_ref().map(decode).transpose()
+    }
+
+    /// Replaces the stored settings by what `change` makes of them, and returns the result.
+    /// `change` may be called several times; if it changes nothing, nothing is written.
+    pub async fn update<E: From<StoreError>>(
+        store: &Store,
+        change: impl Fn(Option<&Self>) -> Result<Self, E>,
+    ) -> Result<Self, E> {
+        loop {
+            let entry = store.get(key::SETTINGS).await?;
+            let before = entry.as_ref().map(decode).transpose()?;
+            let after = change(before.as_ref())?;
+            if before.as_ref() == Some(&after) {
+                return Ok(after);
+            }
+            let txn = Txn::new()
+                .when_modified_at(key::SETTINGS, entry.as_ref().map_or(0, |it| it.mod_revision))
+                .put(key::SETTINGS, after.encode_over(entry.as_ref()));
+            if store.txn(txn).await?.succeeded {
+                return Ok(after);
+            }
+        }
+    }
+
+    /// Waits until the stored settings differ from these, and returns them.
+    #[tasks::boxed]
+    pub async fn changed(&self, store: &Store) -> Result<Self, StoreError> {
+        loop {
+            let found = store.range(&etcd::Range::key(key::SETTINGS)).await?;
+            let stored = found.entries.first().map(decode).transpose()?;
+            if let Some(stored) = stored.filter(|stored| stored != self) {
+                return Ok(stored);
+            }
+            let (key, start_revision) = (key::SETTINGS.into(), found.revision + 1);
+            let from = WatchFrom { key, start_revision, ..WatchFrom::default() };
+            store.watch(from).await?.recv().await.transpose()?;
+        }
+    }
+
+    /// Keeps the fields that only a newer master knows.
+    fn encode_over(&self, before: Option<&Entry>) -> String {
+        let before = before.and_then(|entry| serde_json::from_slice(&entry.value).ok());
+        let mut fields: serde_json::Map<_, _> = before.unwrap_or_default();
+        if let serde_json::Value::Object(own) = serde_json::json!(self) {
+            fields.extend(own);
+        }
+        serde_json::Value::Object(fields).to_string()
+    }
+}
+
+fn decode(entry: &Entry) -> Result<Settings, StoreError> {
+    serde_json::from_slice(&entry.value)
+        .map_err(|error| StoreError::Config(format!("{} cannot be read: {error}", key::SETTINGS)))
 }
 
 /// How packets of pods travel between nodes.

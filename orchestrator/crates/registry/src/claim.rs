@@ -1,16 +1,19 @@
 //! Checks at start that the store can be used for this cluster.
 //!
-//! One key names our storage format: an empty store is marked with it, and a store with another
-//! format is refused. A store that kube-apiserver wrote is taken over, because its objects are
+//! One key names our storage format: an empty store is marked with it, and a store with a format
+//! outside [`FORMATS`] is refused. A store that kube-apiserver wrote is taken over, because its objects are
 //! compatible. It is refused while a kube-apiserver still runs on it, since our components would
 //! act on that cluster, and if its objects cannot be read, as when they are encrypted. A refused
 //! store is not modified.
 
+use std::ops::RangeInclusive;
+
 use super::{codec, key};
 use etcd::{Range, Store, StoreError, Txn};
 
-/// The format this version writes.
-const FORMAT: &str = "1";
+/// The formats that this version reads and writes. A store begins with the first, and is raised to
+/// a later one once all masters have it in their range (`join::version`).
+pub const FORMATS: RangeInclusive<u32> = 1..=1;
 
 /// Why a store is not ours to use.
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +31,12 @@ pub enum ClaimError {
     )]
     Foreign(String),
     /// It was written by a version with another format.
-    #[error("the store has format {0}, this version reads and writes format {FORMAT}")]
+    #[error(
+        "the store has format {0}, and this version reads formats {first} to {last}: use the \
+         version that the masters last ran, or restore a snapshot from before the upgrade",
+        first = FORMATS.start(),
+        last = FORMATS.end()
+    )]
     Format(String),
     /// The store did not answer.
     #[error(transparent)]
@@ -60,7 +68,7 @@ pub async fn claim(store: &Store) -> Result<(), ClaimError> {
     }
     let mark = Txn::new()
         .when_absent(key::FORMAT)
-        .put(key::FORMAT, FORMAT)
+        .put(key::FORMAT, FORMATS.start().to_string())
         .else_read(&Range::key(key::FORMAT));
     let response = store.txn(mark).await?;
     match response.entry(0) {
@@ -70,9 +78,9 @@ pub async fn claim(store: &Store) -> Result<(), ClaimError> {
 }
 
 fn check(mark: &[u8]) -> Result<(), ClaimError> {
-    if mark == FORMAT.as_bytes() {
-        Ok(())
-    } else {
-        Err(ClaimError::Format(String::from_utf8_lossy(mark).into_owned()))
+    let mark = String::from_utf8_lossy(mark);
+    match mark.parse() {
+        Ok(format) if FORMATS.contains(&format) => Ok(()),
+        _ => Err(ClaimError::Format(mark.into_owned())),
     }
 }

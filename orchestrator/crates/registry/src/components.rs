@@ -1,5 +1,5 @@
-//! Which components run. Among several processes each has a key in its election; in a process that
-//! is alone there is no election, and a component registers here.
+//! Which components run. Each candidate has a key in its election; a component that runs without
+//! an election, as in a program that embeds it, registers here.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};

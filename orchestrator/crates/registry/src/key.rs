@@ -9,7 +9,10 @@
 //! | `/orchestrator/index/pods-by-node/<node>/<namespace>/<name>` | a copy of each bound pod, so that a node watches only its own |
 //! | `/orchestrator/allocated/…` | service addresses and node ports in use, one key each |
 //! | `/orchestrator/quota-usage/<namespace>/<name>` | an upper bound of what is used of a quota; see `quota.rs` |
-//! | `/orchestrator/elections/<component>/<lease>` | a candidate of a leader election |
+//! | `/orchestrator/elections/<component>/<identity>` | a candidate of a leader election |
+//! | `/orchestrator/settings` | what all machines of the cluster agree on |
+//! | `/orchestrator/versions/<master>` | the version that a master last started with |
+//! | `/orchestrator/apiservers/<name>` | the address of a running API server, on its lease |
 
 use api::claim::Claim;
 use api::{Key, Kind};
@@ -22,6 +25,12 @@ pub const MASTER_LEASES: &str = "/registry/masterleases/";
 pub const NAMESPACES: &str = "/registry/namespaces/";
 /// Names the format of the store.
 pub const FORMAT: &str = "/orchestrator/format";
+/// The cluster's settings.
+pub const SETTINGS: &str = "/orchestrator/settings";
+/// The versions of the masters.
+pub const MASTER_VERSIONS: &str = "/orchestrator/versions/";
+/// The addresses of the API servers that run.
+pub const API_SERVERS: &str = "/orchestrator/apiservers/";
 /// The key by which API servers agree who compacts: upstream's own.
 pub const COMPACT: &str = "compact_rev_key";
 const PODS_BY_NODE: &str = "/orchestrator/index/pods-by-node/";
@@ -86,6 +95,16 @@ pub fn parse_pod_by_node(key: &[u8]) -> Option<(String, Key)> {
 /// Prefix of the candidates for leading a component.
 pub fn election(component: &str) -> String {
     format!("{ELECTIONS}{component}/")
+}
+
+/// Key of the version of a master.
+pub fn master_version(name: &str) -> String {
+    format!("{MASTER_VERSIONS}{name}")
+}
+
+/// Key of the address of a running API server.
+pub fn api_server(name: &str) -> String {
+    format!("{API_SERVERS}{name}")
 }
 
 /// Key that marks a claim as taken.

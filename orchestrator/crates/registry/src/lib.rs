@@ -48,7 +48,7 @@ use jiff::Timestamp;
 
 pub use self::admission::{Attempt, Validator};
 pub use self::catalog::Catalog;
-pub use self::claim::{ClaimError, claim};
+pub use self::claim::{ClaimError, FORMATS, claim};
 pub use self::item::{Encoded, Item};
 pub use self::listing::ContinueToken;
 pub use self::listing::Listing;
