@@ -1,23 +1,34 @@
-//! Leader election among several processes, by a lease of the store.
+//! Leader election among several processes, by leases of the store.
 //!
-//! Every candidate writes a key below the election's prefix, attached to its own lease; the key
-//! with the lowest create revision is the leader. The others watch for that key's deletion. A
-//! candidate that dies loses its key when its lease expires, so a leader that cannot renew must
-//! stop before that: it resigns when two thirds of the TTL have passed without a renewal.
+//! Every candidate writes a key below the election's prefix, on the lease of its process; the key
+//! with the lowest create revision is the leader. A candidate that stops deletes its key, and one
+//! that dies loses it with its lease. The key is named by the candidate's identity, so a process
+//! that starts again after a crash takes over its predecessor's place at once.
+//!
+//! A leader works in a [`Term`], which ends when the lease lapses. Three things keep one term from
+//! disturbing the next:
+//!
+//! - Its writes are fenced: each takes effect only while its key is unchanged.
+//! - [`Caches::synced`](crate::Caches::synced) waits until the caches show all that earlier terms
+//!   wrote.
+//! - What it has subscribed to a cache is dropped when it ends.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use etcd::{Range, Store, StoreError, Txn, WatchFrom, prefix_end};
+use etcd::{Fence, Lease, Range, Session, Store, StoreError, Txn, WatchFrom, prefix_end};
 
-/// The TTL of a candidate's lease, in seconds.
-const TTL: i64 = 15;
-const RENEW_EVERY: Duration = Duration::from_secs(5);
-const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 /// Pause after a failure of the store.
-const PAUSE: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_millis(500);
+/// Without a quorum a candidate cannot resign; its lease then ends by itself.
+const RESIGN_TIMEOUT: Duration = Duration::from_secs(2);
+
+tokio::task_local! {
+    static CURRENT: Term;
+}
 
 /// An election that this process takes part in.
 #[derive(Debug, Clone)]
@@ -27,8 +38,45 @@ pub struct Election {
     identity: String,
 }
 
+/// The time for which a candidate leads without a break.
+#[derive(Debug, Clone)]
+pub struct Term {
+    fence: Fence,
+    /// No earlier term has written after this revision.
+    pub(crate) revision: i64,
+    began: Instant,
+    pub(crate) ended: CancellationToken,
+}
+
+impl Term {
+    /// The term that this task works in.
+    pub fn current() -> Option<Self> {
+        CURRENT.try_with(Self::clone).ok()
+    }
+
+    /// Makes `work`, which is to be spawned, a part of the current term, if there is one.
+    pub fn inherit<F: Future>(work: F) -> impl Future<Output = F::Output> {
+        let term = Self::current();
+        async move {
+            match term {
+                Some(term) => term.scope(work).await,
+                None => work.await,
+            }
+        }
+    }
+
+    /// When it began.
+    pub fn began(&self) -> Instant {
+        self.began
+    }
+
+    fn scope<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
+        CURRENT.scope(self.clone(), self.fence.scope(work))
+    }
+}
+
 impl Election {
-    /// An election among the candidates of `name`.
+    /// An election among the candidates of `name`, each with an `identity` of its own.
     pub fn new(store: Store, name: &str, identity: &str) -> Self {
         let prefix = registry::key::election(name);
         Self { store, prefix, identity: identity.to_owned() }
@@ -44,102 +92,111 @@ impl Election {
     where
         F: Future<Output = Result<(), E>>,
     {
-        while !stop.is_cancelled() {
-            let Some(campaign) = stop.run_until_cancelled(self.campaign()).await else { break };
-            let lease = match campaign {
-                Ok(lease) => lease,
-                Err(error) => {
-                    logging::warn!(election = self.prefix, %error, "no election now");
-                    let _ = stop.run_until_cancelled(tokio::time::sleep(PAUSE)).await;
-                    continue;
+        let mut candidate = Candidate::new(self);
+        while let Some(term) = candidate.win(stop).await {
+            let _end = term.ended.drop_guard_ref();
+            let mut led = Box::pin(term.scope(async { lead(term.ended.clone()).await }));
+            let led = tokio::select! {
+                led = &mut led => led,
+                () = term.fence.closed() => {
+                    logging::warn!(election = self.prefix, "the lead is lost");
+                    term.ended.cancel();
+                    led.await
                 }
             };
-            logging::info!(election = self.prefix, identity = self.identity, "leading");
-            let term = stop.child_token();
-            let led = {
-                let led = lead(term.clone());
-                let held = self.hold(lease);
-                tokio::pin!(led, held);
-                tokio::select! {
-                    led = &mut led => led,
-                    () = &mut held => {
-                        logging::warn!(election = self.prefix, "the lead is lost");
-                        term.cancel();
-                        led.await
-                    }
-                }
-            };
-            // Best effort: the lease ends by itself if this does not reach the store.
-            let _ = self.store.lease_revoke(lease).await;
+            // A key that has outlasted a lapse of its lease keeps its place.
+            if led.is_err() || !term.ended.is_cancelled() {
+                candidate.resign().await;
+            }
             led?;
         }
+        candidate.resign().await;
         Ok(())
     }
+}
 
-    /// Enters the election and waits to become the leader; returns the leader's lease.
-    async fn campaign(&self) -> Result<i64, StoreError> {
-        let lease = self.store.lease_grant(TTL).await?;
-        let waiting = async {
-            let own = format!("{}{lease:016x}", self.prefix);
-            let enter = Txn::new().when_absent(own.clone()).put_with_lease(
-                own.clone(),
-                self.identity.clone(),
-                lease,
-            );
-            self.store.txn(enter).await?;
-            self.wait_for_turn(&own).await
-        };
-        tokio::select! {
-            turn = waiting => turn?,
-            () = self.hold(lease) => return Err(StoreError::LeaseNotFound),
-        }
-        Ok(lease)
+/// This process's part in an election.
+struct Candidate {
+    store: Store,
+    session: Arc<Session>,
+    prefix: String,
+    identity: String,
+    /// The lease that its key was last written with.
+    entered: Option<i64>,
+}
+
+impl Candidate {
+    fn new(election: &Election) -> Self {
+        let Election { store, prefix, identity } = election.clone();
+        Self { session: store.session(), store, prefix, identity, entered: None }
     }
 
-    /// Returns once no key of the election is older than `own`.
-    async fn wait_for_turn(&self, own: &str) -> Result<(), StoreError> {
+    fn key(&self) -> String {
+        format!("{}{}", self.prefix, self.identity)
+    }
+
+    /// Waits to become the leader; `None` after `stop`.
+    #[tasks::boxed]
+    async fn win(&mut self, stop: &CancellationToken) -> Option<Term> {
+        let campaigns = async {
+            loop {
+                let lease = self.session.lease().await;
+                let campaign = tokio::select! {
+                    campaign = self.campaign(&lease) => campaign,
+                    () = lease.lapsed() => continue,
+                };
+                match campaign {
+                    Ok(won) => return won,
+                    Err(error) => logging::warn!(election = self.prefix, %error, "no election now"),
+                }
+                sleep(PAUSE).await;
+            }
+        };
+        let (fence, revision) = stop.run_until_cancelled(campaigns).await?;
+        logging::info!(election = self.prefix, identity = self.identity, "leading");
+        Some(Term { fence, revision, began: Instant::now(), ended: stop.child_token() })
+    }
+
+    /// Enters the election, and returns at a revision at which no key is older than its own.
+    async fn campaign(&mut self, lease: &Lease) -> Result<(Fence, i64), StoreError> {
+        let key = self.key();
         loop {
             let all = self.store.range(&Range::prefix(self.prefix.clone())).await?;
-            let oldest = all.entries.iter().min_by_key(|entry| entry.create_revision);
-            match oldest {
-                Some(oldest) if oldest.key == own.as_bytes() => return Ok(()),
-                Some(_) => {}
-                None => return Err(StoreError::LeaseNotFound),
+            match all.entries.iter().find(|entry| entry.key == key.as_bytes()) {
+                Some(own) if own.lease == lease.id() => {
+                    self.entered = Some(lease.id());
+                    if all.entries.iter().all(|one| one.create_revision >= own.create_revision) {
+                        return Ok((
+                            Fence::new(key, own.mod_revision, lease.clone()),
+                            all.revision,
+                        ));
+                    }
+                }
+                // A later process has this identity. Taking the key back would never end.
+                Some(_) if self.entered.is_some() => {}
+                _ => {
+                    let enter =
+                        Txn::new().put_with_lease(key.clone(), self.identity.clone(), lease.id());
+                    self.store.txn(enter).await?;
+                    self.entered = Some(lease.id());
+                    continue;
+                }
             }
-            let mut changes = self
-                .store
-                .watch(WatchFrom {
-                    range_end: prefix_end(self.prefix.as_bytes()),
-                    key: self.prefix.clone().into(),
-                    start_revision: all.revision + 1,
-                    ..WatchFrom::default()
-                })
-                .await?;
-            match changes.recv().await {
-                Some(Ok(_)) => {}
-                Some(Err(error)) => return Err(error),
-                None => return Err(StoreError::Unavailable("the watch ended".to_owned())),
-            }
+            let from = WatchFrom {
+                range_end: prefix_end(self.prefix.as_bytes()),
+                key: self.prefix.clone().into(),
+                start_revision: all.revision + 1,
+                ..WatchFrom::default()
+            };
+            self.store.watch(from).await?.recv().await.transpose()?;
         }
     }
 
-    /// Renews the lease; returns when it is lost or may soon be.
-    async fn hold(&self, lease: i64) {
-        let mut renewed = Instant::now();
-        loop {
-            tokio::time::sleep(RENEW_EVERY).await;
-            let asked = Instant::now();
-            let left = GIVE_UP_AFTER.saturating_sub(renewed.elapsed());
-            match tokio::time::timeout(left, self.store.lease_keep_alive(lease)).await {
-                Ok(Ok(_)) => renewed = asked,
-                Ok(Err(StoreError::LeaseNotFound)) | Err(_) => return,
-                Ok(Err(error)) => {
-                    logging::warn!(election = self.prefix, %error, "the lead is not renewed");
-                }
-            }
-            if renewed.elapsed() >= GIVE_UP_AFTER {
-                return;
-            }
-        }
+    /// Deletes its key, so that the next candidate need not wait for the lease.
+    #[tasks::boxed]
+    async fn resign(&self) {
+        let Some(lease) = self.entered else { return };
+        let leave = Txn::new().when_leased(self.key(), lease).delete(self.key());
+        let _ = timeout(RESIGN_TIMEOUT, self.store.txn(leave)).await;
     }
 }
