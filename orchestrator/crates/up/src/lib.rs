@@ -47,11 +47,13 @@ pub mod record;
 mod reserve;
 pub mod root;
 pub mod secrets_encrypt;
+mod settings;
 mod signals;
 pub mod snapshot;
 mod stall;
 pub mod standalone;
 pub mod status;
+mod vip;
 
 use std::time::Duration;
 

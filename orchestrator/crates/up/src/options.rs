@@ -14,6 +14,8 @@ pub struct UpOptions {
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = subject_alt_name)]
     pub tls_san: Vec<String>,
     #[command(flatten)]
+    pub(crate) vip: crate::vip::VipOptions,
+    #[command(flatten)]
     pub kubelet: KubeletOptions,
     #[command(flatten)]
     pub dns: crate::network::DnsOptions,
