@@ -24,7 +24,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 
+use super::election::Term;
 use super::view::{Index, Meta, View};
 use api::Key;
 
@@ -56,6 +58,8 @@ impl<T> Change<'_, T> {
 }
 
 type Subscriber<T> = Box<dyn Fn(&Change<'_, T>) + Send + Sync>;
+/// A subscriber, and the end of the term in which it subscribed.
+type Subscription<T> = (Subscriber<T>, Option<CancellationToken>);
 
 /// A shared handle on the cached objects of one kind, with their indexes and subscribers.
 pub struct Cache<T> {
@@ -71,7 +75,7 @@ impl<T> Clone for Cache<T> {
 struct Inner<T> {
     objects: RwLock<Objects<T>>,
     /// Held while changes are applied, so that a subscriber starts between two of them.
-    subscribers: Mutex<Vec<Subscriber<T>>>,
+    subscribers: Mutex<Vec<Subscription<T>>>,
     /// The revision that the cache reflects; 0 before the first list.
     revision: watch::Sender<i64>,
     /// Signalled when a caller waits for a revision that only a progress notification may bring.
@@ -124,6 +128,10 @@ impl<T: View> Objects<T> {
 pub(super) enum Event<T> {
     Put(Key, Arc<T>),
     Delete(Key),
+}
+
+fn is_wanted<T>((_, until): &Subscription<T>) -> bool {
+    !until.as_ref().is_some_and(CancellationToken::is_cancelled)
 }
 
 fn lock<S>(mutex: &Mutex<S>) -> MutexGuard<'_, S> {
@@ -236,7 +244,7 @@ impl<T: View> Cache<T> {
     }
 
     /// Calls `subscriber` for every object there is and then for every change, in order. It must be
-    /// quick and must not subscribe itself.
+    /// quick and must not subscribe itself. Within a [`Term`], it is dropped after that term.
     pub fn subscribe(&self, subscriber: impl Fn(&Change<'_, T>) + Send + Sync + 'static) {
         let mut subscribers = lock(&self.inner.subscribers);
         let present = self.read(|objects| {
@@ -246,7 +254,8 @@ impl<T: View> Cache<T> {
         for (key, object) in &present {
             subscriber(&Change { key, old: None, new: Some(object) });
         }
-        subscribers.push(Box::new(subscriber));
+        subscribers.retain(is_wanted);
+        subscribers.push((Box::new(subscriber), Term::current().map(|term| term.ended)));
     }
 
     /// Resolves when a caller waits for a revision beyond the cache's.
@@ -256,18 +265,19 @@ impl<T: View> Cache<T> {
 
     /// Applies events that bring the cache to `revision`.
     pub(super) fn apply(&self, events: Vec<Event<T>>, revision: i64) {
-        let subscribers = lock(&self.inner.subscribers);
+        let mut subscribers = lock(&self.inner.subscribers);
+        subscribers.retain(is_wanted);
         for event in events {
             match event {
                 Event::Put(key, object) => {
                     let old = self.write(|objects| objects.insert(&key, &object));
                     let change = Change { key: &key, old: old.as_ref(), new: Some(&object) };
-                    subscribers.iter().for_each(|subscriber| subscriber(&change));
+                    subscribers.iter().for_each(|(subscriber, _)| subscriber(&change));
                 }
                 Event::Delete(key) => {
                     let Some(old) = self.write(|objects| objects.remove(&key)) else { continue };
                     let change = Change { key: &key, old: Some(&old), new: None };
-                    subscribers.iter().for_each(|subscriber| subscriber(&change));
+                    subscribers.iter().for_each(|(subscriber, _)| subscriber(&change));
                 }
             }
         }

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::api::Api;
 use super::cache::{AnyCache, Cache};
 use super::clock;
-use super::election::Election;
+use super::election::{Election, Term};
 use super::events::Recorder;
 use super::reflector::Reflector;
 use super::view::{self, Typed, View};
@@ -66,14 +66,16 @@ impl Context {
         Self { caches, ..self.clone() }
     }
 
-    /// Runs a task that ends with the components.
+    /// Runs a task that ends with the components, or with the current term.
     pub(super) fn spawn<E: Display>(
         &self,
         name: &'static str,
         part: impl Future<Output = Result<(), E>> + Send + 'static,
     ) {
         let Inner { tasks, root, .. } = &*self.caches.inner;
-        tasks.spawn(name, root, part);
+        let stop = Term::current().map_or_else(|| tasks.token(), |term| term.ended);
+        let part = stop.clone().run_until_cancelled_owned(Term::inherit(part));
+        tasks.spawn_until(stop, name, root, async { part.await.unwrap_or(Ok(())) });
     }
 
     /// Turns on leader election, for one of several processes with the same components: each
@@ -164,11 +166,13 @@ impl Caches {
         view::cache(self, kind.stored())
     }
 
-    /// Returns once every kind that the component has requested so far has been listed.
+    /// Returns once every kind that the component has requested so far has been listed, and
+    /// shows what the terms before the current one wrote.
     pub async fn synced(&self) {
         let requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for cache in requested.values() {
             cache.synced().await;
+            cache.wait_for(Term::current().map_or(0, |term| term.revision)).await;
         }
     }
 
