@@ -77,6 +77,9 @@ impl StoreError {
         if text.contains("required revision is a future revision") {
             return Self::FutureRevision;
         }
+        if text.contains(super::absent::MESSAGE) {
+            return Self::Config(super::absent::MESSAGE.to_owned());
+        }
         if text.contains("requested lease not found") {
             return Self::LeaseNotFound;
         }

@@ -14,6 +14,7 @@
 //! The channel may be a network connection with certificates or an in-process pipe to an embedded
 //! store: [`Store::from_channel`] takes whatever `tonic` can talk through.
 
+mod absent;
 mod connection;
 mod deprecated;
 mod error;
