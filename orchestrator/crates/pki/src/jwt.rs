@@ -23,7 +23,7 @@ pub const ALGORITHM: &str = "ES256";
 /// The keys of service-account tokens. The first signs; tokens of all are accepted.
 #[derive(Debug, Clone)]
 pub struct SigningKeys {
-    first: Arc<EcdsaKeyPair>,
+    first: Option<Arc<EcdsaKeyPair>>,
     public: Arc<[Value]>,
 }
 
@@ -46,7 +46,12 @@ impl SigningKeys {
             }));
             first.get_or_insert(pair);
         }
-        Some(Self { first: Arc::new(first?), public: public.into() })
+        Some(Self { first: Some(Arc::new(first?)), public: public.into() })
+    }
+
+    /// No key at all, for a node that asks the API server for tokens. It accepts no token.
+    pub fn none() -> Self {
+        Self { first: None, public: Arc::default() }
     }
 
     /// The public keys, as JSON Web Keys.
@@ -54,11 +59,12 @@ impl SigningKeys {
         &self.public
     }
 
-    /// A token with these claims.
+    /// A token with these claims. Panics without a key.
     pub fn sign(&self, claims: &Value) -> String {
+        let key = self.first.as_ref().expect("only a machine with the keys signs tokens");
         let header = json!({"alg": ALGORITHM, "kid": self.public[0]["kid"]});
         let signed = [&header, claims].map(|part| BASE64.encode(part.to_string())).join(".");
-        let signature = self.first.sign(&SystemRandom::new(), signed.as_bytes());
+        let signature = key.sign(&SystemRandom::new(), signed.as_bytes());
         format!("{signed}.{}", BASE64.encode(signature.expect("the system has randomness")))
     }
 }
