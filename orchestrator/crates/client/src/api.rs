@@ -1,6 +1,6 @@
 //! How a component writes.
 //!
-//! Every write goes through the [`Registry`](registry::Registry). An [`Api`] also records, for each
+//! Every write goes through the [`Backend`](crate::Backend). An [`Api`] also records, for each
 //! kind, the latest revision that it wrote, so that the controller loop can wait until the caches
 //! have seen those writes (the revision barrier, see `controller.rs`).
 
@@ -15,7 +15,7 @@ use super::context::Context;
 use super::events::Severity;
 use super::view::{ObjectRef, Pod, Typed};
 use api::{Key, Kind, Object, Status};
-use registry::{Actor, DeleteOptions, Deleted, ListOptions, Part, WriteOptions};
+use registry::{Actor, DeleteOptions, ListOptions, Part, WriteOptions};
 
 #[expect(deprecated, reason = "keeps the former path")]
 pub use crate::deprecated::exactly;
@@ -55,7 +55,7 @@ struct Writes {
     unknown_outcome: BTreeSet<Kind>,
 }
 
-/// A component's client of the registry, which records its writes for the revision barrier.
+/// A component's client, which records its writes for the revision barrier.
 pub struct Api {
     context: Context,
     component: &'static str,
@@ -89,9 +89,9 @@ impl Api {
         self.context.events.report(self.component, about, severity, reason, message);
     }
 
-    /// One object as the store has it now, if it is there.
+    /// One object as it is now, if it is there.
     pub async fn get(&self, kind: &Kind, key: &Key) -> Result<Option<Object>, Error> {
-        Ok(self.context.registry.find(kind, key).await?)
+        Ok(self.context.backend().find(kind, key).await?)
     }
 
     /// Creates an object from its JSON.
@@ -99,8 +99,7 @@ impl Api {
     pub async fn create(&self, kind: &Kind, object: Value) -> Result<Object, Error> {
         let object = Object::from_value(object)
             .ok_or_else(|| Error::Malformed("an object to create is not a JSON object".into()))?;
-        let options = WriteOptions::default();
-        let result = self.context.registry.create(&self.actor, kind, object, &options).await;
+        let result = self.context.backend().create(&self.actor, kind, object).await;
         self.record_write(kind, result)
     }
 
@@ -113,7 +112,7 @@ impl Api {
         part: Part,
         change: impl FnMut(&mut Object) -> Result<(), Status> + Send,
     ) -> Result<Object, Error> {
-        let result = self.context.registry.modify(&self.actor, kind, key, part, change).await;
+        let result = self.context.backend().modify(&self.actor, kind, key, part, change).await;
         self.record_write(kind, result)
     }
 
@@ -167,14 +166,14 @@ impl Api {
         key: &Key,
         options: &DeleteOptions,
     ) -> Result<(), Error> {
-        let deleted = self.context.registry.delete(&self.actor, kind, key, options).await;
-        match self.record_write(kind, deleted.map(Deleted::into_object)) {
+        let deleted = self.context.backend().delete(&self.actor, kind, key, options).await;
+        match self.record_write(kind, deleted) {
             Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
             done => done.map(drop),
         }
     }
 
-    /// Deletes every selected object of a kind in a namespace.
+    /// Deletes every selected object of a kind in a namespace. Only with a store credential.
     #[tasks::boxed]
     pub async fn delete_all(
         &self,
@@ -193,7 +192,7 @@ impl Api {
         Ok(done.map(drop)?)
     }
 
-    /// Binds a pod to a node.
+    /// Binds a pod to a node. Only with a store credential.
     pub async fn bind(&self, pod: &Key, uid: &str, node: &str) -> Result<Object, Error> {
         let options = WriteOptions::default();
         let bound = self.context.registry.bind(&self.actor, pod, Some(uid), node, &options).await;

@@ -79,7 +79,7 @@ struct Inner<T> {
     /// The revision that the cache reflects; 0 before the first list.
     revision: watch::Sender<i64>,
     /// Signalled when a caller waits for a revision that only a progress notification may bring.
-    progress_requested: Notify,
+    progress_requested: Arc<Notify>,
 }
 
 /// The objects and the indexes over them.
@@ -147,7 +147,7 @@ impl<T: View> Default for Cache<T> {
                 objects: RwLock::new(objects),
                 subscribers: Mutex::default(),
                 revision: watch::Sender::new(0),
-                progress_requested: Notify::new(),
+                progress_requested: Arc::default(),
             }),
         }
     }
@@ -226,7 +226,9 @@ impl<T: View> Cache<T> {
         self.inner.revision.subscribe()
     }
 
-    /// Returns once the cache has reached `revision`.
+    /// Returns once the cache has reached `revision`. On a node, if that is the revision of another
+    /// kind's write, this takes until the next bookmark; [`Caches::as_of`](crate::Caches::as_of)
+    /// does not wait for it.
     pub async fn wait_for(&self, revision: i64) {
         let mut seen = self.inner.revision.subscribe();
         while *seen.borrow_and_update() < revision {
@@ -258,9 +260,9 @@ impl<T: View> Cache<T> {
         subscribers.push((Box::new(subscriber), Term::current().map(|term| term.ended)));
     }
 
-    /// Resolves when a caller waits for a revision beyond the cache's.
-    pub(super) async fn progress_requested(&self) {
-        self.inner.progress_requested.notified().await;
+    /// Notifies when a caller waits for a revision beyond the cache's.
+    pub(super) fn progress_requested(&self) -> Arc<Notify> {
+        Arc::clone(&self.inner.progress_requested)
     }
 
     /// Applies events that bring the cache to `revision`.
@@ -442,7 +444,7 @@ mod tests {
         let cache: Cache<Object> = Cache::default();
         cache.apply(Vec::new(), 5);
         let reflector = async {
-            cache.progress_requested().await;
+            cache.progress_requested().notified().await;
             cache.apply(Vec::new(), 9);
         };
         tokio::join!(cache.wait_for(9), reflector);

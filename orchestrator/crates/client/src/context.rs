@@ -9,13 +9,14 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::api::Api;
+use super::backend::{Backend, Scope};
 use super::cache::{AnyCache, Cache};
 use super::clock;
 use super::election::{Election, Term};
 use super::events::Recorder;
-use super::reflector::Reflector;
+use super::informer::{self, Informer};
 use super::view::{self, Typed, View};
-use api::Kind;
+use api::{Key, Kind, Status};
 use etcd::Store;
 use registry::Registry;
 use tasks::Tasks;
@@ -23,7 +24,8 @@ use tasks::Tasks;
 /// A component's registry, caches and event recorder. Cheap to clone; clones share the caches.
 #[derive(Clone)]
 pub struct Context {
-    /// The one way to read and write objects.
+    /// The registry, for the components of a master. On a node every use of it fails: what may run
+    /// there uses [`Self::api`] or [`Self::backend`].
     pub registry: Registry,
     /// One cache per kind and process.
     pub caches: Caches,
@@ -36,11 +38,20 @@ pub struct Context {
 impl Context {
     /// A context whose background tasks run in `tasks`, and stop `root` if one fails.
     pub fn new(registry: Registry, tasks: &Tasks, root: &Tasks) -> Self {
-        let events = Recorder::start(registry.clone(), tasks, root);
-        let store = registry.store().clone();
+        Self::start(Backend::store(registry.clone()), registry, tasks, root)
+    }
+
+    /// A context for a node that has joined: it reads and writes through the API.
+    pub fn over_api(client: rest::Client, tasks: &Tasks, root: &Tasks) -> Self {
+        let registry = Registry::new(Store::absent(), registry::Config::default());
+        Self::start(Backend::api(client), registry, tasks, root)
+    }
+
+    fn start(backend: Backend, registry: Registry, tasks: &Tasks, root: &Tasks) -> Self {
+        let events = Recorder::start(backend.clone(), tasks, root);
         let caches = Caches {
             inner: Arc::new(Inner {
-                store,
+                backend,
                 events: events.clone(),
                 tasks: tasks.clone(),
                 root: root.clone(),
@@ -51,6 +62,12 @@ impl Context {
         let clock_jumps = watch::Sender::default();
         tasks.spawn("clock", root, clock::watch_jumps(clock_jumps.clone(), tasks.token()));
         Self { registry, caches, events, identity: None, clock_jumps }
+    }
+
+    /// The store or the API, for a component that writes as a user of its own choice, or follows
+    /// objects without a cache.
+    pub fn backend(&self) -> &Backend {
+        &self.caches.inner.backend
     }
 
     /// Notifies when the wall clock has jumped, after which timers for a time of day are wrong.
@@ -127,16 +144,18 @@ impl Context {
 pub struct Caches {
     inner: Arc<Inner>,
     /// The caches that this component has requested.
-    requested: Arc<Mutex<BTreeMap<String, Arc<dyn AnyCache>>>>,
+    requested: Arc<Mutex<BTreeMap<SlotKey, Arc<dyn AnyCache>>>>,
 }
 
+/// The storage prefix of a kind, and the objects that are cached.
+type SlotKey = (String, Scope);
+
 struct Inner {
-    store: Store,
+    backend: Backend,
     events: Recorder,
     tasks: Tasks,
     root: Tasks,
-    /// By the kind's storage prefix.
-    slots: Mutex<BTreeMap<String, Slot>>,
+    slots: Mutex<BTreeMap<SlotKey, Slot>>,
 }
 
 /// One cache, both as its concrete type and as an [`AnyCache`].
@@ -153,8 +172,48 @@ impl Caches {
         T::cache(self)
     }
 
+    /// A cache that holds at least the object of this name.
+    pub fn named<T: Typed>(&self, key: &Key) -> Cache<T> {
+        self.scoped(Scope::Named(key.clone()))
+    }
+
+    /// A cache of all Pods or all Nodes, with at least the fields that any node may read.
+    pub fn summaries<T: Typed>(&self) -> Cache<T> {
+        self.scoped(Scope::Summaries)
+    }
+
+    /// A cache of the metadata of at least those objects whose `spec.nodeName` is `node`.
+    pub fn on_node(&self, kind: &Kind, node: &str) -> Arc<dyn AnyCache> {
+        view::cache(self, kind.stored(), Scope::Node(node.to_owned()))
+    }
+
+    /// The objects of a namespace, or all, as of `revision` or later. They come from the kind's
+    /// cache if that can be brought so far, and otherwise from a consistent list.
+    pub async fn as_of<T: Typed>(
+        &self,
+        namespace: Option<&str>,
+        revision: i64,
+    ) -> Result<Vec<Arc<T>>, Status> {
+        let (cache, backend) = (self.get::<T>(), &self.inner.backend);
+        if backend.reports_progress() {
+            cache.wait_for(revision).await;
+        }
+        if cache.revision() >= revision {
+            return Ok(namespace.map_or_else(|| cache.list(), |name| cache.in_namespace(name)));
+        }
+        let scope = namespace.map_or(Scope::All, |name| Scope::Namespace(name.to_owned()));
+        let mut objects = Vec::new();
+        let mut add = |record| objects.extend(informer::parse(T::kind(), &record));
+        backend.list(T::kind(), &scope, &mut add).await.map_err(|failure| failure.status)?;
+        Ok(objects)
+    }
+
     pub(super) fn typed<T: Typed>(&self) -> Cache<T> {
-        self.with_slot::<T, _>(T::kind(), |slot| {
+        self.scoped(Scope::All)
+    }
+
+    fn scoped<T: Typed>(&self, scope: Scope) -> Cache<T> {
+        self.with_slot::<T, _>(T::kind(), scope, |slot| {
             let cache = slot.typed.downcast_ref::<Cache<T>>();
             cache.expect("a kind's cache always has the kind's own view").clone()
         })
@@ -163,7 +222,7 @@ impl Caches {
     /// The cache of any kind, by metadata alone.
     pub fn any(&self, kind: &Kind) -> Arc<dyn AnyCache> {
         // A kind with a view has one cache for typed and untyped access, whichever comes first.
-        view::cache(self, kind.stored())
+        view::cache(self, kind.stored(), Scope::All)
     }
 
     /// Returns once every kind that the component has requested so far has been listed, and
@@ -180,37 +239,40 @@ impl Caches {
     pub(super) fn forget(&self, kind: &Kind, cache: &Arc<dyn AnyCache>) {
         let mut slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let is_this = |slot: &Slot| std::ptr::addr_eq(Arc::as_ptr(&slot.any), Arc::as_ptr(cache));
-        if slots.get(&kind.storage).is_some_and(is_this) {
-            slots.remove(&kind.storage).expect("found just above").stop.cancel();
+        let key = (kind.storage.clone(), Scope::All);
+        if slots.get(&key).is_some_and(is_this) {
+            slots.remove(&key).expect("found just above").stop.cancel();
         }
     }
 
     /// The cache of a kind, if any component of this process has requested it.
     pub(super) fn running(&self, kind: &Kind) -> Option<Arc<dyn AnyCache>> {
         let slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        slots.get(&kind.storage).map(|slot| Arc::clone(&slot.any))
+        slots.get(&(kind.storage.clone(), Scope::All)).map(|slot| Arc::clone(&slot.any))
     }
 
-    pub(super) fn any_of<T: View>(&self, kind: &Kind) -> Arc<dyn AnyCache> {
-        self.with_slot::<T, _>(kind, |slot| Arc::clone(&slot.any))
+    pub(super) fn any_of<T: View>(&self, kind: &Kind, scope: Scope) -> Arc<dyn AnyCache> {
+        self.with_slot::<T, _>(kind, scope, |slot| Arc::clone(&slot.any))
     }
 
-    fn with_slot<T: View, R>(&self, kind: &Kind, look: impl FnOnce(&Slot) -> R) -> R {
+    fn with_slot<T: View, R>(&self, kind: &Kind, scope: Scope, look: impl FnOnce(&Slot) -> R) -> R {
+        let key = (kind.storage.clone(), self.inner.backend.widen(kind, scope));
         let mut slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        let slot = slots.entry(kind.storage.clone()).or_insert_with(|| self.start::<T>(kind));
+        let slot = slots.entry(key.clone()).or_insert_with(|| self.start::<T>(kind, &key.1));
         let mut requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
-        requested.insert(kind.storage.clone(), Arc::clone(&slot.any));
+        requested.insert(key, Arc::clone(&slot.any));
         drop(requested);
         look(slot)
     }
 
-    fn start<T: View>(&self, kind: &Kind) -> Slot {
-        let Inner { store, events, tasks, root, .. } = &*self.inner;
+    fn start<T: View>(&self, kind: &Kind, scope: &Scope) -> Slot {
+        let Inner { backend, events, tasks, root, .. } = &*self.inner;
         let cache = Cache::<T>::default();
-        let (store, events) = (store.clone(), events.clone());
-        let reflector = Reflector { store, kind: kind.clone(), cache: cache.clone(), events };
+        let informer =
+            Informer { kind: kind.clone(), cache: cache.clone(), events: events.clone() };
         let (end, stop) = (tasks.token(), tasks.token().child_token());
-        tasks.spawn_until(stop.clone(), "reflector", root, reflector.run(stop.clone(), end));
+        let run = informer.run(backend.reflector(kind, scope.clone()), stop.clone(), end);
+        tasks.spawn_until(stop.clone(), "reflector", root, run);
         Slot { typed: Arc::new(cache.clone()), any: Arc::new(cache), stop }
     }
 }

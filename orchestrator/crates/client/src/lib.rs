@@ -3,9 +3,11 @@
 //! In reading order: typed [`view`]s of objects, the [`cache`] of a kind kept by list and watch,
 //! [`metadata_informers`] for all kinds at once, the pure work [`queue`], the [`controller`] loop,
 //! the [`api`] through which a component writes, the recorder of [`events`], and leader
-//! [`election`]. A component is started with a [`Context`].
+//! [`election`]. A component is started with a [`Context`]. Below all of them lie the [`reflector`]
+//! and the [`backend`], which is the store or the API.
 
 pub mod api;
+pub mod backend;
 pub mod cache;
 pub mod clock;
 pub mod condition;
@@ -20,10 +22,12 @@ pub mod node_pods;
 pub mod queue;
 pub mod rbac;
 pub mod references;
-mod reflector;
+mod informer;
+pub mod reflector;
 pub mod view;
 
 pub use self::api::{Api, Error};
+pub use self::backend::Backend;
 pub use self::cache::{AnyCache, Cache, Change};
 pub use self::context::{Caches, Context};
 pub use self::controller::{Controller, Next, WorkQueue};

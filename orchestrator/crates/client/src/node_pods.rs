@@ -1,24 +1,19 @@
-//! List and watch of the pods bound to one node, through the pods-by-node index.
+//! List and watch of the pods bound to one node.
 //!
-//! When the watch is lost, the pods are listed again. Each change carries the whole state of one
-//! pod: the latest object, or its deletion.
+//! Each change carries the whole state of one pod: the latest object, or its deletion.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use api::{Key, Object};
-use etcd::{EventKind, Range, Store, StoreError, WatchFrom, prefix_end};
-use registry::{codec, key};
-
-/// Pods per page of a list.
-const PAGE: i64 = 500;
-/// Bounds of the back-off after consecutive failures.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+use crate::Context;
+use crate::backend::{Backend, Record, Scope};
+use api::kinds::POD;
+use api::{Key, Object, Status};
+use etcd::Store;
+use registry::Registry;
 
 /// A change to the pods that this node should run.
 #[derive(Debug)]
@@ -31,7 +26,18 @@ pub enum Change {
     Synced,
 }
 
-/// Follows the index until `stop`, retrying after failures.
+/// Follows the node's pods until `stop`, retrying after failures.
+#[tasks::boxed]
+pub async fn follow_with(
+    context: &Context,
+    node: String,
+    changes: mpsc::Sender<Change>,
+    stop: CancellationToken,
+) {
+    stop.run_until_cancelled(deliver(context.backend(), node, changes)).await;
+}
+
+/// [`follow_with`] for a caller that has only a store.
 #[tasks::boxed]
 pub async fn follow(
     store: Store,
@@ -39,113 +45,77 @@ pub async fn follow(
     changes: mpsc::Sender<Change>,
     stop: CancellationToken,
 ) {
-    let mut reflector =
-        NodeReflector { store, prefix: key::pods_by_node(&node), delivered: BTreeMap::new() };
-    let mut pause = PAUSE_MIN;
-    let run = async {
-        loop {
-            match reflector.list_and_watch(&changes, &mut pause).await {
-                // The receiver is gone.
-                Ok(()) => return,
-                Err(error) => {
-                    logging::warn!(%error, "the watch of this node's pods is lost, listing again");
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(PAUSE_MAX);
-                }
-            }
-        }
-    };
-    stop.run_until_cancelled(run).await;
+    let backend = Backend::store(Registry::new(store, registry::Config::default()));
+    stop.run_until_cancelled(deliver(&backend, node, changes)).await;
 }
 
-struct NodeReflector {
-    store: Store,
-    prefix: String,
-    /// The revision delivered for each pod, so that a relist delivers only changes.
-    delivered: BTreeMap<Key, i64>,
-}
-
-impl NodeReflector {
-    async fn list_and_watch(
-        &mut self,
-        changes: &mpsc::Sender<Change>,
-        pause: &mut Duration,
-    ) -> Result<(), StoreError> {
-        let revision = self.list(changes).await?;
-        if changes.send(Change::Synced).await.is_err() {
-            return Ok(());
-        }
-        let from = WatchFrom {
-            range_end: prefix_end(self.prefix.as_bytes()),
-            key: self.prefix.clone().into(),
-            start_revision: revision + 1,
-            prev_kv: false,
-            progress: false,
-        };
-        let mut watch = self.store.watch(from).await?;
-        while let Some(batch) = watch.recv().await {
-            for event in batch?.events {
-                *pause = PAUSE_MIN;
-                let Some((_, pod)) = key::parse_pod_by_node(&event.entry.key) else { continue };
-                let change = match event.kind {
-                    EventKind::Put => match codec::decode(&event.entry) {
-                        Ok(object) => {
-                            self.delivered.insert(pod, event.entry.mod_revision);
-                            Change::Now(Arc::new(object))
-                        }
-                        Err(error) => {
-                            logging::error!(%error, "an unreadable pod is left as it was");
-                            continue;
-                        }
-                    },
-                    EventKind::Delete => {
-                        self.delivered.remove(&pod);
-                        Change::Gone(pod)
-                    }
-                };
-                if changes.send(change).await.is_err() {
-                    return Ok(());
-                }
+/// Runs until the receiver is gone.
+async fn deliver(backend: &Backend, node: String, changes: mpsc::Sender<Change>) {
+    let mut reflector = backend.reflector(&POD, Scope::Node(node));
+    let mut delivered = Delivered::default();
+    loop {
+        let Ok(update) = reflector.next(|record| record).await else { continue };
+        for change in delivered.changes(update.items, update.is_list) {
+            if changes.send(change).await.is_err() {
+                return;
             }
         }
-        Err(StoreError::Unavailable("the watch ended".to_owned()))
+    }
+}
+
+/// The revision delivered for each pod, so that a relist delivers only differences.
+#[derive(Default)]
+struct Delivered(BTreeMap<Key, i64>);
+
+impl Delivered {
+    fn changes(&mut self, records: Vec<Record>, is_list: bool) -> Vec<Change> {
+        let mut changes: Vec<_> = records.iter().filter_map(|one| self.change(one)).collect();
+        if is_list {
+            let listed: BTreeSet<_> = records.into_iter().map(|record| record.key).collect();
+            let gone = self.0.extract_if(.., |pod, _| !listed.contains(pod));
+            changes.extend(gone.map(|(pod, _)| Change::Gone(pod)));
+            changes.push(Change::Synced);
+        }
+        changes
     }
 
-    /// Delivers the differences between a new list and `delivered`; returns the list's revision.
-    async fn list(&mut self, changes: &mpsc::Sender<Change>) -> Result<i64, StoreError> {
-        let mut range = Range { limit: PAGE, ..Range::prefix(self.prefix.clone()) };
-        let mut listed = BTreeMap::new();
-        loop {
-            let page = self.store.page(&mut range).await?;
-            if range.revision == 0 {
-                range.revision = page.revision;
-            }
-            let last = page.entries.last().map(|entry| entry.key.clone());
-            for entry in page.entries {
-                let Some((_, pod)) = key::parse_pod_by_node(&entry.key) else { continue };
-                listed.insert(pod.clone(), entry.mod_revision);
-                if self.delivered.get(&pod) == Some(&entry.mod_revision) {
-                    continue;
-                }
-                match codec::decode(&entry) {
-                    Ok(object) => {
-                        let _ = changes.send(Change::Now(Arc::new(object))).await;
-                    }
-                    Err(error) => logging::error!(%error, "an unreadable pod is left as it was"),
-                }
-            }
-            match last {
-                Some(last) if page.more => {
-                    // The smallest key behind the last one.
-                    range.key = [&last[..], &[0]].concat().into();
-                }
-                _ => break,
-            }
+    fn change(&mut self, record: &Record) -> Option<Change> {
+        if record.value.is_none() {
+            self.0.remove(&record.key);
+            return Some(Change::Gone(record.key.clone()));
         }
-        for gone in self.delivered.keys().filter(|pod| !listed.contains_key(*pod)) {
-            let _ = changes.send(Change::Gone(gone.clone())).await;
+        if self.0.insert(record.key.clone(), record.revision) == Some(record.revision) {
+            return None;
         }
-        self.delivered = listed;
-        Ok(range.revision)
+        let unreadable =
+            |error: &Status| logging::error!(%error, "an unreadable pod is left as it was");
+        Some(Change::Now(Arc::new(record.object()?.inspect_err(unreadable).ok()?)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(delivered: &mut Delivered, pods: &[(&str, i64)]) -> Vec<String> {
+        let records = pods.iter().map(|&(name, revision)| {
+            let key = Key::namespaced("a", name);
+            let value = Some(registry::codec::encode(&Object::new(&POD, &key)));
+            Record { key, revision, value }
+        });
+        let describe = |change| match change {
+            Change::Now(pod) => format!("+{}", pod.name()),
+            Change::Gone(key) => format!("-{}", key.name),
+            Change::Synced => "synced".to_owned(),
+        };
+        delivered.changes(records.collect(), true).into_iter().map(describe).collect()
+    }
+
+    #[test]
+    fn a_relist_delivers_only_what_was_missed() {
+        let mut delivered = Delivered::default();
+        list(&mut delivered, &[("changed", 1), ("gone", 2), ("same", 3)]);
+        let missed = list(&mut delivered, &[("changed", 4), ("new", 5), ("same", 3)]);
+        assert_eq!(missed, ["+changed", "+new", "-gone", "synced"]);
     }
 }

@@ -1,192 +1,134 @@
-//! Keeps a [`Cache`] equal to a range of the store: list, then watch, for as long as it runs.
+//! List, then watch: the one loop behind every cache, on either back end.
 //!
 //! ```text
-//!            ┌────────── compacted ───────────┐
+//!            ┌────── expired (410), pause ────┐
 //!            ▼                                │
-//!  list at revision R ──▶ watch from R+1 ──▶ apply batches
+//!  list at revision R ──▶ watch after R ──▶ changes, bookmarks
 //!                             ▲               │
-//!                             └─ lost, pause ─┘  resumes behind the last applied revision
+//!                             └─ lost, pause ─┘  resumes after the last delivered revision
 //! ```
 //!
-//! Failures of the store are retried here and never reach readers of the cache: they continue with
-//! stale objects, and the compare-and-swap of every write protects them from the changes they
-//! missed.
+//! All masters count the same revisions, so a node's watch resumes at whichever it reaches.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::Notify;
 
-use super::cache::{Cache, Event};
-use super::events::{Recorder, Severity};
-use super::view::{Meta, ObjectRef, View, read};
-use api::Key;
-use api::kinds::Kind;
-use etcd::{EventKind, Range, Store, StoreError, WatchBatch, WatchFrom, prefix_end};
-use registry::{codec, key};
+use super::backend::{Backend, Failure, Record, Scope, Sink, Watch};
+use api::Kind;
 
-/// Objects per page of a list.
-const PAGE: i64 = 1000;
 /// Bounds of the back-off after consecutive failures.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The upper bound while a server refuses: it has to answer each attempt, from every node.
+const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// One kind of object in the store, and the cache that shows it.
-pub(super) struct Reflector<T> {
-    pub(super) store: Store,
-    pub(super) kind: Kind,
-    pub(super) cache: Cache<T>,
-    /// For Events about malformed objects.
-    pub(super) events: Recorder,
+/// Follows the objects of one kind and scope.
+pub struct Reflector {
+    backend: Backend,
+    kind: Kind,
+    scope: Scope,
+    /// Everything up to this revision is delivered; `None` while a list is due.
+    revision: Option<i64>,
+    watch: Option<Watch>,
+    /// Makes the watch ask for the newest revision.
+    progress_requested: Arc<Notify>,
+    /// The last pause; zero if the last attempt has succeeded.
+    pause: Duration,
 }
 
-impl<T: View> Reflector<T> {
-    /// Runs until `stop`. If `end` is not cancelled too, the process continues and the kind is no
-    /// longer served: the cache is emptied, and every waiter for a revision is released.
-    pub(super) async fn run(
-        self,
-        stop: CancellationToken,
-        end: CancellationToken,
-    ) -> Result<(), StoreError> {
-        let ended = stop.run_until_cancelled(Box::pin(self.follow())).await;
-        if ended.is_none() && !end.is_cancelled() {
-            self.cache.replace(Vec::new(), i64::MAX);
-        }
-        ended.unwrap_or(Ok(()))
-    }
+/// What has happened to the objects.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Update<T> {
+    /// All objects if this is a list, otherwise the changes in their order.
+    pub items: Vec<T>,
+    /// It is a list, which replaces all earlier updates.
+    pub is_list: bool,
+    /// The revision that the objects have reached with it.
+    pub revision: i64,
+}
 
-    async fn follow(&self) -> Result<(), StoreError> {
-        let mut pause = PAUSE_MIN;
-        let mut listed = false;
-        loop {
-            let before = self.cache.revision();
-            let ended = if listed { self.watch().await } else { self.list().await };
-            match ended {
-                Ok(()) => listed = true,
-                Err(StoreError::Compacted { .. }) => {
-                    logging::info!(kind = self.kind.kind, "history is compacted, listing again");
-                    listed = false;
-                }
-                Err(error @ (StoreError::Denied(_) | StoreError::Config(_))) => return Err(error),
-                Err(error) => {
-                    if self.cache.revision() > before {
-                        pause = PAUSE_MIN;
-                    }
-                    logging::warn!(kind = self.kind.kind, %error, "the watch is lost, resuming");
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(PAUSE_MAX);
-                }
-            }
+impl Backend {
+    /// A reflector that has not read anything yet.
+    pub fn reflector(&self, kind: &Kind, scope: Scope) -> Reflector {
+        Reflector {
+            backend: self.clone(),
+            kind: kind.clone(),
+            scope,
+            revision: None,
+            watch: None,
+            progress_requested: Arc::default(),
+            pause: Duration::ZERO,
         }
     }
+}
 
-    /// Reads every object at one revision.
-    async fn list(&self) -> Result<(), StoreError> {
-        let mut range = Range { limit: PAGE, ..Range::prefix(key::prefix(&self.kind, None)) };
-        let mut objects = Vec::new();
-        loop {
-            let page = self.store.page(&mut range).await?;
-            if range.revision == 0 {
-                range.revision = page.revision;
-            }
-            let last = page.entries.last().map(|entry| entry.key.clone());
-            for entry in page.entries {
-                let Some(name) = key::parse(&self.kind, &entry.key) else {
-                    logging::warn!(key = ?entry.key, "a key that names no object is skipped");
-                    continue;
-                };
-                let object = self.parse(&name, &entry.value, entry.mod_revision);
-                objects.push((name, object));
-            }
-            match last {
-                Some(last) if page.more => range.key = successor(&last),
-                _ => break,
-            }
-        }
-        self.cache.replace(objects, range.revision);
-        Ok(())
+impl Reflector {
+    pub(super) fn with_progress_on(self, progress_requested: Arc<Notify>) -> Self {
+        Self { progress_requested, ..self }
     }
 
-    /// Follows changes until the watch ends, which is always an error.
-    async fn watch(&self) -> Result<(), StoreError> {
-        let prefix = key::prefix(&self.kind, None);
-        let from = WatchFrom {
-            range_end: prefix_end(prefix.as_bytes()),
-            key: prefix.into(),
-            start_revision: self.cache.revision() + 1,
-            // The cache already has the previous value.
-            prev_kv: false,
-            progress: true,
+    /// The next update, each record as `parse` reads it. The first is a list. A failure is logged;
+    /// the call after it pauses, and resumes without a gap.
+    pub async fn next<T: Send>(
+        &mut self,
+        mut parse: impl FnMut(Record) -> T + Send,
+    ) -> Result<Update<T>, Failure> {
+        let (mut items, is_list) = (Vec::new(), self.revision.is_none());
+        let revision = self.advance(&mut |record| items.push(parse(record))).await?;
+        Ok(Update { items, is_list, revision })
+    }
+
+    #[tasks::boxed]
+    async fn advance<'s>(&'s mut self, sink: Sink<'s>) -> Result<i64, Failure> {
+        if !self.pause.is_zero() {
+            // Nodes that lost their master together do not come back together.
+            tokio::time::sleep(self.pause.mul_f64(rand::random_range(0.5..1.0))).await;
+        }
+        let reached = match self.revision {
+            None => self.backend.list(&self.kind, &self.scope, sink).await,
+            Some(revision) => self.watch_after(revision, sink).await,
         };
-        let mut changes = self.store.watch(from).await?;
+        match &reached {
+            Ok(revision) => (self.revision, self.pause) = (Some(*revision), Duration::ZERO),
+            Err(failure) => self.back_off(failure),
+        }
+        reached
+    }
+
+    async fn watch_after(&mut self, revision: i64, sink: Sink<'_>) -> Result<i64, Failure> {
         loop {
+            let watch = match &mut self.watch {
+                Some(watch) => watch,
+                none => none.insert(self.backend.watch(&self.kind, &self.scope, revision).await?),
+            };
             tokio::select! {
-                () = self.cache.progress_requested() => changes.request_progress(),
-                batch = changes.recv() => match batch {
-                    Some(batch) => self.apply_batch(batch?),
-                    None => return Err(StoreError::Unavailable("the watch ended".to_owned())),
+                () = self.progress_requested.notified() => watch.request_progress(),
+                reached = watch.next(sink) => match reached? {
+                    Some(reached) => return Ok(reached.max(revision)),
+                    // A server ends every watch after some time.
+                    None => {
+                        self.watch = None;
+                        tokio::time::sleep(PAUSE_MIN).await;
+                    }
                 },
             }
         }
     }
 
-    fn apply_batch(&self, batch: WatchBatch) {
-        let mut events = Vec::with_capacity(batch.events.len());
-        for event in batch.events {
-            let entry = event.entry;
-            let Some(name) = key::parse(&self.kind, &entry.key) else { continue };
-            match event.kind {
-                EventKind::Delete => events.push(Event::Delete(name)),
-                EventKind::Put => {
-                    let object = self.parse(&name, &entry.value, entry.mod_revision);
-                    events.push(Event::Put(name, object));
-                }
-            }
+    fn back_off(&mut self, Failure { status: error, .. }: &Failure) {
+        let (kind, scope) = (&self.kind.kind, &self.scope);
+        if error.is_expired() {
+            logging::info!(kind, ?scope, "history is compacted, listing again");
+            self.revision = None;
+        } else if self.pause.is_zero() && !matches!(scope, Scope::Named(_)) {
+            logging::warn!(kind, ?scope, %error, "the watch is lost, resuming");
+        } else {
+            logging::debug!(kind, ?scope, %error, "the watch is lost, resuming");
         }
-        self.cache.apply(events, batch.revision);
+        let longest = if error.code < 500 { REFUSED_PAUSE_MAX } else { PAUSE_MAX };
+        (self.watch, self.pause) = (None, (self.pause * 2).clamp(PAUSE_MIN, longest));
     }
-
-    /// Parses one stored object.
-    fn parse(&self, name: &Key, value: &Bytes, revision: i64) -> Arc<T> {
-        let (mut object, unread) = match codec::text(value) {
-            Ok(text) => (read::<T>(&self.kind, &text), None),
-            Err(status) => (T::default(), Some(status.message)),
-        };
-        let meta = object.meta_mut();
-        meta.malformed = unread.or_else(|| meta.malformed.take());
-        meta.revision = revision;
-        // The key decides an object's name and namespace, whatever its value says.
-        meta.name.clone_from(&name.name);
-        meta.namespace = name.namespace.clone().unwrap_or_default();
-        if let Some(why) = &meta.malformed {
-            self.report_malformed(name, meta, why);
-        }
-        Arc::new(object)
-    }
-
-    /// Reports a malformed object once, and not again with each of its changes.
-    fn report_malformed(&self, name: &Key, meta: &Meta, why: &str) {
-        let known = self.cache.get(name).filter(|known| known.meta().uid == meta.uid);
-        if known.is_some_and(|known| known.meta().malformed.as_deref() == Some(why)) {
-            return;
-        }
-        logging::error!(kind = self.kind.kind, %name, why, "a stored object cannot be read whole");
-        let about = ObjectRef {
-            kind: self.kind.clone(),
-            key: name.clone(),
-            uid: meta.uid.clone(),
-            revision: meta.revision,
-        };
-        let message = format!("The stored object cannot be read whole: {why}");
-        self.events.report("reflector", &about, Severity::Warning, "Malformed", message);
-    }
-}
-
-/// The smallest key after `key`.
-fn successor(key: &[u8]) -> Bytes {
-    let mut next = Vec::with_capacity(key.len() + 1);
-    next.extend_from_slice(key);
-    next.push(0);
-    next.into()
 }

@@ -15,11 +15,12 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use super::backend::Backend;
 use super::view::ObjectRef;
 use api::kinds::EVENT;
 use api::{Object, Status, time};
 use correlator::{AggregateKey, CorrelatedEvent, Correlator};
-use registry::{Actor, Part, Registry, WriteOptions};
+use registry::Actor;
 use tasks::Tasks;
 
 /// Reports that wait to be written. A burst of a thousand pods makes about two per pod.
@@ -74,9 +75,9 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    pub(super) fn start(registry: Registry, tasks: &Tasks, root: &Tasks) -> Self {
+    pub(super) fn start(backend: Backend, tasks: &Tasks, root: &Tasks) -> Self {
         let (queue, reports) = mpsc::channel(WAITING_MAX);
-        tasks.spawn("events", root, write_out(registry, reports, tasks.token()));
+        tasks.spawn("events", root, write_out(backend, reports, tasks.token()));
         Self { queue, dropped: Arc::default() }
     }
 
@@ -127,7 +128,7 @@ impl Recorder {
 /// Writes reports out until `stop`. A report that cannot be written is dropped: events are only
 /// informational.
 async fn write_out(
-    registry: Registry,
+    backend: Backend,
     mut reports: mpsc::Receiver<Report>,
     stop: CancellationToken,
 ) -> Result<(), Status> {
@@ -150,23 +151,19 @@ async fn write_out(
                 events.insert(entry.name.clone(), (report, entry));
             }
         }
-        let writes = events.values().map(|(report, entry)| write(&registry, report, entry));
+        let writes = events.values().map(|(report, entry)| write(&backend, report, entry));
         futures_util::future::join_all(writes).await;
     }
 }
 
-async fn write(registry: &Registry, report: &Report, entry: &CorrelatedEvent) {
+async fn write(backend: &Backend, report: &Report, entry: &CorrelatedEvent) {
     let actor = Actor::system("system:event-recorder");
     let event = event(report, entry);
     if entry.count > 1 {
         let key = event.key();
-        let count_up = |old: &mut Object| {
-            for field in ["/count", "/lastTimestamp", "/message"] {
-                old.set(field, event.get(field).cloned().unwrap_or_default());
-            }
-            Ok(())
-        };
-        match registry.modify(&actor, &EVENT, &key, Part::Main, count_up).await {
+        let fields = ["count", "lastTimestamp", "message"]
+            .map(|field| (field.to_owned(), event.as_value()[field].clone()));
+        match backend.set_fields(&actor, &EVENT, &key, fields.into_iter().collect()).await {
             // The event has expired, or was never written: create it.
             Err(status) if status.is_not_found() => {}
             Err(error) => return logging::debug!(%key, %error, "event dropped"),
@@ -174,7 +171,7 @@ async fn write(registry: &Registry, report: &Report, entry: &CorrelatedEvent) {
         }
     }
     let name = event.name().to_owned();
-    if let Err(error) = registry.create(&actor, &EVENT, event, &WriteOptions::default()).await {
+    if let Err(error) = backend.create(&actor, &EVENT, event).await {
         logging::debug!(name, %error, "event dropped");
     }
 }

@@ -59,6 +59,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
+use super::backend::Scope;
 use super::{AnyCache, Cache, Caches};
 use api::kinds::{self, Kind};
 use api::schema;
@@ -145,11 +146,11 @@ macro_rules! typed {
         })*
 
         /// The cache of a kind, which holds the kind's view if it has one.
-        pub(super) fn cache(caches: &Caches, kind: &Kind) -> Arc<dyn AnyCache> {
+        pub(super) fn cache(caches: &Caches, kind: &Kind, scope: Scope) -> Arc<dyn AnyCache> {
             $(if kind == <$view>::kind() {
-                return caches.any_of::<$view>(kind);
+                return caches.any_of::<$view>(kind, scope);
             })*
-            caches.any_of::<Object>(kind)
+            caches.any_of::<Object>(kind, scope)
         }
     };
 }

@@ -1,0 +1,360 @@
+//! The back end of a node that has joined: requests of the Kubernetes API.
+//!
+//! The API sends `null` for some unset fields, as Go does, and leaves the type out of a list's
+//! items. Every object is brought back to its stored form here, so nothing above sees the difference.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
+use http::{Method, Request, Response};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+
+use super::lines::Lines;
+use super::{Edit, Record, Scope, Sink};
+use api::{Key, Kind, Object, Status};
+use registry::{DeleteOptions, Part, Propagation, codec};
+
+const JSON: &str = "application/json";
+const MERGE_PATCH: &str = "application/merge-patch+json";
+/// Its first part becomes the field manager of a node's writes.
+const AGENT: &str = concat!("kubelet/", env!("CARGO_PKG_VERSION"));
+/// Objects per page of a list, as in client-go.
+const PAGE: usize = 500;
+/// Attempts before a writer that keeps losing races gets the conflict.
+const ATTEMPTS_MAX: usize = 16;
+/// The largest event of a watch: JSON escapes can make an object several times its stored size.
+const EVENT_BYTES_MAX: usize = 16 << 20;
+/// A server sends a bookmark every minute, so a watch that is silent for this long is stuck.
+const SILENCE_MAX: Duration = Duration::from_secs(300);
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+
+#[derive(Clone)]
+pub(super) struct Remote(pub(super) rest::Client);
+
+impl Remote {
+    #[tasks::boxed]
+    pub(super) async fn get(&self, kind: &Kind, key: &Key) -> Result<Object, Status> {
+        let response = self.send(Method::GET, &path(kind, key, "")?, JSON, Bytes::new()).await?;
+        as_stored(kind, rest::read_json(response).await?)
+    }
+
+    #[tasks::boxed]
+    pub(super) async fn create(&self, kind: &Kind, object: Object) -> Result<Object, Status> {
+        let path = collection(kind, object.namespace());
+        as_stored(kind, self.json(Method::POST, &path, object.as_value()).await?)
+    }
+
+    /// Reads, changes and writes back, on the condition of the `resourceVersion` that was read.
+    #[tasks::boxed]
+    pub(super) async fn modify<'s>(
+        &self,
+        kind: &'s Kind,
+        key: &'s Key,
+        part: Part,
+        change: Edit<'s>,
+    ) -> Result<Object, Status> {
+        let path = path(kind, key, part.name())?;
+        for _ in 0..ATTEMPTS_MAX {
+            let current = self.get(kind, key).await?;
+            let mut next = current.clone();
+            change(&mut next)?;
+            let next = as_stored(kind, next.into_value())?;
+            if next == current {
+                return Ok(current);
+            }
+            match self.json(Method::PUT, &path, next.as_value()).await {
+                Err(status) if status.is_conflict() => {}
+                written => return as_stored(kind, written?),
+            }
+        }
+        Err(Status::modified(kind, &key.name))
+    }
+
+    #[tasks::boxed]
+    pub(super) async fn merge_patch(
+        &self,
+        kind: &Kind,
+        key: &Key,
+        patch: Value,
+    ) -> Result<Object, Status> {
+        let (path, body) = (path(kind, key, "")?, patch.to_string().into());
+        let response = self.send(Method::PATCH, &path, MERGE_PATCH, body).await?;
+        as_stored(kind, rest::read_json(response).await?)
+    }
+
+    pub(super) async fn delete(
+        &self,
+        kind: &Kind,
+        key: &Key,
+        options: &DeleteOptions,
+    ) -> Result<Object, Status> {
+        let (path, options) = (path(kind, key, "")?, delete_options(options));
+        match self.json(Method::DELETE, &path, &options).await? {
+            // Most kinds answer with a Status in place of the object.
+            answer if answer["kind"] == "Status" => Ok(Object::new(kind, key)),
+            answer => as_stored(kind, answer),
+        }
+    }
+
+    pub(super) async fn list(
+        &self,
+        kind: &Kind,
+        scope: &Scope,
+        sink: Sink<'_>,
+    ) -> Result<i64, Status> {
+        let first = format!("{}limit={PAGE}", query(kind, scope));
+        let mut path = first.clone();
+        loop {
+            let response = self.send(Method::GET, &path, JSON, Bytes::new()).await?;
+            let mut page = rest::read_json(response).await?;
+            for item in page.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten() {
+                sink(record(kind, item.take(), true)?);
+            }
+            match page["metadata"]["continue"].as_str().unwrap_or_default() {
+                "" => return revision_of(&page),
+                token => path = format!("{first}&continue={}", escape(token)),
+            }
+        }
+    }
+
+    pub(super) async fn watch(
+        &self,
+        kind: &Kind,
+        scope: &Scope,
+        revision: i64,
+    ) -> Result<Watch, Status> {
+        let query = query(kind, scope);
+        let path = format!("{query}watch=true&allowWatchBookmarks=true&resourceVersion={revision}");
+        let response = self.send(Method::GET, &path, JSON, Bytes::new()).await?;
+        if !response.status().is_success() {
+            return Err(rest::read_json(response).await.err().unwrap_or_else(malformed));
+        }
+        Ok(Watch { kind: kind.clone(), body: response.into_body(), lines: Lines::default() })
+    }
+
+    /// Sends a JSON body, and reads the JSON of the response.
+    pub(super) async fn json(
+        &self,
+        method: Method,
+        path: &str,
+        body: &Value,
+    ) -> Result<Value, Status> {
+        rest::read_json(self.send(method, path, JSON, body.to_string().into()).await?).await
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        media: &'static str,
+        body: Bytes,
+    ) -> Result<Response<Incoming>, Status> {
+        let request = Request::builder().method(method).uri(path).header(USER_AGENT, AGENT);
+        let request = request.header(ACCEPT, JSON).header(CONTENT_TYPE, media).body(body);
+        self.0.send(request.map_err(Status::internal)?).await
+    }
+}
+
+/// The response to a watch: one event a line.
+pub(crate) struct Watch {
+    kind: Kind,
+    body: Incoming,
+    lines: Lines,
+}
+
+impl Watch {
+    pub(super) async fn next(&mut self, sink: Sink<'_>) -> Result<Option<i64>, Status> {
+        let lost = |why: &str| Status::unavailable(format!("the watch broke off: {why}"));
+        loop {
+            if let Some(line) = self.lines.pop() {
+                return deliver(&self.kind, &line, sink).map(Some);
+            }
+            if self.lines.buffered() > EVENT_BYTES_MAX {
+                return Err(Status::too_large(EVENT_BYTES_MAX));
+            }
+            let frame = tokio::time::timeout(SILENCE_MAX, self.body.frame()).await;
+            let Ok(Some(frame)) = frame else { return Ok(None) };
+            if let Some(bytes) = frame.map_err(|error| lost(&error.to_string()))?.data_ref() {
+                self.lines.push(bytes);
+            }
+        }
+    }
+}
+
+/// Delivers one event of a watch, and returns its revision. A revision changes at most one object,
+/// so a watch can resume after any event.
+fn deliver(kind: &Kind, line: &[u8], sink: Sink<'_>) -> Result<i64, Status> {
+    let mut event: Value = serde_json::from_slice(line).map_err(|_| malformed())?;
+    let object = event.get_mut("object").ok_or_else(malformed)?.take();
+    let exists = match event["type"].as_str() {
+        Some("ADDED" | "MODIFIED") => true,
+        Some("DELETED") => false,
+        Some("BOOKMARK") => return revision_of(&object),
+        Some("ERROR") => return Err(rest::refusal(&object)),
+        _ => return Err(malformed()),
+    };
+    let record = record(kind, object, exists)?;
+    let revision = record.revision;
+    sink(record);
+    Ok(revision)
+}
+
+fn record(kind: &Kind, value: Value, exists: bool) -> Result<Record, Status> {
+    let revision = revision_of(&value)?;
+    let object = as_stored(kind, value)?;
+    Ok(Record { key: object.key(), revision, value: exists.then(|| codec::encode(&object)) })
+}
+
+fn revision_of(value: &Value) -> Result<i64, Status> {
+    let text = value["metadata"]["resourceVersion"].as_str();
+    text.and_then(|text| text.parse().ok()).ok_or_else(malformed)
+}
+
+fn malformed() -> Status {
+    Status::internal("the API server's answer cannot be read")
+}
+
+/// An object as the store would give it.
+fn as_stored(kind: &Kind, mut value: Value) -> Result<Object, Status> {
+    // In a custom resource a null may be data.
+    if kind.scheme().custom_resource().is_none() {
+        remove_nulls(&mut value);
+    }
+    let mut object = Object::from_value(value).ok_or_else(malformed)?;
+    object.set("/apiVersion", kind.api_version());
+    object.set("/kind", kind.kind.as_str());
+    Ok(object)
+}
+
+fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Object(fields) => fields.retain(|_, field| {
+            remove_nulls(field);
+            !field.is_null()
+        }),
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
+        _ => {}
+    }
+}
+
+/// Whether the node authorizer has found nothing that ties an object to this node.
+pub(super) fn is_unrelated(status: &Status) -> bool {
+    status.code == 403 && status.message.contains("no relationship found")
+}
+
+fn escape(text: &str) -> impl std::fmt::Display {
+    utf8_percent_encode(text, ESCAPED)
+}
+
+fn collection(kind: &Kind, namespace: Option<&str>) -> String {
+    let root = if kind.group.is_empty() { "api" } else { "apis" };
+    let (version, plural) = (kind.api_version(), &kind.plural);
+    match namespace.filter(|_| kind.namespaced) {
+        Some(namespace) => format!("/{root}/{version}/namespaces/{}/{plural}", escape(namespace)),
+        None => format!("/{root}/{version}/{plural}"),
+    }
+}
+
+/// The path of an object, or of one of its subresources.
+pub(super) fn path(kind: &Kind, key: &Key, subresource: &str) -> Result<String, Status> {
+    // Without a name it would be the path of all objects.
+    if key.name.is_empty() {
+        return Err(Status::not_found(kind, ""));
+    }
+    let object = format!("{}/{}", collection(kind, key.namespace.as_deref()), escape(&key.name));
+    Ok(if subresource.is_empty() { object } else { format!("{object}/{subresource}") })
+}
+
+/// The path of a list or a watch, ready for further parameters.
+fn query(kind: &Kind, scope: &Scope) -> String {
+    let selected = |namespace, field: &str, value: &str| {
+        // The escapes of a field selector. Names in a pod's spec are not all validated.
+        let value = value.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
+        format!("{}?fieldSelector={field}%3D{}&", collection(kind, namespace), escape(&value))
+    };
+    match scope {
+        Scope::All => format!("{}?", collection(kind, None)),
+        Scope::Summaries => format!("/orchestrator/v1/summaries/{}?", kind.plural),
+        Scope::Namespace(namespace) => format!("{}?", collection(kind, Some(namespace))),
+        Scope::Node(node) => selected(None, "spec.nodeName", node),
+        Scope::Named(key) => selected(key.namespace.as_deref(), "metadata.name", &key.name),
+    }
+}
+
+fn delete_options(options: &DeleteOptions) -> Value {
+    let propagation = options.propagation.map(|policy| match policy {
+        Propagation::Background => "Background",
+        Propagation::Foreground => "Foreground",
+        Propagation::Orphan => "Orphan",
+    });
+    let mut body = json!({
+        "apiVersion": "v1", "kind": "DeleteOptions",
+        "gracePeriodSeconds": options.grace_period_seconds,
+        "propagationPolicy": propagation,
+        "preconditions": {
+            "uid": options.preconditions.uid,
+            "resourceVersion": options.preconditions.resource_version,
+        },
+        "dryRun": options.dry_run.then_some(["All"]),
+        "ignoreStoreReadErrorWithClusterBreakingPotential":
+            options.ignore_read_error.then_some(true),
+    });
+    remove_nulls(&mut body);
+    body
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api::kinds::{LEASE, NODE, POD, SECRET};
+
+    fn delivered(event: &Value) -> (Result<i64, Status>, Vec<Record>) {
+        let mut records = Vec::new();
+        let line = event.to_string();
+        (deliver(&POD, line.as_bytes(), &mut |record| records.push(record)), records)
+    }
+
+    #[test]
+    fn an_object_arrives_as_it_is_stored() {
+        let metadata = json!({"namespace": "a", "name": "p", "resourceVersion": "7"});
+        let status = json!({"conditions": [{"type": "Ready", "lastProbeTime": null}]});
+        let object = json!({"metadata": metadata, "status": status});
+        let (revision, records) = delivered(&json!({"type": "ADDED", "object": object}));
+        assert_eq!((revision, &records[0].key), (Ok(7), &Key::namespaced("a", "p")));
+        let stored = json!({
+            "apiVersion": "v1", "kind": "Pod", "metadata": metadata,
+            "status": {"conditions": [{"type": "Ready"}]},
+        });
+        assert_eq!(records[0].object().map(|pod| pod.map(Object::into_value)), Some(Ok(stored)));
+        let (revision, records) = delivered(&json!({"type": "DELETED", "object": object}));
+        assert_eq!((revision, &records[0].value), (Ok(7), &None));
+    }
+
+    #[test]
+    fn bookmarks_move_the_revision_and_errors_end_the_watch() {
+        let object = json!({"metadata": {"resourceVersion": "9"}});
+        let (revision, records) = delivered(&json!({"type": "BOOKMARK", "object": object}));
+        assert_eq!((revision, records.len()), (Ok(9), 0));
+        let gone = json!({"type": "ERROR", "object": Status::expired("too old").to_value()});
+        assert!(delivered(&gone).0.is_err_and(|status| status.is_expired()));
+        for odd in [json!([]), json!({"type": "ADDED", "object": 1}), json!({"object": object})] {
+            assert_eq!(delivered(&odd).0, Err(malformed()), "{odd}");
+        }
+    }
+
+    #[test]
+    fn a_name_cannot_change_the_meaning_of_a_request() {
+        let lease = path(&LEASE, &Key::namespaced("a", "b/c?d"), "status");
+        let expected = "/apis/coordination.k8s.io/v1/namespaces/a/leases/b%2Fc%3Fd/status";
+        assert_eq!(lease.as_deref(), Ok(expected));
+        assert!(path(&NODE, &Key::cluster(""), "").is_err());
+        assert_eq!(
+            query(&SECRET, &Scope::Named(Key::namespaced("a", "b,c&d"))),
+            "/api/v1/namespaces/a/secrets?fieldSelector=metadata.name%3Db%5C%2Cc%26d&"
+        );
+    }
+}

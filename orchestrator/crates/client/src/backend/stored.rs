@@ -1,0 +1,109 @@
+//! Lists and watches as ranges of keys in the store.
+
+use super::{Record, Scope, Sink};
+use api::Kind;
+use api::kinds::POD;
+use etcd::{Entry, EventKind, Range, Store, StoreError, WatchFrom, WatchStream};
+use registry::key;
+
+/// Objects per page of a list.
+const PAGE: i64 = 1000;
+
+/// The store has no summaries, and only pods have an index by node.
+pub(super) fn widen(kind: &Kind, scope: Scope) -> Scope {
+    match scope {
+        Scope::Summaries => Scope::All,
+        Scope::Node(_) if *kind != *POD => Scope::All,
+        narrow => narrow,
+    }
+}
+
+/// The keys of a scope.
+struct Keys {
+    kind: Kind,
+    scope: Scope,
+}
+
+impl Keys {
+    fn of(kind: &Kind, scope: &Scope) -> Self {
+        Self { kind: kind.clone(), scope: widen(kind, scope.clone()) }
+    }
+
+    fn range(&self) -> Range {
+        match &self.scope {
+            Scope::All | Scope::Summaries => Range::prefix(key::prefix(&self.kind, None)),
+            Scope::Namespace(namespace) => Range::prefix(key::prefix(&self.kind, Some(namespace))),
+            Scope::Node(node) => Range::prefix(key::pods_by_node(node)),
+            Scope::Named(name) => Range::key(key::object(&self.kind, name)),
+        }
+    }
+
+    fn deliver(&self, entry: Entry, event: EventKind, sink: Sink<'_>) {
+        let name = match self.scope {
+            Scope::Node(_) => key::parse_pod_by_node(&entry.key).map(|(_, pod)| pod),
+            _ => key::parse(&self.kind, &entry.key),
+        };
+        let Some(key) = name else {
+            return logging::warn!(key = ?entry.key, "a key that names no object is skipped");
+        };
+        let value = (event == EventKind::Put).then_some(entry.value);
+        sink(Record { key, revision: entry.mod_revision, value });
+    }
+}
+
+pub(super) async fn list(
+    store: &Store,
+    kind: &Kind,
+    scope: &Scope,
+    sink: Sink<'_>,
+) -> Result<i64, StoreError> {
+    let keys = Keys::of(kind, scope);
+    let mut range = Range { limit: PAGE, ..keys.range() };
+    loop {
+        let page = store.page(&mut range).await?;
+        if range.revision == 0 {
+            range.revision = page.revision;
+        }
+        let last = page.entries.last().filter(|_| page.more).map(|entry| entry.key.clone());
+        page.entries.into_iter().for_each(|entry| keys.deliver(entry, EventKind::Put, sink));
+        match last {
+            // The smallest key after the last one.
+            Some(last) => range.key = [&last[..], &[0]].concat().into(),
+            None => return Ok(range.revision),
+        }
+    }
+}
+
+pub(crate) struct Watch {
+    keys: Keys,
+    stream: WatchStream,
+}
+
+impl Watch {
+    pub(super) async fn start(
+        store: &Store,
+        kind: &Kind,
+        scope: &Scope,
+        revision: i64,
+    ) -> Result<Self, StoreError> {
+        let keys = Keys::of(kind, scope);
+        let Range { key, range_end, .. } = keys.range();
+        // Periodic progress spares a list after a compaction, which matters only for a long one.
+        let progress = keys.scope == Scope::All;
+        let from =
+            WatchFrom { key, range_end, start_revision: revision + 1, prev_kv: false, progress };
+        Ok(Self { keys, stream: store.watch(from).await? })
+    }
+
+    pub(super) async fn next(&mut self, sink: Sink<'_>) -> Result<Option<i64>, StoreError> {
+        let Some(batch) = self.stream.recv().await.transpose()? else { return Ok(None) };
+        for event in batch.events {
+            self.keys.deliver(event.entry, event.kind, sink);
+        }
+        Ok(Some(batch.revision))
+    }
+
+    pub(super) fn request_progress(&mut self) {
+        self.stream.request_progress();
+    }
+}
