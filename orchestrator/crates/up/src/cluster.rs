@@ -136,7 +136,7 @@ impl Cluster {
     ) -> anyhow::Result<()> {
         registry::claim(&store).await?;
         let registry = &Registry::new(store, registry_config(setup.ranges));
-        let node = self.has_node.then_some(setup.config.node_name.as_str());
+        let node = self.has_node.then_some((&*setup.config.node_name, setup.membership.pod_cidr));
         if Box::pin(super::range_change::apply(registry, setup.ranges, node)).await? {
             progress.warn("the Service range has changed; a Service keeps its address until you create it again");
         }

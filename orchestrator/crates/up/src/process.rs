@@ -17,7 +17,10 @@ use super::progress::Progress;
 use super::ranges::Ranges;
 use super::record::{KubeconfigEntry, NodeTrace, Record};
 use super::signals::{ShutdownMode, Signals};
-use super::{LOG_FILE, check, claim, host, node_name, notify, secrets_encrypt, stall};
+use super::{LOG_FILE, check, claim, host, node_name, notify, secrets_encrypt, settings, stall};
+use api::Cidr;
+use etcd::Store;
+use join::Membership;
 use kubeconfig::{Caller, Entry};
 use kubelet::RunningPods;
 use pki::{Pki, Role};
@@ -45,6 +48,8 @@ pub(super) struct Process<'a> {
     overlaps: Vec<String>,
     /// As last written; at first that of the process before.
     record: Record,
+    /// As last written; `None` before the first master's first start.
+    membership: Option<Membership>,
     /// Whether this process has added the cluster to the kubeconfig.
     has_context: bool,
     /// Whether the cluster has been ready in this process.
@@ -62,8 +67,13 @@ impl<'a> Process<'a> {
         let signals = Signals::listen()?;
         let (version, path) = (env!("CARGO_PKG_VERSION"), data.path().display());
         progress.print(&format!("orchestrator {version}, data in {path}, log in {LOG_FILE} there"));
-        let before = Record::read(data.path())
-            .with_context(|| format!("cannot read data directory {path}"))?;
+        let unreadable = || format!("cannot read data directory {path}");
+        let mut before = Record::read(data.path()).with_context(unreadable)?;
+        let membership = Membership::read(data.path()).with_context(unreadable)?;
+        let record = before.clone().unwrap_or_default();
+        if let Some(joined) = membership.as_ref().filter(|it| it.joined_at.is_some()) {
+            before.get_or_insert_default().ranges = Some(Ranges::of(&joined.settings));
+        }
         let node = before.as_ref().and_then(|record| record.node.as_ref());
         let footprint = claim::footprint(data.path(), node).await;
         for finding in check::findings(data.path(), config.node.as_ref().map(|_| &footprint)) {
@@ -91,7 +101,8 @@ impl<'a> Process<'a> {
             footprint,
             ranges,
             overlaps,
-            record: before.unwrap_or_default(),
+            record,
+            membership,
             has_context: false,
             was_ready: false,
         })
@@ -129,7 +140,7 @@ impl<'a> Process<'a> {
                 return self.stop_without_parts(mode, progress).await;
             }
         };
-        let outcome = self.run_parts(&backend, &pki, &watch, progress).await;
+        let outcome = Box::pin(self.run_parts(&backend, &pki, &watch, progress)).await;
         backend.shutdown().await;
         outcome
     }
@@ -164,6 +175,9 @@ impl<'a> Process<'a> {
         let (config, options, data_dir) = (self.config, self.options, self.data.path());
         let store =
             secrets_encrypt::start(&options.encryption, &backend.store, data_dir, progress).await?;
+        let membership = &Box::pin(self.register(&store, pki)).await?;
+        // The pod range and the settings may have brought further names.
+        let pki = &self.certificates(&watch.host_name)?;
         let kubeconfig = self.write_kubeconfig(pki, progress)?;
         self.write_record(backend, &kubeconfig)?;
         self.has_context = true;
@@ -172,22 +186,11 @@ impl<'a> Process<'a> {
         let api_ip = match config.api.ip() {
             ip if host::is_specific(ip) => ip,
             // Pods reach the API at an address that outlasts those of the machine.
-            _ if config.node.is_some() => self.ranges.bridge().into(),
+            _ if config.node.is_some() => bridge(membership.pod_cidr),
             _ => node_ip,
         };
         let advertise = SocketAddr::new(api_ip, config.api.port());
         let (ranges, footprint) = (self.ranges, &self.footprint);
-        let settings = join::Settings {
-            cluster_cidr: ranges.cluster,
-            service_cidr: ranges.service,
-            domain: options.kubelet.network.resolver.cluster_domain().to_owned(),
-            tls_sans: options.tls_san.clone(),
-            api_vip: None,
-            transport: options.transport.requested(None, ranges.cluster),
-        };
-        let (role, pod_cidr) = (join::Role::Master, ranges.pods());
-        let membership =
-            &join::Membership { role, joined_at: None, masters: Vec::new(), pod_cidr, settings };
         let setup = Setup {
             config,
             options,
@@ -236,6 +239,28 @@ impl<'a> Process<'a> {
         outcome
     }
 
+    /// Registers this master in the store, and records its pod range and the cluster's settings.
+    async fn register(&mut self, store: &Store, _pki: &Pki) -> anyhow::Result<Membership> {
+        let settings = settings::resolve(store, self.config, self.options, self.ranges).await?;
+        let pod_cidr = self.pod_cidr();
+        // A join at another address may have changed the file.
+        let before = Membership::read(self.data.path())?;
+        let (joined_at, masters) =
+            before.clone().map(|it| (it.joined_at, it.masters)).unwrap_or_default();
+        let now = Membership { role: join::Role::Master, joined_at, masters, pod_cidr, settings };
+        if before.as_ref() != Some(&now) {
+            now.write(self.data.path()).with_context(|| self.cannot_write())?;
+        }
+        Ok(self.membership.insert(now).clone())
+    }
+
+    /// The pod range that this master had last, unless the cluster's range has changed since.
+    fn pod_cidr(&self) -> Cidr {
+        let last = self.membership.as_ref().map(|membership| membership.pod_cidr);
+        let last = last.filter(|range| self.ranges.cluster.contains(range.network()));
+        last.unwrap_or_else(|| self.ranges.pods())
+    }
+
     /// Obeys a signal that comes while the parts start, when the kubelet may not know the pods yet.
     /// Ctrl-C during the first start only takes that start back.
     async fn stop_without_parts(
@@ -270,12 +295,12 @@ impl<'a> Process<'a> {
 
     fn certificates(&self, host_name: &str) -> anyhow::Result<Pki> {
         let config = self.config;
-        let names = host::names(host_name, &config.node_name, self.ranges, config.api.ip())
+        let mut names = host::names(host_name, &config.node_name, self.ranges, config.api.ip())
             .context("cannot list this machine's addresses")?;
+        names.addresses.push(bridge(self.pod_cidr()));
+        let known = self.membership.as_ref().map(|known| settings::api_names(&known.settings));
+        let sans = [self.options.tls_san.clone(), known.unwrap_or_default()].concat();
         let now = time::OffsetDateTime::now_utc();
-        let domain = self.options.kubelet.network.resolver.cluster_domain();
-        let sans =
-            [&self.options.tls_san[..], &[format!("kubernetes.default.svc.{domain}")]].concat();
         Ok(Pki::open_with(&self.data.path().join("pki"), &names, &sans, now)?)
     }
 
@@ -344,6 +369,11 @@ async fn start_store(
             .warn("the store listens without TLS: every local user can read and change everything");
     }
     Ok(backend)
+}
+
+/// A node's address on its bridge: the first of its pod range.
+fn bridge(pod_cidr: Cidr) -> IpAddr {
+    pod_cidr.nth(1).unwrap_or_else(|| pod_cidr.network()).into()
 }
 
 /// Chooses the cluster's address ranges.

@@ -6,17 +6,18 @@
 use std::net::Ipv4Addr;
 
 use api::kinds::{NODE, SERVICE, SERVICE_CIDR};
-use api::{Key, Kind, Object, Status, cluster_dns};
+use api::{Cidr, Key, Kind, Object, Status, cluster_dns};
 use registry::{Actor, DeleteOptions, Part, Registry, WriteOptions};
 
 use super::ranges::Ranges;
 
-/// Runs before any part does. `node` is `None` for a control plane alone, which leaves the objects
-/// of the kubelet and of the name server as they are. Returns whether the Service range has changed.
+/// Runs before any part does. `node` is the name and pod range of this machine's node; a control
+/// plane alone leaves the objects of the kubelet and of the name server as they are. Returns whether
+/// the Service range has changed.
 pub(super) async fn apply(
     registry: &Registry,
     ranges: Ranges,
-    node: Option<&str>,
+    node: Option<(&str, Cidr)>,
 ) -> Result<bool, Status> {
     // No webhook can answer yet.
     let mover = Mover { registry: registry.admitted(), actor: Actor::system("system:apiserver") };
@@ -31,12 +32,12 @@ pub(super) async fn apply(
     let api = Key::namespaced("default", "kubernetes");
     let moved = mover.delete_if(&SERVICE, &api, has_other_ip(1)).await?.is_some();
     mover.delete_if(&SERVICE_CIDR, &Key::cluster("kubernetes"), other_range).await?;
-    let Some(node) = node else { return Ok(moved) };
+    let Some((node, pod_cidr)) = node else { return Ok(moved) };
     // One with a selector is the user's.
     let dns = Key::namespaced(cluster_dns::NAMESPACE, cluster_dns::NAME);
     let stale = |it: &Object| it.get("/spec/selector").is_none() && has_other_ip(10)(it);
     mover.delete_if(&SERVICE, &dns, stale).await?;
-    mover.move_node(node, &ranges.pods().to_string()).await?;
+    mover.move_node(node, &pod_cidr.to_string()).await?;
     Ok(moved)
 }
 
