@@ -576,7 +576,7 @@ async fn odd_requests_get_clear_answers() {
     let large = format!("Content-Type: application/json\r\n\r\n{}", " ".repeat(4 << 20));
     let cases = [
         ("GET", "/nothing", "\r\n", "404", "the server could not find the requested resource"),
-        ("GET", "/metrics", "\r\n", "501", "metrics of the API server"),
+        ("GET", "/metrics", "\r\n", "200", r#"verb="GET",code="404"} 1"#),
         ("GET", "/api/v1/namespaces/..%2fx/pods", "\r\n", "404", "could not find"),
         ("PUT", pods, "\r\n", "405", "does not allow this method"),
         ("DELETE", "/api/v1/pods", "\r\n", "405", "does not allow this method"),

@@ -31,6 +31,7 @@ use super::listen::Handler;
 use super::negotiate::{self, Form, Negotiated};
 use super::peer::Peer;
 use super::pools::Pools;
+use super::request_metrics::{Measured, RequestMetrics};
 use super::respond::{self, Body, Encoding};
 use super::review::Review;
 use super::route::{Query, Route, Target, route};
@@ -53,6 +54,7 @@ pub(crate) struct Server {
     pub(crate) aggregator: Aggregator,
     pub(crate) documents: DocumentCache,
     pub(crate) zpages: ZPages,
+    pub(crate) metrics: RequestMetrics,
     pub(crate) tokens: TokenAuthenticator,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) audit: Option<Arc<Audit>>,
@@ -107,6 +109,7 @@ impl Handler for Server {
         let (method, uri) = (parts.method.clone(), parts.uri.clone());
         let about = || format!("{method} {}", uri.path());
         let wishes = [ACCEPT, USER_AGENT].map(|name| parts.headers.get(name).cloned());
+        let measured = self.measure(&method, &uri);
         let (mut record, warnings) = (None, Warnings::default());
         let handling = AssertUnwindSafe(self.dispatch(peer, parts, body, &mut record, &warnings))
             .catch_unwind();
@@ -127,6 +130,7 @@ impl Handler for Server {
             }
             respond::error(&status, error_encoding(&uri, &wishes))
         });
+        self.metrics.record(measured, response.status());
         respond::warn(&mut response, &warnings.take());
         let response =
             if method == Method::HEAD { respond::without_body(response) } else { response };
@@ -168,8 +172,8 @@ impl Server {
         }
         let target = match route {
             Route::Resource(target) => target,
-            Route::Unknown if path == "/metrics" => {
-                return Err(Status::not_implemented("the metrics of the API server are not built"));
+            Route::Unknown if path == "/metrics" && verb == "get" => {
+                return Ok(self.metrics.page());
             }
             Route::Page(page) if verb == "get" => return zpages::handle(self, page, &head, &query),
             Route::Unknown if verb == "get" => {
@@ -261,6 +265,13 @@ impl Server {
             record.impersonated(other);
         }
         Ok(other.unwrap_or(sender))
+    }
+
+    fn measure(&self, method: &Method, uri: &Uri) -> Measured {
+        let (route, query) =
+            (route(uri.path()), uri.query().and_then(Query::parse).unwrap_or_default());
+        let verb = verb(&route, method, &query).unwrap_or_default();
+        Measured::begin(&self.registry.catalog().now(), (method, verb), &route, &query)
     }
 
     /// The fields by which a list or a watch is narrowed.

@@ -40,6 +40,7 @@ mod patch;
 mod peer;
 mod pools;
 mod present;
+mod request_metrics;
 mod resource;
 mod resource_metrics;
 mod respond;
@@ -72,7 +73,7 @@ use registry::{ClaimError, Registry};
 use tasks::{Failure, Tasks};
 
 /// The version of Kubernetes whose API is served.
-pub const VERSION: &str = "v1.37.0";
+pub const VERSION: &str = metrics::GIT_VERSION;
 /// How long the caches may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -177,6 +178,7 @@ async fn serve(
         aggregator: aggregator::Aggregator::new(config.front_proxy, &config.authority)?,
         documents: documents::DocumentCache::new(config.advertise),
         zpages,
+        metrics: request_metrics::RequestMetrics::new(),
         tokens,
         authorizer,
         audit: config.audit.map(Arc::new),

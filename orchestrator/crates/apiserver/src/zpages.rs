@@ -21,7 +21,8 @@ use registry::token::ISSUER;
 
 const COMPONENT: &str = "kube-apiserver";
 /// The paths of `/statusz` that help with debugging.
-const DEBUGGING: [&str; 6] = ["/flagz", "/healthz", "/livez", "/readyz", "/statusz", "/version"];
+const DEBUGGING: [&str; 7] =
+    ["/flagz", "/healthz", "/livez", "/metrics", "/readyz", "/statusz", "/version"];
 const OPENAPI: [&str; 3] = ["/openapi/v2", "/openapi/v3", "/openapi/v3/"];
 const NOTICE: &str = "Warning: This endpoint is not meant to be machine parseable, has no \
                       formatting compatibility guarantees and is for debugging purposes only.";

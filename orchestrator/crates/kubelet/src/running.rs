@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use serde_json::Value;
 
 use super::pod::plan::{exit_status, latest_attempt};
+use super::probes::{ProbeResult, ProbeType};
 use api::{Key, Object};
 use shim::{ContainerPhase, State};
 
@@ -21,7 +22,11 @@ pub(super) struct Running {
 struct Entry {
     object: Arc<Object>,
     state: State,
+    probes: ProbeCounts,
 }
+
+/// How often a pod was probed, by container, probe and result.
+pub(super) type ProbeCounts = BTreeMap<(String, ProbeType, &'static str), u64>;
 
 /// A container's attempts, as a log request needs them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,8 +52,36 @@ impl Running {
             known.uid() != object.uid() && known.resource_version() > object.resource_version()
         });
         if !replaced {
-            pods.insert(key, Entry { object: Arc::clone(object), state: state.clone() });
+            let before = pods.remove(&key).filter(|entry| entry.object.uid() == object.uid());
+            let probes = before.map(|entry| entry.probes).unwrap_or_default();
+            pods.insert(key, Entry { object: Arc::clone(object), state: state.clone(), probes });
         }
+    }
+
+    /// Counts one run of a probe.
+    pub(super) fn count_probe(
+        &self,
+        key: &Key,
+        container: &str,
+        probe: ProbeType,
+        result: &ProbeResult,
+    ) {
+        let result = match result {
+            ProbeResult::Success | ProbeResult::Warning(_) => "successful",
+            ProbeResult::Failure(_) => "failed",
+            ProbeResult::Unknown(_) => "unknown",
+        };
+        if let Some(entry) = self.lock().get_mut(key) {
+            *entry.probes.entry((container.to_owned(), probe, result)).or_default() += 1;
+        }
+    }
+
+    /// Every pod with the counts of its probes.
+    pub(super) fn probe_counts(&self) -> Vec<(Arc<Object>, ProbeCounts)> {
+        self.lock()
+            .values()
+            .map(|entry| (Arc::clone(&entry.object), entry.probes.clone()))
+            .collect()
     }
 
     /// Forgets a pod, unless another of the same name took its place.
@@ -113,7 +146,7 @@ impl Running {
     /// The uid of the pod and the process that holds its namespaces, while a container runs.
     pub(super) fn sandbox(&self, key: &Key) -> Option<(String, i32)> {
         let pods = self.lock();
-        let Entry { object, state } = pods.get(key)?;
+        let Entry { object, state, .. } = pods.get(key)?;
         let runs = state.containers.values().any(|one| one.phase == ContainerPhase::Running);
         runs.then(|| (object.uid().to_owned(), state.pid))
     }

@@ -201,6 +201,13 @@ impl Server {
                     head.uri.query().is_some_and(|it| it.contains("only_cpu_and_memory=true"));
                 document("application/json", self.stats.summary(&self.shared, !brief).await)
             }
+            ["metrics"] => document(metrics::CONTENT_TYPE, stats::kubelet::page(&self.shared)),
+            ["metrics", "probes"] => {
+                document(metrics::CONTENT_TYPE, stats::kubelet::probes(&self.shared))
+            }
+            ["metrics", "cadvisor"] => {
+                document(metrics::CONTENT_TYPE, stats::cadvisor_metrics(&self.shared).await)
+            }
             ["metrics", "resource"] => {
                 document("text/plain; version=0.0.4", stats::resource_metrics(&self.shared).await)
             }

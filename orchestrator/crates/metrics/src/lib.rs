@@ -1,1 +1,114 @@
 //! Pages of metrics for Prometheus.
+//!
+//! Each component writes a [`Page`] of its own for each scrape, so that no series appears under two
+//! jobs although the components share a process.
+
+mod process;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::{Metric, Registry};
+
+pub use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
+pub use prometheus_client::metrics::counter::Counter;
+pub use prometheus_client::metrics::family::Family;
+pub use prometheus_client::metrics::histogram::Histogram;
+
+/// The version of Kubernetes that every component reports. An alert fires if two pages differ.
+pub const GIT_VERSION: &str = "v1.37.0";
+
+/// The answer to one scrape.
+#[derive(Debug, Default)]
+pub struct Page {
+    kept: Registry,
+    samples: Samples,
+}
+
+impl Page {
+    /// A page that begins with what every component reports: its process and its version.
+    pub fn of_component() -> Self {
+        let mut page = Self::default();
+        process::report(&mut page);
+        let labels = [("git_version", GIT_VERSION), ("major", "1"), ("minor", "37")];
+        page.sample("kubernetes_build_info", "The version of Kubernetes.", &labels, 1.0);
+        page
+    }
+
+    /// Adds a metric that the component keeps between scrapes. A counter's name gets `_total`, and
+    /// `help` a full stop.
+    pub fn include(&mut self, name: &str, help: &str, metric: impl Metric) {
+        self.kept.register(name, help, metric);
+    }
+
+    /// Adds a value that was read for this scrape: a counter if `name` ends in `_total`, else a
+    /// gauge.
+    pub fn sample(
+        &mut self,
+        name: &'static str,
+        help: &'static str,
+        labels: &[(&'static str, &str)],
+        value: f64,
+    ) {
+        let labels = labels.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
+        self.samples.0.entry((name, help)).or_default().push((labels, value));
+    }
+
+    /// The page in the format of [`CONTENT_TYPE`].
+    pub fn into_text(mut self) -> String {
+        self.kept.register_collector(Box::new(self.samples));
+        let mut text = String::new();
+        prometheus_text::encode(&mut text, &self.kept).expect("a String takes any text");
+        text
+    }
+}
+
+type Series = (Vec<(&'static str, String)>, f64);
+
+/// By name and help.
+#[derive(Debug, Default)]
+struct Samples(BTreeMap<(&'static str, &'static str), Vec<Series>>);
+
+impl Collector for Samples {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        for ((name, help), series) in &self.0 {
+            let counter = name.strip_suffix("_total");
+            let kind = if counter.is_some() { MetricType::Counter } else { MetricType::Gauge };
+            let mut family =
+                encoder.encode_descriptor(counter.unwrap_or(name), help, None, kind)?;
+            for (labels, value) in series {
+                let mut one = family.encode_family(labels)?;
+                match counter {
+                    Some(_) => one.encode_counter::<NoLabelSet, _, f64>(value, None)?,
+                    None => one.encode_gauge(value)?,
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn samples_of_one_name_stand_together_and_labels_stay_text() {
+        let mut page = Page::default();
+        page.sample("b_total", "Bs.", &[("image", "a\"b\n")], 2.0);
+        page.sample("a", "As.", &[], 0.5);
+        page.sample("b_total", "Bs.", &[("image", "c")], 3.0);
+        let expected = r#"# HELP a As.
+# TYPE a gauge
+a 0.5
+# HELP b_total Bs.
+# TYPE b_total counter
+b_total{image="a\"b\n"} 2.0
+b_total{image="c"} 3.0
+"#;
+        assert_eq!(page.into_text(), expected);
+    }
+}

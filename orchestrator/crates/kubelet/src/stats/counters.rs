@@ -11,10 +11,10 @@ use crate::{cgroup, host};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Memory {
-    usage_bytes: i64,
+    pub(super) usage_bytes: i64,
     /// The usage without the page cache that the kernel can take back at once.
     pub(crate) working_set_bytes: i64,
-    rss_bytes: i64,
+    pub(super) rss_bytes: i64,
     page_faults: i64,
     major_page_faults: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -85,7 +85,7 @@ pub(crate) fn number(group: &str, controller: &str, file: &str) -> Option<i64> {
     cgroup::read(group, controller, file)?.trim().parse().ok()
 }
 
-fn field(text: &str, name: &str) -> i64 {
+pub(super) fn field(text: &str, name: &str) -> i64 {
     text.lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
         .unwrap_or(0)

@@ -1,11 +1,13 @@
-//! Resource usage of the node and its pods: `/stats/summary` and `/metrics/resource`.
+//! Resource usage of the node and its pods: `/stats/summary` and the pages below `/metrics`.
 //!
 //! Samples are taken on request only. The CPU rate covers the time since the previous sample;
 //! without a recent one, the request takes two samples a second apart.
 
 mod access;
+mod cadvisor;
 pub(crate) mod counters;
 pub(crate) mod files;
+pub(crate) mod kubelet;
 mod render;
 
 use std::collections::BTreeMap;
@@ -83,6 +85,12 @@ impl Stats {
 /// The present counters in the text format of Prometheus.
 pub(super) async fn resource_metrics(shared: &Arc<Shared>) -> String {
     render::prometheus(&*Sample::take(shared, None).await)
+}
+
+/// The same counters and more, as cAdvisor names them.
+pub(super) async fn cadvisor_metrics(shared: &Arc<Shared>) -> String {
+    let shared = Arc::clone(shared);
+    run_blocking(move || cadvisor::page(&Sample::read(&shared, None))).await
 }
 
 impl Sample {

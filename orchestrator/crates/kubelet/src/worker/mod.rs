@@ -389,6 +389,7 @@ impl Worker {
     fn sync_derived_state(&mut self) {
         let context = ProbeContext {
             pod: &self.pod,
+            counts: (&self.shared.running, &self.key),
             shim: &self.shim,
             state: &self.state,
             status: &self.written,

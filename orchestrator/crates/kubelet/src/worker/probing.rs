@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod, Probe};
@@ -14,6 +15,8 @@ use super::super::pod::plan::{Unhealthy, latest_attempt};
 use super::super::pod::status::reported_container_id;
 use super::super::probes::{ProbeResult, ProbeType, Schedule, Target, of, run_probe};
 use super::clock::{now_ms, steady_ms};
+use crate::running::Running;
+use api::Key;
 use shim::{ContainerPhase, ContainerState, Shim, State};
 
 /// Capacity of the queue of probe updates.
@@ -40,6 +43,8 @@ pub(super) struct ProbeUpdate {
 pub(super) struct ProbeContext<'a> {
     /// The pod.
     pub(super) pod: &'a Pod,
+    /// Where results are counted, and under which key.
+    pub(super) counts: (&'a Arc<Running>, &'a Key),
     /// The pod's shim and its container states.
     pub(super) shim: &'a Shim,
     pub(super) state: &'a State,
@@ -134,7 +139,8 @@ impl Probes {
                     address,
                     shim: context.shim.clone(),
                 };
-                let probing = probe(target, probe_type, schedule, self.sender.clone());
+                let counts = (Arc::clone(context.counts.0), context.counts.1.clone());
+                let probing = probe(target, probe_type, schedule, self.sender.clone(), counts);
                 probes.tasks.insert(probe_type, self.tasks.spawn(probing));
             }
         }
@@ -275,6 +281,7 @@ async fn probe(
     probe_type: ProbeType,
     mut schedule: Schedule,
     updates: mpsc::Sender<ProbeUpdate>,
+    (running, pod): (Arc<Running>, Key),
 ) {
     let Some(probe) = of(&target.container, probe_type) else { return };
     let grace_ms = probe.termination_grace_period_seconds.map(millis);
@@ -282,6 +289,7 @@ async fn probe(
         let pause = u64::try_from(schedule.next_ms() - steady_ms()).unwrap_or(0);
         tokio::time::sleep(Duration::from_millis(pause)).await;
         let result = run_probe_with_retries(probe, &target).await;
+        running.count_probe(&pod, &target.container.name, probe_type, &result);
         let recorded = match &result {
             ProbeResult::Success | ProbeResult::Warning(_) => schedule.record(true, steady_ms()),
             ProbeResult::Failure(_) => schedule.record(false, steady_ms()),

@@ -1,0 +1,209 @@
+//! `/metrics/cadvisor`: the cgroups of the node, its pods and their containers, under cAdvisor's
+//! names. The counters are read at the time of the scrape.
+
+use std::collections::BTreeMap;
+
+use super::counters::{self, ROOT, field};
+use super::{Pod, Sample};
+use crate::pod::status::container_digest;
+use crate::{cgroup, host};
+use metrics::Page;
+
+/// A value's name and help, and its column in a line of `/proc/net/dev`.
+const NETWORK: [(&str, &str, usize); 8] = [
+    ("container_network_receive_bytes_total", "Bytes received.", 0),
+    ("container_network_receive_packets_total", "Packets received.", 1),
+    ("container_network_receive_errors_total", "Errors while receiving.", 2),
+    ("container_network_receive_packets_dropped_total", "Packets dropped while receiving.", 3),
+    ("container_network_transmit_bytes_total", "Bytes sent.", 8),
+    ("container_network_transmit_packets_total", "Packets sent.", 9),
+    ("container_network_transmit_errors_total", "Errors while sending.", 10),
+    ("container_network_transmit_packets_dropped_total", "Packets dropped while sending.", 11),
+];
+/// A value's name and help, and its key in cgroup v2's `io.stat`.
+const DISK: [(&str, &str, &str); 4] = [
+    ("container_fs_reads_bytes_total", "Bytes read.", "rbytes"),
+    ("container_fs_writes_bytes_total", "Bytes written.", "wbytes"),
+    ("container_fs_reads_total", "Reads completed.", "rios"),
+    ("container_fs_writes_total", "Writes completed.", "wios"),
+];
+
+/// The labels of one cgroup. Those of a pod have no container, and the node's have no pod.
+#[derive(Clone, Copy, Default)]
+struct Group<'a> {
+    id: &'a str,
+    namespace: &'a str,
+    pod: &'a str,
+    container: &'a str,
+    image: &'a str,
+    name: &'a str,
+}
+
+impl Group<'_> {
+    fn add(
+        &self,
+        page: &mut Page,
+        about: [&'static str; 2],
+        extra: Option<(&'static str, &str)>,
+        value: f64,
+    ) {
+        let Self { id, namespace, pod, container, image, name } = *self;
+        let mut labels = vec![
+            ("container", container),
+            ("id", id),
+            ("image", image),
+            ("name", name),
+            ("namespace", namespace),
+            ("pod", pod),
+        ];
+        labels.extend(extra);
+        page.sample(about[0], about[1], &labels, value);
+    }
+}
+
+pub(super) fn page(sample: &Sample) -> String {
+    let mut page = Page::default();
+    page.sample("machine_cpu_cores", "Logical processors.", &[], host::processors() as f64);
+    page.sample("machine_memory_bytes", "Installed memory.", &[], host::memory() as f64);
+    usage(&mut page, sample, Group { id: ROOT, ..Group::default() });
+    for Pod { object, cgroup, state } in &sample.pods {
+        let namespace = object.namespace().unwrap_or_default();
+        let pod = Group { id: cgroup, namespace, pod: object.name(), ..Group::default() };
+        usage(&mut page, sample, pod);
+        if object.as_value()["spec"]["hostNetwork"] != true {
+            network(&mut page, pod, state.pid);
+        }
+        for (id, one) in &state.containers {
+            let (name, id) = (container_digest(object.uid(), id), format!("{cgroup}/{id}"));
+            let group =
+                Group { id: &id, container: &one.name, image: &one.image, name: &name, ..pod };
+            usage(&mut page, sample, group);
+            let about = ["container_start_time_seconds", "Start since the Unix epoch."];
+            group.add(&mut page, about, None, one.started_ms as f64 / 1e3);
+        }
+    }
+    page.into_text()
+}
+
+fn usage(page: &mut Page, sample: &Sample, group: Group<'_>) {
+    let Some(usage) = sample.usage.get(group.id) else { return };
+    let (id, v2) = (group.id, cgroup::is_v2());
+    let about = ["container_cpu_usage_seconds_total", "CPU time consumed."];
+    group.add(page, about, Some(("cpu", "total")), usage.cpu_ns as f64 / 1e9);
+    let memory = cgroup::read(id, "memory", "memory.stat").unwrap_or_default();
+    let swap = if v2 { counters::number(id, "memory", "memory.swap.current") } else { None };
+    let mut add = |name, help, value: f64| group.add(page, [name, help], None, value);
+    for (name, help, value) in [
+        ("container_memory_working_set_bytes", "Memory in use.", usage.memory.working_set_bytes),
+        ("container_memory_usage_bytes", "Memory, with all page cache.", usage.memory.usage_bytes),
+        ("container_memory_rss", "Anonymous memory in bytes.", usage.memory.rss_bytes),
+        (
+            "container_memory_cache",
+            "Page cache in bytes.",
+            field(&memory, if v2 { "file" } else { "total_cache" }),
+        ),
+        (
+            "container_memory_swap",
+            "Swap in bytes.",
+            swap.unwrap_or_else(|| field(&memory, "total_swap")),
+        ),
+        (
+            "container_spec_memory_limit_bytes",
+            "Memory limit; 0 for none.",
+            counters::memory_limit(id).unwrap_or(0),
+        ),
+        (
+            "container_oom_events_total",
+            "Kills for lack of memory.",
+            cgroupfs::oom_kills(id).cast_signed(),
+        ),
+        ("container_last_seen", "Time of this sample.", sample.time.as_second()),
+    ] {
+        add(name, help, value as f64);
+    }
+    let cpu = cgroup::read(id, "cpu", "cpu.stat").unwrap_or_default();
+    let of = |name| field(&cpu, name) as f64;
+    // Periods are counted only under a CPU limit.
+    if of("nr_periods") > 0.0 {
+        let seconds = if v2 { of("throttled_usec") / 1e6 } else { of("throttled_time") / 1e9 };
+        add("container_cpu_cfs_periods_total", "Periods of the CPU limit.", of("nr_periods"));
+        add("container_cpu_cfs_throttled_periods_total", "Periods throttled.", of("nr_throttled"));
+        add("container_cpu_cfs_throttled_seconds_total", "Time throttled.", seconds);
+    }
+    for (number, counts) in disks(id) {
+        let device = device_path(&number);
+        for ((name, help, _), count) in DISK.into_iter().zip(counts) {
+            group.add(page, [name, help], Some(("device", &device)), count);
+        }
+    }
+}
+
+fn network(page: &mut Page, pod: Group<'_>, pid: i32) {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default();
+    let interfaces = text.lines().filter_map(|line| line.trim().split_once(':'));
+    for (interface, counts) in interfaces.filter(|(interface, _)| *interface != "lo") {
+        for (name, help, column) in NETWORK {
+            if let Some(Ok(count)) = counts.split_whitespace().nth(column).map(str::parse) {
+                pod.add(page, [name, help], Some(("interface", interface)), count);
+            }
+        }
+    }
+}
+
+/// The values of [`DISK`] by a device's `MAJOR:MINOR`.
+type Disks = BTreeMap<String, [f64; 4]>;
+
+fn disks(group: &str) -> Disks {
+    let read = |controller, file| cgroup::read(group, controller, file).unwrap_or_default();
+    if cgroup::is_v2() {
+        return disks_v2(&read("io", "io.stat"));
+    }
+    let bytes = read("blkio", "blkio.throttle.io_service_bytes_recursive");
+    disks_v1(&bytes, &read("blkio", "blkio.throttle.io_serviced_recursive"))
+}
+
+fn disks_v2(stat: &str) -> Disks {
+    let disk = |line: &str| {
+        let (number, counts) = line.split_once(' ')?;
+        let count = |key: &str| {
+            counts.split(' ').find_map(|it| it.strip_prefix(key)?.strip_prefix('=')?.parse().ok())
+        };
+        Some((number.to_owned(), DISK.map(|(_, _, key)| count(key).unwrap_or(0.0))))
+    };
+    stat.lines().filter_map(disk).collect()
+}
+
+fn disks_v1(bytes: &str, operations: &str) -> Disks {
+    let mut disks = Disks::new();
+    for (first, text) in [(0, bytes), (2, operations)] {
+        for line in text.lines() {
+            if let [number, way @ ("Read" | "Write"), count] = Vec::from_iter(line.split(' '))[..] {
+                let counts = disks.entry(number.to_owned()).or_default();
+                counts[first + usize::from(way == "Write")] = count.parse().unwrap_or(0.0);
+            }
+        }
+    }
+    disks
+}
+
+/// Dashboards select disks by names such as `/dev/sda`.
+fn device_path(number: &str) -> String {
+    let link = std::fs::read_link(format!("/sys/dev/block/{number}")).unwrap_or_default();
+    link.file_name().map_or_else(|| number.to_owned(), |name| format!("/dev/{}", name.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_versions_of_cgroups_give_the_same_disks() {
+        let expected = Disks::from([("8:0".to_owned(), [4096.0, 512.0, 2.0, 1.0])]);
+        assert_eq!(
+            disks_v2("8:0 rbytes=4096 wbytes=512 rios=2 wios=1 dbytes=9 dios=9\n"),
+            expected
+        );
+        let bytes = "8:0 Read 4096\n8:0 Write 512\n8:0 Total 4608\nTotal 4608\n";
+        assert_eq!(disks_v1(bytes, "8:0 Read 2\n8:0 Write 1\nTotal 3\n"), expected);
+    }
+}
