@@ -47,6 +47,22 @@ pub const DECODED_KIB_MAX: usize = 12 << 10;
 /// Connections to one kubelet, and so its streams and followed logs.
 pub const KUBELET_CONNECTIONS_MAX: usize = 256;
 
+// Each node that shows its certificate. Its connections and watches count against no shared limit,
+// so that thousands of nodes fit, and it cannot use up a shared pool by itself.
+
+/// Connections. It needs two; the oldest is closed, since it is the likeliest to be dead.
+pub const NODE_CONNECTIONS_MAX: usize = 16;
+/// Watches: one for each ConfigMap and Secret that its pods use, and a dozen more. 429.
+pub const NODE_LONG_RUNNING_MAX: usize = 2000;
+/// Other requests in flight, until their responses are read. Further ones wait.
+pub const NODE_REQUESTS_MAX: usize = 24;
+/// Requests for its Lease, which do not wait behind those.
+pub const NODE_HEARTBEATS_MAX: usize = 2;
+/// Requests on one HTTP/2 connection, announced in the handshake.
+pub const NODE_STREAMS_MAX: u32 = 2250;
+/// Connections that one API server has through its tunnel. Further ones wait.
+pub const TUNNEL_STREAMS_MAX: u32 = 1024;
+
 // Lists and watches. A list may have any length, since it is never whole in memory.
 
 /// Lists of several frames that are written at one time, a megabyte each. Others wait.

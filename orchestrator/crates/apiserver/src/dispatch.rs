@@ -165,7 +165,11 @@ impl Server {
         let selected = self.selected(&route, verb, &query);
         let attributes = request_attributes(&route, verb, &path, &selected);
         let actor = self.authenticate(peer, &mut head, &route, &attributes, record).await?;
-        self.authorize(&actor, attributes).await?;
+        // Anybody but a node needs the permission for the whole objects.
+        let summaries = matches!(&route, Route::Resource(target) if target.summaries);
+        if !(summaries && actor.node().is_some()) {
+            self.authorize(&actor, attributes).await?;
+        }
         if let Some(remote) = self.aggregator.find(&route) {
             proxy::add_forwarded_for(&mut head.headers, peer.address);
             return Box::pin(aggregator::handle(self, &remote, &actor, head, body)).await;
@@ -330,6 +334,7 @@ fn verb(route: &Route, method: &Method, query: &Query) -> Result<&'static str, S
         }
         Method::GET | Method::HEAD if named => "get",
         Method::GET | Method::HEAD => "list",
+        _ if target.summaries => return Err(Status::no_such_method()),
         Method::POST => "create",
         Method::PUT => "update",
         Method::PATCH => "patch",

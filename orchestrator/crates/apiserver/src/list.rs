@@ -40,6 +40,7 @@ pub(crate) async fn handle(
     let options = options::list(kind, &request.query)?;
     let namespace = request.target.namespace.as_deref().filter(|_| kind.namespaced);
     let listing = server.registry.listing(kind, namespace, &options).await?;
+    let listing = if request.target.summaries { listing.summaries() } else { listing };
     let mut list = ListWriter { listing, kind: kind.clone(), format, written: 0, complete: false };
     let first = list.frame().await?;
     if list.complete {

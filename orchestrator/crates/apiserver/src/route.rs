@@ -5,6 +5,7 @@
 //!   RESOURCE[/NAME[/SUB]]                          cluster scope, or all namespaces
 //!   namespaces/NS/RESOURCE[/NAME[/SUB]]            one namespace
 //!   namespaces/NAME[/status|/finalize]             the namespace object itself
+//! /orchestrator/v1/summaries/{pods,nodes}          what every node may read of them
 //! ```
 //!
 //! A segment is percent-decoded once, here; one that decodes to something with a slash, or to `.`
@@ -64,6 +65,8 @@ pub(crate) struct Target {
     pub(crate) rest: Option<String>,
     /// The path has the deprecated form `/api/v1/watch/pods`.
     pub(crate) watch: bool,
+    /// The path names the summaries of the collection, which can only be listed and watched.
+    pub(crate) summaries: bool,
 }
 
 /// Parses a request path.
@@ -112,6 +115,10 @@ fn parse(path: &str) -> Route {
         ["apis", group] => Route::Group((*group).to_owned()),
         ["apis", group, version] => {
             Route::Resources { group: (*group).to_owned(), version: (*version).to_owned() }
+        }
+        ["orchestrator", "v1", "summaries", resource @ ("pods" | "nodes")] => {
+            let (version, resource) = ("v1".to_owned(), (*resource).to_owned());
+            Route::Resource(Target { version, resource, summaries: true, ..Target::default() })
         }
         ["api", version, rest @ ..] => target("", version, rest),
         ["apis", group, version, rest @ ..] => target(group, version, rest),

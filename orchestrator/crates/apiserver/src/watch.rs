@@ -56,7 +56,11 @@ pub(crate) async fn handle(
     }
     let life = life(&request.query)?;
     let namespace = request.target.namespace.as_deref().filter(|_| kind.namespaced);
-    let mut watch = server.registry.watch(kind, namespace, options).await?;
+    let mut watch = if request.target.summaries {
+        server.registry.watch_summaries(kind, options).await?
+    } else {
+        server.registry.watch(kind, namespace, options).await?
+    };
     if life > LAST_BOOKMARK {
         watch.bookmark_after(life - LAST_BOOKMARK);
     }

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use serde::Serializer as _;
 
 use super::protobuf::{encode, unset};
+use super::summary;
 use api::selector::Selectable;
 use api::{Kind, Object};
 
@@ -47,9 +48,12 @@ pub struct Encoded {
     untyped: usize,
     /// Made for the first client that wants it.
     protobuf: OnceLock<Box<[u8]>>,
-    /// The nulls in `json` are those of [`unset::fill`].
-    is_built_in: bool,
     pub(super) selectable: Selectable,
+    /// Its `spec.nodeName`; empty for none.
+    pub(super) node: Box<str>,
+    kind: Kind,
+    /// Made for the first node that wants it.
+    summary: OnceLock<Arc<Self>>,
 }
 
 impl Encoded {
@@ -72,9 +76,16 @@ impl Encoded {
             json: json[..].into(),
             protobuf: OnceLock::new(),
             untyped,
-            is_built_in: kind.scheme().custom_resource().is_none(),
             selectable,
+            node: object.text("/spec/nodeName").unwrap_or_default().into(),
+            kind: kind.clone(),
+            summary: OnceLock::new(),
         })
+    }
+
+    /// Its [summary](summary::of).
+    pub(super) fn summary(&self) -> Arc<Self> {
+        Arc::clone(self.summary.get_or_init(|| Self::new(&self.kind, summary::of(&self.decode()))))
     }
 
     /// Appends its JSON, with or without `apiVersion` and `kind`.
@@ -87,7 +98,8 @@ impl Encoded {
 
     pub(super) fn decode(&self) -> Object {
         let mut object = self.parse();
-        if self.is_built_in {
+        // The nulls of a built-in kind are those of `unset::fill`.
+        if self.kind.scheme().custom_resource().is_none() {
             unset::remove_nulls(&mut object);
         }
         object
@@ -97,7 +109,7 @@ impl Encoded {
         serde_json::from_slice(&self.json).ok().and_then(Object::from_value).expect("encoded here")
     }
 
-    /// Its approximate size in memory, without the protobuf form, which is smaller than the JSON.
+    /// Its approximate size in memory, without the protobuf form and the summary, which are smaller.
     pub(super) fn bytes(&self) -> usize {
         self.json.len() + 512
     }

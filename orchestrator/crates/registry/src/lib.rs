@@ -38,6 +38,7 @@ pub mod protobuf;
 mod quota;
 mod read;
 mod repair;
+mod summary;
 pub mod token;
 mod watch;
 mod write;

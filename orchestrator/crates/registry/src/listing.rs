@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::cache::Cache;
 use super::options::{ListEnd, ListOptions, Match};
-use super::{Encoded, Item, Registry, codec, key};
+use super::{Encoded, Item, Registry, codec, key, summary};
 use api::validate::error::Path;
 use api::{Key, Kind, Object, Selector, Status};
 use etcd::{Entry, Range, RangeResponse, StoreError};
@@ -104,6 +104,8 @@ pub struct Listing {
     more: bool,
     end: Option<ListEnd>,
     cache: Option<Arc<Cache>>,
+    /// Summaries stand for the objects, also before the selector.
+    summaries: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -143,6 +145,7 @@ impl Registry {
             more: true,
             end: None,
             cache: None,
+            summaries: false,
         };
         match single_key(kind, namespace, options) {
             Some(key) => listing.read_one(&key).await?,
@@ -171,6 +174,12 @@ fn single_key(kind: &Kind, namespace: Option<&str>, options: &ListOptions) -> Op
 }
 
 impl Listing {
+    /// The same list of pods or nodes, with only the fields that every node may read.
+    #[must_use]
+    pub fn summaries(self) -> Self {
+        Self { summaries: true, ..self }
+    }
+
     /// The revision that all objects are of.
     pub fn revision(&self) -> i64 {
         self.revision
@@ -216,10 +225,12 @@ impl Listing {
         self.next.push(0);
         match found {
             Fetched::Cached(_, one) => {
+                let one = if self.summaries { one.summary() } else { one };
                 self.selector.selects(&one.selectable).then_some(Item::Encoded(one))
             }
             Fetched::Stored(entry) => {
                 codec::decode_or_skip(&self.kind, &entry.key, &entry.value, entry.mod_revision)
+                    .map(|object| if self.summaries { summary::of(&object) } else { object })
                     .filter(|object| self.selector.matches(object))
                     .map(Item::Decoded)
             }
@@ -261,7 +272,8 @@ impl Listing {
 
     fn read_cached(&mut self) -> Option<()> {
         let (state, end) = (self.cache.as_ref()?.state(), etcd::prefix_end(self.prefix.as_bytes()));
-        let mut rest = state.range(&self.next, &end, self.revision)?.peekable();
+        let node = self.selector.fields.required("spec.nodeName");
+        let mut rest = state.range((&self.next, &end), node, self.revision)?.peekable();
         let (mut found, mut bytes) = (Vec::new(), 0);
         while let Some((key, object)) = rest.next_if(|_| bytes < READ_BYTES) {
             bytes += object.bytes();

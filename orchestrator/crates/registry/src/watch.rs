@@ -12,13 +12,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::cache::{Cache, Change};
+use super::cache::{Cache, Change, Subscription, Topic};
 use super::listing::Listing;
 use super::options::{ListOptions, WatchOptions};
-use super::{Item, Registry, codec, key};
+use super::{Item, Registry, codec, key, summary};
 use api::{Key, Kind, Object, Selector, Status};
 use etcd::{Entry, EventKind, StoreError, WatchEvent, WatchFrom, WatchStream};
 
@@ -70,6 +69,7 @@ pub struct Watch {
     /// All changes up to this revision are delivered, or wait in `phase`.
     revision: i64,
     cache: Option<Arc<Cache>>,
+    topic: Topic,
 }
 
 /// Where a watch's next event comes from.
@@ -83,7 +83,7 @@ enum Phase {
         waiting: std::vec::IntoIter<WatchEvent>,
     },
     Cached {
-        changed: watch::Receiver<i64>,
+        subscription: Subscription,
         prefix: String,
         waiting: std::vec::IntoIter<Arc<Change>>,
     },
@@ -99,6 +99,28 @@ impl Registry {
         namespace: Option<&str>,
         options: WatchOptions,
     ) -> Result<Watch, Status> {
+        let topic = topic(kind, namespace, &options.selector);
+        self.watch_topic(kind, namespace, topic, options).await
+    }
+
+    /// Follows all pods or all nodes with only the fields that every node may read. A change of
+    /// other fields is no event.
+    #[tasks::boxed]
+    pub async fn watch_summaries(
+        &self,
+        kind: &Kind,
+        options: WatchOptions,
+    ) -> Result<Watch, Status> {
+        self.watch_topic(kind, None, Topic::Summaries, options).await
+    }
+
+    async fn watch_topic(
+        &self,
+        kind: &Kind,
+        namespace: Option<&str>,
+        topic: Topic,
+        options: WatchOptions,
+    ) -> Result<Watch, Status> {
         let mut watch = Watch {
             registry: self.clone(),
             kind: kind.clone(),
@@ -109,6 +131,7 @@ impl Registry {
             revision: options.since.unwrap_or(0),
             cache: options.cached.then(|| self.cache(kind)).flatten(),
             options,
+            topic,
         };
         watch.phase = match watch.options.since {
             Some(revision) => {
@@ -124,10 +147,22 @@ impl Registry {
                     cached: watch.options.cached,
                     ..ListOptions::default()
                 };
-                Phase::InitialList(Box::new(self.listing(kind, namespace, &all).await?))
+                let all = self.listing(kind, namespace, &all).await?;
+                let summaries = watch.topic == Topic::Summaries;
+                Phase::InitialList(Box::new(if summaries { all.summaries() } else { all }))
             }
         };
         Ok(watch)
+    }
+}
+
+/// The narrowest topic that has all changes which the selector can match.
+fn topic(kind: &Kind, namespace: Option<&str>, selector: &Selector) -> Topic {
+    let (key, end) = range(kind, namespace, selector);
+    match selector.fields.required("spec.nodeName") {
+        _ if end.is_empty() => Topic::Key(key.into()),
+        Some(node) => Topic::Node(node.into()),
+        None => Topic::All,
     }
 }
 
@@ -176,9 +211,8 @@ impl Watch {
 
     /// The watch cache as the source of changes, if its history reaches back to `revision`.
     fn cached(&self) -> Option<Phase> {
-        let cache = self.cache.as_ref()?;
-        (cache.state().oldest()? <= self.revision).then(|| Phase::Cached {
-            changed: cache.changed.clone(),
+        Some(Phase::Cached {
+            subscription: Subscription::new(self.cache.as_ref()?, &self.topic, self.revision)?,
             prefix: key::prefix(&self.kind, self.namespace.as_deref()),
             waiting: Vec::new().into_iter(),
         })
@@ -246,7 +280,11 @@ impl Watch {
     }
 
     async fn step_stored(&mut self) -> Step {
-        let cached = self.cached();
+        if !self.has_more()
+            && let Some(cached) = self.cached()
+        {
+            self.phase = cached;
+        }
         let Phase::Stored { stream, waiting } = &mut self.phase else { return Ok(None) };
         if let Some(WatchEvent { entry, prev, .. }) = waiting.as_mut_slice().first_mut() {
             self.registry
@@ -254,12 +292,9 @@ impl Watch {
                 .await?;
         }
         if let Some(event) = waiting.next() {
-            let seen = to_event(&self.kind, &self.options.selector, &event)?;
+            let summaries = self.topic == Topic::Summaries;
+            let seen = to_event(&self.kind, &self.options.selector, summaries, &event)?;
             return Ok(seen.map(|event| event.map(Item::Decoded)));
-        }
-        if let Some(cached) = cached {
-            self.phase = cached;
-            return Ok(None);
         }
         let batch = tokio::select! {
             batch = stream.recv() => batch,
@@ -285,7 +320,7 @@ impl Watch {
     }
 
     async fn step_cached(&mut self) -> Step {
-        let (Phase::Cached { changed, prefix, waiting }, Some(cache)) =
+        let (Phase::Cached { subscription, prefix, waiting }, Some(cache)) =
             (&mut self.phase, &self.cache)
         else {
             unreachable!("only a cache is read as one")
@@ -295,9 +330,7 @@ impl Watch {
         if seen.is_some() {
             return Ok(seen);
         }
-        changed.mark_unchanged();
-        let found = cache.state().changes(self.revision, CHANGES_AT_ONCE);
-        let Some((changes, reached)) = found else {
+        let Some((changes, reached)) = subscription.read(self.revision, CHANGES_AT_ONCE) else {
             let Some(oldest) = cache.state().oldest() else {
                 self.phase = Box::pin(self.changes()).await?;
                 return Ok(None);
@@ -311,14 +344,15 @@ impl Watch {
         if waiting.len() > 0 {
             return Ok(None);
         }
-        if self.options.bookmarks && self.bookmark.is_elapsed() {
+        // Also without bookmarks `revision` is kept fresh, to go on from if the cache ends.
+        if self.bookmark.is_elapsed() {
             self.bookmark.as_mut().reset(next_bookmark(self.last_bookmark));
-            return Ok(Some(Event::Bookmark(reached)));
+            return Ok(self.options.bookmarks.then_some(Event::Bookmark(reached)));
         }
         tokio::select! {
             biased;
-            () = &mut self.bookmark, if self.options.bookmarks => {}
-            _ = changed.changed() => {}
+            () = &mut self.bookmark => {}
+            () = subscription.changed() => {}
         }
         Ok(None)
     }
@@ -329,13 +363,19 @@ type Step = Result<Option<Event<Item>>, Status>;
 
 /// The event for a change of a key, given the selector. If that depends on a previous value that is
 /// compacted, the watcher has to list again.
-fn to_event(kind: &Kind, selector: &Selector, event: &WatchEvent) -> Result<Option<Event>, Status> {
+fn to_event(
+    kind: &Kind,
+    selector: &Selector,
+    summaries: bool,
+    event: &WatchEvent,
+) -> Result<Option<Event>, Status> {
     let revision = event.entry.mod_revision;
     if key::parse(kind, &event.entry.key).is_none() {
         return Ok(None);
     }
     let matching = |entry: &Entry| {
         codec::decode_or_skip(kind, &event.entry.key, &entry.value, revision)
+            .map(|object| if summaries { summary::of(&object) } else { object })
             .filter(|object| selector.matches(object))
     };
     let before = event.prev.as_ref().and_then(matching);
@@ -343,6 +383,7 @@ fn to_event(kind: &Kind, selector: &Selector, event: &WatchEvent) -> Result<Opti
     let after = if deleted { None } else { matching(&event.entry) };
     let lost = event.prev.is_none() && (deleted || event.entry.version > 1);
     Ok(match (before, after) {
+        (Some(before), Some(after)) if summaries && !summary::differ(&before, &after) => None,
         (Some(_), Some(after)) => Some(Event::Modified(after)),
         (Some(before), None) => Some(Event::Deleted(before)),
         // `Modified` is safe whether or not the object matched before.
@@ -379,7 +420,7 @@ mod tests {
             entry: entry(&after.unwrap_or_default(), if before.is_some() { 2 } else { 1 }),
             prev: before.as_ref().map(|value| entry(value, 1)),
         };
-        match to_event(&kinds::POD, &selector, &event).expect("valid JSON") {
+        match to_event(&kinds::POD, &selector, false, &event).expect("valid JSON") {
             Some(Event::Added(o)) => format!("added {:?}", o.resource_version()),
             Some(Event::Modified(o)) => format!("modified {:?}", o.resource_version()),
             Some(Event::Deleted(o)) => {
@@ -418,7 +459,7 @@ mod tests {
     fn a_deletion_whose_object_is_compacted_ends_the_watch() {
         let gone = entry(&Value::Null, 0);
         let event = WatchEvent { kind: EventKind::Delete, entry: gone, prev: None };
-        let result = to_event(&kinds::POD, &Selector::default(), &event);
+        let result = to_event(&kinds::POD, &Selector::default(), false, &event);
         assert_eq!(result.expect_err("it cannot be told").code, 410);
     }
 

@@ -10,8 +10,9 @@
 //! store whenever the cache cannot serve them.
 
 mod state;
+mod topic;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -22,6 +23,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 
 pub(super) use self::state::{Change, State};
+use self::topic::Watchers;
+pub(super) use self::topic::{Subscription, Topic};
 use super::{Encoded, Registry, Shared, codec, convert, key};
 use api::limits::CACHE_BYTES_MAX;
 use api::{Kind, Object, Status};
@@ -87,8 +90,10 @@ pub(super) struct Cache {
     state: Mutex<State>,
     /// The revision that is reached.
     progress: watch::Receiver<i64>,
-    /// The revision of the last change: progress alone wakes no watcher.
-    pub(super) changed: watch::Receiver<i64>,
+    /// The revision of the last change.
+    changed: AtomicI64,
+    /// Progress alone wakes none of them. Locked before `state`.
+    watchers: Watchers,
     /// Signalled when a reader waits for progress.
     progress_requested: Notify,
     used: AtomicBool,
@@ -101,6 +106,10 @@ impl Cache {
         lock(&self.state)
     }
 
+    pub(super) fn last_change(&self) -> i64 {
+        self.changed.load(Relaxed)
+    }
+
     pub(super) fn runs(&self) -> bool {
         self.progress.has_changed().is_ok()
     }
@@ -108,8 +117,11 @@ impl Cache {
     /// The objects in a key range; `None` while the cache has not seen this process's last write.
     pub(super) fn latest(&self, from: &[u8], to: &[u8]) -> Option<Vec<Object>> {
         let revision = self.written.load(Relaxed).max(*self.progress.borrow());
-        let found: Vec<_> =
-            self.state().range(from, to, revision)?.map(|(_, one)| Arc::clone(one)).collect();
+        let found: Vec<_> = self
+            .state()
+            .range((from, to), None, revision)?
+            .map(|(_, one)| Arc::clone(one))
+            .collect();
         Some(found.iter().map(|one| one.decode()).collect())
     }
 
@@ -136,7 +148,6 @@ struct Reflector {
     store: Store,
     cache: Arc<Cache>,
     progress: watch::Sender<i64>,
-    changed: watch::Sender<i64>,
     /// Bytes held by all caches, and by this one.
     all_bytes: Arc<AtomicUsize>,
     bytes: usize,
@@ -154,12 +165,13 @@ enum Failure {
 
 impl Reflector {
     fn new(registry: &Registry, kind: &Kind) -> Self {
-        let (progress, changed) = (watch::Sender::new(0), watch::Sender::new(0));
+        let progress = watch::Sender::new(0);
         let cache = Arc::new(Cache {
             kind: kind.clone(),
             state: Mutex::default(),
             progress: progress.subscribe(),
-            changed: changed.subscribe(),
+            changed: AtomicI64::new(0),
+            watchers: Watchers::default(),
             progress_requested: Notify::new(),
             used: AtomicBool::new(true),
             written: AtomicI64::new(0),
@@ -169,7 +181,6 @@ impl Reflector {
             store: registry.store().clone(),
             cache,
             progress,
-            changed,
             all_bytes: Arc::clone(&registry.shared.caches.bytes),
             bytes: 0,
         }
@@ -237,7 +248,7 @@ impl Reflector {
             }
         }
         self.cache.state().advance(range.revision);
-        self.changed.send_replace(range.revision);
+        self.cache.changed.store(range.revision, Relaxed);
         self.progress.send_replace(range.revision);
         Ok(range.revision)
     }
@@ -247,14 +258,15 @@ impl Reflector {
         let put =
             batch.events.iter().map(|event| (event.kind == EventKind::Put).then_some(&event.entry));
         let objects: Vec<_> = put.map(|entry| self.encode(entry?)).collect();
-        let mut state = self.cache.state();
+        let (mut state, mut changed) = (self.cache.state(), BTreeSet::new());
         for (event, object) in batch.events.iter().zip(objects) {
-            state.apply(event.entry.mod_revision, own_key(&event.entry), object);
+            state.apply(event.entry.mod_revision, own_key(&event.entry), object, &mut changed);
         }
         state.advance(batch.revision);
         drop(state);
         if !batch.events.is_empty() {
-            self.changed.send_replace(batch.revision);
+            self.cache.changed.store(batch.revision, Relaxed);
+            self.cache.watchers.wake(&changed);
         }
         self.progress.send_modify(|reached| *reached = batch.revision.max(*reached));
         self.count_bytes()
@@ -286,6 +298,7 @@ impl Reflector {
 impl Drop for Reflector {
     fn drop(&mut self) {
         *self.cache.state() = State::default();
+        self.cache.watchers.wake_all();
         self.all_bytes.fetch_sub(self.bytes, Relaxed);
     }
 }

@@ -41,7 +41,7 @@ impl HookCache {
 
     fn current(&self) -> Option<Arc<Hooks>> {
         let hooks = self.hooks.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
-        let same = |(cache, at): &(Arc<Cache>, i64)| cache.runs() && *cache.changed.borrow() == *at;
+        let same = |(cache, at): &(Arc<Cache>, i64)| cache.runs() && cache.last_change() == *at;
         let same = hooks.sources.iter().all(|source| source.as_ref().is_some_and(same));
         (same && hooks.writes == self.writes.load(SeqCst)).then_some(hooks)
     }
@@ -82,7 +82,7 @@ impl Registry {
     async fn source(&self, kind: &Kind) -> Option<(Arc<Cache>, i64)> {
         let cache = self.cache(kind)?;
         cache.wait_for(1).await;
-        let changed = *cache.changed.borrow();
+        let changed = cache.last_change();
         Some((cache, changed))
     }
 }
