@@ -202,6 +202,15 @@ pub async fn remove(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
     removed.await.map_err(|error| kernel("removing")(std::io::Error::other(error)))?
 }
 
+/// For a bridge whose host runs no proxy: makes a table that masquerades what the host routes from
+/// the bridge to other links, and keeps the bridge from the host's loopback addresses.
+pub fn masquerade(table: &str, bridge: &str) -> Result<(), NetworkError> {
+    let mut batch = nftables::Batch::new(nftables::FAMILY_IPV4, table);
+    batch.delete_table();
+    batch.masquerade(bridge);
+    batch.commit().map_err(kernel("masquerading"))
+}
+
 /// The IPv4 routes of the main table.
 #[tasks::boxed]
 pub async fn list_routes() -> Result<Vec<Route>, NetworkError> {

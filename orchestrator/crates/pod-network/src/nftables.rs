@@ -234,6 +234,31 @@ impl<'a> Batch<'a> {
         }
     }
 
+    /// Creates the table of [`masquerade`](crate::masquerade).
+    pub(crate) fn masquerade(&mut self, bridge: &str) {
+        const HOOK_POSTROUTING: u32 = 4;
+        const PRIORITY_SOURCE_NAT: u32 = 100;
+        self.push(NEW_TABLE, F_CREATE, &[]);
+        for (name, kind, hook, priority) in [
+            ("arriving", "filter", HOOK_INPUT, 0),
+            ("leaving", "nat", HOOK_POSTROUTING, PRIORITY_SOURCE_NAT),
+        ] {
+            let hook = nested(CHAIN_HOOK, &[word(1, hook), word(2, priority)]);
+            let chain = [string(CHAIN_NAME, name), hook, string(CHAIN_TYPE, kind)];
+            self.push(NEW_CHAIN, F_CREATE, &chain);
+        }
+        let arrives = link_name(Side::In, EQUAL, bridge);
+        // The first byte of the source address, then of the destination's.
+        for offset in [ADDRESSES_OFFSET, ADDRESSES_OFFSET + 4] {
+            let load = [word(1, REGISTER), word(2, NETWORK_HEADER), word(3, offset), word(4, 1)];
+            let compare = [word(1, REGISTER), word(2, EQUAL), nested(3, &[attribute(1, &[127])])];
+            let loopback = [expression("payload", &load), expression("cmp", &compare)].concat();
+            self.add_rule("arriving", None, &[arrives.clone(), loopback, verdict(DROP, None)]);
+        }
+        let leaves = link_name(Side::Out, NOT_EQUAL, bridge);
+        self.add_rule("leaving", None, &[arrives, leaves, expression("masq", &[])]);
+    }
+
     fn add_rule(&mut self, chain: &str, before: Option<u64>, expressions: &[Vec<u8>]) {
         let mut rule = vec![string(RULE_CHAIN, chain), nested(RULE_EXPRESSIONS, expressions)];
         rule.push(attribute(RULE_USER_DATA, &comment()));
