@@ -1,0 +1,79 @@
+//! Sends commands to a local cluster, if its flags or their data directory say that there is one.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, CommandFactory as _, ValueHint};
+
+use super::grammar::{Args, Command};
+use up::local::{self, Flags};
+
+/// The commands that a master runs for the whole cluster.
+const ON_MASTER: [&str; 4] = ["token", "node", "snapshot", "secrets-encrypt"];
+/// Flags that the master's own take the place of.
+const OF_HOST: [&str; 2] = ["--data-dir", "--config"];
+
+/// Runs the command; `otherwise` runs one that is not for a local cluster. `words` were typed, and
+/// `matches` also has the configuration file's flags.
+pub(super) fn run(
+    command: Command,
+    matches: &ArgMatches,
+    words: &[OsString],
+    otherwise: impl FnOnce(Command) -> anyhow::Result<ExitCode>,
+) -> anyhow::Result<ExitCode> {
+    let levels = std::iter::successors(matches.subcommand(), |(_, level)| level.subcommand());
+    let data_dir = levels.filter_map(|(_, level)| level.try_get_one::<PathBuf>("data_dir").ok()?);
+    let cluster = data_dir.last().filter(|data_dir| local::is_cluster(data_dir));
+    let Some((name, matches)) = matches.subcommand() else { return otherwise(command) };
+    match (command, cluster) {
+        (Command::Up { args, options, local }, _) if local.is_requested() || cluster.is_some() => {
+            local::up(*args, &options, local, flags(matches)?).map(|()| ExitCode::SUCCESS)
+        }
+        (Command::Down { args, options }, Some(_)) => {
+            local::down(&args, &options).map(|()| ExitCode::SUCCESS)
+        }
+        (Command::Status(_), Some(data_dir)) => local::status(data_dir),
+        (_, Some(data_dir)) if ON_MASTER.contains(&name) => {
+            match local::on_master(data_dir, &for_master(&words[1..]))? {}
+        }
+        (command, _) => otherwise(command),
+    }
+}
+
+/// The flags of `up` that are given in any way. Paths become absolute.
+fn flags(matches: &ArgMatches) -> anyhow::Result<Flags> {
+    let grammar = Args::command();
+    let up = grammar.find_subcommand("up").expect("the grammar has `up`");
+    let is_given = |arg: &&Arg| {
+        let source = matches.value_source(arg.get_id().as_str());
+        matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable))
+    };
+    let flag = |arg: &Arg| {
+        let hint = arg.get_value_hint();
+        let is_path = matches!(hint, ValueHint::AnyPath | ValueHint::FilePath | ValueHint::DirPath);
+        let mut values = Vec::new();
+        for value in matches.get_raw(arg.get_id().as_str()).into_iter().flatten().map(Path::new) {
+            let is_file = is_path && value != Path::new("-");
+            let value = if is_file { up::config::absolute(value)? } else { value.to_owned() };
+            values.push(value.display().to_string());
+        }
+        Ok((arg.get_long().unwrap_or_default().to_owned(), values))
+    };
+    up.get_arguments().filter(is_given).map(flag).collect()
+}
+
+/// The words without the flags [`OF_HOST`].
+fn for_master(words: &[OsString]) -> Vec<OsString> {
+    let (mut kept, mut words) = (Vec::new(), words.iter());
+    while let Some(word) = words.next() {
+        let text = word.to_string_lossy();
+        match text.split_once('=') {
+            Some((flag, _)) if OF_HOST.contains(&flag) => {}
+            None if OF_HOST.contains(&&*text) => _ = words.next(),
+            _ => kept.push(word.clone()),
+        }
+    }
+    kept
+}
