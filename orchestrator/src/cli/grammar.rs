@@ -43,6 +43,8 @@ pub(super) enum Command {
         args: Box<Up>,
         #[command(flatten)]
         options: Box<UpOptions>,
+        #[command(flatten)]
+        local: up::local::LocalOptions,
     },
     /// Stop `up` if it runs, and its pods, then remove every mount, namespace, cgroup, table and bridge it made
     #[group(skip)]
@@ -73,6 +75,9 @@ pub(super) enum Command {
     /// Encrypt Secrets in the store and rotate their keys, also while `up` runs
     #[command(subcommand)]
     SecretsEncrypt(up::secrets_encrypt::Command),
+    /// List, stop, start and enter the machines of `up --masters` and `up --nodes`
+    #[command(subcommand)]
+    Machine(up::local::Command),
     /// Run the API server alone against a store
     Apiserver(Apiserver),
     /// Run the scheduler alone against a store

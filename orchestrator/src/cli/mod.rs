@@ -13,6 +13,7 @@ mod help;
 pub mod image;
 mod init;
 mod k3s;
+mod local;
 mod manual;
 mod service;
 mod settings;
@@ -50,7 +51,7 @@ pub fn main() -> ExitCode {
     {
         let _ = writeln!(std::io::stdout(), "{note}");
     }
-    run(args.command).unwrap_or_else(|error| {
+    local::run(args.command, &sources.matches, &words, run).unwrap_or_else(|error| {
         print_error(&anyhow::Error::msg(sources.annotate(format!("{error:#}"))));
         ExitCode::FAILURE
     })
@@ -63,7 +64,7 @@ pub fn shim(args: Vec<OsString>) -> ExitCode {
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {
     let done = match command {
-        Command::Up { args, options } => up::run_with(*args, &options),
+        Command::Up { args, options, .. } => up::run_with(*args, &options),
         Command::Down { args, options } => up::down::run_with(&args, &options),
         Command::Status(args) => return up::status::run(&args),
         Command::Check { args, options } => return up::check::run(*args, &options),
@@ -71,6 +72,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Image(command) => command.run(),
         Command::Snapshot(command) => up::snapshot::run(&command),
         Command::SecretsEncrypt(command) => up::secrets_encrypt::run(&command),
+        Command::Machine(command) => command.run(),
         Command::Apiserver(args) => standalone::apiserver(&args),
         Command::Scheduler(args) => standalone::scheduler(&args),
         Command::Controllers(args) => standalone::controllers(&args),

@@ -383,6 +383,7 @@ fn only_named_files_run_programs() {
         "orchestrator/crates/pod-network/src/programs.rs",
         "orchestrator/crates/kubelet/src/volumes/nfs.rs",
         "orchestrator/crates/kubelet/src/host/apparmor.rs",
+        "orchestrator/crates/up/src/local/machine.rs",
         "orchestrator/crates/up/src/signals.rs",
     ];
     let builds = ["orchestrator/crates/images/build.rs"];

@@ -159,7 +159,7 @@ fn holder(other: &Route, all: &[Route]) -> String {
 
 /// Held while ranges are chosen, so that clusters which start together do not choose the same. An
 /// abstract socket belongs to the network namespace, as the routes do, and goes with its process.
-async fn lock_ranges() -> Option<UnixListener> {
+pub(super) async fn lock_ranges() -> Option<UnixListener> {
     let name = SocketAddr::from_abstract_name("orchestrator/ranges").ok()?;
     for _ in 0..LOCK_ATTEMPTS {
         if let Ok(taken) = UnixListener::bind_addr(&name) {

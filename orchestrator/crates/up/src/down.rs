@@ -26,7 +26,7 @@ use kubeconfig::{Caller, Target};
 use kubelet::RunningPods;
 
 /// `--purge` deletes what pods would save, except on host paths and network volumes.
-const PURGE_GRACE: Duration = Duration::from_secs(5);
+pub(super) const PURGE_GRACE: Duration = Duration::from_secs(5);
 /// The time that `up` gets to stop, besides the pods' grace periods.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_POLL: Duration = Duration::from_millis(100);
@@ -183,7 +183,7 @@ fn forget_names(data_dir: &Path, record: Option<&Record>) -> anyhow::Result<()> 
 }
 
 /// Takes the cluster out of the kubeconfig.
-fn forget(
+pub(super) fn forget(
     args: &args::Down,
     record: &Record,
     data_dir: &Path,

@@ -30,6 +30,7 @@ mod exposure;
 pub mod footprint;
 mod host;
 mod host_watch;
+pub mod local;
 mod maintenance;
 pub mod network;
 mod node;

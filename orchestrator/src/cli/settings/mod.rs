@@ -13,7 +13,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory as _, Parser as _};
+use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 
 use super::grammar::Args;
 use file::Setting;
@@ -33,6 +33,8 @@ pub(super) enum Failure {
 pub(super) struct Sources {
     /// Which file was used, or why it was not.
     pub(super) note: Option<String>,
+    /// All flags, from wherever they came.
+    pub(super) matches: ArgMatches,
     /// `FILE:LINE` of each flag that a file has set.
     places: BTreeMap<String, String>,
 }
@@ -114,8 +116,9 @@ pub(super) fn parse(words: &[OsString], default_file: &Path) -> Result<(Args, So
             words.splice(level.position..level.position, added);
         }
     }
-    match Args::try_parse_from(words) {
-        Ok(args) => Ok((args, sources)),
+    let parsed = Args::command().try_get_matches_from(words);
+    match parsed.and_then(|matches| Ok((Args::from_arg_matches(&matches)?, matches))) {
+        Ok((args, matches)) => Ok((args, Sources { matches, ..sources })),
         Err(error) if sources.places.is_empty() => Err(Failure::Usage(error)),
         // Each value is valid by now: flags exclude or require one another.
         Err(error) => Err(Failure::Settings(relation_error(&error, &sources))),
