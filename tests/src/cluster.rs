@@ -171,13 +171,7 @@ impl Cluster {
 
     /// Every process in the control group of a pod: its containers' processes.
     pub fn pids_of(&self, uid: &str) -> Vec<i32> {
-        let proc = std::fs::read_dir("/proc").expect("/proc is readable");
-        proc.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
-            .filter(|pid: &i32| {
-                std::fs::read_to_string(format!("/proc/{pid}/cgroup"))
-                    .is_ok_and(|groups| groups.contains(uid))
-            })
-            .collect()
+        crate::process::in_cgroup(uid)
     }
 
     /// Waits until `kubectl get ARGS -o json` satisfies a condition on its items.

@@ -1,7 +1,7 @@
 //! The harness: real binaries, real clients, real namespaces.
 //!
-//! Suites live in `tests/it/` and `tests/hosts/`. They start the `store` and `orchestrator`
-//! binaries that stand beside them in the target folder, drive them with the tools that
+//! Suites live in `tests/it/`, `tests/hosts/` and `tests/machines/`. They start the `store` and
+//! `orchestrator` binaries that stand beside them in the target folder, drive them with the tools that
 //! `tests/tools/fetch` brought, and end only what they started. A test that needs root asks
 //! [`root`] first; without root it names itself and counts as skipped.
 
@@ -9,7 +9,9 @@ pub mod authority;
 pub mod cluster;
 pub mod differential;
 pub mod jepsen;
+pub mod kubectl;
 pub mod load;
+pub mod machines;
 pub mod measure;
 pub mod http;
 pub mod process;

@@ -122,3 +122,14 @@ pub fn eventually<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T 
         std::thread::sleep(Duration::from_millis(10));
     }
 }
+
+/// The processes whose control group has `part` in its path.
+pub fn in_cgroup(part: &str) -> Vec<i32> {
+    let proc = std::fs::read_dir("/proc").expect("/proc is readable");
+    proc.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+        .filter(|pid: &i32| {
+            std::fs::read_to_string(format!("/proc/{pid}/cgroup"))
+                .is_ok_and(|groups| groups.contains(part))
+        })
+        .collect()
+}
