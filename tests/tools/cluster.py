@@ -13,11 +13,10 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 NODE_ADDRESS = "198.51.100.1"
-STORE = f"https://{NODE_ADDRESS}:2379"
 
 
 class Cluster:
-    """The commands of one cluster, or of its second node."""
+    """The commands of one cluster."""
 
     def __init__(self, namespace: str, home: str, orchestrator: Path, log: Path) -> None:
         self.namespace, self.home, self.orchestrator, self.log = namespace, home, orchestrator, log
@@ -36,10 +35,7 @@ class Cluster:
         subprocess.run([*self.enter, *command], check=True, stdout=subprocess.DEVNULL)
 
     def up(self, *flags: str) -> None:
-        self.launch("up", self.kubeconfig, *flags)
-
-    def launch(self, *command: str) -> None:
-        self.process = self.start(self.log, self.orchestrator, *command, self.data)
+        self.process = self.start(self.log, self.orchestrator, "up", self.kubeconfig, *flags, self.data)
         deadline = time.monotonic() + 120
         while "is ready" not in self.log.read_text():
             if self.process.poll() is not None or time.monotonic() > deadline:
@@ -50,6 +46,10 @@ class Cluster:
         if self.process:
             end(self.process)
         self.run(self.orchestrator, "down", self.data, *flags)
+
+    def machines(self) -> list[Path]:
+        """The folders of the machines of `up --masters`."""
+        return sorted(Path(self.home).glob("data/machines/*"))
 
     def import_images(self, archive: Path) -> None:
         self.run(self.orchestrator, "image", "import", self.data, archive)
@@ -81,7 +81,7 @@ def machine(orchestrator: Path, log: Path) -> Iterator[Cluster]:
 @contextlib.contextmanager
 def started(orchestrator: Path, log: Path, *flags: str) -> Iterator[Cluster]:
     with machine(orchestrator, log) as cluster:
-        # The node's address, on a link that leads nowhere or to a second node.
+        # The node's address, on a link that leads nowhere.
         cluster.run(*"ip link add eth0 type veth peer name peer0".split())
         cluster.run(*f"ip address add {NODE_ADDRESS}/24 dev eth0".split())
         for link in ("eth0", "peer0"):
@@ -91,18 +91,21 @@ def started(orchestrator: Path, log: Path, *flags: str) -> Iterator[Cluster]:
 
 
 @contextlib.contextmanager
-def second_node(cluster: Cluster, images: Path) -> Iterator[None]:
-    """A kubelet at the other end of the link of a cluster whose store listens at STORE."""
-    with machine(cluster.orchestrator, cluster.log.with_stem("second")) as node:
-        cluster.run(*f"ip link set peer0 netns {node.namespace}".split())
-        node.run(*"ip address add 198.51.100.2/24 dev peer0".split())
-        node.run(*"ip link set peer0 up".split())
-        node.import_images(images)  # makes the data directory
-        pki = shutil.copytree(f"{cluster.home}/data/pki", f"{node.home}/data/pki")
-        store = [f"--store-endpoints={STORE}", f"--store-cacert={pki}/store-ca.crt"]
-        store += [f"--store-cert={pki}/store-client.crt", f"--store-key={pki}/store-client.key"]
-        node.launch("kubelet", "--node-name=second", "--cluster-cidr=10.244.1.0/24", *store)
-        yield
+def started_many(orchestrator: Path, log: Path, masters: int, nodes: int, *flags: str) -> Iterator[Cluster]:
+    """Machines that have joined by token. Their logs are kept beside `log`."""
+
+    def keep_logs() -> None:
+        for folder in cluster.machines():
+            with contextlib.suppress(FileNotFoundError):
+                shutil.copy(folder / "data/orchestrator.log", log.with_stem(f"{log.stem}-{folder.name}"))
+
+    with machine(orchestrator, log) as cluster, contextlib.ExitStack() as undo:
+        undo.callback(keep_logs)
+        cluster.up(f"--masters={masters}", f"--nodes={nodes}", *flags)
+        for folder in cluster.machines():
+            # The route leads nowhere. Without it a query to the outside fails at once, not after a timeout.
+            cluster.run(orchestrator, "machine", "exec", folder.name, cluster.data, *"-- ip route del default".split())
+        yield cluster
 
 
 def release_build() -> Path:
