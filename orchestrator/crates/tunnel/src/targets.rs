@@ -1,0 +1,87 @@
+//! The addresses to which a node connects for a master. *Pure.*
+//!
+//! Whoever may write an EndpointSlice or use a `proxy` subresource chooses the address. That must
+//! not open the node's own services or its network to them.
+
+use std::net::{IpAddr, SocketAddr};
+
+use serde_json::Value;
+
+use api::Cidr;
+use api::validate::error::list;
+
+/// What a node lets masters reach.
+#[derive(Debug, Clone)]
+pub struct Targets {
+    /// The node's name, by which its pods outside `pods` are looked up.
+    pub node: String,
+    /// Its kubelet, at the address and port that the Node reports.
+    pub kubelet: SocketAddr,
+    /// Its range of pod addresses.
+    pub pods: Cidr,
+}
+
+impl Targets {
+    /// Whether an address is the kubelet's, or one that only a pod can have.
+    pub(super) fn contains(&self, target: SocketAddr) -> bool {
+        // The first address of the range is the node's own, on the bridge.
+        let of_pod = |ip| self.pods.nth(1).is_some_and(|node| node < ip) && ip < self.pods.last();
+        target == self.kubelet || matches!(target.ip(), IpAddr::V4(ip) if of_pod(ip))
+    }
+
+    /// The path of the list of the node's pods that have an address: those in its own network, and
+    /// those whose address is from a CNI plugin's range.
+    pub(super) fn pods_at(&self, ip: IpAddr) -> String {
+        format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{},status.podIP%3D{ip}", self.node)
+    }
+}
+
+/// Whether a port at a pod's address belongs to the pod. In the node's network only the ports that
+/// it declares do: any other may be a service of the machine.
+pub(super) fn has_port(pod: &Value, port: u16) -> bool {
+    let containers = ["containers", "initContainers"].map(|which| list(&pod["spec"][which]));
+    let mut declared = containers.into_iter().flatten().flat_map(|one| list(&one["ports"]));
+    let has_ended = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+    !has_ended
+        && (pod["spec"]["hostNetwork"] != true
+            || declared.any(|one| one["containerPort"] == port && one["protocol"] == "TCP"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_kubelet_and_the_addresses_of_pods_are_contained() {
+        let targets = Targets {
+            node: "n".into(),
+            kubelet: "192.0.2.1:10250".parse().expect("an address"),
+            pods: "10.244.3.0/24".parse().expect("a range"),
+        };
+        let contains = |target: &str| targets.contains(target.parse().expect("an address"));
+        for own in ["192.0.2.1:10250", "10.244.3.2:80", "10.244.3.254:1"] {
+            assert!(contains(own), "{own}");
+        }
+        for other in ["192.0.2.1:22", "192.0.2.2:10250", "10.244.3.1:53", "10.244.4.2:80"] {
+            assert!(!contains(other), "{other}");
+        }
+    }
+
+    #[test]
+    fn a_pod_in_the_nodes_network_has_only_the_ports_that_it_declares() {
+        let ports = json!([
+            {"containerPort": 80, "protocol": "TCP"},
+            {"containerPort": 53, "protocol": "UDP"},
+        ]);
+        let reached = |host_network: bool, phase: &str| {
+            let spec = json!({"hostNetwork": host_network, "containers": [{"ports": ports}]});
+            [80, 53, 22]
+                .map(|port| has_port(&json!({"spec": spec, "status": {"phase": phase}}), port))
+        };
+        assert_eq!(reached(true, "Running"), [true, false, false]);
+        assert_eq!(reached(false, "Running"), [true; 3]);
+        assert_eq!(reached(true, "Succeeded"), [false; 3]);
+    }
+}
