@@ -4,7 +4,7 @@
 //! after an upgrade, so it ends when the client leaves and leaves no task behind. No redirect is
 //! followed: a backend cannot make this server dial another address.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -18,8 +18,6 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::dispatch::Server;
@@ -27,9 +25,10 @@ use super::pools::Permit;
 use super::respond::{self, Body};
 use api::limits::LINGER;
 use api::{Object, Status};
+use registry::dial::{Endpoint, Tls};
 use streams::upgrade::Upgrade;
 
-/// How long a backend may take to accept a connection, and a kubelet to answer.
+/// How long a kubelet may take to answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a backend may take to close a stream that its client has left.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,8 +42,8 @@ type Connection = Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>;
 
 /// Where a request goes.
 pub(super) struct Backend {
-    pub(super) address: SocketAddr,
-    pub(super) tls: Option<TlsConnector>,
+    pub(super) endpoint: Endpoint,
+    pub(super) tls: Option<Tls>,
 }
 
 /// A response, with its connection unless that was upgraded or closed.
@@ -54,7 +53,8 @@ pub(super) struct Exchange {
 }
 
 impl Backend {
-    /// A node's kubelet, which must show a certificate of the cluster's authority for its address.
+    /// A node's kubelet. That of a joined node must show a certificate of the kubelets' authority
+    /// for this very node; any other one of the cluster's authority for its address.
     pub(super) fn kubelet(server: &Server, node: &Object) -> Result<Self, Status> {
         let address: IpAddr = address(node)
             .and_then(|text| text.parse().ok())
@@ -62,19 +62,21 @@ impl Backend {
         let port =
             node.int("/status/daemonEndpoints/kubeletEndpoint/Port").filter(|port| *port > 0);
         let port = port.and_then(|port| port.try_into().ok()).unwrap_or(KUBELET_PORT);
-        Ok(Self { address: (address, port).into(), tls: Some(server.kubelets.clone()) })
+        let endpoint = Endpoint { address: (address, port).into(), node: Some(node.name().into()) };
+        let (connector, name) = (server.kubelets.clone(), address.into());
+        Ok(Self { endpoint, tls: Some(Tls { connector, name, verifies: true }) })
     }
 
     /// Connects, sends the request and waits for the head of the response.
-    pub(super) async fn send(&self, mut request: Request<Body>) -> anyhow::Result<Exchange> {
-        let host = self.address.to_string().try_into()?;
+    pub(super) async fn send(
+        &self,
+        server: &Server,
+        mut request: Request<Body>,
+    ) -> anyhow::Result<Exchange> {
+        let host = self.endpoint.address.to_string().try_into()?;
         request.headers_mut().entry(HOST).or_insert(host);
-        let stream =
-            tokio::time::timeout(RESPONSE_TIMEOUT, TcpStream::connect(self.address)).await??;
-        stream.set_nodelay(true)?;
-        let Some(tls) = &self.tls else { return Ok(Exchange::over(stream, request).await?) };
-        let handshake = Box::pin(tls.connect(self.address.ip().into(), stream));
-        let stream = tokio::time::timeout(RESPONSE_TIMEOUT, handshake).await??;
+        let endpoints = std::slice::from_ref(&self.endpoint);
+        let stream = server.registry.dialer().dial(endpoints, self.tls.as_ref()).await?;
         Ok(Box::pin(Exchange::over(stream, request)).await?)
     }
 }
@@ -97,7 +99,7 @@ pub(super) async fn call_kubelet(
     let mut request = Request::get(path).body(respond::full("")).map_err(Status::internal)?;
     *request.headers_mut() = headers;
     let (kubelet, name) = (Backend::kubelet(server, node)?, node.name());
-    let exchange = tokio::time::timeout(RESPONSE_TIMEOUT, kubelet.send(request))
+    let exchange = tokio::time::timeout(RESPONSE_TIMEOUT, kubelet.send(server, request))
         .await
         .map_err(|_| Status::internal(format!("the kubelet of node {name:?} does not answer")))?
         .map_err(|why| {

@@ -79,9 +79,12 @@ pub(crate) async fn handle(
                 build_blocking(documents, |documents| documents.openapi_v2().clone()).await?;
             serve_openapi(&document, media, &head.headers, query).await
         }
-        Route::Health | Route::Version | Route::Page(_) | Route::Resource(_) | Route::Unknown => {
-            Err(Status::no_such_path())
-        }
+        Route::Health
+        | Route::Version
+        | Route::Tunnel
+        | Route::Page(_)
+        | Route::Resource(_)
+        | Route::Unknown => Err(Status::no_such_path()),
     }
 }
 

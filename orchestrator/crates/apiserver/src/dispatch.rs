@@ -51,6 +51,7 @@ pub(crate) struct Server {
     /// Ends watches and followed logs when the server stops.
     pub(crate) stop: CancellationToken,
     pub(crate) pools: Pools,
+    pub(crate) tunnels: Arc<super::tunnels::Tunnels>,
     pub(crate) aggregator: Aggregator,
     pub(crate) documents: DocumentCache,
     pub(crate) zpages: ZPages,
@@ -165,10 +166,11 @@ impl Server {
         let selected = self.selected(&route, verb, &query);
         let attributes = request_attributes(&route, verb, &path, &selected);
         let actor = self.authenticate(peer, &mut head, &route, &attributes, record).await?;
-        // Anybody but a node needs the permission for the whole objects.
-        let summaries = matches!(&route, Route::Resource(target) if target.summaries);
-        if !(summaries && actor.node().is_some()) {
-            self.authorize(&actor, attributes).await?;
+        match &route {
+            Route::Tunnel => return super::tunnels::handle(self, peer, head),
+            // Anybody but a node needs the permission for the whole objects.
+            Route::Resource(target) if target.summaries && actor.node().is_some() => {}
+            _ => self.authorize(&actor, attributes).await?,
         }
         if let Some(remote) = self.aggregator.find(&route) {
             proxy::add_forwarded_for(&mut head.headers, peer.address);
@@ -205,8 +207,9 @@ impl Server {
             warnings: warnings.clone(),
         };
         if resource::is_long_running(&request) {
-            let permit = self.pools.long_running_permit()?;
-            return Box::pin(resource::handle(self, request, Some(permit))).await;
+            let is_shared = peer.node().is_none() || verb != "watch";
+            let permit = is_shared.then(|| self.pools.long_running_permit()).transpose()?;
+            return Box::pin(resource::handle(self, request, permit)).await;
         }
         self.handle_with_deadline(request, body, record).await
     }
@@ -312,7 +315,7 @@ pub(super) fn negotiated(headers: &HeaderMap, forms: &[Form]) -> Result<Negotiat
     negotiate::negotiate(accept, forms).ok_or_else(|| Status::not_acceptable(negotiate::OFFERED))
 }
 
-fn verb(route: &Route, method: &Method, query: &Query) -> Result<&'static str, Status> {
+pub(super) fn verb(route: &Route, method: &Method, query: &Query) -> Result<&'static str, Status> {
     let Route::Resource(target) = route else {
         let verb = match *method {
             Method::GET | Method::HEAD => "get",

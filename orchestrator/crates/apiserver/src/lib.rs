@@ -33,6 +33,7 @@ mod list;
 mod listen;
 mod log;
 mod negotiate;
+mod node_pools;
 mod oidc;
 mod openapi;
 mod options;
@@ -51,6 +52,7 @@ mod proxy;
 mod backend;
 mod tls;
 mod token;
+mod tunnels;
 mod watch;
 mod zpages;
 
@@ -175,6 +177,7 @@ async fn serve(
         kubelets,
         stop: stop.clone(),
         pools: pools::Pools::new(),
+        tunnels: tunnels::Tunnels::new(&config.registry),
         aggregator: aggregator::Aggregator::new(config.front_proxy, &config.authority)?,
         documents: documents::DocumentCache::new(config.advertise),
         zpages,

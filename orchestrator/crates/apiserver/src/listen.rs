@@ -34,8 +34,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::identity::Authenticator;
 use super::peer::{ConnectionLimiter, ConnectionSlot, Peer, RequestGuard};
-use super::respond::Body;
-use api::limits::{HANDSHAKE_TIMEOUT, HEADERS_BYTES_MAX, IDLE_TIMEOUT, STREAMS_MAX, UNREAD_MS_MAX};
+use super::pools::Permit;
+use super::respond::{self, Body, Encoding};
+use api::limits::{
+    HANDSHAKE_TIMEOUT, HEADERS_BYTES_MAX, IDLE_TIMEOUT, NODE_STREAMS_MAX, STREAMS_MAX,
+    UNREAD_MS_MAX,
+};
 use streams::upgrade::UpgradeSlot;
 
 /// The interval of HTTP/2 keep-alive pings.
@@ -158,21 +162,23 @@ async fn serve<H: Handler>(
         let (handler, peer) = (Arc::clone(&handler), Arc::clone(&shared_peer));
         async move {
             let running = peer.request();
-            let response = handler.handle(&peer, request).await;
+            let (response, permit) = handle(&*handler, &peer, request).await;
             // A request counts as running until its response body ends.
-            let counted = |body| GuardedBody { body, _running: running }.boxed_unsync();
+            let counted = |body| GuardedBody { body, _running: (running, permit) }.boxed_unsync();
             Ok::<_, Infallible>(response.map(counted))
         }
     });
-    let builder = builder();
+    let builder = builder(if peer.node().is_some() { NODE_STREAMS_MAX } else { STREAMS_MAX });
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(connection);
     tokio::select! {
         ended = connection.as_mut() => {
             ended.map_err(|error| error.to_string())?;
             // The upgrade's job watches the server's stop token itself.
-            upgrade_slot.run().await;
-            return Ok(());
+            tokio::select! {
+                () = upgrade_slot.run() => return Ok(()),
+                () = peer.evicted() => return Err("others needed the place".to_owned()),
+            }
         }
         () = peer.evicted() => return Err("others needed the place".to_owned()),
         () = peer.idle() => {}
@@ -185,10 +191,26 @@ async fn serve<H: Handler>(
     }
 }
 
+/// The response to a request, and the permit that a node's request holds to the end of it.
+async fn handle(
+    handler: &impl Handler,
+    peer: &Peer,
+    request: Request<Incoming>,
+) -> (Response<Body>, Option<Permit>) {
+    let permit = match peer.node_pools() {
+        None => None,
+        Some(pools) => match Box::pin(pools.permit(request.method(), request.uri())).await {
+            Ok(permit) => Some(permit),
+            Err(full) => return (respond::error(&full, Encoding::JSON), None),
+        },
+    };
+    (handler.handle(peer, request).await, permit)
+}
+
 /// A response body that keeps its request counted as running.
 struct GuardedBody {
     body: Body,
-    _running: RequestGuard,
+    _running: (RequestGuard, Option<Permit>),
 }
 
 impl http_body::Body for GuardedBody {
@@ -211,7 +233,7 @@ impl http_body::Body for GuardedBody {
     }
 }
 
-fn builder() -> auto::Builder<TokioExecutor> {
+fn builder(streams: u32) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -221,7 +243,7 @@ fn builder() -> auto::Builder<TokioExecutor> {
     builder
         .http2()
         .timer(TokioTimer::new())
-        .max_concurrent_streams(STREAMS_MAX)
+        .max_concurrent_streams(streams)
         .max_header_list_size(HEADERS_BYTES_MAX)
         .keep_alive_interval(PING);
     builder
@@ -233,7 +255,6 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
     use super::super::identity::ClientCert;
-    use super::super::respond;
     use super::*;
 
     struct Hello;

@@ -4,7 +4,8 @@
 //! [`UNAUTHENTICATED_MAX`] slots, and when these are taken, a new connection evicts the oldest:
 //! idle connections cannot lock clients out. A connection that authenticates, by a certificate or
 //! with its first request, is not evicted for unauthenticated ones, unless all [`CONNECTIONS_MAX`]
-//! authenticated slots are taken.
+//! authenticated slots are taken. A node takes none of these: it has [`NODE_CONNECTIONS_MAX`] of its
+//! own, and evicts only itself.
 //!
 //! Any connection without a request for [`IDLE_TIMEOUT`] is closed, as upstream.
 
@@ -18,7 +19,8 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::identity::ClientCert;
-use api::limits::{CONNECTIONS_MAX, IDLE_TIMEOUT, UNAUTHENTICATED_MAX};
+use super::node_pools::NodePools;
+use api::limits::{CONNECTIONS_MAX, IDLE_TIMEOUT, NODE_CONNECTIONS_MAX, UNAUTHENTICATED_MAX};
 
 /// The slots for authenticated and unauthenticated connections.
 #[derive(Debug)]
@@ -26,7 +28,16 @@ pub(super) struct ConnectionLimiter {
     unauthenticated: Mutex<Unauthenticated>,
     unauthenticated_max: usize,
     authenticated: Arc<Semaphore>,
+    /// The nodes that have a connection.
+    nodes: Mutex<BTreeMap<String, Node>>,
     idle: Duration,
+}
+
+/// A node's connections in order of arrival, and the pools that they share.
+#[derive(Debug, Default)]
+struct Node {
+    connections: BTreeMap<u64, CancellationToken>,
+    pools: Arc<NodePools>,
 }
 
 /// The unauthenticated connections in order of arrival, each with the token that evicts it.
@@ -51,12 +62,17 @@ impl ConnectionLimiter {
             unauthenticated: Mutex::default(),
             unauthenticated_max,
             authenticated,
+            nodes: Mutex::default(),
             idle,
         })
     }
 
     fn unauthenticated(&self) -> MutexGuard<'_, Unauthenticated> {
         self.unauthenticated.lock().expect("no code panics while it holds the list")
+    }
+
+    fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, Node>> {
+        self.nodes.lock().expect("no code panics while it holds the map")
     }
 
     /// A slot for a new connection, which may evict the oldest unauthenticated one.
@@ -70,7 +86,13 @@ impl ConnectionLimiter {
         {
             oldest.cancel();
         }
-        ConnectionSlot { number, ended, authenticated: Mutex::default(), all: Arc::clone(self) }
+        ConnectionSlot {
+            number,
+            ended,
+            authenticated: Mutex::default(),
+            node: None,
+            all: Arc::clone(self),
+        }
     }
 }
 
@@ -80,6 +102,8 @@ pub(super) struct ConnectionSlot {
     number: u64,
     ended: CancellationToken,
     authenticated: Mutex<Option<OwnedSemaphorePermit>>,
+    /// The node whose certificate it has shown.
+    node: Option<(String, Arc<NodePools>)>,
     all: Arc<ConnectionLimiter>,
 }
 
@@ -89,10 +113,24 @@ impl ConnectionSlot {
         self.ended.cancelled().await;
     }
 
+    fn give_to_node(&mut self, name: &str) {
+        self.all.unauthenticated().present.remove(&self.number);
+        let mut nodes = self.all.nodes();
+        let node = nodes.entry(name.to_owned()).or_default();
+        node.connections.insert(self.number, self.ended.clone());
+        if node.connections.len() > NODE_CONNECTIONS_MAX
+            && let Some((_, oldest)) = node.connections.pop_first()
+        {
+            oldest.cancel();
+        }
+        self.node = Some((name.to_owned(), Arc::clone(&node.pools)));
+    }
+
     fn promote(&self) {
         let mut authenticated =
             self.authenticated.lock().expect("no code panics while it holds the place");
         if authenticated.is_none()
+            && self.node.is_none()
             && let Ok(permit) = self.all.authenticated.clone().try_acquire_owned()
         {
             *authenticated = Some(permit);
@@ -104,6 +142,13 @@ impl ConnectionSlot {
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.all.unauthenticated().present.remove(&self.number);
+        let Some((name, _)) = &self.node else { return };
+        let mut nodes = self.all.nodes();
+        let Some(node) = nodes.get_mut(name) else { return };
+        node.connections.remove(&self.number);
+        if node.connections.is_empty() {
+            nodes.remove(name);
+        }
     }
 }
 
@@ -119,12 +164,24 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    pub(super) fn new(client_cert: ClientCert, slot: ConnectionSlot) -> Self {
-        let peer = Self { client_cert, address: None, slot, requests: Arc::default() };
-        if matches!(peer.client_cert, ClientCert::Valid { .. }) {
-            peer.mark_authenticated();
+    pub(super) fn new(client_cert: ClientCert, mut slot: ConnectionSlot) -> Self {
+        if let ClientCert::Valid { user, .. } = &client_cert {
+            match user.node() {
+                Some(node) => slot.give_to_node(node),
+                None => slot.promote(),
+            }
         }
-        peer
+        Self { client_cert, address: None, slot, requests: Arc::default() }
+    }
+
+    /// The node whose certificate the connection was opened with.
+    pub(crate) fn node(&self) -> Option<&str> {
+        self.slot.node.as_ref().map(|(name, _)| name.as_str())
+    }
+
+    /// The pools of that node.
+    pub(super) fn node_pools(&self) -> Option<&NodePools> {
+        self.slot.node.as_ref().map(|(_, pools)| &**pools)
     }
 
     /// Records that the connection has authenticated, which protects it from eviction.
@@ -209,6 +266,24 @@ mod tests {
             0,
             "a place that was given back is used"
         );
+    }
+
+    #[test]
+    fn nodes_take_no_shared_slot_and_evict_only_themselves() {
+        let limiter = ConnectionLimiter::with(1, 1, IDLE_TIMEOUT);
+        let connect = |node: &str| {
+            let user = registry::Actor::new(&format!("system:node:{node}"), &["system:nodes"]);
+            let peer = Peer::new(ClientCert::Valid { user, until: u64::MAX }, limiter.take());
+            peer.mark_authenticated();
+            peer
+        };
+        let quiet = connect("quiet");
+        let greedy = Vec::from_iter((0..=NODE_CONNECTIONS_MAX).map(|_| connect("greedy")));
+        let evicted = [&quiet, &greedy[0], &greedy[1]].map(|peer| peer.slot.ended.is_cancelled());
+        assert_eq!(evicted, [false, true, false]);
+        assert_eq!(limiter.authenticated.available_permits(), 1);
+        drop((quiet, greedy));
+        assert!(limiter.nodes().is_empty());
     }
 
     /// Goal: a connection is not idle while a request runs on it, however long.

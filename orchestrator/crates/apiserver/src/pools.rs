@@ -1,4 +1,5 @@
-//! Limits on requests in flight and on their memory, for all clients together.
+//! Limits on requests in flight and on their memory, for all clients together. `node_pools.rs` has
+//! those of each node.
 //!
 //! Each pool blocks one way in which a few clients could starve the others. Reads and writes have
 //! separate permits, as upstream, and so have long-running requests (watches, followed logs). A
@@ -114,7 +115,7 @@ impl Pools {
     }
 }
 
-fn take(pool: &Arc<Semaphore>, count: usize) -> Result<Permit, Status> {
+pub(super) fn take(pool: &Arc<Semaphore>, count: usize) -> Result<Permit, Status> {
     let count = u32::try_from(count).unwrap_or(u32::MAX);
     pool.clone()
         .try_acquire_many_owned(count)

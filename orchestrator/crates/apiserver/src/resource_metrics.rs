@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _};
 use http::{HeaderMap, Response, StatusCode};
@@ -28,7 +29,9 @@ use registry::ListOptions;
 
 const GROUP: &str = "metrics.k8s.io";
 const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
-const KUBELETS_AT_ONCE: usize = 32;
+const KUBELETS_AT_ONCE: usize = 128;
+/// How long a kubelet is waited for. Its first summary takes a second.
+const KUBELET_TIMEOUT: Duration = Duration::from_secs(4);
 const SUMMARY_BYTES_MAX: usize = 8 << 20;
 
 struct Metrics(Resource);
@@ -154,7 +157,8 @@ async fn subjects(
 }
 
 async fn summary_of(server: &Server, name: String) -> (String, Value) {
-    let summary = fetch_summary(server, &name).await.unwrap_or_else(|error| {
+    let fetched = tokio::time::timeout(KUBELET_TIMEOUT, fetch_summary(server, &name)).await;
+    let summary = fetched.map_err(Status::internal).flatten().unwrap_or_else(|error| {
         logging::debug!(node = name, %error, "no metrics");
         Value::Null
     });
@@ -163,6 +167,9 @@ async fn summary_of(server: &Server, name: String) -> (String, Value) {
 
 async fn fetch_summary(server: &Server, name: &str) -> Result<Value, Status> {
     let node = server.registry.get(&NODE, &Key::cluster(name)).await?;
+    if node.condition("Ready").is_some_and(|ready| ready["status"] == "Unknown") {
+        return Err(Status::unavailable("the kubelet has stopped posting its status"));
+    }
     let path = "/stats/summary?only_cpu_and_memory=true";
     let exchange =
         backend::call_kubelet(server, &node, path, HeaderMap::new(), StatusCode::OK).await?;

@@ -18,6 +18,8 @@ pub(crate) enum Route {
     Health,
     /// `/version`.
     Version,
+    /// `/orchestrator/v1/tunnel`.
+    Tunnel,
     /// A page about this server.
     Page(Page),
     /// `/api`.
@@ -116,6 +118,7 @@ fn parse(path: &str) -> Route {
         ["apis", group, version] => {
             Route::Resources { group: (*group).to_owned(), version: (*version).to_owned() }
         }
+        ["orchestrator", "v1", "tunnel"] => Route::Tunnel,
         ["orchestrator", "v1", "summaries", resource @ ("pods" | "nodes")] => {
             let (version, resource) = ("v1".to_owned(), (*resource).to_owned());
             Route::Resource(Target { version, resource, summaries: true, ..Target::default() })

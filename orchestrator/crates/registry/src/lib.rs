@@ -26,7 +26,9 @@ pub mod custom;
 pub mod compact;
 mod delete;
 mod deprecated;
+pub mod dial;
 mod dynamic;
+pub mod endpoints;
 mod outbound;
 pub mod key;
 mod leases;
@@ -79,6 +81,7 @@ struct Shared {
     catalog: Catalog,
     hooks: dynamic::HookCache,
     clients: outbound::Clients,
+    dialer: dial::Dialer,
     caches: cache::Caches,
     namespaces: Mutex<admission::ActiveNamespaces>,
     quota_namespaces: quota::QuotaNamespaces,
@@ -97,6 +100,7 @@ impl Registry {
             shared: Arc::new(Shared {
                 hooks: dynamic::HookCache::default(),
                 clients: Mutex::default(),
+                dialer: dial::Dialer::default(),
                 quota_namespaces: quota::QuotaNamespaces::default(),
                 components: Mutex::default(),
                 store,
@@ -122,6 +126,11 @@ impl Registry {
     /// The kinds that are served, and how they change.
     pub fn catalog(&self) -> &Catalog {
         &self.shared.catalog
+    }
+
+    /// Connects to kubelets, pods and Services, for all users of this registry.
+    pub fn dialer(&self) -> &dial::Dialer {
+        &self.shared.dialer
     }
 
     /// The watch cache of a kind, which is started if it does not run.

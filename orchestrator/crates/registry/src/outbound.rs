@@ -1,62 +1,41 @@
 //! Calls to the servers that users name: webhooks, at a URL or behind a Service.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use http::header::{ACCEPT, CONTENT_TYPE};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
+use http::{Request, Response, Uri};
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Incoming;
+use hyper_util::client::legacy;
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use serde_json::Value;
+use url::Url;
 
 use super::Registry;
+use super::dial::{Dialer, Stream, Tls};
+use super::endpoints::{Destination, service_host};
 use api::limits::WEBHOOK_ANSWER_BYTES_MAX;
 use api::validate::error::text;
-use api::{Key, Status, bytes, kinds};
 use pki::bundle;
 
 /// Clients that are kept, each with its connections.
 const CLIENTS_MAX: usize = 256;
 const IDLE_CONNECTIONS_MAX: usize = 25;
 
-/// The host name and addresses of a Service.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ResolvedService {
-    /// The name that its certificate must have: `NAME.NAMESPACE.svc`.
-    pub host: String,
-    pub addresses: Vec<SocketAddr>,
-}
+type Client = legacy::Client<Connector, Full<Bytes>>;
 
-/// Clients by their CA bundle and their Service.
-pub(super) type Clients = Mutex<BTreeMap<(String, Option<ResolvedService>), reqwest::Client>>;
+/// Clients by CA bundle, host and port. One is replaced when its destination changes, so that no
+/// call goes to a pod that has left its Service.
+pub(super) type Clients = Mutex<BTreeMap<(String, String, u16), (Destination, Client)>>;
 
 impl Registry {
-    /// Resolves a reference to a Service: to its cluster IP, or its external name.
-    #[tasks::boxed]
-    pub async fn resolve_service(&self, reference: &Value) -> Result<ResolvedService, Status> {
-        let (namespace, name) = (text(reference, "namespace"), text(reference, "name"));
-        let port =
-            reference["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(443_u16);
-        let service = self.get(&kinds::SERVICE, &Key::namespaced(namespace, name)).await?;
-        let target = match (service.text("/spec/type"), service.text("/spec/clusterIP")) {
-            (Some("ExternalName"), _) => service.text("/spec/externalName").unwrap_or(""),
-            (_, None | Some("None")) => {
-                return Err(Status::unavailable("cannot route to service with ClusterIP \"None\""));
-            }
-            (_, Some(ip)) if service.items("/spec/ports").iter().any(|one| one["port"] == port) => {
-                ip
-            }
-            _ => {
-                return Err(Status::unavailable(format!(
-                    "no service port {port} found for service {name:?}"
-                )));
-            }
-        };
-        let found = tokio::net::lookup_host((target, port)).await;
-        let found = found.map_err(|why| Status::unavailable(format!("lookup {target}: {why}")))?;
-        Ok(ResolvedService { host: format!("{name}.{namespace}.svc"), addresses: found.collect() })
-    }
-
     /// Posts JSON to the target of a `clientConfig`, and returns the JSON response.
     pub(super) async fn post(
         &self,
@@ -64,63 +43,91 @@ impl Registry {
         seconds: u64,
         body: &Value,
     ) -> Result<Value, String> {
-        let service = config.get("service");
-        let url = service.map_or_else(
+        let url = config.get("service").map_or_else(
             || text(config, "url").to_owned(),
-            |service| {
-                let [name, namespace, path] =
-                    ["name", "namespace", "path"].map(|one| text(service, one));
-                format!("https://{name}.{namespace}.svc:{}{path}", service["port"])
-            },
+            |to| format!("https://{}:{}{}", service_host(to), to["port"], text(to, "path")),
         );
         let url = format!("{url}?timeout={seconds}s");
         let call = Box::pin(async {
-            let resolved = match service {
-                Some(service) => Some(self.resolve_service(service).await?),
-                None => None,
-            };
-            let request = self.client(text(config, "caBundle"), resolved)?.post(&url);
-            let request =
-                request.header(CONTENT_TYPE, "application/json").header(ACCEPT, "application/json");
-            read(request.body(body.to_string()).send().await.map_err(reqwest::Error::without_url)?)
-                .await
+            let url = Url::parse(&url)?;
+            let request = Request::post(url.as_str())
+                .header(USER_AGENT, "kube-apiserver-admission")
+                .header(CONTENT_TYPE, "application/json")
+                .header(ACCEPT, "application/json")
+                .body(Full::from(body.to_string()))?;
+            let response = self.client(config, &url).await?.request(request).await;
+            read(response.map_err(|why| anyhow!(causes(&why.into())))?).await
         });
         let response = tokio::time::timeout(Duration::from_secs(seconds), call).await;
         let response = response.unwrap_or_else(|_| Err(anyhow!("context deadline exceeded")));
         response.map_err(|why| format!("Post {url:?}: {why:#}"))
     }
 
-    fn client(
-        &self,
-        authorities: &str,
-        service: Option<ResolvedService>,
-    ) -> anyhow::Result<reqwest::Client> {
+    async fn client(&self, config: &Value, url: &Url) -> anyhow::Result<Client> {
+        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+        let port = url.port().unwrap_or(443);
+        let destination = match config.get("service") {
+            Some(service) => self.destination(service).await?,
+            None => Destination::Host(host.clone(), port),
+        };
+        let key = (text(config, "caBundle").to_owned(), host, port);
         let mut clients = self.shared.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        let key = (authorities.to_owned(), service);
-        if let Some(client) = clients.get(&key) {
+        if let Some((_, client)) = clients.get(&key).filter(|(to, _)| *to == destination) {
             return Ok(client.clone());
         }
-        let pem = bytes::decode(authorities).map_err(|why| anyhow!("caBundle: {why}"))?;
-        let mut builder = reqwest::Client::builder()
-            .tls_backend_preconfigured(bundle::client(&pem)?)
-            .user_agent("kube-apiserver-admission")
-            .redirect(reqwest::redirect::Policy::none())
-            .no_proxy()
-            .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX);
-        if let Some(ResolvedService { host, addresses }) = &key.1 {
-            builder = builder.resolve_to_addrs(host, addresses);
-        }
+        let pem = api::bytes::decode(&key.0).map_err(|why| anyhow!("caBundle: {why}"))?;
+        let connector = Arc::new(bundle::client(&pem)?).into();
+        let tls = Tls { connector, name: key.1.clone().try_into()?, verifies: true };
+        let client = legacy::Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
+            .build(Connector(Arc::new((self.dialer().clone(), destination.clone(), tls))));
         if clients.len() >= CLIENTS_MAX {
             clients.clear();
         }
-        Ok(clients.entry(key).or_insert(builder.build()?).clone())
+        clients.insert(key, (destination, client.clone()));
+        Ok(client)
     }
 }
 
-async fn read(mut response: reqwest::Response) -> anyhow::Result<Value> {
+/// An error of the client without its own text, such as "client error (Connect)".
+fn causes(error: &anyhow::Error) -> String {
+    let causes: Vec<String> = error.chain().skip(1).map(ToString::to_string).collect();
+    if causes.is_empty() { error.to_string() } else { causes.join(": ") }
+}
+
+/// Makes the connections of one client.
+#[derive(Clone)]
+pub(super) struct Connector(Arc<(Dialer, Destination, Tls)>);
+
+impl tower::Service<Uri> for Connector {
+    type Response = TokioIo<Stream>;
+    type Error = anyhow::Error;
+    type Future = BoxFuture<'static, anyhow::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<anyhow::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Uri) -> Self::Future {
+        let shared = Arc::clone(&self.0);
+        Box::pin(async move {
+            let (dialer, destination, tls) = &*shared;
+            Ok(TokioIo::new(dialer.dial(&destination.endpoints().await?, Some(tls)).await?))
+        })
+    }
+}
+
+impl Connection for Stream {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
+
+async fn read(mut response: Response<Incoming>) -> anyhow::Result<Value> {
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await? {
-        body.extend_from_slice(&chunk);
+    while let Some(frame) = response.frame().await {
+        body.extend_from_slice(&frame?.into_data().unwrap_or_default());
         ensure!(
             body.len() <= WEBHOOK_ANSWER_BYTES_MAX,
             "the answer has more than {WEBHOOK_ANSWER_BYTES_MAX} bytes"

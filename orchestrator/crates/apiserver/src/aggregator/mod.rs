@@ -18,9 +18,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use rustls::client::ResolvesClientCert;
 use serde_json::Value;
-use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio_rustls::TlsConnector;
 
 pub(super) use self::controller::run;
 use super::backend::Exchange;
@@ -33,6 +31,8 @@ use api::validate::error::text;
 use api::{Status, bytes};
 use pki::{bundle, unverified};
 use registry::Actor;
+use registry::dial::Tls;
+use registry::endpoints::service_host;
 use streams::upgrade::{Upgrade, remove_hop_by_hop};
 
 /// How long an extension server may take to begin its response.
@@ -151,29 +151,30 @@ async fn send(
     actor: &Actor,
     mut request: Request<Body>,
 ) -> anyhow::Result<Exchange> {
-    let service = server.registry.resolve_service(&spec["service"]).await?;
+    let endpoints = server.registry.destination(&spec["service"]).await?.endpoints().await?;
+    let host = service_host(&spec["service"]);
     set_identity_headers(actor, request.headers_mut())?;
-    request.headers_mut().insert(HOST, service.host.as_str().try_into()?);
+    request.headers_mut().insert(HOST, host.as_str().try_into()?);
     let port = spec["service"]["port"].as_u64().unwrap_or(443);
     for (name, value) in [
-        ("x-forwarded-host", format!("{}:{port}", service.host)),
+        ("x-forwarded-host", format!("{host}:{port}")),
         ("x-forwarded-proto", "https".to_owned()),
         ("x-forwarded-uri", request.uri().path().to_owned()),
     ] {
         request.headers_mut().insert(name, value.try_into()?);
     }
-    let mut tls = if spec["insecureSkipTLSVerify"] == true {
-        Arc::unwrap_or_clone(unverified::client())
-    } else {
+    let verifies = spec["insecureSkipTLSVerify"] != true;
+    let mut tls = if verifies {
         bundle::client(
             &bytes::decode(text(spec, "caBundle")).ok().context("caBundle is no base64")?,
         )?
+    } else {
+        Arc::unwrap_or_clone(unverified::client())
     };
     tls.client_auth_cert_resolver = Arc::clone(&server.aggregator.certificate);
-    let stream = TcpStream::connect(&service.addresses[..]).await?;
-    stream.set_nodelay(true)?;
-    let handshake = TlsConnector::from(Arc::new(tls)).connect(service.host.try_into()?, stream);
-    Ok(Box::pin(Exchange::over(Box::pin(handshake).await?, request)).await?)
+    let tls = Tls { connector: Arc::new(tls).into(), name: host.try_into()?, verifies };
+    let stream = server.registry.dialer().dial(&endpoints, Some(&tls)).await?;
+    Ok(Box::pin(Exchange::over(stream, request)).await?)
 }
 
 /// Sets the `X-Remote-*` headers. The client's own are not [forwarded](proxy::forwarded).

@@ -6,17 +6,15 @@
 use std::net::IpAddr;
 
 use rand::seq::SliceRandom as _;
-use tokio_rustls::TlsConnector;
 
 use crate::backend::Backend;
 use crate::dispatch::Server;
 use crate::route::Target;
-use api::kinds::{ENDPOINT_SLICE, NODE, POD, SERVICE};
-use api::selector::LabelSelector;
-use api::{Key, Object, Selector, Status};
-use client::view::SERVICE_NAME_LABEL;
+use api::kinds::{NODE, POD, SERVICE};
+use api::{Key, Object, Status};
 use pki::unverified;
-use registry::{ListOptions, Registry};
+use registry::Registry;
+use registry::dial::{Endpoint, Tls};
 
 pub(super) async fn find(server: &Server, target: &Target) -> Result<Backend, Status> {
     let (id, registry) = (target.name.as_deref().unwrap_or_default(), &server.registry);
@@ -29,29 +27,31 @@ pub(super) async fn find(server: &Server, target: &Target) -> Result<Backend, St
     let (https, name, port) = split(id).ok_or_else(invalid)?;
     let number =
         |default| if port.is_empty() { Ok(default) } else { port.parse().map_err(|_| invalid()) };
-    let (ip, port) = match (target.resource.as_str(), &target.namespace) {
+    let (Host { ip, node }, port) = match (target.resource.as_str(), &target.namespace) {
         _ if !target.group.is_empty() => return Err(Status::no_such_path()),
         ("pods", Some(namespace)) => {
             let pod = registry.get(&POD, &Key::namespaced(namespace, name)).await?;
             let mut containers = pod.items("/spec/containers").iter();
             let first = containers.find_map(|one| one["ports"][0]["containerPort"].as_i64());
-            (allowed(pod_ip(&pod))?, number(first.unwrap_or(if https { 443 } else { 80 }))?)
+            (Host::of(&pod)?, number(first.unwrap_or(if https { 443 } else { 80 }))?)
         }
         ("services", Some(namespace)) => endpoint(registry, namespace, name, port).await?,
         ("nodes", None) => {
             let kubelet =
                 Backend::kubelet(server, &registry.get(&NODE, &Key::cluster(name)).await?)?;
-            let own = i64::from(kubelet.address.port());
+            let (ip, own) = (kubelet.endpoint.address.ip(), kubelet.endpoint.address.port());
+            let own = i64::from(own);
             match number(own)? {
                 // Its certificate says that it is the kubelet, whatever its address.
                 port if port == own => return Ok(kubelet),
-                port => (allowed(Some(kubelet.address.ip()))?, port),
+                port => (Host { ip: allowed(Some(ip))?, node: kubelet.endpoint.node }, port),
             }
         }
         _ => return Err(Status::no_such_path()),
     };
     let address = (ip, u16::try_from(port).map_err(|_| invalid())?).into();
-    Ok(Backend { address, tls: https.then(|| TlsConnector::from(unverified::client())) })
+    let tls = || Tls { connector: unverified::client().into(), name: ip.into(), verifies: false };
+    Ok(Backend { endpoint: Endpoint { address, node }, tls: https.then(tls) })
 }
 
 /// `[SCHEME:]NAME[:PORT]`: whether it is HTTPS, the name, the port.
@@ -65,8 +65,17 @@ fn split(id: &str) -> Option<(bool, &str, &str)> {
     (!parts.1.is_empty()).then_some(parts)
 }
 
-fn pod_ip(pod: &Object) -> Option<IpAddr> {
-    pod.text("/status/podIP")?.parse().ok()
+/// An address that may be dialled, and the node that it is on.
+struct Host {
+    ip: IpAddr,
+    node: Option<String>,
+}
+
+impl Host {
+    fn of(pod: &Object) -> Result<Self, Status> {
+        let ip = allowed(pod.text("/status/podIP").and_then(|ip| ip.parse().ok()))?;
+        Ok(Self { ip, node: pod.text("/spec/nodeName").map(str::to_owned) })
+    }
 }
 
 /// Global unicast addresses only.
@@ -88,7 +97,7 @@ async fn endpoint(
     namespace: &str,
     name: &str,
     port: &str,
-) -> Result<(IpAddr, i64), Status> {
+) -> Result<(Host, i64), Status> {
     let service = registry.get(&SERVICE, &Key::namespaced(namespace, name)).await?;
     let port = match port.parse::<i64>() {
         Err(_) => port,
@@ -100,10 +109,7 @@ async fn endpoint(
             found.ok_or_else(missing)?["name"].as_str().unwrap_or_default()
         }
     };
-    let labels = LabelSelector::default().and(SERVICE_NAME_LABEL, name);
-    let selector = Selector { labels, ..Selector::default() };
-    let options = ListOptions { selector, ..ListOptions::default() };
-    let slices = registry.list(&ENDPOINT_SLICE, Some(namespace), &options).await?.items;
+    let slices = registry.slices_of(namespace, name).await?;
     let mut candidates = Vec::new();
     for slice in &slices {
         let named = slice
@@ -121,7 +127,7 @@ async fn endpoint(
             && let Ok(pod) = registry.get(&POD, &Key::namespaced(namespace, pod)).await
             && pod.get("/status/podIP") == Some(&candidate["addresses"][0])
         {
-            return Ok((allowed(pod_ip(&pod))?, number));
+            return Ok((Host::of(&pod)?, number));
         }
     }
     Err(Status::unavailable(format!("no endpoints available for service {name:?}")))

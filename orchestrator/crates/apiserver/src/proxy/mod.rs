@@ -53,7 +53,7 @@ pub(super) async fn handle(
     if let Some(authority) = uri.authority() {
         headers.insert(HOST, value(authority.as_str())?);
     }
-    let hosts = [backend.address.to_string(), text(&headers, HOST).to_owned()];
+    let hosts = [backend.endpoint.address.to_string(), text(&headers, HOST).to_owned()];
     let rewriter = Rewriter { prefix, hosts };
     let mut headers = forwarded(headers);
     headers.insert("x-forwarded-uri", value(uri.path())?);
@@ -64,7 +64,7 @@ pub(super) async fn handle(
     let mut request = request.map_err(Status::internal)?;
     *request.headers_mut() = headers;
 
-    let exchange = backend.send(request).await.map_err(unreachable)?;
+    let exchange = backend.send(server, request).await.map_err(unreachable)?;
     let (mut head, mut body) = exchange.relay(server, upgrade, Some(slot)).into_parts();
     head.version = http::Version::HTTP_11;
     let headers = &mut head.headers;

@@ -27,7 +27,7 @@ use self::topic::Watchers;
 pub(super) use self::topic::{Subscription, Topic};
 use super::{Encoded, Registry, Shared, codec, convert, key};
 use api::limits::CACHE_BYTES_MAX;
-use api::{Kind, Object, Status};
+use api::{Kind, Object, Selector, Status};
 use etcd::{Entry, EventKind, Range, Store, StoreError, WatchBatch, WatchFrom};
 
 /// Changes are kept, and an unused cache lives, for one to two of these.
@@ -116,12 +116,22 @@ impl Cache {
 
     /// The objects in a key range; `None` while the cache has not seen this process's last write.
     pub(super) fn latest(&self, from: &[u8], to: &[u8]) -> Option<Vec<Object>> {
+        self.selected(from, to, &Selector::default())
+    }
+
+    /// Those of [`Self::latest`] that a selector matches.
+    pub(super) fn selected(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        selector: &Selector,
+    ) -> Option<Vec<Object>> {
         let revision = self.written.load(Relaxed).max(*self.progress.borrow());
-        let found: Vec<_> = self
-            .state()
-            .range((from, to), None, revision)?
-            .map(|(_, one)| Arc::clone(one))
-            .collect();
+        let state = self.state();
+        let found = state.range((from, to), None, revision)?.map(|(_, one)| one);
+        let found: Vec<_> =
+            found.filter(|one| selector.selects(&one.selectable)).cloned().collect();
+        drop(state);
         Some(found.iter().map(|one| one.decode()).collect())
     }
 

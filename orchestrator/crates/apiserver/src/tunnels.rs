@@ -1,0 +1,139 @@
+//! `/orchestrator/v1/tunnel`: the tunnels that nodes keep to this server.
+//!
+//! A tunnel is filed under the name in the connection's certificate, so a node gets only the
+//! connections to its own kubelet and pods. It runs in the task of its connection, and ends with it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use http::request::Parts;
+use http::{Response, StatusCode};
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::dispatch::Server;
+use super::peer::Peer;
+use super::respond::{self, Body};
+use api::Status;
+use registry::Registry;
+use registry::dial::{self, Stream};
+use streams::upgrade::Upgrade;
+use tunnel::Tunnel;
+
+/// How long a joined node without a tunnel is waited for: it or this server may just have started.
+const RECONNECT: Duration = tunnel::RETRY_MAX.saturating_add(Duration::from_secs(1));
+
+/// The open tunnels.
+pub(crate) struct Tunnels {
+    /// Each node's, oldest first. It has several if it knows this server by several addresses, or
+    /// if one is dead and has not yet missed a ping.
+    open: Mutex<BTreeMap<String, Vec<Arc<Tunnel>>>>,
+    opened: Notify,
+}
+
+impl std::fmt::Debug for Tunnels {
+    fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        to.debug_struct("Tunnels").finish_non_exhaustive()
+    }
+}
+
+/// Accepts a node's tunnel.
+pub(super) fn handle(
+    server: &Server,
+    peer: &Peer,
+    mut head: Parts,
+) -> Result<Response<Body>, Status> {
+    let Some(node) = peer.node().map(str::to_owned) else {
+        return Err(Status::new(403, "Forbidden", "a tunnel needs the certificate of a node"));
+    };
+    let upgrade = Upgrade::take(&mut head).filter(|to| to.headers()[1].1 == tunnel::PROTOCOL);
+    let upgrade = upgrade.ok_or_else(|| {
+        Status::bad_request(format!("a tunnel needs an upgrade to {}", tunnel::PROTOCOL))
+    })?;
+    let mut response = Response::new(respond::full(""));
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    response.headers_mut().extend(upgrade.headers());
+    let (tunnels, stop) = (Arc::clone(&server.tunnels), server.stop.clone());
+    upgrade.then(move |connection| async move {
+        let Ok((tunnel, running)) = Tunnel::accept(connection).await else { return };
+        let _filed = tunnels.file(&node, tunnel);
+        if let Some(Err(error)) = stop.run_until_cancelled(running).await {
+            logging::info!(node, %error, "a tunnel has failed");
+        }
+    });
+    Ok(response)
+}
+
+impl Tunnels {
+    /// No tunnels yet. Everything that dials through `registry` uses them, the controllers too.
+    pub(super) fn new(registry: &Registry) -> Arc<Self> {
+        let tunnels = Arc::new(Self { open: Mutex::default(), opened: Notify::new() });
+        registry.dialer().use_tunnels(&(Arc::clone(&tunnels) as Arc<dyn dial::Tunnels>));
+        tunnels
+    }
+
+    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Vec<Arc<Tunnel>>>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn file<'a>(&'a self, node: &'a str, tunnel: Tunnel) -> Filed<'a> {
+        let tunnel = Arc::new(tunnel);
+        self.all().entry(node.to_owned()).or_default().push(Arc::clone(&tunnel));
+        self.opened.notify_waiters();
+        Filed { tunnels: self, node, tunnel }
+    }
+
+    /// The node's newest tunnel, once it has one.
+    async fn of(&self, node: &str) -> Arc<Tunnel> {
+        loop {
+            let opened = self.opened.notified();
+            let newest = self.all().get(node).and_then(|open| open.last().cloned());
+            match newest {
+                Some(tunnel) => return tunnel,
+                None => opened.await,
+            }
+        }
+    }
+}
+
+impl dial::Tunnels for Tunnels {
+    fn is_open(&self, node: &str) -> bool {
+        self.all().contains_key(node)
+    }
+
+    fn open<'a>(
+        &'a self,
+        node: &'a str,
+        address: SocketAddr,
+    ) -> Option<BoxFuture<'a, io::Result<Stream>>> {
+        let opening = async move {
+            let tunnel = timeout(RECONNECT, self.of(node)).await;
+            let tunnel = tunnel.map_err(|_| io::Error::other("it has no tunnel to this master"))?;
+            Ok(Box::new(tunnel.open(address).await?) as Stream)
+        };
+        self.is_open(node).then(|| opening.boxed())
+    }
+}
+
+/// Keeps a tunnel among the open ones until it is dropped.
+struct Filed<'a> {
+    tunnels: &'a Tunnels,
+    node: &'a str,
+    tunnel: Arc<Tunnel>,
+}
+
+impl Drop for Filed<'_> {
+    fn drop(&mut self) {
+        let mut all = self.tunnels.all();
+        let Some(open) = all.get_mut(self.node) else { return };
+        open.retain(|other| !Arc::ptr_eq(other, &self.tunnel));
+        if open.is_empty() {
+            all.remove(self.node);
+        }
+    }
+}
