@@ -2,7 +2,7 @@
 //! each.
 //!
 //! ```text
-//!  pod a ──┐                         ┌── watch /registry/configmaps/ns/shared
+//!  pod a ──┐                         ┌── watch of the ConfigMap ns/shared
 //!  pod b ──┼── References ── Object ─┤
 //!  pod c ──┘   (held)        (shared)└── the latest content, parsed once
 //! ```
@@ -14,7 +14,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::Duration;
 
 use futures_util::future::select_all;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
@@ -25,23 +24,22 @@ use super::pod::env::PodContext;
 use super::pod::references::Reference;
 use api::kinds::{CONFIG_MAP, SECRET};
 use api::{Key, Status};
-use etcd::{Entry, EventKind, Range, Store, StoreError, WatchFrom};
-use registry::{codec, key};
+use client::Backend;
+use client::backend::{Record, Scope};
+use client::reflector::Reflector;
 
-/// Bounds of the backoff after consecutive failures.
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Unused entries are pruned at this many entries, and whenever their number has doubled.
 const PRUNE_AT: usize = 64;
 
 /// All watched ConfigMaps and Secrets.
 pub(super) struct Configs {
-    store: Store,
+    backend: Backend,
     entries: Mutex<Entries>,
 }
 
 struct Entries {
-    objects: BTreeMap<String, Weak<Object>>,
+    /// By namespace and reference.
+    objects: BTreeMap<(String, Reference), Weak<Object>>,
     prune_at: usize,
 }
 
@@ -109,51 +107,67 @@ impl Content {
     }
 }
 
-/// An object's key in the store, and its decoder.
-#[derive(Debug, Clone)]
-struct Location {
-    path: String,
-    read: fn(&Entry) -> Result<Content, String>,
+/// Reads one object, and then its changes.
+struct Source {
+    reflector: Reflector,
+    parse: fn(&api::Object) -> serde_json::Result<Content>,
 }
 
-impl Location {
-    fn of(namespace: &str, reference: &Reference) -> Self {
+impl Source {
+    fn new(backend: &Backend, namespace: &str, reference: &Reference) -> Self {
+        let named = |name: &str| Scope::Named(Key::namespaced(namespace, name));
         match reference {
             Reference::ConfigMap(name) => Self {
-                path: key::object(&CONFIG_MAP, &Key::namespaced(namespace, name.as_str())),
-                read: |entry| typed(entry).map(Content::ConfigMap),
+                reflector: backend.reflector(&CONFIG_MAP, named(name)),
+                parse: |object| object.typed().map(Arc::new).map(Content::ConfigMap),
             },
             Reference::Secret(name) => Self {
-                path: key::object(&SECRET, &Key::namespaced(namespace, name.as_str())),
-                read: |entry| typed(entry).map(Content::Secret),
+                reflector: backend.reflector(&SECRET, named(name)),
+                parse: |object| object.typed().map(Arc::new).map(Content::Secret),
             },
         }
     }
 
-    async fn fetch(&self, store: &Store) -> Result<Snapshot, StoreError> {
-        let response = store.range(&Range::key(self.path.clone())).await?;
-        Ok(self.snapshot(response.entries.first(), response.revision))
+    /// The object's present state at the first call, and then each new one.
+    async fn next(&mut self) -> Result<Snapshot, Status> {
+        loop {
+            let update = self.reflector.next(|record| record).await;
+            let update = update.map_err(|failure| failure.status)?;
+            let last = update.items.last();
+            if update.is_list || last.is_some() {
+                let present = last.filter(|record| record.value.is_some());
+                return Ok(Snapshot {
+                    as_of: update.revision,
+                    written: present.map_or(0, |record| record.revision),
+                    content: present.and_then(|record| self.content(record)),
+                });
+            }
+        }
     }
 
-    fn snapshot(&self, entry: Option<&Entry>, as_of: i64) -> Snapshot {
-        let content = entry.map(|entry| (self.read)(entry));
-        let content = content.transpose().unwrap_or_else(|error| {
-            logging::error!(path = self.path, error, "a stored object cannot be read");
-            None
-        });
-        Snapshot { as_of, written: entry.map_or(0, |entry| entry.mod_revision), content }
+    fn content(&self, record: &Record) -> Option<Content> {
+        let parse = |object| (self.parse)(&object).map_err(Status::internal);
+        let content = record.object()?.and_then(parse);
+        if let Err(error) = &content {
+            logging::error!(name = %record.key, %error, "a stored object cannot be read");
+        }
+        content.ok()
     }
-}
 
-fn typed<T: serde::de::DeserializeOwned>(entry: &Entry) -> Result<Arc<T>, String> {
-    let object = codec::decode(entry).map_err(|error| error.to_string())?;
-    object.typed().map(Arc::new).map_err(|error| error.to_string())
+    /// Keeps `latest` up to date until the object turns out to be immutable.
+    async fn keep_synced(mut self, latest: watch::Sender<Snapshot>) {
+        while !latest.borrow().is_immutable() {
+            if let Ok(snapshot) = self.next().await {
+                latest.send_if_modified(|latest| latest.update(&snapshot));
+            }
+        }
+    }
 }
 
 impl Configs {
-    pub(super) fn new(store: Store) -> Self {
+    pub(super) fn new(backend: Backend) -> Self {
         let entries = Entries { objects: BTreeMap::new(), prune_at: PRUNE_AT };
-        Self { store, entries: Mutex::new(entries) }
+        Self { backend, entries: Mutex::new(entries) }
     }
 
     /// Watches the objects that a pod of `namespace` refers to, until the result is dropped.
@@ -164,75 +178,33 @@ impl Configs {
     ) -> Result<References, Status> {
         let mut all = BTreeMap::new();
         for reference in references {
-            let location = Location::of(namespace, &reference);
-            let snapshot =
-                location.fetch(&self.store).await.map_err(|error| codec::store_error(&error))?;
-            let object = self.object(location, snapshot);
+            let mut source = Source::new(&self.backend, namespace, &reference);
+            let snapshot = source.next().await?;
+            let object = self.object((namespace.to_owned(), reference.clone()), source, snapshot);
             let latest = object.latest.subscribe();
             all.insert(reference, Subscription { latest, _object: object });
         }
         Ok(References { all })
     }
 
-    /// The cache entry for `location`, created or updated from the `snapshot` just read.
-    fn object(&self, location: Location, snapshot: Snapshot) -> Arc<Object> {
+    /// The cache entry for `name`, created or updated from the `snapshot` just read from `source`.
+    fn object(&self, name: (String, Reference), source: Source, snapshot: Snapshot) -> Arc<Object> {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        let present = entries.objects.get(&location.path).and_then(Weak::upgrade);
+        let present = entries.objects.get(&name).and_then(Weak::upgrade);
         if let Some(object) = present.filter(|object| object.accepts(&snapshot)) {
             return object;
         }
-        let path = location.path.clone();
         let latest = watch::Sender::new(snapshot);
         let mut tasks = JoinSet::new();
-        tasks.spawn(keep_synced(self.store.clone(), location, latest.clone()));
+        tasks.spawn(source.keep_synced(latest.clone()));
         let object = Arc::new(Object { latest, _watch: tasks });
-        entries.objects.insert(path, Arc::downgrade(&object));
+        entries.objects.insert(name, Arc::downgrade(&object));
         if entries.objects.len() >= entries.prune_at {
             entries.objects.retain(|_, object| object.strong_count() > 0);
             entries.prune_at = PRUNE_AT.max(entries.objects.len() * 2);
         }
         object
     }
-}
-
-/// Keeps `latest` up to date until the object turns out to be immutable.
-async fn keep_synced(store: Store, location: Location, latest: watch::Sender<Snapshot>) {
-    let mut backoff = BACKOFF_MIN;
-    while let Err(error) = follow(&store, &location, &latest, &mut backoff).await {
-        logging::debug!(path = location.path, %error, "a watch is lost, reading again");
-        tokio::time::sleep(backoff).await;
-        backoff = (backoff * 2).min(BACKOFF_MAX);
-        if let Ok(snapshot) = location.fetch(&store).await {
-            latest.send_if_modified(|latest| latest.update(&snapshot));
-        }
-    }
-}
-
-async fn follow(
-    store: &Store,
-    location: &Location,
-    latest: &watch::Sender<Snapshot>,
-    backoff: &mut Duration,
-) -> Result<(), StoreError> {
-    if latest.borrow().is_immutable() {
-        return Ok(());
-    }
-    let start_revision = latest.borrow().as_of + 1;
-    let from =
-        WatchFrom { key: location.path.clone().into(), start_revision, ..WatchFrom::default() };
-    let mut changes = store.watch(from).await?;
-    while let Some(batch) = changes.recv().await {
-        for event in batch?.events {
-            *backoff = BACKOFF_MIN;
-            let entry = Some(&event.entry).filter(|_| event.kind == EventKind::Put);
-            let snapshot = location.snapshot(entry, event.entry.mod_revision);
-            latest.send_if_modified(|latest| latest.update(&snapshot));
-        }
-        if latest.borrow().is_immutable() {
-            return Ok(());
-        }
-    }
-    Err(StoreError::Unavailable("the watch ended".to_owned()))
 }
 
 /// One pod's subscriptions to its ConfigMaps and Secrets.

@@ -22,6 +22,7 @@ mod csi;
 mod deprecated;
 mod device_filter;
 pub mod eviction;
+mod last_known;
 mod local_path;
 mod log_reader;
 mod logs;
@@ -66,13 +67,13 @@ use api::Key;
 use api::resources::ResourceList;
 use client::node_pods;
 use client::view::{Node, Service, ServicePort};
-use client::{Cache, Context};
+use client::{Backend, Cache, Context};
 use configs::Configs;
 use images::{ImageError, ImageStore, Puller, Sources};
 use network::{Network, NetworkConfig, NetworkError};
 use pod::oci::Host;
 use pod_workers::PodWorkers;
-use registry::{Actor, Registry};
+use registry::Actor;
 use running::Running;
 use server::Server;
 
@@ -84,7 +85,7 @@ const CHANGES: usize = 256;
 
 /// How the kubelet is started.
 pub struct KubeletConfig {
-    /// Caches, events, and the registry.
+    /// Caches, events, and the store or the API.
     pub context: Context,
     /// This node's name.
     pub node_name: String,
@@ -110,7 +111,7 @@ pub struct KubeletConfig {
     pub listener: TcpListener,
     /// The server's certificates and admitted clients.
     pub tls: ServerTls,
-    /// The keys that sign projected service account tokens.
+    /// The keys that sign projected service account tokens; none on a node that has joined.
     pub token_keys: pki::jwt::SigningKeys,
 }
 
@@ -213,15 +214,17 @@ struct Shared {
     running: Arc<Running>,
     allocations: Allocations,
     evictions: eviction::Evictions,
+    /// Holds this node's own Node.
     nodes: Cache<Node>,
+    scrapers: stats::Scrapers,
     csi: csi::Csi,
     /// Cancelled when the node begins to stop its pods.
     shutting_down: CancellationToken,
 }
 
 impl Shared {
-    fn registry(&self) -> &Registry {
-        &self.config.context.registry
+    fn backend(&self) -> &Backend {
+        self.config.context.backend()
     }
 
     /// What pods may request, including the extended resources declared in the Node object.
@@ -273,7 +276,6 @@ pub async fn run_with(
     let (shared, server, listener) = prepare(config, options).await?;
     let port = listener.local_addr().map_or(10250, |address| address.port());
     let (sender, changes) = mpsc::channel(CHANGES);
-    let store = shared.registry().store().clone();
     // Heartbeats continue while pods stop, so that the node is not marked as dead meanwhile.
     let background_stop = CancellationToken::new();
     let background = async {
@@ -282,17 +284,12 @@ pub async fn run_with(
             Box::pin(eviction::run(&shared, stop.clone())),
             node::run(&shared, port, background_stop.clone()),
             server.run(listener, background_stop.clone()),
-            Box::pin(local_path::run(
-                shared.config.context.separate(),
-                shared.config.node_name.clone(),
-                shared.config.data_dir.join("storage"),
-                background_stop.clone()
-            )),
+            Box::pin(local_path::run(&shared, background_stop.clone())),
             Box::pin(shared.csi.run(shared.config.context.separate(), background_stop.clone())),
             background_stop.run_until_cancelled(shared.network.maintain()),
             images::gc::run(shared.images.clone(), background_stop.clone()),
-            node_pods::follow(
-                store,
+            node_pods::follow_with(
+                &shared.config.context,
                 shared.config.node_name.clone(),
                 sender,
                 background_stop.clone()
@@ -346,14 +343,14 @@ async fn prepare(
         ..Actor::default()
     };
     let puller = Puller::new(images.clone(), config.images.clone());
-    let configs = Configs::new(config.context.registry.store().clone());
+    let configs = Configs::new(config.context.backend().clone());
     let (host, selinux) = (host::host(), host::selinux());
     let device_filter = DeviceFilter::load();
     if let Some(error) = device_filter.as_ref().and_then(DeviceFilter::error) {
         logging::warn!(%error, "only privileged containers can start");
     }
     let csi = csi::Csi::new(&config);
-    let (allocations, nodes) = (Allocations::default(), config.context.caches.get());
+    let nodes = config.context.caches.named(&Key::cluster(&config.node_name));
     let shared = Shared {
         config,
         options,
@@ -366,9 +363,10 @@ async fn prepare(
         device_filter,
         selinux,
         running,
-        allocations,
+        allocations: Allocations::default(),
         evictions: eviction::Evictions::default(),
         nodes,
+        scrapers: stats::Scrapers::default(),
         csi,
         shutting_down: CancellationToken::new(),
     };

@@ -28,11 +28,14 @@ use api::{Key, Object, Status, time};
 use client::view::{Node, ObjectRef};
 use client::{Severity, Source};
 use images::Image;
-use registry::{Part, WriteOptions};
+use marks::Mark;
+use registry::Part;
 
 const HEARTBEAT: Duration = Duration::from_secs(10);
 const STATUS_EVERY: Duration = Duration::from_secs(300);
+/// The pause after a failed write doubles from the first to the second.
 const RETRY: Duration = Duration::from_millis(200);
+const RETRY_MAX: Duration = Duration::from_secs(1);
 const LEASE_SECONDS: i64 = 40;
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// Bounds of `status.images`, as upstream's.
@@ -69,11 +72,25 @@ pub(super) fn warn(shared: &Shared, reason: &str, message: String) {
 
 async fn keep_lease(shared: &Shared) {
     loop {
-        let renewed = renew(shared).await;
-        if let Err(error) = &renewed {
-            logging::warn!(%error, "the node's lease cannot be renewed");
+        let attempt = || async {
+            let renewed = tokio::time::timeout(HEARTBEAT, renew(shared)).await;
+            renewed.unwrap_or_else(|_| Err(Status::timeout("no answer in time")))
+        };
+        retry("the node's lease cannot be renewed", attempt).await;
+        tokio::time::sleep(HEARTBEAT).await;
+    }
+}
+
+/// Repeats a write until it succeeds. A failure is logged unless it is the same as before.
+async fn retry<F: Future<Output = Result<(), Status>>>(failure: &str, write: impl Fn() -> F) {
+    let (mut pause, mut logged) = (RETRY, String::new());
+    while let Err(error) = write().await {
+        if error.message != logged {
+            logging::warn!(%error, "{failure}");
+            logged = error.message;
         }
-        tokio::time::sleep(if renewed.is_ok() { HEARTBEAT } else { RETRY }).await;
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(RETRY_MAX);
     }
 }
 
@@ -124,21 +141,42 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
 /// Writes the Node and its status, however long that takes. Returns the images that it lists.
 async fn register(shared: &Shared, port: u16) -> Value {
     let images = list_images(shared).await;
-    while let Err(error) = try_register(shared, port, &images).await {
-        logging::warn!(%error, "the node cannot be registered yet");
-        tokio::time::sleep(RETRY).await;
-    }
+    retry("the node cannot be registered yet", || try_register(shared, port, &images)).await;
     images
 }
 
-async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), Status> {
-    let (registry, actor, name) = (shared.registry(), &shared.actor, &shared.config.node_name);
+/// Writes the Node's metadata and spec. A node that has joined may not set every label, nor change
+/// its taints: what is refused is reported, and does not keep the node from running pods.
+async fn write_spec(shared: &Shared) -> Result<(), Status> {
+    match describe(shared, &[Mark::Labels, Mark::Taints]).await {
+        Err(refusal) if refusal.code == 403 => describe(shared, &[]).await?,
+        written => return written,
+    }
+    for (mark, flag, verb) in
+        [(Mark::Labels, "--node-label", "label"), (Mark::Taints, "--node-taint", "taint")]
+    {
+        match describe(shared, &[mark]).await {
+            Err(refusal) if refusal.code == 403 => {
+                let text = format!("{flag} is not applied: {refusal}; use `kubectl {verb} node`");
+                warn(shared, "FailedNodeFlags", text);
+            }
+            written => written?,
+        }
+    }
+    Ok(())
+}
+
+/// Creates the Node, or adopts the one that a master or an earlier kubelet has made.
+async fn describe(shared: &Shared, marks: &[Mark]) -> Result<(), Status> {
+    let (backend, actor, name) = (shared.backend(), &shared.actor, &shared.config.node_name);
     let key = Key::cluster(name);
     let describe = |node: &mut Object| {
         for (name, value) in labels(name) {
             node.set_label(name, value);
         }
-        marks::apply(node, &shared.options.node);
+        marks::apply(node, &shared.options.node, marks);
+        super::local_path::announce(node, &shared.config.data_dir);
+        // The masters give the ranges; only a kubelet that was started by hand brings its own.
         if node.text("/spec/podCIDR").is_none() {
             let range = shared.config.network.pod_cidr.to_string();
             node.set("/spec/podCIDR", range.as_str());
@@ -146,14 +184,19 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
         }
         Ok(())
     };
-    match registry.modify(actor, &NODE, &key, Part::Main, describe).await {
+    match backend.modify(actor, &NODE, &key, Part::Main, describe).await {
         Err(error) if error.is_not_found() => {
             let mut node = Object::new(&NODE, &key);
             describe(&mut node)?;
-            registry.create(actor, &NODE, node, &WriteOptions::default()).await?;
+            backend.create(actor, &NODE, node).await.map(drop)
         }
-        outcome => drop(outcome?),
+        outcome => outcome.map(drop),
     }
+}
+
+async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), Status> {
+    Box::pin(write_spec(shared)).await?;
+    let name = &shared.config.node_name;
     let update = |node: &mut Object| {
         let pressures = shared.evictions.pressures.borrow().clone();
         let (old, shutting_down) =
@@ -171,7 +214,8 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
         node.set("/status/images", images.clone());
         Ok(())
     };
-    registry.modify(actor, &NODE, &key, Part::Status, update).await.map(drop)
+    let key = Key::cluster(name);
+    shared.backend().modify(&shared.actor, &NODE, &key, Part::Status, update).await.map(drop)
 }
 
 /// The labels that every kubelet sets.
@@ -273,7 +317,7 @@ fn node_info() -> Value {
 
 async fn renew(shared: &Shared) -> Result<(), Status> {
     // A fail-closed webhook that is down would make the node NotReady, and get its own pod evicted.
-    let registry = shared.registry().admitted();
+    let backend = shared.backend().without_webhooks();
     let (actor, name) = (&shared.actor, &shared.config.node_name);
     let key = Key::namespaced(LEASE_NAMESPACE, name.as_str());
     let now = time::micros(Timestamp::now());
@@ -283,11 +327,11 @@ async fn renew(shared: &Shared) -> Result<(), Status> {
         lease.set("/spec/renewTime", now.as_str());
         Ok(())
     };
-    match registry.modify(actor, &LEASE, &key, Part::Main, refresh).await {
+    match backend.modify(actor, &LEASE, &key, Part::Main, refresh).await {
         Err(error) if error.is_not_found() => {
             let mut lease = Object::new(&LEASE, &key);
             refresh(&mut lease)?;
-            registry.create(actor, &LEASE, lease, &WriteOptions::default()).await.map(drop)
+            backend.create(actor, &LEASE, lease).await.map(drop)
         }
         outcome => outcome.map(drop),
     }

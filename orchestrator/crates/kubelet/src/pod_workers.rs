@@ -39,22 +39,32 @@ impl PodWorkers {
         stop: &CancellationToken,
         shutdown: &ShutdownHandle,
     ) {
-        // Admission needs the extended resources.
-        stop.run_until_cancelled(self.shared.nodes.synced()).await;
+        let nodes = self.shared.nodes.clone();
         // Collect the initial list, so that pods already on this node are admitted before new ones.
         let mut first = Some(Vec::new());
+        let mut static_pods_resumed = false;
         loop {
+            let change = async {
+                // Admission needs the extended resources.
+                nodes.synced().await;
+                changes.recv().await
+            };
             tokio::select! {
                 () = stop.cancelled() => break,
                 Some(ended) = self.workers.join_next(), if !self.workers.is_empty() => {
                     self.worker_exited(ended);
                     self.sync_static_pods();
                 }
-                () = self.static_pods.scan_due(), if first.is_none() => {
+                () = self.static_pods.scan_due() => {
                     self.read_manifests().await;
+                    // No master answers. Only one can say whether the other pods may still run.
+                    if first.is_some() && !std::mem::replace(&mut static_pods_resumed, true) {
+                        self.resume_static_pods();
+                        self.clear_orphans(|pod| pod.is_some_and(is_static));
+                    }
                     self.sync_static_pods();
                 }
-                change = changes.recv() => match change {
+                change = change => match change {
                     Some(Change::Now(object)) => match &mut first {
                         Some(first) => first.push(object),
                         None => self.update_pod(object),
@@ -86,7 +96,7 @@ impl PodWorkers {
         self.static_pods.mirrors = mirrors.into_iter().map(|pod| (pod.key(), pod)).collect();
         self.resume_static_pods();
         pods.into_iter().for_each(|pod| self.update_pod(pod));
-        self.clear_orphans();
+        self.clear_orphans(|_| true);
         self.sync_static_pods();
         self.shared.csi.release(|uid| !self.updates.contains_key(uid));
     }
@@ -197,8 +207,8 @@ impl PodWorkers {
     }
 
     /// Cleans up the directories of pods that were deleted while no kubelet ran: each gets a worker
-    /// whose update is marked `gone`.
-    fn clear_orphans(&mut self) {
+    /// whose update is marked `gone`. `is_known` tells by a pod's record whether its fate is known.
+    fn clear_orphans(&mut self, is_known: impl Fn(Option<&Object>) -> bool) {
         let Ok(entries) = std::fs::read_dir(self.shared.config.data_dir.join("pods")) else {
             return;
         };
@@ -208,6 +218,7 @@ impl PodWorkers {
                 continue;
             }
             match worker::read_record(&entry.path()) {
+                record if !is_known(record.as_ref()) => {}
                 Some(object) => {
                     logging::info!(pod = %object.key(), "removing a pod that was deleted meanwhile");
                     self.start_worker(PodUpdate { gone: true, ..PodUpdate::new(Arc::new(object)) });

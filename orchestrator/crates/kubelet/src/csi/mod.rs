@@ -9,6 +9,7 @@ mod operations;
 mod registration;
 mod root;
 mod rpc;
+mod watches;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -25,8 +26,10 @@ use self::operations::{Operation, Unattached};
 pub(super) use self::root::Root;
 use self::root::User;
 use super::KubeletConfig;
-use api::{Object, Status};
-use client::view::{CsiVolume, PersistentVolumeClaim, VolumeAttachment};
+use api::kinds::CSI_NODE;
+use api::{Key, Object, Status};
+use client::backend::Scope;
+use client::view::{CsiVolume, Node};
 use client::{Api, Context, Controller, Error, Next, WorkQueue, controller};
 use pki::jwt::SigningKeys;
 
@@ -70,6 +73,7 @@ struct State {
     /// By the socket of the registrar.
     drivers: BTreeMap<PathBuf, registration::Driver>,
     volumes: BTreeMap<CsiVolume, BTreeMap<User, Usage>>,
+    watches: watches::Watches,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,8 +81,8 @@ pub(super) enum Item {
     Scan,
     Socket(PathBuf),
     Volume(CsiVolume),
-    /// The claim or the attachment of the PersistentVolume of this name has changed.
-    Changed(String),
+    /// The Node was created anew, and has lost what the drivers and volumes had written there.
+    NewNode,
 }
 
 /// The CSI volume manager: registered drivers, and the pods that use each volume.
@@ -117,15 +121,45 @@ impl Csi {
         if stop.run_until_cancelled(self.needed.wait()).await.is_none() {
             return;
         }
-        let work = self.work.clone();
-        context.caches.get::<VolumeAttachment>().subscribe(move |change| {
-            work.add(Item::Changed(change.latest().volume().unwrap_or_default().into()))
+        let (work, key) = (self.work.clone(), Key::cluster(&self.node));
+        context.caches.named::<Node>(&key).subscribe(move |change| {
+            if change
+                .new
+                .is_some_and(|new| change.old.is_none_or(|old| old.meta.uid != new.meta.uid))
+            {
+                work.add(Item::NewNode);
+            }
         });
-        let work = self.work.clone();
-        context.caches.get::<PersistentVolumeClaim>().subscribe(move |change| {
-            work.add(Item::Changed(change.latest().spec.volume_name.clone()))
-        });
-        controller::run(self, &self.work, &context.api(Self::NAME), stop).await;
+        // The garbage collector may delete the CSINode of an earlier Node at any moment.
+        let mut csi_node = context.backend().reflector(&CSI_NODE, Scope::Named(key));
+        let restore_csi_node = async {
+            loop {
+                let Ok(update) = csi_node.next(|record| record.value.is_some()).await else {
+                    continue;
+                };
+                if update.items.last().map_or(update.is_list, |exists| !exists) {
+                    self.register_again();
+                }
+            }
+        };
+        let api = context.api(Self::NAME);
+        tokio::select! {
+            () = controller::run(self, &self.work, &api, stop) => {}
+            () = restore_csi_node => {}
+        }
+    }
+
+    fn register_again(&self) {
+        self.state().drivers.keys().for_each(|socket| self.work.add(Item::Socket(socket.clone())));
+    }
+
+    /// Publishes every volume again, which marks it as in use in the Node's status.
+    fn publish_again(&self) {
+        for (volume, users) in &mut self.state().volumes {
+            let published = users.values_mut().filter_map(|usage| usage.outcome.as_mut());
+            published.flatten().for_each(|published| published.again = Some(Instant::now()));
+            self.work.add(Item::Volume(volume.clone()));
+        }
     }
 
     /// Prepares the kubelet's directory if the pod mounts it, as driver pods do.
@@ -194,6 +228,7 @@ impl Csi {
         }
         let unused = |state: &State| state.volumes.get(volume).is_some_and(BTreeMap::is_empty);
         if unused(&self.state()) {
+            self.state().watches.end(volume);
             Box::pin(operation.unstage()).await?;
             let mut state = self.state();
             if unused(&state) {
@@ -257,16 +292,9 @@ impl Controller for Csi {
             }
             Item::Socket(socket) => self.register(socket, api).await.map(|()| Next::Await),
             Item::Volume(volume) => self.sync(volume, api).await,
-            Item::Changed(name) => {
-                for (volume, users) in &self.state().volumes {
-                    if users
-                        .values()
-                        .flat_map(|usage| &usage.mount)
-                        .any(|one| one.persistent.as_ref() == Some(name))
-                    {
-                        self.work.add(Item::Volume(volume.clone()));
-                    }
-                }
+            Item::NewNode => {
+                self.register_again();
+                self.publish_again();
                 Ok(Next::Await)
             }
         };

@@ -12,7 +12,7 @@ use super::rpc::{self, Strings};
 use super::{Csi, Mount, Published, REPUBLISH_EVERY};
 use api::kinds::{
     CSI_DRIVER, NODE, PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM as CLAIM, POD, SECRET,
-    SERVICE_ACCOUNT, VOLUME_ATTACHMENT,
+    VOLUME_ATTACHMENT,
 };
 use api::table::texts;
 use api::validate::error::{list, text};
@@ -163,6 +163,7 @@ impl Operation<'_> {
     /// The attachment metadata, once the attacher has attached the volume.
     async fn attachment(&self) -> anyhow::Result<Strings> {
         let key = Key::cluster(self.volume.attachment(&self.csi.node));
+        self.watch(&VOLUME_ATTACHMENT, &key);
         let found = self.api.get(&VOLUME_ATTACHMENT, &key).await?;
         let found: VolumeAttachment = found.and_then(|one| one.typed().ok()).unwrap_or_default();
         match text(&found.status["attachError"], "message") {
@@ -216,6 +217,7 @@ impl Operation<'_> {
         };
         let reference = &mount.spec["claimRef"];
         let key = Key::namespaced(text(reference, "namespace"), text(reference, "name"));
+        self.watch(&CLAIM, &key);
         let claim = self.get(&CLAIM, &key).await?;
         let waits = claim.text(RESIZE_STATUS).map_or_else(
             || claim.condition("FileSystemResizePending").is_some(),
@@ -287,7 +289,8 @@ impl Operation<'_> {
     /// Tokens of the pod's service account, by audience.
     async fn tokens(&self, pod: &Object, wanted: &[Value]) -> anyhow::Result<Value> {
         let name = pod.text("/spec/serviceAccountName").unwrap_or_default().to_owned();
-        let account = self.get(&SERVICE_ACCOUNT, &Key { name, ..pod.key() }).await?;
+        let account = Key { name, ..pod.key() };
+        let (backend, keys) = (self.api.context().backend(), &self.csi.token_keys);
         let bound = BoundObject {
             api_version: POD.api_version(),
             kind: POD.kind.clone(),
@@ -302,19 +305,14 @@ impl Operation<'_> {
                 expiration_seconds: one["expirationSeconds"].as_i64().unwrap_or(DEFAULT_SECONDS),
                 bound_object_ref: Some(bound.clone()),
             };
-            let (token, end) = self
-                .api
-                .context()
-                .registry
-                .issue_token(&self.csi.token_keys, &account, &request)
-                .await?;
+            let (token, end) = backend.request_token(keys, &account, &request).await?;
             tokens[audience] = json!({"token": token, "expirationTimestamp": time::seconds(end)});
         }
         Ok(tokens)
     }
 
     async fn get(&self, kind: &Kind, key: &Key) -> Result<Object, Status> {
-        self.api.context().registry.get(kind, key).await
+        self.api.context().backend().get(kind, key).await
     }
 }
 

@@ -134,11 +134,11 @@ impl Csi {
             label(node, topology)
         };
         let node = api.modify(&NODE, &key, Part::Main, mark).await?;
+        let owners =
+            json!([{"apiVersion": "v1", "kind": "Node", "name": self.node, "uid": node.uid()}]);
         if api.get(&CSI_NODE, &key).await?.is_none() {
             let mut new = Object::new(&CSI_NODE, &key);
-            let owner =
-                json!({"apiVersion": "v1", "kind": "Node", "name": self.node, "uid": node.uid()});
-            new.set("/metadata/ownerReferences", [owner]);
+            new.set("/metadata/ownerReferences", owners.clone());
             new.set("/spec/drivers", json!([]));
             api.create(&CSI_NODE, new.into_value()).await?;
         }
@@ -149,6 +149,8 @@ impl Csi {
                 all.retain(|one| one["name"] != name || Some(one) == entry);
                 all.extend(add.filter(|entry| !all.contains(entry)).cloned());
                 object.set("/spec/drivers", all);
+                // It may be left from an earlier Node of this name.
+                object.set("/metadata/ownerReferences", owners.clone());
                 Ok(())
             };
             api.modify(&CSI_NODE, &key, Part::Main, list).await?;

@@ -16,19 +16,31 @@ use client::view::Taint;
 
 const ANNOTATION: &str = "orchestrator.local/node-flags";
 
-#[derive(Default, PartialEq, Serialize, Deserialize)]
+/// What a flag gives the Node.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Mark {
+    Labels,
+    Taints,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct Marks {
     labels: BTreeMap<String, String>,
     taints: Vec<Value>,
 }
 
-/// Applies what has changed in the flags since the Node was last written.
-pub(super) fn apply(node: &mut Object, options: &NodeOptions) {
+/// Applies what has changed in the flags for `marks` since the Node was last written.
+pub(super) fn apply(node: &mut Object, options: &NodeOptions, marks: &[Mark]) {
     let old = node.annotation(ANNOTATION).and_then(|text| serde_json::from_str(text).ok());
     let old: Marks = old.unwrap_or_default();
-    let taints = options.taints.iter().map(Taint::to_value).collect();
-    let new = Marks { labels: options.labels.clone(), taints };
+    let mut new = old.clone();
+    if marks.contains(&Mark::Labels) {
+        new.labels.clone_from(&options.labels);
+    }
+    if marks.contains(&Mark::Taints) {
+        new.taints = options.taints.iter().map(Taint::to_value).collect();
+    }
     if old == new {
         return;
     }
@@ -72,13 +84,16 @@ mod tests {
     fn changes_of_the_flags_apply_and_changes_by_hand_last() {
         let mut node = Object::new(&NODE, &Key::cluster("n"));
         let first = [("a.b/dropped", "1"), ("changed", "1"), ("removed-by-hand", "1")];
-        apply(&mut node, &flags(&first));
+        apply(&mut node, &flags(&first), &[Mark::Labels]);
+        assert_eq!((node.labels().count(), node.items("/spec/taints").len()), (3, 0));
+        apply(&mut node, &flags(&first), &[Mark::Taints]);
         assert_eq!((node.labels().count(), node.items("/spec/taints").len()), (3, 3));
 
         node.remove("/metadata/labels/removed-by-hand");
         node.set_label("by-hand", "1");
         node.as_value_mut()["spec"]["taints"][2]["key"] = "by-hand".into();
-        apply(&mut node, &flags(&[("changed", "2"), ("removed-by-hand", "1"), ("new", "1")]));
+        let second = [("changed", "2"), ("removed-by-hand", "1"), ("new", "1")];
+        apply(&mut node, &flags(&second), &[Mark::Labels, Mark::Taints]);
         let left = flags(&[("by-hand", "1"), ("changed", "2"), ("new", "1")]);
         assert_eq!(node.get("/metadata/labels"), Some(&json!(left.labels)));
         assert_eq!(

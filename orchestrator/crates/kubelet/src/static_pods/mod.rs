@@ -33,6 +33,8 @@ use folder::Folder;
 /// The default folder of the manifests, in the data directory.
 const FOLDER: &str = "pod-manifests";
 const SCAN_EVERY: Duration = Duration::from_secs(2);
+/// How long the first scan waits for the list of this node's pods, which has the mirror pods.
+const LIST_WAIT: Duration = Duration::from_secs(5);
 /// The pause before the scan that confirms a change.
 const SETTLE: Duration = Duration::from_millis(300);
 const INVALID: &str = "InvalidStaticPod";
@@ -62,7 +64,12 @@ impl StaticPods {
             Some((pod.annotation(FILE)?.to_owned(), Arc::new(pod)))
         });
         let folder = Folder::new(path, running.collect());
-        Self { folder, next_scan: Instant::now(), mirrors: BTreeMap::new(), dirty: true }
+        Self {
+            folder,
+            next_scan: Instant::now() + LIST_WAIT,
+            mirrors: BTreeMap::new(),
+            dirty: true,
+        }
     }
 
     pub(crate) async fn scan_due(&self) {
@@ -113,7 +120,7 @@ impl PodWorkers {
     /// status of its mirror pod, so that it stays ready and keeps its times.
     pub(crate) fn resume_static_pods(&mut self) {
         for mut pod in self.static_pods.folder.pods() {
-            if !self.shared.pod_dir(pod.uid()).exists() {
+            if !self.shared.pod_dir(pod.uid()).exists() || self.updates.contains_key(pod.uid()) {
                 continue;
             }
             let mirror = self.static_pods.mirrors.get(&pod.key()).filter(|it| mirrors(it, &pod));

@@ -1,14 +1,43 @@
 //! Authorization of scrapers: service accounts whose roles allow `get` on `nodes/metrics` or
 //! `nodes/stats`, as those of metrics-server and Prometheus do.
 
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, StatusCode};
+use ring::digest::{SHA256, digest};
+use tokio::time::Instant;
 
 use crate::Shared;
 use api::rbac::Attributes;
-use api::user::AUTHENTICATED;
-use client::rbac::Rbac;
-use registry::token::{ISSUER, Rejection};
+
+/// How long a scraper stays admitted without another review. A refusal is never remembered.
+const ADMITTED_FOR: Duration = Duration::from_secs(60);
+const ADMITTED_MAX: usize = 256;
+
+/// The digest of a token, and a subresource.
+type Grant = (Vec<u8>, String);
+
+/// The scrapers that were admitted lately, so that not every scrape of every node costs two reviews.
+#[derive(Default)]
+pub(crate) struct Scrapers(Mutex<BTreeMap<Grant, Instant>>);
+
+impl Scrapers {
+    fn current(&self, now: Instant) -> MutexGuard<'_, BTreeMap<Grant, Instant>> {
+        let mut admitted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        admitted.retain(|_, until| now < *until);
+        admitted
+    }
+
+    fn admit(&self, grant: Grant, now: Instant) {
+        let mut admitted = self.current(now);
+        if admitted.len() < ADMITTED_MAX {
+            admitted.insert(grant, now + ADMITTED_FOR);
+        }
+    }
+}
 
 /// Refuses unless the bearer of a request may read this subresource of the node.
 pub(crate) async fn authorize(
@@ -20,17 +49,14 @@ pub(crate) async fn authorize(
     let unchecked = |status: api::Status| (StatusCode::INTERNAL_SERVER_ERROR, status.message);
     let token =
         headers.get(AUTHORIZATION).and_then(|header| header.to_str().ok()?.strip_prefix("Bearer "));
-    let (config, token) = (&shared.config, token.ok_or_else(unknown)?.trim());
-    let mut user =
-        match shared.registry().verify_token(&config.token_keys, token, &[ISSUER.to_owned()]).await
-        {
-            Ok((user, _)) => user,
-            Err(Rejection::Invalid(_)) => return Err(unknown()),
-            Err(Rejection::Unchecked(status)) => return Err(unchecked(status)),
-        };
-    user.groups.push(AUTHENTICATED.to_owned());
-    let rbac = Rbac::new(&config.context);
-    rbac.wait_for(shared.registry().newest_revision().await.map_err(unchecked)?).await;
+    let token = token.map(str::trim).filter(|token| !token.is_empty()).ok_or_else(unknown)?;
+    let grant = (digest(&SHA256, token.as_bytes()).as_ref().to_vec(), subresource.to_owned());
+    if shared.scrapers.current(Instant::now()).contains_key(&grant) {
+        return Ok(());
+    }
+    let config = &shared.config;
+    let user = config.context.review_token(&config.token_keys, token).await;
+    let user = user.map_err(unchecked)?.ok_or_else(unknown)?;
     let wanted = Attributes {
         verb: "get",
         resource: "nodes",
@@ -38,9 +64,23 @@ pub(crate) async fn authorize(
         name: &config.node_name,
         ..Attributes::default()
     };
-    if rbac.decide(&user, &wanted).allowed {
+    if config.context.review_access(&user, &wanted).await.map_err(unchecked)? {
+        shared.scrapers.admit(grant, Instant::now());
         return Ok(());
     }
     let what = format!("verb=get, resource=nodes, subresource(s)=[{subresource}]");
     Err((StatusCode::FORBIDDEN, format!("Forbidden (user={}, {what})", user.user)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_scrapers_are_remembered_and_not_for_long() {
+        let (scrapers, now) = (Scrapers::default(), Instant::now());
+        (0..=ADMITTED_MAX).for_each(|nth| scrapers.admit((Vec::new(), nth.to_string()), now));
+        assert_eq!(scrapers.current(now + ADMITTED_FOR / 2).len(), ADMITTED_MAX);
+        assert!(scrapers.current(now + ADMITTED_FOR).is_empty());
+    }
 }

@@ -15,12 +15,12 @@ use super::nfs::Share;
 use super::ownership::{self, Access};
 use super::{VolumeError, directory, fs_group, host_path};
 use crate::csi::Mount;
+use crate::last_known::LastKnown;
 use crate::{Shared, local_path};
 use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 use api::validate::error::text;
 use api::{Key, Object};
 use client::view::{self, ClaimUse, CsiVolume, Meta, PersistentVolumeClaim};
-use registry::Registry;
 
 /// A volume of the pod, and what stands behind it.
 pub(crate) struct Claimed {
@@ -49,6 +49,7 @@ pub(crate) fn shares(all: &[Claimed]) -> Vec<(String, Share)> {
 /// Resolves the pod's claims to their volumes, and requests all its CSI volumes at once.
 pub(crate) async fn resolve(
     shared: &Shared,
+    objects: &LastKnown,
     pod: &Arc<Object>,
 ) -> Result<Vec<Claimed>, VolumeError> {
     let view: view::Pod = pod.typed().unwrap_or_default();
@@ -65,9 +66,8 @@ pub(crate) async fn resolve(
             Ok(existing(&done.path, done.chown))
         };
         let found = if let Some(used) = view.claims.iter().find(|used| used.volume == name) {
-            let (persistent, spec) = find(shared.registry(), &view.meta, used)
-                .await
-                .map_err(|why| failed(why.to_string()))?;
+            let (persistent, spec) =
+                find(objects, &view.meta, used).await.map_err(|why| failed(why.to_string()))?;
             match spec.csi.clone() {
                 Some(csi) => publish(
                     CsiVolume { driver: csi.driver, volume_handle: csi.volume_handle },
@@ -96,18 +96,18 @@ pub(crate) async fn resolve(
 
 /// The name and the spec of the volume that a claim is bound to.
 async fn find(
-    registry: &Registry,
+    objects: &LastKnown,
     pod: &Meta,
     used: &ClaimUse,
 ) -> anyhow::Result<(String, PersistentVolumeSpec)> {
     let key = Key::namespaced(&pod.namespace, &used.name);
     let claim: PersistentVolumeClaim =
-        registry.get(&PERSISTENT_VOLUME_CLAIM, &key).await?.typed()?;
+        objects.get(&PERSISTENT_VOLUME_CLAIM, &key).await?.typed()?;
     used.check_owner(pod, &claim.meta).map_err(anyhow::Error::msg)?;
     let name = &claim.spec.volume_name;
     anyhow::ensure!(!name.is_empty(), "error processing PVC {key}: PVC is not bound");
     let volume: PersistentVolume =
-        registry.get(&PERSISTENT_VOLUME, &Key::cluster(name)).await?.typed()?;
+        objects.get(&PERSISTENT_VOLUME, &Key::cluster(name)).await?.typed()?;
     let spec = volume.spec.unwrap_or_default();
     let owner = spec.claim_ref.clone().and_then(|claim| claim.uid);
     anyhow::ensure!(owner == Some(claim.meta.uid), "PV {name} is not bound to PVC {key}");

@@ -61,7 +61,9 @@ impl Worker {
         }
         for (credential, state) in &mut all {
             // Subscribe before reading the request, so that no decision is missed.
-            let request_changes = self.shared.config.context.caches.any(&REQUEST).revisions();
+            let config = &self.shared.config;
+            let request_changes =
+                config.context.caches.on_node(&REQUEST, &config.node_name).revisions();
             let due = match (Box::pin(self.advance_certificate(credential, state)).await, &*state) {
                 (Err(error), _) => {
                     if let Err(why) = &mut credential.pem {
@@ -92,7 +94,7 @@ impl Worker {
                 Some(self.request_certificate(&credential.source).await?)
             }
             State::Requested { request, private_key } => {
-                match self.shared.registry().find(&REQUEST, request).await? {
+                match self.shared.backend().find(&REQUEST, request).await? {
                     Some(request) => apply_decision(&request, private_key, credential),
                     None => Some(State::Due(now_ms() + RETRY_MS)),
                 }
@@ -107,10 +109,10 @@ impl Worker {
 
     async fn request_certificate(&self, source: &PodCertificateProjection) -> Result<State, Error> {
         let (private_key, stub) = generate(&source.key_type).map_err(Error::Malformed)?;
-        let (registry, config) = (self.shared.registry(), &self.shared.config);
+        let (backend, config) = (self.shared.backend(), &self.shared.config);
         let name = self.object.text("/spec/serviceAccountName").unwrap_or_default().to_owned();
-        let account = registry.get(&SERVICE_ACCOUNT, &Key { name, ..self.key.clone() }).await?;
-        let node = registry.get(&NODE, &Key::cluster(&config.node_name)).await?;
+        let account = backend.get(&SERVICE_ACCOUNT, &Key { name, ..self.key.clone() }).await?;
+        let node = backend.get(&NODE, &Key::cluster(&config.node_name)).await?;
         let owner =
             json!({"apiVersion": "v1", "kind": "Pod", "name": self.key.name, "uid": self.uid});
         let request = json!({

@@ -13,12 +13,13 @@ use super::{Worker, now_ms, run_blocking};
 use api::quantity::Quantity;
 use api::{Key, Status};
 use client::Severity;
-use client::view::{ClusterTrustBundle, Service};
+use client::view::{ClusterTrustBundle, Service, Typed};
 
 /// The Service by which pods find the API, whatever their namespace.
 const API_SERVICE: (&str, &str) = ("default", "kubernetes");
-/// How long a container waits for the newest Services before it starts with those that are known.
-const SERVICES_WAIT: Duration = Duration::from_secs(2);
+/// How long a container waits for the newest Services or trust bundles before it starts with those
+/// that are known.
+const NEWEST_WAIT: Duration = Duration::from_secs(2);
 /// Retry interval after the objects that a running pod refers to could not be read.
 const READ_RETRY_MS: i64 = 5_000;
 /// Retry interval after a running pod's volumes could not be updated. A change of their sources
@@ -71,28 +72,40 @@ impl Worker {
             return Ok(Vec::new());
         }
         let cache = self.shared.config.context.caches.get::<ClusterTrustBundle>();
-        let fresh = cache.wait_for(self.object.resource_version().unwrap_or(1));
-        let fresh = tokio::time::timeout(SERVICES_WAIT, fresh).await;
-        fresh.map_err(|_| Status::unavailable("the ClusterTrustBundles have not been read yet"))?;
         self.trust_bundles = Some(cache.revisions());
-        Ok(cache.list())
+        let bundles = self.as_of_pod(None).await;
+        bundles.ok_or_else(|| Status::unavailable("the ClusterTrustBundles have not been read yet"))
+    }
+
+    /// The objects of a namespace, or all, at least as recent as the pod. Without a master, those
+    /// that are known; `None` if they were never read.
+    async fn as_of_pod<T: Typed>(&self, namespace: Option<&str>) -> Option<Vec<Arc<T>>> {
+        let caches = &self.shared.config.context.caches;
+        let newest = Box::pin(caches.as_of(namespace, self.first_revision));
+        match tokio::time::timeout(NEWEST_WAIT, newest).await {
+            Ok(Ok(objects)) => Some(objects),
+            _ if caches.get::<T>().revision() == 0 => None,
+            _ => caches.as_of(namespace, 0).await.ok(),
+        }
     }
 
     /// Variables of the Services that were made before the pod, and maybe of later ones.
     async fn service_variables(&self) -> Result<Vec<(String, String)>, Status> {
         let config = &self.shared.config;
         let cache = config.context.caches.get::<Service>();
-        let fresh = cache.wait_for(self.object.resource_version().unwrap_or(1));
-        if tokio::time::timeout(SERVICES_WAIT, fresh).await.is_err() && cache.revision() == 0 {
-            let message = "services have not yet been read at least once, cannot construct envvars";
-            return Err(Status::unavailable(message));
-        }
         let links = self.pod.spec.as_ref().and_then(|spec| spec.enable_service_links);
         let namespace = self.key.namespace.as_deref().unwrap_or_default();
-        let mut visible = match links {
-            Some(false) => Vec::new(),
-            _ => cache.in_namespace(namespace),
+        let own = match links {
+            Some(false) => Some(Vec::new()),
+            _ => self.as_of_pod::<Service>(Some(namespace)).await,
         };
+        // A static pod starts without a master.
+        let mut visible =
+            own.or_else(|| self.mirror.as_ref().map(|_| Vec::new())).ok_or_else(|| {
+                let message =
+                    "services have not yet been read at least once, cannot construct envvars";
+                Status::unavailable(message)
+            })?;
         let (home, name) = API_SERVICE;
         if !visible.iter().any(|service| service.meta.name == name) {
             let api = cache.get(&Key::namespaced(home, name));

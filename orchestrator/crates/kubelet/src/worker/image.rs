@@ -347,7 +347,7 @@ impl Worker {
         }
         let account = spec.and_then(|spec| spec.service_account_name.as_deref());
         let key = self.namespaced_key(account.unwrap_or("default"));
-        match self.shared.registry().get(&SERVICE_ACCOUNT, &key).await {
+        match self.last_known.get(&SERVICE_ACCOUNT, &key).await {
             Ok(object) => {
                 names(object.typed::<ServiceAccount>().ok().and_then(|one| one.image_pull_secrets))
             }
@@ -356,7 +356,7 @@ impl Worker {
     }
 
     async fn add_secret(&self, keyring: &mut Keyring, name: &str) -> Result<(), String> {
-        let object = self.shared.registry().get(&SECRET, &self.namespaced_key(name)).await;
+        let object = self.last_known.get(&SECRET, &self.namespaced_key(name)).await;
         let object = object.map_err(|error| error.to_string())?;
         let secret: Secret = object.typed().map_err(|error| error.to_string())?;
         let data = secret.data.unwrap_or_default();

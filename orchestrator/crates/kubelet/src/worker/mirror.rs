@@ -16,7 +16,7 @@ use api::kinds::{NODE, POD};
 use api::{Key, Object, Status};
 use client::Severity;
 use client::api::uid_precondition;
-use registry::{DeleteOptions, Part, WriteOptions};
+use registry::{DeleteOptions, Part};
 
 /// The pause after a refusal doubles from the first to the second.
 const RETRY_MIN_MS: i64 = 250;
@@ -80,27 +80,36 @@ impl Worker {
             merge_status(pod, &status);
             Ok(())
         };
-        let (registry, actor) = (self.shared.registry(), &self.shared.actor);
-        registry.modify(actor, &POD, &self.key, Part::Status, change).await.map(drop)
+        let (backend, actor) = (self.shared.backend(), &self.shared.actor);
+        backend.modify(actor, &POD, &self.key, Part::Status, change).await.map(drop)
     }
 
     async fn ensure_mirror(&self) -> Result<Object, Status> {
-        let (registry, actor) = (self.shared.registry(), &self.shared.actor);
+        let (backend, actor) = (self.shared.backend(), &self.shared.actor);
         let node_name = self.shared.config.node_name.as_str();
         let has_ended = |pod: &Object| POD.scheme().terminal_phase(pod).is_some();
         let is_ours =
             |pod: &Object| is_mirror(pod) && pod.text("/spec/nodeName") == Some(node_name);
         // Another pod of that name is left alone, and makes the creation fail.
-        if let Some(pod) = registry.find(&POD, &self.key).await?.filter(is_ours) {
+        if let Some(pod) = backend.find(&POD, &self.key).await?.filter(is_ours) {
             let outdated = has_ended(&pod) && !has_ended(&self.object);
             if mirrors(&pod, &self.object) && !pod.is_deleting() && !outdated {
                 return Ok(pod);
             }
             self.delete_mirror(&pod, 0).await?;
         }
-        let node = registry.get(&NODE, &Key::cluster(node_name)).await?;
-        let pod = mirror_of(&self.object, &node);
-        registry.create(actor, &POD, pod, &WriteOptions::default()).await
+        let node = backend.get(&NODE, &Key::cluster(node_name)).await?;
+        let mut pod = mirror_of(&self.object, &node);
+        let refusal = match backend.create(actor, &POD, pod.clone()).await {
+            Err(refusal) if refusal.code == 403 && pod.labels().next().is_some() => refusal,
+            created => return created,
+        };
+        // Labels would put the pod behind Services, which a node may not be allowed to do.
+        pod.remove("/metadata/labels");
+        let created = backend.create(actor, &POD, pod).await?;
+        let text = format!("The mirror pod of {} has no labels: {refusal}", self.key);
+        node::warn(&self.shared, "FailedMirrorPod", text);
+        Ok(created)
     }
 
     /// Marks the mirror pod as terminating while its static pod stops, so that it leaves its
@@ -109,7 +118,7 @@ impl Worker {
         if !self.mirror.replace(Mirror::default()).is_some_and(|mirror| mirror.stale) {
             return;
         }
-        if let Ok(Some(pod)) = self.shared.registry().find(&POD, &self.key).await
+        if let Ok(Some(pod)) = self.shared.backend().find(&POD, &self.key).await
             && mirrors(&pod, &self.object)
             && !pod.is_deleting()
             && let Err(error) = self.delete_mirror(&pod, self.desired_pod.grace_ms / 1000).await
@@ -121,7 +130,7 @@ impl Worker {
     async fn delete_mirror(&self, pod: &Object, grace_seconds: i64) -> Result<(), Status> {
         let grace_period_seconds = Some(grace_seconds);
         let options = DeleteOptions { grace_period_seconds, ..uid_precondition(pod.uid()) };
-        match self.shared.registry().delete(&self.shared.actor, &POD, &self.key, &options).await {
+        match self.shared.backend().delete(&self.shared.actor, &POD, &self.key, &options).await {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
         }

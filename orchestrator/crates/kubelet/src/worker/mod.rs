@@ -5,7 +5,7 @@
 //!  shim state ─┼─▶ plan ──▶ actions ─────┼─▶ start: image, environment, volumes, container
 //!  probes     ─┤                         ├─▶ hooks: postStart, preStop
 //!  hooks      ─┤                         └─▶ signal, forget, remove
-//!  the clock  ─┘         └─▶ status ─────▶ the registry
+//!  the clock  ─┘         └─▶ status ─────▶ the API
 //! ```
 //!
 //! A worker owns its pod's directory and everything made for it. It begins by adopting the state in
@@ -44,6 +44,7 @@ use tokio::sync::watch;
 
 use super::admission::Rejection;
 use super::configs::References;
+use super::last_known::LastKnown;
 use super::pod::desired::{DesiredPod, RestartPolicy, ephemeral};
 use super::pod::oci::Qos;
 use super::pod::plan::{
@@ -56,7 +57,7 @@ use super::probes::Target;
 use super::{Shared, cgroup, volumes};
 use api::kinds::POD;
 use api::kinds::mirror_pod::is_mirror;
-use api::{Key, Object, schema};
+use api::{Key, Object, Status, schema};
 use client::Severity;
 use client::clock::JumpDetector;
 use clock::now_ms;
@@ -72,17 +73,18 @@ pub(super) use links::{links_dir, remove_links};
 pub(super) use offline::RunningPod;
 pub(super) use sandbox::{HISTORY_FILES, kill_shim, read_record};
 
-/// Pauses after failed writes to the registry.
+/// The pause after a failed write doubles from the first to the second.
 const WRITE_RETRY: Duration = Duration::from_millis(500);
+const WRITE_RETRY_MAX: Duration = Duration::from_secs(4);
 const SIGTERM: i32 = 15;
 const SIGKILL: i32 = 9;
 
 /// The input of a pod worker; only the latest update counts.
 #[derive(Debug, Clone)]
 pub(super) struct PodUpdate {
-    /// The pod as the registry has it, or a static pod as its file has it.
+    /// The pod as the API has it, or a static pod as its file has it.
     pub(super) object: Arc<Object>,
-    /// The pod was removed from the registry: clean up, and write no status.
+    /// The pod was removed from the API: clean up, and write no status.
     pub(super) gone: bool,
     /// The node is shutting down and stops its pods.
     pub(super) stop: bool,
@@ -116,6 +118,9 @@ pub(super) struct Worker {
     object: Arc<Object>,
     key: Key,
     uid: String,
+    /// The revision at which this worker first saw the pod.
+    first_revision: i64,
+    last_known: LastKnown,
     /// With the resources that are allocated to it.
     pod: Pod,
     ephemeral: Vec<Container>,
@@ -147,6 +152,8 @@ pub(super) struct Worker {
     /// The last status that was written.
     written: Value,
     retry: bool,
+    /// The writes that have failed in a row.
+    failed_writes: u32,
     /// When volumes that could not be brought up to date are tried again.
     refresh_ms: Option<i64>,
     clock: JumpDetector,
@@ -172,6 +179,8 @@ impl Worker {
         let dir = shared.pod_dir(&uid);
         Ok(Self {
             key: object.key(),
+            first_revision: object.resource_version().unwrap_or(1),
+            last_known: LastKnown::new(shared.backend().clone()),
             cgroup: cgroup::of_pod(&shared.config.cgroup_root, Qos::of(&spec), &uid),
             shim: Shim::at(&dir),
             desired_pod: DesiredPod::of(&object, &pod, gone || stop),
@@ -195,6 +204,7 @@ impl Worker {
             certificates: certificates::Certificates::default(),
             written: object.get("/status").cloned().unwrap_or(Value::Null),
             retry: false,
+            failed_writes: 0,
             refresh_ms: None,
             clock: JumpDetector::default(),
             clock_jumps: shared.config.context.clock_jumps(),
@@ -293,10 +303,27 @@ impl Worker {
 
     /// When to sync again if no event arrives.
     fn wake(&self, planned: Option<i64>, now: i64) -> Option<i64> {
-        let retry = self.retry.then(|| now + i64::try_from(WRITE_RETRY.as_millis()).unwrap_or(500));
+        let retry =
+            self.retry.then(|| now + i64::try_from(self.write_pause().as_millis()).unwrap_or(0));
         let all = [planned, retry, self.refresh_ms, self.tokens.due_ms(), self.resizing.retry_ms()];
         let mirror = self.mirror.as_ref().and_then(|mirror| mirror.retry_ms);
         all.into_iter().flatten().chain(mirror).min()
+    }
+
+    /// Counts a failed write. Of a series only the second is a warning: a single one is a race with
+    /// the pod's deletion or with a change of master.
+    fn write_failed(&mut self, error: &Status, what: &str) {
+        self.failed_writes = self.failed_writes.saturating_add(1);
+        if self.failed_writes == 2 {
+            logging::warn!(pod = %self.key, %error, "{what}");
+        } else {
+            logging::debug!(pod = %self.key, %error, "{what}");
+        }
+    }
+
+    fn write_pause(&self) -> Duration {
+        let factor = 2_u32.saturating_pow(self.failed_writes.saturating_sub(1));
+        WRITE_RETRY.saturating_mul(factor).min(WRITE_RETRY_MAX)
     }
 
     async fn execute(&mut self, action: Action) -> Option<WorkerExit> {
@@ -588,14 +615,14 @@ impl Worker {
             preconditions: Preconditions { uid: Some(self.uid.clone()), resource_version: None },
             ..DeleteOptions::default()
         };
-        match self.shared.registry().delete(&self.shared.actor, &POD, &self.key, &options).await {
+        match self.shared.backend().delete(&self.shared.actor, &POD, &self.key, &options).await {
             Ok(_) => Some(WorkerExit::Removed),
             Err(error) if error.is_not_found() || error.is_conflict() => Some(WorkerExit::Removed),
             // A webhook may have stopped with the node. The next kubelet deletes the object.
             Err(_) if self.updates.borrow().stop => Some(WorkerExit::Stopped),
             Err(error) => {
-                logging::warn!(pod = %self.key, %error, "the pod's end cannot be confirmed yet");
-                tokio::time::sleep(WRITE_RETRY).await;
+                self.write_failed(&error, "the pod's end cannot be confirmed yet");
+                tokio::time::sleep(self.write_pause()).await;
                 None
             }
         }

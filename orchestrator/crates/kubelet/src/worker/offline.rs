@@ -1,7 +1,7 @@
 //! Stopping a pod while no kubelet runs, for `down`.
 //!
 //! This is a worker reduced to termination: the same plan and the same hooks, with the pod's record
-//! on disk in place of the registry.
+//! on disk in place of the API.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};

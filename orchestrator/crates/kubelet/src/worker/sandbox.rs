@@ -55,7 +55,8 @@ impl Worker {
                 self.filter_adopted_devices().await;
                 self.resume_resize();
                 // Drivers go on expanding and republishing. A failure shows when a container starts.
-                let _ = Box::pin(volumes::persistent::resolve(&self.shared, &self.object)).await;
+                let (shared, objects) = (&self.shared, &self.last_known);
+                let _ = Box::pin(volumes::persistent::resolve(shared, objects, &self.object)).await;
                 // ConfigMaps and Secrets may have changed while no kubelet ran.
                 self.refresh().await;
             }

@@ -228,7 +228,8 @@ impl Worker {
     /// The spec with paths of the node in the place of its claims.
     async fn with_persistent_volumes(&mut self, spec: PodSpec) -> Result<PodSpec, VolumeError> {
         self.published = Some(self.shared.csi.changes());
-        let claimed = Box::pin(volumes::persistent::resolve(&self.shared, &self.object)).await?;
+        let claimed = volumes::persistent::resolve(&self.shared, &self.last_known, &self.object);
+        let claimed = Box::pin(claimed).await?;
         self.published = None;
         self.nfs.mount(volumes::persistent::shares(&claimed), &self.dir, self.state.pid)?;
         let dir = self.dir.clone();

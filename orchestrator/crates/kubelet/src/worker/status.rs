@@ -111,7 +111,7 @@ impl Worker {
         else {
             return Ok(None);
         };
-        let class = self.shared.registry().get(&RUNTIME_CLASS, &Key::cluster(class)).await?;
+        let class = self.last_known.get(&RUNTIME_CLASS, &Key::cluster(class)).await?;
         let handler = class.text("/handler").filter(|own| !["runc", "crun", "youki"].contains(own));
         Ok(handler.map(|handler| format!("the runtime handler {handler:?}")))
     }
@@ -138,9 +138,9 @@ impl Worker {
             Ok(())
         };
         let shared = Arc::clone(&self.shared);
-        match shared.registry().modify(&shared.actor, &POD, &self.key, Part::Status, change).await {
+        match shared.backend().modify(&shared.actor, &POD, &self.key, Part::Status, change).await {
             Ok(object) => {
-                self.written = new;
+                (self.written, self.failed_writes) = (new, 0);
                 // The write's result may be newer than the last update from the watch.
                 if object.resource_version() > self.object.resource_version() {
                     self.object = Arc::new(object);
@@ -149,7 +149,7 @@ impl Worker {
             // The pod was deleted meanwhile; the watch will report that.
             Err(error) if error.is_not_found() => self.written = new,
             Err(error) => {
-                logging::warn!(pod = %self.key, %error, "the pod's status cannot be written");
+                self.write_failed(&error, "the pod's status cannot be written");
                 self.retry = true;
             }
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Worker, now_ms};
 use crate::pod::references::{Token, tokens};
-use api::kinds::{POD, SERVICE_ACCOUNT};
+use api::kinds::POD;
 use api::{Key, Status};
 use registry::token::{BoundObject, Request};
 
@@ -84,9 +84,8 @@ impl Worker {
     }
 
     async fn fetch_token(&self, wanted: &Token) -> Result<String, Status> {
-        let registry = self.shared.registry();
         let name = self.object.text("/spec/serviceAccountName").unwrap_or_default().to_owned();
-        let account = registry.get(&SERVICE_ACCOUNT, &Key { name, ..self.key.clone() }).await?;
+        let account = Key { name, ..self.key.clone() };
         let request = Request {
             audiences: vec![wanted.audience.clone()],
             expiration_seconds: wanted.seconds,
@@ -97,7 +96,8 @@ impl Worker {
                 uid: self.uid.clone(),
             }),
         };
-        Ok(registry.issue_token(&self.shared.config.token_keys, &account, &request).await?.0)
+        let keys = &self.shared.config.token_keys;
+        Ok(self.shared.backend().request_token(keys, &account, &request).await?.0)
     }
 }
 
