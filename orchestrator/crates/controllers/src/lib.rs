@@ -10,7 +10,7 @@
 //! | [`deployment`] | ReplicaSets of a Deployment, rolling from one template to the next |
 //! | [`replicaset`] | pods of a ReplicaSet or ReplicationController |
 //! | [`statefulset`] | pods of a StatefulSet, each with its own name |
-//! | [`volume`] | claims bound to volumes, volumes attached to nodes |
+//! | [`volume`] | claims bound to volumes, volumes attached to nodes, local-path volumes |
 //! | [`daemonset`] | pods of a DaemonSet, one on each node |
 //! | [`job`] | pods of a Job, until enough have succeeded |
 //! | [`cronjob`] | Jobs of a CronJob, at their times |
@@ -134,6 +134,7 @@ pub async fn run_with(
         runner(&context, volume::volumes::VolumeController::new),
         runner(&context, volume::attach::AttachDetachController::new),
         runner(&context, volume::ephemeral::EphemeralVolumeController::new),
+        runner(&context, volume::local_path::LocalPathProvisioner::new),
         runner(&context, daemonset::DaemonSetController::new),
         runner(&context, cronjob::CronJobController::new),
         runner(&context, job::JobController::new),

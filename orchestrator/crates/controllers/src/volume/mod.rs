@@ -8,6 +8,7 @@
 pub(super) mod attach;
 pub(super) mod claims;
 pub(super) mod ephemeral;
+pub(super) mod local_path;
 mod plan;
 pub(super) mod volumes;
 
