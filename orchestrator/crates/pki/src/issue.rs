@@ -24,7 +24,7 @@ const LEAF_LIFE: Duration = Duration::days(365);
 /// Time for people to copy a renewed kubeconfig, and for a lone component to be restarted.
 const RENEW_BEFORE: Duration = Duration::days(120);
 /// Hosts whose clocks run behind still accept a fresh certificate.
-const CLOCK_SLACK: Duration = Duration::hours(1);
+pub(super) const CLOCK_SLACK: Duration = Duration::hours(1);
 
 /// Which authority signs a role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -220,8 +220,8 @@ pub(super) fn leaf(
 /// An authority with its key: signs the leaves of its domain.
 pub(super) struct Authority {
     pub(super) cert_pem: String,
-    params: CertificateParams,
-    key: KeyPair,
+    pub(super) params: CertificateParams,
+    pub(super) key: KeyPair,
     key_id: Vec<u8>,
 }
 
@@ -289,7 +289,7 @@ fn authority_name(name: &str) -> String {
     format!("orchestrator-{name}")
 }
 
-fn authority_params(name: &str) -> CertificateParams {
+pub(super) fn authority_params(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, authority_name(name));

@@ -156,7 +156,8 @@ mod tests {
         let keys = SigningKeys::from_pem(&pem).expect("usable");
         let is_accepted = |header: Value| {
             let signed = format!("{}.e30", BASE64.encode(header.to_string()));
-            let signature = keys.first.sign(&SystemRandom::new(), signed.as_bytes());
+            let signature =
+                keys.first.as_ref().expect("a key").sign(&SystemRandom::new(), signed.as_bytes());
             let token = format!("{signed}.{}", BASE64.encode(signature.expect("randomness")));
             Jwt::parse(&token).is_some_and(|jwt| jwt.verify(keys.public()).is_some())
         };

@@ -5,7 +5,7 @@
 //! for each [`Role`]. `issue` is pure: it defines each role's certificate and checks an existing
 //! one against that. This file reads and writes the files: keys are readable by their owner only,
 //! each file is replaced atomically, and a lock keeps two starting processes from each making an
-//! authority.
+//! authority. The certificates of joined nodes, and a fourth authority, are in [`machine`].
 //!
 //! A leaf is made again when it is about to expire, when it misses a name or address the host now has,
 //! or when its authority changed. An authority keeps its key for good: a lost or damaged one is an
@@ -15,6 +15,8 @@ pub mod bundle;
 mod issue;
 pub mod unverified;
 pub mod jwt;
+pub mod machine;
+pub mod pinned;
 mod sec1;
 mod signer;
 
@@ -169,6 +171,17 @@ const STORE_AUTHORITY: &str = "store-ca";
 const FRONT_PROXY_AUTHORITY: &str = "front-proxy-ca";
 const TOKEN_FILE: &str = "admin-token";
 const TOKEN_KEYS_FILE: &str = "sa.key";
+/// The files that all masters have alike, and from which [`Pki::open`] makes the others.
+pub const SHARED_FILES: [&str; 8] = [
+    "ca.key",
+    "ca.crt",
+    "store-ca.key",
+    "store-ca.crt",
+    "front-proxy-ca.key",
+    "front-proxy-ca.crt",
+    TOKEN_KEYS_FILE,
+    TOKEN_FILE,
+];
 
 impl Pki {
     /// Opens the directory, making or renewing what is missing or stale.
@@ -244,6 +257,11 @@ impl Pki {
     /// The cluster's authority, for signing certificate requests.
     pub fn signer(&self) -> Option<Signer> {
         signer(&self.dir)
+    }
+
+    /// The directory.
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
     /// Files a client of the store needs: authority, certificate, key.

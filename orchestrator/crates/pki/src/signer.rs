@@ -30,9 +30,13 @@ pub struct Signer {
     key_id: Vec<u8>,
     subject: Vec<u8>,
     not_after: OffsetDateTime,
+    duration: std::time::Duration,
 }
 
 impl Signer {
+    /// The default of `--cluster-signing-duration`: a year.
+    pub const DEFAULT_DURATION: std::time::Duration = std::time::Duration::from_hours(365 * 24);
+
     /// Reads an authority with a P-256 key.
     pub fn from_pem(certificate: &str, key: &str) -> Option<Self> {
         let key = KeyPair::from_pem_and_sign_algo(key, &rcgen::PKCS_ECDSA_P256_SHA256).ok()?;
@@ -44,7 +48,24 @@ impl Signer {
         })?;
         let (subject, not_after) =
             (own.subject().as_raw().to_vec(), own.validity().not_after.to_datetime());
-        Some(Self { key: Arc::new(key), key_id, subject, not_after })
+        Some(Self {
+            key: Arc::new(key),
+            key_id,
+            subject,
+            not_after,
+            duration: Self::DEFAULT_DURATION,
+        })
+    }
+
+    /// The same signer with another [`Self::duration`].
+    #[must_use]
+    pub fn with_duration(self, duration: std::time::Duration) -> Self {
+        Self { duration, ..self }
+    }
+
+    /// The longest life that a request may ask for.
+    pub fn duration(&self) -> std::time::Duration {
+        self.duration
     }
 
     /// A certificate in PEM that lasts so many seconds, or as long as the authority does.
