@@ -67,6 +67,10 @@ impl<'a> Change<'a> {
         for released in &self.release {
             txn = txn.delete(released.clone());
         }
+        if value.is_none() && self.kind == &*api::kinds::NODE {
+            // This revokes a joined node's certificate and frees its pod range.
+            txn = txn.delete(key::node_binding(&self.key.name));
+        }
         txn = match value {
             Some(value) => txn.put_with_lease(path.to_owned(), value.clone(), self.lease),
             None => txn.delete(path.to_owned()),

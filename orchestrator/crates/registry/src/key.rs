@@ -8,6 +8,7 @@
 //! | `/orchestrator/format` | names the format of the store; see `claim.rs` |
 //! | `/orchestrator/index/pods-by-node/<node>/<namespace>/<name>` | a copy of each bound pod, so that a node watches only its own |
 //! | `/orchestrator/allocated/…` | service addresses and node ports in use, one key each |
+//! | `/orchestrator/machines/{nodes,masters}/<name>` | the key and the pod range of a machine; a node's goes with its Node |
 //! | `/orchestrator/quota-usage/<namespace>/<name>` | an upper bound of what is used of a quota; see `quota.rs` |
 //! | `/orchestrator/elections/<component>/<identity>` | a candidate of a leader election |
 //! | `/orchestrator/settings` | what all machines of the cluster agree on |
@@ -33,6 +34,10 @@ pub const MASTER_VERSIONS: &str = "/orchestrator/versions/";
 pub const API_SERVERS: &str = "/orchestrator/apiservers/";
 /// The key by which API servers agree who compacts: upstream's own.
 pub const COMPACT: &str = "compact_rev_key";
+/// Root of the bindings of machines' names.
+pub const MACHINES: &str = "/orchestrator/machines/";
+/// The pod range that was given last.
+pub const LAST_POD_RANGE: &str = "/orchestrator/allocated/last-pod-range";
 const PODS_BY_NODE: &str = "/orchestrator/index/pods-by-node/";
 const QUOTA_USAGE: &str = "/orchestrator/quota-usage/";
 const ELECTIONS: &str = "/orchestrator/elections/";
@@ -90,6 +95,21 @@ pub fn parse_pod_by_node(key: &[u8]) -> Option<(String, Key)> {
     let rest = std::str::from_utf8(key).ok()?.strip_prefix(PODS_BY_NODE)?;
     let (node, rest) = rest.split_once('/')?;
     Some((node.to_owned(), split(rest, true)?))
+}
+
+/// Key of the binding of a joined node's name.
+pub fn node_binding(name: &str) -> String {
+    format!("{MACHINES}nodes/{name}")
+}
+
+/// Key of the binding of a master's name.
+pub fn master_binding(name: &str) -> String {
+    format!("{MACHINES}masters/{name}")
+}
+
+/// The name in the key of either binding.
+pub fn parse_binding(key: &[u8]) -> Option<&str> {
+    Some(std::str::from_utf8(key).ok()?.strip_prefix(MACHINES)?.split_once('/')?.1)
 }
 
 /// Prefix of the candidates for leading a component.
