@@ -1,8 +1,32 @@
 //! How machines join a cluster: tokens, credentials and the cluster's settings.
+//!
+//! ```text
+//! machine                                          master
+//!   makes its key
+//!   TLS: checks the authority by the token's pin ─▶ learns the key from the handshake
+//!   token, name, version ─────────────────────────▶ checks them, binds the name to the key and
+//!                                                   to a pod range, makes the Node
+//!   writes them, then the membership ◀──────────── certificates (a master: the cluster's keys)
+//! ```
+//!
+//! From then on the key is the machine's password: a node renews its certificates with it alone.
 
+mod binding;
+mod connection;
+mod credentials;
+mod machine;
 mod membership;
+mod pod_ranges;
+pub mod protocol;
+mod registrar;
 mod settings;
+mod token;
 pub mod version;
 
+pub use binding::{Binding, bindings, bindings_at, forget, masters, register_master};
+pub use credentials::{Credentials, MACHINE_FOLDER, authority, finish_join};
+pub use machine::{Error, join, locate, renew};
 pub use membership::{Membership, Role};
+pub use registrar::{Registrar, api_servers};
 pub use settings::{Settings, Transport};
+pub use token::{BootstrapToken, TOKEN_NAMESPACE, Token, TokenInfo, secret_key};

@@ -21,6 +21,19 @@ pub enum Role {
     Master,
 }
 
+impl Role {
+    pub(crate) const ALL: [Self; 2] = [Self::Node, Self::Master];
+}
+
+impl std::fmt::Display for Role {
+    fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        to.write_str(match self {
+            Self::Node => "node",
+            Self::Master => "master",
+        })
+    }
+}
+
 /// A machine's place in its cluster, as last seen.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

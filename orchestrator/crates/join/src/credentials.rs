@@ -1,0 +1,146 @@
+//! A machine's key and what it was granted, in its data directory.
+//!
+//! | file | on | |
+//! |---|---|---|
+//! | `machine/machine.key` | every machine | made before the first request, and never sent |
+//! | `machine/{ca,client,serving}.crt` | nodes | |
+//! | `machine/granted/` | a joining master | the files of `pki/`, until the membership is written |
+//!
+//! The membership is written last. Without it the directory has not joined, whatever else is there.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::ops::Range;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+use std::{fs, io};
+
+use time::OffsetDateTime;
+
+use crate::protocol::ENCRYPTION_KEYS;
+use crate::{Membership, Role};
+use pki::machine::{Fingerprint, MachineKey, NodeCertificates};
+
+/// The machine's folder in the data directory.
+pub const MACHINE_FOLDER: &str = "machine";
+const KEY: &str = "machine.key";
+const CA: &str = "ca.crt";
+const CLIENT: &str = "client.crt";
+const SERVING: &str = "serving.crt";
+const GRANTED: &str = "granted";
+const PKI: &str = "pki";
+
+/// What a joined node shows and trusts, in PEM.
+#[derive(Clone)]
+pub struct Credentials {
+    /// The cluster's authority.
+    pub ca: String,
+    /// For the API.
+    pub client_certificate: String,
+    /// For the kubelet's server.
+    pub serving_certificate: String,
+    /// The key of both certificates.
+    pub key: String,
+}
+
+impl Credentials {
+    /// Reads those of a data directory.
+    pub fn read(data_dir: &Path) -> io::Result<Self> {
+        let read = |name| {
+            let path = data_dir.join(MACHINE_FOLDER).join(name);
+            fs::read_to_string(&path).map_err(|error| {
+                io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+            })
+        };
+        Ok(Self {
+            ca: read(CA)?,
+            client_certificate: read(CLIENT)?,
+            serving_certificate: read(SERVING)?,
+            key: read(KEY)?,
+        })
+    }
+
+    /// The time in which they need no renewal, which ends well before they expire.
+    pub fn good_for(&self) -> Range<OffsetDateTime> {
+        self.certificates().good_for()
+    }
+
+    /// Whether the serving certificate names all these addresses.
+    pub fn covers(&self, addresses: &[IpAddr]) -> bool {
+        self.certificates().covers(addresses)
+    }
+
+    /// The name that the node joined under.
+    pub fn node_name(&self) -> Option<String> {
+        self.certificates().node_name()
+    }
+
+    fn certificates(&self) -> NodeCertificates {
+        NodeCertificates {
+            ca: self.ca.clone(),
+            client: self.client_certificate.clone(),
+            serving: self.serving_certificate.clone(),
+        }
+    }
+}
+
+/// The key of the authority that a data directory belongs to, if it belongs to one.
+pub fn authority(data_dir: &Path) -> io::Result<Option<Fingerprint>> {
+    let is_node = Membership::read(data_dir)?.is_some_and(|it| it.role == Role::Node);
+    let path = data_dir.join(if is_node { MACHINE_FOLDER } else { PKI }).join(CA);
+    let damaged = || io::Error::other(format!("{} is damaged", path.display()));
+    match fs::read_to_string(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => Fingerprint::of_pem(&text?).map(Some).ok_or_else(damaged),
+    }
+}
+
+/// The machine's key, which is made if it is missing.
+pub(crate) fn open_key(data_dir: &Path) -> Result<MachineKey, pki::Error> {
+    MachineKey::open(&data_dir.join(MACHINE_FOLDER).join(KEY))
+}
+
+pub(crate) fn write_certificates(data_dir: &Path, new: &NodeCertificates) -> io::Result<()> {
+    for (name, text) in [(CA, &new.ca), (SERVING, &new.serving), (CLIENT, &new.client)] {
+        pki::write_atomic(&data_dir.join(MACHINE_FOLDER).join(name), text.as_bytes(), 0o600)?;
+    }
+    Ok(())
+}
+
+/// Writes a master's keys aside: with some of them in `pki/` and no membership, a later start would
+/// found a second cluster under the same authority.
+pub(crate) fn stage_keys(data_dir: &Path, files: &BTreeMap<String, String>) -> io::Result<()> {
+    let staged = data_dir.join(MACHINE_FOLDER).join(GRANTED);
+    discard(&staged)?;
+    fs::DirBuilder::new().mode(0o700).create(&staged)?;
+    for name in pki::SHARED_FILES.into_iter().chain([ENCRYPTION_KEYS]) {
+        match files.get(name) {
+            Some(text) => pki::write_atomic(&staged.join(name), text.as_bytes(), 0o600)?,
+            None if name == ENCRYPTION_KEYS => {}
+            None => return Err(io::Error::other(format!("the master sent no {name}"))),
+        }
+    }
+    fs::File::open(data_dir.join(MACHINE_FOLDER))?.sync_all()
+}
+
+/// Moves a master's keys into `pki/` if its join got as far as the membership, and else removes them.
+pub fn finish_join(data_dir: &Path) -> io::Result<()> {
+    let staged = data_dir.join(MACHINE_FOLDER).join(GRANTED);
+    if staged.exists() && Membership::read(data_dir)?.is_some_and(|it| it.role == Role::Master) {
+        let pki = data_dir.join(PKI);
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&pki)?;
+        for entry in fs::read_dir(&staged)? {
+            let entry = entry?;
+            fs::rename(entry.path(), pki.join(entry.file_name()))?;
+        }
+        [&pki, data_dir].iter().try_for_each(|dir| fs::File::open(dir)?.sync_all())?;
+    }
+    discard(&staged)
+}
+
+fn discard(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}

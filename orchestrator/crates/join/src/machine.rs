@@ -1,0 +1,154 @@
+//! The machine's side: joins a cluster, and renews a node's certificates.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep};
+
+use crate::connection::Connection;
+use crate::protocol::{Grant, JOIN_PATH, RENEW_PATH, Request};
+use crate::version::Version;
+use crate::{Membership, Role, Token, credentials};
+use pki::machine::Fingerprint;
+
+/// How long a join waits for a master that is starting or has no leader, and how often it asks.
+const UNAVAILABLE_MAX: Duration = Duration::from_secs(30);
+const RETRY: Duration = Duration::from_millis(200);
+/// The head start of one master before a renewal also asks the next.
+const STAGGER: Duration = Duration::from_millis(300);
+
+/// Why a machine has not joined, or has no new certificates.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// No master has answered.
+    #[error("cannot reach {server}: {cause}")]
+    Unreachable { server: String, cause: String },
+    /// The server has not shown the pinned authority. Nothing was sent to it.
+    #[error(
+        "{server} is not a master of this cluster: it has another certificate authority; check the \
+         address and the token, and that no proxy between ends TLS"
+    )]
+    OtherCluster { server: String },
+    /// The master cannot decide now.
+    #[error("{server} is not ready: {message}")]
+    Unavailable { server: String, message: String },
+    /// The master has said no.
+    #[error("{server} refuses: {message}")]
+    Refused { server: String, message: String },
+    /// The machine's key cannot be used.
+    #[error(transparent)]
+    Key(#[from] pki::Error),
+    /// The data directory cannot be read or written.
+    #[error(transparent)]
+    File(#[from] io::Error),
+}
+
+impl Error {
+    /// Whether asking again will not help.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self, Self::Refused { .. })
+    }
+}
+
+/// Joins at `server`, a `HOST:PORT`, and writes the keys and the membership.
+#[tasks::boxed]
+pub async fn join(
+    data_dir: &Path,
+    name: &str,
+    server: &str,
+    token: &Token,
+) -> Result<Membership, Error> {
+    let key = credentials::open_key(data_dir)?;
+    let preferred_pod_cidr = Membership::read(data_dir)?.map(|before| before.pod_cidr);
+    let deadline = Instant::now() + UNAVAILABLE_MAX;
+    let (grant, reached) = loop {
+        let connection = Connection::open(server, &token.pin, &key).await?;
+        let request = Request { preferred_pod_cidr, ..request(name, token.role, &[], &connection) };
+        let reached = connection.remote;
+        match connection.post(JOIN_PATH, Some(&token.bootstrap), &request).await {
+            Err(Error::Unavailable { .. }) if Instant::now() < deadline => sleep(RETRY).await,
+            grant => break (grant?, reached),
+        }
+    };
+    let membership = Membership {
+        role: token.role,
+        joined_at: Some(server.to_owned()),
+        masters: vec![reached],
+        pod_cidr: grant.pod_cidr,
+        settings: grant.settings.clone(),
+    };
+    Ok(save(data_dir, membership, grant)?)
+}
+
+/// Gets new certificates for a node from any master, also after they have expired, and brings the
+/// membership up to date. The serving certificate names `addresses`, and that towards the master.
+#[tasks::boxed]
+pub async fn renew(data_dir: &Path, name: &str, addresses: &[IpAddr]) -> Result<Membership, Error> {
+    let membership = Membership::read(data_dir)?.ok_or_else(not_joined)?;
+    let (pin, key) = (&pin(data_dir)?, &credentials::open_key(data_dir)?);
+    let mut servers = Vec::from_iter(membership.masters.iter().map(SocketAddr::to_string));
+    servers.extend(membership.joined_at.clone().filter(|url| !servers.contains(url)));
+    let mut attempts = FuturesUnordered::new();
+    for (nth, server) in (0..).zip(servers) {
+        attempts.push(async move {
+            sleep(STAGGER * nth).await;
+            let connection = Connection::open(&server, pin, key).await?;
+            let request = request(name, Role::Node, addresses, &connection);
+            connection.post(RENEW_PATH, None, &request).await
+        });
+    }
+    let mut failure = None;
+    while let Some(attempt) = attempts.next().await {
+        match attempt {
+            Ok(grant) => return Ok(save(data_dir, membership, grant)?),
+            Err(error) if error.is_refusal() => return Err(error),
+            Err(error) => failure = failure.or(Some(error)),
+        }
+    }
+    Err(failure.unwrap_or_else(|| not_joined().into()))
+}
+
+/// The address of `server`, if it is a master of the data directory's cluster.
+#[tasks::boxed]
+pub async fn locate(data_dir: &Path, server: &str) -> Result<SocketAddr, Error> {
+    let key = credentials::open_key(data_dir)?;
+    Ok(Connection::open(server, &pin(data_dir)?, &key).await?.remote)
+}
+
+fn pin(data_dir: &Path) -> io::Result<Fingerprint> {
+    credentials::authority(data_dir)?.ok_or_else(not_joined)
+}
+
+fn not_joined() -> io::Error {
+    io::Error::other("this machine has not joined a cluster")
+}
+
+fn request(name: &str, role: Role, addresses: &[IpAddr], connection: &Connection) -> Request {
+    let towards_master = Some(connection.local.ip()).filter(|ip| !addresses.contains(ip));
+    Request {
+        name: name.to_owned(),
+        role,
+        version: Version::current(),
+        addresses: addresses.iter().copied().chain(towards_master).collect(),
+        preferred_pod_cidr: None,
+    }
+}
+
+/// Writes what was granted, and `known` as the grant amends it.
+fn save(data_dir: &Path, known: Membership, grant: Grant) -> io::Result<Membership> {
+    let Grant { pod_cidr, settings, masters, certificates, pki } = grant;
+    match (known.role, certificates) {
+        (Role::Node, Some(new)) => credentials::write_certificates(data_dir, &new)?,
+        (Role::Node, None) => return Err(io::Error::other("the master sent no certificates")),
+        (Role::Master, _) => credentials::stage_keys(data_dir, &pki)?,
+    }
+    let masters = if masters.is_empty() { known.masters } else { masters };
+    let membership = Membership { pod_cidr, settings, masters, ..known };
+    membership.write(data_dir)?;
+    credentials::finish_join(data_dir)?;
+    Ok(membership)
+}

@@ -1,0 +1,222 @@
+//! The master's side: admits machines, and renews the certificates of nodes.
+//!
+//! Every step can be repeated with the same key, so a join that was interrupted is simply made again.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use jiff::Timestamp;
+
+use crate::binding::{self, Binding, State};
+use crate::protocol::{ENCRYPTION_KEYS, Grant, Request};
+use crate::token::secret_key;
+use crate::{BootstrapToken, Role, Settings, version};
+use api::kinds::{ENDPOINT_SLICE, NODE, SECRET};
+use api::{Cidr, Key, Object, Status};
+use pki::Pki;
+use pki::machine::{Fingerprint, NodeIssuer, PublicKey};
+use registry::{Actor, Registry, WriteOptions, codec};
+
+/// Addresses in one serving certificate.
+const ADDRESSES_MAX: usize = 64;
+
+/// Admits machines.
+pub struct Registrar {
+    pki_dir: PathBuf,
+    issuer: NodeIssuer,
+    /// Of the certificates of nodes.
+    life: time::Duration,
+    /// Joins through one master take turns: otherwise all but one would lose the compare.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Registrar {
+    /// One that issues certificates that last for `life`.
+    pub fn new(pki: &Pki, life: Duration) -> Result<Self, pki::Error> {
+        let issuer = NodeIssuer::open(pki.dir())?;
+        issuer.publish(pki.dir())?;
+        Ok(Self {
+            pki_dir: pki.dir().to_owned(),
+            issuer,
+            life: life.try_into().unwrap_or(time::Duration::MAX),
+            turn: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// The authority of the serving certificates of joined nodes, in PEM.
+    pub fn kubelet_ca_pem(&self) -> &str {
+        self.issuer.kubelet_ca_pem()
+    }
+
+    /// Binds the name to `key` if `token` allows it.
+    #[tasks::boxed]
+    pub async fn join(
+        &self,
+        registry: &Registry,
+        request: &Request,
+        key: &PublicKey,
+        token: &BootstrapToken,
+    ) -> Result<Grant, Status> {
+        // No webhook takes part: its pods may be waiting for this machine.
+        let registry = &registry.admitted();
+        let secret = registry.find(&SECRET, &secret_key(token.id())).await?;
+        let checked = token.check(secret.as_ref(), request.role, Timestamp::now());
+        checked.map_err(|why| Status { message: why, ..Status::unauthorized() })?;
+        check(registry, request).await?;
+        let settings = settings(registry).await?;
+        let (name, fingerprint) = (&request.name, key.fingerprint());
+        let _turn = self.turn.lock().await;
+        // A join that stopped before it made the Node is finished first, whoever asks: deleting
+        // that Node is the only way to free the name.
+        if let Some((bound, _)) = Binding::read(registry.store(), name).await? {
+            create_node(registry, name, &bound).await?;
+        }
+        let decide = |state: &State| decide(state, request, &fingerprint, settings.cluster_cidr);
+        let bound = binding::bind(registry, name, &decide).await?;
+        create_node(registry, name, &bound).await?;
+        logging::info!(name, role = %bound.role, token = token.id(), "a machine joins");
+        self.grant(registry, request, key, &bound, settings).await
+    }
+
+    /// Issues new certificates if the name is bound to `key`.
+    #[tasks::boxed]
+    pub async fn renew(
+        &self,
+        registry: &Registry,
+        request: &Request,
+        key: &PublicKey,
+    ) -> Result<Grant, Status> {
+        let bound = Binding::read(registry.store(), &request.name).await?.map(|(bound, _)| bound);
+        let bound = bound.filter(|it| it.role == Role::Node && it.key == key.fingerprint());
+        let bound = bound.ok_or_else(|| {
+            Status::forbidden_path(format!(
+                "this machine is no longer the node {}: its Node was deleted, or the cluster was \
+                 restored from before it joined; join again with --join and a new --token",
+                request.name
+            ))
+        })?;
+        check(registry, request).await?;
+        self.grant(registry, request, key, &bound, settings(registry).await?).await
+    }
+
+    async fn grant(
+        &self,
+        registry: &Registry,
+        request: &Request,
+        key: &PublicKey,
+        bound: &Binding,
+        settings: Settings,
+    ) -> Result<Grant, Status> {
+        let (certificates, pki) = match bound.role {
+            Role::Node => {
+                let validity = (time::OffsetDateTime::now_utc(), self.life);
+                let issued = self.issuer.issue(&request.name, key, &request.addresses, validity);
+                (Some(issued.map_err(Status::internal)?), BTreeMap::new())
+            }
+            Role::Master => (None, self.shared_files()?),
+        };
+        let masters = api_servers(registry, settings.cluster_cidr).await?;
+        Ok(Grant { pod_cidr: bound.pod_cidr, settings, masters, certificates, pki })
+    }
+
+    fn shared_files(&self) -> Result<BTreeMap<String, String>, Status> {
+        let mut files = BTreeMap::new();
+        for name in pki::SHARED_FILES.into_iter().chain([ENCRYPTION_KEYS]) {
+            match std::fs::read_to_string(self.pki_dir.join(name)) {
+                Ok(text) => drop(files.insert(name.to_owned(), text)),
+                Err(error) if name == ENCRYPTION_KEYS && error.kind() == ErrorKind::NotFound => {}
+                Err(error) => return Err(Status::internal(format!("pki/{name}: {error}"))),
+            }
+        }
+        Ok(files)
+    }
+}
+
+async fn check(registry: &Registry, request: &Request) -> Result<(), Status> {
+    let Request { name, role, version, addresses, .. } = request;
+    if let Some(why) = api::validate::names::dns_subdomain(name).first() {
+        return Err(Status::bad_request(format!("{name:?} cannot be the name of a node: {why}")));
+    }
+    if addresses.len() > ADDRESSES_MAX {
+        return Err(Status::bad_request(format!("a node has {ADDRESSES_MAX} addresses at most")));
+    }
+    let fits = match role {
+        Role::Node => version::check_node(registry.store(), version).await,
+        Role::Master => version::check_master(registry.store(), name, version).await,
+    };
+    fits.map_err(|error| match error {
+        version::Error::Unfit(why) => Status::forbidden_path(why),
+        version::Error::Store(error) => codec::store_error(&error),
+    })
+}
+
+/// The binding that a joining machine gets.
+fn decide(
+    state: &State,
+    request: &Request,
+    key: &Fingerprint,
+    cluster: Cidr,
+) -> Result<Binding, Status> {
+    let Request { name, role, preferred_pod_cidr, .. } = request;
+    let in_use = |holder, remedy| {
+        Err(Status::forbidden_path(format!(
+            "the name {name} belongs to another {holder}; choose one with --node-name, or, if that \
+             machine is gone, run `{remedy} {name}`"
+        )))
+    };
+    match state.bindings.get(name) {
+        Some(bound) if bound.key == *key && bound.role == *role => Ok(bound.clone()),
+        Some(bound) if bound.role == Role::Master => in_use("master", "orchestrator node remove"),
+        Some(_) => in_use("node", "kubectl delete node"),
+        None if state.nodes.contains_key(name) => in_use("node", "kubectl delete node"),
+        // It is about to take the first range.
+        None if state.bindings.is_empty() => Err(starting()),
+        None => Ok(Binding {
+            role: *role,
+            key: key.clone(),
+            client_key: key.clone(),
+            pod_cidr: state.free_range(name, cluster, *preferred_pod_cidr)?,
+        }),
+    }
+}
+
+/// Makes the Node of a joined node, unless it is there. A master's kubelet makes its own.
+async fn create_node(registry: &Registry, name: &str, bound: &Binding) -> Result<(), Status> {
+    if bound.role == Role::Master {
+        return Ok(());
+    }
+    let mut node = Object::new(&NODE, &Key::cluster(name));
+    node.set("/spec/podCIDR", bound.pod_cidr.to_string());
+    node.set("/spec/podCIDRs", [bound.pod_cidr.to_string()]);
+    let actor = Actor::system("system:apiserver");
+    match registry.create(&actor, &NODE, node, &WriteOptions::strict()).await {
+        Err(status) if !status.is_already_exists() => Err(status),
+        _ => Ok(()),
+    }
+}
+
+async fn settings(registry: &Registry) -> Result<Settings, Status> {
+    let read = Settings::read(registry.store()).await;
+    read.map_err(|error| codec::store_error(&error))?.ok_or_else(starting)
+}
+
+fn starting() -> Status {
+    Status::unavailable("the cluster is still starting")
+}
+
+/// The API servers behind the Service `kubernetes`. A lone master names its bridge there, in the
+/// pod range, which other machines cannot reach.
+#[tasks::boxed]
+pub async fn api_servers(registry: &Registry, cluster: Cidr) -> Result<Vec<SocketAddr>, Status> {
+    let slice = registry.find(&ENDPOINT_SLICE, &Key::namespaced("default", "kubernetes")).await?;
+    let Some(slice) = slice else { return Ok(Vec::new()) };
+    let port = slice.int("/ports/0/port").and_then(|port| u16::try_from(port).ok());
+    let servers = slice.items("/endpoints").iter().filter_map(|endpoint| {
+        let ip: Ipv4Addr = endpoint["addresses"][0].as_str()?.parse().ok()?;
+        (!cluster.contains(ip)).then_some(SocketAddr::from((ip, port?)))
+    });
+    Ok(servers.collect())
+}
