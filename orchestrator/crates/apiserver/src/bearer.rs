@@ -67,8 +67,7 @@ impl TokenAuthenticator {
 
     /// The sender of a request, by its `Authorization` header.
     pub(crate) async fn authenticate(&self, headers: &HeaderMap) -> Result<Actor, Status> {
-        let token = headers.get(AUTHORIZATION).and_then(|header| bearer(header.to_str().ok()?));
-        let token = token.ok_or_else(Status::unauthorized)?;
+        let token = token(headers).ok_or_else(Status::unauthorized)?;
         let (digest, now) = (digest(token), Instant::now());
         if let Some((_, actor)) = self.recent().get(&digest).filter(|(until, _)| now < *until) {
             return Ok(actor.clone());
@@ -142,6 +141,11 @@ pub(super) fn take_from_subprotocols(headers: &mut HeaderMap) -> Result<(), Stat
     headers.insert(SEC_WEBSOCKET_PROTOCOL, others);
     headers.entry(AUTHORIZATION).or_insert(header.ok_or_else(Status::unauthorized)?);
     Ok(())
+}
+
+/// The bearer token of a request.
+pub(super) fn token(headers: &HeaderMap) -> Option<&str> {
+    bearer(headers.get(AUTHORIZATION)?.to_str().ok()?)
 }
 
 fn digest(token: &str) -> Digest {

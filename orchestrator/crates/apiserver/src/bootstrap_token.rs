@@ -1,5 +1,6 @@
 //! Bootstrap tokens, `ID.SECRET`: short enough to type, each kept in a Secret of `kube-system`.
-//! A machine asks for its node's certificate with one.
+//! Upstream's kubelet asks for its certificate with one. Those of `orchestrator token` lack the
+//! usage `authentication`, and are good only in `joining.rs`.
 
 use std::collections::BTreeSet;
 
@@ -13,11 +14,7 @@ const GROUP: &str = "system:bootstrappers";
 
 /// The Secret that would hold a token, if it has the form of a bootstrap token.
 pub(super) fn secret_of(token: &str) -> Option<Key> {
-    let (id, secret) = token.split_once('.')?;
-    let plain =
-        id.bytes().chain(secret.bytes()).all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9'));
-    let key = || Key::namespaced("kube-system", format!("bootstrap-token-{id}"));
-    (id.len() == 6 && secret.len() == 16 && plain).then(key)
+    join::BootstrapToken::parse(token).map(|token| join::secret_key(token.id()))
 }
 
 /// The token's user, if the Secret validates the token.

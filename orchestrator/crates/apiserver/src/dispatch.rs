@@ -48,6 +48,8 @@ pub(crate) struct Server {
     pub(crate) registry: Registry,
     /// Dials kubelets.
     pub(crate) kubelets: TlsConnector,
+    pub(crate) machines: Arc<super::machines::Machines>,
+    pub(crate) registrar: Option<join::Registrar>,
     /// Ends watches and followed logs when the server stops.
     pub(crate) stop: CancellationToken,
     pub(crate) pools: Pools,
@@ -160,6 +162,9 @@ impl Server {
                 return Ok(Box::pin(health::probe(self, &path, &query)).await);
             }
             Route::Version if is_read(&head.method) => return Ok(version()),
+            _ if super::joining::serves(&path) => {
+                return Box::pin(super::joining::handle(self, peer, (&head, body), record)).await;
+            }
             _ => {}
         }
         let verb = verb(&route, &head.method, &query)?;

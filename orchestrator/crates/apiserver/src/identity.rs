@@ -22,6 +22,7 @@ use x509_parser::time::ASN1Time;
 
 use api::user::{ANONYMOUS, AUTHENTICATED, CREDENTIAL_ID, UNAUTHENTICATED};
 use api::x509;
+use pki::machine::PublicKey;
 use registry::Actor;
 
 /// The attribute of a subject that holds the user's uid.
@@ -49,6 +50,11 @@ impl Authenticator {
         Ok(Self { authority, bundle: client_ca.to_vec(), algorithms })
     }
 
+    /// The authority's certificates.
+    pub(crate) fn bundle(&self) -> &[CertificateDer<'static>] {
+        &self.bundle
+    }
+
     /// The verifier for the TLS handshake, which only checks that the client holds the key.
     pub(crate) fn handshake(&self) -> Arc<dyn ClientCertVerifier> {
         Arc::new(AnyCertificate(self.authority.clone(), self.algorithms))
@@ -63,7 +69,8 @@ impl Authenticator {
             None => self.authority.verify_client_cert(own, between, now).is_ok(),
         };
         if !is_trusted {
-            return ClientCert::Invalid;
+            return PublicKey::of_certificate(own)
+                .map_or(ClientCert::Invalid, ClientCert::Unverified);
         }
         subject(own).map_or(ClientCert::Invalid, |(user, until)| ClientCert::Valid { user, until })
     }
@@ -74,8 +81,11 @@ impl Authenticator {
 pub(crate) enum ClientCert {
     /// None was shown.
     Absent,
-    /// The authority did not sign it, or it is no longer valid.
+    /// It names no user, or it is revoked.
     Invalid,
+    /// The authority did not sign it, or it has expired. It shows only that the client holds this
+    /// key, which is how a machine joins and renews.
+    Unverified(PublicKey),
     /// It is valid until the given Unix time.
     Valid { user: Actor, until: u64 },
 }
@@ -85,7 +95,7 @@ impl ClientCert {
     pub(crate) fn user(&self, now: UnixTime) -> Option<&Actor> {
         match self {
             Self::Valid { user, until } => (now.as_secs() <= *until).then_some(user),
-            Self::Absent | Self::Invalid => None,
+            Self::Absent | Self::Invalid | Self::Unverified(_) => None,
         }
     }
 }
@@ -241,7 +251,9 @@ mod tests {
         let authenticator = authenticator(&ours);
         let client_cert =
             authenticator.certificate(&[client(&theirs, "jane", "system:masters")], now());
-        assert_eq!(client_cert, ClientCert::Invalid);
+        assert!(
+            matches!(client_cert, ClientCert::Unverified(_)) && client_cert.user(now()).is_none()
+        );
         let good = authenticator.certificate(&[client(&ours, "jane", "dev")], now());
         let late = UnixTime::since_unix_epoch(Duration::from_hours(24 * 365 * 4000));
         assert_eq!((good.user(late), ClientCert::Absent.user(now())), (None, None));

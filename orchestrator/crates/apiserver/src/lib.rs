@@ -29,9 +29,11 @@ mod eviction;
 mod health;
 mod identity;
 mod impersonate;
+mod joining;
 mod list;
 mod listen;
 mod log;
+mod machines;
 mod negotiate;
 mod node_pools;
 mod oidc;
@@ -107,6 +109,14 @@ pub struct Config {
     pub compact_every: Duration,
 }
 
+/// Further configuration.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// Admits machines that join; without it none can.
+    pub registrar: Option<join::Registrar>,
+}
+
 /// Why the server cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -141,11 +151,22 @@ pub async fn run_guarded(
     guard: Guard,
     stop: CancellationToken,
 ) -> Result<(), Error> {
+    run_with(config, Options::default(), guard, stop).await
+}
+
+/// [`run_guarded`] with further configuration.
+#[tasks::boxed]
+pub async fn run_with(
+    config: Config,
+    options: Options,
+    guard: Guard,
+    stop: CancellationToken,
+) -> Result<(), Error> {
     let caches = Tasks::new();
     let _stop_caches = caches.token().drop_guard();
     let context = Context::new(config.registry.clone(), &caches, &caches);
-    let served =
-        caches.token().run_until_cancelled(Box::pin(serve(config, guard, &context, stop))).await;
+    let serving = Box::pin(serve(config, options, guard, &context, stop));
+    let served = caches.token().run_until_cancelled(serving).await;
     caches.stop();
     caches.wait(STOP_TIMEOUT).await?;
     served.unwrap_or(Ok(()))
@@ -153,6 +174,7 @@ pub async fn run_guarded(
 
 async fn serve(
     config: Config,
+    options: Options,
     guard: Guard,
     context: &Context,
     stop: CancellationToken,
@@ -163,6 +185,7 @@ async fn serve(
     let authenticator = Arc::new(tls::authenticator(&config.authority)?);
     let acceptor = tls::acceptor(&config.identity, &authenticator)?;
     let kubelets = tls::kubelets(&config.kubelet_client, &config.authority)?;
+    let machines = Arc::new(machines::Machines::new(&config, options.registrar.as_ref())?);
     let bootstrapped = tokio::sync::watch::Sender::new(false);
     let authorizer = Arc::new(authz::Authorizer::new(context, bootstrapped.subscribe()));
     let zpages = zpages::ZPages::new(&config);
@@ -175,6 +198,8 @@ async fn serve(
     let server = Arc::new(dispatch::Server {
         registry: config.registry.validated_by(guard(authorizer.clone())),
         kubelets,
+        machines: machines.clone(),
+        registrar: options.registrar,
         stop: stop.clone(),
         pools: pools::Pools::new(),
         tunnels: tunnels::Tunnels::new(&config.registry),
@@ -186,12 +211,14 @@ async fn serve(
         authorizer,
         audit: config.audit.map(Arc::new),
     });
-    let connections = listen::ConnectionServer::new(acceptor, authenticator, server.clone());
+    let connections =
+        listen::ConnectionServer::new(acceptor, authenticator, machines.clone(), server.clone());
     let listeners = config
         .listeners
         .into_iter()
         .map(|listener| connections.clone().serve(listener, stop.clone()));
     let serving = futures_util::future::join_all(listeners);
+    let serving = futures_util::future::join(serving, machines.run(&stop));
     let bootstrapping = bootstrap::run(&config.registry, config.advertise, bootstrapped, &stop);
     let store = config.registry.store().clone();
     let compacting = registry::compact::run(store, config.compact_every, stop.clone());

@@ -33,6 +33,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::identity::Authenticator;
+use super::machines::Machines;
 use super::peer::{ConnectionLimiter, ConnectionSlot, Peer, RequestGuard};
 use super::pools::Permit;
 use super::respond::{self, Body, Encoding};
@@ -63,6 +64,7 @@ pub(crate) trait Handler: Send + Sync + 'static {
 pub(crate) struct ConnectionServer<H> {
     acceptor: TlsAcceptor,
     authenticator: Arc<Authenticator>,
+    machines: Arc<Machines>,
     handler: Arc<H>,
     limiter: Arc<ConnectionLimiter>,
 }
@@ -71,9 +73,16 @@ impl<H: Handler> ConnectionServer<H> {
     pub(crate) fn new(
         acceptor: TlsAcceptor,
         authenticator: Arc<Authenticator>,
+        machines: Arc<Machines>,
         handler: Arc<H>,
     ) -> Arc<Self> {
-        Arc::new(Self { acceptor, authenticator, handler, limiter: ConnectionLimiter::new() })
+        Arc::new(Self {
+            acceptor,
+            authenticator,
+            machines,
+            handler,
+            limiter: ConnectionLimiter::new(),
+        })
     }
 
     /// Serves one listener until `stop`, then until its connections are done.
@@ -124,10 +133,15 @@ impl<H: Handler> ConnectionServer<H> {
             .map_err(|_| "handshake took too long".to_owned())?
             .map_err(|error| error.to_string())?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let client_cert = self.authenticator.certificate(chain, UnixTime::now());
+        let mut client_cert = self.authenticator.certificate(chain, UnixTime::now());
+        let node = Box::pin(self.machines.check(&mut client_cert, chain)).await;
+        let revoked = self.machines.revoked(node.map_err(|status| status.message)?);
         let mut peer = Peer::new(client_cert, slot);
         peer.address = stream.get_ref().0.peer_addr().ok().map(|address| address.ip());
-        serve(stream, peer, Arc::clone(&self.handler), stop).await
+        tokio::select! {
+            ended = serve(stream, peer, Arc::clone(&self.handler), stop) => ended,
+            () = revoked => Err("the node's certificate is revoked".to_owned()),
+        }
     }
 
     /// Begins TLS, or tells a client that speaks plain HTTP what is wrong.

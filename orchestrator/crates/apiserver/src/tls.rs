@@ -61,18 +61,20 @@ pub(crate) fn authenticator(authority: &str) -> Result<Authenticator, BadTls> {
     Ok(Authenticator::new(&authority, provider())?)
 }
 
-/// The TLS acceptor for clients, which offers HTTP/2.
+/// The TLS acceptor for clients, which offers HTTP/2. Its chain ends with the authority, which a
+/// joining machine knows only by its fingerprint.
 pub(crate) fn acceptor(
     identity: &Pem,
     authenticator: &Authenticator,
 ) -> Result<TlsAcceptor, BadTls> {
     const WHAT: &str = "API server's certificate";
     let unfit = |error| BadTls::Unfit(WHAT, error);
+    let chain = [&certificates(&identity.certificates, WHAT)?, authenticator.bundle()].concat();
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(unfit)?
         .with_client_cert_verifier(authenticator.handshake())
-        .with_single_cert(certificates(&identity.certificates, WHAT)?, key(&identity.key, WHAT)?)
+        .with_single_cert(chain, key(&identity.key, WHAT)?)
         .map_err(unfit)?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(TlsAcceptor::from(Arc::new(config)))

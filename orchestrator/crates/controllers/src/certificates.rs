@@ -7,11 +7,11 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-use api::kinds::CERTIFICATE_SIGNING_REQUEST as CSR;
 use api::kinds::certificates::request::{
     CLIENT_SIGNER, NODE_CLIENT_SIGNER, NODE_SERVER_SIGNER, issued, parse,
 };
 use api::kinds::certificates::signer;
+use api::kinds::{CERTIFICATE_SIGNING_REQUEST as CSR, NODE};
 use api::rbac::Attributes;
 use api::table::texts;
 use api::user::{NODE_PREFIX, NODES};
@@ -23,7 +23,7 @@ use client::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
 use pki::Signer;
 use registry::{Actor, Part};
 
-const LIFE_MAX_SECONDS: i64 = 365 * 24 * 3600;
+const API_NAME: &str = "kubernetes";
 /// How long a finished request is kept, and how long a pending one.
 const DECIDED_RETENTION: SignedDuration = SignedDuration::from_hours(1);
 const PENDING_RETENTION: SignedDuration = SignedDuration::from_hours(24);
@@ -45,25 +45,26 @@ impl CertificateController {
     }
 
     /// The approval message, if RBAC allows the node's request.
-    fn approval(&self, object: &Object, request: &Request) -> Option<String> {
+    /// The name of a Node that exists is given only to that node itself.
+    fn approval(&self, object: &Object, request: &Request, exists: bool) -> Option<String> {
         let user = object.text("/spec/username").unwrap_or_default().to_owned();
         let requester =
             Actor { user, groups: texts(object.items("/spec/groups")), ..Actor::default() };
         let renewal =
             (requester.user == request.common_name).then_some(("selfnodeclient", "self "));
-        let (_, whose) =
-            renewal.into_iter().chain([("nodeclient", "")]).find(|(subresource, _)| {
-                let attributes =
-                    Attributes { subresource, ..Attributes::on("create", &CSR, "", "") };
-                self.rbac.decide(&requester, &attributes).allowed
-            })?;
+        let first = (renewal.is_some() || !exists).then_some(("nodeclient", ""));
+        let (_, whose) = renewal.into_iter().chain(first).find(|(subresource, _)| {
+            let attributes = Attributes { subresource, ..Attributes::on("create", &CSR, "", "") };
+            self.rbac.decide(&requester, &attributes).allowed
+        })?;
         Some(format!("Auto approving {whose}kubelet client certificate after SubjectAccessReview."))
     }
 
     fn sign(&self, object: &Object, request: &Request) -> Result<String, String> {
         let signer =
             self.signer.as_ref().ok_or("the controllers do not have the authority's key")?;
-        let life = object.int("/spec/expirationSeconds").unwrap_or(i64::MAX).min(LIFE_MAX_SECONDS);
+        let longest = signer.duration().as_secs().cast_signed();
+        let life = object.int("/spec/expirationSeconds").unwrap_or(longest).min(longest);
         signer.sign(request, &texts(object.items("/spec/usages")), life)
     }
 }
@@ -100,7 +101,9 @@ impl Controller for CertificateController {
             }
             Ok(request) if signer(&object) == NODE_CLIENT_SIGNER => {
                 self.rbac.wait_for(object.resource_version().unwrap_or(0)).await;
-                let Some(why) = self.approval(&object, &request) else {
+                let node = Key::cluster(&request.common_name[NODE_PREFIX.len()..]);
+                let exists = api.get(&NODE, &node).await?.is_some();
+                let Some(why) = self.approval(&object, &request, exists) else {
                     return Ok(Next::After(RECHECK));
                 };
                 object.set_condition(condition("Approved", "AutoApproved", why));
@@ -161,6 +164,9 @@ fn validate(object: &Object) -> Result<Request, String> {
         _ if serves && request.name_types.is_empty() => {
             "DNS or IP subjectAltName is required".into()
         }
+        _ if request.names.as_ref().is_some_and(|names| names_the_api(names)) => {
+            format!("the subjectAltName {API_NAME} is the API server's")
+        }
         _ if !request.common_name.starts_with(NODE_PREFIX) => {
             format!("subject common name does not begin with {NODE_PREFIX}")
         }
@@ -168,6 +174,16 @@ fn validate(object: &Object) -> Result<Request, String> {
             format!("usages did not match [digital signature key encipherment {purpose}]")
         }
         _ => return Ok(request),
+    })
+}
+
+/// Whether alternative names in DER hold the DNS name by which nodes know a master.
+fn names_the_api(names: &[u8]) -> bool {
+    const DNS_NAME_TAG: u8 = 0x82;
+    let mut entries = names.windows(2 + API_NAME.len());
+    entries.any(|entry| {
+        (entry[0], usize::from(entry[1])) == (DNS_NAME_TAG, API_NAME.len())
+            && entry[2..].eq_ignore_ascii_case(API_NAME.as_bytes())
     })
 }
 

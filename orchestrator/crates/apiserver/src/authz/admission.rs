@@ -41,6 +41,9 @@ impl Authorizer {
         if let Some(node) = actor.node().filter(|_| kind == &*POD && before.is_none()) {
             Box::pin(self.restrict_mirror(node, attempt)).await?;
         }
+        if let Some(node) = actor.node() {
+            Box::pin(self.restrict_traffic(node, attempt)).await?;
+        }
         let Some(after) = after.filter(|_| !actor.is_in(MASTERS)) else { return Ok(()) };
         if before.is_none() {
             // An update or an apply can create too.

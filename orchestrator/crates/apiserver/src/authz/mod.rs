@@ -12,6 +12,7 @@ mod components;
 mod devices;
 mod node;
 mod node_restriction;
+mod node_traffic;
 mod signers;
 
 use std::time::Duration;

@@ -1,9 +1,13 @@
-//! The node authorizer: a node may read only the objects that its own pods refer to.
+//! The node authorizer: a node may read the objects that its own pods refer to, and those by which
+//! its proxy and name server route.
 //!
-//! Writes are granted broadly here and narrowed per object in `node_restriction.rs`.
+//! Writes are granted broadly here and narrowed per object in `node_restriction.rs` and
+//! `node_traffic.rs`.
+
+use serde_json::Value;
 
 use super::{Authorizer, Decision};
-use api::kinds::PERSISTENT_VOLUME;
+use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM, mirror_pod};
 use api::rbac::Attributes;
 use api::validate::error::text;
 use api::{Key, Object, Status};
@@ -12,6 +16,10 @@ use etcd::Range;
 use registry::{codec, key};
 
 pub(super) const LEASE_NAMESPACE: &str = "kube-node-lease";
+
+/// The fields of a PersistentVolume that name Secrets which its node passes to the CSI driver.
+const SECRETS_OF_VOLUME: [&str; 3] =
+    ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
 
 /// The decision that follows from the request's attributes alone.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,18 +31,25 @@ enum Rule {
 }
 
 fn rule(node: &str, attributes: &Attributes<'_>) -> Rule {
-    let only_if = |holds, why| if holds { Rule::Allowed } else { Rule::Refused(why) };
-    let own = attributes.verb == "create" || attributes.name == node;
-    let group = attributes.group;
-    match (group, attributes.full_resource().as_str(), attributes.verb) {
+    match (attributes.group, attributes.full_resource().as_str(), attributes.verb) {
         ("", "pods", "list" | "watch") if attributes.name.is_empty() || attributes.node == node => {
             only_if(
                 attributes.node == node,
                 "can only list/watch pods with spec.nodeName field selector",
             )
         }
-        ("", "pods" | "secrets" | "configmaps", "get" | "list" | "watch")
-        | ("", "serviceaccounts" | "persistentvolumeclaims" | "persistentvolumes", "get")
+        // The settings of the name server, which runs on every node.
+        ("", "configmaps", "get" | "list" | "watch")
+            if (attributes.namespace, attributes.name) == ("kube-system", "cluster-dns") =>
+        {
+            Rule::Allowed
+        }
+        (
+            "",
+            "pods" | "secrets" | "configmaps" | "persistentvolumeclaims",
+            "get" | "list" | "watch",
+        )
+        | ("", "serviceaccounts" | "persistentvolumes", "get")
         | ("", "persistentvolumeclaims/status", "update" | "patch")
         | ("", "serviceaccounts/token", "create")
         | ("resource.k8s.io", "resourceclaims", "get")
@@ -44,19 +59,6 @@ fn rule(node: &str, attributes: &Attributes<'_>) -> Rule {
             "" => Rule::Refused("No Object name found"),
             _ => Rule::IfRelated,
         },
-        ("", "nodes", "get" | "list" | "watch" | "create" | "update" | "patch")
-        | ("", "nodes/status", "update" | "patch") => {
-            only_if(own, "can only access its own Node object")
-        }
-        ("coordination.k8s.io", "leases", "get" | "create" | "update" | "patch" | "delete") => {
-            only_if(
-                own && attributes.namespace == LEASE_NAMESPACE,
-                "can only access node lease with the same name as the requesting node",
-            )
-        }
-        ("storage.k8s.io", "csinodes", "get" | "create" | "update" | "patch" | "delete") => {
-            only_if(own, "can only access CSINode with the same name as the requesting node")
-        }
         ("", "pods", "create" | "delete")
         | ("", "pods/status", "update" | "patch")
         | ("", "pods/eviction", "create")
@@ -82,14 +84,43 @@ fn rule(node: &str, attributes: &Attributes<'_>) -> Rule {
             attributes.node == node,
             "can only list/watch resourceslices with nodeName field selector",
         ),
-        ("", "services", verb)
+        ("", "services" | "namespaces", verb)
+        | ("discovery.k8s.io", "endpointslices", verb)
+        | ("networking.k8s.io", "networkpolicies", verb)
         | ("storage.k8s.io", "csidrivers", verb)
         | ("node.k8s.io", "runtimeclasses", verb)
         | ("certificates.k8s.io", "certificatesigningrequests" | "clustertrustbundles", verb) => {
             only_if(matches!(verb, "get" | "list" | "watch"), "")
         }
+        _ => rule_by_own_name(node, attributes),
+    }
+}
+
+/// The rule for the kinds of which a node has one object, named as itself.
+fn rule_by_own_name(node: &str, attributes: &Attributes<'_>) -> Rule {
+    let own = attributes.verb == "create" || attributes.name == node;
+    match (attributes.group, attributes.full_resource().as_str(), attributes.verb) {
+        ("", "nodes", "get" | "list" | "watch" | "create" | "update" | "patch")
+        | ("", "nodes/status", "update" | "patch") => {
+            only_if(own, "can only access its own Node object")
+        }
+        (
+            "coordination.k8s.io",
+            "leases",
+            "get" | "list" | "watch" | "create" | "update" | "patch" | "delete",
+        ) => only_if(
+            own && attributes.namespace == LEASE_NAMESPACE,
+            "can only access node lease with the same name as the requesting node",
+        ),
+        ("storage.k8s.io", "csinodes", "get" | "create" | "update" | "patch" | "delete") => {
+            only_if(own, "can only access CSINode with the same name as the requesting node")
+        }
         _ => Rule::Refused(""),
     }
+}
+
+fn only_if(holds: bool, why: &'static str) -> Rule {
+    if holds { Rule::Allowed } else { Rule::Refused(why) }
 }
 
 impl Authorizer {
@@ -127,9 +158,13 @@ impl Authorizer {
                 let Some(volume) = self.registry.find(&PERSISTENT_VOLUME, &key).await? else {
                     return Ok(false);
                 };
-                let claim = |field| text(&volume.as_value()["spec"]["claimRef"], field);
-                self.is_used_on(node, "persistentvolumeclaims", claim("namespace"), claim("name"))
-                    .await
+                let Key { namespace, name } = claim_of(&volume);
+                let namespace = namespace.unwrap_or_default();
+                self.is_used_on(node, "persistentvolumeclaims", &namespace, &name).await
+            }
+            "secrets" => {
+                Ok(self.is_used_on(node, "secrets", attributes.namespace, &key.name).await?
+                    || self.is_secret_of_volume(node, &key).await?)
             }
             resource => {
                 self.is_used_on(node, resource, attributes.namespace, attributes.name).await
@@ -144,19 +179,70 @@ impl Authorizer {
         namespace: &str,
         name: &str,
     ) -> Result<bool, Status> {
-        let pods = Range::prefix(key::pod_by_node(node, &Key::namespaced(namespace, "")));
-        let pods =
-            self.registry.store().range(&pods).await.map_err(|error| codec::store_error(&error))?;
-        let mut pods = pods.entries.iter().filter_map(|entry| codec::decode(entry).ok());
-        Ok(pods.any(|pod| uses(&pod, resource, name)))
+        let pods = self.pods_below(key::pod_by_node(node, &Key::namespaced(namespace, ""))).await?;
+        Ok(pods.iter().any(|pod| uses(pod, resource, name)))
     }
+
+    /// Such a Secret may be in any namespace.
+    async fn is_secret_of_volume(&self, node: &str, secret: &Key) -> Result<bool, Status> {
+        let names_it = |volume: &Object| {
+            SECRETS_OF_VOLUME.iter().any(|field| {
+                let named = &volume.as_value()["spec"]["csi"][field];
+                Key::namespaced(text(named, "namespace"), text(named, "name")) == *secret
+            })
+        };
+        for pod in self.pods_below(key::pods_by_node(node)).await? {
+            if self.persistent_volumes(&pod).await?.iter().any(names_it) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The volumes that are bound to a pod's claims. A claim's owner may write any `volumeName`, so
+    /// the volume must name the claim too.
+    pub(super) async fn persistent_volumes(&self, pod: &Object) -> Result<Vec<Object>, Status> {
+        let mut volumes = Vec::new();
+        for name in claims(pod) {
+            let key = Key::namespaced(pod.namespace().unwrap_or_default(), name);
+            let claim = self.registry.find(&PERSISTENT_VOLUME_CLAIM, &key).await?;
+            let name = claim.as_ref().and_then(|claim| claim.text("/spec/volumeName"));
+            let Some(name) = name.filter(|name| !name.is_empty()) else { continue };
+            let volume = self.registry.find(&PERSISTENT_VOLUME, &Key::cluster(name)).await?;
+            volumes.extend(volume.filter(|volume| claim_of(volume) == key));
+        }
+        Ok(volumes)
+    }
+
+    /// From the store and not from a cache: a node may ask as soon as it has seen the pod, also
+    /// through another master.
+    async fn pods_below(&self, prefix: String) -> Result<Vec<Object>, Status> {
+        let found = self.registry.store().range(&Range::prefix(prefix)).await;
+        let found = found.map_err(|error| codec::store_error(&error))?;
+        Ok(found.entries.iter().filter_map(|entry| codec::decode(entry).ok()).collect())
+    }
+}
+
+fn claim_of(volume: &Object) -> Key {
+    let claim = |field| text(&volume.as_value()["spec"]["claimRef"], field);
+    Key::namespaced(claim("namespace"), claim("name"))
+}
+
+/// The names of a pod's claims, with those that are made for its ephemeral volumes.
+fn claims(pod: &Object) -> Vec<String> {
+    let claim = |volume: &Value| match volume["persistentVolumeClaim"]["claimName"].as_str() {
+        Some(name) => Some(name.to_owned()),
+        None => volume.get("ephemeral").map(|_| format!("{}-{}", pod.name(), text(volume, "name"))),
+    };
+    let volumes = if mirror_pod::is_mirror(pod) { &[] } else { pod.items("/spec/volumes") };
+    volumes.iter().filter_map(claim).collect()
 }
 
 fn uses(pod: &Object, resource: &str, name: &str) -> bool {
     let refers_to = |reference| references::of_spec(&pod.as_value()["spec"]).contains(&reference);
     match resource {
         "pods" => pod.name() == name,
-        _ if api::kinds::mirror_pod::is_mirror(pod) => false,
+        _ if mirror_pod::is_mirror(pod) => false,
         "resourceclaims" => ["/spec/resourceClaims", "/status/resourceClaimStatuses"]
             .iter()
             .flat_map(|field| pod.items(field))
@@ -169,11 +255,7 @@ fn uses(pod: &Object, resource: &str, name: &str) -> bool {
             of_drivers.chain(pod.items("/spec/imagePullSecrets")).any(|one| one["name"] == name)
                 || refers_to(Reference::Secret(name.to_owned()))
         }
-        "persistentvolumeclaims" => pod.items("/spec/volumes").iter().any(|volume| {
-            let made_for_it = format!("{}-{}", pod.name(), text(volume, "name"));
-            volume["persistentVolumeClaim"]["claimName"] == name
-                || (volume.get("ephemeral").is_some() && made_for_it == name)
-        }),
+        "persistentvolumeclaims" => claims(pod).iter().any(|claim| claim == name),
         _ => false,
     }
 }

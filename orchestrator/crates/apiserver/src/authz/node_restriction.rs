@@ -5,18 +5,21 @@ use std::collections::BTreeSet;
 use super::Authorizer;
 use super::admission::equal_except;
 use super::node::LEASE_NAMESPACE;
+use crate::machines::has_joined;
 use api::kinds::certificates::request::{self, NODE_CLIENT_SIGNER, NODE_SERVER_SIGNER};
 use api::kinds::certificates::signer;
-use api::kinds::{NODE, POD, SERVICE_ACCOUNT, mirror_pod};
+use api::kinds::{CSI_DRIVER, NODE, POD, SERVICE_ACCOUNT, mirror_pod};
 use api::rbac::Attributes;
 use api::validate::error::{list, text};
 use api::{Key, Object, Status};
 use registry::token::{ISSUER, Request};
 use registry::{Actor, Attempt, Part};
 
+const OWNERS: &str = "/metadata/ownerReferences";
+const HOSTNAME: &str = "kubernetes.io/hostname";
 /// Labels of Kubernetes' own domains that a node may give itself.
 const OWN_LABELS: &[&str] = &[
-    "kubernetes.io/hostname",
+    HOSTNAME,
     "kubernetes.io/os",
     "kubernetes.io/arch",
     "topology.kubernetes.io/zone",
@@ -79,6 +82,10 @@ pub(super) fn refusal(node: &str, attempt: &Attempt<'_>) -> Option<String> {
             "node {node:?} is not allowed to update fields other than status.quantity and \
              status.conditions"
         )),
+        // Deleting the Node would not revoke such a certificate.
+        "certificatesigningrequests.certificates.k8s.io" if has_joined(attempt.actor) => {
+            Some(format!("node {node:?} has joined by token, and renews by its key"))
+        }
         "certificatesigningrequests.certificates.k8s.io" if before.is_none() => {
             let (user, of_nodes) = (
                 &attempt.actor.user,
@@ -132,18 +139,40 @@ fn of_node(node: &str, attempt: &Attempt<'_>) -> Option<String> {
     if object.name() != node {
         return Some(format!("modify node {:?}", object.name()));
     }
-    for (field, what) in
-        [("/spec/taints", "taints"), ("/metadata/ownerReferences", "ownerReferences")]
-    {
-        if before.is_some_and(|before| before.items(field) != object.items(field)) {
-            return Some(format!("modify {what}"));
+    let joined = has_joined(attempt.actor);
+    let changes = |field| before.and_then(|before| before.get(field)) != object.get(field);
+    match before {
+        None if joined => return Some("create its Node; join again".to_owned()),
+        Some(before) if before.items(OWNERS) != object.items(OWNERS) => {
+            return Some("modify ownerReferences".to_owned());
         }
+        Some(before) if !keeps_taints(before, object, joined) => {
+            return Some("modify taints".to_owned());
+        }
+        _ if changes("/spec/podCIDR") || changes("/spec/podCIDRs") => {
+            return Some("declare a pod range; the masters give it one".to_owned());
+        }
+        _ => {}
+    }
+    // Local volumes find their node by this label.
+    let host = |node: &Object| node.label(HOSTNAME).map(str::to_owned);
+    if joined && host(object) != before.and_then(host) && object.label(HOSTNAME) != Some(node) {
+        return Some(format!("set {HOSTNAME} to another name than its own"));
     }
     let keys = before.into_iter().chain([object]).flat_map(Object::labels).map(|(key, _)| key);
     let changed =
         keys.filter(|key| before.and_then(|before| before.label(key)) != object.label(key));
     let reserved = Vec::from_iter(changed.filter(|key| is_reserved(key)).collect::<BTreeSet<_>>());
     (!reserved.is_empty()).then(|| format!("modify labels: {}", reserved.join(", ")))
+}
+
+/// A kubelet sets taints only when it registers. A joined node's Node is there before that, so it
+/// may add taints until it has first reported its status.
+fn keeps_taints(before: &Object, after: &Object, joined: bool) -> bool {
+    let (old, new) = (before.items("/spec/taints"), after.items("/spec/taints"));
+    let is_registering =
+        joined && before.text("/status/nodeInfo/kubeletVersion").is_none_or(str::is_empty);
+    old == new || (is_registering && old.iter().all(|taint| new.contains(taint)))
 }
 
 /// Administrators steer pods by reserved labels, so a node that set them could attract pods and
@@ -278,12 +307,34 @@ impl Authorizer {
             resource: audience,
             ..Attributes::on(verb, &SERVICE_ACCOUNT, namespace, &account.name)
         };
-        if in_pod_spec || self.decide(actor, &granted).await?.allowed {
+        if in_pod_spec
+            || self.is_audience_of_driver(&pod, audience).await?
+            || self.decide(actor, &granted).await?.allowed
+        {
             return Ok(());
         }
         refuse(&format!(
             "{} is not authorized to request tokens for audience {audience:?}",
             actor.user
         ))
+    }
+
+    /// Whether the CSI driver of one of the pod's volumes asks for tokens with this audience.
+    async fn is_audience_of_driver(&self, pod: &Object, audience: &str) -> Result<bool, Status> {
+        let volumes = self.persistent_volumes(pod).await?;
+        let inline = pod.items("/spec/volumes").iter().map(|volume| text(&volume["csi"], "driver"));
+        let persistent = volumes.iter().filter_map(|volume| volume.text("/spec/csi/driver"));
+        let drivers = BTreeSet::from_iter(inline.chain(persistent).filter(|name| !name.is_empty()));
+        for name in drivers {
+            let Some(driver) = self.registry.find(&CSI_DRIVER, &Key::cluster(name)).await? else {
+                continue;
+            };
+            let mut asked =
+                driver.items("/spec/tokenRequests").iter().map(|it| text(it, "audience"));
+            if asked.any(|own| own == audience || (own.is_empty() && audience == ISSUER)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }

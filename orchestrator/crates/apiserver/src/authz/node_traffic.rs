@@ -1,0 +1,221 @@
+//! The part of `NodeRestriction` that keeps a node from attracting the traffic of others.
+//!
+//! Routes follow the ranges and addresses of Nodes; endpoints and network policies follow the
+//! addresses and labels of pods. A node writes them all. Only what a write adds is checked, so a
+//! heartbeat reads nothing.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use serde_json::Value;
+
+use super::Authorizer;
+use crate::machines::has_joined;
+use api::kinds::{NAMESPACE, NODE, POD};
+use api::validate::error::text;
+use api::{Cidr, Key, Object, Status};
+use join::{Settings, Transport};
+use registry::{Attempt, ListOptions, codec};
+
+/// On a namespace: the keys of the labels that mirror pods may have there, as in KEP-1314.
+const MIRROR_LABELS: &str = "node.kubernetes.io/mirror.allowed-label-keys";
+const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+
+impl Authorizer {
+    pub(super) async fn restrict_traffic(
+        &self,
+        node: &str,
+        attempt: &Attempt<'_>,
+    ) -> Result<(), Status> {
+        let (before, Some(after)) = (attempt.before, attempt.after) else { return Ok(()) };
+        let joined = has_joined(attempt.actor);
+        let refusal = match before {
+            _ if attempt.kind == &*NODE => self.of_addresses(before, after, joined).await?,
+            Some(before) if attempt.kind == &*POD => self.of_pod_ips(node, before, after).await?,
+            None if attempt.kind == &*POD && joined => self.of_mirror_labels(after).await?,
+            _ => None,
+        };
+        refusal.map_or(Ok(()), |what| {
+            Err(attempt.forbidden(&format!("node {node:?} is not allowed to {what}")))
+        })
+    }
+
+    async fn of_addresses(
+        &self,
+        before: Option<&Object>,
+        node: &Object,
+        joined: bool,
+    ) -> Result<Option<String>, Status> {
+        let old = before.map(|before| before.items("/status/addresses")).unwrap_or_default();
+        let mut added = Vec::new();
+        for entry in node.items("/status/addresses").iter().filter(|one| !old.contains(one)) {
+            let (kind, address) = (text(entry, "type"), text(entry, "address"));
+            match parse_ip(address) {
+                Some(ip) => added.push(ip),
+                None if !kind.ends_with("IP") && (!joined || address == node.name()) => {}
+                None => return Ok(Some(format!("declare the {kind} {address:?}"))),
+            }
+        }
+        if added.is_empty() {
+            return Ok(None);
+        }
+        let refusal = |ip: &IpAddr, why: &str| Some(format!("declare the address {ip}: {why}"));
+        let mut reserved = self.cluster_ranges().await?;
+        if let Some(settings) = &reserved.settings {
+            let servers = join::api_servers(&self.registry, settings.cluster_cidr).await?;
+            reserved.masters.extend(servers.iter().map(|server| server.ip()));
+            reserved.masters.extend(settings.api_vip.map(IpAddr::from));
+        }
+        if let Some((ip, why)) = added.iter().find_map(|ip| Some((ip, reserved.why(*ip)?))) {
+            return Ok(refusal(ip, why));
+        }
+        let taken = |other: &Object| {
+            let held = other.items("/status/addresses").iter();
+            let mut held = held.filter_map(|entry| parse_ip(text(entry, "address")));
+            let ip = held.find(|ip| added.contains(ip)).filter(|_| keeps_addresses(other))?;
+            refusal(&ip, &format!("node {:?} has it", other.name()))
+        };
+        self.find_in_other_nodes(node.name(), taken).await
+    }
+
+    async fn of_pod_ips(
+        &self,
+        node: &str,
+        before: &Object,
+        pod: &Object,
+    ) -> Result<Option<String>, Status> {
+        for address in pod_ips(pod).filter(|new| pod_ips(before).all(|old| old != *new)) {
+            let why = match parse_ip(address) {
+                Some(ip) => self.of_pod_ip(node, ip, pod.flag("/spec/hostNetwork")).await?,
+                None => Some("it is no IP address".to_owned()),
+            };
+            if let Some(why) = why {
+                return Ok(Some(format!("give a pod the address {address}: {why}")));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn of_pod_ip(
+        &self,
+        node: &str,
+        ip: IpAddr,
+        host_network: bool,
+    ) -> Result<Option<String>, Status> {
+        let own = self.registry.find(&NODE, &Key::cluster(node)).await?;
+        if own.as_ref().is_some_and(|own| is_in_range_of(own, ip)) {
+            return Ok(None);
+        }
+        let reserved = self.cluster_ranges().await?;
+        if host_network {
+            return Ok(reserved.why(ip).map(str::to_owned));
+        }
+        let range = own.as_ref().and_then(|own| own.text("/spec/podCIDR"));
+        match (&reserved.settings, range) {
+            (Some(Settings { transport: Transport::Cni, cluster_cidr, .. }), _) => {
+                if as_v4(ip).is_some_and(|ip| !cluster_cidr.contains(ip)) {
+                    return Ok(Some(format!("it is outside the cluster's range {cluster_cidr}")));
+                }
+            }
+            (_, Some(range)) => return Ok(Some(format!("it is outside its range {range}"))),
+            (_, None) => {}
+        }
+        let taken = |other: &Object| {
+            is_in_range_of(other, ip).then(|| format!("it is in the range of {:?}", other.name()))
+        };
+        self.find_in_other_nodes(node, taken).await
+    }
+
+    /// By its labels a mirror pod could become an endpoint of any Service.
+    async fn of_mirror_labels(&self, pod: &Object) -> Result<Option<String>, Status> {
+        if pod.labels().next().is_none() {
+            return Ok(None);
+        }
+        let name = pod.namespace().unwrap_or_default();
+        let namespace = self.registry.get(&NAMESPACE, &Key::cluster(name)).await?;
+        let allowed = namespace.annotation(MIRROR_LABELS).unwrap_or_default();
+        let mut keys = pod.labels().map(|(key, _)| key);
+        Ok(keys.find(|key| allowed.split(',').all(|one| one.trim() != *key)).map(|key| {
+            format!(
+                "give a mirror pod the label {key:?}, unless the annotation {MIRROR_LABELS} of \
+                 the namespace {name} lists it"
+            )
+        }))
+    }
+
+    async fn cluster_ranges(&self) -> Result<Reserved, Status> {
+        let settings = Settings::read(self.registry.store()).await;
+        let settings = settings.map_err(|error| codec::store_error(&error))?;
+        Ok(Reserved {
+            settings,
+            services: self.registry.config().service_cidr,
+            masters: Vec::new(),
+        })
+    }
+
+    async fn find_in_other_nodes(
+        &self,
+        own: &str,
+        find: impl Fn(&Object) -> Option<String>,
+    ) -> Result<Option<String>, Status> {
+        let all = ListOptions { cached: true, ..ListOptions::default() };
+        let mut nodes = self.registry.listing(&NODE, None, &all).await?;
+        while let Some(node) = nodes.next().await? {
+            if let Some(found) = find(&node).filter(|_| node.name() != own) {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The addresses that no machine but a master may have.
+struct Reserved {
+    /// An API server that runs alone may find none.
+    settings: Option<Settings>,
+    services: Cidr,
+    masters: Vec<IpAddr>,
+}
+
+impl Reserved {
+    fn why(&self, ip: IpAddr) -> Option<&'static str> {
+        let within = |range: Cidr| as_v4(ip).is_some_and(|ip| range.contains(ip));
+        if api::kinds::endpoints::validate_endpoint_ip(ip).is_some() {
+            Some("no other machine can reach it there")
+        } else if self.settings.as_ref().is_some_and(|settings| within(settings.cluster_cidr)) {
+            Some("it is in the pod range")
+        } else if within(self.services) {
+            Some("it is in the Service range")
+        } else {
+            self.masters.contains(&ip).then_some("a master has it")
+        }
+    }
+}
+
+/// A node that has fallen silent may have lost its address to another, as by DHCP.
+fn keeps_addresses(node: &Object) -> bool {
+    let is_silent = node.condition("Ready").is_some_and(|ready| ready["status"] == "Unknown");
+    !is_silent || node.label(CONTROL_PLANE).is_some()
+}
+
+fn pod_ips(pod: &Object) -> impl Iterator<Item = &str> {
+    let listed = pod.items("/status/podIPs").iter().map(|entry| text(entry, "ip"));
+    listed.chain(pod.text("/status/podIP")).filter(|ip| !ip.is_empty())
+}
+
+fn is_in_range_of(node: &Object, ip: IpAddr) -> bool {
+    let declared = node.items("/spec/podCIDRs").iter().filter_map(Value::as_str);
+    let mut ranges = declared.chain(node.text("/spec/podCIDR")).filter_map(Cidr::lenient);
+    as_v4(ip).is_some_and(|ip| ranges.any(|range| range.contains(ip)))
+}
+
+/// An IPv4 address stays one when it is written as IPv6.
+fn parse_ip(text: &str) -> Option<IpAddr> {
+    text.parse().ok().map(|ip: IpAddr| ip.to_canonical())
+}
+
+fn as_v4(ip: IpAddr) -> Option<Ipv4Addr> {
+    match ip {
+        IpAddr::V4(ip) => Some(ip),
+        IpAddr::V6(_) => None,
+    }
+}
