@@ -69,6 +69,9 @@ pub(super) enum Command {
     /// Pull, import, list and remove container images of this node
     #[command(subcommand)]
     Image(super::image::Command),
+    /// Make, list and revoke the tokens with which other machines join; run it on a master
+    #[command(subcommand)]
+    Token(up::token::Command),
     /// Save, list and restore snapshots of the cluster: its store, keys and settings
     #[command(subcommand)]
     Snapshot(Box<up::snapshot::Command>),

@@ -10,7 +10,8 @@ No flag is needed: `sudo orchestrator up` starts a cluster and makes it kubectl'
 Every flag can be a key of /etc/orchestrator/config.yaml, such as `api-port: 6444`.";
 
 /// Each heading, and its flags in their order. Flags that are not named here come first.
-const SECTIONS: [(&str, &str); 13] = [
+const SECTIONS: [(&str, &str); 14] = [
+    ("Joining a cluster", "join token token-file cluster-signing-duration"),
     ("Several machines on this one", "masters nodes"),
     ("API server", "api-* tls-san"),
     ("Node", "no-node node-* kubelet-port max-pods shutdown-*"),

@@ -70,6 +70,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Check { args, options } => return up::check::run(*args, &options),
         Command::Env(args) => env::run(&args),
         Command::Image(command) => command.run(),
+        Command::Token(command) => up::token::run(&command),
         Command::Snapshot(command) => up::snapshot::run(&command),
         Command::SecretsEncrypt(command) => up::secrets_encrypt::run(&command),
         Command::Machine(command) => command.run(),

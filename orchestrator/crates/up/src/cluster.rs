@@ -150,12 +150,15 @@ impl Cluster {
         let config = config.config(registry.clone(), share(&listeners.api)?)?;
         let stop = self.front.token();
         let guard = super::reserve::guard(setup.config, setup.data_dir);
-        self.front.spawn("API server", &self.root, apiserver::run_guarded(config, guard, stop));
+        let mut options = apiserver::Options::default();
+        options.registrar = Some(setup.options.join.registrar(setup.pki)?);
+        let api = apiserver::run_with(config, options, guard, stop);
+        self.front.spawn("API server", &self.root, api);
 
         let context = Context::new(registry.clone(), &self.control, &self.root);
         let control = controllers::Config {
             root_ca: setup.pki.ca_pem.clone(),
-            signer: setup.pki.signer(),
+            signer: setup.options.join.signer(setup.pki),
             token_keys: setup.pki.token_keys.clone(),
         };
         self.control.spawn("scheduler", &self.root, scheduler::run(context.clone()));

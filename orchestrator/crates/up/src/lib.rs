@@ -30,6 +30,7 @@ mod exposure;
 pub mod footprint;
 mod host;
 mod host_watch;
+pub mod joining;
 pub mod local;
 mod maintenance;
 pub mod network;
@@ -54,6 +55,7 @@ pub mod snapshot;
 mod stall;
 pub mod standalone;
 pub mod status;
+pub mod token;
 mod vip;
 
 use std::time::Duration;

@@ -95,6 +95,9 @@ impl Target {
         );
         match dir.join(PKI).try_exists() {
             Ok(true) => DataDir::prepare(&dir)?,
+            Ok(false) if join::Membership::read(&dir).is_ok_and(|joined| joined.is_some()) => {
+                bail!("this machine is a node; run this on a master")
+            }
             Ok(false) => {
                 bail!("{} holds no cluster yet; `orchestrator up` makes one", dir.display())
             }

@@ -16,6 +16,8 @@ pub struct UpOptions {
     #[command(flatten)]
     pub(crate) vip: crate::vip::VipOptions,
     #[command(flatten)]
+    pub join: crate::joining::JoinOptions,
+    #[command(flatten)]
     pub kubelet: KubeletOptions,
     #[command(flatten)]
     pub dns: crate::network::DnsOptions,

@@ -240,9 +240,13 @@ impl<'a> Process<'a> {
     }
 
     /// Registers this master in the store, and records its pod range and the cluster's settings.
-    async fn register(&mut self, store: &Store, _pki: &Pki) -> anyhow::Result<Membership> {
+    async fn register(&mut self, store: &Store, pki: &Pki) -> anyhow::Result<Membership> {
         let settings = settings::resolve(store, self.config, self.options, self.ranges).await?;
-        let pod_cidr = self.pod_cidr();
+        let registry =
+            registry::Registry::new(store.clone(), super::cluster::registry_config(self.ranges));
+        let (name, data_dir) = (&self.config.node_name, self.data.path());
+        let pod_cidr =
+            join::register_master(&registry, name, data_dir, pki, self.pod_cidr()).await?;
         // A join at another address may have changed the file.
         let before = Membership::read(self.data.path())?;
         let (joined_at, masters) =

@@ -19,7 +19,7 @@ use super::config::absolute;
 use super::footprint::Footprint;
 use super::record::Record;
 use super::{args, root};
-pub(crate) use probes::record_api_address;
+pub(crate) use probes::{api_address, record_api_address};
 
 /// As `systemctl status` exits for a service that does not run.
 const NOT_RUNNING: u8 = 3;

@@ -34,6 +34,11 @@ pub(crate) fn record_api_address(data_dir: &Path, mut address: SocketAddr) {
     }
 }
 
+/// What [`record_api_address`] has recorded.
+pub(crate) fn api_address(data_dir: &Path) -> Option<SocketAddr> {
+    std::fs::read_to_string(data_dir.join(API_ADDRESS_FILE)).ok()?.parse().ok()
+}
+
 pub(super) async fn all(data_dir: &Path, record: &Record) -> Vec<Line> {
     let (store, api) = tokio::join!(
         within(PROBE_TIMEOUT, store(&record.store)),
