@@ -35,11 +35,12 @@ const SUBRESOURCES: [&str; 9] = [
 
 type Label = (&'static str, Cow<'static, str>);
 type Labels = [Label; 8];
+type Code = [(&'static str, u16); 1];
 type Histograms = Family<Labels, Histogram, fn() -> Histogram>;
 
 /// The metrics of one server's requests.
 pub(crate) struct RequestMetrics {
-    requests: Family<(Labels, [(&'static str, u16); 1]), Counter>,
+    requests: Family<(Labels, Code), Counter>,
     durations: Histograms,
     slis: Histograms,
     /// How many series of `requests` were asked for.

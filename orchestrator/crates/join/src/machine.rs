@@ -39,6 +39,9 @@ pub enum Error {
     /// The master has said no.
     #[error("{server} refuses: {message}")]
     Refused { server: String, message: String },
+    /// The cluster no longer has this node.
+    #[error("{server} refuses: {message}")]
+    Revoked { server: String, message: String },
     /// The machine's key cannot be used.
     #[error(transparent)]
     Key(#[from] pki::Error),
@@ -50,7 +53,7 @@ pub enum Error {
 impl Error {
     /// Whether asking again will not help.
     pub fn is_refusal(&self) -> bool {
-        matches!(self, Self::Refused { .. })
+        matches!(self, Self::Refused { .. } | Self::Revoked { .. })
     }
 }
 

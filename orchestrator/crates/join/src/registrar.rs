@@ -92,7 +92,7 @@ impl Registrar {
         let bound = Binding::read(registry.store(), &request.name).await?.map(|(bound, _)| bound);
         let bound = bound.filter(|it| it.role == Role::Node && it.key == key.fingerprint());
         let bound = bound.ok_or_else(|| {
-            Status::forbidden_path(format!(
+            Status::expired(format!(
                 "this machine is no longer the node {}: its Node was deleted, or the cluster was \
                  restored from before it joined; join again with --join and a new --token",
                 request.name

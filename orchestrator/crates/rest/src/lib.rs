@@ -8,6 +8,7 @@ mod status;
 mod tls;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,6 +42,7 @@ struct Shared {
     servers: watch::Sender<Vec<String>>,
     dialer: Dialer,
     state: Mutex<State>,
+    shut_out: AtomicBool,
 }
 
 enum State {
@@ -63,6 +65,7 @@ impl Client {
             servers: watch::Sender::new(servers),
             dialer: Dialer::new(tls, tasks),
             state: Mutex::new(State::Idle(None)),
+            shut_out: AtomicBool::new(false),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -75,6 +78,12 @@ impl Client {
     /// The servers, as they change.
     pub fn servers(&self) -> watch::Receiver<Vec<String>> {
         self.shared.servers.subscribe()
+    }
+
+    /// Whether, since the last call, a request was answered with 401 or no server was reached.
+    /// Either may mean that the credentials are no longer accepted.
+    pub fn was_shut_out(&self) -> bool {
+        self.shared.shut_out.swap(false, Ordering::Relaxed)
     }
 
     /// A TLS connection of its own to one server.
@@ -122,6 +131,8 @@ impl Client {
     ) -> Result<Response<Incoming>, Status> {
         let (response, why) = match timeout(RESPONSE_TIMEOUT, connection.send(request)).await {
             Ok(Ok(response)) if response.status() != StatusCode::SERVICE_UNAVAILABLE => {
+                let rejected = response.status() == StatusCode::UNAUTHORIZED;
+                self.shared.shut_out.fetch_or(rejected, Ordering::Relaxed);
                 return Ok(response);
             }
             Ok(Ok(response)) => (Some(response), "it is unavailable".to_owned()),
@@ -151,6 +162,7 @@ impl Client {
         };
         let servers = in_order(self.shared.servers.borrow().clone(), left);
         let connected = self.shared.dialer.first_ready(&servers).await.map(Arc::new);
+        self.shared.shut_out.fetch_or(connected.is_err(), Ordering::Relaxed);
         *state = match &connected {
             Ok(connection) => {
                 logging::info!(server = connection.server, "connected to the API server");

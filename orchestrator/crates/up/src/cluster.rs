@@ -102,7 +102,7 @@ pub(super) fn share(listener: &std::net::TcpListener) -> std::io::Result<TcpList
 /// A running cluster.
 pub(super) struct Cluster {
     pub(super) root: Tasks,
-    front: Tasks,
+    pub(super) front: Tasks,
     control: Tasks,
     pub(super) edge: Tasks,
     pub(super) node: Tasks,
@@ -237,12 +237,18 @@ async fn show_left(shutdown: &ShutdownHandle, progress: &Progress) {
 
 /// Returns once the condition holds; it is checked after every change of the cache.
 pub(super) async fn wait_until<T: View>(cache: &Cache<T>, condition: impl Fn() -> bool) {
-    let changed = Arc::new(Notify::new());
-    let notify = Arc::clone(&changed);
-    cache.subscribe(move |_| notify.notify_one());
+    let changed = changes(cache);
     while !condition() {
         changed.notified().await;
     }
+}
+
+/// Notified after every change of the cache.
+pub(super) fn changes<T: View>(cache: &Cache<T>) -> Arc<Notify> {
+    let changed = Arc::new(Notify::new());
+    let notify = Arc::clone(&changed);
+    cache.subscribe(move |_| notify.notify_one());
+    changed
 }
 
 /// The input of the API server's configuration.

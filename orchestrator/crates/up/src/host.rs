@@ -110,6 +110,37 @@ pub(super) fn node_address(
     Ok(chosen.unwrap_or_else(|| ranges.bridge().into()))
 }
 
+/// [`node_address`], but the address by which this machine reaches one of `masters` comes first: on
+/// virtual machines the default route often leaves by an address that all of them have. While the
+/// link of `current` is down, another route does not count.
+pub(super) fn address_towards(
+    masters: &[SocketAddr],
+    ranges: Ranges,
+    fixed: Option<IpAddr>,
+    current: Option<IpAddr>,
+) -> std::io::Result<IpAddr> {
+    let own = outside(ranges.cluster)?;
+    let others = || masters.iter().filter(|master| own.iter().all(|it| it.ip != master.ip()));
+    if fixed.is_some() || others().next().is_none() {
+        return node_address(ranges, fixed, current);
+    }
+    let is_running = |ip: &IpAddr| own.iter().any(|it| it.ip == *ip && it.running);
+    let sources = Vec::from_iter(others().filter_map(source_towards).filter(is_running));
+    let is_held = |ip: &IpAddr| UdpSocket::bind((*ip, 0)).is_ok();
+    let kept = current.filter(|ip| {
+        let is_outside = !matches!(ip, IpAddr::V4(ip) if ranges.cluster.contains(*ip));
+        sources.contains(ip) || (is_outside && is_held(ip) && !is_running(ip))
+    });
+    kept.or_else(|| sources.first().copied())
+        .map_or_else(|| node_address(ranges, None, current), Ok)
+}
+
+/// The source address that the kernel would use. No packet is sent.
+fn source_towards(peer: &SocketAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect(peer).and_then(|()| socket.local_addr()).ok().map(|local| local.ip())
+}
+
 /// Refuses a `--node-ip` that the machine does not have.
 pub(super) fn check_node_ip(node_ip: Ipv4Addr) -> anyhow::Result<()> {
     let mut held = Vec::from_iter(list()?.into_iter().map(|address| address.ip));

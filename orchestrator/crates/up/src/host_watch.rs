@@ -3,7 +3,7 @@
 //!
 //! It polls, because no event tells that a certificate has grown old.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ pub(super) struct HostWatch {
     pub(super) node_ip: IpAddr,
     /// The address that a flag gave the node.
     pub(super) fixed_ip: Option<IpAddr>,
+    /// The address towards these is the node's.
+    pub(super) masters: Vec<SocketAddr>,
     pub(super) certificates_good_for: Range<OffsetDateTime>,
     pub(super) ranges: Ranges,
     /// `None` without a node.
@@ -63,7 +65,9 @@ impl HostWatch {
         if let Some(name) = host::name().ok().filter(|name| *name != self.host_name) {
             return Some(format!("the host name is now {name}"));
         }
-        let address = host::node_address(self.ranges, self.fixed_ip, Some(self.node_ip)).ok()?;
+        let address =
+            host::address_towards(&self.masters, self.ranges, self.fixed_ip, Some(self.node_ip))
+                .ok()?;
         (address != self.node_ip).then(|| format!("the machine's address is now {address}"))
     }
 

@@ -17,6 +17,7 @@
 
 mod access;
 mod addons;
+mod agent;
 pub mod args;
 mod backend;
 pub mod check;
@@ -60,6 +61,7 @@ mod vip;
 
 use std::time::Duration;
 
+use agent::Agent;
 use anyhow::Context as _;
 use config::Config;
 use data_dir::DataDir;
@@ -99,11 +101,30 @@ pub fn run_with(args: args::Up, options: &UpOptions) -> anyhow::Result<()> {
     config.node_name = node_name::resolve(named.as_deref(), data.path(), &host_name)?;
     oom::protect();
     logging::to_file(&data.path().join(LOG_FILE), &config.log_level)?;
-    let mut threads = runtime()?;
+    let (version, path) = (env!("CARGO_PKG_VERSION"), data.path().display());
+    progress.print(&format!("orchestrator {version}, data in {path}, log in {LOG_FILE} there"));
+    let threads = runtime()?;
+    let joined =
+        threads.block_on(Box::pin(joining::ensure(&options.join, &config, &mut progress)))?;
+    if joined.is_some_and(|membership| membership.role == join::Role::Node) {
+        let mut agent = threads.block_on(Agent::start(&config, options, &data, &progress))?;
+        return serve(threads, progress, async |progress| Box::pin(agent.serve(progress)).await);
+    }
     let mut process = threads.block_on(Process::start(&config, options, &data, &mut progress))?;
-    loop {
+    serve(threads, progress, async |progress| {
         let serve = async |progress: &mut Progress| Box::pin(process.serve(progress)).await;
-        match threads.block_on(reserve::keep(&config, data.path(), &mut progress, serve)) {
+        reserve::keep(&config, data.path(), progress, serve).await
+    })
+}
+
+/// Runs the parts of a master or a node, again after each change that restarts them.
+fn serve(
+    mut threads: tokio::runtime::Runtime,
+    mut progress: Progress,
+    mut run: impl AsyncFnMut(&mut Progress) -> anyhow::Result<Outcome>,
+) -> anyhow::Result<()> {
+    loop {
+        match threads.block_on(run(&mut progress)) {
             Ok(Outcome::Restart(reason)) => {
                 logging::info!("restarting: {reason}");
                 progress = Progress::new();

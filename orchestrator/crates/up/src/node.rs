@@ -73,13 +73,7 @@ pub(super) async fn start(
     let Cluster { root, edge, node, shutdown, .. } = cluster;
     let Membership { role, pod_cidr, settings, .. } = setup.membership;
     let (name, ranges) = (&setup.config.node_name, Ranges::of(settings));
-    // The Node may be from an earlier run; only a new heartbeat shows that this kubelet is up.
-    let leases: Cache<Lease> = context.caches.get();
-    let lease = Key::namespaced(LEASE_NAMESPACE, name);
-    let heartbeat = || leases.get(&lease).and_then(|lease| lease.spec.renew_time);
-    leases.synced().await;
-    let last_heartbeat = heartbeat();
-
+    let started = jiff::Timestamp::now();
     let images = setup.config.node.as_ref().map(|node| node.images.clone());
     let config = KubeletSetup {
         name,
@@ -105,9 +99,14 @@ pub(super) async fn start(
     let options = setup.options.dns.build(&setup.options.kubelet.network.resolver)?;
     edge.spawn("cluster DNS", root, dns::run_with(context.clone(), config, options, edge.token()));
 
-    wait_until(&leases, || heartbeat().is_some_and(|at| Some(at) != last_heartbeat)).await;
-    let nodes: Cache<Node> = context.caches.get();
-    let key = Key::cluster(name);
+    // The Node may be from an earlier run; only a new heartbeat shows that this kubelet is up.
+    let (lease, key) = (Key::namespaced(LEASE_NAMESPACE, name), Key::cluster(name));
+    let leases: Cache<Lease> = context.caches.named(&lease);
+    let nodes: Cache<Node> = context.caches.named(&key);
+    let heartbeat = || leases.get(&lease).and_then(|lease| lease.spec.renew_time);
+    // One from the future is older: the clock was set back.
+    let is_new = |at| (started..=jiff::Timestamp::now()).contains(&at);
+    wait_until(&leases, || heartbeat().is_some_and(is_new)).await;
     wait_until(&nodes, || nodes.get(&key).is_some_and(|node| is_ready(&node))).await;
     Ok(())
 }

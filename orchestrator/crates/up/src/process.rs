@@ -65,8 +65,7 @@ impl<'a> Process<'a> {
         progress: &mut Progress,
     ) -> anyhow::Result<Self> {
         let signals = Signals::listen()?;
-        let (version, path) = (env!("CARGO_PKG_VERSION"), data.path().display());
-        progress.print(&format!("orchestrator {version}, data in {path}, log in {LOG_FILE} there"));
+        let path = data.path().display();
         let unreadable = || format!("cannot read data directory {path}");
         let mut before = Record::read(data.path()).with_context(unreadable)?;
         let membership = Membership::read(data.path()).with_context(unreadable)?;
@@ -151,13 +150,15 @@ impl<'a> Process<'a> {
         let api_ip = Some(self.config.api.ip()).filter(|ip| host::is_specific(*ip));
         let fixed_ip = self.options.kubelet.node_ip.map(IpAddr::from).or(api_ip);
         // Before the certificates are made, so that they name this address or a later one.
-        let node_ip = host::node_address(self.ranges, fixed_ip, None)
+        let masters = self.membership.as_ref().map(|it| it.masters.clone()).unwrap_or_default();
+        let node_ip = host::address_towards(&masters, self.ranges, fixed_ip, None)
             .context("cannot list this machine's addresses")?;
         let pki = self.certificates(&host_name)?;
         let watch = HostWatch {
             host_name,
             node_ip,
             fixed_ip,
+            masters,
             certificates_good_for: pki.good_for()?,
             ranges: self.ranges,
             footprint: self.config.node.as_ref().map(|_| self.footprint.clone()),

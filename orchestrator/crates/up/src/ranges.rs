@@ -61,6 +61,11 @@ pub struct RequestedRanges {
 }
 
 impl RequestedRanges {
+    /// Both as they are given.
+    pub(crate) fn exactly(ranges: Ranges) -> Self {
+        Self { cluster: Some(ranges.cluster), service: Some(ranges.service) }
+    }
+
     /// Reads both flags.
     pub fn parse(args: &args::Cidrs) -> anyhow::Result<Self> {
         let read = |flag: &str, text: &Option<String>, prefix_max| {

@@ -1,0 +1,87 @@
+//! Keeps a node's certificates valid. A renewal also tells whether the cluster still has this node,
+//! whether its version fits, and what the cluster's settings are.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use time::OffsetDateTime;
+use tokio::time::{sleep, timeout};
+
+use crate::progress::Progress;
+use join::{Credentials, Membership};
+
+/// How long a start waits for a master before it goes on with what the node has.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+/// Between two attempts, and two looks at the clock.
+const PAUSE: Duration = Duration::from_secs(2);
+
+/// The renewal of one node's certificates for one address.
+pub(super) struct Renewal<'a> {
+    data_dir: &'a Path,
+    name: &'a str,
+    addresses: [IpAddr; 1],
+    /// No master has answered since the node started or lost its connection.
+    pending: bool,
+}
+
+impl<'a> Renewal<'a> {
+    pub(super) fn new(data_dir: &'a Path, name: &'a str, address: IpAddr) -> Self {
+        Self { data_dir, name, addresses: [address], pending: true }
+    }
+
+    /// Asks the masters before the parts start. The error is a refusal for good.
+    pub(super) async fn at_start(&mut self, progress: &mut Progress) -> Result<(), join::Error> {
+        match timeout(START_TIMEOUT, self.renew()).await.unwrap_or(Ok(None))? {
+            Some(_) => progress.done("certificates", ""),
+            None => progress.warn("no master answers; the node starts with what it has"),
+        }
+        Ok(())
+    }
+
+    /// Renews when the certificates are due, and when `client` is rejected or reaches nobody.
+    /// Returns why the parts, which run with `credentials` and `membership`, must restart.
+    pub(super) async fn keep(
+        &mut self,
+        client: &rest::Client,
+        credentials: &Credentials,
+        membership: &Membership,
+    ) -> Result<&'static str, join::Error> {
+        loop {
+            sleep(PAUSE).await;
+            self.pending |= client.was_shut_out();
+            let due = !self.suit(credentials);
+            if !due && !self.pending {
+                continue;
+            }
+            let Some(now) = self.renew().await? else { continue };
+            if (&now.settings, now.pod_cidr) != (&membership.settings, membership.pod_cidr) {
+                return Ok("the cluster's settings have changed");
+            }
+            // With a clock that is wrong, new certificates look no better than the old ones.
+            if due && Credentials::read(self.data_dir).is_ok_and(|new| self.suit(&new)) {
+                return Ok("the certificates are renewed");
+            }
+        }
+    }
+
+    fn suit(&self, credentials: &Credentials) -> bool {
+        credentials.covers(&self.addresses)
+            && credentials.good_for().contains(&OffsetDateTime::now_utc())
+    }
+
+    /// `None` if no master answers.
+    async fn renew(&mut self) -> Result<Option<Membership>, join::Error> {
+        match join::renew(self.data_dir, self.name, &self.addresses).await {
+            Ok(membership) => {
+                self.pending = false;
+                Ok(Some(membership))
+            }
+            Err(refusal) if refusal.is_refusal() => Err(refusal),
+            Err(error) => {
+                logging::warn!(%error, "the certificates are not renewed");
+                Ok(None)
+            }
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! The process of `up` on a node that has joined by token: kubelet, proxy and DNS over the API, and
+//! the tunnel to the masters. It holds no key but its own.
+//!
+//! Like a master, it restarts its parts within the process when the machine's address or the
+//! certificates change. It needs no master to start: pods that ran are adopted and kept running.
+
+mod credentials;
+mod masters;
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use anyhow::Context as _;
+
+use super::cluster::{self, Cluster};
+use super::config::Config;
+use super::data_dir::DataDir;
+use super::footprint::Footprint;
+use super::host_watch::HostWatch;
+use super::node::{self, NodeKeys, NodeSetup};
+use super::options::UpOptions;
+use super::process::Outcome;
+use super::progress::Progress;
+use super::ranges::{Ranges, RequestedRanges};
+use super::record::{NodeTrace, Record};
+use super::signals::{ShutdownMode, Signals};
+use super::{LOG_FILE, check, claim, host, node_name, notify, stall};
+use client::Context;
+use credentials::Renewal;
+use join::{Credentials, Membership};
+use pki::jwt::SigningKeys;
+
+/// What a node keeps while its parts restart.
+pub(super) struct Agent<'a> {
+    config: &'a Config,
+    options: &'a UpOptions,
+    data: &'a DataDir,
+    signals: Signals,
+    listener: std::net::TcpListener,
+    footprint: Footprint,
+    /// The routes that overlap the ranges, as far as they have been reported.
+    overlaps: Vec<String>,
+    /// The node's address in the last run.
+    node_ip: Option<IpAddr>,
+    was_ready: bool,
+}
+
+impl<'a> Agent<'a> {
+    /// Checks the machine, and takes the kubelet's port.
+    pub(super) async fn start(
+        config: &'a Config,
+        options: &'a UpOptions,
+        data: &'a DataDir,
+        progress: &Progress,
+    ) -> anyhow::Result<Self> {
+        let node = config.node.as_ref().context("--no-node: this machine has joined as a node")?;
+        let signals = Signals::listen()?;
+        let before = read_record(data)?;
+        let footprint = claim::footprint(data.path(), before.node.as_ref()).await;
+        for finding in check::findings(data.path(), Some(&footprint)) {
+            progress.warn(&finding.text);
+        }
+        options.kubelet.node_ip.map(host::check_node_ip).transpose()?;
+        let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, node.kubelet_port));
+        let listener = cluster::bind("--kubelet-port", address).await?.into_std()?;
+        node_name::record(data.path(), &config.node_name).with_context(|| cannot_write(data))?;
+        let (overlaps, node_ip, was_ready) = (Vec::new(), None, false);
+        Ok(Self {
+            config,
+            options,
+            data,
+            signals,
+            listener,
+            footprint,
+            overlaps,
+            node_ip,
+            was_ready,
+        })
+    }
+
+    /// Starts the parts, and runs them until they are to stop or to restart.
+    pub(super) async fn serve(&mut self, progress: &mut Progress) -> anyhow::Result<Outcome> {
+        let (config, data_dir) = (self.config, self.data.path());
+        let watch = self.survey(&read_membership(self.data)?)?;
+        let mut renewal = Renewal::new(data_dir, &config.node_name, watch.node_ip);
+        if let Err(refusal) = Box::pin(renewal.at_start(progress)).await {
+            if matches!(refusal, join::Error::Revoked { .. }) {
+                progress.print("Stopping the pods: the cluster runs them elsewhere.");
+                kubelet::RunningPods::find(data_dir).await.stop(None, &|_| ()).await;
+            }
+            return Err(refusal.into());
+        }
+        let membership = read_membership(self.data)?;
+        let credentials = Credentials::read(data_dir).context("cannot read the node's keys")?;
+        self.claim_ranges(&membership).await?;
+
+        let cluster = Cluster::new(true);
+        let Credentials { ca, client_certificate, key, .. } = &credentials;
+        let tls = rest::tls(ca, client_certificate, key)?;
+        let client = rest::Client::new(masters::servers(&membership), tls, &cluster.front);
+        let context = Context::over_api(client.clone(), &cluster.edge, &cluster.root);
+        let setup = NodeSetup {
+            config,
+            options: self.options,
+            membership: &membership,
+            footprint: &self.footprint,
+            data_dir,
+            node_ip: watch.node_ip,
+            keys: node_keys(&credentials),
+        };
+        let log = data_dir.join(LOG_FILE);
+        let start = async {
+            start_tunnel(&cluster, &client, &setup, self.listener.local_addr()?.port());
+            let listener = cluster::share(&self.listener)?;
+            tokio::select! {
+                started = Box::pin(node::start(&cluster, &setup, &context, listener)) => started?,
+                never = stall::report(&log) => match never {},
+            }
+            announce(progress, &config.node_name, std::mem::replace(&mut self.was_ready, true));
+            std::future::pending().await
+        };
+        let outcome = tokio::select! {
+            failure = start => failure,
+            failure = cluster.failed() => {
+                Err(anyhow::anyhow!("{failure:#}; the log is {}", log.display()))
+            }
+            never = masters::follow(&context, &client, data_dir, &membership) => match never {},
+            change = watch.changed(&mut self.overlaps) => Ok(Outcome::Restart(change)),
+            change = Box::pin(renewal.keep(&client, &credentials, &membership)) => match change {
+                Ok(change) => Ok(Outcome::Restart(change.to_owned())),
+                Err(refusal @ join::Error::Revoked { .. }) => {
+                    cluster.stop(ShutdownMode::StopPods, &mut self.signals, progress).await;
+                    Err(refusal.into())
+                }
+                Err(refusal) => Err(refusal.into()),
+            },
+            mode = self.signals.next() => {
+                notify::stopping();
+                cluster.stop(mode, &mut self.signals, progress).await;
+                Ok(Outcome::Stopped)
+            }
+        };
+        cluster.abandon().await;
+        outcome
+    }
+
+    /// Reads the machine's name, and its address towards the masters.
+    fn survey(&mut self, membership: &Membership) -> anyhow::Result<HostWatch> {
+        let ranges = Ranges::of(&membership.settings);
+        let fixed_ip = self.options.kubelet.node_ip.map(IpAddr::from);
+        let masters = membership.masters.clone();
+        let node_ip = host::address_towards(&masters, ranges, fixed_ip, self.node_ip)
+            .context("cannot list this machine's addresses")?;
+        self.node_ip = Some(node_ip);
+        Ok(HostWatch {
+            host_name: host::name().context("cannot read the host name")?,
+            node_ip,
+            fixed_ip,
+            masters,
+            // A node restarts for its certificates only once it has new ones.
+            certificates_good_for: time::OffsetDateTime::UNIX_EPOCH
+                ..time::Date::MAX.midnight().assume_utc(),
+            ranges,
+            footprint: Some(self.footprint.clone()),
+        })
+    }
+
+    /// Routes the cluster's ranges, and records them for `down`.
+    async fn claim_ranges(&self, membership: &Membership) -> anyhow::Result<()> {
+        let (ranges, before) = (Ranges::of(&membership.settings), read_record(self.data)?);
+        let requested = self.config.ranges.or(ranges)?;
+        anyhow::ensure!(
+            requested == ranges,
+            "the cluster's ranges are {} and {}: leave out --cluster-cidr and --service-cidr",
+            ranges.cluster,
+            ranges.service
+        );
+        let claimed = claim::claim(RequestedRanges::exactly(ranges), None, &self.footprint).await;
+        claimed.context("this machine cannot use the cluster's ranges")?;
+        let node = Some(NodeTrace::of(ranges, &self.footprint));
+        let record = Record { ranges: Some(ranges), node, ..before.clone() };
+        if record != before {
+            record.write(self.data.path()).with_context(|| cannot_write(self.data))?;
+        }
+        Ok(())
+    }
+}
+
+fn node_keys(credentials: &Credentials) -> NodeKeys {
+    NodeKeys {
+        certificate: credentials.serving_certificate.clone(),
+        key: credentials.key.clone(),
+        authority: credentials.ca.clone(),
+        token_keys: SigningKeys::none(),
+    }
+}
+
+fn start_tunnel(cluster: &Cluster, client: &rest::Client, setup: &NodeSetup<'_>, port: u16) {
+    let targets = tunnel::Targets {
+        node: setup.config.node_name.clone(),
+        kubelet: SocketAddr::new(setup.node_ip, port),
+        pods: setup.membership.pod_cidr,
+    };
+    let Cluster { edge, root, .. } = cluster;
+    edge.spawn("tunnel", root, tunnel::run(client.clone(), targets, edge.token()));
+}
+
+fn announce(progress: &mut Progress, name: &str, again: bool) {
+    progress.done("node", &format!("{name} is Ready"));
+    notify::ready("The node is ready");
+    let total = progress.total();
+    if again {
+        return progress.print(&format!("The node is ready again after {total}."));
+    }
+    progress.print(&format!("The node is ready after {total}."));
+    if !notify::is_service() {
+        progress.print("Ctrl-C stops the pods and this process; pressed twice, the pods stay.");
+    }
+}
+
+fn read_record(data: &DataDir) -> anyhow::Result<Record> {
+    Ok(Record::read(data.path()).with_context(|| cannot_read(data))?.unwrap_or_default())
+}
+
+fn read_membership(data: &DataDir) -> anyhow::Result<Membership> {
+    let membership = Membership::read(data.path()).with_context(|| cannot_read(data))?;
+    membership.with_context(|| cannot_read(data))
+}
+
+fn cannot_read(data: &DataDir) -> String {
+    format!("cannot read data directory {}", data.path().display())
+}
+
+fn cannot_write(data: &DataDir) -> String {
+    format!("cannot write to data directory {}", data.path().display())
+}
