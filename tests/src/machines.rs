@@ -410,13 +410,23 @@ impl Machine {
         self.drop_frames(&[format!("iif {port}"), format!("oif {port}")]);
     }
 
+    /// Silently drops the frames that it sends.
+    pub fn mute(&self) {
+        self.drop_frames(&[format!("iif {}", self.port())]);
+    }
+
+    /// Silently drops the frames that are sent to it.
+    pub fn deafen(&self) {
+        self.drop_frames(&[format!("oif {}", self.port())]);
+    }
+
     /// Silently drops the frames between it and `other`, until this machine is healed.
     pub fn cut_from(&self, other: &Self) {
         let (own, other) = (self.port(), other.port());
         self.drop_frames(&[format!("iif {own} oif {other}"), format!("iif {other} oif {own}")]);
     }
 
-    /// Ends [`Self::cut_off`] and [`Self::cut_from`].
+    /// Lets all its frames pass again.
     pub fn heal(&self) {
         // Adding the table first makes the deletion succeed whether or not it exists.
         self.nft(&format!("add table {FAULTS}-{0}; delete table {FAULTS}-{0}", self.name));

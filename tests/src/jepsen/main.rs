@@ -2,6 +2,7 @@
 
 #![expect(clippy::print_stdout, reason = "the verdict is what the command is for")]
 
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum as _};
 use tests::jepsen::check::{self, Verdict};
 use tests::jepsen::history::History;
+use tests::jepsen::orchestrator::{self, bugs::Bug};
 use tests::jepsen::plan::Kind;
 use tests::jepsen::run::{self, Options};
 use tests::jepsen::timeline;
@@ -40,6 +42,8 @@ Examples (as root):
   tests/jepsen run --server /usr/bin/etcd                 any server that takes etcd's flags
   tests/jepsen run --workload register,append --fault kill,partition --time 300
   tests/jepsen run --seed 7 -- --snapshot-count=1000      the faults of seed 7; flags for the server
+  tests/jepsen cluster --time 300                         three masters and two nodes of the orchestrator
+  tests/jepsen cluster --no-faults --bug force-delete     see a checker catch a seeded bug
   tests/jepsen check /tmp/jepsen-7/history.jsonl          the verdict on a history, again
 
 Exit code: 0 all guarantees were kept, 1 one was broken, 2 no verdict: it could not run, was interrupted,
@@ -50,6 +54,10 @@ enum Command {
     /// Runs a cluster and judges it
     #[command(after_help = EXAMPLES)]
     Run(Run),
+    /// Runs a whole cluster of the orchestrator and judges it: masters and nodes fail under
+    /// roll-outs, evictions and writes
+    #[command(after_help = EXAMPLES)]
+    Cluster(Cluster),
     /// Judges a history again
     Check {
         /// The history.jsonl of a run
@@ -103,9 +111,49 @@ struct Run {
     flags: Vec<String>,
 }
 
+#[derive(Args)]
+struct Cluster {
+    /// How many masters
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=7))]
+    masters: u8,
+    /// How many further nodes
+    #[arg(long, default_value_t = 2)]
+    nodes: u8,
+    /// What happens to masters and to nodes; by default kill, restart, pause, partition and power,
+    /// which here kills a machine's pods too and loses no writes
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = machine_fault)]
+    fault: Vec<Kind>,
+    /// Leave the machines alone
+    #[arg(long, conflicts_with = "fault")]
+    no_faults: bool,
+    /// Seeded bugs, which the verdict must name
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    bug: Vec<Bug>,
+    /// Seconds for which clients ask
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(5..))]
+    time: u64,
+    /// Seconds in which the cluster must converge after healing
+    #[arg(long, default_value_t = 90)]
+    settle: u64,
+    /// Writes a second, of all clients together
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
+    rate: u32,
+    /// What the faults are drawn from; a new one each time by default
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Where history and logs go; a temporary folder that goes with a good verdict by default
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// More flags for `orchestrator up`
+    #[arg(last = true)]
+    flags: Vec<String>,
+}
+
 fn main() -> ExitCode {
     let code = match Cli::parse().command {
         Command::Run(args) => run(args),
+        Command::Cluster(args) => cluster(args),
+        Command::Check { file } if is_of_cluster(&file) => check_cluster(&file, &[]),
         Command::Check { file } => check(&file).map(|(code, _)| code),
     };
     code.unwrap_or_else(|error| {
@@ -136,6 +184,68 @@ fn run(args: Run) -> Result<u8, String> {
     Ok(code)
 }
 
+fn cluster(args: Cluster) -> Result<u8, String> {
+    prerequisites()?;
+    let (seed, is_kept) = (seed(args.seed), args.dir.is_some());
+    let faults = if args.no_faults { &[][..] } else { &orchestrator::run::KINDS };
+    let options = orchestrator::run::Options {
+        masters: args.masters.into(),
+        nodes: args.nodes.into(),
+        flags: args.flags,
+        faults: all_unless_named(args.fault, faults),
+        bugs: args.bug,
+        time: Duration::from_secs(args.time),
+        settle: Duration::from_secs(args.settle),
+        rate: args.rate,
+        seed,
+        dir: folder(args.dir, seed)?,
+    };
+    let dir = options.dir.display();
+    eprintln!("{} masters and {} nodes, seed {seed}, in {dir}", args.masters, args.nodes);
+    orchestrator::run::run(&options).map_err(|error| format!("{error} (what there is: {dir})"))?;
+    let code = check_cluster(&run::history_in(&options.dir), &options.bugs)?;
+    if code == VALID && !is_kept {
+        let _ = std::fs::remove_dir_all(&options.dir);
+    } else {
+        println!("history and logs: {dir}");
+    }
+    Ok(code)
+}
+
+fn machine_fault(name: &str) -> Result<Kind, &'static str> {
+    let kind = orchestrator::run::KINDS.into_iter().find(|kind| kind.name() == name);
+    kind.ok_or("not one of kill, restart, pause, partition, power")
+}
+
+fn is_of_cluster(history: &Path) -> bool {
+    let mut start = [0; 10];
+    let read = std::fs::File::open(history).and_then(|mut file| file.read_exact(&mut start));
+    read.is_ok() && start == *br#"{"cluster""#
+}
+
+fn check_cluster(file: &Path, bugs: &[Bug]) -> Result<u8, String> {
+    let mut history = orchestrator::history::History::read(file)?;
+    bugs.iter().for_each(|bug| bug.doctor(&mut history));
+    let written = history.appends.iter().filter(|append| append.written.is_some()).count();
+    let (events, processes) = (history.events.len(), history.processes.len());
+    let faults = history.faults.len();
+    let volume = format!("{written} writes, {events} events, {processes} processes, {faults} faults");
+    Ok(announce(&orchestrator::check::all(&history), &volume))
+}
+
+fn seed(given: Option<u64>) -> u64 {
+    given.unwrap_or_else(|| rand::random_range(0..1_000_000))
+}
+
+/// Makes the folder of a run.
+fn folder(given: Option<PathBuf>, seed: u64) -> Result<PathBuf, String> {
+    let name = format!("jepsen-{seed}-{}", std::process::id());
+    let dir = given.unwrap_or_else(|| std::env::temp_dir().join(name));
+    std::fs::create_dir_all(&dir)
+        .and_then(|()| dir.canonicalize())
+        .map_err(|error| format!("{}: {error}", dir.display()))
+}
+
 fn endpoint(url: &str) -> Result<String, &'static str> {
     match url.parse::<http::Uri>() {
         Ok(uri) if uri.scheme_str() == Some("http") => Ok(url.to_owned()),
@@ -164,7 +274,7 @@ fn prerequisites() -> Result<(), String> {
 }
 
 fn options(args: Run) -> Result<Options, String> {
-    let seed = args.seed.unwrap_or_else(|| rand::random_range(0..1_000_000));
+    let seed = seed(args.seed);
     let is_own = args.endpoints.is_empty();
     let is_possible = |kind: &Kind| is_own || kind.is_chore();
     if let Some(kind) = args.fault.iter().find(|kind| !is_possible(kind)) {
@@ -179,12 +289,7 @@ fn options(args: Run) -> Result<Options, String> {
     } else {
         args.endpoints.join(",").into()
     };
-    let dir = args.dir.unwrap_or_else(|| {
-        std::env::temp_dir().join(format!("jepsen-{seed}-{}", std::process::id()))
-    });
-    let dir = std::fs::create_dir_all(&dir)
-        .and_then(|()| dir.canonicalize())
-        .map_err(|error| format!("{}: {error}", dir.display()))?;
+    let dir = folder(args.dir, seed)?;
     let simple = Kind::value_variants().iter().copied().filter(|kind| kind.is_simple());
     let simple: Vec<Kind> = simple.filter(|kind| !args.no_faults && is_possible(kind)).collect();
     Ok(Options {
@@ -211,26 +316,25 @@ fn all_unless_named<T: Copy>(named: Vec<T>, all: &[T]) -> Vec<T> {
 fn check(file: &Path) -> Result<(u8, String), String> {
     let history = History::read(file)?;
     let verdict = check::all(&history);
-    let Verdict { violations, inconclusive } = &verdict;
+    let calls = history.calls.len();
+    let unknown = history.calls.iter().filter(|call| !call.outcome.is_known()).count();
+    let (watches, faults) = (history.watches.len(), history.faults.len());
+    let volume = format!("{calls} calls ({unknown} unanswered), {watches} watches, {faults} faults");
+    Ok((announce(&verdict, &volume), timeline::page(&history, &verdict)))
+}
+
+/// Prints a verdict with the `volume` of what was judged, and returns the exit code.
+fn announce(Verdict { violations, inconclusive }: &Verdict, volume: &str) -> u8 {
     for violation in violations {
         let seconds = Duration::from_nanos(violation.at).as_secs_f64();
         println!("BROKEN at {seconds:.3} s: {}\n  {}", violation.guarantee, violation.what);
     }
     inconclusive.iter().for_each(|reason| println!("no verdict: {reason}"));
-    let page = timeline::page(&history, &verdict);
-    let calls = history.calls.len();
-    let unknown = history.calls.iter().filter(|call| !call.outcome.is_known()).count();
-    let (watches, faults) = (history.watches.len(), history.faults.len());
-    println!("{calls} calls ({unknown} unanswered), {watches} watches, {faults} faults");
-    let code = match (&violations[..], &inconclusive[..]) {
-        ([], []) => VALID,
-        ([], _) => NO_VERDICT,
-        _ => BROKEN,
+    let (code, words) = match (&violations[..], &inconclusive[..]) {
+        ([], []) => (VALID, "valid: every guarantee was kept"),
+        ([], _) => (NO_VERDICT, "no verdict"),
+        _ => (BROKEN, "a guarantee was broken"),
     };
-    println!(
-        "{}",
-        ["valid: every guarantee was kept", "a guarantee was broken", "no verdict"]
-            [usize::from(code)]
-    );
-    Ok((code, page))
+    println!("{volume}\n{words}");
+    code
 }

@@ -17,6 +17,8 @@
 //! - [`plan`], [`nemesis`], [`operator`], [`supervisor`]: what is done to them.
 //! - [`run`], [`progress`]: the order of it all.
 //! - [`check`], [`timeline`]: the verdict, and a page that shows where to look.
+//!
+//! All that is about the store. [`orchestrator`] does the same for a whole cluster.
 
 pub mod history;
 pub mod recorder;
@@ -38,3 +40,4 @@ pub mod progress;
 pub mod run;
 pub mod check;
 pub mod timeline;
+pub mod orchestrator;

@@ -134,19 +134,19 @@ fn keep_mounts_private() -> nix::Result<()> {
 }
 
 /// What asks a run to end.
-struct Signals {
+pub(super) struct Signals {
     interrupt: Signal,
     terminate: Signal,
 }
 
 impl Signals {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let listen = |kind| signal(kind).expect("signals can be listened to");
         let (interrupt, terminate) = (SignalKind::interrupt(), SignalKind::terminate());
         Self { interrupt: listen(interrupt), terminate: listen(terminate) }
     }
 
-    async fn recv(&mut self) {
+    pub(super) async fn recv(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}

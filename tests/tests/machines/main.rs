@@ -1,6 +1,7 @@
 //! A cluster of many machines.
 
 mod failover;
+mod jepsen;
 mod join;
 mod local;
 mod members;

@@ -57,7 +57,7 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    fn broken(&mut self, guarantee: &'static str, at: Time, what: String) {
+    pub(super) fn broken(&mut self, guarantee: &'static str, at: Time, what: String) {
         self.violations.push(Violation::new(guarantee, at, what));
     }
 }

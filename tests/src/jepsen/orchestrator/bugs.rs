@@ -1,0 +1,99 @@
+//! Seeded bugs, one for each checker. All but one are faults in the running cluster, made behind
+//! the clients' backs; the product has no code for them.
+
+use std::process::Command;
+
+use super::history::{GUARDED, History, STATEFUL};
+use super::processes;
+use crate::machines::Machines;
+use crate::process::eventually;
+use crate::world::run;
+
+/// What is done wrong on purpose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Bug {
+    /// A list loses its values
+    LoseWrite,
+    /// A watcher resumes at too high a revision
+    SkipEvents,
+    /// In the recorded history, a pod changes its node; the API refuses to do that
+    Rebind,
+    /// A pod's network namespace gets another pod's address
+    ShareAddress,
+    /// A StatefulSet's pod is deleted by force while its kubelet is frozen
+    ForceDelete,
+    /// The guarded pods are deleted without an eviction
+    IgnoreBudget,
+    /// The pods of a machine are deleted, and its `up` stays frozen
+    StayFrozen,
+}
+
+impl Bug {
+    /// The guarantee that it breaks.
+    pub fn guarantee(self) -> &'static str {
+        use super::check::{budget, convergence, pods, watches, writes};
+        match self {
+            Self::LoseWrite => writes::DURABLE,
+            Self::SkipEvents => watches::COMPLETE,
+            Self::Rebind => pods::ONE_NODE,
+            Self::ShareAddress => pods::ONE_ADDRESS,
+            Self::ForceDelete => pods::ONE_PER_ORDINAL,
+            Self::IgnoreBudget => budget::KEPT,
+            Self::StayFrozen => convergence::CONVERGES,
+        }
+    }
+
+    /// Does it to the cluster, if it is done there, once the clients have stopped.
+    pub(super) fn inflict(self, cluster: &Machines, marker: &str) {
+        match self {
+            Self::LoseWrite => _ = cluster.kubectl(r#"patch cm list-0-0 -p {"data":{"values":""}}"#),
+            Self::ShareAddress => {
+                let mut running = processes::scan(marker);
+                let [one, other] = [running.pop_first(), running.pop_last()].map(Option::unwrap);
+                let mut ip = Command::new("nsenter");
+                ip.arg(format!("--net=/proc/{}/ns/net", one.pid)).args(["ip", "address", "add"]);
+                run(ip.args([&other.address.to_string(), "dev", "lo"]));
+            }
+            Self::ForceDelete => force_delete(cluster, marker),
+            Self::IgnoreBudget => {
+                cluster.kubectl(&format!("delete pods -l app={GUARDED} --wait=false"));
+            }
+            Self::StayFrozen => {
+                let node = cluster.kubectl("get pods -o jsonpath={.items[*].spec.nodeName}");
+                let node = node.split(' ').max().expect("there are pods");
+                cluster.named(node).freeze();
+                let selector = format!("--field-selector=spec.nodeName={node}");
+                cluster.try_kubectl(&format!("delete pods {selector} --wait=false --request-timeout=3s"));
+            }
+            Self::SkipEvents | Self::Rebind => {}
+        }
+    }
+
+    /// Does it to the history, if it is done there.
+    pub fn doctor(self, history: &mut History) {
+        let mut pods = history.events.iter_mut().rev().filter_map(|event| event.pod.as_mut());
+        if let Some(pod) = pods.find(|pod| pod.is_ready).filter(|_| self == Self::Rebind) {
+            pod.node = Some("elsewhere".to_owned());
+        }
+    }
+}
+
+fn force_delete(cluster: &Machines, marker: &str) {
+    let on_nodes = cluster.items(&format!("pods -l app={STATEFUL}"));
+    let on_nodes = on_nodes.iter().filter_map(|pod| {
+        let mut nodes = cluster.nodes.iter();
+        Some((pod["metadata"]["name"].as_str()?, nodes.find(|it| pod["spec"]["nodeName"] == it.name())?))
+    });
+    let (pod, node) = on_nodes.min_by_key(|(pod, _)| *pod).expect("a pod runs on a node");
+    cluster.kubectl(&format!("cordon {}", node.name()));
+    node.freeze();
+    cluster.kubectl(&format!("delete pod {pod} --force --grace-period=0 --wait=false"));
+    eventually("the pod runs twice", || {
+        let mut same = processes::scan(marker);
+        same.retain(|container| container.pod == pod);
+        (same.first()?.uid != same.last()?.uid).then_some(())
+    });
+    std::thread::sleep(processes::INTERVAL * 5);
+    node.thaw();
+    cluster.kubectl(&format!("uncordon {}", node.name()));
+}

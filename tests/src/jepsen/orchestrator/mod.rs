@@ -1,0 +1,23 @@
+//! Whether a whole cluster keeps Kubernetes' guarantees while masters and nodes fail.
+//!
+//! ```text
+//!  seed ─▶ plan ─▶ nemesis ─▶ machines of `up --masters --nodes` ─▶ /proc ─▶ processes ─┐
+//!                                 ▲ │ answers, events                                   ▼
+//!                       work ─────┘ └──────▶ watch ──────────────────────▶ history.jsonl ─▶ check
+//! ```
+//!
+//! - [`history`]: the words for what happened.
+//! - `api`, `work`: clients that append to lists, roll out, delete and evict pods.
+//! - `watch`, `processes`: observers of the API, and of the containers that really run.
+//! - `nemesis`: what is done to machines; [`bugs`]: what is done to show that the checkers see.
+//! - [`run`]: the order of it all; [`check`]: the verdict.
+
+pub mod history;
+mod api;
+mod work;
+mod watch;
+mod processes;
+mod nemesis;
+pub mod bugs;
+pub mod run;
+pub mod check;

@@ -1,0 +1,68 @@
+//! Watchers, which resume from their last event as an informer does, but never list again.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+
+use super::api::{self, Client, PODS, TIMEOUT};
+use super::history::{Event, Record, Recorder, Revision};
+
+/// A watch is ended after this many events, so that it is resumed also while nothing fails.
+const EVENTS_PER_WATCH: usize = 50;
+const RETRY: Duration = Duration::from_millis(100);
+
+/// Follows one collection until it is dropped.
+pub(super) struct Watcher<'a> {
+    pub(super) id: usize,
+    pub(super) client: Client,
+    pub(super) path: &'static str,
+    pub(super) revision: Revision,
+    /// A seeded bug: it resumes this many revisions too late.
+    pub(super) skips: Revision,
+    pub(super) log: &'a Recorder,
+}
+
+impl Watcher<'_> {
+    pub(super) async fn run(mut self) {
+        loop {
+            self.watch_once().await;
+            self.client.hang_up();
+            self.revision += self.skips;
+            sleep(RETRY).await;
+        }
+    }
+
+    async fn watch_once(&mut self) -> Option<()> {
+        let mut stream = self.client.watch(self.path, self.revision).await?;
+        let (mut bytes, mut count) = (Vec::new(), 0);
+        while count < EVENTS_PER_WATCH
+            && timeout(TIMEOUT, api::read(&mut stream, &mut bytes)).await.ok()?.ok()?
+        {
+            while let Some(end) = bytes.iter().position(|byte| *byte == b'\n') {
+                let line = Vec::from_iter(bytes.drain(..=end));
+                self.record(&serde_json::from_slice(&line).expect("an event is JSON"))?;
+                count += 1;
+            }
+        }
+        Some(())
+    }
+
+    /// None if the watch has failed.
+    fn record(&mut self, event: &Value) -> Option<()> {
+        let object = &event["object"];
+        if event["type"] == "ERROR" {
+            // No watcher falls as far behind as the store compacts.
+            if object["code"] == 410 {
+                self.log.failure(format!("watcher {} cannot resume: {object}", self.id));
+            }
+            return None;
+        }
+        let mut pod = (self.path == PODS).then(|| api::pod(object));
+        pod.iter_mut().for_each(|pod| pod.is_deleted |= event["type"] == "DELETED");
+        self.revision = api::revision(object);
+        let (at, watcher, revision) = (self.log.now(), self.id, self.revision);
+        self.log.write(&Record::Event(Event { at, watcher, revision, name: api::name(object), pod }));
+        Some(())
+    }
+}
