@@ -229,7 +229,8 @@ fn check_cluster(file: &Path, bugs: &[Bug]) -> Result<u8, String> {
     let written = history.appends.iter().filter(|append| append.written.is_some()).count();
     let (events, processes) = (history.events.len(), history.processes.len());
     let faults = history.faults.len();
-    let volume = format!("{written} writes, {events} events, {processes} processes, {faults} faults");
+    let volume =
+        format!("{written} writes, {events} events, {processes} processes, {faults} faults");
     Ok(announce(&orchestrator::check::all(&history), &volume))
 }
 
@@ -319,7 +320,8 @@ fn check(file: &Path) -> Result<(u8, String), String> {
     let calls = history.calls.len();
     let unknown = history.calls.iter().filter(|call| !call.outcome.is_known()).count();
     let (watches, faults) = (history.watches.len(), history.faults.len());
-    let volume = format!("{calls} calls ({unknown} unanswered), {watches} watches, {faults} faults");
+    let volume =
+        format!("{calls} calls ({unknown} unanswered), {watches} watches, {faults} faults");
     Ok((announce(&verdict, &volume), timeline::page(&history, &verdict)))
 }
 

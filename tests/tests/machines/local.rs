@@ -74,6 +74,7 @@ fn a_local_cluster_lives_from_up_to_purge() {
     sigterm_leaves_the_pods_and_larger_numbers_grow_the_cluster(&mut cluster);
     a_machine_is_removed(&mut cluster);
     ctrl_c_stops_the_pods(&mut cluster);
+    a_snapshot_is_restored_for_all_masters(&mut cluster);
 
     succeeds(&cluster.orchestrator(&["down"]));
     assert_eq!(cluster.orchestrator(&["status"]).status.code(), Some(3));
@@ -99,7 +100,9 @@ fn the_host_reaches_services_pods_and_ingresses(cluster: &Machines) {
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../orchestrator/examples/hello.yaml");
     run(cluster.kubectl_command("apply -f").arg(example));
     cluster.kubectl("create ingress hello --rule=/*=hello:80");
-    cluster.kubectl("expose deployment hello --name=port --type=NodePort --port=80 --target-port=8080");
+    cluster.kubectl(
+        "expose deployment hello --name=port --type=NodePort --port=80 --target-port=8080",
+    );
     cluster.kubectl("rollout status deployment/hello --timeout=60s");
     let port = cluster.kubectl("get service port -o jsonpath={.spec.ports[0].nodePort}");
     let pods = cluster.kubectl("get pods -o jsonpath={.items[*].status.podIP}");
@@ -110,7 +113,9 @@ fn the_host_reaches_services_pods_and_ingresses(cluster: &Machines) {
     ];
     targets.extend(pods.split_whitespace().map(|address| format!("{address}:8080")));
     for target in targets {
-        eventually(&format!("{target} answers"), || cluster.http(&format!("http://{target}/")).ok());
+        eventually(&format!("{target} answers"), || {
+            cluster.http(&format!("http://{target}/")).ok()
+        });
     }
 }
 
@@ -127,7 +132,9 @@ fn machines_reach_the_outside_and_nothing_leaks(cluster: &Machines, outside: &Wo
         eventually("the outside answers", || machine.http(&format!("http://{OUTSIDE}:8000/")).ok());
     }
     // Nothing runs on the bare machine that would keep these from its default route.
-    bare.sh("for to in 10.244.200.1 10.100.0.1; do ! curl --silent --max-time 0.2 http://$to/; done");
+    bare.sh(
+        "for to in 10.244.200.1 10.100.0.1; do ! curl --silent --max-time 0.2 http://$to/; done",
+    );
     let seen = run(outside.command("nft").args(["list", "table", "ip", "seen"]));
     assert_eq!(seen.matches("counter packets 0 ").count(), 2, "{seen}");
 
@@ -149,7 +156,8 @@ fn commands_work_on_the_top_directory(cluster: &Machines) {
 
     let exports = succeeds(&cluster.orchestrator(&["env"]));
     let script = format!("{exports} \"$0\" get --prefix --keys-only /registry/");
-    let keys = run(cluster.world.command("sh").args(["-c", &script]).arg(tools::required("etcdctl-3.7")));
+    let keys =
+        run(cluster.world.command("sh").args(["-c", &script]).arg(tools::required("etcdctl-3.7")));
     assert!(keys.contains("node-1"), "{keys}");
 
     let said = fails(&cluster.orchestrator(&["machine", "stop", "node-9"]));
@@ -162,7 +170,8 @@ fn a_machine_stops_and_starts(cluster: &Machines) {
     assert_eq!((node.pid(), processes(cluster)), (None, before.clone()));
     assert!(fails(&cluster.orchestrator(&["status"])).contains("node-1 does not run"));
 
-    let on_node = "get pods --field-selector=spec.nodeName=node-1 -o jsonpath={.items[0].metadata.uid}";
+    let on_node =
+        "get pods --field-selector=spec.nodeName=node-1 -o jsonpath={.items[0].metadata.uid}";
     let uid = cluster.kubectl(on_node);
     node.power_off();
     assert_eq!(cluster.pids_of(&uid), [0; 0], "the pods die with their machine");
@@ -202,6 +211,20 @@ fn ctrl_c_stops_the_pods(cluster: &mut Machines) {
     eventually("the pods run again", || (processes(cluster).len() == before.len()).then_some(()));
 }
 
+fn a_snapshot_is_restored_for_all_masters(cluster: &mut Machines) {
+    let saved = succeeds(&cluster.orchestrator(&["snapshot", "save"]));
+    let file = saved.split(' ').nth(1).expect("it names the file");
+    cluster.kubectl("create configmap later");
+    assert!(cluster.process.stop().success());
+    succeeds(&cluster.orchestrator(&["snapshot", "restore", "--force", file]));
+    cluster.up_again(&[]);
+    for master in &cluster.masters {
+        assert!(
+            fails(&cluster.via(master).try_kubectl("get configmap later")).contains("NotFound")
+        );
+    }
+}
+
 /// As under Vagrant, where every machine's default route leaves from 10.0.2.15.
 #[test]
 fn machines_with_one_default_route_address_are_known_by_that_towards_the_master() {
@@ -221,9 +244,10 @@ fn machines_with_one_default_route_address_are_known_by_that_towards_the_master(
         let node = cluster.json(&format!("node {name}"));
         assert_eq!(internal_ip(&node), Some(machine.address()), "{node}");
         if name == "master" {
-            let slice = cluster.eventually_json("endpointslice kubernetes", "two masters", |slice| {
-                slice["endpoints"].as_array().is_some_and(|endpoints| endpoints.len() == 2)
-            });
+            let slice =
+                cluster.eventually_json("endpointslice kubernetes", "two masters", |slice| {
+                    slice["endpoints"].as_array().is_some_and(|endpoints| endpoints.len() == 2)
+                });
             assert!(slice.to_string().contains(&format!("\"{}\"", machine.address())), "{slice}");
         }
     }

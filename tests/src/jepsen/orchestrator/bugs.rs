@@ -46,7 +46,9 @@ impl Bug {
     /// Does it to the cluster, if it is done there, once the clients have stopped.
     pub(super) fn inflict(self, cluster: &Machines, marker: &str) {
         match self {
-            Self::LoseWrite => _ = cluster.kubectl(r#"patch cm list-0-0 -p {"data":{"values":""}}"#),
+            Self::LoseWrite => {
+                _ = cluster.kubectl(r#"patch cm list-0-0 -p {"data":{"values":""}}"#)
+            }
             Self::ShareAddress => {
                 let mut running = processes::scan(marker);
                 let [one, other] = [running.pop_first(), running.pop_last()].map(Option::unwrap);
@@ -63,7 +65,9 @@ impl Bug {
                 let node = node.split(' ').max().expect("there are pods");
                 cluster.named(node).freeze();
                 let selector = format!("--field-selector=spec.nodeName={node}");
-                cluster.try_kubectl(&format!("delete pods {selector} --wait=false --request-timeout=3s"));
+                cluster.try_kubectl(&format!(
+                    "delete pods {selector} --wait=false --request-timeout=3s"
+                ));
             }
             Self::SkipEvents | Self::Rebind => {}
         }
@@ -82,7 +86,10 @@ fn force_delete(cluster: &Machines, marker: &str) {
     let on_nodes = cluster.items(&format!("pods -l app={STATEFUL}"));
     let on_nodes = on_nodes.iter().filter_map(|pod| {
         let mut nodes = cluster.nodes.iter();
-        Some((pod["metadata"]["name"].as_str()?, nodes.find(|it| pod["spec"]["nodeName"] == it.name())?))
+        Some((
+            pod["metadata"]["name"].as_str()?,
+            nodes.find(|it| pod["spec"]["nodeName"] == it.name())?,
+        ))
     });
     let (pod, node) = on_nodes.min_by_key(|(pod, _)| *pod).expect("a pod runs on a node");
     cluster.kubectl(&format!("cordon {}", node.name()));

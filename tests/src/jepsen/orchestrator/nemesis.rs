@@ -128,7 +128,9 @@ fn start(machine: &Machine) {
 fn leads_store(machine: &Machine) -> bool {
     let script = r#"eval "$("$0" env)" && "$1" --command-timeout=1s endpoint status -w json"#;
     let mut command = machine.command("sh");
-    command.args(["-c", script]).args([tools::ours("orchestrator"), tools::required("etcdctl-3.7")]);
+    command
+        .args(["-c", script])
+        .args([tools::ours("orchestrator"), tools::required("etcdctl-3.7")]);
     let printed = command.output().expect("the binary starts").stdout;
     serde_json::from_slice::<serde_json::Value>(&printed).is_ok_and(|all| {
         let status = &all[0]["Status"];

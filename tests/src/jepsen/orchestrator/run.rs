@@ -162,7 +162,8 @@ impl Run<'_> {
     /// For each collection, a watcher at each master and one that goes from master to master.
     async fn watch(&self, revision: u64) {
         let count = self.options.masters;
-        let places = [LISTS, PODS].into_iter().flat_map(|path| (0..=count).map(move |at| (path, at)));
+        let places =
+            [LISTS, PODS].into_iter().flat_map(|path| (0..=count).map(move |at| (path, at)));
         let watchers = places.enumerate().map(|(id, (path, at))| {
             let skips = if id == 0 && self.options.bugs.contains(&Bug::SkipEvents) { 5 } else { 0 };
             let client = self.client(at, at == count);
@@ -205,7 +206,8 @@ impl Run<'_> {
     /// Reads the cluster until it has converged or `limit` is up, and returns the last reading.
     async fn converge(&self, limit: Duration) -> Final {
         let end = Instant::now() + limit;
-        let mut clients = Vec::from_iter((0..self.options.masters).map(|at| self.client(at, false)));
+        let mut clients =
+            Vec::from_iter((0..self.options.masters).map(|at| self.client(at, false)));
         loop {
             sleep(POLL).await;
             let views = join_all(clients.iter_mut().map(work::view)).await;

@@ -62,7 +62,13 @@ impl Watcher<'_> {
         pod.iter_mut().for_each(|pod| pod.is_deleted |= event["type"] == "DELETED");
         self.revision = api::revision(object);
         let (at, watcher, revision) = (self.log.now(), self.id, self.revision);
-        self.log.write(&Record::Event(Event { at, watcher, revision, name: api::name(object), pod }));
+        self.log.write(&Record::Event(Event {
+            at,
+            watcher,
+            revision,
+            name: api::name(object),
+            pod,
+        }));
         Some(())
     }
 }

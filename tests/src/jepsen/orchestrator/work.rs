@@ -75,7 +75,8 @@ pub(super) async fn append(mut client: Client, next: &AtomicU64, pause: Duration
             _ => continue,
         };
         let read = api::revision(&object);
-        object["data"]["values"] = format!("{} {value}", api::text(&object["data"]["values"])).into();
+        object["data"]["values"] =
+            format!("{} {value}", api::text(&object["data"]["values"])).into();
         let answer = client.call(method, path, Some(&object)).await;
         let written = answer.filter(|(code, _)| *code < 300).map(|(_, new)| api::revision(&new));
         log.write(&Record::Append(Append { start, end: log.now(), list, read, value, written }));
@@ -90,7 +91,9 @@ pub(super) async fn roll_out(mut client: Client) {
         let patch = json!({"spec": {"template": {"metadata": {"annotations": annotations}}}});
         match turn % 4 {
             0 => client.call(Method::PATCH, &path_of(STATEFUL), Some(&patch)).await,
-            2 => client.call(Method::DELETE, &format!("{PODS}/{STATEFUL}-{}", turn % 3), None).await,
+            2 => {
+                client.call(Method::DELETE, &format!("{PODS}/{STATEFUL}-{}", turn % 3), None).await
+            }
             _ => client.call(Method::PATCH, &path_of(ROLLING), Some(&patch)).await,
         };
     }
@@ -133,7 +136,8 @@ pub(super) async fn view(client: &mut Client) -> Option<View> {
         view.lists.insert(api::name(list), values.split(' ').flat_map(str::parse).collect());
     }
     let nodes = client.get("/api/v1/nodes").await?;
-    view.ready_nodes = api::items(&nodes).iter().filter(|it| api::is_ready(it)).map(api::name).collect();
+    view.ready_nodes =
+        api::items(&nodes).iter().filter(|it| api::is_ready(it)).map(api::name).collect();
     Some(view)
 }
 

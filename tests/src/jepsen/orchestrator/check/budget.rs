@@ -25,7 +25,8 @@ pub(super) fn check(history: &History, verdict: &mut Verdict) {
             (Some((false, evicted)), true) => _ = evicted.get_or_insert(event.at),
             (Some((true, _)), true) => {
                 counted.remove(pod.uid.as_str());
-                counted.retain(|_, (_, evicted)| evicted.is_none_or(|at| event.at < at + STATUS_LAG));
+                counted
+                    .retain(|_, (_, evicted)| evicted.is_none_or(|at| event.at < at + STATUS_LAG));
                 if counted.len() < history.setup.min_available {
                     let (name, revision, left) = (&event.name, event.revision, counted.len());
                     let what = format!("{name} went at revision {revision}, which leaves {left}");

@@ -24,7 +24,8 @@ pub fn problems(setup: &Setup, reading: &Final) -> Vec<String> {
         return vec!["no master answers".to_owned()];
     };
     let mut problems = Vec::new();
-    for (master, other) in reading.masters.iter().filter(|(_, other)| other.as_ref() != Some(view)) {
+    for (master, other) in reading.masters.iter().filter(|(_, other)| other.as_ref() != Some(view))
+    {
         let how = if other.is_some() { "lists other objects" } else { "does not answer" };
         problems.push(format!("{master} {how}"));
     }

@@ -24,7 +24,10 @@ pub(super) fn check(history: &History, verdict: &mut Verdict) {
     let written = history.appends.iter().filter_map(|it| Some((false, it.written?, &*it.list)));
     let happened = BTreeSet::from_iter(history.events.iter().map(change).chain(written));
     let mut by_watcher: BTreeMap<usize, Vec<&Event>> = BTreeMap::new();
-    history.events.iter().for_each(|event| by_watcher.entry(event.watcher).or_default().push(event));
+    history
+        .events
+        .iter()
+        .for_each(|event| by_watcher.entry(event.watcher).or_default().push(event));
     for (watcher, events) in by_watcher {
         let (mut told, mut last) = (BTreeSet::new(), 0);
         for event in &events {
