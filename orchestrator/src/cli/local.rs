@@ -27,6 +27,7 @@ pub(super) fn run(
     let data_dir = levels.filter_map(|(_, level)| level.try_get_one::<PathBuf>("data_dir").ok()?);
     let cluster = data_dir.last().filter(|data_dir| local::is_cluster(data_dir));
     let Some((name, matches)) = matches.subcommand() else { return otherwise(command) };
+    let replaces_store = name == "cluster-reset" || matches.subcommand_name() == Some("restore");
     match (command, cluster) {
         (Command::Up { args, options, local }, _) if local.is_requested() || cluster.is_some() => {
             local::up(*args, &options, local, flags(matches)?).map(|()| ExitCode::SUCCESS)
@@ -35,6 +36,7 @@ pub(super) fn run(
             local::down(&args, &options).map(|()| ExitCode::SUCCESS)
         }
         (Command::Status(_), Some(data_dir)) => local::status(data_dir),
+        (_, Some(data_dir)) if replaces_store => local::restore(data_dir, &for_master(&words[1..])),
         (_, Some(data_dir)) if ON_MASTER.contains(&name) => {
             match local::on_master(data_dir, &for_master(&words[1..]))? {}
         }

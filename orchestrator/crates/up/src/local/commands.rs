@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use nix::sys::signal::Signal;
 
 use super::layout::{self, Layout};
@@ -14,6 +14,7 @@ use super::machine::{Machine, program};
 use super::network::{self, Network};
 use super::started::{self, Started};
 use crate::args::Data;
+use crate::data_dir::DataDir;
 use crate::progress::Progress;
 use join::Role;
 
@@ -105,6 +106,29 @@ pub fn on_master(data_dir: &Path, words: &[OsString]) -> anyhow::Result<Infallib
     let master = layout.running_master().or_else(first).context("the cluster has no master")?;
     block_on(boot(&layout, &master))?;
     master.exec(program()?, words)
+}
+
+/// Runs a command that replaces the store, `snapshot restore` or `cluster-reset`, on the first
+/// master, and has the others join it at the next `up`.
+pub fn restore(data_dir: &Path, words: &[OsString]) -> anyhow::Result<ExitCode> {
+    let layout = Layout::read(data_dir)?;
+    let _held = DataDir::open(&layout.data_dir)?;
+    let mut masters = layout.machines();
+    masters.retain(|machine| machine.is_master() && machine.is_member());
+    if let Some(Machine { name, .. }) = masters.iter().find(|master| master.up().is_some()) {
+        bail!("{name} runs; `orchestrator machine stop {name}` ends it");
+    }
+    let (first, others) = masters.split_first().context("the cluster has no master")?;
+    block_on(async {
+        if !first.orchestrator(&[])?.args(words).status().await?.success() {
+            return Ok(ExitCode::FAILURE);
+        }
+        for other in others {
+            other.run(&["node", "rejoin"]).await?;
+            print(&format!("{} needs nothing more: it rejoins at the next `up`.\n", other.name))?;
+        }
+        Ok(ExitCode::SUCCESS)
+    })
 }
 
 /// `status`: the machines, then what a master says. Exits with 1 also if a member does not run.
@@ -207,7 +231,10 @@ async fn remove(named: &Named) -> anyhow::Result<()> {
             "no other master runs that could take it out of the cluster; `orchestrator down --purge` \
              removes all machines",
         )?;
-        master.run(&["node", "remove", &machine.name]).await?;
+        // Without its `up` no pod would report its end.
+        let force = machine.up().is_none().then_some("--force");
+        let remove = ["node", "remove", &machine.name].into_iter().chain(force);
+        master.run(&Vec::from_iter(remove)).await?;
     }
     let _lock = layout::lock(&layout.data_dir)?;
     let mut layout = Layout::read(&layout.data_dir)?;

@@ -10,7 +10,7 @@ const OF_CLUSTER: [&str; 5] = ["masters", "nodes", "config", "data-dir", "kubeco
 const OF_ONE_MACHINE: [&str; 6] =
     ["node-name", "node-ip", "api-address", "join", "token", "token-file"];
 /// Flags of the control plane, and settings that nodes learn when they join.
-const OF_MASTERS: [&str; 17] = [
+const OF_MASTERS: [&str; 21] = [
     "api-*",
     "tls-san",
     "oidc-*",
@@ -28,6 +28,10 @@ const OF_MASTERS: [&str; 17] = [
     "service-cidr",
     "cluster-domain",
     "cluster-signing-*",
+    "node-monitor-*",
+    "pod-network",
+    "vxlan-port",
+    "no-network",
 ];
 
 /// Flags of `up` by their long names, with their values. A switch has the value `true`.

@@ -30,7 +30,7 @@ mod supervisor;
 
 use std::path::Path;
 
-pub use commands::{Command, on_master, status};
+pub use commands::{Command, on_master, restore, status};
 pub use down::run as down;
 pub use flags::Flags;
 pub use supervisor::run as up;

@@ -148,8 +148,8 @@ impl<'a> Supervisor<'a> {
         let master = self.start_members(&members, progress).await?;
         let (masters, nodes): (Vec<_>, Vec<_>) = new.into_iter().partition(Machine::is_master);
         tokio::try_join!(
-            self.join(&master, &masters, &["token", "create", "--master"], progress),
-            self.join(&master, &nodes, &["token", "create"], progress),
+            self.join(&master, &masters, &["--master"], progress),
+            self.join(&master, &nodes, &[], progress),
         )?;
 
         let kubeconfig = self.publish(&master)?;
@@ -194,23 +194,26 @@ impl<'a> Supervisor<'a> {
         Ok(tokio::try_join!(masters, nodes)?.0)
     }
 
-    /// Joins machines at `master`, by the token that the command `create` prints there.
+    /// Joins machines at `master`, by a token that is made for them with `token_flags`.
     async fn join(
         &self,
         master: &Machine,
         machines: &[Machine],
-        create: &[&str],
+        token_flags: &[&str],
         progress: &Progress,
     ) -> anyhow::Result<()> {
         if machines.is_empty() {
             return Ok(());
         }
-        let token = tempfile::NamedTempFile::new_in(master.dir())?;
-        std::fs::write(&token, master.run(create).await?)?;
+        // The token appears in no command line. It expires if this start fails.
+        let token = master.run(&[&["token", "create", "--ttl=1h"], token_flags].concat()).await?;
+        let file = tempfile::NamedTempFile::new_in(master.dir())?;
+        std::fs::write(&file, &token)?;
         let join = format!("--join={}", self.url(self.network.address(master)?));
-        let flags = [join.as_str(), &format!("--token-file={}", token.path().display())];
+        let flags = [join.as_str(), &format!("--token-file={}", file.path().display())];
         try_join_all(machines.iter().map(|machine| self.start(machine, &flags, progress))).await?;
-        Ok(())
+        let token: join::Token = token.trim().parse().map_err(anyhow::Error::msg)?;
+        master.run(&["token", "revoke", token.bootstrap.id()]).await.map(drop)
     }
 
     /// Starts `up` on one machine and waits until it is ready.
