@@ -63,7 +63,8 @@ impl Backend {
             node.int("/status/daemonEndpoints/kubeletEndpoint/Port").filter(|port| *port > 0);
         let port = port.and_then(|port| port.try_into().ok()).unwrap_or(KUBELET_PORT);
         let endpoint = Endpoint { address: (address, port).into(), node: Some(node.name().into()) };
-        let (connector, name) = (server.kubelets.clone(), address.into());
+        let joined = server.machines.kubelet_tls(node.name());
+        let (connector, name) = joined.unwrap_or_else(|| (server.kubelets.clone(), address.into()));
         Ok(Self { endpoint, tls: Some(Tls { connector, name, verifies: true }) })
     }
 

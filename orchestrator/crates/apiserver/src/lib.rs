@@ -202,7 +202,7 @@ async fn serve(
         registrar: options.registrar,
         stop: stop.clone(),
         pools: pools::Pools::new(),
-        tunnels: tunnels::Tunnels::new(&config.registry),
+        tunnels: tunnels::Tunnels::new(&config.registry, machines.clone()),
         aggregator: aggregator::Aggregator::new(config.front_proxy, &config.authority)?,
         documents: documents::DocumentCache::new(config.advertise),
         zpages,

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::dispatch::Server;
+use super::machines::Machines;
 use super::peer::Peer;
 use super::respond::{self, Body};
 use api::Status;
@@ -34,6 +35,7 @@ pub(crate) struct Tunnels {
     /// if one is dead and has not yet missed a ping.
     open: Mutex<BTreeMap<String, Vec<Arc<Tunnel>>>>,
     opened: Notify,
+    machines: Arc<Machines>,
 }
 
 impl std::fmt::Debug for Tunnels {
@@ -71,8 +73,8 @@ pub(super) fn handle(
 
 impl Tunnels {
     /// No tunnels yet. Everything that dials through `registry` uses them, the controllers too.
-    pub(super) fn new(registry: &Registry) -> Arc<Self> {
-        let tunnels = Arc::new(Self { open: Mutex::default(), opened: Notify::new() });
+    pub(super) fn new(registry: &Registry, machines: Arc<Machines>) -> Arc<Self> {
+        let tunnels = Arc::new(Self { open: Mutex::default(), opened: Notify::new(), machines });
         registry.dialer().use_tunnels(&(Arc::clone(&tunnels) as Arc<dyn dial::Tunnels>));
         tunnels
     }
@@ -116,7 +118,8 @@ impl dial::Tunnels for Tunnels {
             let tunnel = tunnel.map_err(|_| io::Error::other("it has no tunnel to this master"))?;
             Ok(Box::new(tunnel.open(address).await?) as Stream)
         };
-        self.is_open(node).then(|| opening.boxed())
+        let has_joined = || self.machines.kubelet_tls(node).is_some();
+        (self.is_open(node) || has_joined()).then(|| opening.boxed())
     }
 }
 
