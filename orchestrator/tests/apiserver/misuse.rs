@@ -148,7 +148,7 @@ async fn a_refused_upgrade_leaves_no_way_to_the_kubelet() {
 async fn no_role_lets_a_node_take_pods_or_devices() {
     let Some(api) = Api::start().await else { return };
     let node = |line: &str| format!("{line} --as=system:node:n1 --as-group=system:nodes");
-    api.may_not("admin", &node("get endpointslices"), "forbidden").await;
+    api.may_not("admin", &node("get ingresses"), "forbidden").await;
     assert!(api.attempt("admin", &node("auth can-i --list")).await.err.contains("incomplete"));
     let review = |selector| {
         let wanted = json!({"verb": "list", "resource": "pods", "fieldSelector": selector});

@@ -178,3 +178,26 @@ fn further_names_go_into_the_api_servers_certificate_only() {
     assert!(api.dns.contains(&sans[0]) && api.addresses.contains(&[203, 0, 113, 4].into()));
     assert_eq!(node_name(dir.path()).as_deref(), Some("node-1"));
 }
+
+/// Goal: masters that share `ca.key` agree on the kubelets' authority, which signs no client.
+#[test]
+fn a_joined_node_gets_short_certificates_from_two_authorities() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let pki = Pki::open(dir.path(), &names(), now()).expect("a first start");
+    let [issuer, other] = [(); 2].map(|()| machine::NodeIssuer::open(dir.path()).expect("opens"));
+    assert_eq!(issuer.kubelet_ca_pem(), other.kubelet_ca_pem());
+
+    let key = machine::MachineKey::open(&dir.path().join("machine.key")).expect("made");
+    let shown = api::x509::blocks(key.self_signed().expect("signs").as_bytes()).expect("PEM");
+    let public = machine::PublicKey::of_certificate(&shown[0].contents).expect("of P-256");
+    assert_eq!(public.fingerprint(), key.fingerprint());
+
+    let (addresses, life) = (names().addresses, Duration::seconds(100));
+    let issued = issuer.issue("kubernetes", &public, &addresses, (now(), life)).expect("issued");
+    let signer = |pem: &str| CertInfo::read(pem).expect("a certificate").authority_key;
+    assert_eq!(signer(&issued.client), info(&pki, Role::Apiserver).authority_key);
+    assert_ne!(signer(&issued.serving), signer(&issued.client));
+    assert!(issued.covers(&addresses) && !issued.covers(&[names().api_service]));
+    let good = issued.good_for();
+    assert!(good.contains(&(now() + life * 0.69)) && !good.contains(&(now() + life * 0.9)));
+}
