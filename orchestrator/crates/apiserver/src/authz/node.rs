@@ -55,10 +55,12 @@ fn rule(node: &str, attributes: &Attributes<'_>) -> Rule {
         | ("resource.k8s.io", "resourceclaims", "get")
         | ("resource.k8s.io", "resourceslices", "get" | "update" | "patch" | "delete")
         | ("certificates.k8s.io", "podcertificaterequests", "get")
-        | ("storage.k8s.io", "volumeattachments", "get") => match attributes.name {
-            "" => Rule::Refused("No Object name found"),
-            _ => Rule::IfRelated,
-        },
+        | ("storage.k8s.io", "volumeattachments", "get" | "list" | "watch") => {
+            match attributes.name {
+                "" => Rule::Refused("No Object name found"),
+                _ => Rule::IfRelated,
+            }
+        }
         ("", "pods", "create" | "delete")
         | ("", "pods/status", "update" | "patch")
         | ("", "pods/eviction", "create")
@@ -112,9 +114,11 @@ fn rule_by_own_name(node: &str, attributes: &Attributes<'_>) -> Rule {
             own && attributes.namespace == LEASE_NAMESPACE,
             "can only access node lease with the same name as the requesting node",
         ),
-        ("storage.k8s.io", "csinodes", "get" | "create" | "update" | "patch" | "delete") => {
-            only_if(own, "can only access CSINode with the same name as the requesting node")
-        }
+        (
+            "storage.k8s.io",
+            "csinodes",
+            "get" | "list" | "watch" | "create" | "update" | "patch" | "delete",
+        ) => only_if(own, "can only access CSINode with the same name as the requesting node"),
         _ => Rule::Refused(""),
     }
 }

@@ -16,6 +16,7 @@ use registry::token::{ISSUER, Request};
 use registry::{Actor, Attempt, Part};
 
 const OWNERS: &str = "/metadata/ownerReferences";
+const CORDONED: &str = "/spec/unschedulable";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 /// Labels of Kubernetes' own domains that a node may give itself.
 const OWN_LABELS: &[&str] = &[
@@ -148,6 +149,13 @@ fn of_node(node: &str, attempt: &Attempt<'_>) -> Option<String> {
         }
         Some(before) if !keeps_taints(before, object, joined) => {
             return Some("modify taints".to_owned());
+        }
+        // A finalizer would put off its revocation.
+        Some(before) if joined && before.finalizers().ne(object.finalizers()) => {
+            return Some("modify finalizers".to_owned());
+        }
+        Some(before) if joined && before.flag(CORDONED) && !object.flag(CORDONED) => {
+            return Some("uncordon itself".to_owned());
         }
         _ if changes("/spec/podCIDR") || changes("/spec/podCIDRs") => {
             return Some("declare a pod range; the masters give it one".to_owned());
