@@ -320,6 +320,13 @@ fn a_name_is_bound_until_its_node_is_deleted(cluster: &Machines, twin: &Machine,
         );
     }
     let (old, range) = (AsNode::copy(cluster, first, second), pod_range(cluster, "node-1"));
+    cluster.kubectl("cordon node-1");
+    for (change, says) in [
+        (json!({"metadata": {"finalizers": ["example.com/stay"]}}), "modify finalizers"),
+        (json!({"spec": {"unschedulable": null}}), "uncordon itself"),
+    ] {
+        old.may_not("PATCH", "/api/v1/nodes/node-1", &change, says);
+    }
     let mut watch = old.curl("/api/v1/services?watch=1");
     let mut watch = Process::start(&mut watch, &cluster.dir().join("watch.log"));
     watch.wait_for("ADDED", 0);
