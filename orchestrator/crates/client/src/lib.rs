@@ -18,6 +18,7 @@ pub mod metadata_informers;
 pub mod controller;
 pub mod election;
 pub mod events;
+pub mod exposure;
 pub mod local_path;
 pub mod node_pods;
 pub mod queue;

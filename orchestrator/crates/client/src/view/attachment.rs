@@ -1,4 +1,4 @@
-//! VolumeAttachments, and the names by which controller and kubelet know a CSI volume.
+//! VolumeAttachments, CSINodes, and the names by which controller and kubelet know a CSI volume.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -35,7 +35,25 @@ impl VolumeAttachment {
     }
 }
 
-super::sets::view!(VolumeAttachment);
+/// A CSINode: the drivers of one node.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct CsiNode {
+    /// Metadata.
+    #[serde(rename = "metadata")]
+    pub meta: Meta,
+    spec: Value,
+}
+
+impl CsiNode {
+    /// The most volumes of a driver that the node can have attached, if there is a limit.
+    pub fn attach_limit(&self, driver: &str) -> Option<usize> {
+        let entry = self.spec["drivers"].as_array()?.iter().find(|one| one["name"] == driver)?;
+        usize::try_from(entry["allocatable"]["count"].as_u64()?).ok()
+    }
+}
+
+super::sets::view!(VolumeAttachment, CsiNode);
 
 /// A volume as its driver knows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -144,6 +144,9 @@ pub struct ServiceSpec {
     /// `Local` to send only to pods of the sender's node.
     #[serde(deserialize_with = "or_default")]
     pub internal_traffic_policy: String,
+    /// `PreferSameZone` or `PreferSameNode` to favour endpoints near the client.
+    #[serde(deserialize_with = "or_default")]
+    pub traffic_distribution: String,
 }
 
 /// A port of a Service.

@@ -24,7 +24,7 @@ mod topology;
 mod trust_bundle;
 mod workload;
 
-pub use self::attachment::{CsiVolume, VolumeAttachment};
+pub use self::attachment::{CsiNode, CsiVolume, VolumeAttachment};
 pub use self::budget::PodDisruptionBudget;
 pub use self::core::{
     EndpointConditions, EndpointSlice, Lease, Namespace, Object, SERVICE_NAME_LABEL, Service,
@@ -162,6 +162,7 @@ typed! {
     PersistentVolume => PERSISTENT_VOLUME,
     StorageClass => STORAGE_CLASS,
     VolumeAttachment => VOLUME_ATTACHMENT,
+    CsiNode => CSI_NODE,
     Namespace => NAMESPACE,
     Service => SERVICE,
     EndpointSlice => ENDPOINT_SLICE,

@@ -53,6 +53,20 @@ pub struct NodeStatus {
     /// Conditions.
     #[serde(default, deserialize_with = "or_default")]
     pub conditions: Vec<Condition>,
+    /// The container images that it has.
+    #[serde(default, deserialize_with = "or_default")]
+    pub images: Vec<NodeImage>,
+}
+
+/// A container image on a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodeImage {
+    /// Its tags and digests.
+    #[serde(deserialize_with = "or_default")]
+    pub names: Vec<String>,
+    /// Its size.
+    pub size_bytes: i64,
 }
 
 /// A taint: it repels pods that do not tolerate it.
@@ -106,6 +120,14 @@ impl Taint {
 }
 
 impl Node {
+    /// The label that names a node's zone.
+    pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+
+    /// Its zone, if it has one.
+    pub fn zone(&self) -> Option<&str> {
+        self.meta.labels.get(Self::ZONE_LABEL).map(String::as_str).filter(|zone| !zone.is_empty())
+    }
+
     /// A condition by its type.
     pub fn condition(&self, kind: &str) -> Option<&Condition> {
         self.status.conditions.iter().find(|one| one.kind == kind)

@@ -14,6 +14,9 @@ use api::selector::{Operator, Requirement, map_matches};
 
 /// The one field of nodes that terms can name.
 pub const NAME_FIELD: &str = "metadata.name";
+/// Where [`Pod::images`] are kept among the annotations, since the released struct takes no new
+/// field. No stored annotation can have this name.
+const IMAGES: &str = " images";
 
 /// A pod.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -230,6 +233,11 @@ impl Affinity {
 }
 
 impl Pod {
+    /// The image of each init container and container, for as long as the pod has no node.
+    pub fn images(&self) -> impl Iterator<Item = &str> {
+        self.meta.annotation(IMAGES).unwrap_or_default().split_whitespace()
+    }
+
     /// The ports of its containers, then those of its sidecars.
     pub fn ports(&self) -> impl Iterator<Item = &ContainerPort> {
         self.containers.iter().flat_map(|container| &container.ports).chain(&self.sidecar_ports)
@@ -360,6 +368,8 @@ struct RawSpec {
 struct RawContainer {
     name: String,
     #[serde(deserialize_with = "or_default")]
+    image: String,
+    #[serde(deserialize_with = "or_default")]
     ports: Vec<ContainerPort>,
     #[serde(deserialize_with = "or_default")]
     resources: Resources,
@@ -369,7 +379,7 @@ struct RawContainer {
 
 impl RawContainer {
     fn split(self) -> (Container, resources::Container) {
-        let Self { name, ports, resources, restart_policy } = self;
+        let Self { name, ports, resources, restart_policy, .. } = self;
         (Container { name, ports }, resources::Container { resources, restart_policy })
     }
 }
@@ -471,7 +481,12 @@ impl RawStatus {
 
 impl From<Raw> for Pod {
     fn from(raw: Raw) -> Self {
-        let Raw { metadata, spec, status } = raw;
+        let Raw { mut metadata, spec, status } = raw;
+        if spec.node_name.is_empty() {
+            let all = spec.init_containers.iter().chain(&spec.containers);
+            let images: Vec<&str> = all.map(|one| one.image.as_str()).collect();
+            metadata.annotations.insert(IMAGES.to_owned(), images.join(" "));
+        }
         let granted = spec.containers.iter().chain(&spec.init_containers);
         let granted: Vec<ContainerStatusResources> =
             granted.map(|one| status.granted(&one.name)).collect();

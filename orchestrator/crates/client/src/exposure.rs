@@ -1,0 +1,174 @@
+//! How the nodes, the cloud controller and the ingress controller agree on the ports of nodes.
+//!
+//! Only a node can tell whether a program listens on one of its ports, and a node reads neither
+//! Ingresses nor Secrets. So they meet in three kinds of object:
+//!
+//! | object | writer | says |
+//! |---|---|---|
+//! | a Service with the [`FINALIZER`] | cloud controller | the nodes are to reserve its ports |
+//! | a slice of [`INGRESS_SERVICE`] | each ingress proxy | where it listens: [`IngressServer`] |
+//! | an annotation of each Node | its Service proxy | what it has reserved: [`ReservedPorts`] |
+//!
+//! A node's address is published only after the node has reserved the ports.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::Cache;
+use super::view::{EndpointConditions, EndpointSlice, Index, Node, SERVICE_NAME_LABEL, Service};
+use api::{Key, Object};
+
+/// Marks the Services that a cloud controller manages.
+pub const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
+/// The name of the built-in cloud provider, and the scheme of its provider IDs.
+pub const PROVIDER: &str = "orchestrator";
+/// The Service name in the slices of the ingress proxies. No such Service exists.
+pub const INGRESS_SERVICE: &str = "orchestrator-ingress";
+/// The most addresses in the status of a Service or an Ingress. Every node watches the former, and
+/// translates each of its addresses.
+pub const ADDRESSES_MAX: usize = 100;
+
+const NAMESPACE: &str = "kube-system";
+const RESERVED_PORTS: &str = "orchestrator.local/reserved-ports";
+const SERVER_ADDRESS: &str = "orchestrator.local/address";
+const SERVER_NODE: &str = "orchestrator.local/node";
+
+/// Whether a cloud controller has taken the Service on.
+pub fn is_managed(service: &Service) -> bool {
+    service.meta.has_finalizer(FINALIZER) && service.spec.load_balancer_class.is_none()
+}
+
+/// Whether no other cloud provider has claimed the node.
+pub fn is_local_machine(node: &Node) -> bool {
+    node.spec.provider_id.split_once("://").is_none_or(|(scheme, _)| scheme == PROVIDER)
+}
+
+/// The address at which a node is exposed: its first IPv4 `InternalIP`.
+pub fn address_of(node: &Node) -> Option<Ipv4Addr> {
+    let mut internal = node.status.addresses.iter().filter(|one| one["type"] == "InternalIP");
+    internal.find_map(|one| one["address"].as_str()?.parse().ok())
+}
+
+/// Whether a node's `Ready` condition is true.
+pub fn is_ready(node: &Node) -> bool {
+    node.condition("Ready").is_some_and(|ready| ready.is_true())
+}
+
+/// The ports that a node has reserved, each named like `TCP/80`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct ReservedPorts {
+    /// For load balancers.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub load_balancers: BTreeSet<String>,
+    /// Those that it forwards to the ingress proxies.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub ingress: BTreeSet<String>,
+    /// Those that it cannot have, with the reason.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub refused: BTreeMap<String, String>,
+}
+
+impl ReservedPorts {
+    /// The name of a port.
+    pub fn name(protocol: &str, port: impl Into<i64>) -> String {
+        format!("{protocol}/{}", port.into())
+    }
+
+    /// What a node has reported.
+    pub fn of(node: &Node) -> Self {
+        let text = node.meta.annotation(RESERVED_PORTS);
+        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+
+    /// Whether two versions of a node differ in what decides whether and where it is exposed.
+    pub fn differ(old: &Node, new: &Node) -> bool {
+        old.meta.annotation(RESERVED_PORTS) != new.meta.annotation(RESERVED_PORTS)
+            || (address_of(old), is_ready(old)) != (address_of(new), is_ready(new))
+    }
+
+    /// Writes them into a Node.
+    pub fn write(&self, node: &mut Object) {
+        if *self == Self::default() {
+            node.remove(&format!("/metadata/annotations/{}", RESERVED_PORTS.replace('/', "~1")));
+        } else {
+            node.set_annotation(RESERVED_PORTS, &json!(self).to_string());
+        }
+    }
+}
+
+/// One ingress proxy, as its EndpointSlice describes it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct IngressServer {
+    /// The node that it runs on; empty for a lone component.
+    pub node: String,
+    /// The address that it publishes.
+    pub address: IpAddr,
+    /// The ports that it has, by scheme. They stay its own while it restarts.
+    pub ports: BTreeMap<String, u16>,
+    /// Whether the nodes may forward to it: it listens on all addresses.
+    pub is_shared: bool,
+    /// False after it has stopped, and while its node is not ready.
+    pub is_ready: bool,
+}
+
+impl IngressServer {
+    /// A running proxy without ports.
+    pub fn new(node: &str, address: IpAddr, listens_everywhere: bool) -> Self {
+        let is_routable =
+            matches!(address, IpAddr::V4(v4) if !v4.is_loopback() && !v4.is_link_local());
+        let is_shared = listens_everywhere && is_routable;
+        Self { node: node.to_owned(), address, ports: BTreeMap::new(), is_shared, is_ready: true }
+    }
+
+    /// All proxies of the cluster.
+    pub fn all(slices: &Cache<EndpointSlice>, nodes: &Cache<Node>) -> Vec<Self> {
+        let slices = slices.by(Index::Service, &format!("{NAMESPACE}/{INGRESS_SERVICE}"));
+        let with_node = |mut server: Self| {
+            let node = nodes.get(&Key::cluster(&server.node));
+            server.is_ready &= node.is_none_or(|node| is_ready(&node));
+            server
+        };
+        slices.iter().filter_map(|slice| Self::of(slice)).map(with_node).collect()
+    }
+
+    /// Reads a slice; `None` if it is not that of an ingress proxy.
+    pub fn of(slice: &EndpointSlice) -> Option<Self> {
+        let meta = &slice.meta;
+        if meta.namespace != NAMESPACE || meta.labels.get(SERVICE_NAME_LABEL)? != INGRESS_SERVICE {
+            return None;
+        }
+        let port = |port: &Value| {
+            Some((port["name"].as_str()?.to_owned(), u16::try_from(port["port"].as_u64()?).ok()?))
+        };
+        Some(Self {
+            node: meta.annotation(SERVER_NODE).unwrap_or_default().to_owned(),
+            address: meta.annotation(SERVER_ADDRESS)?.parse().ok()?,
+            ports: slice.ports.iter().filter_map(port).collect(),
+            is_shared: !slice.endpoints.is_empty(),
+            is_ready: slice.endpoints.iter().all(|one| EndpointConditions::of(one).ready),
+        })
+    }
+
+    /// The key of the slice of the proxy with this name.
+    pub fn key(name: &str) -> Key {
+        Key::namespaced(NAMESPACE, format!("ingress-{name}"))
+    }
+
+    /// Writes it into its slice.
+    pub fn write(&self, slice: &mut Object) {
+        slice.set_label(SERVICE_NAME_LABEL, INGRESS_SERVICE);
+        slice.set_annotation(SERVER_NODE, &self.node);
+        slice.set_annotation(SERVER_ADDRESS, &self.address.to_string());
+        slice.set("/addressType", "IPv4");
+        let endpoint = json!({"addresses": [self.address], "conditions": {"ready": self.is_ready}});
+        slice.set("/endpoints", Vec::from_iter(self.is_shared.then_some(endpoint)));
+        let port = |(name, port)| json!({"name": name, "port": port, "protocol": "TCP"});
+        slice.set("/ports", self.ports.iter().map(port).collect::<Value>());
+    }
+}
