@@ -7,11 +7,11 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::DirtySet;
+use super::desired::PORTS;
 use super::plan::{Endpoint, Protocol, Service, ServicePort, Slice};
 use api::{Key, Object};
-use client::node_pods;
 use client::view::Pod;
-use etcd::Store;
+use client::{Context, node_pods};
 
 /// The capacity of the channel of pod changes.
 const CHANGES: usize = 64;
@@ -32,6 +32,13 @@ impl HostPorts {
         name.starts_with(PREFIX).then(|| self.lock().get(name).cloned())
     }
 
+    /// Whether a pod has this TCP port on all addresses of the node.
+    pub(super) fn has(&self, port: u16) -> bool {
+        self.lock().values().flat_map(|(service, _)| &service.ports).any(|one| {
+            (one.protocol, one.node_port, one.node_address) == (Protocol::Tcp, Some(port), None)
+        })
+    }
+
     /// Returns once the initial list of pods has been processed.
     pub(super) async fn synced(&self) {
         // This fails only if the sender is dropped, and `self` holds it.
@@ -41,7 +48,7 @@ impl HostPorts {
     /// Follows the node's pods until `stop`, and marks those whose host ports change.
     pub(super) async fn follow(
         &self,
-        store: Store,
+        context: &Context,
         node: &str,
         dirty: &DirtySet,
         stop: CancellationToken,
@@ -58,7 +65,7 @@ impl HostPorts {
                 }
             }
         };
-        tokio::join!(node_pods::follow(store, node.to_owned(), sender, stop), read);
+        tokio::join!(node_pods::follow_with(context, node.to_owned(), sender, stop), read);
     }
 
     fn set(&self, pod: &Key, ports: Option<(Service, Slice)>, dirty: &DirtySet) {
@@ -70,6 +77,7 @@ impl HostPorts {
         };
         if before != ports {
             dirty.add(name);
+            dirty.add(PORTS.to_owned());
         }
     }
 
@@ -104,13 +112,7 @@ fn ports(object: &Object) -> Option<(Service, Slice)> {
         });
         slice.ports.push(target);
     }
-    slice.endpoints.push(Endpoint {
-        address,
-        ready: true,
-        serving: true,
-        terminating: false,
-        local: true,
-    });
+    slice.endpoints.push(Endpoint::local(address));
     (!service.ports.is_empty()).then_some((service, slice))
 }
 

@@ -8,9 +8,10 @@
 //! `plan` computes the map elements that the Services need, `ruleset` and `message` encode them as
 //! nf_tables messages, and `socket` commits them in one transaction. `routes` routes the Service
 //! range to the rules, `conntrack` clears stale UDP flows, `neighbours` finds the node ports of
-//! other clusters on this machine, `health` serves health check node ports, and `policy` enforces
-//! NetworkPolicies. This file is the sync loop: a change of a Service or slice marks the Service
-//! dirty, and all dirty Services are planned and written together.
+//! other clusters on this machine, `health` serves health check node ports, `reservations` holds the
+//! ports of load balancers, and `policy` enforces NetworkPolicies. This file is the sync loop: a
+//! change of a Service or slice marks the Service dirty, and all dirty Services are planned
+//! (`desired`) and written together.
 //!
 //! At start, once its caches are synced, the proxy replaces the whole table in one transaction, so
 //! the table of an earlier process keeps working until then. For the same reason a stopping proxy
@@ -20,6 +21,7 @@
 
 mod conntrack;
 mod deprecated;
+mod desired;
 mod guard;
 mod health;
 mod host_ports;
@@ -27,6 +29,7 @@ mod message;
 mod neighbours;
 mod plan;
 mod policy;
+mod reservations;
 mod routes;
 mod rules;
 mod ruleset;
@@ -35,22 +38,18 @@ mod view;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use api::Cidr;
-use client::view::{EndpointSlice, SERVICE_NAME_LABEL, Service};
-use client::view::{Index, ObjectRef, View as _};
-use client::{Cache, Context, Severity};
+use api::{Cidr, Key};
+use client::Context;
+use desired::{DesiredState, PORTS};
 use guard::{Removal, TableMonitor};
-use health::HealthChecks;
-use host_ports::HostPorts;
 use message::EncodedBatch;
-use neighbours::Neighbours;
 use plan::{Changes, Element, Frontend, Plan, Protocol};
 use ruleset::{Ranges, Writer};
 use socket::Socket;
@@ -60,13 +59,13 @@ pub use crate::deprecated::claim;
 pub use socket::Error as KernelError;
 
 const COMPONENT: &str = "orchestrator-proxy";
-/// Marks a Service that another proxy implements.
-const OTHER_PROXY: &str = "service.kubernetes.io/service-proxy-name";
 /// The table that all clusters shared in earlier versions, and the prefix of our table names.
 pub const SHARED_TABLE: &str = "orchestrator";
 
 /// Pause before the table is replaced again after the kernel refused it.
 const RETRY: Duration = Duration::from_secs(1);
+/// Pause before a port that is in use is tried again.
+const PORT_RETRY: Duration = Duration::from_secs(2);
 
 /// The proxy's configuration.
 #[derive(Debug, Clone)]
@@ -78,6 +77,17 @@ pub struct ProxyConfig {
     pub table: String,
     /// The route metric that identifies this cluster's routes.
     pub metric: u32,
+}
+
+/// The proxy's settings that have defaults.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// This node's own name server. The Service `kube-dns` then leads there, whatever its slice says.
+    pub name_server: Option<SocketAddrV4>,
+    /// This machine is a master. It leaves the ports of Ingresses to its own ingress proxy, and
+    /// NetworkPolicies let it reach the pods of all nodes.
+    pub is_master: bool,
 }
 
 /// Why the proxy cannot run.
@@ -95,8 +105,7 @@ pub enum Error {
 /// loads the modules for it. Blocks, and needs root.
 pub fn preflight() -> Result<(), Error> {
     let range = "192.0.2.0/24".parse().expect("a range");
-    let frontend =
-        Frontend { address: Ipv4Addr::new(192, 0, 2, 1), protocol: Protocol::Tcp, port: 1 };
+    let frontend = Frontend::new(Ipv4Addr::new(192, 0, 2, 1), Protocol::Tcp, 1);
     // A Service with session affinity needs every kind of expression.
     let service = Element::Service { frontend, count: 1, affinity: Some(1) };
     let mut writer =
@@ -105,11 +114,22 @@ pub fn preflight() -> Result<(), Error> {
     Socket::open().and_then(|mut socket| socket.commit(&table)).map_err(Error::Open)
 }
 
-/// Keeps the kernel's table in sync with the Services, until `stop`.
+/// [`run_with`] the default options.
 #[tasks::boxed]
 pub async fn run(
     context: Context,
     config: ProxyConfig,
+    stop: CancellationToken,
+) -> Result<(), Error> {
+    run_with(context, config, Options::default(), stop).await
+}
+
+/// Keeps the kernel's table in sync with the Services, until `stop`.
+#[tasks::boxed]
+pub async fn run_with(
+    context: Context,
+    config: ProxyConfig,
+    options: Options,
     stop: CancellationToken,
 ) -> Result<(), Error> {
     let ranges = Ranges { cluster: config.cluster_cidr, service: config.service_cidr };
@@ -118,15 +138,19 @@ pub async fn run(
     checked.map_err(|error| Error::Open(io::Error::other(error).into()))??;
     let route = routes::maintain(ranges.service, config.metric);
     let mut kernel = Kernel::open(&config.table, ranges).map_err(Error::Open)?;
+    // At the node's address, the name server would resolve for the whole network.
+    kernel.writer.private = options.name_server.filter(|at| !ranges.cluster.contains(*at.ip()));
     let mut monitor =
         TableMonitor::open(&config.table).map_err(|error| Error::Open(error.into()))?;
-    let store = context.registry.store().clone();
     let node = config.node_name.clone();
-    let policies = policy::enforce(&context, policy::table_name(&config.table), ranges.cluster);
-    let mut desired = DesiredState::new(context.clone(), config);
+    let policies = policy::enforce(&context, config.clone(), options);
+    let mut desired = DesiredState::new(context.clone(), config, options);
+    let (own_node, reserved) = (desired.own_node.clone(), desired.reserved.subscribe());
+    let report =
+        reservations::report(context.api(COMPONENT), own_node, Key::cluster(&node), reserved);
     let dirty = DirtySet::default();
     let host_ports = desired.host_ports.clone();
-    let pods = host_ports.follow(store, &node, &dirty, stop.clone());
+    let pods = host_ports.follow(&context, &node, &dirty, stop.clone());
     let services = async {
         let synced = async { tokio::join!(desired.follow(&dirty), desired.host_ports.synced()) };
         tokio::select! {
@@ -139,6 +163,7 @@ pub async fn run(
     tokio::select! {
         result = services => result,
         Err(error) = policies => Err(Error::Open(error)),
+        never = report => match never {},
         Err(error) = route => Err(Error::Route(error)),
         () = async { pods.await; std::future::pending().await } => Ok(()),
     }
@@ -155,6 +180,8 @@ async fn write(
     // The first write replaces the table, so that it is there also when there is no Service.
     let mut full_sync = true;
     let mut flows = false;
+    let mut port_retry = tokio::time::interval(PORT_RETRY);
+    port_retry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let changes = desired.update(dirty.take());
         changes.again.iter().for_each(|name| dirty.add(name.clone()));
@@ -170,6 +197,7 @@ async fn write(
             () = stop.cancelled() => return Ok(()),
             () = dirty.wait() => {}
             () = tokio::time::sleep(RETRY), if full_sync => {}
+            _ = port_retry.tick(), if desired.waits_for_port() => dirty.add(PORTS.to_owned()),
             removed = monitor.removed(kernel.socket.as_ref()) => {
                 let removal = removed.map_err(|error| Error::Open(error.into()))?;
                 full_sync |= removal == Removal::Seen || !kernel.table_exists().await;
@@ -195,148 +223,6 @@ pub fn teardown(table: &str) -> Result<(), Error> {
         Err(error) if !error.is_unsupported() => Err(Error::Remove(error)),
         _ => Ok(()),
     }
-}
-
-/// The desired state of the table, and the caches it is computed from.
-struct DesiredState {
-    context: Context,
-    config: ProxyConfig,
-    services: Cache<Service>,
-    slices: Cache<EndpointSlice>,
-    host_ports: HostPorts,
-    health: HealthChecks,
-    plan: Arc<Plan>,
-}
-
-impl DesiredState {
-    fn new(context: Context, config: ProxyConfig) -> Self {
-        let services = context.caches.get();
-        let slices = context.caches.get();
-        let (host_ports, plan) = (HostPorts::default(), Arc::default());
-        Self {
-            context,
-            config,
-            services,
-            slices,
-            host_ports,
-            health: HealthChecks::default(),
-            plan,
-        }
-    }
-
-    /// Marks changed Services dirty from now on, and returns once the caches are synced.
-    async fn follow(&self, dirty: &DirtySet) {
-        let services = dirty.clone();
-        self.services.subscribe(move |change| services.add(service_name(change.latest())));
-        let slices = dirty.clone();
-        self.slices.subscribe(move |change| {
-            // A slice that was moved from one Service to another concerns both.
-            change.sides().filter_map(|slice| slice_owner(slice)).for_each(|name| slices.add(name));
-        });
-        self.services.synced().await;
-        self.slices.synced().await;
-    }
-
-    /// Replans the dirty Services. Deleted Services come first, to free their addresses for the
-    /// others.
-    fn update(&mut self, dirty: BTreeSet<String>) -> Changes {
-        let mut changes = Changes::default();
-        let (mut there, mut gone) = (Vec::new(), Vec::new());
-        let neighbours = Neighbours::of(&self.config.table);
-        let mut neighbours = neighbours.unwrap_or_else(|error| {
-            logging::warn!(%error, "cannot see which node ports other clusters forward");
-            None
-        });
-        for name in dirty {
-            let found = self.lookup(&name);
-            self.report_health(&name, found.as_ref().map_or(&[], |(_, slices)| slices));
-            match found {
-                Some((mut service, slices)) => {
-                    if let Some(others) = &mut neighbours {
-                        self.yield_ports(&name, &mut service, others);
-                    }
-                    there.push((name, (service, slices)));
-                }
-                None => gone.push(name),
-            }
-        }
-        let plan = Arc::make_mut(&mut self.plan);
-        for name in gone {
-            changes.append(plan.set(&name, None, &[]));
-        }
-        for (name, (service, slices)) in there {
-            changes.append(plan.set(&name, Some(&service), &slices));
-        }
-        changes
-    }
-
-    fn report_health(&mut self, name: &str, slices: &[plan::Slice]) {
-        let key = view::key(name);
-        let port = self.services.get(&key).map_or(0, |service| service.spec.health_check_node_port);
-        let endpoints = slices.iter().flat_map(|slice| &slice.endpoints);
-        let here = endpoints.filter(|one| port != 0 && one.local && one.ready);
-        let here: BTreeSet<_> = here.map(|one| one.address).collect();
-        self.health.set(key, u16::try_from(port).unwrap_or(0), here.len());
-    }
-
-    /// Drops the node ports that another cluster already forwards, and records an event for each.
-    fn yield_ports(&self, name: &str, service: &mut plan::Service, others: &mut Neighbours) {
-        for port in &mut service.ports {
-            // Keep ports that we already forward, and ports on a single address, which cannot
-            // conflict.
-            let number = port.node_port.filter(|at| {
-                port.node_address.is_none()
-                    && !self.plan.forwards(port.protocol, *at)
-                    && others.forward(port.protocol, *at)
-            });
-            let Some(number) = number else { continue };
-            port.node_port = None;
-            logging::warn!(name, number, "another cluster of this machine forwards this port");
-            if let Some(service) = self.services.get(&view::key(name)) {
-                let about = ObjectRef::to(&*service);
-                let text = format!("Port {number} of this node leads to another cluster on it");
-                let events = &self.context.events;
-                events.report(COMPONENT, &about, Severity::Warning, "NodePortInUse", text);
-            }
-        }
-    }
-
-    /// The current state of a dirty Service or pod; `None` if it is gone.
-    fn lookup(&self, name: &str) -> Option<(plan::Service, Vec<plan::Slice>)> {
-        if let Some(pod) = self.host_ports.get(name) {
-            return pod.map(|(service, slice)| (service, vec![slice]));
-        }
-        let service = self.services.get(&view::key(name))?;
-        if service.meta.labels.contains_key(OTHER_PROXY) {
-            return None;
-        }
-        let slices = self.slices.by(Index::Service, name);
-        let slices = slices.iter().filter_map(|slice| view::slice(slice, &self.config.node_name));
-        Some((view::service(&service), slices.collect()))
-    }
-
-    /// Deletes the conntrack entries of UDP flows to removed endpoints.
-    async fn clear_stale_flows(&self) {
-        let (plan, pods) = (Arc::clone(&self.plan), self.config.cluster_cidr);
-        let cleaned = tokio::task::spawn_blocking(move || {
-            let local = conntrack::local_addresses()?;
-            let is_local = |address| local.contains(&address);
-            conntrack::clean(|flow| plan.is_stale(flow, is_local, |address| pods.contains(address)))
-        });
-        match cleaned.await.map_err(io::Error::other).flatten() {
-            Ok(count) => logging::debug!(count, "ended UDP flows to endpoints that are gone"),
-            Err(error) => logging::warn!(%error, "UDP flows may lead to endpoints that are gone"),
-        }
-    }
-}
-
-fn service_name(service: &Service) -> String {
-    format!("{}/{}", service.meta().namespace, service.meta().name)
-}
-
-fn slice_owner(slice: &EndpointSlice) -> Option<String> {
-    let service = slice.meta().labels.get(SERVICE_NAME_LABEL)?;
-    Some(format!("{}/{service}", slice.meta().namespace))
 }
 
 /// The names of the objects to sync. As a set, it is bounded by the number of objects.

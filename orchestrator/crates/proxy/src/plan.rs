@@ -24,7 +24,10 @@
 //! are dropped where only the traffic policy `Local` leaves none, so that clients try another node.
 //!
 //! A terminating endpoint is chosen only when no ready endpoint is left, and only while it is
-//! serving.
+//! serving. Topology hints narrow the ready endpoints to those meant for this node or its zone.
+//!
+//! The external traffic policy `Local` binds clients outside the cluster only. Pods and the node
+//! itself get a second, *internal* frontend with the endpoints of all nodes.
 //!
 //! The kernel goes on sending a UDP flow where its first packet went, as long as the client sends. So the
 //! plan also knows which flows lead to an endpoint that is gone.
@@ -44,6 +47,15 @@ pub(super) enum Protocol {
 }
 
 impl Protocol {
+    /// Kubernetes' spelling.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Tcp => "TCP",
+            Self::Udp => "UDP",
+            Self::Sctp => "SCTP",
+        }
+    }
+
     /// Its number in the IP header.
     pub(super) fn number(self) -> u8 {
         match self {
@@ -71,6 +83,8 @@ pub(super) struct Frontend {
     pub(super) address: Ipv4Addr,
     pub(super) protocol: Protocol,
     pub(super) port: u16,
+    /// For pods and the node itself, before the frontend that all clients have.
+    pub(super) internal: bool,
 }
 
 /// The address and port of an endpoint.
@@ -128,6 +142,18 @@ pub(super) struct Endpoint {
     pub(super) terminating: bool,
     /// Whether the endpoint runs on this node.
     pub(super) local: bool,
+    /// Whether its hints name this node; `None` if they name no node.
+    pub(super) for_node: Option<bool>,
+    /// The same for this node's zone.
+    pub(super) for_zone: Option<bool>,
+}
+
+impl Endpoint {
+    /// A ready endpoint on this node, without hints.
+    pub(super) fn local(address: Ipv4Addr) -> Self {
+        let (ready, serving, terminating, local) = (true, true, false, true);
+        Self { address, ready, serving, terminating, local, for_node: None, for_zone: None }
+    }
 }
 
 /// One element of an nf_tables set or map.
@@ -150,6 +176,8 @@ pub(super) enum Element {
     Admitted { frontend: Frontend, sources: Cidr },
     /// A pod that may reach itself through a Service.
     Hairpin(Ipv4Addr),
+    /// An endpoint on another machine. Its replies return here only if the client is masqueraded.
+    Remote(Ipv4Addr),
 }
 
 /// What one transaction changes. Removals come first: an element that gets another value is removed
@@ -187,8 +215,8 @@ pub(super) struct Plan {
     frontends: BTreeMap<Frontend, FrontendState>,
     /// The Services that wait for a frontend that another Service owns.
     waiting: BTreeMap<Frontend, BTreeSet<String>>,
-    /// How many frontends have a backend at each address.
-    hairpins: BTreeMap<Ipv4Addr, usize>,
+    /// How many frontends need each of the elements that they share.
+    shared: BTreeMap<Element, usize>,
     /// The valid backends for existing flows to each UDP frontend: all serving endpoints.
     flows: BTreeMap<Frontend, BTreeSet<Backend>>,
 }
@@ -198,6 +226,8 @@ pub(super) struct Plan {
 struct FrontendState {
     /// In the order of their indexes in the `ep` map.
     backends: Vec<Backend>,
+    /// The addresses of those on other machines.
+    remote: BTreeSet<Ipv4Addr>,
     affinity: Option<u32>,
     refusal: Option<Refusal>,
     sources: Option<BTreeSet<Cidr>>,
@@ -220,6 +250,11 @@ pub(super) struct Flow {
 }
 
 impl Frontend {
+    /// A frontend for all clients.
+    pub(super) fn new(address: Ipv4Addr, protocol: Protocol, port: u16) -> Self {
+        Self { address, protocol, port, internal: false }
+    }
+
     /// Whether it stands for every address of the node.
     pub(super) fn is_node_port(self) -> bool {
         self.address.is_unspecified()
@@ -248,7 +283,7 @@ impl Plan {
             changes.again.extend(self.waiting.remove(frontend).unwrap_or_default());
         }
         let mut owned = BTreeSet::new();
-        for (frontend, Targets { backends, serving, refusal, sources }) in desired {
+        for (frontend, Targets { backends, remote, serving, refusal, sources }) in desired {
             // Addresses are allocated uniquely. If two Services claim one anyway, the first keeps
             // it; otherwise deleting the second would remove the first's elements.
             if !before.contains(&frontend) && self.frontends.contains_key(&frontend) {
@@ -259,7 +294,7 @@ impl Plan {
             let backends = assign_indexes(held, &backends);
             self.replace(
                 frontend,
-                FrontendState { backends, affinity, refusal, sources },
+                FrontendState { backends, remote, affinity, refusal, sources },
                 &mut changes,
             );
             if frontend.protocol == Protocol::Udp {
@@ -281,13 +316,13 @@ impl Plan {
         for (frontend, choice) in &self.frontends {
             all.extend(elements(*frontend, choice));
         }
-        all.extend(self.hairpins.keys().map(|address| Element::Hairpin(*address)));
+        all.extend(self.shared.keys());
         all
     }
 
     /// Whether a port of the node leads to endpoints.
     pub(super) fn forwards(&self, protocol: Protocol, port: u16) -> bool {
-        self.frontends.contains_key(&Frontend { address: Ipv4Addr::UNSPECIFIED, protocol, port })
+        self.frontends.contains_key(&Frontend::new(Ipv4Addr::UNSPECIFIED, protocol, port))
     }
 
     /// Whether the flow leads to a removed endpoint. `is_local` matches the node's addresses, and
@@ -298,7 +333,7 @@ impl Plan {
         is_local: impl Fn(Ipv4Addr) -> bool,
         is_pod: impl Fn(Ipv4Addr) -> bool,
     ) -> bool {
-        let frontend = |address| Frontend { address, protocol: Protocol::Udp, port: flow.to.port };
+        let frontend = |address| Frontend::new(address, Protocol::Udp, flow.to.port);
         let at_node = || self.flows.get(&frontend(Ipv4Addr::UNSPECIFIED));
         let serving = self.flows.get(&frontend(flow.to.address));
         match serving.or_else(|| at_node().filter(|_| is_local(flow.to.address))) {
@@ -315,35 +350,41 @@ impl Plan {
             let desired: BTreeSet<Element> = elements(frontend, &choice).collect();
             changes.remove.extend(held.difference(&desired));
             changes.add.extend(desired.difference(&held));
-            self.count_hairpins(&before.backends, &choice.backends, changes);
+            self.count_shared(&before, &choice, changes);
         }
         if !choice.backends.is_empty() || choice.refusal.is_some() {
             self.frontends.insert(frontend, choice);
         }
     }
 
-    fn count_hairpins(&mut self, before: &[Backend], after: &[Backend], changes: &mut Changes) {
-        for backend in after {
-            let uses = self.hairpins.entry(backend.address).or_default();
+    fn count_shared(&mut self, before: &FrontendState, after: &FrontendState, out: &mut Changes) {
+        for element in shared_elements(after) {
+            let uses = self.shared.entry(element).or_default();
             *uses += 1;
             if *uses == 1 {
-                changes.add.push(Element::Hairpin(backend.address));
+                out.add.push(element);
             }
         }
-        for backend in before {
-            let uses = self.hairpins.get_mut(&backend.address).expect("counted when it was placed");
+        for element in shared_elements(before) {
+            let uses = self.shared.get_mut(&element).expect("counted when it was placed");
             *uses -= 1;
             if *uses == 0 {
-                self.hairpins.remove(&backend.address);
-                changes.remove.push(Element::Hairpin(backend.address));
+                self.shared.remove(&element);
+                out.remove.push(element);
             }
         }
     }
 }
 
+/// The elements that a frontend shares with all that have a backend at the same address.
+fn shared_elements(choice: &FrontendState) -> impl Iterator<Item = Element> {
+    let hairpins = choice.backends.iter().map(|backend| Element::Hairpin(backend.address));
+    hairpins.chain(choice.remote.iter().copied().map(Element::Remote))
+}
+
 /// The elements of a frontend.
 fn elements(frontend: Frontend, choice: &FrontendState) -> impl Iterator<Item = Element> {
-    let FrontendState { backends, affinity, refusal, sources } = choice;
+    let FrontendState { backends, affinity, refusal, sources, .. } = choice;
     let count = u32::try_from(backends.len()).expect("a store cannot hold 2^32 endpoints");
     let head = Element::Service { frontend, count, affinity: *affinity };
     let numbered = (0..).zip(backends).map(move |(index, backend)| (index, *backend));
@@ -367,6 +408,7 @@ fn elements(frontend: Frontend, choice: &FrontendState) -> impl Iterator<Item = 
 struct Targets {
     /// The backends for new connections.
     backends: BTreeSet<Backend>,
+    remote: BTreeSet<Ipv4Addr>,
     /// The backends that may keep their existing flows, regardless of the traffic policy.
     serving: BTreeSet<Backend>,
     refusal: Option<Refusal>,
@@ -389,10 +431,20 @@ fn desired_frontends(service: &Service, slices: &[Slice]) -> BTreeMap<Frontend, 
         let balanced = port.balanced.iter().map(|address| (*address, port.port, &restricted));
         let at = port.node_address.unwrap_or(Ipv4Addr::UNSPECIFIED);
         let nodes = port.node_port.map(|number| (at, number, &outside));
-        for (address, number, targets) in clusters.chain(externals).chain(balanced).chain(nodes) {
+        let mut add = |frontend, targets: &Targets| {
             if !targets.backends.is_empty() || targets.refusal.is_some() {
-                let frontend = Frontend { address, protocol: port.protocol, port: number };
                 frontends.insert(frontend, targets.clone());
+            }
+        };
+        for (address, number, targets) in clusters {
+            add(Frontend::new(address, port.protocol, number), targets);
+        }
+        let internal = service.external_local_only.then(|| select_endpoints(false, slices, port));
+        for (address, number, targets) in externals.chain(balanced).chain(nodes) {
+            let frontend = Frontend::new(address, port.protocol, number);
+            add(frontend, targets);
+            if let Some(targets) = &internal {
+                add(Frontend { internal: true, ..frontend }, targets);
             }
         }
     }
@@ -401,34 +453,44 @@ fn desired_frontends(service: &Service, slices: &[Slice]) -> BTreeMap<Frontend, 
 
 /// The ready endpoints of a port; if there are none, the terminating endpoints that still serve.
 fn select_endpoints(local_only: bool, slices: &[Slice], port: &ServicePort) -> Targets {
-    let (mut ready, mut terminating, mut elsewhere) = (BTreeSet::new(), BTreeSet::new(), false);
-    let mut serving = BTreeSet::new();
+    let mut usable = Vec::new();
     for slice in slices {
-        let matching = slice
-            .ports
-            .iter()
-            .filter(|target| target.name == port.name && target.protocol == port.protocol);
-        for target in matching {
-            for endpoint in &slice.endpoints {
-                let backend = Backend { address: endpoint.address, port: target.port };
-                if endpoint.ready || endpoint.serving {
-                    serving.insert(backend);
-                }
-                if local_only && !endpoint.local {
-                    elsewhere |= endpoint.ready || endpoint.serving && endpoint.terminating;
-                    continue;
-                }
-                if endpoint.ready {
-                    ready.insert(backend);
-                } else if endpoint.serving && endpoint.terminating {
-                    terminating.insert(backend);
-                }
-            }
+        let is_this = |one: &&ServicePort| one.name == port.name && one.protocol == port.protocol;
+        for target in slice.ports.iter().filter(is_this) {
+            let backend = |one: &Endpoint| Backend { address: one.address, port: target.port };
+            usable.extend(slice.endpoints.iter().map(|one| (backend(one), one)));
         }
     }
-    let backends = if ready.is_empty() { terminating } else { ready };
-    let refusal = (backends.is_empty() && elsewhere).then_some(Refusal::Drop);
-    Targets { backends, serving, refusal, sources: None }
+    usable.retain(|(_, one)| one.ready || one.serving);
+    let serving = usable.iter().map(|(backend, _)| *backend).collect();
+    usable.retain(|(_, one)| one.ready || one.terminating);
+    let any = !usable.is_empty();
+    usable.retain(|(_, one)| one.local || !local_only);
+    if usable.iter().any(|(_, one)| one.ready) {
+        usable.retain(|(_, one)| one.ready);
+        if !local_only {
+            follow_hints(&mut usable);
+        }
+    }
+    Targets {
+        backends: usable.iter().map(|(backend, _)| *backend).collect(),
+        remote: usable.iter().filter(|(_, one)| !one.local).map(|(_, one)| one.address).collect(),
+        serving,
+        refusal: (any && usable.is_empty()).then_some(Refusal::Drop),
+        sources: None,
+    }
+}
+
+/// Keeps the endpoints that are meant for this node, or else for its zone. Hints of one kind count
+/// only if every endpoint has them, and one of them applies.
+fn follow_hints(ready: &mut Vec<(Backend, &Endpoint)>) {
+    let kinds: [fn(&Endpoint) -> Option<bool>; 2] = [|one| one.for_node, |one| one.for_zone];
+    for hint in kinds {
+        let hints = || ready.iter().map(|(_, one)| hint(one));
+        if hints().all(|one| one.is_some()) && hints().any(|one| one == Some(true)) {
+            return ready.retain(|(_, one)| hint(one) == Some(true));
+        }
+    }
 }
 
 /// Assigns each desired backend an index. Existing backends keep theirs where possible.

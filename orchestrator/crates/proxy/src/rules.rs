@@ -30,6 +30,7 @@ const TCP_SYN: u8 = 2;
 const STATE_ESTABLISHED: u32 = 2;
 const STATE_RELATED: u32 = 4;
 const STATE_NEW: u32 = 8;
+const STATUS_DESTINATION_NAT: u32 = 32;
 
 /// Where a packet's addresses are in the network header.
 #[derive(Clone, Copy)]
@@ -118,6 +119,16 @@ pub(super) fn established(rule: &mut Attributes<'_>) {
 /// Matches `ct state new`.
 pub(super) fn new_connection(rule: &mut Attributes<'_>) {
     connection_state(rule, STATE_NEW);
+}
+
+/// Matches `ct status dnat`, or its absence.
+pub(super) fn translated(rule: &mut Attributes<'_>, is: bool) {
+    expression(rule, "ct", |ct| {
+        ct.u32(1, KEY);
+        ct.u32(2, 2); // the status
+    });
+    bitwise(rule, KEY, STATUS_DESTINATION_NAT.to_ne_bytes(), [0; 4]);
+    compare(rule, if is { NOT_EQUAL } else { EQUAL }, &[0; 4]);
 }
 
 fn connection_state(rule: &mut Attributes<'_>, any_of: u32) {

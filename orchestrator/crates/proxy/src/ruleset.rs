@@ -11,6 +11,7 @@
 //!   set sticky { type ipv4_addr . inet_proto . inet_service . ipv4_addr . inet_service }
 //!   set closed { type ipv4_addr . inet_proto . inet_service }
 //!   set hairpin { type ipv4_addr . ipv4_addr }
+//!   set remote { type ipv4_addr }
 //!   set restricted { type ipv4_addr . inet_proto . inet_service }
 //!   set admitted { type ipv4_addr . inet_proto . inet_service . ipv4_addr . ipv4_addr }
 //!   chain sources { for each prefix length: frontend . source range @admitted return; else drop }
@@ -22,13 +23,15 @@
 //!   chain prerouting { type nat hook prerouting priority dstnat
 //!     ip daddr . meta l4proto . th dport @restricted jump sources
 //!     ip daddr . meta l4proto . th dport vmap @svc
-//!     fib daddr type local meta l4proto . th dport vmap @ports }
+//!     fib daddr type local meta l4proto . th dport vmap @ports
+//!     before each of these two, the same for ip saddr 10.244.0.0/16 with the internal map }
 //!   chain output { type nat hook output priority -100
-//!     the same three rules }
+//!     the same, with the internal maps for every source }
 //!   chain postrouting { type nat hook postrouting priority srcnat
 //!     ip saddr . ip daddr @hairpin masquerade
 //!     ip saddr 127.0.0.0/8 oif != lo masquerade
-//!     ip saddr 10.244.0.0/16 ip daddr != 10.244.0.0/16 oif != lo masquerade }
+//!     ip saddr 10.244.0.0/16 ip daddr != 10.244.0.0/16 oif != lo masquerade
+//!     ct status dnat ip saddr != 10.244.0.0/16 ip daddr @remote oif != lo masquerade }
 //!   chain loopback { type filter hook prerouting priority raw
 //!     ip daddr 127.0.0.0/8 iif != lo drop }
 //!   chain clamp { type filter hook forward priority mangle
@@ -48,7 +51,12 @@
 //! The chains `cN` and `nN` serve every Service with `N` endpoints, so a Service costs elements only;
 //! `nN` is for node ports, whose keys hold no address. The drawn number is part of the key (shown as
 //! `mark`, the 32-bit type whose listing is unambiguous). Services with session affinity share a chain
-//! with those that have as many endpoints and the same time-out.
+//! with those that have as many endpoints and the same time-out. Internal frontends have twins of
+//! these chains, and of `svc`, `ports`, `ep` and `sticky`, whose names end in `-internal`.
+//!
+//! A client outside the pod range is masqueraded if its endpoint is on another machine, which would
+//! otherwise answer it directly. That is never so under the traffic policy `Local`, and pods always
+//! see each other's addresses. No packet is marked, so none is masqueraded again in its tunnel.
 //!
 //! A packet still addressed to the Service range after translation has no Service, and is rejected
 //! instead of following the default route. So is a packet to an external address without endpoints.
@@ -61,8 +69,8 @@
 //! The chain `clamp` keeps TCP working over a route that carries less than the pod's own link, as a
 //! VPN does that came up after the pod, also where ICMP is dropped.
 
-use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddrV4};
 
 use super::message::{
     self, Attributes, Batch, DEL_ELEMENT, DEL_TABLE, EncodedBatch, F_CREATE, GET_ELEMENT,
@@ -71,9 +79,9 @@ use super::message::{
 use super::plan::{Changes, Element, Frontend, Protocol};
 use super::rules::{
     Address, CLIENT, DATA, DROP, EQUAL, GOTO, JUMP, KEY, NOT_EQUAL, NUMBER, RETURN, VERDICT,
-    clamp_segment_size, compare_address, drop_from_outside, expression, load_address,
+    between, clamp_segment_size, compare_address, drop_from_outside, expression, load_address,
     load_frontend, load_protocol_and_port, load_source_range, lookup, loopback, masquerade_outside,
-    new_connection, reject, rule, to_this_node, translate, verdict,
+    new_connection, reject, rule, to_this_node, translate, translated, verdict,
 };
 use api::Cidr;
 
@@ -81,15 +89,34 @@ use api::Cidr;
 /// takes less than 100.
 pub(super) const CHUNK: usize = 400;
 
-const MAP_SERVICES: &str = "svc";
-const MAP_PORTS: &str = "ports";
-const MAP_ENDPOINTS: &str = "ep";
 const MAP_CLIENTS: &str = "clients";
-const SET_STICKY: &str = "sticky";
 const SET_CLOSED: &str = "closed";
 const SET_RESTRICTED: &str = "restricted";
 const SET_ADMITTED: &str = "admitted";
 const SET_HAIRPIN: &str = "hairpin";
+const SET_REMOTE: &str = "remote";
+
+/// The sets that lead a frontend to its endpoints.
+struct Dispatch {
+    services: &'static str,
+    ports: &'static str,
+    endpoints: &'static str,
+    sticky: &'static str,
+}
+
+impl Dispatch {
+    fn of(internal: bool) -> Self {
+        match internal {
+            false => Self { services: "svc", ports: "ports", endpoints: "ep", sticky: "sticky" },
+            true => Self {
+                services: "svc-internal",
+                ports: "ports-internal",
+                endpoints: "ep-internal",
+                sticky: "sticky-internal",
+            },
+        }
+    }
+}
 
 const MAP_FLAG: u32 = 0x8;
 /// `NFT_SET_TIMEOUT | NFT_SET_EVAL`: rules add elements, and the elements expire.
@@ -110,7 +137,7 @@ const DELETE: u32 = 2;
 const HOOK_PREROUTING: u32 = 0;
 pub(super) const HOOK_INPUT: u32 = 1;
 pub(super) const HOOK_FORWARD: u32 = 2;
-const HOOK_OUTPUT: u32 = 3;
+pub(super) const HOOK_OUTPUT: u32 = 3;
 const HOOK_POSTROUTING: u32 = 4;
 
 /// The pod and Service ranges that the rules match.
@@ -125,6 +152,8 @@ pub(super) struct Ranges {
 pub(super) struct Writer {
     table: String,
     ranges: Ranges,
+    /// A socket of this node that only pods and the node itself may reach.
+    pub(super) private: Option<SocketAddrV4>,
     chains: BTreeSet<DispatchChain>,
     sequence: u32,
 }
@@ -133,22 +162,34 @@ pub(super) struct Writer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct DispatchChain {
     node_port: bool,
+    internal: bool,
     count: u32,
     /// In seconds.
     affinity: Option<u32>,
 }
 
 impl DispatchChain {
+    fn new(frontend: Frontend, count: u32, affinity: Option<u32>) -> Self {
+        Self { node_port: frontend.is_node_port(), internal: frontend.internal, count, affinity }
+    }
+
     fn name(self) -> String {
         let kind = if self.node_port { 'n' } else { 'c' };
         let affinity = self.affinity.map(|seconds| format!("-{seconds}")).unwrap_or_default();
-        format!("{kind}{}{affinity}", self.count)
+        let internal = if self.internal { "-internal" } else { "" };
+        format!("{kind}{}{affinity}{internal}", self.count)
     }
 }
 
 impl Writer {
     pub(super) fn new(table: &str, ranges: Ranges) -> Self {
-        Self { table: table.to_owned(), ranges, chains: BTreeSet::new(), sequence: 1 }
+        Self {
+            table: table.to_owned(),
+            ranges,
+            private: None,
+            chains: BTreeSet::new(),
+            sequence: 1,
+        }
     }
 
     /// Replaces the table, elements and all, in one step: nothing is ever missing in between.
@@ -191,15 +232,7 @@ impl Writer {
                 lookup(rule, SET_RESTRICTED, KEY, None);
                 verdict(rule, JUMP, Some("sources"));
             });
-            rule(batch, name, |rule| {
-                load_frontend(rule, false);
-                lookup(rule, MAP_SERVICES, KEY, Some(VERDICT));
-            });
-            rule(batch, name, |rule| {
-                to_this_node(rule);
-                load_protocol_and_port(rule, KEY);
-                lookup(rule, MAP_PORTS, KEY, Some(VERDICT));
-            });
+            self.declare_dispatch(batch, name, hook);
         }
         self.declare_masquerade(batch);
         base_chain(batch, "loopback", "filter", HOOK_PREROUTING, -300);
@@ -221,11 +254,45 @@ impl Writer {
             });
         }
         base_chain(batch, "input", "filter", HOOK_INPUT, 0);
+        if let Some(socket) = self.private {
+            let (address, port) = (socket.ip().octets(), socket.port().to_be_bytes());
+            rule(batch, "input", |rule| {
+                compare_address(rule, Address::Source, self.ranges.cluster, NOT_EQUAL);
+                load_frontend(rule, false);
+                between(rule, KEY, &address, &address);
+                between(rule, KEY + 2, &port, &port);
+                drop_from_outside(rule);
+            });
+        }
         for name in ["forward", "local", "input"] {
             reject(batch, name, |rule| {
                 new_connection(rule);
                 load_frontend(rule, false);
                 lookup(rule, SET_CLOSED, KEY, None);
+            });
+        }
+    }
+
+    /// The lookups of a frontend: by its address before the node ports, and internal ones first.
+    fn declare_dispatch(&self, batch: &mut Batch<'_>, chain: &str, hook: u32) {
+        for (node_port, internal) in [(false, true), (false, false), (true, true), (true, false)] {
+            let sets = Dispatch::of(internal);
+            rule(batch, chain, |rule| {
+                if internal && hook == HOOK_PREROUTING {
+                    compare_address(rule, Address::Source, self.ranges.cluster, EQUAL);
+                }
+                if node_port {
+                    to_this_node(rule);
+                    load_protocol_and_port(rule, KEY);
+                } else {
+                    load_frontend(rule, false);
+                }
+                lookup(
+                    rule,
+                    if node_port { sets.ports } else { sets.services },
+                    KEY,
+                    Some(VERDICT),
+                );
             });
         }
     }
@@ -245,6 +312,13 @@ impl Writer {
         rule(batch, "postrouting", |rule| {
             compare_address(rule, Address::Source, self.ranges.cluster, EQUAL);
             compare_address(rule, Address::Destination, self.ranges.cluster, NOT_EQUAL);
+            masquerade_outside(rule);
+        });
+        rule(batch, "postrouting", |rule| {
+            translated(rule, true);
+            compare_address(rule, Address::Source, self.ranges.cluster, NOT_EQUAL);
+            load_address(rule, Address::Destination, KEY);
+            lookup(rule, SET_REMOTE, KEY, None);
             masquerade_outside(rule);
         });
     }
@@ -269,7 +343,7 @@ fn declare_sources(batch: &mut Batch<'_>) {
 fn add(batch: &mut Batch<'_>, chains: &mut BTreeSet<DispatchChain>, elements: &[Element]) {
     for element in elements {
         if let Element::Service { frontend, count, affinity } = *element {
-            let dispatch = DispatchChain { node_port: frontend.is_node_port(), count, affinity };
+            let dispatch = DispatchChain::new(frontend, count, affinity);
             if chains.insert(dispatch) {
                 declare_dispatch_chain(batch, dispatch);
             }
@@ -287,9 +361,9 @@ pub(super) fn remove(table: &str, sequence: u32) -> EncodedBatch {
 
 /// A request for a node port's element, which fails if there is none.
 pub(super) fn query_node_port(table: &str, protocol: Protocol, port: u16) -> EncodedBatch {
-    let frontend = Frontend { address: Ipv4Addr::UNSPECIFIED, protocol, port };
+    let frontend = Frontend::new(Ipv4Addr::UNSPECIFIED, protocol, port);
     message::query(table, GET_ELEMENT, 1, |list| {
-        list.text(2, MAP_PORTS);
+        list.text(2, Dispatch::of(false).ports);
         list.nest(3, |elements| {
             elements.nest(1, |out| out.nest(1, |out| out.bytes(1, &frontend_key(frontend)[4..])));
         });
@@ -305,21 +379,25 @@ pub(super) fn drop_table(batch: &mut Batch<'_>) {
 fn declare_sets(batch: &mut Batch<'_>) {
     let frontend = [TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT];
     let drawn = [TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT, TYPE_MARK];
-    batch.push(NEW_SET, F_CREATE, |set| {
-        set_head(set, MAP_SERVICES, 1, MAP_FLAG, &frontend);
-        set.u32(6, VERDICT_TYPE);
-        set.u32(7, 0);
-    });
-    batch.push(NEW_SET, F_CREATE, |set| {
-        set_head(set, MAP_PORTS, 4, MAP_FLAG, &frontend[1..]);
-        set.u32(6, VERDICT_TYPE);
-        set.u32(7, 0);
-    });
-    batch.push(NEW_SET, F_CREATE, |set| {
-        set_head(set, MAP_ENDPOINTS, 2, MAP_FLAG, &drawn);
-        set.u32(6, joined(&[TYPE_ADDRESS, TYPE_PORT]));
-        set.u32(7, 8);
-    });
+    let sticky = [TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT, TYPE_ADDRESS, TYPE_PORT];
+    for (id, sets) in [(10, Dispatch::of(false)), (20, Dispatch::of(true))] {
+        for (id, name, key) in
+            [(id, sets.services, &frontend[..]), (id + 1, sets.ports, &frontend[1..])]
+        {
+            batch.push(NEW_SET, F_CREATE, |set| {
+                set_head(set, name, id, MAP_FLAG, key);
+                set.u32(6, VERDICT_TYPE);
+                set.u32(7, 0);
+            });
+        }
+        batch.push(NEW_SET, F_CREATE, |set| {
+            set_head(set, sets.endpoints, id + 2, MAP_FLAG, &drawn);
+            set.u32(6, joined(&[TYPE_ADDRESS, TYPE_PORT]));
+            set.u32(7, 8);
+        });
+        batch.push(NEW_SET, F_CREATE, |set| set_head(set, sets.sticky, id + 3, 0, &sticky));
+    }
+    batch.push(NEW_SET, F_CREATE, |set| set_head(set, SET_REMOTE, 1, 0, &[TYPE_ADDRESS]));
     batch.push(NEW_SET, F_CREATE, |set| {
         set_head(set, SET_HAIRPIN, 3, 0, &[TYPE_ADDRESS, TYPE_ADDRESS]);
     });
@@ -334,8 +412,6 @@ fn declare_sets(batch: &mut Batch<'_>) {
         set.u32(7, 8);
         set.nest(9, |description| description.u32(1, CLIENTS_MAX));
     });
-    let sticky = [TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT, TYPE_ADDRESS, TYPE_PORT];
-    batch.push(NEW_SET, F_CREATE, |set| set_head(set, SET_STICKY, 6, 0, &sticky));
 }
 
 pub(super) fn set_head(set: &mut Attributes<'_>, name: &str, id: u32, flags: u32, key: &[u32]) {
@@ -359,14 +435,14 @@ fn declare_dispatch_chain(batch: &mut Batch<'_>, dispatch: DispatchChain) {
             load_address(rule, Address::Source, CLIENT);
             load_frontend(rule, dispatch.node_port);
             lookup(rule, MAP_CLIENTS, CLIENT, Some(NUMBER));
-            lookup(rule, SET_STICKY, KEY, None);
+            lookup(rule, Dispatch::of(dispatch.internal).sticky, KEY, None);
             update_affinity(rule, UPDATE, NUMBER, seconds);
             translate(rule, NUMBER);
         });
         rule(batch, &name, |rule| {
             load_address(rule, Address::Source, CLIENT);
             load_frontend(rule, dispatch.node_port);
-            pick_random_endpoint(rule, dispatch.count);
+            pick_random_endpoint(rule, dispatch);
             // Delete first: an update alone would keep the client's old endpoint.
             update_affinity(rule, DELETE, DATA, seconds);
             update_affinity(rule, UPDATE, DATA, seconds);
@@ -375,19 +451,19 @@ fn declare_dispatch_chain(batch: &mut Batch<'_>, dispatch: DispatchChain) {
     }
     rule(batch, &name, |rule| {
         load_frontend(rule, dispatch.node_port);
-        pick_random_endpoint(rule, dispatch.count);
+        pick_random_endpoint(rule, dispatch);
         translate(rule, DATA);
     });
 }
 
-/// Draws a number below `count`, and finds the endpoint with that number.
-fn pick_random_endpoint(rule: &mut Attributes<'_>, count: u32) {
+/// Draws a number below the count of endpoints, and finds the endpoint with that number.
+fn pick_random_endpoint(rule: &mut Attributes<'_>, dispatch: DispatchChain) {
     expression(rule, "numgen", |numgen| {
         numgen.u32(1, NUMBER);
-        numgen.u32(2, count);
+        numgen.u32(2, dispatch.count);
         numgen.u32(3, 1); // random
     });
-    lookup(rule, MAP_ENDPOINTS, KEY, Some(DATA));
+    lookup(rule, Dispatch::of(dispatch.internal).endpoints, KEY, Some(DATA));
 }
 
 /// Records the client's endpoint for `seconds`, or deletes the record. The rule ends here if the
@@ -419,19 +495,11 @@ pub(super) fn base_chain(batch: &mut Batch<'_>, name: &str, kind: &str, hook: u3
 }
 
 fn push_elements(batch: &mut Batch<'_>, message: u16, flags: u16, elements: &[Element]) {
-    let sets = [
-        MAP_SERVICES,
-        MAP_PORTS,
-        MAP_ENDPOINTS,
-        SET_STICKY,
-        SET_CLOSED,
-        SET_RESTRICTED,
-        SET_ADMITTED,
-        SET_HAIRPIN,
-    ];
-    for set in sets {
-        let of_set: Vec<&Element> =
-            elements.iter().filter(|element| set_of(element) == set).collect();
+    let mut sets: BTreeMap<&str, Vec<&Element>> = BTreeMap::new();
+    for element in elements {
+        sets.entry(set_of(element)).or_default().push(element);
+    }
+    for (set, of_set) in sets {
         for chunk in of_set.chunks(CHUNK) {
             batch.push(message, flags, |list| {
                 list.text(2, set);
@@ -447,11 +515,13 @@ fn push_elements(batch: &mut Batch<'_>, message: u16, flags: u16, elements: &[El
 
 fn set_of(element: &Element) -> &'static str {
     match element {
-        Element::Service { frontend, .. } if frontend.is_node_port() => MAP_PORTS,
-        Element::Dropped(frontend) if frontend.is_node_port() => MAP_PORTS,
-        Element::Service { .. } | Element::Dropped(_) => MAP_SERVICES,
-        Element::Endpoint { .. } => MAP_ENDPOINTS,
-        Element::Sticky { .. } => SET_STICKY,
+        Element::Service { frontend, .. } | Element::Dropped(frontend) => {
+            let sets = Dispatch::of(frontend.internal);
+            if frontend.is_node_port() { sets.ports } else { sets.services }
+        }
+        Element::Endpoint { frontend, .. } => Dispatch::of(frontend.internal).endpoints,
+        Element::Sticky { frontend, .. } => Dispatch::of(frontend.internal).sticky,
+        Element::Remote(_) => SET_REMOTE,
         Element::Closed(_) => SET_CLOSED,
         Element::Restricted(_) => SET_RESTRICTED,
         Element::Admitted { .. } => SET_ADMITTED,
@@ -462,7 +532,7 @@ fn set_of(element: &Element) -> &'static str {
 fn push_element(out: &mut Attributes<'_>, element: &Element) {
     match *element {
         Element::Service { frontend, count, affinity } => {
-            let dispatch = DispatchChain { node_port: frontend.is_node_port(), count, affinity };
+            let dispatch = DispatchChain::new(frontend, count, affinity);
             push_verdict(out, frontend, |verdict| {
                 verdict.i32(1, GOTO);
                 verdict.text(2, &dispatch.name());
@@ -488,6 +558,7 @@ fn push_element(out: &mut Attributes<'_>, element: &Element) {
         Element::Closed(frontend) | Element::Restricted(frontend) => {
             out.nest(1, |out| out.bytes(1, &frontend_key(frontend)))
         }
+        Element::Remote(address) => out.nest(1, |out| out.bytes(1, &address.octets())),
         Element::Hairpin(address) => {
             let key = [address.octets(), address.octets()].concat();
             out.nest(1, |out| out.bytes(1, &key));

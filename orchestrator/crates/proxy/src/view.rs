@@ -2,7 +2,7 @@
 //! slice must not take down the other slices of its Service.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 
 use serde_json::Value;
 
@@ -72,12 +72,33 @@ fn sources(service: &stored_view::Service) -> Option<BTreeSet<Cidr>> {
     (!list.trim().is_empty()).then(|| list.split(',').filter_map(Cidr::lenient).collect())
 }
 
+/// Where this node is.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Place<'a> {
+    pub(super) node: &'a str,
+    pub(super) zone: Option<&'a str>,
+}
+
+/// The endpoints of `kube-dns` on a node that has its own name server.
+pub(super) fn name_server(socket: SocketAddrV4) -> Slice {
+    let port = |(name, protocol): (&str, _)| ServicePort {
+        name: name.to_owned(),
+        protocol,
+        port: socket.port(),
+        ..ServicePort::default()
+    };
+    Slice {
+        ports: [("dns", Protocol::Udp), ("dns-tcp", Protocol::Tcp)].map(port).into(),
+        endpoints: vec![Endpoint::local(*socket.ip())],
+    }
+}
+
 /// `None` for slices of other address families.
-pub(super) fn slice(stored: &stored_view::EndpointSlice, node_name: &str) -> Option<Slice> {
+pub(super) fn slice(stored: &stored_view::EndpointSlice, here: Place<'_>) -> Option<Slice> {
     if stored.address_type != "IPv4" {
         return None;
     }
-    let endpoints = stored.endpoints.iter().filter_map(|endpoint| one(endpoint, node_name));
+    let endpoints = stored.endpoints.iter().filter_map(|endpoint| one(endpoint, here));
     Some(Slice {
         ports: stored.ports.iter().filter_map(port).collect(),
         endpoints: endpoints.collect(),
@@ -94,14 +115,20 @@ fn port(port: &Value) -> Option<ServicePort> {
 }
 
 /// Reads one endpoint. By convention only its first address is used.
-fn one(endpoint: &Value, node_name: &str) -> Option<Endpoint> {
+fn one(endpoint: &Value, here: Place<'_>) -> Option<Endpoint> {
+    let hint = |kind: &str, own: Option<&str>| {
+        let names = endpoint["hints"][kind].as_array().filter(|names| !names.is_empty())?;
+        Some(own.is_some_and(|own| names.iter().any(|one| one["name"] == own)))
+    };
     let EndpointConditions { ready, serving, terminating } = EndpointConditions::of(endpoint);
     Some(Endpoint {
         address: endpoint["addresses"][0].as_str()?.parse().ok()?,
         ready,
         serving,
         terminating,
-        local: endpoint["nodeName"].as_str() == Some(node_name),
+        local: endpoint["nodeName"].as_str() == Some(here.node),
+        for_node: hint("forNodes", Some(here.node)),
+        for_zone: hint("forZones", here.zone),
     })
 }
 
@@ -116,7 +143,7 @@ mod tests {
         let read = |conditions: Value| {
             let endpoint =
                 json!({"addresses": ["10.244.0.5"], "nodeName": "a", "conditions": conditions});
-            let endpoint = one(&endpoint, "a").expect("readable");
+            let endpoint = one(&endpoint, Place::default()).expect("readable");
             (endpoint.ready, endpoint.serving, endpoint.terminating)
         };
         assert_eq!(read(json!(null)), (true, true, false));
@@ -128,7 +155,7 @@ mod tests {
     #[test]
     fn what_cannot_be_read_is_left_out() {
         for endpoint in [json!({}), json!({"addresses": ["fd00::1"]}), json!({"addresses": []})] {
-            assert_eq!(one(&endpoint, "a"), None, "{endpoint}");
+            assert_eq!(one(&endpoint, Place::default()), None, "{endpoint}");
         }
         assert_eq!(port(&json!({"port": 70000})), None);
         assert_eq!(port(&json!({"port": 80, "protocol": "QUIC"})), None);

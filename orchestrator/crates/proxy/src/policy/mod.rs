@@ -6,33 +6,35 @@
 //! ```
 //!
 //! A changed policy replaces the table in one transaction. A pod that comes, goes or is relabelled
-//! changes one element in each set that selects it. Without policies there is no table, and pods are
-//! watched only from the first policy on. Like that of Services, the table outlives the process.
+//! changes one element in each set that selects it. Without policies there is no table, and no pod
+//! is watched. Like that of Services, the table outlives the process.
 
 mod compile;
 mod members;
+mod objects;
 mod table;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 
 use super::guard::{Removal, TableMonitor};
 use super::message::{self, Batch, EncodedBatch, GET_TABLE};
 use super::socket::Socket;
-use super::{DirtySet, KernelError, RETRY, commit, ruleset, view};
-use api::cluster_dns;
-use api::{Cidr, Key};
-use client::view::{EndpointSlice, Namespace, NetworkPolicy, Pod};
+use super::{DirtySet, KernelError, Options, ProxyConfig, RETRY, commit, ruleset};
+use api::kinds::POD;
+use api::{Cidr, cluster_dns};
+use client::backend::Scope;
+use client::view::NetworkPolicy;
 use client::{Cache, Context};
-use compile::{Labels, Rules};
-use members::{Element, Members};
+use compile::Rules;
+use members::Members;
+use objects::Objects;
 
-/// The dirty-set name for any policy change. A pod's name there is `namespace/name`.
+/// The dirty-set name for any policy change.
 const POLICIES: &str = "policies";
-/// The dirty-set name of the built-in name server.
-const NAME_SERVER: &str = "dns";
+/// The dirty-set name for a new list of all pods.
+const RELISTED: &str = "relisted";
 
 /// The name of the policy table. With the Service table's prefix it would pass for another
 /// cluster's.
@@ -40,113 +42,93 @@ pub(super) fn table_name(services: &str) -> String {
     format!("policy-{services}")
 }
 
-/// Enforces the policies on the pods of `range`, until it is dropped.
+/// Enforces the policies until it is dropped.
 pub(super) async fn enforce(
     context: &Context,
-    table: String,
-    range: Cidr,
+    config: ProxyConfig,
+    options: Options,
 ) -> Result<Infallible, KernelError> {
     let (policies, dirty) = (context.caches.get::<NetworkPolicy>(), DirtySet::default());
     let marks = dirty.clone();
     policies.subscribe(move |_| marks.add(POLICIES.to_owned()));
+    let objects = Objects::follow(context, config.node_name, options.name_server, &dirty).await;
     policies.synced().await;
-    let mut kernel = Kernel { table, socket: None, sequence: 1 };
-    if policies.is_empty() && kernel.table_exists().await {
-        kernel.write(ruleset::drop_table).await;
-    }
-    while policies.is_empty() {
-        dirty.wait().await;
-    }
-    let mut monitor = TableMonitor::open(&kernel.table)?;
-    let objects = Objects::follow(context, &dirty).await;
-    let (mut rules, mut members, mut stale) = (Rules::default(), Members::default(), true);
+    let enforcer = Enforcer { policies, objects, dirty, range: config.cluster_cidr, options };
+    let Enforcer { policies, objects, dirty, .. } = &enforcer;
+    let mut kernel = Kernel { table: table_name(&config.table), socket: None, sequence: 1 };
     loop {
-        let mut marks = dirty.take();
-        if marks.remove(POLICIES) || stale {
-            let now = Rules::compile(&policies.list(), &objects.labels(cluster_dns::NAMESPACE));
-            stale |= now != rules;
-            rules = now;
+        while policies.is_empty() && kernel.table_exists().await {
+            if !kernel.write(ruleset::drop_table).await {
+                tokio::time::sleep(RETRY).await;
+            }
         }
-        if stale {
-            (members, marks) = (Members::default(), objects.all());
+        while policies.is_empty() {
+            dirty.wait().await;
+            dirty.take();
         }
-        let changes = members.update(marks.into_iter().map(|name| {
-            let elements = objects.elements(&name, &rules);
-            (name, elements)
-        }));
-        if stale {
-            stale = !kernel.write(|batch| table::replace(batch, &rules, &changes, range)).await;
-        } else if !changes.is_empty() {
-            stale = !kernel.write(|batch| table::change(batch, &changes)).await;
-        }
+        let mut pods = context.backend().reflector(&POD, Scope::Summaries);
+        objects.read_pods(&mut pods, dirty).await;
         tokio::select! {
-            () = dirty.wait(), if !stale => {}
-            () = tokio::time::sleep(RETRY), if stale => {}
-            removed = monitor.removed(kernel.socket.as_ref()) => {
-                stale |= removed? == Removal::Seen
-                    || (!rules.is_empty() && !kernel.table_exists().await);
-                if stale {
-                    monitor.settle().await;
+            ended = enforcer.write(&mut kernel) => ended?,
+            never = objects.follow_pods(pods, dirty) => match never {},
+        }
+        objects.pods().clear();
+    }
+}
+
+struct Enforcer {
+    policies: Cache<NetworkPolicy>,
+    objects: Objects,
+    dirty: DirtySet,
+    range: Cidr,
+    options: Options,
+}
+
+impl Enforcer {
+    /// The sync loop. Returns when the last policy is gone.
+    async fn write(&self, kernel: &mut Kernel) -> Result<(), KernelError> {
+        let Self { policies, objects, dirty, range, options } = self;
+        let mut monitor = TableMonitor::open(&kernel.table)?;
+        let (mut rules, mut members, mut stale) = (Rules::default(), Members::default(), true);
+        loop {
+            let mut marks = dirty.take();
+            stale |= marks.remove(RELISTED);
+            if marks.remove(POLICIES) || stale {
+                let now = Rules::compile(&policies.list(), &objects.labels(cluster_dns::NAMESPACE));
+                stale |= now != rules;
+                rules = now;
+            }
+            if rules.is_empty() {
+                return Ok(());
+            }
+            objects.expand(&mut marks);
+            if stale {
+                (members, marks) = (Members::default(), objects.all());
+            }
+            let changes = members.update(marks.into_iter().map(|name| {
+                let elements = objects.elements(&name, &rules);
+                (name, elements)
+            }));
+            if stale {
+                let is_master = options.is_master;
+                let fill = |batch: &mut Batch<'_>| {
+                    table::replace(batch, &rules, &changes, *range, is_master)
+                };
+                stale = !kernel.write(fill).await;
+            } else if !changes.is_empty() {
+                stale = !kernel.write(|batch| table::change(batch, &changes)).await;
+            }
+            tokio::select! {
+                () = dirty.wait(), if !stale => {}
+                () = tokio::time::sleep(RETRY), if stale => {}
+                removed = monitor.removed(kernel.socket.as_ref()) => {
+                    stale |= removed? == Removal::Seen || !kernel.table_exists().await;
+                    if stale {
+                        monitor.settle().await;
+                    }
                 }
             }
         }
-    }
-}
-
-/// The caches that the sets are filled from.
-struct Objects {
-    pods: Cache<Pod>,
-    namespaces: Cache<Namespace>,
-    slices: Cache<EndpointSlice>,
-}
-
-impl Objects {
-    async fn follow(context: &Context, dirty: &DirtySet) -> Self {
-        let caches = &context.caches;
-        let this = Self { pods: caches.get(), namespaces: caches.get(), slices: caches.get() };
-        let marks = dirty.clone();
-        this.pods.subscribe(move |change| marks.add(change.key.to_string()));
-        let (marks, pods) = (dirty.clone(), this.pods.clone());
-        this.namespaces.subscribe(move |change| {
-            let pods = pods.in_namespace(&change.key.name);
-            pods.iter().for_each(|pod| marks.add(pod.meta.key().to_string()));
-            if change.key.name == cluster_dns::NAMESPACE {
-                marks.add(POLICIES.to_owned());
-            }
-        });
-        let marks = dirty.clone();
-        this.slices.subscribe(move |change| {
-            if change.key.name == cluster_dns::NAME {
-                marks.add(NAME_SERVER.to_owned());
-            }
-        });
-        tokio::join!(this.pods.synced(), this.namespaces.synced(), this.slices.synced());
-        this
-    }
-
-    fn all(&self) -> BTreeSet<String> {
-        self.pods.keys().iter().map(Key::to_string).chain([NAME_SERVER.to_owned()]).collect()
-    }
-
-    fn labels(&self, namespace: &str) -> Labels {
-        let namespace = self.namespaces.get(&Key::cluster(namespace));
-        namespace.map(|namespace| namespace.meta.labels.clone()).unwrap_or_default()
-    }
-
-    fn elements(&self, name: &str, rules: &Rules) -> Vec<Element> {
-        let found = if rules.is_empty() {
-            None
-        } else if name == NAME_SERVER {
-            let slice =
-                self.slices.get(&Key::namespaced(cluster_dns::NAMESPACE, cluster_dns::NAME));
-            slice.and_then(|slice| view::slice(&slice, "")).map(|it| members::of_name_server(&it))
-        } else {
-            self.pods.get(&view::key(name)).and_then(|pod| {
-                let namespace = self.namespaces.get(&Key::cluster(&pod.meta.namespace))?;
-                Some(members::of_pod(&pod, &namespace.meta.labels, rules))
-            })
-        };
-        found.unwrap_or_default()
     }
 }
 

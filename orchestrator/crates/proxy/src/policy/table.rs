@@ -3,9 +3,15 @@
 //! ```text
 //! table ip policy-orchestrator-… {
 //!   set pods { type ipv4_addr . ipv4_addr }                    each pod's address, twice
+//!   set remote { type ipv4_addr }                              the pods of other nodes
+//!   set nodes { type ipv4_addr }
 //!   set dns { type ipv4_addr . inet_proto . inet_service }
 //!   set s0 { type ipv4_addr }                                  one for each selector or port name
-//!   chain ingress-forward { hook forward; goto ingress }
+//!   chain ingress-forward { hook forward
+//!     ip saddr . ip saddr @pods goto ingress
+//!     ct status ! dnat ip saddr @nodes accept                  that node has checked it
+//!     goto ingress }
+//!   chain ingress-output { hook output; ip daddr @remote goto ingress }     not on masters
 //!   chain egress-forward { hook forward; goto egress }
 //!   chain egress-input { hook input; iif lo accept; goto egress }
 //!   chain ingress {
@@ -14,14 +20,19 @@
 //!     ip daddr @s0 ip saddr @s1 jump ingress-0                 for each peer of each rule
 //!     ip daddr @s0 drop                                        for each isolated set
 //!     ip daddr . ip daddr @pods accept
+//!     ip daddr @nodes accept
 //!     ip daddr 10.244.0.0/16 drop }                            a pod that is not known yet
 //!   chain ingress-0 { tcp dport 8000-8080 accept }
 //!   chain egress { the same, with the addresses exchanged }
 //! }
 //! ```
 //!
-//! A packet must pass both directions, after a Service's address has been translated. What the node
-//! itself sends meets neither.
+//! A packet must pass both directions, after a Service's address has been translated. Every
+//! node knows the rules of all pods, and checks a connection where it enters the cluster, before the
+//! client is masqueraded. So the pod's node can trust what another node sends straight to the pod.
+//! It cannot trust what that node sends to a node port, which may come from a masqueraded pod.
+//!
+//! A node always reaches its own pods. A master reaches all, for its API server and ingress proxy.
 
 use std::collections::BTreeMap;
 
@@ -31,27 +42,37 @@ use crate::message::{Attributes, Batch, DEL_ELEMENT, F_CREATE, NEW_ELEMENT, NEW_
 use crate::rules::{
     ACCEPT, Address, DROP, EQUAL, GOTO, JUMP, KEY, between, compare, compare_address,
     compare_with_loopback, established, load_address, load_frontend, load_protocol_and_port,
-    lookup, rule, verdict,
+    lookup, rule, translated, verdict,
 };
 use crate::ruleset::{
-    CHUNK, HOOK_FORWARD, HOOK_INPUT, TYPE_ADDRESS, TYPE_PORT, TYPE_PROTOCOL, base_chain, chain,
-    drop_table, frontend_key, set_head,
+    CHUNK, HOOK_FORWARD, HOOK_INPUT, HOOK_OUTPUT, TYPE_ADDRESS, TYPE_PORT, TYPE_PROTOCOL,
+    base_chain, chain, drop_table, frontend_key, set_head,
 };
 use api::Cidr;
 
 const SET_PODS: &str = "pods";
+const SET_REMOTE: &str = "remote";
+const SET_NODES: &str = "nodes";
 const SET_NAME_SERVER: &str = "dns";
 /// After the rejects of Services without endpoints.
 const PRIORITY: i32 = 10;
 
-pub(super) fn replace(batch: &mut Batch<'_>, rules: &Rules, elements: &Changes, pods: Cidr) {
+pub(super) fn replace(
+    batch: &mut Batch<'_>,
+    rules: &Rules,
+    elements: &Changes,
+    pods: Cidr,
+    is_master: bool,
+) {
     drop_table(batch);
-    if rules.is_empty() {
-        return;
-    }
     batch.push(NEW_TABLE, F_CREATE, |_| {});
     let socket = &[TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT][..];
-    let fixed = [(SET_PODS.into(), &[TYPE_ADDRESS; 2][..]), (SET_NAME_SERVER.into(), socket)];
+    let fixed = [
+        (SET_PODS.into(), &[TYPE_ADDRESS; 2][..]),
+        (SET_REMOTE.into(), &socket[..1]),
+        (SET_NODES.into(), &socket[..1]),
+        (SET_NAME_SERVER.into(), socket),
+    ];
     let key = |set: &Set| if matches!(set, Set::Port(_)) { socket } else { &socket[..1] };
     let sets = rules.sets.iter().enumerate().map(|(nth, set)| (set_name(nth), key(set)));
     for (id, (name, key)) in (1..).zip(sets.chain(fixed)) {
@@ -60,12 +81,36 @@ pub(super) fn replace(batch: &mut Batch<'_>, rules: &Rules, elements: &Changes, 
     change(batch, elements);
     if !rules.ingress.isolated.is_empty() {
         direction(batch, "ingress", &rules.ingress, [Address::Destination, Address::Source], pods);
+        ingress_hooks(batch, is_master);
     }
     if !rules.egress.isolated.is_empty() {
         direction(batch, "egress", &rules.egress, [Address::Source, Address::Destination], pods);
+        base_chain(batch, "egress-forward", "filter", HOOK_FORWARD, PRIORITY);
+        rule(batch, "egress-forward", |rule| verdict(rule, GOTO, Some("egress")));
         base_chain(batch, "egress-input", "filter", HOOK_INPUT, PRIORITY);
         verdict_rule(batch, "egress-input", ACCEPT, |rule| compare_with_loopback(rule, EQUAL));
         rule(batch, "egress-input", |rule| verdict(rule, GOTO, Some("egress")));
+    }
+}
+
+fn ingress_hooks(batch: &mut Batch<'_>, is_master: bool) {
+    let check = |batch: &mut Batch<'_>, chain: &str, key: &[Address], set: &str| {
+        rule(batch, chain, |rule| {
+            in_set(rule, key, set);
+            verdict(rule, GOTO, Some("ingress"));
+        });
+    };
+    base_chain(batch, "ingress-forward", "filter", HOOK_FORWARD, PRIORITY);
+    // A CNI plugin may give a pod an address that would otherwise be a node's.
+    check(batch, "ingress-forward", &[Address::Source; 2], SET_PODS);
+    verdict_rule(batch, "ingress-forward", ACCEPT, |rule| {
+        translated(rule, false);
+        in_set(rule, &[Address::Source], SET_NODES);
+    });
+    rule(batch, "ingress-forward", |rule| verdict(rule, GOTO, Some("ingress")));
+    if !is_master {
+        base_chain(batch, "ingress-output", "filter", HOOK_OUTPUT, PRIORITY);
+        check(batch, "ingress-output", &[Address::Destination], SET_REMOTE);
     }
 }
 
@@ -74,6 +119,8 @@ pub(super) fn change(batch: &mut Batch<'_>, changes: &Changes) {
     for (element, present) in changes {
         let (set, key) = match *element {
             Element::Pod(address) => (SET_PODS.to_owned(), address.octets().repeat(2)),
+            Element::Remote(address) => (SET_REMOTE.to_owned(), address.octets().to_vec()),
+            Element::Node(address) => (SET_NODES.to_owned(), address.octets().to_vec()),
             Element::Address(set, address) => (set_name(set), address.octets().to_vec()),
             Element::Port(set, socket) => (set_name(set), frontend_key(socket).to_vec()),
             Element::NameServer(socket) => {
@@ -125,13 +172,11 @@ fn direction(
         verdict_rule(batch, name, DROP, |rule| in_set(rule, &[subject], &set_name(*set)));
     }
     verdict_rule(batch, name, ACCEPT, |rule| in_set(rule, &[subject, subject], SET_PODS));
+    verdict_rule(batch, name, ACCEPT, |rule| in_set(rule, &[subject], SET_NODES));
     // A new pod runs a moment before its address is reported. TCP tries again after a second; a lost
     // DNS query would cost five.
     verdict_rule(batch, name, ACCEPT, |rule| to_socket(rule, SET_NAME_SERVER));
     verdict_rule(batch, name, DROP, |rule| compare_address(rule, subject, pods, EQUAL));
-    let hook = format!("{name}-forward");
-    base_chain(batch, &hook, "filter", HOOK_FORWARD, PRIORITY);
-    rule(batch, &hook, |rule| verdict(rule, GOTO, Some(name)));
 }
 
 fn match_peer(rule: &mut Attributes<'_>, address: Address, peer: &Peer) {

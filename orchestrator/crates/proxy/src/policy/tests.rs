@@ -26,7 +26,7 @@ fn a_relabelled_pod_changes_one_element_however_many_rules_select_it() {
             "metadata": {"namespace": "a", "labels": {"app": app}},
             "status": {"podIP": "10.244.0.5", "phase": phase},
         }));
-        let elements = of_pod(&pod.expect("a pod"), &Labels::new(), &rules);
+        let elements = of_pod(&pod.expect("a pod"), "", &Labels::new(), &rules);
         members.update([(name.to_owned(), elements)].into_iter())
     };
     let selected = Element::Address(1, Ipv4Addr::new(10, 244, 0, 5));

@@ -97,7 +97,9 @@ impl Script {
 }
 
 fn show(sign: char, element: &Element) -> String {
-    let frontend = |Frontend { address, protocol, port }| format!("{address} {protocol:?} {port}");
+    let frontend = |Frontend { address, protocol, port, internal }| {
+        format!("{address} {protocol:?} {port}{}", if internal { " internal" } else { "" })
+    };
     let mut line = format!("{sign} ");
     let _ = match *element {
         Element::Service { frontend: at, count, affinity } => {
@@ -117,6 +119,7 @@ fn show(sign: char, element: &Element) -> String {
             writeln!(line, "admitted {} {sources}", frontend(at))
         }
         Element::Hairpin(address) => writeln!(line, "hairpin {address}"),
+        Element::Remote(address) => writeln!(line, "remote {address}"),
     };
     line
 }
@@ -142,7 +145,8 @@ fn service(words: &[String]) -> Result<Service, Box<dyn Error>> {
     Ok(service)
 }
 
-/// `http/TCP/8080 10.244.0.5 10.244.0.6/starting 10.244.0.7/stopping 10.244.1.2/remote`
+/// `http/TCP/8080 10.244.0.5 10.244.0.6/starting 10.244.0.7/stopping 10.244.1.2/remote`. After a
+/// `+` come the hints: `node`, `other-node`, `zone` and `other-zone`.
 fn slice(words: &[String]) -> Result<Slice, Box<dyn Error>> {
     let mut slice = Slice::default();
     for word in words {
@@ -150,13 +154,18 @@ fn slice(words: &[String]) -> Result<Slice, Box<dyn Error>> {
             slice.ports.push(port_of(name, protocol, port)?);
             continue;
         }
-        let (address, state) = word.split_once('/').unwrap_or((word, "ready"));
+        let hints: Vec<&str> = word.split('+').collect();
+        let has = |hint: &str| hints.contains(&hint);
+        let hint = |own, other| (has(own) || has(other)).then(|| has(own));
+        let (address, state) = hints[0].split_once('/').unwrap_or((hints[0], "ready"));
         slice.endpoints.push(Endpoint {
             address: address.parse()?,
             ready: matches!(state, "ready" | "remote"),
             serving: matches!(state, "ready" | "remote" | "stopping"),
             terminating: matches!(state, "stopping" | "dead"),
             local: state != "remote",
+            for_node: hint("node", "other-node"),
+            for_zone: hint("zone", "other-zone"),
         });
     }
     Ok(slice)
@@ -205,6 +214,11 @@ fn node_ports_lead_to_the_same_endpoints() {
 #[test]
 fn external_addresses_follow_their_own_policy() {
     run("outside");
+}
+
+#[test]
+fn hints_keep_traffic_near_when_all_endpoints_have_them() {
+    run("hints");
 }
 
 #[test]

@@ -178,13 +178,7 @@ impl Node {
                 .to_vec()
         };
         let service = Service { ports: ports(port, Some(30_000 + port)), ..service };
-        let endpoints = pods.iter().map(|pod| Endpoint {
-            address: pod.address,
-            ready: true,
-            serving: true,
-            terminating: false,
-            local: true,
-        });
+        let endpoints = pods.iter().map(|pod| Endpoint::local(pod.address));
         let slice = Slice { ports: ports(8080, None), endpoints: endpoints.collect() };
         let changes = self.plan.set(&port.to_string(), Some(&service), &[slice]);
         self.commit(&changes);
@@ -262,7 +256,7 @@ fn packets_follow_the_elements() {
         assert_eq!(fetch(web), Err(ErrorKind::ConnectionRefused), "the last endpoint left");
         let dropped = [VIP, Ipv4Addr::UNSPECIFIED].map(|address| {
             let port = if address == VIP { 80 } else { 30_080 };
-            Element::Dropped(Frontend { address, protocol: Protocol::Tcp, port })
+            Element::Dropped(Frontend::new(address, Protocol::Tcp, port))
         });
         node.commit(&Changes { add: dropped.to_vec(), ..Changes::default() });
         for at in [web, node_port] {
@@ -476,13 +470,7 @@ fn ten_thousand_services_are_one_transaction() {
             let ports = |port| vec![ServicePort { port, ..ServicePort::default() }];
             let service =
                 Service { addresses: vec![address], ports: ports(80), ..Service::default() };
-            let endpoint = |last| Endpoint {
-                address: Ipv4Addr::new(10, 244, 0, last),
-                ready: true,
-                serving: true,
-                terminating: false,
-                local: true,
-            };
+            let endpoint = |last| Endpoint::local(Ipv4Addr::new(10, 244, 0, last));
             let slice = Slice { ports: ports(8080), endpoints: vec![endpoint(5), endpoint(6)] };
             all.append(node.plan.set(&nth.to_string(), Some(&service), &[slice]));
         }

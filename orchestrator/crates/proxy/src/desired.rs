@@ -1,0 +1,286 @@
+//! The desired state of the table, and the caches that it is computed from.
+//!
+//! Besides the Services, the plan holds the host ports of this node's pods, and on a node that is
+//! no master the way to the ingress proxies. Both are planned like Services with node ports.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::health::HealthChecks;
+use super::host_ports::HostPorts;
+use super::neighbours::Neighbours;
+use super::plan::{self, Changes, Endpoint, Plan, Protocol, ServicePort};
+use super::reservations::{IngressPorts, Port, Reservations};
+use super::view::{self, Place};
+use super::{COMPONENT, DirtySet, Options, ProxyConfig, conntrack};
+use api::{Key, cluster_dns};
+use client::exposure::{self, IngressServer, ReservedPorts};
+use client::view::{EndpointSlice, Index, Node, ObjectRef, SERVICE_NAME_LABEL, Service, View as _};
+use client::{Cache, Context, Severity};
+
+/// The dirty-set name of the reserved ports, and the plan's name of the way to the ingress proxies.
+/// A Service's name has a slash.
+pub(super) const PORTS: &str = "ports";
+/// Marks a Service that another proxy implements.
+const OTHER_PROXY: &str = "service.kubernetes.io/service-proxy-name";
+
+type Planned = (plan::Service, Vec<plan::Slice>);
+
+pub(super) struct DesiredState {
+    context: Context,
+    config: ProxyConfig,
+    options: Options,
+    services: Cache<Service>,
+    slices: Cache<EndpointSlice>,
+    /// Holds this node, whole.
+    pub(super) own_node: Cache<Node>,
+    nodes: Cache<Node>,
+    pub(super) host_ports: HostPorts,
+    health: HealthChecks,
+    reservations: Reservations,
+    pub(super) reserved: watch::Sender<ReservedPorts>,
+    to_ingress: Planned,
+    pub(super) plan: Arc<Plan>,
+}
+
+impl DesiredState {
+    pub(super) fn new(context: Context, config: ProxyConfig, options: Options) -> Self {
+        Self {
+            services: context.caches.get(),
+            slices: context.caches.get(),
+            own_node: context.caches.named(&Key::cluster(&config.node_name)),
+            nodes: context.caches.summaries(),
+            host_ports: HostPorts::default(),
+            health: HealthChecks::default(),
+            reservations: Reservations::default(),
+            reserved: watch::Sender::default(),
+            to_ingress: Planned::default(),
+            plan: Arc::default(),
+            context,
+            config,
+            options,
+        }
+    }
+
+    /// Marks changed Services dirty from now on, and returns once the caches are synced.
+    pub(super) async fn follow(&self, dirty: &DirtySet) {
+        let marks = dirty.clone();
+        self.services.subscribe(move |change| marks.add(change.key.to_string()));
+        let marks = dirty.clone();
+        self.slices.subscribe(move |change| {
+            // A slice that was moved from one Service to another concerns both.
+            change.sides().filter_map(|slice| slice_owner(slice)).for_each(|name| marks.add(name));
+        });
+        let (marks, services) = (dirty.clone(), self.services.clone());
+        let own = self.config.node_name.clone();
+        self.own_node.subscribe(move |change| {
+            if change.key.name != own {
+                return;
+            }
+            marks.add(PORTS.to_owned());
+            if change.old.and_then(|old| old.zone()) != change.new.and_then(|new| new.zone()) {
+                services.keys().iter().for_each(|key| marks.add(key.to_string()));
+            }
+        });
+        let (marks, slices, nodes) = (dirty.clone(), self.slices.clone(), self.nodes.clone());
+        self.nodes.subscribe(move |change| {
+            let servers = IngressServer::all(&slices, &nodes);
+            if servers.iter().any(|server| server.node == change.key.name) {
+                marks.add(PORTS.to_owned());
+            }
+        });
+        self.services.synced().await;
+        self.slices.synced().await;
+        self.own_node.synced().await;
+        self.nodes.synced().await;
+    }
+
+    /// Replans the dirty Services. Deleted Services come first, to free their addresses for the
+    /// others.
+    pub(super) fn update(&mut self, mut dirty: BTreeSet<String>) -> Changes {
+        let node = self.own_node.get(&Key::cluster(&self.config.node_name));
+        let mut reserve = dirty.contains(PORTS);
+        for name in &dirty {
+            let service = self.services.get(&view::key(name));
+            let ports = service.map(|service| balanced_ports(&service)).unwrap_or_default();
+            reserve |= self.reservations.want(name, ports);
+        }
+        if reserve {
+            self.reserve(node.as_deref());
+            dirty.insert(PORTS.to_owned());
+        }
+        let mut changes = Changes::default();
+        let (mut there, mut gone) = (Vec::new(), Vec::new());
+        let neighbours = Neighbours::of(&self.config.table);
+        let mut neighbours = neighbours.unwrap_or_else(|error| {
+            logging::warn!(%error, "cannot see which node ports other clusters forward");
+            None
+        });
+        for name in dirty {
+            let found = self.lookup(&name, node.as_deref().and_then(Node::zone));
+            self.report_health(&name, found.as_ref().map_or(&[], |(_, slices)| slices));
+            match found {
+                Some((mut service, slices)) => {
+                    if let Some(others) = &mut neighbours {
+                        self.yield_ports(&name, &mut service, others);
+                    }
+                    there.push((name, (service, slices)));
+                }
+                None => gone.push(name),
+            }
+        }
+        let plan = Arc::make_mut(&mut self.plan);
+        for name in gone {
+            changes.append(plan.set(&name, None, &[]));
+        }
+        for (name, (service, slices)) in there {
+            changes.append(plan.set(&name, Some(&service), &slices));
+        }
+        changes
+    }
+
+    /// Whether a port is in use. No event tells when it becomes free.
+    pub(super) fn waits_for_port(&self) -> bool {
+        !self.reserved.borrow().refused.is_empty()
+    }
+
+    /// Reserves the ports of load balancers and ingress proxies, and plans the way to the latter.
+    fn reserve(&mut self, node: Option<&Node>) {
+        let mut servers = IngressServer::all(&self.slices, &self.nodes);
+        let ports = |all: &[IngressServer]| -> BTreeSet<u16> {
+            all.iter().flat_map(|server| server.ports.values().copied()).collect()
+        };
+        let (taken, address) = (ports(&servers), node.and_then(exposure::address_of));
+        let is_here = |server: &IngressServer| Some(server.address) == address.map(IpAddr::V4);
+        let forwards = !self.options.is_master && address.is_some() && !servers.iter().any(is_here);
+        servers.retain(|server| forwards && server.is_shared);
+        let mut forwarded = ports(&servers);
+        forwarded.retain(|port| !self.host_ports.has(*port));
+        // Another provider's load balancers are not at the node's address.
+        let address = address.filter(|_| node.is_some_and(exposure::is_local_machine));
+        let reserved = self.reservations.sync(address, &IngressPorts { taken, forwarded });
+        self.to_ingress = to_ingress(&servers, &reserved);
+        self.reserved.send_replace(reserved);
+    }
+
+    fn report_health(&mut self, name: &str, slices: &[plan::Slice]) {
+        let key = view::key(name);
+        let port = self.services.get(&key).map_or(0, |service| service.spec.health_check_node_port);
+        let endpoints = slices.iter().flat_map(|slice| &slice.endpoints);
+        let here = endpoints.filter(|one| port != 0 && one.local && one.ready);
+        let here: BTreeSet<_> = here.map(|one| one.address).collect();
+        self.health.set(key, u16::try_from(port).unwrap_or(0), here.len());
+    }
+
+    /// Drops the node ports that another cluster already forwards, and records an event for each.
+    fn yield_ports(&self, name: &str, service: &mut plan::Service, others: &mut Neighbours) {
+        for port in &mut service.ports {
+            // Keep ports that we already forward, and ports on a single address, which cannot
+            // conflict.
+            let number = port.node_port.filter(|at| {
+                port.node_address.is_none()
+                    && !self.plan.forwards(port.protocol, *at)
+                    && others.forward(port.protocol, *at)
+            });
+            let Some(number) = number else { continue };
+            port.node_port = None;
+            logging::warn!(name, number, "another cluster of this machine forwards this port");
+            if let Some(service) = self.services.get(&view::key(name)) {
+                let about = ObjectRef::to(&*service);
+                let text = format!("Port {number} of this node leads to another cluster on it");
+                let events = &self.context.events;
+                events.report(COMPONENT, &about, Severity::Warning, "NodePortInUse", text);
+            }
+        }
+    }
+
+    /// The current state of a dirty Service or pod; `None` if it is gone.
+    fn lookup(&self, name: &str, zone: Option<&str>) -> Option<Planned> {
+        if name == PORTS {
+            return Some(self.to_ingress.clone());
+        }
+        if let Some(pod) = self.host_ports.get(name) {
+            return pod.map(|(service, slice)| (service, vec![slice]));
+        }
+        let service = self.services.get(&view::key(name))?;
+        if service.meta.labels.contains_key(OTHER_PROXY) {
+            return None;
+        }
+        if let Some(socket) = self.options.name_server.filter(|_| is_built_in_dns(&service)) {
+            return Some((view::service(&service), vec![view::name_server(socket)]));
+        }
+        let here = Place { node: &self.config.node_name, zone };
+        let slices = self.slices.by(Index::Service, name);
+        let slices = slices.iter().filter_map(|slice| view::slice(slice, here));
+        Some((view::service(&service), slices.collect()))
+    }
+
+    /// Deletes the conntrack entries of UDP flows to removed endpoints.
+    pub(super) async fn clear_stale_flows(&self) {
+        let (plan, pods) = (Arc::clone(&self.plan), self.config.cluster_cidr);
+        let cleaned = tokio::task::spawn_blocking(move || {
+            let local = conntrack::local_addresses()?;
+            let is_local = |address| local.contains(&address);
+            conntrack::clean(|flow| plan.is_stale(flow, is_local, |address| pods.contains(address)))
+        });
+        match cleaned.await.map_err(io::Error::other).flatten() {
+            Ok(count) => logging::debug!(count, "ended UDP flows to endpoints that are gone"),
+            Err(error) => logging::warn!(%error, "UDP flows may lead to endpoints that are gone"),
+        }
+    }
+}
+
+/// With a selector, `kube-dns` leads to the pods of a user's own name server.
+fn is_built_in_dns(service: &Service) -> bool {
+    service.meta.name == cluster_dns::NAME
+        && service.meta.namespace == cluster_dns::NAMESPACE
+        && service.spec.selector.is_empty()
+}
+
+fn slice_owner(slice: &EndpointSlice) -> Option<String> {
+    if IngressServer::of(slice).is_some() {
+        return Some(PORTS.to_owned());
+    }
+    let service = slice.meta().labels.get(SERVICE_NAME_LABEL)?;
+    Some(format!("{}/{service}", slice.meta().namespace))
+}
+
+/// The ports that a Service needs of this node.
+fn balanced_ports(service: &Service) -> Vec<Port> {
+    if !service.wants_load_balancer() || !exposure::is_managed(service) {
+        return Vec::new();
+    }
+    let port = |port: &client::view::ServicePort| {
+        Some((Protocol::parse(Some(&port.protocol))?, u16::try_from(port.port).ok()?))
+    };
+    service.spec.ports.iter().filter_map(port).collect()
+}
+
+/// Leads each reserved port to the proxies that have it. Those that are not ready are the last
+/// resort: their refusal is better than the silence of the reserving socket.
+fn to_ingress(servers: &[IngressServer], reserved: &ReservedPorts) -> Planned {
+    let target = |&port: &u16| ServicePort {
+        name: ReservedPorts::name("TCP", port),
+        port,
+        node_port: Some(port),
+        ..ServicePort::default()
+    };
+    let numbers: BTreeSet<&u16> = servers.iter().flat_map(|one| one.ports.values()).collect();
+    let ports = numbers.into_iter().map(target).filter(|it| reserved.ingress.contains(&it.name));
+    let slice = |server: &IngressServer| {
+        let IpAddr::V4(address) = server.address else { return None };
+        let ready = server.is_ready;
+        let endpoint =
+            Endpoint { ready, terminating: !ready, local: false, ..Endpoint::local(address) };
+        Some(plan::Slice {
+            ports: server.ports.values().map(target).collect(),
+            endpoints: vec![endpoint],
+        })
+    };
+    let service = plan::Service { ports: ports.collect(), ..plan::Service::default() };
+    (service, servers.iter().filter_map(slice).collect())
+}

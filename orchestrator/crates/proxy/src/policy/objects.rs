@@ -1,0 +1,151 @@
+//! The objects that the sets are filled from.
+//!
+//! Pods are followed without a cache, and only while there is a policy: they are by far the most
+//! that a node has to watch.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::net::SocketAddrV4;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use super::compile::{Labels, Rules};
+use super::members::{self, Element};
+use super::{POLICIES, RELISTED};
+use crate::{DirtySet, view};
+use api::{Key, cluster_dns};
+use client::backend::Record;
+use client::reflector::Reflector;
+use client::view::{EndpointSlice, Namespace, Node, Pod};
+use client::{Cache, Context};
+
+/// The dirty-set name of the built-in name server. A pod's name there is `namespace/name`.
+const NAME_SERVER: &str = "dns";
+/// Begin the dirty-set names of a node and of a namespace.
+const NODE: &str = "node:";
+const NAMESPACE: &str = "namespace:";
+
+pub(super) struct Objects {
+    pods: Mutex<BTreeMap<Key, Pod>>,
+    namespaces: Cache<Namespace>,
+    slices: Cache<EndpointSlice>,
+    nodes: Cache<Node>,
+    own_node: String,
+    own_name_server: Option<SocketAddrV4>,
+}
+
+impl Objects {
+    /// Marks the changes of all objects but pods from now on, and returns once they are listed.
+    pub(super) async fn follow(
+        context: &Context,
+        own_node: String,
+        own_name_server: Option<SocketAddrV4>,
+        dirty: &DirtySet,
+    ) -> Self {
+        let caches = &context.caches;
+        let (namespaces, slices, nodes) = (caches.get(), caches.get(), caches.summaries());
+        let this =
+            Self { pods: Mutex::default(), namespaces, slices, nodes, own_node, own_name_server };
+        let marks = dirty.clone();
+        this.nodes.subscribe(move |change| marks.add(format!("{NODE}{}", change.key.name)));
+        let marks = dirty.clone();
+        this.namespaces.subscribe(move |change| {
+            marks.add(format!("{NAMESPACE}{}", change.key.name));
+            if change.key.name == cluster_dns::NAMESPACE {
+                marks.add(POLICIES.to_owned());
+            }
+        });
+        let marks = dirty.clone();
+        this.slices.subscribe(move |change| {
+            if change.key.name == cluster_dns::NAME {
+                marks.add(NAME_SERVER.to_owned());
+            }
+        });
+        tokio::join!(this.namespaces.synced(), this.slices.synced(), this.nodes.synced());
+        this
+    }
+
+    /// Takes in the next list or the next changes of the pods.
+    pub(super) async fn read_pods(&self, reflector: &mut Reflector, dirty: &DirtySet) {
+        let parse = |record: Record| {
+            let pod = record.object().and_then(|object| object.ok()?.typed::<Pod>().ok());
+            (record.key, pod)
+        };
+        let update = loop {
+            // The reflector logs a failure, and pauses before it tries again.
+            if let Ok(update) = reflector.next(parse).await {
+                break update;
+            }
+        };
+        let mut pods = self.pods();
+        if update.is_list {
+            pods.clear();
+            dirty.add(RELISTED.to_owned());
+        }
+        for (key, pod) in update.items {
+            dirty.add(key.to_string());
+            match pod {
+                Some(pod) => pods.insert(key, pod),
+                None => pods.remove(&key),
+            };
+        }
+    }
+
+    pub(super) async fn follow_pods(
+        &self,
+        mut reflector: Reflector,
+        dirty: &DirtySet,
+    ) -> Infallible {
+        loop {
+            self.read_pods(&mut reflector, dirty).await;
+        }
+    }
+
+    pub(super) fn pods(&self) -> MutexGuard<'_, BTreeMap<Key, Pod>> {
+        self.pods.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The dirty-set names of all that have elements.
+    pub(super) fn all(&self) -> BTreeSet<String> {
+        let nodes = self.nodes.keys().into_iter().map(|key| format!("{NODE}{}", key.name));
+        self.pods()
+            .keys()
+            .map(Key::to_string)
+            .chain(nodes)
+            .chain([NAME_SERVER.to_owned()])
+            .collect()
+    }
+
+    /// Adds the pods of the marked namespaces to the marks.
+    pub(super) fn expand(&self, marks: &mut BTreeSet<String>) {
+        let (pods, mut more) = (self.pods(), Vec::new());
+        for namespace in marks.iter().filter_map(|mark| mark.strip_prefix(NAMESPACE)) {
+            let keys = pods.range(Key::namespaced(namespace, "")..).map(|(key, _)| key);
+            let within = keys.take_while(|key| key.namespace.as_deref() == Some(namespace));
+            more.extend(within.map(Key::to_string));
+        }
+        marks.extend(more);
+    }
+
+    pub(super) fn labels(&self, namespace: &str) -> Labels {
+        let namespace = self.namespaces.get(&Key::cluster(namespace));
+        namespace.map(|namespace| namespace.meta.labels.clone()).unwrap_or_default()
+    }
+
+    pub(super) fn elements(&self, name: &str, rules: &Rules) -> Vec<Element> {
+        if name == NAME_SERVER {
+            let key = Key::namespaced(cluster_dns::NAMESPACE, cluster_dns::NAME);
+            let published =
+                self.slices.get(&key).and_then(|it| view::slice(&it, view::Place::default()));
+            let both = published.into_iter().chain(self.own_name_server.map(view::name_server));
+            return both.flat_map(|slice| members::of_name_server(&slice)).collect();
+        }
+        let found = match name.strip_prefix(NODE) {
+            Some(node) => self.nodes.get(&Key::cluster(node)).map(|node| members::of_node(&node)),
+            None => self.pods().get(&view::key(name)).and_then(|pod| {
+                let namespace = self.namespaces.get(&Key::cluster(&pod.meta.namespace))?;
+                Some(members::of_pod(pod, &self.own_node, &namespace.meta.labels, rules))
+            }),
+        };
+        found.unwrap_or_default()
+    }
+}
