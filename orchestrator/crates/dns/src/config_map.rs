@@ -1,7 +1,7 @@
 //! Follows the ConfigMap `kube-system/cluster-dns`, which holds [`Custom`] names and forwarders.
 //!
-//! Its problems are reported as events on it. So is the fact that `coredns-custom`, where users of
-//! k3s and AKS write such things, has no effect.
+//! One master reports its problems as events on it, and also that `coredns-custom`, where
+//! users of k3s and AKS write such things, has no effect.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use super::custom::Custom;
-use super::objects::{Caches, on_change};
+use super::objects::on_change;
 use api::cluster_dns::{NAME, NAMESPACE};
 use api::kinds::CONFIG_MAP;
 use api::{Key, Object};
-use client::view::ObjectRef;
-use client::{Api, Severity};
+use client::view::{ObjectRef, Service};
+use client::{Api, Cache, Severity};
 
 const OURS: &str = "cluster-dns";
 const OF_COREDNS: &str = "coredns-custom";
@@ -30,27 +30,42 @@ pub(super) async fn follow(
     on_change(api, &CONFIG_MAP, &key, |found| {
         let mut custom = flags.clone();
         if let Some(map) = found {
-            let mut problems = Vec::new();
-            for (key, text) in map.get("/data").and_then(Value::as_object).into_iter().flatten() {
-                problems.extend(custom.read(key, text.as_str().unwrap_or_default(), domain));
-            }
-            let binary = map.get("/binaryData").and_then(Value::as_object).into_iter().flatten();
-            problems.extend(binary.map(|(key, _)| format!("{key} is not UTF-8 text")));
-            if let Some(first) = problems.first() {
-                let message = format!("{} ignored, the first: {first}", count(problems.len()));
-                warn(api, map, "InvalidDNSConfig", message);
-            }
+            read(map, domain, &mut custom);
         }
         current.send_replace(Arc::new(custom));
     })
     .await;
 }
 
+/// Adds the entries of the ConfigMap, and returns its problems.
+fn read(map: &Object, domain: &str, custom: &mut Custom) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (key, text) in map.get("/data").and_then(Value::as_object).into_iter().flatten() {
+        problems.extend(custom.read(key, text.as_str().unwrap_or_default(), domain));
+    }
+    let binary = map.get("/binaryData").and_then(Value::as_object).into_iter().flatten();
+    problems.extend(binary.map(|(key, _)| format!("{key} is not UTF-8 text")));
+    problems
+}
+
+/// Warns of the entries that the name servers ignore. Never returns.
+pub(super) async fn warn_of_problems(api: &Api, domain: &str) {
+    on_change(api, &CONFIG_MAP, &Key::namespaced(NAMESPACE, OURS), |found| {
+        let Some(map) = found else { return };
+        let problems = read(map, domain, &mut Custom::default());
+        if let Some(first) = problems.first() {
+            let message = format!("{} ignored, the first: {first}", count(problems.len()));
+            warn(api, map, "InvalidDNSConfig", message);
+        }
+    })
+    .await;
+}
+
 /// Warns of a ConfigMap for CoreDNS, unless the user runs one. Never returns.
-pub(super) async fn warn_of_coredns(api: &Api, objects: &Caches) {
+pub(super) async fn warn_of_coredns(api: &Api, services: &Cache<Service>) {
     let key = Key::namespaced(NAMESPACE, OF_COREDNS);
     on_change(api, &CONFIG_MAP, &key, |found| {
-        let service = objects.services.get(&Key::namespaced(NAMESPACE, NAME));
+        let service = services.get(&Key::namespaced(NAMESPACE, NAME));
         let is_built_in = service.is_none_or(|service| service.spec.selector.is_empty());
         if let Some(map) = found.filter(|_| is_built_in) {
             let message = format!(

@@ -10,8 +10,9 @@
 //! `kube-dns` Service. Queries for cluster names are never forwarded. `custom` holds the
 //! administrator's own names and forwarders, from flags and from a `config_map`.
 //!
-//! The server runs beside the kubelet and not in a pod: it is there before the first pod is, and the
-//! same address leads to the next process after a restart.
+//! Each node runs a [`Server`] for its own pods, beside the kubelet and not in a pod: it is there
+//! before the first pod is, and the same address leads to the next process after a restart. A server
+//! writes nothing; the masters [`publish`].
 
 mod config_map;
 mod custom;
@@ -24,6 +25,7 @@ mod zone;
 #[cfg(test)]
 mod tests;
 
+use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::{Path, PathBuf};
@@ -44,6 +46,8 @@ use pod_network::resolv_conf;
 use reply::Responder;
 use server::Sockets;
 use zone::Zone;
+
+const COMPONENT: &str = "cluster-dns";
 
 /// The name server's configuration.
 #[derive(Debug, Clone)]
@@ -83,7 +87,7 @@ pub async fn run(context: Context, config: Config, stop: CancellationToken) -> R
     run_with(context, config, Options::default(), stop).await
 }
 
-/// Serves DNS until `stop`.
+/// Serves DNS and publishes the server, until `stop`.
 #[tasks::boxed]
 pub async fn run_with(
     context: Context,
@@ -91,37 +95,101 @@ pub async fn run_with(
     options: Options,
     stop: CancellationToken,
 ) -> Result<(), Error> {
-    let Options { resolv_conf, custom: flags } = options;
-    let domain = Name::from_ascii(format!("{}.", config.domain));
-    let domain = domain.map_err(|_| Error::Domain(config.domain.clone()))?;
-    let failed = |error| Error::Listen(config.listen, error);
-    let sockets = Sockets::open(config.listen, PORT).map_err(failed)?;
-    let server = SocketAddrV4::new(config.listen, sockets.port().map_err(failed)?);
-    let objects = Caches::of(&context);
-    let own = [IpAddr::from(config.service), config.listen.into()];
-    let (current, mut custom) = watch::channel(Arc::default());
-    let responder = Arc::new(Responder {
-        zone: Zone::new(domain, [config.cluster_cidr, config.service_cidr], config.service),
-        objects: objects.clone(),
-        custom: custom.clone(),
-        forwarder: Forwarder::new(move || upstream_servers(resolv_conf.as_deref(), &own)),
-    });
-    let api = context.api("cluster-dns");
-    let serving = async {
-        // Answer nothing before all is known: a client would keep a wrong NXDOMAIN.
-        let _ = tokio::join!(objects.synced(), custom.changed());
+    let server = Server::bind(config.clone())?;
+    let published = publish(context.separate(), config, Some(server.address()));
+    let _ = tokio::join!(
+        server.run(context, options, stop.clone()),
+        stop.run_until_cancelled(published)
+    );
+    Ok(())
+}
+
+/// Maintains the Service `kube-dns` and reports mistakes in the ConfigMap, while this process is
+/// elected to. `server` is its own, if it has one.
+#[tasks::boxed]
+pub async fn publish(
+    context: Context,
+    config: Config,
+    server: Option<SocketAddrV4>,
+) -> Result<(), Infallible> {
+    let api = context.api(COMPONENT);
+    let work = async || {
+        let services = context.caches.get();
+        services.synced().await;
         tokio::join!(
-            sockets.serve(responder),
-            publish::run(&api, &objects, config.service, server),
-            config_map::warn_of_coredns(&api, &objects),
+            publish::run(&api, config.service, server),
+            config_map::warn_of_problems(&api, &config.domain),
+            config_map::warn_of_coredns(&api, &services),
         );
     };
-    tokio::select! {
-        () = stop.cancelled() => {}
-        () = serving => {}
-        () = config_map::follow(&api, &config.domain, &flags, &current) => {}
+    // A master without a server leaves the slice alone, so it must not keep others from writing it.
+    let election = if server.is_some() { COMPONENT } else { "cluster-dns-service" };
+    let term = |term: CancellationToken| {
+        let work = Box::pin(term.run_until_cancelled_owned(work()));
+        async {
+            work.await;
+            Ok(())
+        }
+    };
+    context.lead(election, term).await
+}
+
+/// A name server that has its sockets.
+pub struct Server {
+    config: Config,
+    domain: Name,
+    sockets: Sockets,
+    address: SocketAddrV4,
+}
+
+impl Server {
+    /// Opens the sockets. Must be called inside a runtime.
+    pub fn bind(config: Config) -> Result<Self, Error> {
+        let domain = Name::from_ascii(format!("{}.", config.domain));
+        let domain = domain.map_err(|_| Error::Domain(config.domain.clone()))?;
+        let failed = |error| Error::Listen(config.listen, error);
+        let sockets = Sockets::open(config.listen, PORT).map_err(failed)?;
+        let address = SocketAddrV4::new(config.listen, sockets.port().map_err(failed)?);
+        Ok(Self { config, domain, sockets, address })
     }
-    Ok(())
+
+    /// Where it listens. The port is 53 unless another program has that.
+    pub fn address(&self) -> SocketAddrV4 {
+        self.address
+    }
+
+    /// Answers queries until `stop`.
+    #[tasks::boxed]
+    pub async fn run(
+        self,
+        context: Context,
+        options: Options,
+        stop: CancellationToken,
+    ) -> Result<(), Infallible> {
+        let (Self { config, domain, sockets, .. }, Options { resolv_conf, custom: flags }) =
+            (self, options);
+        let objects = Caches::of(&context);
+        let own = [IpAddr::from(config.service), config.listen.into()];
+        let (current, mut custom) = watch::channel(Arc::default());
+        let responder = Arc::new(Responder {
+            zone: Zone::new(domain, [config.cluster_cidr, config.service_cidr], config.service),
+            objects: objects.clone(),
+            custom: custom.clone(),
+            forwarder: Forwarder::new(move || upstream_servers(resolv_conf.as_deref(), &own)),
+        });
+        let api = context.api(COMPONENT);
+        let serving = async {
+            // Answer nothing before all is known: a client would keep a wrong NXDOMAIN.
+            let _ = tokio::join!(objects.synced(), custom.changed());
+            sockets.serve(responder).await;
+        };
+        tokio::select! {
+            () = stop.cancelled() => {}
+            () = serving => {}
+            () = config_map::follow(&api, &config.domain, &flags, &current) => {}
+        }
+        Ok(())
+    }
 }
 
 /// The resolvers of the node, or of `file`, except this server itself.

@@ -3,25 +3,21 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::zone::Objects;
 use api::{Key, Kind, Object};
+use client::backend::Scope;
+use client::exposure::INGRESS_SERVICE;
 use client::view::{EndpointSlice, Index, Namespace, Node, SERVICE_NAME_LABEL, Service, View as _};
 use client::{Api, Cache, Context};
-use etcd::{Range, StoreError, WatchFrom};
-use registry::codec;
-
-/// Pause after a watch that failed.
-const RETRY: Duration = Duration::from_secs(1);
 
 /// The caches that DNS records are derived from.
 #[derive(Clone)]
 pub(super) struct Caches {
     namespaces: Cache<Namespace>,
     nodes: Cache<Node>,
-    pub(super) services: Cache<Service>,
-    pub(super) slices: Cache<EndpointSlice>,
+    services: Cache<Service>,
+    slices: Cache<EndpointSlice>,
 }
 
 impl Caches {
@@ -29,7 +25,7 @@ impl Caches {
         let caches = &context.caches;
         Self {
             namespaces: caches.get(),
-            nodes: caches.get(),
+            nodes: caches.summaries(),
             services: caches.get(),
             slices: caches.get(),
         }
@@ -67,7 +63,7 @@ impl Objects for Caches {
         let found = self.slices.by(Index::Address, &address.to_string()).into_iter();
         let named = found.filter_map(|slice| {
             let service = slice.meta().labels.get(SERVICE_NAME_LABEL)?.clone();
-            Some((slice.meta().namespace.clone(), service, slice))
+            (service != INGRESS_SERVICE).then(|| (slice.meta().namespace.clone(), service, slice))
         });
         named.collect()
     }
@@ -86,25 +82,12 @@ pub(super) async fn on_change(
     key: &Key,
     mut changed: impl FnMut(Option<&Object>) + Send,
 ) {
-    let (store, path) = (api.context().registry.store(), registry::key::object(kind, key));
+    let mut reflector = api.context().backend().reflector(kind, Scope::Named(key.clone()));
     loop {
-        let followed = async {
-            let now = store.range(&Range::key(path.clone())).await?;
-            changed(now.entries.first().and_then(|entry| codec::decode(entry).ok()).as_ref());
-            let (key, start_revision) = (path.clone().into(), now.revision + 1);
-            let from = WatchFrom { key, start_revision, ..WatchFrom::default() };
-            let mut batches = store.watch(from).await?;
-            while let Some(batch) = batches.recv().await {
-                if let Some(last) = batch?.events.last() {
-                    let entry = Some(&last.entry).filter(|_| last.kind == etcd::EventKind::Put);
-                    changed(entry.and_then(|entry| codec::decode(entry).ok()).as_ref());
-                }
-            }
-            Ok::<(), StoreError>(())
-        };
-        if let Err(error) = followed.await {
-            logging::debug!(path, %error, "a watch is lost, reading again");
+        // The reflector logs a failure, and pauses before it tries again.
+        let Ok(update) = reflector.next(|record| record.object()?.ok()).await else { continue };
+        if update.is_list || !update.items.is_empty() {
+            changed(update.items.last().and_then(Option::as_ref));
         }
-        tokio::time::sleep(RETRY).await;
     }
 }

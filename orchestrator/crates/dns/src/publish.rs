@@ -1,6 +1,9 @@
 //! The Service `kube-dns`, by which pods find the name server, with the slice and the Endpoints
 //! that lead to it.
 //!
+//! One elected master writes them, and names its own server. The slice does not grow with the
+//! cluster: the proxy of each node leads the Service to that node's server without it.
+//!
 //! A `kube-dns` Service with a selector belongs to a user's own name server, such as CoreDNS: its
 //! pods answer instead of this process.
 
@@ -11,28 +14,29 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-use super::objects::{Caches, on_change};
+use super::objects::on_change;
 use api::cluster_dns::{NAME, NAMESPACE};
 use api::kinds::endpoints::SKIP_MIRROR;
 use api::{Key, Kind, kinds};
 use client::api::{Api, Error};
-use client::view::{SERVICE_NAME_LABEL, View as _};
+use client::view::{EndpointSlice, SERVICE_NAME_LABEL, Service, View as _};
 use registry::{DeleteOptions, Part};
 
 /// Pause after a write that failed.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// Makes the three objects, and makes them again when somebody removes or changes them. Never returns.
-pub(super) async fn run(api: &Api, objects: &Caches, address: Ipv4Addr, server: SocketAddrV4) {
+pub(super) async fn run(api: &Api, address: Ipv4Addr, server: Option<SocketAddrV4>) {
+    let caches = &api.context().caches;
     let changed = Arc::new(Notify::new());
     let (service, slice) = (Arc::clone(&changed), Arc::clone(&changed));
     let ours = |name: &str, namespace: &str| name == NAME && namespace == NAMESPACE;
-    objects.services.subscribe(move |change| {
+    caches.get::<Service>().subscribe(move |change| {
         if ours(&change.key.name, &change.latest().meta().namespace) {
             service.notify_one();
         }
     });
-    objects.slices.subscribe(move |change| {
+    caches.get::<EndpointSlice>().subscribe(move |change| {
         if ours(&change.key.name, &change.latest().meta().namespace) {
             slice.notify_one();
         }
@@ -53,7 +57,7 @@ pub(super) async fn run(api: &Api, objects: &Caches, address: Ipv4Addr, server: 
     tokio::join!(endpoints, publishing);
 }
 
-async fn publish(api: &Api, address: Ipv4Addr, server: SocketAddrV4) -> Result<(), Error> {
+async fn publish(api: &Api, address: Ipv4Addr, server: Option<SocketAddrV4>) -> Result<(), Error> {
     let key = Key::namespaced(NAMESPACE, NAME);
     let service = match api.get(&kinds::SERVICE, &key).await? {
         Some(service) => service,
@@ -64,6 +68,7 @@ async fn publish(api: &Api, address: Ipv4Addr, server: SocketAddrV4) -> Result<(
         // The Endpoints are the endpoints controller's from now on.
         return api.delete(&kinds::ENDPOINT_SLICE, &key, &DeleteOptions::default()).await;
     }
+    let Some(server) = server else { return Ok(()) };
     ensure(api, &kinds::ENDPOINT_SLICE, slice(server), &["addressType", "endpoints", "ports"])
         .await?;
     ensure(api, &kinds::ENDPOINTS, endpoints(server), &["subsets"]).await
