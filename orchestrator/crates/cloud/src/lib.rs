@@ -2,7 +2,7 @@
 //!
 //! A [`Provider`] is that infrastructure, modelled on the interface of `k8s.io/cloud-provider`. The
 //! controllers `service`, `node` and `route` call it and write the results into objects. [`Local`]
-//! is the provider for a machine outside any cloud.
+//! is the provider for machines outside any cloud.
 
 mod local;
 mod node;
@@ -14,6 +14,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use tokio_util::sync::CancellationToken;
 
 use api::{Cidr, Key};
 use client::view::{Node, Service};
@@ -30,12 +31,22 @@ pub trait Provider: Send + Sync {
     fn instance<'a>(&'a self, node: &'a Node) -> Call<'a, Option<Instance>>;
 
     /// Creates or updates the load balancer that leads to `nodes`, and returns its addresses. After
-    /// an error of the kind `AddrInUse` or `AddrNotAvailable` the Service has none.
+    /// an error of the kind `AddrInUse` or `AddrNotAvailable` the Service has none; after `WouldBlock`
+    /// its status stays as it is until a node changes.
     fn ensure_load_balancer<'a>(
         &'a self,
         service: &'a Service,
         nodes: &'a [Arc<Node>],
     ) -> Call<'a, Vec<IpAddr>>;
+
+    /// Whether its load balancers ask the `healthCheckNodePort`. If not, they are given only the
+    /// nodes with endpoints under the external traffic policy `Local`.
+    fn checks_health(&self) -> bool {
+        true
+    }
+
+    /// This process begins to lead. What it remembers of load balancers may be out of date.
+    fn begin_term(&self) {}
 
     /// Deletes the load balancer of a Service, if there is one.
     fn delete_load_balancer<'a>(&'a self, service: &'a Key) -> Call<'a, ()>;
@@ -58,25 +69,46 @@ pub struct Instance {
     pub labels: Vec<(&'static str, String)>,
 }
 
-/// Runs the three controllers until the context stops.
+/// Runs the three controllers until the context stops. Those that write for the whole cluster run
+/// only while this process is elected.
 #[tasks::boxed]
 pub async fn run(
     context: Context,
     provider: Arc<dyn Provider>,
     cluster_cidr: Cidr,
 ) -> Result<(), Error> {
-    let services = service::ServiceController::new(&context, Arc::clone(&provider));
-    let nodes = node::NodeController::new(&context, Arc::clone(&provider));
-    let routes = route::RouteController::new(&context, provider, cluster_cidr);
-    if context.token().run_until_cancelled(context.caches.synced()).await.is_some() {
+    let routes = async {
+        let routes = route::RouteController::new(&context, Arc::clone(&provider), cluster_cidr);
+        if context.token().run_until_cancelled(context.caches.synced()).await.is_some() {
+            drive(&context, routes, context.token()).await;
+        }
+    };
+    let elected =
+        context.lead("cloud-controller", |term| Box::pin(lead(&context, &provider, term)));
+    tokio::join!(elected, routes).0
+}
+
+async fn lead(
+    context: &Context,
+    provider: &Arc<dyn Provider>,
+    term: CancellationToken,
+) -> Result<(), Error> {
+    provider.begin_term();
+    let services = service::ServiceController::new(context, Arc::clone(provider));
+    let nodes = node::NodeController::new(context, Arc::clone(provider));
+    if term.run_until_cancelled(context.caches.synced()).await.is_some() {
         services.0.restore().await;
-        tokio::join!(drive(&context, services), drive(&context, nodes), drive(&context, routes));
+        tokio::join!(drive(context, services, term.clone()), drive(context, nodes, term));
     }
     Ok(())
 }
 
-async fn drive<C: Controller>(context: &Context, (controller, work): (C, WorkQueue<C::Key>)) {
-    controller::run(&controller, &work, &context.api(C::NAME), context.token()).await;
+async fn drive<C: Controller>(
+    context: &Context,
+    (controller, work): (C, WorkQueue<C::Key>),
+    stop: CancellationToken,
+) {
+    controller::run(&controller, &work, &context.api(C::NAME), stop).await;
 }
 
 fn failed(error: io::Error) -> Error {

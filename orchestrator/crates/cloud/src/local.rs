@@ -1,27 +1,25 @@
-//! The provider for a machine outside any cloud. A load balancer is the Service's ports at the
-//! node's own address, where the Service proxy takes the packets. Routes are kernel routes.
+//! The provider for machines outside any cloud. A load balancer is the Service's ports at the
+//! addresses of the nodes, where the Service proxy takes the packets. Routes are kernel routes.
 //!
-//! Each port is reserved with a socket that is never read. So a Service cannot take a port from a
-//! program or another cluster, nor lose its port to them.
+//! The provider gives each port to one Service in the whole cluster. Each node reserves the port
+//! for itself and reports whether it could, so a program that listens there keeps it.
 
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
-use std::os::fd::OwnedFd;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{Call, Instance, Provider};
 use api::{Cidr, Key};
-use client::view::{Node, Service};
+use client::exposure::{self, ADDRESSES_MAX, PROVIDER, ReservedPorts};
+use client::view::{Node, Service, ServicePort};
 use pod_network::Route;
 
-const NAME: &str = "orchestrator";
+/// The Service that has each port.
+type Ports = BTreeMap<String, Key>;
 
-/// By protocol and number: the Service, and its socket.
-type Ports = BTreeMap<(String, i64), (Key, Option<OwnedFd>)>;
-
-/// The [`Provider`] that uses this machine's own address and routing table.
+/// The [`Provider`] that uses the nodes' own addresses, and this machine's routing table.
 pub struct Local {
     node: String,
     address: IpAddr,
@@ -41,45 +39,21 @@ impl Local {
     }
 
     fn release(&self, service: &Key) {
-        self.ports().retain(|_, (owner, _)| owner != service);
+        self.ports().retain(|_, owner| owner != service);
     }
 
-    fn reserve(&self, service: &Service, nodes: &[Arc<Node>]) -> io::Result<()> {
-        let unavailable = |why: String| Err(io::Error::new(ErrorKind::AddrNotAvailable, why));
-        if nodes.iter().all(|node| node.meta.name != self.node) {
-            return unavailable(format!("node {} is excluded from load balancers", self.node));
-        }
-        let requested = &service.spec.load_balancer_ip;
-        if !requested.is_empty() && requested.parse() != Ok(self.address) {
-            return unavailable(format!("loadBalancerIP can only be {}", self.address));
-        }
+    /// Gives the Service its ports, unless another has one of them.
+    fn claim(&self, service: &Service) -> io::Result<()> {
         let (key, mut ports) = (service.meta.key(), self.ports());
-        let wanted = service.spec.ports.iter().map(|port| (port.protocol.clone(), port.port));
-        let wanted: Vec<_> = wanted.collect();
-        ports.retain(|port, (owner, _)| *owner != key || wanted.contains(port));
-        for port in wanted {
-            let socket = match ports.get(&port) {
-                Some((owner, _)) if *owner == key => continue,
-                Some((owner, _)) => Err(format!("Service {owner} has it")),
-                None => self.bind(&port.0, port.1).map_err(|error| error.to_string()),
-            };
-            let socket = socket.map_err(|why| {
-                let why = format!("{} port {} of {}: {why}", port.0, port.1, self.address);
-                io::Error::new(ErrorKind::AddrInUse, why)
-            })?;
-            ports.insert(port, (key.clone(), socket));
+        ports.retain(|_, owner| *owner != key);
+        for port in &service.spec.ports {
+            let owner = ports.entry(name(port)).or_insert_with(|| key.clone());
+            if *owner != key {
+                let why = format!("{} port {}: Service {owner} has it", port.protocol, port.port);
+                return Err(io::Error::new(ErrorKind::AddrInUse, why));
+            }
         }
         Ok(())
-    }
-
-    fn bind(&self, protocol: &str, port: i64) -> io::Result<Option<OwnedFd>> {
-        let address = (self.address, u16::try_from(port).map_err(io::Error::other)?);
-        Ok(match protocol {
-            "TCP" => Some(TcpListener::bind(address)?.into()),
-            "UDP" => Some(UdpSocket::bind(address)?.into()),
-            // An SCTP socket would load that module into the kernel.
-            _ => None,
-        })
     }
 
     /// Whether this provider added the route. The cluster's other routes reject, or use loopback.
@@ -88,11 +62,59 @@ impl Local {
     }
 }
 
+fn name(port: &ServicePort) -> String {
+    ReservedPorts::name(&port.protocol, port.port)
+}
+
+/// The addresses of the ready nodes that have reserved all ports of the Service.
+fn addresses(service: &Service, nodes: &[Arc<Node>]) -> io::Result<Vec<IpAddr>> {
+    let unavailable = |why: &str| Err(io::Error::new(ErrorKind::AddrNotAvailable, why));
+    if nodes.is_empty() {
+        return unavailable("there are no available nodes for LoadBalancer");
+    }
+    let requested = &service.spec.load_balancer_ip;
+    let nodes = nodes.iter().filter_map(|node| Some((node, exposure::address_of(node)?)));
+    let mut nodes: Vec<_> = nodes.collect();
+    nodes.retain(|(_, address)| requested.is_empty() || requested.parse() == Ok(*address));
+    if nodes.is_empty() && !requested.is_empty() {
+        return unavailable("loadBalancerIP can only be the address of a node");
+    }
+    let published = service.status.load_balancer["ingress"].as_array();
+    let (mut addresses, mut refusal, mut is_waiting) = (Vec::new(), None, false);
+    for (node, address) in nodes.into_iter().filter(|(node, _)| exposure::is_ready(node)) {
+        let (reserved, mut ports) = (ReservedPorts::of(node), service.spec.ports.iter());
+        let refused = |port| Some((port, reserved.refused.get(&name(port))?));
+        if ports.clone().all(|port| reserved.load_balancers.contains(&name(port))) {
+            addresses.push(IpAddr::from(address));
+        } else if let Some((port, why)) = ports.find_map(refused) {
+            refusal = Some(format!("{} port {} of {address}: {why}", port.protocol, port.port));
+        } else if published.into_iter().flatten().any(|one| one["ip"] == address.to_string()) {
+            // It serves, and is about to answer for a new port.
+            return Err(ErrorKind::WouldBlock.into());
+        } else {
+            is_waiting = true;
+        }
+        if addresses.len() == ADDRESSES_MAX {
+            break;
+        }
+    }
+    match refusal {
+        _ if !addresses.is_empty() => Ok(addresses),
+        // An address that a program has taken is withdrawn without waiting for the other nodes.
+        Some(why) if !is_waiting || published.is_some() => {
+            Err(io::Error::new(ErrorKind::AddrInUse, why))
+        }
+        _ => Err(ErrorKind::WouldBlock.into()),
+    }
+}
+
 impl Provider for Local {
     fn instance<'a>(&'a self, node: &'a Node) -> Call<'a, Option<Instance>> {
-        let instance = (node.meta.name == self.node).then(|| Instance {
-            provider_id: format!("{NAME}://{}", self.node),
-            labels: vec![("node.kubernetes.io/instance-type", NAME.to_owned())],
+        // A Node without an address has no machine behind it, or not yet.
+        let is_machine = exposure::address_of(node).is_some() && exposure::is_local_machine(node);
+        let instance = (node.meta.name == self.node || is_machine).then(|| Instance {
+            provider_id: format!("{PROVIDER}://{}", node.meta.name),
+            labels: vec![("node.kubernetes.io/instance-type", PROVIDER.to_owned())],
         });
         Box::pin(ready(Ok(instance)))
     }
@@ -102,10 +124,19 @@ impl Provider for Local {
         service: &'a Service,
         nodes: &'a [Arc<Node>],
     ) -> Call<'a, Vec<IpAddr>> {
-        Box::pin(async {
-            self.reserve(service, nodes).inspect_err(|_| self.release(&service.meta.key()))?;
-            Ok(vec![self.address])
-        })
+        let ensured = self.claim(service).and_then(|()| addresses(service, nodes));
+        if ensured.as_ref().is_err_and(|error| error.kind() != ErrorKind::WouldBlock) {
+            self.release(&service.meta.key());
+        }
+        Box::pin(ready(ensured))
+    }
+
+    fn checks_health(&self) -> bool {
+        false
+    }
+
+    fn begin_term(&self) {
+        self.ports().clear();
     }
 
     fn delete_load_balancer<'a>(&'a self, service: &'a Key) -> Call<'a, ()> {
@@ -141,5 +172,42 @@ impl Provider for Local {
             });
             removed.await.map_err(io::Error::other)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn node(last: u8, ready: &str, reserved: &Value) -> Arc<Node> {
+        let annotations = json!({"orchestrator.local/reserved-ports": reserved.to_string()});
+        let node = json!({"metadata": {"annotations": annotations}, "status": {
+            "addresses": [{"type": "InternalIP", "address": format!("192.0.2.{last}")}],
+            "conditions": [{"type": "Ready", "status": ready}],
+        }});
+        Arc::new(serde_json::from_value(node).expect("a node"))
+    }
+
+    #[test]
+    fn only_ready_nodes_that_hold_the_ports_are_published() {
+        let service = json!({"metadata": {}, "spec": {"ports": [{"protocol": "TCP", "port": 80}]}});
+        let mut service: Service = serde_json::from_value(service).expect("a Service");
+        let holds = json!({"loadBalancers": ["TCP/80"]});
+        let nodes = [
+            node(1, "True", &holds),
+            node(2, "Unknown", &holds),
+            node(3, "True", &json!({})),
+            node(4, "True", &json!({"refused": {"TCP/80": "in use"}})),
+        ];
+        let outcome = |service: &Service, nodes| addresses(service, nodes).map_err(|it| it.kind());
+        assert_eq!(outcome(&service, &nodes), Ok(vec![IpAddr::from([192, 0, 2, 1])]));
+        assert_eq!(outcome(&service, &nodes[1..]), Err(ErrorKind::WouldBlock));
+        assert_eq!(outcome(&service, &nodes[3..]), Err(ErrorKind::AddrInUse));
+        service.status.load_balancer = json!({"ingress": [{"ip": "192.0.2.3"}]});
+        assert_eq!(outcome(&service, &nodes), Err(ErrorKind::WouldBlock), "it keeps its address");
+        service.spec.load_balancer_ip = "192.0.2.9".to_owned();
+        assert_eq!(outcome(&service, &nodes), Err(ErrorKind::AddrNotAvailable));
     }
 }

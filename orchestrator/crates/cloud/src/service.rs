@@ -3,10 +3,10 @@
 //! A finalizer marks the Services that this controller manages. A Service with a
 //! `loadBalancerClass`, or with an address from another controller, is left alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -14,11 +14,13 @@ use serde_json::{Value, json};
 use super::{Provider, failed};
 use api::kinds::SERVICE;
 use api::{Key, Object};
-use client::view::{Node, ObjectRef, Service};
+use client::exposure::{FINALIZER, ReservedPorts, is_managed};
+use client::view::{
+    EndpointConditions, EndpointSlice, Index, Node, ObjectRef, SERVICE_NAME_LABEL, Service,
+};
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
-const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// The polling interval for a port or address in use: no event signals that it became free.
 const RETRY: Duration = Duration::from_secs(2);
@@ -27,6 +29,7 @@ pub(super) struct ServiceController {
     provider: Arc<dyn Provider>,
     services: Cache<Service>,
     nodes: Cache<Node>,
+    slices: Cache<EndpointSlice>,
     /// The last failure of each Service, which is reported once.
     failures: Mutex<BTreeMap<Key, String>>,
 }
@@ -35,36 +38,73 @@ impl ServiceController {
     pub(super) fn new(context: &Context, provider: Arc<dyn Provider>) -> (Self, WorkQueue<Key>) {
         let (services, nodes) = (context.caches.get::<Service>(), context.caches.get::<Node>());
         let work = WorkQueue::default();
-        let queue = work.clone();
-        services.subscribe(move |change| queue.add(change.key.clone()));
-        let (queue, all) = (work.clone(), services.clone());
+        let slices = context.caches.get::<EndpointSlice>();
+        let managed = Arc::new(Mutex::new(BTreeSet::new()));
+        let (queue, keys) = (work.clone(), Arc::clone(&managed));
+        services.subscribe(move |change| {
+            match change.new.is_some_and(|service| is_managed(service)) {
+                true => lock(&keys).insert(change.key.clone()),
+                false => lock(&keys).remove(change.key),
+            };
+            queue.add(change.key.clone());
+        });
+        let (queue, keys) = (work.clone(), Arc::clone(&managed));
         nodes.subscribe(move |change| {
-            if change.old.is_some_and(is_included) != change.new.is_some_and(is_included) {
-                let ours = all.list().into_iter().filter(|service| is_ours(service));
-                ours.for_each(|service| queue.add(service.meta.key()));
+            if change.old.zip(change.new).is_none_or(|(old, new)| {
+                is_included(old) != is_included(new) || ReservedPorts::differ(old, new)
+            }) {
+                lock(&keys).iter().for_each(|key| queue.add(key.clone()));
             }
         });
-        (Self { provider, services, nodes, failures: Mutex::default() }, work)
+        let queue = work.clone();
+        slices.subscribe(move |change| {
+            let meta = &change.latest().meta;
+            let name = meta.labels.get(SERVICE_NAME_LABEL);
+            let service = name.map(|name| Key::namespaced(&meta.namespace, name));
+            if let Some(service) = service.filter(|key| lock(&managed).contains(key)) {
+                queue.add(service);
+            }
+        });
+        (Self { provider, services, nodes, slices, failures: Mutex::default() }, work)
     }
 
     /// After a start, Services that had an address get it before those that wait for one.
     pub(super) async fn restore(&self) {
-        let nodes = self.nodes();
         for service in self.services.list() {
-            if is_ours(&service) && service.status.address().is_some() {
+            if is_managed(&service) && service.status.address().is_some() {
                 // After a failure, the reconcile fails again and reports it.
-                let _ = self.provider.ensure_load_balancer(&service, &nodes).await;
+                let _ = self.provider.ensure_load_balancer(&service, &self.nodes(&service)).await;
             }
         }
     }
 
-    fn nodes(&self) -> Vec<Arc<Node>> {
-        self.nodes.list().into_iter().filter(is_included).collect()
+    /// The nodes that the Service's load balancer may lead to.
+    fn nodes(&self, service: &Service) -> Vec<Arc<Node>> {
+        let mut nodes: Vec<_> = self.nodes.list().into_iter().filter(is_included).collect();
+        let spec = &service.spec;
+        if spec.external_traffic_policy == "Local"
+            && spec.load_balancer_ip.is_empty()
+            && !self.provider.checks_health()
+        {
+            let slices = self.slices.by(Index::Service, &service.meta.key().to_string());
+            let endpoints = slices.iter().flat_map(|slice| &slice.endpoints);
+            let serving = endpoints.filter(|one| {
+                let conditions = EndpointConditions::of(one);
+                conditions.ready || conditions.serving
+            });
+            let hosts: BTreeSet<_> = serving.filter_map(|one| one["nodeName"].as_str()).collect();
+            let is_host = |node: &Arc<Node>| hosts.contains(node.meta.name.as_str());
+            // Without endpoints it keeps an address: some programs wait for theirs before they start.
+            if nodes.iter().any(is_host) {
+                nodes.retain(is_host);
+            }
+        }
+        nodes
     }
 
     /// Records or clears a Service's failure, and returns the previous failure.
     fn record_failure(&self, key: Key, failure: Option<String>) -> Option<String> {
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = lock(&self.failures);
         match failure {
             Some(failure) => failures.insert(key, failure),
             None => failures.remove(&key),
@@ -73,7 +113,10 @@ impl ServiceController {
 
     async fn ensure(&self, service: &Service, api: &Api) -> Result<Next, Error> {
         let about = ObjectRef::to(service);
-        let ensured = self.provider.ensure_load_balancer(service, &self.nodes()).await;
+        let ensured = self.provider.ensure_load_balancer(service, &self.nodes(service)).await;
+        if ensured.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+            return Ok(Next::Await);
+        }
         let failure = ensured.as_ref().err().map(ToString::to_string);
         if self.record_failure(service.meta.key(), failure.clone()) != failure
             && let Some(why) = failure
@@ -102,8 +145,8 @@ impl ServiceController {
     }
 }
 
-fn is_ours(service: &Service) -> bool {
-    service.meta.has_finalizer(FINALIZER) && service.spec.load_balancer_class.is_none()
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn is_included(node: &Arc<Node>) -> bool {
@@ -143,8 +186,10 @@ pub async fn withdraw(context: &Context, address: IpAddr) -> Result<(), Error> {
     let (services, api) = (context.caches.get::<Service>(), context.api(ServiceController::NAME));
     services.synced().await;
     for service in services.list() {
-        if is_ours(&service) && service.status.address().is_none_or(|it| it.parse() == Ok(address))
-        {
+        let points = service.status.load_balancer["ingress"].as_array();
+        let has_it =
+            |points: &Vec<Value>| points.iter().any(|one| one["ip"] == address.to_string());
+        if is_managed(&service) && points.is_none_or(has_it) {
             release(&service, &api).await?;
         }
     }
@@ -163,7 +208,7 @@ impl Controller for ServiceController {
         match self.services.get(key) {
             Some(service) if service.meta.malformed.is_some() => {}
             Some(service) if service.wants_load_balancer() && !service.meta.is_deleting() => {
-                if is_ours(&service) {
+                if is_managed(&service) {
                     return self.ensure(&service, api).await;
                 }
                 // `kubectl replace` drops the finalizer and keeps the status.
@@ -175,7 +220,7 @@ impl Controller for ServiceController {
             unwanted => {
                 self.provider.delete_load_balancer(key).await.map_err(failed)?;
                 self.record_failure(key.clone(), None);
-                if let Some(service) = unwanted.filter(|service| is_ours(service)) {
+                if let Some(service) = unwanted.filter(|service| is_managed(service)) {
                     release(&service, api).await?;
                 }
             }
