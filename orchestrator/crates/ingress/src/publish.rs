@@ -1,23 +1,28 @@
-//! Publishes the controller's IngressClass, and the addresses in the status of its Ingresses.
+//! Publishes the controller's IngressClass, and the addresses in the status of its Ingresses. Of
+//! all ingress proxies, one is elected to.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
-use serde_json::json;
+use serde_json::{Value, json};
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 
+use super::classes::{CONTROLLER, Classified, class_of, is_ours};
 use super::lock;
+use super::server::Scheme;
 use api::kinds::INGRESS_CLASS;
-use api::kinds::ingress::{CLASS_ANNOTATION, DEFAULT_ANNOTATION};
+use api::kinds::ingress::DEFAULT_ANNOTATION;
 use api::validate::names::dns_subdomain;
 use api::{Key, Object};
 use client::api::uid_precondition;
-use client::view::{Ingress, IngressClass, ObjectRef};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use client::exposure::{self, ADDRESSES_MAX, IngressServer, ReservedPorts};
+use client::view::{EndpointSlice, Ingress, Node, ObjectRef};
+use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue, controller};
 use registry::Part;
 
 const CLASS: &str = "orchestrator";
-const CONTROLLER: &str = "orchestrator.local/ingress";
 /// The default-class annotation as this controller last wrote it. A different value was set by the
 /// user, and is kept.
 const LAST_DEFAULT: &str = "orchestrator.local/last-default";
@@ -28,58 +33,81 @@ pub(super) enum Item {
     Status(Key),
 }
 
+/// The Ingresses in the routing table, each with the scheme that it needs.
+pub(super) type Routed = BTreeMap<Key, Scheme>;
+
 pub(super) struct Publisher {
-    pub(super) ingresses: Cache<Ingress>,
-    pub(super) classes: Cache<IngressClass>,
-    pub(super) work: WorkQueue<Item>,
-    address: String,
-    /// Whether each Ingress should have the address. The status of unlisted Ingresses is left
-    /// alone.
-    served: Mutex<BTreeMap<Key, bool>>,
+    objects: Classified,
+    work: WorkQueue<Item>,
+    /// The addresses that each Ingress should have. The status of unlisted Ingresses is left alone.
+    served: Mutex<BTreeMap<Key, Arc<[IpAddr]>>>,
 }
 
 impl Publisher {
-    pub(super) fn new(context: &Context, address: IpAddr) -> Self {
-        let this = Self {
-            ingresses: context.caches.get(),
-            classes: context.caches.get(),
+    pub(super) fn new(context: &Context) -> Self {
+        Self {
+            objects: Classified::new(context),
             work: WorkQueue::default(),
-            address: address.to_string(),
             served: Mutex::default(),
-        };
+        }
+    }
+
+    /// Publishes for one term of leadership.
+    pub(super) async fn run(
+        context: &Context,
+        routed: watch::Receiver<Routed>,
+        term: CancellationToken,
+    ) {
+        let (this, api) = (Self::new(context), context.api(Self::NAME));
         let (classes, statuses) = (this.work.clone(), this.work.clone());
-        this.classes.subscribe(move |_| classes.add(Item::Class));
-        this.ingresses.subscribe(move |change| statuses.add(Item::Status(change.key.clone())));
-        this
+        this.objects.classes.subscribe(move |_| classes.add(Item::Class));
+        this.objects
+            .ingresses
+            .subscribe(move |change| statuses.add(Item::Status(change.key.clone())));
+        if term.run_until_cancelled(context.caches.synced()).await.is_some() {
+            tokio::select! {
+                () = controller::run(&this, &this.work, &api, term) => {}
+                () = this.follow_addresses(context, routed) => {}
+            }
+        }
     }
 
-    /// The Ingresses of our classes, oldest first.
-    pub(super) fn ours(&self) -> Vec<Arc<Ingress>> {
-        let (mut classes, mut ingresses) = (self.classes.list(), self.ingresses.list());
-        classes.retain(|class| is_ours(class));
-        ingresses.retain(|ingress| {
-            let takes = |class: &Arc<IngressClass>| match class_of(ingress) {
-                Some(name) => class.meta.name == name,
-                None => class.meta.annotation(DEFAULT_ANNOTATION) == Some("true"),
-            };
-            ingress.meta.malformed.is_none() && classes.iter().any(takes)
+    async fn follow_addresses(&self, context: &Context, mut routed: watch::Receiver<Routed>) {
+        let (slices, nodes) = (context.caches.get::<EndpointSlice>(), context.caches.get::<Node>());
+        let changed = Arc::new(Notify::new());
+        let (of_slices, of_nodes) = (Arc::clone(&changed), Arc::clone(&changed));
+        slices.subscribe(move |change| {
+            if change.sides().any(|slice| IngressServer::of(slice).is_some()) {
+                of_slices.notify_one();
+            }
         });
-        ingresses.sort_by_key(|ingress| ingress.meta.created);
-        ingresses
+        nodes.subscribe(move |change| {
+            if change.old.zip(change.new).is_none_or(|(old, new)| ReservedPorts::differ(old, new)) {
+                of_nodes.notify_one();
+            }
+        });
+        loop {
+            let now = routed.borrow_and_update().clone();
+            let servers = IngressServer::all(&slices, &nodes);
+            let mut known = BTreeMap::new();
+            let served = now.into_iter().map(|(key, scheme)| {
+                let found =
+                    known.entry(scheme).or_insert_with(|| addresses(scheme, &servers, &nodes));
+                (key, Arc::clone(found))
+            });
+            self.set_served(served.collect());
+            tokio::select! {
+                () = changed.notified() => {}
+                Ok(()) = routed.changed() => {}
+            }
+        }
     }
 
-    /// Whether another ingress controller is installed.
-    pub(super) fn has_other(&self) -> bool {
-        self.classes.list().iter().any(|class| !is_ours(class))
-    }
-
-    /// Sets the list of our Ingresses, each with whether it is reachable.
-    pub(super) fn set_served(&self, mut now: BTreeMap<Key, bool>) {
+    /// Sets the list of our Ingresses. One that has left it loses its addresses.
+    fn set_served(&self, mut now: BTreeMap<Key, Arc<[IpAddr]>>) {
         let mut served = lock(&self.served);
         for key in served.keys() {
-            if !now.contains_key(key) {
-                now.insert(key.clone(), false);
-            }
+            now.entry(key.clone()).or_default();
         }
         for (key, _) in now.iter().filter(|(key, is)| served.get(key) != Some(is)) {
             self.work.add(Item::Status(key.clone()));
@@ -87,12 +115,17 @@ impl Publisher {
         *served = now;
     }
 
-    pub(super) async fn withdraw(&self, api: &Api) -> Result<(), Error> {
-        for ingress in self.ours() {
-            self.write_status(&ingress, false, api).await?;
+    /// Removes the class, and the status that names `address`.
+    pub(super) async fn withdraw(&self, address: IpAddr, api: &Api) -> Result<(), Error> {
+        for ingress in self.objects.ours() {
+            let mut points =
+                ingress.status.load_balancer["ingress"].as_array().into_iter().flatten();
+            if points.any(|one| one["ip"] == address.to_string()) {
+                write_status(&ingress, &[], api).await?;
+            }
         }
         let key = Key::cluster(CLASS);
-        match self.classes.get(&key).filter(|class| is_ours(class)) {
+        match self.objects.classes.get(&key).filter(|class| is_ours(class)) {
             Some(class) => {
                 api.delete(&INGRESS_CLASS, &key, &uid_precondition(&class.meta.uid)).await
             }
@@ -100,19 +133,11 @@ impl Publisher {
         }
     }
 
-    async fn write_status(&self, ingress: &Ingress, served: bool, api: &Api) -> Result<(), Error> {
-        if served == (ingress.status.address() == Some(self.address.as_str())) {
-            return Ok(());
-        }
-        let status = if served { json!({"ingress": [{"ip": self.address}]}) } else { json!({}) };
-        let set = |object: &mut Object| object.set("/status/loadBalancer", status.clone());
-        api.update(ingress, Part::Status, set).await
-    }
-
     /// Tells the author of an Ingress whose class does not exist how to have it served.
     fn report_missing_class(&self, ingress: &Ingress, api: &Api) {
-        let is_missing =
-            |name: &&str| *name != CLASS && self.classes.get(&Key::cluster(*name)).is_none();
+        let is_missing = |name: &&str| {
+            *name != CLASS && self.objects.classes.get(&Key::cluster(*name)).is_none()
+        };
         let Some(name) = class_of(ingress).filter(is_missing) else { return };
         // The annotation may hold any text, which must not get into a command.
         if !dns_subdomain(name).is_empty() {
@@ -131,12 +156,12 @@ impl Publisher {
 
     /// Ours is the default class while no other controller has a class.
     async fn write_class(&self, api: &Api) -> Result<(), Error> {
-        let (key, default) = (Key::cluster(CLASS), (!self.has_other()).to_string());
+        let (key, default) = (Key::cluster(CLASS), (!self.objects.has_other()).to_string());
         let mark = |class: &mut Object| {
             class.set_annotation(DEFAULT_ANNOTATION, &default);
             class.set_annotation(LAST_DEFAULT, &default);
         };
-        let Some(class) = self.classes.get(&key) else {
+        let Some(class) = self.objects.classes.get(&key) else {
             let mut class = Object::new(&INGRESS_CLASS, &key);
             class.set("/spec/controller", CONTROLLER);
             mark(&mut class);
@@ -151,13 +176,37 @@ impl Publisher {
     }
 }
 
-fn class_of(ingress: &Ingress) -> Option<&str> {
-    let named = ingress.spec.ingress_class_name.as_deref();
-    named.or_else(|| ingress.meta.annotation(CLASS_ANNOTATION))
+/// The addresses of the proxies that listen for a scheme, then those of the nodes that lead to them.
+/// While no proxy is ready, as during the restart of the only one, all of them count.
+fn addresses(scheme: Scheme, servers: &[IngressServer], nodes: &Cache<Node>) -> Arc<[IpAddr]> {
+    let mut servers: Vec<_> =
+        servers.iter().filter(|one| one.ports.contains_key(scheme.name())).collect();
+    if servers.iter().any(|one| one.is_ready) {
+        servers.retain(|one| one.is_ready);
+    }
+    let ports: Vec<_> =
+        servers.iter().map(|one| ReservedPorts::name("TCP", one.ports[scheme.name()])).collect();
+    let forwards = |node: &Arc<Node>| {
+        let reserved = ReservedPorts::of(node).ingress;
+        exposure::is_ready(node) && ports.iter().any(|port| reserved.contains(port))
+    };
+    let others = nodes.list().into_iter().filter(forwards);
+    let others = others.filter_map(|node| exposure::address_of(&node).map(IpAddr::from));
+    let mut all = Vec::new();
+    for address in servers.iter().map(|one| one.address).chain(others).take(ADDRESSES_MAX) {
+        all.extend((!all.contains(&address)).then_some(address));
+    }
+    all.into()
 }
 
-fn is_ours(class: &IngressClass) -> bool {
-    class.spec.controller.as_deref() == Some(CONTROLLER)
+async fn write_status(ingress: &Ingress, addresses: &[IpAddr], api: &Api) -> Result<(), Error> {
+    let points: Value = addresses.iter().map(|ip| json!({"ip": ip})).collect();
+    let status = if addresses.is_empty() { json!({}) } else { json!({"ingress": points}) };
+    if ingress.status.load_balancer["ingress"] == status["ingress"] {
+        return Ok(());
+    }
+    let set = |object: &mut Object| object.set("/status/loadBalancer", status.clone());
+    api.update(ingress, Part::Status, set).await
 }
 
 impl Controller for Publisher {
@@ -165,22 +214,22 @@ impl Controller for Publisher {
     const NAME: &'static str = "ingress-controller";
 
     fn keys(&self) -> Vec<Item> {
-        self.ingresses.keys().into_iter().map(Item::Status).chain([Item::Class]).collect()
+        self.objects.ingresses.keys().into_iter().map(Item::Status).chain([Item::Class]).collect()
     }
 
     async fn reconcile(&self, item: &Item, api: &Api) -> Result<Next, Error> {
         let Item::Status(key) = item else {
             return self.write_class(api).await.map(|()| Next::Await);
         };
-        if let Some(ingress) = self.ingresses.get(key) {
+        if let Some(ingress) = self.objects.ingresses.get(key) {
             self.report_missing_class(&ingress, api);
         }
-        let wanted = lock(&self.served).get(key).copied();
-        if let Some((ingress, wanted)) = self.ingresses.get(key).zip(wanted) {
-            self.write_status(&ingress, wanted, api).await?;
+        let Some(wanted) = lock(&self.served).get(key).cloned() else { return Ok(Next::Await) };
+        if let Some(ingress) = self.objects.ingresses.get(key) {
+            write_status(&ingress, &wanted, api).await?;
         }
         let mut served = lock(&self.served);
-        if wanted == Some(false) && served.get(key) == Some(&false) {
+        if wanted.is_empty() && served.get(key) == Some(&wanted) {
             served.remove(key);
         }
         Ok(Next::Await)
