@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::cluster::Setup;
+use super::cluster::{Setup, wait_until};
 use crate::args;
 use client::Context;
+use client::view::Node;
 use tasks::Tasks;
 
 const RETRY: Duration = Duration::from_secs(1);
@@ -19,9 +20,12 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(super) fn start(setup: &Setup<'_>, context: &Context, tasks: &Tasks, root: &Tasks) {
     let (flags, address) = (setup.config.exposure, setup.node_ip);
     let (bound, ingress_has_ports) = oneshot::channel();
+    let mut options = ingress::Options::default();
+    options.node_name = Some(setup.config.node_name.clone());
     if !flags.no_ingress {
         let config = ingress_config(flags.ingress, address);
-        tasks.spawn("ingress", root, ingress::run(context.separate(), config, bound));
+        let ingress = ingress::run_with(context.separate(), config, options.clone(), bound);
+        tasks.spawn("ingress", root, ingress);
     }
     if !flags.no_cloud_controller {
         let local = cloud::Local::new(&setup.config.node_name, address, setup.footprint.metric);
@@ -34,7 +38,7 @@ pub(super) fn start(setup: &Setup<'_>, context: &Context, tasks: &Tasks, root: &
     }
     let (context, stop) = (context.separate(), tasks.token());
     let cleanup = async move {
-        while let Err(error) = Box::pin(withdraw(&context, flags, address)).await {
+        while let Err(error) = Box::pin(withdraw(&context, flags, address, &options)).await {
             logging::warn!(%error, "cannot clean up after a controller that is switched off");
             tokio::time::sleep(RETRY).await;
         }
@@ -44,6 +48,34 @@ pub(super) fn start(setup: &Setup<'_>, context: &Context, tasks: &Tasks, root: &
         stop.cancelled().await;
         Ok::<(), Infallible>(())
     });
+}
+
+/// On a master that is no node: what other nodes need of it, from the first of them on. It runs no
+/// ingress proxy, which could not reach the pods.
+pub(super) fn start_for_other_nodes(
+    setup: &Setup<'_>,
+    context: &Context,
+    tasks: &Tasks,
+    root: &Tasks,
+) -> anyhow::Result<()> {
+    let join::Membership { pod_cidr, settings, .. } = setup.membership;
+    let dns = super::node::dns_config(setup.ranges, *pod_cidr, &settings.domain)?;
+    let local = cloud::Local::new(&setup.config.node_name, setup.node_ip, setup.footprint.metric);
+    let local = (!setup.config.exposure.no_cloud_controller).then(|| Arc::new(local));
+    let (context, range) = (context.separate(), setup.ranges.cluster);
+    tasks.spawn("exposure", root, async move {
+        let nodes = context.caches.get::<Node>();
+        let has_node = || nodes.list().iter().any(|node| !node.spec.pod_cidr.is_empty());
+        if context.token().run_until_cancelled(wait_until(&nodes, has_node)).await.is_none() {
+            return Ok(());
+        }
+        let cloud = async {
+            let Some(local) = local else { return Ok(()) };
+            cloud::run(context.clone(), local, range).await
+        };
+        tokio::join!(cloud, dns::publish(context.separate(), dns, None)).0
+    });
+    Ok(())
 }
 
 pub(super) fn ingress_config(flags: args::IngressPorts, node: IpAddr) -> ingress::Config {
@@ -56,9 +88,15 @@ pub(super) fn ingress_config(flags: args::IngressPorts, node: IpAddr) -> ingress
     }
 }
 
-async fn withdraw(context: &Context, flags: args::Exposure, node: IpAddr) -> anyhow::Result<()> {
+async fn withdraw(
+    context: &Context,
+    flags: args::Exposure,
+    node: IpAddr,
+    options: &ingress::Options,
+) -> anyhow::Result<()> {
     if flags.no_ingress {
-        ingress::withdraw(context, ingress_config(flags.ingress, node).advertise).await?;
+        ingress::withdraw_with(context, ingress_config(flags.ingress, node), options.clone())
+            .await?;
     }
     if flags.no_cloud_controller {
         cloud::withdraw(context, node).await?;
