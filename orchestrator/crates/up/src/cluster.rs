@@ -176,6 +176,8 @@ impl Cluster {
             let edge = Context::new(registry.clone(), &self.edge, &self.root);
             Box::pin(node::start(self, &setup.node()?, &edge, share(listener)?)).await?;
             progress.done("node", &format!("{} is Ready", setup.config.node_name));
+        } else {
+            super::exposure::start_for_other_nodes(setup, &context, &self.control, &self.root)?;
         }
         Ok(())
     }

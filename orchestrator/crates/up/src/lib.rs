@@ -51,6 +51,7 @@ mod reserve;
 pub mod root;
 pub mod secrets_encrypt;
 mod settings;
+mod services;
 mod signals;
 pub mod snapshot;
 mod stall;

@@ -70,7 +70,7 @@ pub(super) async fn start(
     context: &Context,
     listener: TcpListener,
 ) -> anyhow::Result<()> {
-    let Cluster { root, edge, node, shutdown, .. } = cluster;
+    let Cluster { root, node, shutdown, .. } = cluster;
     let Membership { role, pod_cidr, settings, .. } = setup.membership;
     let (name, ranges) = (&setup.config.node_name, Ranges::of(settings));
     let started = jiff::Timestamp::now();
@@ -93,11 +93,7 @@ pub(super) async fn start(
     }
     node.spawn("kubelet", root, kubelet::run_with(config, options, node.token(), shutdown.clone()));
 
-    let config = proxy_config(name, ranges, setup.footprint);
-    edge.spawn("proxy", root, proxy::run(context.clone(), config, edge.token()));
-    let config = dns_config(ranges, *pod_cidr, &settings.domain)?;
-    let options = setup.options.dns.build(&setup.options.kubelet.network.resolver)?;
-    edge.spawn("cluster DNS", root, dns::run_with(context.clone(), config, options, edge.token()));
+    super::services::start(cluster, setup, context)?;
 
     // The Node may be from an earlier run; only a new heartbeat shows that this kubelet is up.
     let (lease, key) = (Key::namespaced(LEASE_NAMESPACE, name), Key::cluster(name));

@@ -206,7 +206,7 @@ pub fn dns_with(
     config.listen = args.dns_address.unwrap_or(config.listen);
     run(&args.component, Some(ranges), async |component| {
         let stop = component.tasks.token();
-        let dns = dns::run_with(component.context.clone(), config, options, stop);
+        let dns = dns::run_with(component.leader_elected()?, config, options, stop);
         component.tasks.spawn("cluster DNS", &component.tasks, dns);
         Ok(())
     })
@@ -218,7 +218,7 @@ pub fn ingress(args: &args::Ingress) -> anyhow::Result<()> {
     let config = super::exposure::ingress_config(args.ports, node_address(ranges)?);
     run(&args.component, Some(ranges), async |component| {
         let (bound, _) = tokio::sync::oneshot::channel();
-        let ingress = ingress::run(component.context.clone(), config, bound);
+        let ingress = ingress::run(component.leader_elected()?, config, bound);
         component.tasks.spawn("ingress", &component.tasks, ingress);
         Ok(())
     })
@@ -234,7 +234,7 @@ pub fn cloud_controller(args: &args::Proxy) -> anyhow::Result<()> {
     let local = cloud::Local::new(&node_name, node_address(ranges)?, footprint.metric);
     run(&args.component, Some(ranges), async |component| {
         let provider = std::sync::Arc::new(local);
-        let cloud = cloud::run(component.context.clone(), provider, ranges.cluster);
+        let cloud = cloud::run(component.leader_elected()?, provider, ranges.cluster);
         component.tasks.spawn("cloud controller", &component.tasks, cloud);
         Ok(())
     })
