@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use serde_json::{Value, json};
 
 use super::{
-    Action, DesiredSlice, EndpointSliceController, MANAGED_BY_LABEL, create, execute, grouped,
-    is_up_to_date, labels, report, selects,
+    Action, DesiredSlice, EndpointSliceController, MANAGED_BY_LABEL, Topology, create, execute,
+    grouped, is_up_to_date, labels, report, selects,
 };
 use api::kinds::ENDPOINTS;
 use api::kinds::endpoints::SKIP_MIRROR;
@@ -170,7 +170,7 @@ fn fill(endpoints: &mut Object, service: &Service, pods: &[Arc<Pod>]) {
     endpoints.remove(OVER_CAPACITY);
     let (family, mut room) =
         (service.spec.ip_families.first().map_or("IPv4", String::as_str), ADDRESSES_MAX);
-    for (ports, members) in grouped(service, family, pods).into_values() {
+    for (ports, members) in grouped(service, family, pods, &Topology::default()).into_values() {
         let mut subset: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
         let (ready, mut others): (Vec<_>, Vec<_>) =
             members.iter().partition(|(_, one)| one["conditions"]["ready"] == true);

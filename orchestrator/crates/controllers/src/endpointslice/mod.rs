@@ -4,14 +4,15 @@
 //! *terminating* once the pod is deleted, and *ready* when serving and not terminating. So the
 //! write that deletes a pod also stops new connections to it. Pods are grouped into slices by how
 //! their named ports resolve. A slice holds at most 100 endpoints and keeps the endpoints it has,
-//! so one pod change writes one slice.
+//! so one pod change writes one slice. An endpoint has its node's zone, and may have [`hints`].
 //!
 //! Services without a selector, and slices of other managers, are left alone.
 
+mod hints;
 pub(super) mod legacy;
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
@@ -22,9 +23,11 @@ use api::selector::map_matches;
 use api::{Key, Object};
 use client::api::uid_precondition;
 use client::view::{
-    EndpointSlice, Index, ObjectRef, Pod, SERVICE_NAME_LABEL, Service, ServicePort, TargetPort,
+    EndpointSlice, Index, Node, ObjectRef, Pod, SERVICE_NAME_LABEL, Service, ServicePort,
+    TargetPort,
 };
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use hints::Capacity;
 use registry::Part;
 
 /// The most endpoints in one slice, as upstream.
@@ -38,6 +41,26 @@ pub(super) struct EndpointSliceController {
     services: Cache<Service>,
     pods: Cache<Pod>,
     slices: Cache<EndpointSlice>,
+    nodes: Cache<Node>,
+    zones: Arc<Mutex<Zones>>,
+}
+
+#[derive(Default)]
+struct Zones {
+    capacity: Capacity,
+    /// The Services whose hints depend on it.
+    services: BTreeSet<Key>,
+}
+
+fn lock(zones: &Mutex<Zones>) -> MutexGuard<'_, Zones> {
+    zones.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The zones of the nodes that a Service's pods are on, and the capacity of all zones.
+#[derive(Default)]
+struct Topology {
+    zone_of: BTreeMap<String, String>,
+    capacity: Capacity,
 }
 
 impl EndpointSliceController {
@@ -47,7 +70,10 @@ impl EndpointSliceController {
             services: context.caches.get(),
             pods: context.caches.get(),
             slices: context.caches.get(),
+            nodes: context.caches.get(),
+            zones: Arc::default(),
         };
+        this.follow_zones(&work);
         this.services.subscribe(enqueue_object(&work));
         let (queue, services) = (work.clone(), this.services.clone());
         this.pods.subscribe(move |change| {
@@ -67,6 +93,42 @@ impl EndpointSliceController {
             }
         });
         (this, work)
+    }
+
+    fn follow_zones(&self, work: &WorkQueue<Key>) {
+        let zones = Arc::clone(&self.zones);
+        self.services.subscribe(move |change| {
+            match change.new.is_some_and(|service| hints::is_automatic(service)) {
+                true => lock(&zones).services.insert(change.key.clone()),
+                false => lock(&zones).services.remove(change.key),
+            };
+        });
+        let (queue, zones) = (work.clone(), Arc::clone(&self.zones));
+        let (services, pods) = (self.services.clone(), self.pods.clone());
+        self.nodes.subscribe(move |change| {
+            let (old, new) = (change.old.map(Arc::as_ref), change.new.map(Arc::as_ref));
+            let mut zones = lock(&zones);
+            if zones.capacity.update(old, new) {
+                zones.services.iter().for_each(|key| queue.add(key.clone()));
+            }
+            if old.and_then(Node::zone) != new.and_then(Node::zone) {
+                for pod in pods.by(Index::Node, &change.key.name) {
+                    let all = services.in_namespace(&pod.meta.namespace);
+                    all.iter()
+                        .filter(|one| selects(one, &pod))
+                        .for_each(|one| queue.add(one.meta.key()));
+                }
+            }
+        });
+    }
+
+    fn topology(&self, pods: &[Arc<Pod>]) -> Topology {
+        let zone = |pod: &Arc<Pod>| {
+            let node = self.nodes.get(&Key::cluster(&pod.node))?;
+            Some((pod.node.clone(), node.zone()?.to_owned()))
+        };
+        let zone_of = pods.iter().filter_map(zone).collect();
+        Topology { zone_of, capacity: lock(&self.zones).capacity.clone() }
     }
 }
 
@@ -91,7 +153,14 @@ impl Controller for EndpointSliceController {
         let mut pods = self.pods.in_namespace(&service.meta.namespace);
         pods.retain(|pod| selects(&service, pod));
         let slices = self.slices.by(Index::Service, &key.to_string());
-        let actions = plan(&service, &pods, &slices);
+        let topology = self.topology(&pods);
+        let actions = plan(&service, &pods, &slices, &topology);
+        // A resync is no news. Without a write, the reason is told when the Service has changed.
+        let is_news = !actions.is_empty()
+            || slices.iter().all(|slice| slice.meta.revision < service.meta.revision);
+        if is_news && hints::is_automatic(&service) {
+            report_hints(&service, &pods, &slices, &topology, api);
+        }
         let writes = actions.into_iter().map(|action| execute(action, api));
         try_join_all(writes).await.inspect_err(|error| {
             report(
@@ -114,6 +183,32 @@ fn report(service: &Service, reason: &str, what: &str, error: &Error, api: &Api)
     }
 }
 
+/// Tells when automatic hints begin, and why there are none.
+fn report_hints(
+    service: &Service,
+    pods: &[Arc<Pod>],
+    slices: &[Arc<EndpointSlice>],
+    topology: &Topology,
+    api: &Api,
+) {
+    let family = if service.spec.ip_families == ["IPv6"] { "IPv6" } else { "IPv4" };
+    let groups = grouped(service, family, pods, topology);
+    let all = groups.values().flat_map(|(_, endpoints)| endpoints.values());
+    let ready = all.filter(|one| one["conditions"]["ready"] == true);
+    let zones: Vec<_> = ready.map(|one| one["zone"].as_str()).collect();
+    let had = slices.iter().flat_map(|slice| &slice.endpoints).any(|one| one["hints"].is_object());
+    let (severity, reason, text) = match topology.capacity.allocate(&zones) {
+        Ok(_) if had => return,
+        Ok(_) => (
+            Severity::Normal,
+            "TopologyAwareHintsEnabled",
+            "Topology Aware Hints has been enabled".to_owned(),
+        ),
+        Err(why) => (Severity::Warning, "TopologyAwareHintsDisabled", why),
+    };
+    api.report(&ObjectRef::to(service), severity, reason, format!("{text}, addressType: {family}"));
+}
+
 /// The desired content of a slice.
 #[derive(Debug, Clone, PartialEq)]
 struct DesiredSlice {
@@ -132,7 +227,12 @@ enum Action {
 }
 
 /// Plans the writes. `pods` are the selected pods, `slices` those labelled with the Service's name.
-fn plan(service: &Service, pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice>]) -> Vec<Action> {
+fn plan(
+    service: &Service,
+    pods: &[Arc<Pod>],
+    slices: &[Arc<EndpointSlice>],
+    topology: &Topology,
+) -> Vec<Action> {
     let families = &service.spec.ip_families;
     let mut actions = Vec::new();
     for family in ["IPv4", "IPv6"] {
@@ -147,7 +247,10 @@ fn plan(service: &Service, pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice>]) -> 
         let (own, stale): (Vec<_>, Vec<_>) =
             own.partition(|slice| desired && slice.meta.is_controlled_by(&service.meta.uid));
         if desired {
-            plan_family(service, family, pods, own, &mut actions);
+            let mut groups = grouped(service, family, pods, topology);
+            let all = groups.values_mut().flat_map(|(_, endpoints)| endpoints.values_mut());
+            hints::set(service, &topology.capacity, all);
+            plan_family(service, family, groups, own, &mut actions);
         }
         if !service.meta.is_deleting() {
             actions.extend(stale.into_iter().cloned().map(Action::Delete));
@@ -161,11 +264,10 @@ fn plan(service: &Service, pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice>]) -> 
 fn plan_family(
     service: &Service,
     family: &'static str,
-    pods: &[Arc<Pod>],
+    mut groups: BTreeMap<String, (Value, Endpoints)>,
     own: Vec<&Arc<EndpointSlice>>,
     actions: &mut Vec<Action>,
 ) {
-    let mut groups = grouped(service, family, pods);
     if groups.is_empty() {
         // An empty placeholder slice shows that the Service was reconciled and has no endpoints.
         groups.insert(String::new(), (json!([]), BTreeMap::new()));
@@ -211,6 +313,7 @@ fn grouped(
     service: &Service,
     family: &str,
     pods: &[Arc<Pod>],
+    topology: &Topology,
 ) -> BTreeMap<String, (Value, Endpoints)> {
     let mut groups: BTreeMap<String, (Value, Endpoints)> = BTreeMap::new();
     for pod in pods.iter().filter(|pod| !pod.is_terminal()) {
@@ -219,7 +322,11 @@ fn grouped(
         let resolved = service.spec.ports.iter().filter_map(|port| resolve(port, pod));
         let ports = Value::from(resolved.collect::<Vec<_>>());
         let group = groups.entry(ports.to_string()).or_insert_with(|| (ports, BTreeMap::new()));
-        group.1.insert((ip.clone(), pod.meta.name.clone()), endpoint(service, pod, ip));
+        let mut endpoint = endpoint(service, pod, ip);
+        if let Some(zone) = topology.zone_of.get(&pod.node) {
+            endpoint["zone"] = zone.as_str().into();
+        }
+        group.1.insert((ip.clone(), pod.meta.name.clone()), endpoint);
     }
     groups
 }
@@ -354,6 +461,10 @@ async fn execute(action: Action, api: &Api) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn plan(service: &Service, pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice>]) -> Vec<Action> {
+        super::plan(service, pods, slices, &Topology::default())
+    }
 
     fn service() -> Service {
         serde_json::from_value(json!({
