@@ -43,14 +43,17 @@ impl<'a> InterPodAffinity<'a> {
             let hit = |term: &'a PodAffinityTerm, owner, target| {
                 domain(term, labels).filter(|_| selects(snapshot, term, owner, target))
             };
-            if attracts(other) {
-                this.attracting.extend(required.iter().filter_map(|term| domain(term, labels)));
-            }
             for (owner, target, forbidden) in
                 [(pod, other, &mut this.avoided), (other, pod, &mut this.repelling)]
             {
                 let anti = owner.affinity.pod_anti_affinity.required.iter();
                 forbidden.extend(anti.filter_map(|term| hit(term, owner, target)));
+            }
+            if snapshot.is_nominated(other) {
+                continue;
+            }
+            if attracts(other) {
+                this.attracting.extend(required.iter().filter_map(|term| domain(term, labels)));
             }
             let needs =
                 other.affinity.pod_affinity.required.iter().map(|term| (term, REQUIRED_WEIGHT));

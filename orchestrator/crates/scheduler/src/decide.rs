@@ -11,8 +11,9 @@
 //! | balanced | 1 | cpu and memory used more alike with the pod than without |
 //! | taints | 3 | few `PreferNoSchedule` taints that are not tolerated |
 //! | node affinity | 2 | the pod's preferred terms |
-//! | spread | 2 | its soft spread constraints; without any constraint, few pods of its owner |
+//! | spread | 2 | its soft spread constraints; without any, few pods of its owner on the node and in its zone |
 //! | pod affinity | 2 | preferred terms of the pod and of those around it |
+//! | image locality | 1 | nodes that have its images |
 //!
 //! Equal totals go to the node with fewer pods, then to the first by name.
 
@@ -20,9 +21,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::affinity::InterPodAffinity;
+use super::attach_limits::{self, AttachLimits};
 use super::pending::ClusterEvent;
 use super::snapshot::{HostPort, NodeAttributes, Requests, Snapshot, non_zero_requests};
-use super::spread::TopologySpread;
+use super::spread::{DefaultSpread, TopologySpread};
 use super::volumes::Claims;
 use api::resources::scalar;
 use client::view::{Effect, Pod, Taint};
@@ -88,6 +90,9 @@ impl fmt::Display for Reason {
             Self::NoVictims => formatter.write_str("No preemption victims found for incoming pod"),
             Self::Unresolvable => formatter.write_str("Preemption is not helpful for scheduling"),
             Self::TooManyPods => formatter.write_str("Too many pods"),
+            Self::Insufficient(resource) if resource == attach_limits::RESOURCE => {
+                formatter.write_str("node(s) exceed max volume count")
+            }
             Self::Insufficient(resource) => write!(formatter, "Insufficient {resource}"),
             Self::ClaimInUse => formatter.write_str(
                 "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access \
@@ -186,6 +191,9 @@ impl Reason {
             | Self::Taint
             | Self::Affinity
             | Self::SpreadLabel => false,
+            Self::Insufficient(resource) if resource == attach_limits::RESOURCE => {
+                matches!(event, ClusterEvent::Room | ClusterEvent::Storage)
+            }
             Self::Ports | Self::TooManyPods | Self::Insufficient(_) | Self::ClaimInUse => {
                 event == ClusterEvent::Room
             }
@@ -206,6 +214,7 @@ struct CycleState<'a> {
     requests: Requests,
     ports: Vec<HostPort>,
     claims: Claims<'a>,
+    attach_limits: AttachLimits<'a>,
     topology_spread: TopologySpread<'a>,
     affinities: InterPodAffinity<'a>,
 }
@@ -224,6 +233,7 @@ impl<'a> CycleState<'a> {
             requests: Requests::from(&pod.requests),
             ports: HostPort::of_pod(pod),
             claims: Claims::new(snapshot, pod).map_err(unusable)?,
+            attach_limits: AttachLimits::new(snapshot, pod),
             topology_spread: TopologySpread::new(snapshot, pod, "DoNotSchedule"),
             affinities: InterPodAffinity::new(snapshot, pod),
         })
@@ -281,9 +291,11 @@ fn filter(snapshot: &Snapshot, slot: usize, cycle: &CycleState<'_>) -> Vec<Reaso
     };
     if failures.is_empty() {
         let labels = &snapshot.traits[slot].labels;
-        let reason = cycle.claims.bindings(&snapshot.names[slot], labels).err();
+        let is_full = cycle.attach_limits.are_exceeded(snapshot, slot);
         failures.extend(
-            reason
+            is_full
+                .then(|| Reason::Insufficient(attach_limits::RESOURCE.to_owned()))
+                .or_else(|| cycle.claims.bindings(&snapshot.names[slot], labels).err())
                 .or_else(|| cycle.topology_spread.filter(labels))
                 .or_else(|| cycle.affinities.filter(labels)),
         );
@@ -352,15 +364,16 @@ fn select_host(snapshot: &Snapshot, cycle: &CycleState<'_>, feasible: &[usize]) 
     let taints_max = most(&|slot| soft_taints(snapshot, slot, pod)).unwrap_or(0);
     let node_affinity_max = most(&|slot| node_affinity_score(snapshot, slot, pod)).unwrap_or(0);
     let soft = TopologySpread::new(snapshot, pod, "ScheduleAnyway");
-    let owner = pod.meta.controller().filter(|_| pod.spread.is_empty());
-    let spread_count = |slot: usize| match owner {
-        Some(owner) => Some(snapshot.owners[slot].get(&owner.uid).copied().unwrap_or(0)),
+    let by_default = DefaultSpread::new(snapshot, pod, feasible);
+    let spread_count = |slot: usize| match &by_default {
+        Some(spread) => Some(spread.spread_count(slot)),
         None => soft.spread_count(&snapshot.traits[slot].labels),
     };
     let spread_count_max = most(&|slot| spread_count(slot).unwrap_or(0)).unwrap_or(0);
     let pod_affinity_score = |slot: usize| cycle.affinities.score(&snapshot.traits[slot].labels);
     let pod_affinity_min = feasible.iter().map(|&slot| pod_affinity_score(slot)).min().unwrap_or(0);
     let pod_affinity_range = most(&pod_affinity_score).unwrap_or(0) - pod_affinity_min;
+    let image_locality = snapshot.images.scorer(pod, snapshot.nodes().count());
     let total = |slot: usize| {
         let used = snapshot.scored[slot];
         let capacity = (snapshot.cpu.capacity[slot], snapshot.memory.capacity[slot]);
@@ -375,6 +388,7 @@ fn select_host(snapshot: &Snapshot, cycle: &CycleState<'_>, feasible: &[usize]) 
                 * spread_count(slot).map_or(0, |own| FULL - normalize(own, spread_count_max))
             + WEIGHT_AFFINITY
                 * normalize(pod_affinity_score(slot) - pod_affinity_min, pod_affinity_range)
+            + image_locality(slot)
     };
     let rank = |slot: usize| (-total(slot), snapshot.pods.used[slot]);
     let ranked = feasible.iter().map(|&slot| (rank(slot), slot));

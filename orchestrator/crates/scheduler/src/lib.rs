@@ -13,6 +13,9 @@
 //!
 //! A pod that fits nowhere may [preempt](preemption) others. A pod with `WaitForFirstConsumer`
 //! claims has its [volumes] bound first. In both cases it goes through another cycle afterwards.
+//!
+//! Each term of leadership begins with an empty state, which the caches fill. What an earlier term
+//! has assumed is thus forgotten, and what it has written is found in the objects.
 
 pub mod decide;
 pub mod pending;
@@ -20,13 +23,16 @@ pub mod snapshot;
 mod state;
 mod affinity;
 mod spread;
+mod images;
 mod volumes;
+mod attach_limits;
 mod preemption;
 mod deprecated;
 #[cfg(test)]
 mod tests;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::StreamExt as _;
@@ -43,19 +49,24 @@ use api::Object;
 use api::kinds::storage::SELECTED_NODE;
 use api::kinds::{PERSISTENT_VOLUME, POD};
 use client::condition::{Condition, set_pod_condition};
-use client::view::{ObjectRef, Pod, Typed};
+use client::view::{Node, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, Typed};
 use client::{Api, Cache, Change, Context, Error, Severity};
 use registry::Part;
 
 /// The most binds and status updates in flight.
 const IN_FLIGHT_MAX: usize = 256;
+/// How long a pod waits for the caches to show the writes that prepare its node.
+const BARRIER: Duration = Duration::from_secs(10);
 const UNSCHEDULABLE: &str = "Unschedulable";
 
 /// Runs the scheduler until the context's token ends.
 #[tasks::boxed]
 pub async fn run(context: Context) -> Result<(), Error> {
-    let scheduler = Scheduler::new(&context.separate());
-    context.lead("scheduler", |term| Box::pin(scheduler.work(term))).await
+    let context = context.separate();
+    // A standby keeps the largest caches warm.
+    let _ = (context.caches.get::<Pod>(), context.caches.get::<Node>());
+    let term = async |term| Scheduler::new(&context).work(term).await;
+    context.lead("scheduler", |token| Box::pin(term(token))).await
 }
 
 struct Scheduler {
@@ -72,8 +83,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 }
 
 impl Scheduler {
-    /// Subscribes to the caches at once, so that the state is warm when this process becomes
-    /// leader.
+    /// Subscribes to the caches, until the term ends.
     fn new(context: &Context) -> Self {
         let scheduler = Self {
             api: context.api("kube-scheduler"),
@@ -94,6 +104,10 @@ impl Scheduler {
         scheduler.follow(|state, change, now| {
             state.storage_changed(|all| &mut all.storage.classes, change, now)
         });
+        scheduler.follow(|state, change, now| {
+            state.storage_changed(|all| &mut all.storage.csi_nodes, change, now)
+        });
+        scheduler.follow(State::attachment_changed);
         scheduler
     }
 
@@ -109,7 +123,6 @@ impl Scheduler {
         if stop.run_until_cancelled(self.api.context().caches.synced()).await.is_none() {
             return Ok(());
         }
-        self.recover();
         let mut actions = FuturesUnordered::new();
         loop {
             while actions.len() < IN_FLIGHT_MAX {
@@ -132,18 +145,6 @@ impl Scheduler {
                 () = self.woken.notified() => {}
                 () = alarm => {}
                 Some(()) = actions.next(), if !actions.is_empty() => {}
-            }
-        }
-    }
-
-    /// Forgets the pods that were assumed but not bound in an earlier term of leadership.
-    fn recover(&self) {
-        let mut state = lock(&self.state);
-        // Pods may be waiting for preemptions or volume bindings whose writes were abandoned.
-        state.pending.requeue_on(ClusterEvent::Nodes, Instant::now().into_std());
-        for key in state.pending.recover() {
-            if let Some(pod) = self.pods.get(&key).filter(|pod| pod.node.is_empty()) {
-                state.snapshot.remove_pod(&pod.meta.uid);
             }
         }
     }
@@ -171,12 +172,13 @@ impl Scheduler {
             Action::ReportFailure(message, _) => {
                 return self.report_failure(&pod, UNSCHEDULABLE, message, "").await;
             }
+            Action::BindVolumes(_, bindings) if bindings.is_empty() => return,
             Action::BindVolumes(node, bindings) => {
                 let bound = Box::pin(self.bind_volumes(&node, &bindings)).await;
                 if let Err(error) = &bound {
                     self.report_write_error(&pod, r#"PreBind plugin "VolumeBinding""#, error).await;
                 }
-                bound
+                bound.map(|()| PendingReason::Volumes)
             }
             Action::Preempt { node, victims, why } => {
                 let how = match victims.len() {
@@ -188,13 +190,28 @@ impl Scheduler {
                 };
                 self.report_failure(&pod, UNSCHEDULABLE, format!("{why} preemption: {how}"), &node)
                     .await;
-                Box::pin(self.preempt(&pod, &node, &victims)).await
+                Box::pin(self.preempt(&pod, &node, &victims)).await.map(|()| why)
             }
         };
-        if let Err(error) = prepared {
+        if let Err(error) = &prepared {
             logging::debug!(pod = %pod.meta.key(), %error, "its node is not prepared");
-            lock(&self.state).pending.requeue_on(ClusterEvent::Nodes, Instant::now().into_std());
         }
+        // Caches that lag further have lost their watch, and every write is a compare-and-swap.
+        let _ = tokio::time::timeout(BARRIER, Box::pin(self.wait_for_caches())).await;
+        lock(&self.state).prepared(&pod, prepared.ok(), Instant::now().into_std());
+    }
+
+    /// Returns once the state shows all that was written to pods, claims and volumes so far.
+    async fn wait_for_caches(&self) {
+        let Context { registry, caches, .. } = self.api.context();
+        let Ok(revision) = registry.newest_revision().await else { return };
+        let (claims, volumes) =
+            (caches.get::<PersistentVolumeClaim>(), caches.get::<PersistentVolume>());
+        tokio::join!(
+            self.pods.wait_for(revision),
+            claims.wait_for(revision),
+            volumes.wait_for(revision)
+        );
     }
 
     /// Reserves volumes or requests provisioning; the volume controller completes the bindings.
@@ -206,7 +223,7 @@ impl Scheduler {
                         claim.bind_volume(stored)
                     })
                     .await?;
-            } else if claim.selected_node().is_none() {
+            } else {
                 self.api
                     .update(&**claim, Part::Main, |stored| {
                         stored.set_annotation(SELECTED_NODE, node)

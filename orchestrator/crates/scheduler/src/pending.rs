@@ -10,7 +10,8 @@
 //!
 //! An unschedulable pod is retried after a cluster event that could help it, and otherwise every
 //! five minutes in case an event was missed. Its backoff doubles with each failed attempt, so that
-//! thousands of unschedulable pods do not starve the others.
+//! thousands of unschedulable pods do not starve the others. Events during a pod's flight count
+//! as if they came after it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,8 +51,15 @@ struct Entry {
     attempts: u32,
     /// The end of the pod's backoff.
     backoff_until: Option<Instant>,
+    /// The queue's counts of events when the pod was popped; `None` if the pod has changed since.
+    seen: Option<EventCounts>,
     state: State,
 }
+
+/// By [`ClusterEvent`].
+type EventCounts = [u64; EVENTS.len()];
+const EVENTS: [ClusterEvent; 4] =
+    [ClusterEvent::Nodes, ClusterEvent::Room, ClusterEvent::Pods, ClusterEvent::Storage];
 
 #[derive(Debug)]
 enum State {
@@ -70,13 +78,15 @@ pub struct SchedulingQueue {
     active: BTreeSet<(QueueOrder, Key)>,
     timers: BTreeSet<(Instant, Key)>,
     arrivals: u64,
+    events: EventCounts,
 }
 
 impl SchedulingQueue {
     /// Enqueues a new pod, or a pod whose requirements changed. A pod that is being bound is not
     /// scheduled again unless the bind fails.
     pub fn add(&mut self, key: &Key, priority: i32) {
-        if self.in_flight(key).is_some() {
+        if let Some(entry) = self.in_flight(key) {
+            entry.seen = None;
             return;
         }
         let arrival = self.arrivals;
@@ -86,6 +96,7 @@ impl SchedulingQueue {
             order: (Reverse(priority), arrival),
             attempts: 0,
             backoff_until: None,
+            seen: None,
             state: State::Active,
         });
         entry.state = State::Active;
@@ -110,7 +121,7 @@ impl SchedulingQueue {
         }
         let (_, key) = self.active.pop_first()?;
         let entry = self.pods.get_mut(&key).expect("an active pod is pending");
-        entry.state = State::InFlight;
+        (entry.state, entry.seen) = (State::InFlight, Some(self.events));
         // If the pod is requeued, it goes behind the pods that have not been tried yet.
         entry.order.1 = self.arrivals;
         self.arrivals += 1;
@@ -119,7 +130,15 @@ impl SchedulingQueue {
 
     /// No node fits: parks the pod until a cluster event.
     pub fn add_unschedulable(&mut self, key: &Key, why: PendingReason, now: Instant) {
+        let events = self.events;
         let Some(entry) = self.in_flight(key) else { return };
+        let has_missed = |seen: EventCounts| {
+            let is_new = |event: &ClusterEvent| seen[*event as usize] != events[*event as usize];
+            EVENTS.into_iter().filter(is_new).any(|event| why.may_be_resolved_by(event))
+        };
+        if entry.seen.is_none_or(has_missed) {
+            return self.add_backoff(key, now);
+        }
         entry.backoff_until = Some(now + backoff(entry.attempts));
         entry.attempts = entry.attempts.saturating_add(1);
         entry.state = State::Unschedulable(why, now + UNSCHEDULABLE_MAX);
@@ -137,6 +156,7 @@ impl SchedulingQueue {
 
     /// Requeues the unschedulable pods that the event may help, each after its backoff.
     pub fn requeue_on(&mut self, event: ClusterEvent, now: Instant) {
+        self.events[event as usize] += 1;
         let helped = |key: &&Key| matches!(&self.pods[*key].state, State::Unschedulable(why, _) if why.may_be_resolved_by(event));
         let woken: Vec<Key> =
             self.timers.iter().map(|(_, key)| key).filter(helped).cloned().collect();

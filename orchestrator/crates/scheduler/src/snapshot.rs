@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::images::Images;
 use super::volumes::Storage;
 use api::resources::ResourceList;
 use api::{Key, Quantity};
@@ -139,6 +140,9 @@ pub struct Snapshot {
     /// The labels of each namespace.
     pub(super) namespaces: BTreeMap<String, BTreeMap<String, String>>,
     pub(super) storage: Storage,
+    pub(super) images: Images,
+    /// The UIDs of the placed pods that still wait for their victims.
+    nominated: BTreeSet<String>,
     pub(super) budgets: BTreeMap<Key, Arc<PodDisruptionBudget>>,
     /// The UIDs of the placed pods with pod affinity or anti-affinity.
     with_affinity: BTreeSet<String>,
@@ -187,6 +191,7 @@ impl Snapshot {
     /// Adds or updates a node. Returns whether a pending pod might now fit.
     pub fn set_node(&mut self, node: &Node) -> bool {
         let slot = self.slot(&node.meta.name);
+        self.images.set(slot, Some(node));
         let status = &node.status;
         let amount =
             |name: &str| status.allocatable.get(name).or_else(|| status.capacity.get(name));
@@ -225,6 +230,7 @@ impl Snapshot {
     pub fn remove_node(&mut self, name: &str) {
         if let Some(&slot) = self.slots.get(name) {
             self.alive[slot] = false;
+            self.images.set(slot, None);
             self.release(slot);
         }
     }
@@ -251,12 +257,25 @@ impl Snapshot {
         self.placed.insert(pod.meta.uid.clone(), placed);
     }
 
+    /// Counts a preemptor on the node that is being cleared for it.
+    pub(super) fn nominate(&mut self, pod: &Arc<Pod>, node: &str) {
+        self.add_pod(pod, node);
+        self.nominated.insert(pod.meta.uid.clone());
+    }
+
+    /// Whether a placed pod is a preemptor, which may never arrive on its node. It can keep other
+    /// pods away, but must not let one in.
+    pub(super) fn is_nominated(&self, pod: &Pod) -> bool {
+        self.nominated.contains(&pod.meta.uid)
+    }
+
     /// Releases a pod's resources. Returns whether the pod was counted.
     pub fn remove_pod(&mut self, uid: &str) -> bool {
         let Some(placed) = self.placed.remove(uid) else { return false };
         self.count(&placed, -1);
         self.residents[placed.slot].remove(uid);
         self.with_affinity.remove(uid);
+        self.nominated.remove(uid);
         for port in &placed.ports {
             let ports = &mut self.ports[placed.slot];
             let at =
@@ -319,7 +338,7 @@ impl Snapshot {
 }
 
 /// Adds to a sum, and removes the entry if it becomes zero.
-fn add<K: Ord + Clone>(sums: &mut BTreeMap<K, i64>, key: &K, amount: i64) {
+pub(super) fn add<K: Ord + Clone>(sums: &mut BTreeMap<K, i64>, key: &K, amount: i64) {
     let sum = sums.entry(key.clone()).or_insert(0);
     *sum += amount;
     if *sum == 0 {

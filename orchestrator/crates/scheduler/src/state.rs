@@ -2,6 +2,9 @@
 //!
 //! A pod that must wait on its chosen node, for victims to stop or for volumes to be bound, is
 //! *nominated*: it counts on that node for every pod of equal or lower priority.
+//!
+//! While those writes are under way the pod stays in flight. So it is decided once: its next cycle
+//! sees the victims terminating or the volumes reserved, and chooses no others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +17,7 @@ use super::snapshot::Snapshot;
 use super::volumes::{Binding, Claims};
 use api::Key;
 use client::Change;
-use client::view::{Namespace, Node, Pod};
+use client::view::{Namespace, Node, Pod, VolumeAttachment};
 
 /// Pods whose `schedulerName` is another are left to that scheduler.
 const NAME: &str = "default-scheduler";
@@ -23,26 +26,47 @@ const NAME: &str = "default-scheduler";
 pub(super) struct State {
     pub(super) snapshot: Snapshot,
     pub(super) pending: SchedulingQueue,
-    /// The nominated pods and their nodes, by UID.
-    nominated: BTreeMap<String, (Arc<Pod>, String)>,
+    /// By the pod's UID.
+    nominated: BTreeMap<String, Nomination>,
+}
+
+struct Nomination {
+    pod: Arc<Pod>,
+    node: String,
+    /// It waits for victims. One that waits for volumes counts like a bound pod.
+    preempts: bool,
+}
+
+impl Nomination {
+    fn place(&self, snapshot: &mut Snapshot) {
+        match self.preempts {
+            true => snapshot.nominate(&self.pod, &self.node),
+            false => snapshot.add_pod(&self.pod, &self.node),
+        }
+    }
 }
 
 /// The writes that follow from a scheduling cycle.
 #[derive(Debug)]
 pub(super) enum Action {
     Bind(String),
+    /// The bindings that are still to be written; none if the pod only waits for them to complete.
     BindVolumes(String, Vec<Binding>),
-    Preempt { node: String, victims: Vec<Arc<Pod>>, why: PendingReason },
+    Preempt {
+        node: String,
+        victims: Vec<Arc<Pod>>,
+        why: PendingReason,
+    },
     ReportFailure(String, PendingReason),
 }
 
 impl State {
     /// Schedules a pod that was popped from the queue, and assumes it on the chosen node.
     pub(super) fn schedule(&mut self, pod: &Arc<Pod>, now: Instant) -> Action {
-        let was_nominated = self.nominated.remove(&pod.meta.uid).map(|(_, node)| node);
-        let outranked =
-            || self.nominated.values().filter(|(other, _)| other.priority < pod.priority);
-        for one in outranked().map(|(other, _)| other).chain([pod]) {
+        let (key, uid) = (pod.meta.key(), &pod.meta.uid);
+        let was_nominated = self.nominated.remove(uid).map(|one| one.node);
+        let outranked = || self.nominated.values().filter(|one| one.pod.priority < pod.priority);
+        for one in outranked().map(|one| &one.pod).chain([pod]) {
             self.snapshot.remove_pod(&one.meta.uid);
         }
         let action = choose_action(
@@ -50,26 +74,55 @@ impl State {
             pod,
             was_nominated.as_ref().unwrap_or(&pod.nominated),
         );
-        outranked().for_each(|(other, node)| self.snapshot.add_pod(other, node));
+        outranked().for_each(|one| one.place(&mut self.snapshot));
 
-        let (node, why) = match &action {
-            Action::Bind(node) => (Some(node), None),
-            Action::BindVolumes(node, _) => (Some(node), Some(PendingReason::Volumes)),
-            Action::Preempt { node, why, .. } => (Some(node), Some(why.clone())),
-            Action::ReportFailure(_, why) => (None, Some(why.clone())),
+        let node = match &action {
+            Action::Bind(node) | Action::BindVolumes(node, _) | Action::Preempt { node, .. } => {
+                Some(node)
+            }
+            Action::ReportFailure(..) => None,
         };
         if was_nominated.is_some_and(|was| Some(&was) != node) {
             self.pending.requeue_on(ClusterEvent::Room, now);
         }
-        if let Some(node) = node {
-            self.snapshot.add_pod(pod, node);
-        }
-        if let Some(why) = why {
-            self.pending.add_unschedulable(&pod.meta.key(), why, now);
-            self.nominated
-                .extend(node.map(|node| (pod.meta.uid.clone(), (Arc::clone(pod), node.clone()))));
+        match &action {
+            Action::Bind(node) => self.snapshot.add_pod(pod, node),
+            Action::BindVolumes(node, bindings) => {
+                self.nominate(pod, node, false);
+                if bindings.is_empty() {
+                    self.pending.add_unschedulable(&key, PendingReason::Volumes, now);
+                } else {
+                    self.snapshot
+                        .storage
+                        .assumed
+                        .insert(uid.clone(), (node.clone(), bindings.clone()));
+                }
+            }
+            Action::Preempt { node, .. } => self.nominate(pod, node, true),
+            Action::ReportFailure(_, why) => self.pending.add_unschedulable(&key, why.clone(), now),
         }
         action
+    }
+
+    fn nominate(&mut self, pod: &Arc<Pod>, node: &str, preempts: bool) {
+        let nomination = Nomination { pod: Arc::clone(pod), node: node.to_owned(), preempts };
+        nomination.place(&mut self.snapshot);
+        self.nominated.insert(pod.meta.uid.clone(), nomination);
+    }
+
+    /// The writes that prepare a pod's node have ended, and the caches show them. `why` it waits
+    /// now; `None` if they have failed.
+    pub(super) fn prepared(&mut self, pod: &Pod, why: Option<PendingReason>, now: Instant) {
+        let (key, uid) = (pod.meta.key(), &pod.meta.uid);
+        if self.snapshot.storage.assumed.remove(uid).is_some() && why.is_none() {
+            self.pending.requeue_on(ClusterEvent::Storage, now);
+        }
+        match why {
+            // The pod is gone or bound, and another may have its name.
+            _ if !self.nominated.contains_key(uid) => {}
+            Some(why) => self.pending.add_unschedulable(&key, why, now),
+            None => self.pending.add_backoff(&key, now),
+        }
     }
 
     pub(super) fn node_changed(&mut self, change: &Change<'_, Node>, now: Instant) {
@@ -102,6 +155,21 @@ impl State {
         self.pending.requeue_on(ClusterEvent::Storage, now);
     }
 
+    pub(super) fn attachment_changed(
+        &mut self,
+        change: &Change<'_, VolumeAttachment>,
+        now: Instant,
+    ) {
+        let (node, all) = (change.latest().node(), &mut self.snapshot.storage.attachments);
+        mirror(all.entry(node.to_owned()).or_default(), change);
+        if change.new.is_none() {
+            if all[node].is_empty() {
+                all.remove(node);
+            }
+            self.pending.requeue_on(ClusterEvent::Storage, now);
+        }
+    }
+
     pub(super) fn pod_changed(&mut self, change: &Change<'_, Pod>, now: Instant) {
         let counts =
             |pod: &&Arc<Pod>| needs_scheduling(pod) || !(pod.node.is_empty() || pod.is_terminal());
@@ -119,6 +187,10 @@ impl State {
         if pod.node.is_empty() {
             if change.old.is_none_or(|old| scheduling_inputs_differ(old, pod)) {
                 self.pending.add(change.key, pod.priority);
+            }
+            // The room that an earlier leader has made is kept.
+            if change.old.is_none() && !pod.nominated.is_empty() {
+                self.nominate(pod, &pod.nominated, true);
             }
             return;
         }
@@ -152,11 +224,12 @@ fn choose_action(snapshot: &mut Snapshot, pod: &Pod, nominated: &str) -> Action 
         Ok(slot) => {
             let node = snapshot.names[slot].clone();
             let claims = Claims::new(snapshot, pod).expect("the pod has found a node");
-            let bindings =
+            let mut bindings =
                 claims.bindings(&node, &snapshot.traits[slot].labels).expect("the node has passed");
             if bindings.is_empty() {
                 Action::Bind(node)
             } else {
+                bindings.retain(|binding| !snapshot.storage.shows(binding));
                 Action::BindVolumes(node, bindings)
             }
         }

@@ -6,6 +6,7 @@
 //! name the same node, or the same reasons.
 
 mod neighbours;
+mod placing;
 
 use std::collections::BTreeMap;
 
@@ -352,7 +353,13 @@ impl Naive {
             }
             reasons.into_iter().for_each(|reason| *counts.entry(reason).or_insert(0) += 1);
         }
-        let parts: Vec<_> = feasible.iter().map(|name| self.parts(name, pod)).collect();
+        let mut parts: Vec<_> = feasible.iter().map(|name| self.parts(name, pod)).collect();
+        // A sibling weighs the more, the more nodes there are to choose from.
+        let weight = (feasible.len() as f64 + 2.0).ln();
+        for part in parts.iter_mut().filter(|_| pod.meta.controller().is_some()) {
+            let weighted = part.3 as f64 * weight + 2.0;
+            part.3 = (0..).find(|whole| *whole as f64 + 0.5 > weighted).expect("it is finite");
+        }
         let most =
             |part: fn(&(i64, i64, i64, i64)) -> i64| parts.iter().map(part).max().unwrap_or(0);
         let (taints, node_affinity_score, siblings) =

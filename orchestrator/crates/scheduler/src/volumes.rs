@@ -1,12 +1,17 @@
 //! Volume binding: which nodes a pod's claims allow, and the bindings needed on each. *Pure.*
+//!
+//! A chosen binding is *assumed* until the caches show its write: no other claim gets its volume,
+//! and no other pod takes its claim to another volume or node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::decide::Reason;
 use super::snapshot::Snapshot;
 use api::Key;
-use client::view::{ClaimUse, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass};
+use client::view::{
+    ClaimUse, CsiNode, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass, VolumeAttachment,
+};
 
 /// The cluster's claims, volumes and classes.
 #[derive(Debug, Clone, Default)]
@@ -14,6 +19,46 @@ pub(super) struct Storage {
     pub(super) claims: BTreeMap<Key, Arc<PersistentVolumeClaim>>,
     pub(super) volumes: BTreeMap<Key, Arc<PersistentVolume>>,
     pub(super) classes: BTreeMap<Key, Arc<StorageClass>>,
+    pub(super) csi_nodes: BTreeMap<Key, Arc<CsiNode>>,
+    /// By the name of their node.
+    pub(super) attachments: BTreeMap<String, BTreeMap<Key, Arc<VolumeAttachment>>>,
+    /// The node and the bindings that are being written for a pod, by its UID.
+    pub(super) assumed: BTreeMap<String, (String, Vec<Binding>)>,
+}
+
+impl Storage {
+    /// Whether the caches show the binding.
+    pub(super) fn shows(&self, (claim, volume): &Binding) -> bool {
+        match volume {
+            Some(key) => self.volumes.get(key).is_some_and(|volume| volume.is_for(claim)),
+            None => claim.selected_node().is_some(),
+        }
+    }
+
+    /// The assumed bindings, each with its node.
+    fn assumptions(&self) -> impl Iterator<Item = (&str, &Binding)> {
+        let all = self.assumed.values();
+        all.flat_map(|(node, bindings)| bindings.iter().map(move |one| (node.as_str(), one)))
+    }
+
+    /// The choice that has been made for a claim, written or assumed.
+    fn choice<'a>(&'a self, claim: &'a PersistentVolumeClaim) -> Choice<'a> {
+        let assumed = self.assumptions().find(|(_, (other, _))| other.meta.uid == claim.meta.uid);
+        let volume = match (claim.selected_node(), assumed) {
+            (Some(node), _) | (None, Some((node, (_, None)))) => return Choice::Node(node),
+            (None, Some((_, (_, Some(volume))))) => self.volumes.get(volume),
+            (None, None) => claim.reserved(self.volumes.values()),
+        };
+        volume.map_or(Choice::Open, Choice::Volume)
+    }
+}
+
+/// What is decided for a claim with delayed binding.
+enum Choice<'a> {
+    Open,
+    /// A volume is to be provisioned for this node.
+    Node(&'a str),
+    Volume(&'a Arc<PersistentVolume>),
 }
 
 /// A `WaitForFirstConsumer` claim and its chosen volume; `None` means dynamic provisioning.
@@ -25,7 +70,9 @@ pub(super) struct Claims<'a> {
     /// The volumes of the bound claims.
     bound: Vec<&'a PersistentVolume>,
     /// The claims with delayed binding, smallest first.
-    delayed: Vec<(&'a Arc<PersistentVolumeClaim>, &'a StorageClass)>,
+    delayed: Vec<(&'a Arc<PersistentVolumeClaim>, &'a StorageClass, Choice<'a>)>,
+    /// The volumes that are assumed for other claims.
+    taken: BTreeSet<&'a Key>,
     /// Whether another pod uses one of the `ReadWriteOncePod` claims.
     in_use: bool,
 }
@@ -34,7 +81,13 @@ impl<'a> Claims<'a> {
     /// Looks up the pod's claims. The error explains why they rule out every node.
     pub(super) fn new(snapshot: &'a Snapshot, pod: &Pod) -> Result<Self, String> {
         let storage = &snapshot.storage;
-        let mut this = Self { storage, bound: Vec::new(), delayed: Vec::new(), in_use: false };
+        let mut this = Self {
+            storage,
+            bound: Vec::new(),
+            delayed: Vec::new(),
+            taken: BTreeSet::new(),
+            in_use: false,
+        };
         for used in &pod.claims {
             let (claim, name) = (usable(storage, pod, used)?, &used.name);
             let volume = &claim.spec.volume_name;
@@ -50,7 +103,8 @@ impl<'a> Claims<'a> {
             } else if let Some(class) =
                 class.filter(|class| class.waits_for_consumer() && volume.is_empty())
             {
-                this.delayed.push((claim, class));
+                this.delayed.push((claim, class, storage.choice(claim)));
+                this.taken.extend(storage.assumptions().filter_map(|(_, (_, key))| key.as_ref()));
             } else {
                 return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
             }
@@ -61,8 +115,8 @@ impl<'a> Claims<'a> {
             this.in_use |= claim.spec.access_modes == ["ReadWriteOncePod"]
                 && snapshot.placed().any(|(_, other)| has_it(other));
         }
-        this.delayed.sort_by_key(|&(claim, _)| (claim.size(), &claim.meta.name));
-        this.delayed.dedup_by_key(|&mut (claim, _)| &claim.meta.name);
+        this.delayed.sort_by_key(|&(claim, ..)| (claim.size(), &claim.meta.name));
+        this.delayed.dedup_by_key(|&mut (claim, ..)| &claim.meta.name);
         Ok(this)
     }
 
@@ -79,18 +133,20 @@ impl<'a> Claims<'a> {
             return Err(Reason::VolumeAffinity);
         }
         let mut bindings: Vec<Binding> = Vec::new();
-        for (claim, class) in &self.delayed {
+        for (claim, class, choice) in &self.delayed {
             let volumes = &self.storage.volumes;
             let free = volumes
                 .iter()
+                .filter(|(key, _)| !self.taken.contains(key))
                 .filter(|(key, _)| bindings.iter().all(|(_, taken)| taken.as_ref() != Some(key)));
             let free = free
                 .map(|(_, volume)| volume)
                 .filter(|volume| volume.is_accessible_from(node, labels));
-            let volume = match claim.selected_node() {
-                Some(selected) if selected == node => None,
-                Some(_) => return Err(Reason::NoVolume),
-                None => claim.reserved(volumes.values()).or_else(|| claim.best_match(free)),
+            let volume = match *choice {
+                Choice::Node(selected) if selected == node => None,
+                Choice::Node(_) => return Err(Reason::NoVolume),
+                Choice::Volume(volume) => Some(volume),
+                Choice::Open => claim.best_match(free),
             };
             if !volume.map_or_else(
                 || class.provisions_for(labels),
