@@ -36,6 +36,11 @@ spec:
   containers: [{name: host, image: 'testbox:v1', args: [http, '8090'], ports: [{containerPort: 8090}]}]
 ---
 apiVersion: v1
+kind: Pod
+metadata: {name: on-master}
+spec: {nodeName: master-1, containers: [{name: main, image: 'testbox:v1'}]}
+---
+apiVersion: v1
 kind: Service
 metadata: {name: web}
 spec:
@@ -55,12 +60,13 @@ fn every_master_reaches_a_node_whose_ports_are_closed() {
     close_ports(node, "drop");
     cluster.apply(PODS);
     let without_node = cluster.join("master-2", &["--master"], &["--no-node"]);
-    cluster.kubectl("wait --for=condition=Ready --timeout=60s pod/web pod/host");
+    cluster.kubectl("wait --for=condition=Ready --timeout=60s pod --all");
     let bundle = start_webhook(&cluster);
 
     for master in [&cluster.masters[0], &without_node] {
         kubelet_pods_and_webhook_are_reached(&cluster, &cluster.via(master));
     }
+    a_master_without_a_node_reaches_the_pods_of_another(&cluster, &without_node);
     controllers_reach_the_webhook(&cluster);
     summaries_hold_no_secrets_and_only_their_own_changes(&cluster);
 
@@ -102,7 +108,9 @@ fn kubelet_pods_and_webhook_are_reached(cluster: &Machines, master: &Kubectl) {
     });
     assert!(logs.contains("serves on port 8080"), "{logs}");
     assert!(master.kubectl("exec web -- /bin/testbox env").contains("PASSWORD=hunter2"));
-    eventually("top shows the pod", || master.try_kubectl("top pod web").status.success().then_some(()));
+    eventually("top shows the pod", || {
+        master.try_kubectl("top pod web").status.success().then_some(())
+    });
 
     let mut command = master.kubectl_command("port-forward web 8081:8080");
     let log = tempfile::NamedTempFile::new_in(cluster.dir()).expect("the folder is ours");
@@ -126,6 +134,16 @@ fn create_guarded_pod(master: &Kubectl, service: &str) -> String {
         let output = master.try_kubectl(&create);
         (!output.status.success()).then(|| text(&output))
     })
+}
+
+fn a_master_without_a_node_reaches_the_pods_of_another(cluster: &Machines, master: &Machine) {
+    // Unlike most routers, the host of these machines has routes to their pods.
+    let pod = cluster.json("pod on-master");
+    master.sh(&format!("ip route add unreachable {}", pod["status"]["podIP"]));
+    let get = "get --raw /api/v1/namespaces/default/pods/on-master:8080/proxy/healthz";
+    eventually("the pod answers", || {
+        cluster.via(master).try_kubectl(get).status.success().then_some(())
+    });
 }
 
 fn controllers_reach_the_webhook(cluster: &Machines) {
@@ -162,7 +180,8 @@ fn summaries_hold_no_secrets_and_only_their_own_changes(cluster: &Machines) {
     cluster.kubectl("label pod web tier=front");
     let since = pods["metadata"]["resourceVersion"].as_str().expect("a version");
     let query = format!("watch=1&labelSelector=app%3Dweb&resourceVersion={since}&timeoutSeconds=1");
-    let events = eventually("an event", || Some(get(&format!("pods?{query}"))).filter(|it| !it.is_empty()));
+    let events =
+        eventually("an event", || Some(get(&format!("pods?{query}"))).filter(|it| !it.is_empty()));
     assert!(events.lines().count() == 1 && events.contains("front"), "{events}");
     assert!(!events.contains("hunter2"), "{events}");
 
@@ -172,11 +191,16 @@ fn summaries_hold_no_secrets_and_only_their_own_changes(cluster: &Machines) {
     ] {
         assert!(text(&cluster.try_kubectl(&refused)).contains("Forbidden"), "{refused}");
     }
-    let delete = cluster.try_kubectl(&format!("delete --raw /orchestrator/v1/summaries/nodes {as_node}"));
+    let delete =
+        cluster.try_kubectl(&format!("delete --raw /orchestrator/v1/summaries/nodes {as_node}"));
     assert!(text(&delete).contains("MethodNotAllowed"), "{}", text(&delete));
 }
 
-fn a_node_connects_to_nothing_but_its_kubelet_and_pods(cluster: &Machines, node: &Machine, bundle: &str) {
+fn a_node_connects_to_nothing_but_its_kubelet_and_pods(
+    cluster: &Machines,
+    node: &Machine,
+    bundle: &str,
+) {
     let own_service = listen_beside(node.pid().expect("it runs").as_raw(), 7001);
     for backend in ["nodes/node-1:7001", "namespaces/default/pods/host:7001"] {
         let said = text(&cluster.try_kubectl(&format!("get --raw /api/v1/{backend}/proxy/")));
@@ -203,7 +227,10 @@ endpoints: [{{addresses: [{bridge}], nodeName: node-1}}]"
     assert!(said.contains(REFUSAL), "{said}");
 
     own_service.set_nonblocking(true).expect("it is a socket");
-    assert_eq!(own_service.accept().expect_err("nobody has connected").kind(), ErrorKind::WouldBlock);
+    assert_eq!(
+        own_service.accept().expect_err("nobody has connected").kind(),
+        ErrorKind::WouldBlock
+    );
 }
 
 fn top_answers_without_a_frozen_node(cluster: &Machines, node: &Machine) {
@@ -218,7 +245,9 @@ fn the_tunnels_end_when_the_node_is_deleted(cluster: &Machines, node: &Machine) 
     cluster.kubectl("logs web");
     let from = node.log().len();
     cluster.kubectl("delete node node-1");
-    eventually("the tunnel ends", || node.log()[from..].contains("the tunnel has ended").then_some(()));
+    eventually("the tunnel ends", || {
+        node.log()[from..].contains("the tunnel has ended").then_some(())
+    });
 }
 
 /// A listener in the network of a process.
@@ -237,13 +266,16 @@ fn start_webhook(cluster: &Machines) -> String {
     let pod = cluster.json("pod web");
     let pids = cluster.pids_of(pod["metadata"]["uid"].as_str().expect("a uid"));
     let is_testbox = |pid: &&i32| {
-        std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "testbox")
+        std::fs::read_to_string(format!("/proc/{pid}/comm"))
+            .is_ok_and(|name| name.trim() == "testbox")
     };
     let listener = listen_beside(*pids.iter().find(is_testbox).expect("the pod runs"), 8443);
-    let identity = rcgen::generate_simple_self_signed(["web.default.svc".to_owned()]).expect("signed");
+    let identity =
+        rcgen::generate_simple_self_signed(["web.default.svc".to_owned()]).expect("signed");
     let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
     let tls = ServerConfig::builder().with_no_client_auth();
-    let tls = Arc::new(tls.with_single_cert(vec![identity.cert.der().clone()], key).expect("they fit"));
+    let tls =
+        Arc::new(tls.with_single_cert(vec![identity.cert.der().clone()], key).expect("they fit"));
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let session = ServerConnection::new(Arc::clone(&tls)).expect("a valid configuration");

@@ -174,6 +174,7 @@ impl Cluster {
         if let Some(listener) = &listeners.kubelet {
             super::exposure::start(setup, &context, &self.control, &self.root);
             let edge = Context::new(registry.clone(), &self.edge, &self.root);
+            super::master_tunnels::start(self, setup, &edge, listener.local_addr()?.port())?;
             Box::pin(node::start(self, &setup.node()?, &edge, share(listener)?)).await?;
             progress.done("node", &format!("{} is Ready", setup.config.node_name));
         } else {

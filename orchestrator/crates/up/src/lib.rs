@@ -35,6 +35,7 @@ pub mod joining;
 pub mod local;
 mod maintenance;
 pub mod network;
+mod master_tunnels;
 mod node;
 mod node_flags;
 mod node_name;

@@ -1,0 +1,52 @@
+//! The tunnels from a master's own node to the other masters. One that runs with `--no-node` is not
+//! in the pod network, and reaches a webhook on this node only so.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+
+use super::cluster::{Cluster, Setup};
+use api::Key;
+use client::view::EndpointSlice;
+use client::{Cache, Context};
+
+/// Keeps the tunnels, with the certificate of the master's kubelet, which listens at `port`.
+pub(super) fn start(
+    Cluster { root, edge, .. }: &Cluster,
+    setup: &Setup<'_>,
+    context: &Context,
+    port: u16,
+) -> anyhow::Result<()> {
+    let identity = setup.pki.identity(pki::Role::Kubelet)?;
+    let tls = rest::tls(&setup.pki.ca_pem, &identity.cert_pem, &identity.key_pem)?;
+    let client = rest::Client::new(Vec::new(), tls, edge);
+    let targets = tunnel::Targets {
+        node: setup.config.node_name.clone(),
+        kubelet: SocketAddr::new(setup.node_ip, port),
+        pods: setup.membership.pod_cidr,
+    };
+    edge.spawn("tunnel", root, tunnel::run(client.clone(), targets, edge.token()));
+
+    let (slices, own): (Cache<EndpointSlice>, _) = (context.caches.get(), setup.node_ip);
+    let changed = Arc::new(Notify::new());
+    let notify = Arc::clone(&changed);
+    slices.subscribe(move |_| notify.notify_one());
+    edge.spawn_transient(Box::pin(async move {
+        let key = Key::namespaced("default", "kubernetes");
+        loop {
+            client.set_servers(slices.get(&key).map_or_else(Vec::new, |all| others(&all, own)));
+            changed.notified().await;
+        }
+    }));
+    Ok(())
+}
+
+/// The API servers of the other masters. A single one is this master's, at whatever address.
+fn others(slice: &EndpointSlice, own: IpAddr) -> Vec<String> {
+    let port = slice.ports.iter().find_map(|port| u16::try_from(port["port"].as_u64()?).ok());
+    let addresses =
+        slice.endpoints.iter().filter_map(|one| one["addresses"][0].as_str()?.parse().ok());
+    let others = addresses.filter(|ip| slice.endpoints.len() > 1 && *ip != own);
+    others.filter_map(|ip| Some(SocketAddr::new(ip, port?).to_string())).collect()
+}
