@@ -26,6 +26,7 @@ mod buffer;
 mod watch;
 mod transform;
 mod maintenance;
+mod members;
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
