@@ -50,6 +50,7 @@ pub(crate) struct Server {
     pub(crate) kubelets: TlsConnector,
     pub(crate) machines: Arc<super::machines::Machines>,
     pub(crate) registrar: Option<join::Registrar>,
+    pub(crate) admin_paths: Vec<Arc<dyn super::AdminPath>>,
     /// Ends watches and followed logs when the server stops.
     pub(crate) stop: CancellationToken,
     pub(crate) pools: Pools,
@@ -176,6 +177,9 @@ impl Server {
             // Anybody but a node needs the permission for the whole objects.
             Route::Resource(target) if target.summaries && actor.node().is_some() => {}
             _ => self.authorize(&actor, attributes).await?,
+        }
+        if let Some(handler) = super::admin::find(&self.admin_paths, &path) {
+            return Box::pin(super::admin::handle(self, handler, &actor, head, body)).await;
         }
         if let Some(remote) = self.aggregator.find(&route) {
             proxy::add_forwarded_for(&mut head.headers, peer.address);

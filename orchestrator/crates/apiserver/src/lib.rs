@@ -13,6 +13,7 @@
 //! (connections, handshakes, bodies, requests in flight) has a limit at which the client is
 //! refused.
 
+mod admin;
 mod audit;
 mod aggregator;
 mod authz;
@@ -65,6 +66,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+pub use self::admin::AdminPath;
 pub use self::aggregator::FrontProxy;
 pub use self::audit::Audit;
 pub use self::bearer::StaticToken;
@@ -115,6 +117,8 @@ pub struct Config {
 pub struct Options {
     /// Admits machines that join; without it none can.
     pub registrar: Option<join::Registrar>,
+    /// Further paths, for administrators.
+    pub admin_paths: Vec<Arc<dyn AdminPath>>,
 }
 
 /// Why the server cannot run.
@@ -200,6 +204,7 @@ async fn serve(
         kubelets,
         machines: machines.clone(),
         registrar: options.registrar,
+        admin_paths: options.admin_paths,
         stop: stop.clone(),
         pools: pools::Pools::new(),
         tunnels: tunnels::Tunnels::new(&config.registry, machines.clone()),
