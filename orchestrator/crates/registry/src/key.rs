@@ -32,6 +32,8 @@ pub const SETTINGS: &str = "/orchestrator/settings";
 pub const MASTER_VERSIONS: &str = "/orchestrator/versions/";
 /// The addresses of the API servers that run.
 pub const API_SERVERS: &str = "/orchestrator/apiservers/";
+/// Names the key that encrypts Secrets, where several masters must agree on it; empty for none.
+pub const ACTIVE_ENCRYPTION_KEY: &str = "/orchestrator/active-encryption-key";
 /// The key by which API servers agree who compacts: upstream's own.
 pub const COMPACT: &str = "compact_rev_key";
 /// Root of the bindings of machines' names.

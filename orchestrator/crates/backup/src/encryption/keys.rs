@@ -10,11 +10,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::hmac;
 use serde_json::{Value, json};
 
 /// How every encrypted value begins.
 const ENCRYPTED: &[u8] = b"k8s:enc:";
 const AES_GCM: &[u8] = b"k8s:enc:aesgcm:v1:";
+/// How the name of a key begins that is derived from that name.
+const SHARED: &str = "shared-key-";
 
 /// How a value is stored.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +65,16 @@ impl Key {
         let key = Self { name, secret: secret.unwrap_or_default() };
         key.cipher()?;
         Ok(key)
+    }
+
+    /// The same key on every machine that has `seed`.
+    fn derive(name: String, seed: &[u8]) -> Self {
+        let secret = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, seed), name.as_bytes());
+        Self { name, secret: secret.as_ref().to_vec() }
+    }
+
+    fn is_shared(&self) -> bool {
+        self.name.starts_with(SHARED)
     }
 
     fn cipher(&self) -> anyhow::Result<LessSafeKey> {
@@ -148,9 +161,33 @@ impl Keys {
 
     /// Enables encryption with a new key.
     pub fn add_key(&mut self, now: jiff::Timestamp) -> anyhow::Result<()> {
-        let (day, unique) = (now.strftime("%Y%m%d"), crate::hex(&crate::random::<4>()?));
-        let key =
-            Key { name: format!("key-{day}-{unique}"), secret: crate::random::<32>()?.into() };
+        let key = Key { name: new_name("key-", now)?, secret: crate::random::<32>()?.into() };
+        self.keys.insert(0, key);
+        self.enabled = true;
+        Ok(())
+    }
+
+    /// The name for a new key that every master can derive.
+    pub(super) fn new_shared_name(now: jiff::Timestamp) -> anyhow::Result<String> {
+        new_name(SHARED, now)
+    }
+
+    /// Whether the key of this name is derived from it.
+    pub fn is_shared(name: &str) -> bool {
+        name.starts_with(SHARED)
+    }
+
+    /// Enables encryption with the key of this name. A shared key that is missing is derived.
+    pub(super) fn activate(
+        &mut self,
+        name: &str,
+        seed: impl FnOnce() -> anyhow::Result<Vec<u8>>,
+    ) -> anyhow::Result<()> {
+        let key = match self.keys.iter().position(|key| key.name == name) {
+            Some(position) => self.keys.remove(position),
+            None if Self::is_shared(name) => Key::derive(name.to_owned(), &seed()?),
+            None => bail!("the key {name} is missing"),
+        };
         self.keys.insert(0, key);
         self.enabled = true;
         Ok(())
@@ -161,9 +198,12 @@ impl Keys {
         self.enabled = false;
     }
 
-    /// Forgets all keys but the active one and its predecessor.
+    /// Forgets all keys but the active one and its predecessor. Once keys are shared, it keeps those
+    /// that cannot be derived again: a master that lags may still write with one.
     pub(super) fn retire(&mut self) {
-        self.keys.truncate(usize::from(self.enabled) + 1);
+        let is_shared = self.keys.iter().any(Key::is_shared);
+        let older = self.keys.split_off(self.keys.len().min(usize::from(self.enabled) + 1));
+        self.keys.extend(older.into_iter().filter(|key| is_shared && !key.is_shared()));
     }
 
     pub(super) fn encrypt(&self, path: &[u8], value: Bytes) -> anyhow::Result<Bytes> {
@@ -197,6 +237,10 @@ impl Keys {
         value.truncate(length);
         Ok(value.into())
     }
+}
+
+fn new_name(prefix: &str, now: jiff::Timestamp) -> anyhow::Result<String> {
+    Ok(format!("{prefix}{}-{}", now.strftime("%Y%m%d"), crate::hex(&crate::random::<4>()?)))
 }
 
 #[cfg(test)]

@@ -13,6 +13,10 @@
 //! After a crash the marker has the next start repeat the change. The previous key stays until
 //! the next change, because a write that was encrypted before step 2 may arrive after step 3.
 //!
+//! With several masters each has its own file, and a value may arrive before any news of its key.
+//! So their keys are *shared*: derived, by HMAC, from the key's name and the key of the store's
+//! authority, which all masters hold and the store does not.
+//!
 //! A store that was taken over may hold *foreign* values, which kube-apiserver encrypted with keys
 //! that were never here. They are passed on as they are stored, and no change touches them.
 
@@ -31,6 +35,8 @@ use etcd::{Entry, Range, Store, Transformer, Txn};
 
 const FILE: &str = "encryption-config.json";
 const MARKER: &str = "encryption-pending";
+/// The file beside it from which shared keys are derived.
+const SEED: &str = "store-ca.key";
 /// Values per read; each may have a megabyte.
 const PAGE: i64 = 16;
 /// A pass that finds nothing to rewrite ends step 3. Only a writer with other keys needs more.
@@ -77,6 +83,50 @@ impl KeyFile {
             .with_context(|| format!("cannot write {}", self.path.display()))
     }
 
+    fn seed(&self) -> anyhow::Result<Vec<u8>> {
+        let path = self.path.with_file_name(SEED);
+        let text = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        Ok(text.into_iter().filter(|byte| !byte.is_ascii_whitespace()).collect())
+    }
+
+    /// Enables encryption in `keys` with a new key that every master can derive.
+    pub fn add_shared_key(&self, keys: &mut Keys, now: jiff::Timestamp) -> anyhow::Result<()> {
+        keys.activate(&Keys::new_shared_name(now)?, || self.seed())
+    }
+
+    /// Follows another master's change: has values written with this key, or else in plain text.
+    pub fn activate(&self, name: Option<&str>) -> anyhow::Result<()> {
+        let before = self.load()?;
+        let mut keys = Keys::clone(&before);
+        match name {
+            Some(name) => keys.activate(name, || self.seed())?,
+            None => keys.disable(),
+        }
+        if keys.form() == before.form() {
+            return Ok(());
+        }
+        // Only keys that can be derived again may go: the other master is still rewriting values.
+        if name.is_some_and(Keys::is_shared) {
+            keys.retire();
+        }
+        self.write(&keys)
+    }
+
+    /// The file's text for a joining master; `None` without keys.
+    pub fn export(&self) -> anyhow::Result<Option<String>> {
+        let keys = self.load()?;
+        let has_keys = keys.names().next().is_some();
+        Ok(has_keys.then(|| keys.to_json()))
+    }
+
+    /// Replaces the keys by those that a master has exported.
+    pub fn import(&self, text: Option<&str>) -> anyhow::Result<()> {
+        match text {
+            Some(text) => self.write(&Keys::parse(text.as_bytes())?),
+            None => self.activate(None),
+        }
+    }
+
     fn marker(&self) -> PathBuf {
         self.path.with_file_name(MARKER)
     }
@@ -98,7 +148,12 @@ impl KeyFile {
     fn decrypt(&self, key: &[u8], stored: &Bytes) -> anyhow::Result<Option<Bytes>> {
         let known = Arc::clone(&self.loaded.lock().unwrap_or_else(PoisonError::into_inner).1);
         let with_file = |_| {
-            let keys = self.load()?;
+            let mut keys = self.load()?;
+            if let Form::AesGcm(name) = Form::of(stored)
+                && Keys::is_shared(&name)
+            {
+                Arc::make_mut(&mut keys).activate(&name, || self.seed())?;
+            }
             let is_ours = !keys.is_foreign(&Form::of(stored));
             is_ours.then(|| keys.decrypt(key, stored.clone())).transpose()
         };
@@ -219,5 +274,48 @@ impl<'a> Values<'a> {
             *rest = Some(Range { key: [&last.key, &b"\0"[..]].concat().into(), ..range });
         }
         Ok(Some(page.entries))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn master(seed: &str) -> (tempfile::TempDir, KeyFile) {
+        let dir = tempfile::tempdir().expect("a directory");
+        fs::write(dir.path().join(SEED), seed).expect("ours");
+        let file = KeyFile::in_dir(dir.path());
+        (dir, file)
+    }
+
+    /// Adds a shared key, and returns its name and a value that it has encrypted.
+    fn rotate(file: &KeyFile) -> (String, Bytes) {
+        let mut keys = Keys::clone(&file.load().expect("keys"));
+        file.add_shared_key(&mut keys, jiff::Timestamp::UNIX_EPOCH).expect("a seed");
+        keys.retire();
+        file.write(&keys).expect("ours");
+        let name = keys.names().next().expect("a key").to_owned();
+        (name, file.transform_to_storage(b"/a", "value".into()).expect("encrypted"))
+    }
+
+    #[test]
+    fn a_master_reads_values_of_keys_that_it_has_not_heard_of_and_a_stranger_does_not() {
+        let [(_a, first), (_b, second), (_c, stranger)] = ["seed", "seed\n", "other"].map(master);
+        let mut keys = Keys::default();
+        keys.add_key(jiff::Timestamp::UNIX_EPOCH).expect("random numbers");
+        first.write(&keys).expect("ours");
+        second.import(first.export().expect("keys").as_deref()).expect("ours");
+        let late = second.transform_to_storage(b"/a", "value".into()).expect("encrypted");
+
+        let rotations = [(); 3].map(|()| rotate(&first));
+        for (_, stored) in &rotations {
+            for file in [&first, &second] {
+                assert_eq!(file.transform_from_storage(b"/a", stored.clone()), Ok("value".into()));
+            }
+            assert!(stranger.transform_from_storage(b"/a", stored.clone()).is_err());
+        }
+        assert_eq!(first.transform_from_storage(b"/a", late), Ok("value".into()));
+        second.activate(Some(&rotations[2].0)).expect("derived");
+        assert_eq!(second.load().expect("keys").form(), first.load().expect("keys").form());
     }
 }
