@@ -1,6 +1,6 @@
 //! The store below the cluster: one in this process, or one that runs elsewhere.
 //!
-//! This is the only place of the orchestrator that knows our `store` as a crate. Everything else speaks
+//! Only this file and the commands of maintenance know our `store` as a crate. Everything else speaks
 //! etcd's API through [`Store`], so it cannot tell the two apart.
 
 use std::path::Path;
@@ -9,15 +9,30 @@ use std::time::Duration;
 use anyhow::Context as _;
 
 use super::config::{StoreConfig, StoreListen};
+use super::members::{LocalMember, Waiting};
 use super::record::StoreAccess;
 use crate::args;
-use etcd::{Store, Tls};
+use etcd::{Range, Store, StoreError, Tls, WatchFrom};
 use pki::{Pki, Role};
+use store::config::{PeerRules, PeerTlsConfig, TlsConfig, Url};
 
 /// How long a remote store may take to answer for the first time.
 const REACH_TIMEOUT: Duration = Duration::from_secs(10);
+/// After a watch has broken off.
+const WATCH_RETRY: Duration = Duration::from_secs(1);
 /// The embedded store's page cache. History fills any size in time, and the kernel caches the file too.
 const CACHE_BYTES: usize = 4 << 20;
+
+/// How the embedded store meets the other masters' members.
+#[derive(Debug)]
+pub(super) struct Peering {
+    /// The member's name.
+    pub(super) name: String,
+    /// The URL on which it listens for them.
+    pub(super) listen: Option<String>,
+    /// For a member that joins now, the names and peer URLs of all; else empty.
+    pub(super) initial_cluster: Vec<(String, String)>,
+}
 
 /// A store in use.
 pub(super) struct Backend {
@@ -34,9 +49,13 @@ impl Backend {
         config: &StoreConfig,
         pki: &Pki,
         data_dir: &Path,
+        member: &LocalMember,
     ) -> anyhow::Result<Self> {
+        member.ensure_not_removed()?;
         match config {
-            StoreConfig::Embedded(listen) => embed(listen, pki, data_dir).await,
+            StoreConfig::Embedded(listen) => {
+                embed(listen, pki, data_dir, &Box::pin(member.peering()).await?).await
+            }
             StoreConfig::Remote(remote) => {
                 let (store, access) = connect(remote).await?;
                 Ok(Self { store, access, embedded: None })
@@ -44,11 +63,11 @@ impl Backend {
         }
     }
 
-    /// Waits until the embedded store has failed, and returns the reason. Never returns for a
-    /// remote store: its clients retry.
-    pub(super) async fn failed(&self) -> String {
+    /// Waits until the embedded store has stopped, and returns the reason: `None` if the other
+    /// members have removed it. Never returns for a remote store: its clients retry.
+    pub(super) async fn failed(&self) -> Option<String> {
         match &self.embedded {
-            Some(node) => node.failed().await,
+            Some(node) => Some(node.failed().await).filter(|reason| reason != store::Node::REMOVED),
             None => std::future::pending().await,
         }
     }
@@ -67,19 +86,51 @@ pub(super) fn is_out_of_reach(config: &StoreConfig, error: &anyhow::Error) -> bo
         || matches!(error.downcast_ref(), Some(store::StartError::Listen(_)))
 }
 
-async fn embed(listen: &StoreListen, pki: &Pki, data_dir: &Path) -> anyhow::Result<Backend> {
+/// Whether a part has failed because the store had no quorum, or did not answer. By text, because
+/// the parts report their failures so.
+pub(super) fn is_for_lack_of_quorum(error: &anyhow::Error) -> bool {
+    let text = format!("{error:#}");
+    [StoreError::Unavailable, StoreError::Unknown].map(|kind| kind(String::new())).iter().any(
+        |it| {
+            text.contains(&it.to_string())
+                || text.contains(&registry::codec::store_error(it).message)
+        },
+    )
+}
+
+async fn embed(
+    listen: &StoreListen,
+    pki: &Pki,
+    data_dir: &Path,
+    peering: &Peering,
+) -> anyhow::Result<Backend> {
     let server = pki.identity(Role::StoreServer)?;
     let [cacert, cert, key] = pki.store_client_files();
-    let url = store::config::Url::parse(&listen.url).map_err(anyhow::Error::msg)?;
-    let mut config = store::config::Config::new("default", data_dir.join("store"));
-    config.member.advertise_client_urls = vec![url.clone()];
-    config.listen.client_urls = vec![url];
-    config.listen.tls = listen.tls.then(|| {
-        let files = store::config::TlsConfig::new(server.cert_path, server.key_path);
-        store::config::TlsConfig { client_ca_file: Some(cacert.clone()), ..files }
-    });
+    let urls = |url: &str| Url::parse(url).map(|url| vec![url]).map_err(anyhow::Error::msg);
+    let mut config = store::config::Config::new(&peering.name, data_dir.join("store"));
+    config.member.advertise_client_urls = urls(&listen.url)?;
+    config.listen.client_urls = urls(&listen.url)?;
+    let tls = TlsConfig::new(server.cert_path, server.key_path);
+    let tls = TlsConfig { client_ca_file: Some(cacert.clone()), ..tls };
+    config.listen.tls = listen.tls.then(|| tls.clone());
+    config.listen.peer_urls = peering.listen.as_deref().map(urls).transpose()?.unwrap_or_default();
+    // A peer's address is not checked: it may just have changed, and the relay hides it.
+    let (shown, rules) = (Some((cert.clone(), key.clone())), PeerRules::default());
+    config.cluster.tls = Some(PeerTlsConfig { listener: tls, shown, rules });
+    for (name, url) in &peering.initial_cluster {
+        config.member.existing = true;
+        config.member.initial_cluster.insert(name.clone(), urls(url)?);
+    }
     config.disk.cache_bytes = CACHE_BYTES;
-    let node = store::Node::start(config).await.context("store")?;
+    let node = store::Node::start(config).await.map_err(|error| match error {
+        // The other members cannot be reached, or have changed meanwhile.
+        store::StartError::Cluster(why) if !peering.initial_cluster.is_empty() => {
+            anyhow::Error::new(Waiting(format!(
+                "cannot reach the other masters' peer ports: {why}"
+            )))
+        }
+        error => anyhow::Error::new(error).context("store"),
+    })?;
     let files = |path| listen.tls.then_some(path);
     let access = StoreAccess {
         endpoints: vec![listen.url.clone()],
@@ -126,4 +177,18 @@ pub(super) async fn connect(remote: &args::Store) -> anyhow::Result<(Store, Stor
         key: absolute(&remote.store_key)?,
     };
     Ok((store, access))
+}
+
+/// Returns when a key in `range` may have changed since `revision`.
+pub(super) async fn changed(store: &Store, range: &Range, revision: i64) {
+    let (key, range_end) = (range.key.clone(), range.range_end.clone());
+    let from = WatchFrom { key, range_end, start_revision: revision + 1, ..WatchFrom::default() };
+    if let Ok(mut watch) = store.watch(from).await {
+        while let Some(Ok(batch)) = watch.recv().await {
+            if !batch.events.is_empty() {
+                return;
+            }
+        }
+    }
+    tokio::time::sleep(WATCH_RETRY).await;
 }

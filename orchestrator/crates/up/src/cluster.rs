@@ -52,6 +52,8 @@ pub(super) struct Setup<'a> {
     /// Where the `kubernetes` Service leads to.
     pub(super) advertise: SocketAddr,
     pub(super) node_ip: IpAddr,
+    /// Answers the other masters about the store's members.
+    pub(super) members: Arc<super::members::Service>,
 }
 
 impl Setup<'_> {
@@ -152,6 +154,7 @@ impl Cluster {
         let guard = super::reserve::guard(setup.config, setup.data_dir);
         let mut options = apiserver::Options::default();
         options.registrar = Some(setup.options.join.registrar(setup.pki)?);
+        options.admin_paths.push(setup.members.clone());
         let api = apiserver::run_with(config, options, guard, stop);
         self.front.spawn("API server", &self.root, api);
 

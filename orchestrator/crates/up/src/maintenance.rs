@@ -14,6 +14,7 @@ use anyhow::{Context as _, bail, ensure};
 
 use super::config::{self, absolute};
 use super::data_dir::{self, DataDir};
+use super::members::{Remembered, Standing};
 use super::record::Record;
 use super::{args, backend, root, snapshot};
 use etcd::Store;
@@ -66,7 +67,23 @@ pub(super) async fn with_stopped_store<T>(
     dir: PathBuf,
     work: impl AsyncFnOnce(&Store) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
+    run_store(store::config::Config::new("default", dir), work).await
+}
+
+/// [`with_stopped_store`], after the store has dropped its other members for good.
+pub(super) async fn with_store_alone<T>(
+    dir: PathBuf,
+    work: impl AsyncFnOnce(&Store) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let mut config = store::config::Config::new("default", dir);
+    config.cluster.force_new_cluster = true;
+    run_store(config, work).await
+}
+
+async fn run_store<T>(
+    mut config: store::config::Config,
+    work: impl AsyncFnOnce(&Store) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     config.disk.cache_bytes = CACHE_BYTES;
     let node = Box::pin(store::Node::start(config)).await.context("store")?;
     let result = work(&Store::from_channel(node.connect())).await;
@@ -95,7 +112,7 @@ impl Target {
         );
         match dir.join(PKI).try_exists() {
             Ok(true) => DataDir::prepare(&dir)?,
-            Ok(false) if join::Membership::read(&dir).is_ok_and(|joined| joined.is_some()) => {
+            Ok(false) if is_node(&dir) => {
                 bail!("this machine is a node; run this on a master")
             }
             Ok(false) => {
@@ -121,13 +138,24 @@ impl Target {
         let _lock = lock(&dir).await?;
         if !self.is_remote() {
             match DataDir::open(&dir) {
-                Ok(_held) => return with_stopped_store(dir.join(STORE), work).await,
+                Ok(_held) => {
+                    ensure!(
+                        Remembered::read(&dir)?.standing == Standing::Alone,
+                        "this master is stopped, and others may have newer data; start `up`, or run \
+                         the command on another master"
+                    );
+                    return with_stopped_store(dir.join(STORE), work).await;
+                }
                 Err(data_dir::Error::InUse { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        let (store, _) = Box::pin(backend::connect(&self.endpoints(&dir)?)).await?;
-        work(&store).await
+        work(&self.connect().await?).await
+    }
+
+    /// Connects to the running store.
+    pub(super) async fn connect(&self) -> anyhow::Result<Store> {
+        Ok(Box::pin(backend::connect(&self.endpoints(&self.data_dir()?)?)).await?.0)
     }
 
     /// The store of the flags, or else that of the last `up`.
@@ -152,6 +180,11 @@ impl Target {
             store_key: access.key,
         })
     }
+}
+
+/// Whether the data directory is that of a node that has joined by a token.
+pub(super) fn is_node(dir: &Path) -> bool {
+    join::Membership::read(dir).is_ok_and(|it| it.is_some_and(|it| it.role == join::Role::Node))
 }
 
 /// Refuses the cluster of another user, whose `up` could not read the files that we would make.

@@ -24,6 +24,8 @@ pub struct UpOptions {
     #[command(flatten)]
     pub transport: crate::network::TransportOptions,
     #[command(flatten)]
+    pub member: crate::members::MemberOptions,
+    #[command(flatten)]
     pub encryption: crate::secrets_encrypt::EncryptionOptions,
     #[command(flatten)]
     pub snapshots: crate::snapshot::SnapshotOptions,

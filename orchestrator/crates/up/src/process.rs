@@ -2,22 +2,26 @@
 
 use std::cell::Cell;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 
-use super::backend::{Backend, is_out_of_reach};
+use super::backend::{Backend, is_for_lack_of_quorum, is_out_of_reach};
 use super::cluster::{Cluster, Listeners, Setup};
 use super::config::{Config, StoreConfig};
 use super::data_dir::DataDir;
 use super::footprint::Footprint;
 use super::host_watch::HostWatch;
+use super::members::{self, LocalMember, Rejoin, Waiting};
 use super::options::UpOptions;
 use super::progress::Progress;
 use super::ranges::Ranges;
 use super::record::{KubeconfigEntry, NodeTrace, Record};
 use super::signals::{ShutdownMode, Signals};
-use super::{LOG_FILE, check, claim, host, node_name, notify, secrets_encrypt, settings, stall};
+use super::{
+    LOG_FILE, check, claim, host, node_name, notify, secrets_encrypt, settings, shared_keys, stall,
+};
 use api::Cidr;
 use etcd::Store;
 use join::Membership;
@@ -25,8 +29,8 @@ use kubeconfig::{Caller, Entry};
 use kubelet::RunningPods;
 use pki::{Pki, Role};
 
-/// Between two attempts to reach the store during a restart.
-const STORE_RETRY: Duration = Duration::from_secs(2);
+/// Between two attempts to reach the store, or to get a place in it.
+const STORE_RETRY: Duration = Duration::from_secs(1);
 
 /// How one run of the parts ended.
 pub(super) enum Outcome {
@@ -54,6 +58,26 @@ pub(super) struct Process<'a> {
     has_context: bool,
     /// Whether the cluster has been ready in this process.
     was_ready: bool,
+    /// Whether this process has ever reached the store.
+    had_store: bool,
+}
+
+/// What one run of the parts stands on.
+struct Run {
+    backend: Backend,
+    member: LocalMember,
+    pki: Pki,
+    watch: HostWatch,
+}
+
+impl Run {
+    /// Waits until the embedded store has stopped.
+    async fn store_failed(&self, data: &DataDir) -> anyhow::Error {
+        match self.backend.failed().await {
+            Some(reason) => with_log(&format!("store: {reason}"), data),
+            None => self.member.removed(),
+        }
+    }
 }
 
 impl<'a> Process<'a> {
@@ -104,6 +128,7 @@ impl<'a> Process<'a> {
             membership,
             has_context: false,
             was_ready: false,
+            had_store: false,
         })
     }
 
@@ -116,32 +141,66 @@ impl<'a> Process<'a> {
             }
         }
         let mut reported = String::new();
-        let (backend, pki, watch) = loop {
+        let run = loop {
             let (pki, watch) = self.survey()?;
             match pki.renewed.len() {
                 0 if !reported.is_empty() => {}
                 0 => progress.done("certificates", ""),
                 count => progress.done("certificates", &format!("{count} made")),
             }
-            match start_store(self.config, &pki, self.data, progress).await {
-                // The change that caused the restart may also have cut off the store.
-                Err(error) if self.was_ready && is_out_of_reach(&self.config.store, &error) => {
+            let address = Some(watch.node_ip).filter(|ip| *ip != self.ranges.bridge());
+            let member = LocalMember::new(self.config, &self.options.member, address);
+            match Box::pin(start_store(self.config, &pki, &member, progress)).await {
+                Err(error) if self.may_pass(&error) => {
                     let line = format!("waiting for the store: {error:#}");
                     if std::mem::replace(&mut reported, line) != reported {
                         logging::warn!("{reported}");
                         progress.warn(&reported);
                     }
                 }
-                started => break (started?, pki, watch),
+                started => break Run { backend: started?, member, pki, watch },
             }
             if let Ok(mode) = tokio::time::timeout(STORE_RETRY, self.signals.next()).await {
                 notify::stopping();
                 return self.stop_without_parts(mode, progress).await;
             }
         };
-        let outcome = Box::pin(self.run_parts(&backend, &pki, &watch, progress)).await;
-        backend.shutdown().await;
-        outcome
+        self.had_store = true;
+        let outcome = Box::pin(self.run(&run, progress)).await;
+        run.backend.shutdown().await;
+        match outcome {
+            Err(error) if error.is::<Rejoin>() => {
+                run.member.discard().map(|()| Outcome::Restart(error.to_string()))
+            }
+            Err(error) if run.member.has_others() && is_for_lack_of_quorum(&error) => {
+                Ok(Outcome::Restart(format!("the store was out of reach ({error:#})")))
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Whether a store that could not be started is worth another attempt. The change that caused
+    /// a restart may also have cut off the store.
+    fn may_pass(&self, error: &anyhow::Error) -> bool {
+        error.is::<Waiting>() || (self.had_store && is_out_of_reach(&self.config.store, error))
+    }
+
+    /// Waits for the store's quorum, for however long, and then runs the parts.
+    async fn run(&mut self, run: &Run, progress: &mut Progress) -> anyhow::Result<Outcome> {
+        tokio::select! {
+            settled = run.member.settle(&run.backend.store) => settled?,
+            failure = run.store_failed(self.data) => return Err(failure),
+            change = run.watch.changed(&mut self.overlaps) => return Ok(Outcome::Restart(change)),
+            mode = self.signals.next() => {
+                notify::stopping();
+                return self.stop_without_parts(mode, progress).await;
+            }
+        }
+        let (encryption, data_dir) = (&self.options.encryption, self.data.path());
+        let store =
+            secrets_encrypt::start(encryption, &run.backend.store, data_dir, progress).await?;
+        let membership = Box::pin(self.register(&store, &run.pki)).await?;
+        Box::pin(self.run_parts(run, store, &membership, progress)).await
     }
 
     /// Reads the machine's name and address, and brings the certificates up to date with them.
@@ -168,15 +227,13 @@ impl<'a> Process<'a> {
 
     async fn run_parts(
         &mut self,
-        backend: &Backend,
-        pki: &Pki,
-        watch: &HostWatch,
+        run: &Run,
+        store: Store,
+        membership: &Membership,
         progress: &mut Progress,
     ) -> anyhow::Result<Outcome> {
+        let Run { backend, member, watch, .. } = run;
         let (config, options, data_dir) = (self.config, self.options, self.data.path());
-        let store =
-            secrets_encrypt::start(&options.encryption, &backend.store, data_dir, progress).await?;
-        let membership = &Box::pin(self.register(&store, pki)).await?;
         // The pod range and the settings may have brought further names.
         let pki = &self.certificates(&watch.host_name)?;
         let kubeconfig = self.write_kubeconfig(pki, progress)?;
@@ -202,10 +259,10 @@ impl<'a> Process<'a> {
             data_dir,
             advertise,
             node_ip,
+            members: Arc::new(members::Service::new(&backend.store, member)),
         };
         let cluster = Cluster::new(config.node.is_some());
         let (log, is_ready) = (data_dir.join(LOG_FILE), Cell::new(false));
-        let with_log = |failure| anyhow::anyhow!("{failure}; the log is {}", log.display());
         let start = async {
             tokio::select! {
                 started = Box::pin(cluster.start(&setup, store, &self.listeners, progress)) => started?,
@@ -222,8 +279,10 @@ impl<'a> Process<'a> {
         };
         let outcome = tokio::select! {
             failure = start => failure,
-            failure = cluster.failed() => Err(with_log(format!("{failure:#}"))),
-            reason = backend.failed() => Err(with_log(format!("store: {reason}"))),
+            failure = cluster.failed() => Err(with_log(&format!("{failure:#}"), self.data)),
+            failure = run.store_failed(self.data) => Err(failure),
+            removal = Box::pin(member.keep(&backend.store)) => Err(removal),
+            never = shared_keys::follow(&backend.store, data_dir) => match never {},
             change = watch.changed(&mut self.overlaps) => Ok(Outcome::Restart(change)),
             mode = self.signals.next() => {
                 notify::stopping();
@@ -358,10 +417,10 @@ impl<'a> Process<'a> {
 async fn start_store(
     config: &Config,
     pki: &Pki,
-    data: &DataDir,
+    member: &LocalMember,
     progress: &mut Progress,
 ) -> anyhow::Result<Backend> {
-    let backend = Backend::start(&config.store, pki, data.path()).await?;
+    let backend = Backend::start(&config.store, pki, &config.data_dir, member).await?;
     let what = match &config.store {
         StoreConfig::Embedded(listen) => listen.url.clone(),
         StoreConfig::Remote(_) => {
@@ -374,6 +433,10 @@ async fn start_store(
             .warn("the store listens without TLS: every local user can read and change everything");
     }
     Ok(backend)
+}
+
+fn with_log(failure: &str, data: &DataDir) -> anyhow::Error {
+    anyhow::anyhow!("{failure}; the log is {}", data.path().join(LOG_FILE).display())
 }
 
 /// A node's address on its bridge: the first of its pod range.

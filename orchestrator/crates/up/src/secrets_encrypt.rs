@@ -8,10 +8,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use jiff::Timestamp;
 
 use super::maintenance::{self, PKI, Target};
 use super::progress::Progress;
+use super::shared_keys::{self, Change};
 use backup::encryption::{Census, Form, KeyFile, Keys, Values};
 use etcd::{Store, Txn};
 
@@ -47,7 +47,7 @@ pub enum Command {
     },
 }
 
-fn key_file(data_dir: &Path) -> KeyFile {
+pub(super) fn key_file(data_dir: &Path) -> KeyFile {
     KeyFile::in_dir(&data_dir.join(PKI))
 }
 
@@ -92,6 +92,7 @@ pub(super) async fn start(
     data_dir: &Path,
     progress: &mut Progress,
 ) -> anyhow::Result<Store> {
+    shared_keys::catch_up(store, data_dir).await?;
     let file = key_file(data_dir);
     let (values, keys) = (secrets(store, &file), file.load()?);
     let census = values.census().await?;
@@ -111,9 +112,16 @@ pub(super) async fn start(
     if must_enable(&keys) || is_unfinished(&file, &keys, &census) {
         registry::claim(store).await?;
         let _lock = maintenance::lock(data_dir).await?;
+        let change = Change::begin(store, &file, data_dir).await?;
         let mut keys = Keys::clone(&*file.load()?);
         if must_enable(&keys) {
-            keys.add_key(Timestamp::now())?;
+            change.add_key(&mut keys)?;
+            if change.publish(&keys).await.is_err() {
+                // Another master with the same flag may have been first.
+                Change::begin(store, &file, data_dir).await?;
+                keys = Keys::clone(&*file.load()?);
+                anyhow::ensure!(!must_enable(&keys), "cannot enable the encryption of Secrets");
+            }
         }
         // Every Secret stays readable, so a failure, as on a full disk, need not stop the start.
         match values.change(keys.clone()).await {
@@ -144,8 +152,10 @@ pub fn run(command: &Command) -> anyhow::Result<()> {
     | Command::RotateKeys(target)
     | Command::Disable(target)
     | Command::DeleteUnreadable { target, .. }) = command;
-    let file = key_file(&target.data_dir()?);
+    let data_dir = target.data_dir()?;
+    let file = key_file(&data_dir);
     let work = target.with_store(async |store| {
+        let shared = Change::begin(store, &file, &data_dir).await?;
         let (keys, census) = (file.load()?, secrets(store, &file).census().await?);
         match command {
             Command::Status(_) => {
@@ -155,7 +165,7 @@ pub fn run(command: &Command) -> anyhow::Result<()> {
             Command::DeleteUnreadable { force, .. } => {
                 delete_unreadable(store, census, *force).await
             }
-            _ => change(command, store, &file, Keys::clone(&keys), &census).await,
+            _ => change(command, store, &file, &shared, &census).await,
         }
     });
     super::runtime()?.block_on(Box::pin(work))
@@ -165,23 +175,24 @@ async fn change(
     command: &Command,
     store: &Store,
     file: &KeyFile,
-    mut keys: Keys,
+    shared: &Change<'_>,
     census: &Census,
 ) -> anyhow::Result<()> {
     ensure_readable(census)?;
-    let mut out = std::io::stdout();
+    let (mut keys, mut out) = (Keys::clone(&*file.load()?), std::io::stdout());
     match (command, keys.form() != Form::Plain) {
         (Command::RotateKeys(_), false) => {
             anyhow::bail!("Secrets are not encrypted; `secrets-encrypt enable` makes the first key")
         }
         (Command::RotateKeys(_), true) | (Command::Enable(_), false) => {
-            keys.add_key(Timestamp::now())?;
+            shared.add_key(&mut keys)?
         }
         (Command::Disable(_), true) => keys.disable(),
         _ if is_unfinished(file, &keys, census) => {}
         _ => return Ok(writeln!(out, "Secrets are stored {} already.", state(&keys))?),
     }
     registry::claim(store).await?;
+    shared.publish(&keys).await?;
     let count = secrets(store, file).change(keys.clone()).await;
     let count = count.context("unfinished, but every Secret is readable; run the command again")?;
     writeln!(out, "Secrets are stored {}; {count} rewritten.", state(&keys))?;

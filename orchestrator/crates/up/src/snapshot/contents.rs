@@ -3,7 +3,8 @@
 //! | in the snapshot | on the machine |
 //! |---|---|
 //! | `data/pki/` | authorities, token keys and the encryption keys |
-//! | `data/cluster.json`, `data/node-name` | the address ranges, and the node's name |
+//! | `data/cluster.json` | the address ranges |
+//! | `data/node-name`, `data/machine/`, `data/membership.json` | the name, key and pod range of the master that saved it |
 //! | `data/manifests/`, `data/pod-manifests/` | the default folders of manifests and of static pods |
 //! | `etc/config.yaml`, `etc/config.yaml.d/`, `etc/registries.yaml` | the settings, wherever this machine has them |
 
@@ -23,9 +24,13 @@ const POD_MANIFESTS: &str = "pod-manifests";
 /// The folders that the user fills, and may have mounted or linked.
 pub(super) const USER_FOLDERS: [&str; 2] = [MANIFESTS, POD_MANIFESTS];
 pub(super) const NODE_NAME: &str = "node-name";
+const MACHINE: &str = "machine";
+const MEMBERSHIP: &str = "membership.json";
+/// What tells one master of a cluster from another.
+pub(super) const IDENTITY: [&str; 3] = [NODE_NAME, MACHINE, MEMBERSHIP];
 /// What is included of the data directory, if it is there.
-pub(super) const OF_DATA_DIR: [&str; 5] =
-    [PKI, "cluster.json", NODE_NAME, MANIFESTS, POD_MANIFESTS];
+pub(super) const OF_DATA_DIR: [&str; 7] =
+    [PKI, "cluster.json", NODE_NAME, MACHINE, MEMBERSHIP, MANIFESTS, POD_MANIFESTS];
 /// Ends a loop of symbolic links.
 const DEPTH_MAX: usize = 32;
 

@@ -2,11 +2,12 @@
 //!
 //! This file saves and lists. `contents` says what a snapshot holds, `restore` checks one and
 //! prepares a data directory from it, `swap` puts that in place, and `settings` restores the files
-//! outside it. `scheduled` runs inside `up`.
+//! outside it. `reset` restores from the master's own store. `scheduled` runs inside `up`.
 
 mod args;
 mod contents;
 mod restore;
+mod reset;
 mod swap;
 mod settings;
 mod scheduled;
@@ -18,8 +19,12 @@ use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 
 pub use self::args::{Command, Ls, Restore, Save, SnapshotOptions};
+pub use self::reset::Reset;
+pub(crate) use self::restore::take_master;
 pub(crate) use self::scheduled::start;
-pub(crate) use self::swap::{finish as finish_restore, is_unfinished as is_restore_unfinished};
+pub(crate) use self::swap::{
+    finish as finish_restore, is_unfinished as is_restore_unfinished, unused_name,
+};
 use crate::config::absolute;
 use crate::{host, node_name};
 use backup::archive::{self, Manifest};

@@ -3,6 +3,8 @@
 //! The snapshot is checked whole before anything is written. The new store is then built beside the
 //! old one, started once and inspected, and only then swapped in. Of the old machine's record only
 //! the address ranges are taken: certificates follow this machine's names at the next start.
+//!
+//! The new store has one member and a new cluster id, which keeps the former members out.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -20,15 +22,23 @@ use super::swap::{self, Staging};
 use crate::config::absolute;
 use crate::data_dir::{self, DataDir};
 use crate::maintenance::{self, PKI, STORE};
+use crate::members::Remembered;
 use crate::record::{NodeTrace, Record};
 use crate::{node_name, secrets_encrypt};
 use api::kinds::PERSISTENT_VOLUME;
 use backup::archive::{self, Manifest};
 use etcd::{Range, Store};
+use join::{Membership, Role};
 use store::image::{self, Image};
 
 /// A week of writes at 1500 a second.
 const BUMP_MIN: i64 = 1_000_000_000;
+
+pub(super) const OTHER_MASTERS: &str = "On each other master, stop `up`, run `orchestrator node \
+    rejoin` and start it again. Retire those that are lost with `orchestrator node remove NAME`.";
+const OTHER_MACHINES: &str = "If no master is at its former address, start each other machine once \
+    with `--join https://HOST:6443` and no token; its pods keep running. A machine that joined after \
+    the snapshot must join again.";
 
 pub(super) async fn run(args: &Restore) -> anyhow::Result<()> {
     let dir = absolute(&args.data.data_dir)?;
@@ -44,7 +54,7 @@ pub(super) async fn run(args: &Restore) -> anyhow::Result<()> {
     let mut file = Box::pin(open(args, &dir)).await.with_context(nothing_changed)?;
     let manifest = verify(&mut file, is_occupied).with_context(nothing_changed)?;
     ensure!(
-        !is_occupied || args.force,
+        !(is_occupied || maintenance::is_node(&dir)) || args.force,
         "{} holds a cluster; --force replaces it, and keeps its store and keys in a folder there",
         dir.display()
     );
@@ -70,6 +80,25 @@ pub(super) async fn run(args: &Restore) -> anyhow::Result<()> {
     }
     notes.push("Start the cluster with `orchestrator up`, or with its service.".to_owned());
     Ok(writeln!(std::io::stdout(), "{}", notes.join("\n"))?)
+}
+
+/// Takes the data directory of a master that is stopped.
+pub(crate) fn take_master(dir: &Path) -> anyhow::Result<DataDir> {
+    let has_keys =
+        dir.join(PKI).try_exists().map_err(|error| maintenance::unreadable(dir, error))?;
+    ensure!(has_keys, "{} is not the data directory of a master", dir.display());
+    maintenance::ensure_owner(dir)?;
+    take(dir)
+}
+
+/// Fails if one of these entries of the data directory must stay in place.
+pub(super) fn ensure_replaceable(dir: &Path, names: &[&str]) -> anyhow::Result<()> {
+    match names.iter().find(|name| swap::is_elsewhere(dir, name)) {
+        Some(name) => {
+            bail!("{} is a mount point or a link; unmount or remove it", dir.join(name).display())
+        }
+        None => Ok(()),
+    }
 }
 
 fn take(dir: &Path) -> anyhow::Result<DataDir> {
@@ -149,10 +178,7 @@ async fn stage(
     manifest: Option<&Manifest>,
 ) -> anyhow::Result<Staged> {
     let is_archive = manifest.is_some();
-    let replaced = if is_archive { &[STORE, PKI][..] } else { &[STORE] };
-    if let Some(name) = replaced.iter().find(|name| swap::is_elsewhere(dir, name)) {
-        bail!("{} is a mount point or a link; unmount or remove it", dir.join(name).display());
-    }
+    ensure_replaceable(dir, if is_archive { &[STORE, PKI] } else { &[STORE] })?;
     let (new, scratch) = (staging.dir(), staging.scratch());
     let mut staged = Staged { notes: Vec::new(), settings: Vec::new() };
     file.rewind()?;
@@ -165,7 +191,7 @@ async fn stage(
         fs::create_dir(&scratch)?;
         std::io::copy(&mut file, &mut File::create(scratch.join(archive::STORE))?)?;
     }
-    import(&scratch.join(archive::STORE), &new.join(STORE))?;
+    import(&scratch.join(archive::STORE), &new)?;
     let keys_in = if is_archive { new.as_path() } else { dir };
     let inspected = maintenance::with_stopped_store(new.join(STORE), async |store| {
         let namespaces = Range { count_only: true, ..Range::prefix(registry::key::NAMESPACES) };
@@ -174,7 +200,9 @@ async fn stage(
         if let Some(error) = census.first_error.filter(|_| !args.allow_unreadable_secrets) {
             bail!("{error:#}; --allow-unreadable-secrets restores the rest");
         }
-        volumes(store, dir).await
+        let mut notes = volumes(store, dir).await?;
+        notes.extend(Box::pin(machines(store, &new, dir)).await?);
+        Ok(notes)
     });
     staged.notes.extend(Box::pin(inspected).await?);
     Ok(staged)
@@ -223,17 +251,42 @@ fn spare_user_folders(new: &Path, dir: &Path) -> anyhow::Result<Vec<String>> {
     renamed.collect()
 }
 
-/// Builds a store from its snapshot, at a raised revision and with all history marked compacted:
-/// a client that knows a resourceVersion from before is told to list again.
-fn import(snapshot: &Path, store_dir: &Path) -> anyhow::Result<()> {
+/// Leaves a master of the same cluster its own name and pod range, whichever master saved the
+/// snapshot. Says what becomes of the other machines.
+async fn machines(store: &Store, new: &Path, dir: &Path) -> anyhow::Result<Vec<String>> {
+    let (all, masters) = (join::bindings(store).await?, join::masters(store).await?);
+    let read = |path: &Path| fs::read_to_string(path).ok();
+    let authority = |dir: &Path| read(&dir.join(PKI).join("ca.key"));
+    let name = read(&dir.join(NODE_NAME)).unwrap_or_default();
+    if authority(dir) == authority(new) && masters.iter().any(|master| master == name.trim()) {
+        for path in contents::IDENTITY.map(|name| new.join(name)).iter().filter(|it| it.exists()) {
+            if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
+        }
+    } else if let Ok(Some(here)) = Membership::read(dir)
+        && new.join(PKI).exists()
+        && Membership::read(new)?.is_none()
+    {
+        // An earlier release saved none, and this one must not impose its cluster's ranges.
+        Membership { role: Role::Master, joined_at: None, masters: Vec::new(), ..here }
+            .write(new)?;
+    }
+    let notes = [(masters.len() > 1, OTHER_MASTERS), (all.len() > 1, OTHER_MACHINES)];
+    Ok(notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()).collect())
+}
+
+/// Builds a store of one member in the data directory `new`, at a raised revision and with all
+/// history marked compacted: a client that knows a resourceVersion from before is told to list again.
+pub(super) fn import(snapshot: &Path, new: &Path) -> anyhow::Result<()> {
     let revision = image::status(&Image::open(File::open(snapshot)?)?)?.revision;
     let bump = format!("--bump-revision={}", bump(revision, Timestamp::now()));
-    let words = ["store", "snapshot", "restore", "--mark-compacted", &bump, "--data-dir"];
-    let words = words.map(OsString::from).into_iter().chain([store_dir.into(), snapshot.into()]);
+    let token = format!("--initial-cluster-token={}", uuid::Uuid::new_v4());
+    let words = ["store", "snapshot", "restore", "--mark-compacted", &bump, &token, "--data-dir"];
+    let words = words.map(OsString::from).into_iter();
+    let words = words.chain([new.join(STORE).into(), snapshot.into()]);
     // It prints its own progress and errors.
     let outcome = store::offline::dispatch(words);
     ensure!(outcome == Some(ExitCode::SUCCESS), "its store cannot be loaded");
-    Ok(())
+    Remembered::default().write(new)
 }
 
 /// How far the revision is raised. A fixed amount would give out the same revisions again when one

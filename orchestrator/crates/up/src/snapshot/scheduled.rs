@@ -4,6 +4,9 @@
 //! a success in the same place only. A failure is logged, reported as an Event of the Node, and
 //! tried again with a growing pause; it never stops the cluster. Nor does a snapshot take the room
 //! that keeps pods from being evicted, or that of the disk reserve.
+//!
+//! Every master saves, so that the loss of one loses no snapshots. Their names differ and each
+//! removes only its own, so they can share a bucket.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -166,6 +169,8 @@ impl Snapshotter {
             StoreConfig::Embedded(_) => (self.context.registry.store().clone(), false),
             StoreConfig::Remote(remote) => (Box::pin(backend::connect(remote)).await?.0, true),
         };
+        // A member that is cut off would save old data, and retention would remove newer ones.
+        store.get(registry::key::FORMAT).await?;
         let _lock = maintenance::lock(&self.data_dir).await?;
         let manifest = Manifest::new(&self.node, is_remote, Timestamp::now());
         let name = manifest.file_name(self.options.name())?;

@@ -106,7 +106,7 @@ fn move_all(data_dir: &Path, ready: &Path) -> io::Result<Option<PathBuf>> {
 }
 
 /// `path` with the time appended, and a number if that exists.
-pub(super) fn unused_name(path: &Path) -> PathBuf {
+pub(crate) fn unused_name(path: &Path) -> PathBuf {
     let time = jiff::Timestamp::now().strftime("-%Y%m%dT%H%M%SZ").to_string();
     let numbers = std::iter::once(String::new()).chain((2..u32::MAX).map(|nth| format!("-{nth}")));
     let mut names = numbers.map(|number| {

@@ -1,0 +1,107 @@
+//! A client of the other masters' API servers, with the administrator's certificate.
+//!
+//! Each is asked on its own, and the one with the highest revision counts: after a restore, masters
+//! of the cluster that it replaced may still answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use http::Method;
+use tokio::time::{Instant, timeout_at};
+
+use super::Remembered;
+use super::roster::Roster;
+use super::service::PATH;
+use crate::maintenance::PKI;
+use join::Membership;
+use tasks::Tasks;
+
+/// How long a master may take to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long the others are waited for once one has answered.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// A master that is ready and has a quorum.
+pub(super) struct Answer {
+    /// Its `HOST:PORT`.
+    pub(super) server: String,
+    pub(super) client: rest::Client,
+    pub(super) roster: Roster,
+}
+
+/// The masters that a data directory knows of. Connections end when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Masters {
+    data_dir: PathBuf,
+    clients: Mutex<BTreeMap<String, rest::Client>>,
+    tasks: Tasks,
+}
+
+impl Masters {
+    pub(crate) fn of(data_dir: &Path) -> Self {
+        Self { data_dir: data_dir.to_owned(), clients: Mutex::default(), tasks: Tasks::new() }
+    }
+
+    /// The address of a master that is ready and has a quorum, if there is one.
+    pub(crate) async fn any_ready(&self) -> Option<String> {
+        self.newest().await.ok().map(|answer| answer.server)
+    }
+
+    /// The master whose store is furthest; the error says why none has answered.
+    pub(super) async fn newest(&self) -> anyhow::Result<Answer> {
+        let ask = async |(server, client): (String, rest::Client)| {
+            let roster = serde_json::from_value(client.json(Method::GET, PATH, None).await?)?;
+            anyhow::Ok(Answer { server, client, roster })
+        };
+        let mut asked = FuturesUnordered::from_iter(self.clients()?.into_iter().map(ask));
+        let (mut answers, mut failure) = (Vec::new(), None);
+        let mut deadline = Instant::now() + ANSWER_TIMEOUT;
+        while let Ok(Some(answer)) = timeout_at(deadline, asked.next()).await {
+            match answer {
+                Ok(answer) => {
+                    answers.push(answer);
+                    deadline = deadline.min(Instant::now() + STRAGGLER_TIMEOUT);
+                }
+                Err(error) => failure = Some(error),
+            }
+        }
+        let newest = answers.into_iter().max_by_key(|answer| answer.roster.revision);
+        newest.ok_or_else(|| failure.unwrap_or_else(|| anyhow::anyhow!("no other master answers")))
+    }
+
+    fn clients(&self) -> anyhow::Result<BTreeMap<String, rest::Client>> {
+        let mut servers = BTreeSet::from_iter(Remembered::read(&self.data_dir)?.api_servers);
+        if let Some(Membership { joined_at, masters, .. }) = Membership::read(&self.data_dir)? {
+            servers.extend(masters.iter().map(ToString::to_string).chain(joined_at));
+        }
+        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        clients.retain(|server, _| servers.remove(server));
+        for server in servers {
+            clients.insert(server.clone(), admin_client(&self.data_dir, server, &self.tasks)?);
+        }
+        Ok(clients.clone())
+    }
+}
+
+impl Drop for Masters {
+    fn drop(&mut self) {
+        self.tasks.stop();
+    }
+}
+
+/// A client of one API server, with the administrator's certificate in `data_dir`.
+pub(super) fn admin_client(
+    data_dir: &Path,
+    server: String,
+    tasks: &Tasks,
+) -> anyhow::Result<rest::Client> {
+    let [authority, certificate, key] = ["ca.crt", "admin.crt", "admin.key"].map(|name| {
+        let path = data_dir.join(PKI).join(name);
+        std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
+    });
+    Ok(rest::Client::new(vec![server], rest::tls(&authority?, &certificate?, &key?)?, tasks))
+}

@@ -1,0 +1,77 @@
+//! What a machine remembers of its member before the store is open: one file in the data directory.
+//! A master that has always been alone has none.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use anyhow::Context as _;
+use serde::{Deserialize, Serialize};
+
+use crate::maintenance::STORE;
+use join::Membership;
+
+const FILE: &str = "member.json";
+
+/// Where a master stands among the others.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Standing {
+    /// It is the only member. Without data it founds a new cluster.
+    #[default]
+    Alone,
+    /// It has not had a vote yet, as far as it knows.
+    Joining,
+    /// It is one of several.
+    Joined,
+    /// It must not start, for this reason, until `orchestrator node rejoin`.
+    Removed(String),
+}
+
+/// The file's content.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Remembered {
+    pub(crate) standing: Standing,
+    /// `HOST:PORT` of the other members' API servers, also of those that are down.
+    pub(crate) api_servers: Vec<String>,
+}
+
+impl Remembered {
+    pub(crate) fn read(data_dir: &Path) -> anyhow::Result<Self> {
+        let path = data_dir.join(FILE);
+        let unreadable = || format!("cannot read {}", path.display());
+        match std::fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            text => {
+                let text = text.with_context(unreadable)?;
+                return serde_json::from_slice(&text).with_context(unreadable);
+            }
+        }
+        let has_joined = Membership::read(data_dir)?.is_some_and(|it| it.joined_at.is_some());
+        let is_new = has_joined && !has_data(data_dir);
+        let standing = if is_new { Standing::Joining } else { Standing::Alone };
+        Ok(Self { standing, api_servers: Vec::new() })
+    }
+
+    pub(crate) fn write(&self, data_dir: &Path) -> anyhow::Result<()> {
+        let (path, text) = (data_dir.join(FILE), serde_json::to_vec_pretty(self)?);
+        pki::write_atomic(&path, &text, 0o600)
+            .with_context(|| format!("cannot write {}", path.display()))
+    }
+}
+
+impl Standing {
+    /// Replaces the standing in the file.
+    pub(super) fn record(self, data_dir: &Path) -> anyhow::Result<()> {
+        let before = Remembered::read(data_dir)?;
+        if before.standing == self && data_dir.join(FILE).exists() {
+            return Ok(());
+        }
+        Remembered { standing: self, ..before }.write(data_dir)
+    }
+}
+
+/// Whether the embedded store has ever started here, and so has an identity.
+pub(super) fn has_data(data_dir: &Path) -> bool {
+    data_dir.join(STORE).join("member/db").exists()
+}
