@@ -75,6 +75,11 @@ pub(super) enum Command {
     /// Save, list and restore snapshots of the cluster: its store, keys and settings
     #[command(subcommand)]
     Snapshot(Box<up::snapshot::Command>),
+    /// List the machines of the cluster, retire one, or take a master back
+    #[command(subcommand)]
+    Node(up::members::Command),
+    /// Make this stopped master the only one, with all its data, when the others are lost
+    ClusterReset(up::snapshot::Reset),
     /// Encrypt Secrets in the store and rotate their keys, also while `up` runs
     #[command(subcommand)]
     SecretsEncrypt(up::secrets_encrypt::Command),

@@ -52,7 +52,8 @@ const FLAGS: &Table = &[
     ("datastore-keyfile", "use --store-key"),
     ("disable-etcd", "use --store-endpoints"),
     ("cluster-init", "leave it out: the embedded store is the default, and speaks etcd's API"),
-    ("cluster-reset cluster-reset-restore-path", "use `orchestrator snapshot restore`"),
+    ("cluster-reset", "use `orchestrator cluster-reset`"),
+    ("cluster-reset-restore-path", "use `orchestrator snapshot restore`"),
     ("etcd-expose-metrics", "the store serves /metrics at --store-listen"),
     ("etcd-snapshot-compress", "leave it out: snapshots are always compressed"),
     (

@@ -72,6 +72,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Image(command) => command.run(),
         Command::Token(command) => up::token::run(&command),
         Command::Snapshot(command) => up::snapshot::run(&command),
+        Command::Node(command) => up::members::run(&command),
+        Command::ClusterReset(reset) => reset.run(),
         Command::SecretsEncrypt(command) => up::secrets_encrypt::run(&command),
         Command::Machine(command) => command.run(),
         Command::Apiserver(args) => standalone::apiserver(&args),
