@@ -53,6 +53,9 @@ pub(crate) struct Server {
     pub(crate) admin_paths: Vec<Arc<dyn super::AdminPath>>,
     /// Ends watches and followed logs when the server stops.
     pub(crate) stop: CancellationToken,
+    /// Precedes `stop`: the server still serves, but is no longer ready.
+    pub(crate) leaving: CancellationToken,
+    pub(crate) quorum: super::quorum::Quorum,
     pub(crate) pools: Pools,
     pub(crate) tunnels: Arc<super::tunnels::Tunnels>,
     pub(crate) aggregator: Aggregator,
@@ -108,6 +111,10 @@ fn error_encoding(uri: &Uri, [accept, agent]: &[Option<HeaderValue>; 2]) -> Enco
 }
 
 impl Handler for Server {
+    async fn sheds(&self) {
+        self.quorum.sheds().await;
+    }
+
     async fn handle(&self, peer: &Peer, request: Request<Incoming>) -> Response<Body> {
         let (parts, body) = request.into_parts();
         let (method, uri) = (parts.method.clone(), parts.uri.clone());
@@ -115,8 +122,9 @@ impl Handler for Server {
         let wishes = [ACCEPT, USER_AGENT].map(|name| parts.headers.get(name).cloned());
         let measured = self.measure(&method, &uri);
         let (mut record, warnings) = (None, Warnings::default());
-        let handling = AssertUnwindSafe(self.dispatch(peer, parts, body, &mut record, &warnings))
-            .catch_unwind();
+        let handling = Box::pin(self.dispatch(peer, parts, body, &mut record, &warnings));
+        let handling =
+            AssertUnwindSafe(self.quorum.guard(&method, uri.path(), handling)).catch_unwind();
         let outcome = match self.audit {
             Some(_) => Annotations::default().collect(Box::pin(handling)).await,
             None => handling.await,

@@ -11,6 +11,7 @@ use super::dispatch::{AuthorizedRequest, Server};
 use super::negotiate::Form;
 use super::options;
 use super::present::ResponseFormat;
+use super::quorum::NO_QUORUM;
 use super::respond::{self, Body};
 use super::route::Query;
 use api::kinds::COMPONENT_STATUS;
@@ -24,15 +25,18 @@ enum Check {
     Ping,
     Store,
     Roles,
+    /// The server has not begun to stop.
+    Shutdown,
     /// The component of this name runs.
     Running(&'static str),
 }
 
 /// Readiness needs all of them, liveness only the first.
-const CHECKS: [(&str, Check); 3] = [
+const CHECKS: [(&str, Check); 4] = [
     ("ping", Check::Ping),
     ("etcd", Check::Store),
     ("poststarthook/rbac/bootstrap-roles", Check::Roles),
+    ("shutdown", Check::Shutdown),
 ];
 
 const COMPONENTS: [(&str, Check); 3] = [
@@ -46,10 +50,14 @@ impl Check {
         const NO_STORE: &str = "the store does not answer";
         match self {
             Self::Ping => Ok(()),
-            Self::Store => match timeout(CHECK_TIMEOUT, server.registry.store().status()).await {
+            Self::Store if server.quorum.is_lost() => Err(NO_QUORUM),
+            // A linearizable read, which only a leader with a quorum can answer.
+            Self::Store => match timeout(CHECK_TIMEOUT, server.registry.newest_revision()).await {
                 Ok(Ok(_)) => Ok(()),
                 _ => Err(NO_STORE),
             },
+            Self::Shutdown if server.leaving.is_cancelled() => Err("process is shutting down"),
+            Self::Shutdown => Ok(()),
             Self::Roles => {
                 let waited = timeout(CHECK_TIMEOUT, server.authorizer.bootstrapped()).await;
                 waited.map(drop).map_err(|_| "not finished")

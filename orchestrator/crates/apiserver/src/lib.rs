@@ -44,6 +44,7 @@ mod patch;
 mod peer;
 mod pools;
 mod present;
+mod quorum;
 mod request_metrics;
 mod resource;
 mod resource_metrics;
@@ -59,7 +60,7 @@ mod tunnels;
 mod watch;
 mod zpages;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -119,6 +120,13 @@ pub struct Options {
     pub registrar: Option<join::Registrar>,
     /// Further paths, for administrators.
     pub admin_paths: Vec<Arc<dyn AdminPath>>,
+    /// The name of this machine, by which a restarted server replaces its predecessor among the
+    /// endpoints.
+    pub machine_name: Option<String>,
+    /// The address for other machines, if [`Config::advertise`] serves only this one's pods.
+    pub machine_ip: Option<IpAddr>,
+    /// Successors of [`Config::identity`], for new connections.
+    pub identities: Option<tokio::sync::watch::Receiver<Pem>>,
 }
 
 /// Why the server cannot run.
@@ -138,7 +146,8 @@ pub enum Error {
     Caches(#[from] Failure),
 }
 
-/// Serves until `stop`, then until running requests are done, at most a few seconds.
+/// Serves until `stop`. Then leaves the endpoints of the `kubernetes` Service, and goes on until its
+/// clients have moved and running requests are done, at most a few seconds.
 #[tasks::boxed]
 pub async fn run(config: Config, stop: CancellationToken) -> Result<(), Error> {
     run_guarded(config, Box::new(|validator| validator), stop).await
@@ -181,11 +190,13 @@ async fn serve(
     options: Options,
     guard: Guard,
     context: &Context,
-    stop: CancellationToken,
+    leaving: CancellationToken,
 ) -> Result<(), Error> {
-    registry::claim(config.registry.store()).await?;
-    config.registry.repair().await?;
-    let definitions = registry::custom::Definitions::read(&config.registry, true).await?;
+    let opened = leaving.run_until_cancelled(Box::pin(open(&config.registry))).await;
+    let Some(definitions) = opened.transpose()? else { return Ok(()) };
+    // Follows `leaving`, once clients have had time to move.
+    let stop = CancellationToken::new();
+    let endpoint = bootstrap::Endpoint::new(&config.registry, config.advertise, &options);
     let authenticator = Arc::new(tls::authenticator(&config.authority)?);
     let acceptor = tls::acceptor(&config.identity, &authenticator)?;
     let kubelets = tls::kubelets(&config.kubelet_client, &config.authority)?;
@@ -206,6 +217,8 @@ async fn serve(
         registrar: options.registrar,
         admin_paths: options.admin_paths,
         stop: stop.clone(),
+        leaving: leaving.clone(),
+        quorum: quorum::Quorum::default(),
         pools: pools::Pools::new(),
         tunnels: tunnels::Tunnels::new(&config.registry, machines.clone()),
         aggregator: aggregator::Aggregator::new(config.front_proxy, &config.authority)?,
@@ -224,10 +237,30 @@ async fn serve(
         .map(|listener| connections.clone().serve(listener, stop.clone()));
     let serving = futures_util::future::join_all(listeners);
     let serving = futures_util::future::join(serving, machines.run(&stop));
-    let bootstrapping = bootstrap::run(&config.registry, config.advertise, bootstrapped, &stop);
-    let store = config.registry.store().clone();
-    let compacting = registry::compact::run(store, config.compact_every, stop.clone());
+    let bootstrapping = async {
+        bootstrap::run(&config.registry, &endpoint, bootstrapped, &leaving).await;
+        stop.cancel();
+    };
+    let store = config.registry.store();
+    let compacting = registry::compact::run(store.clone(), config.compact_every, stop.clone());
+    let monitoring = stop.run_until_cancelled(server.quorum.monitor(store));
+    let renewing = stop.run_until_cancelled(connections.follow_identity(options.identities));
     let following = definitions.follow(stop.clone());
-    tokio::join!(serving, bootstrapping, compacting, following, aggregator::run(&server));
+    tokio::join!(
+        serving,
+        bootstrapping,
+        compacting,
+        following,
+        monitoring,
+        renewing,
+        aggregator::run(&server)
+    );
     Ok(())
+}
+
+/// Checks the store, and reads the kinds that it defines.
+async fn open(registry: &Registry) -> Result<registry::custom::Definitions, Error> {
+    registry::claim(registry.store()).await?;
+    registry.repair().await?;
+    Ok(registry::custom::Definitions::read(registry, true).await?)
 }

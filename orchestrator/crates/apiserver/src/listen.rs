@@ -27,6 +27,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use rustls::pki_types::UnixTime;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -37,6 +38,7 @@ use super::machines::Machines;
 use super::peer::{ConnectionLimiter, ConnectionSlot, Peer, RequestGuard};
 use super::pools::Permit;
 use super::respond::{self, Body, Encoding};
+use super::tls::{self, Pem};
 use api::limits::{
     HANDSHAKE_TIMEOUT, HEADERS_BYTES_MAX, IDLE_TIMEOUT, NODE_STREAMS_MAX, STREAMS_MAX,
     UNREAD_MS_MAX,
@@ -58,11 +60,16 @@ pub(crate) trait Handler: Send + Sync + 'static {
         peer: &Peer,
         request: Request<Incoming>,
     ) -> impl Future<Output = Response<Body>> + Send;
+
+    /// Resolves when clients are to go to another server.
+    fn sheds(&self) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
 }
 
 /// Accepts and serves connections, with the TLS settings and limits that all listeners share.
 pub(crate) struct ConnectionServer<H> {
-    acceptor: TlsAcceptor,
+    acceptor: watch::Sender<TlsAcceptor>,
     authenticator: Arc<Authenticator>,
     machines: Arc<Machines>,
     handler: Arc<H>,
@@ -77,12 +84,23 @@ impl<H: Handler> ConnectionServer<H> {
         handler: Arc<H>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            acceptor,
+            acceptor: watch::Sender::new(acceptor),
             authenticator,
             machines,
             handler,
             limiter: ConnectionLimiter::new(),
         })
+    }
+
+    /// Shows new connections each certificate that comes.
+    pub(crate) async fn follow_identity(&self, identities: Option<watch::Receiver<Pem>>) {
+        let Some(mut identities) = identities else { return };
+        while identities.changed().await.is_ok() {
+            match tls::acceptor(&identities.borrow(), &self.authenticator) {
+                Ok(acceptor) => drop(self.acceptor.send_replace(acceptor)),
+                Err(error) => logging::warn!(%error, "the former certificate stays in use"),
+            }
+        }
     }
 
     /// Serves one listener until `stop`, then until its connections are done.
@@ -149,7 +167,8 @@ impl<H: Handler> ConnectionServer<H> {
         let mut first = [0];
         stream.peek(&mut first).await?;
         if !first[0].is_ascii_uppercase() {
-            return self.acceptor.accept(stream).await;
+            let acceptor = self.acceptor.borrow().clone();
+            return acceptor.accept(stream).await;
         }
         let why = "Client sent an HTTP request to an HTTPS server.";
         stream.write_all(format!("HTTP/1.0 400 Bad Request\r\n\r\n{why}\n").as_bytes()).await?;
@@ -168,12 +187,12 @@ async fn serve<H: Handler>(
     stop: CancellationToken,
 ) -> Result<(), String> {
     let peer = Arc::new(peer);
-    let shared_peer = Arc::clone(&peer);
+    let (shared_peer, shared_handler) = (Arc::clone(&peer), Arc::clone(&handler));
     let upgrade_slot = UpgradeSlot::default();
     let request_slot = upgrade_slot.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(request_slot.clone());
-        let (handler, peer) = (Arc::clone(&handler), Arc::clone(&shared_peer));
+        let (handler, peer) = (Arc::clone(&shared_handler), Arc::clone(&shared_peer));
         async move {
             let running = peer.request();
             let (response, permit) = handle(&*handler, &peer, request).await;
@@ -196,6 +215,7 @@ async fn serve<H: Handler>(
         }
         () = peer.evicted() => return Err("others needed the place".to_owned()),
         () = peer.idle() => {}
+        () = handler.sheds() => {}
         () = stop.cancelled() => {}
     }
     connection.as_mut().graceful_shutdown();

@@ -105,8 +105,12 @@ fn end(server: &Server, kind: &Kind, life: Duration) -> impl Future<Output = ()>
         drop(kinds.wait_for(|kinds| !kinds.iter().any(|one| one.is(&kind))).await);
         sleep(LINGER).await;
     };
+    let no_quorum = server.quorum.lost();
     async move {
-        stop.run_until_cancelled(tokio::time::timeout(life, replaced)).await;
+        tokio::select! {
+            _ = stop.run_until_cancelled(tokio::time::timeout(life, replaced)) => {}
+            () = no_quorum => {}
+        }
     }
 }
 

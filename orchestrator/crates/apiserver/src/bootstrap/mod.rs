@@ -1,24 +1,26 @@
 //! Objects that every cluster has: four namespaces, two classes of priority, and the `kubernetes`
-//! service with its range, and the slice and Endpoints that lead to this server.
+//! service with its range, and the slice and Endpoints that lead to the servers ([`endpoints`]).
 //! Roles and their bindings are in [`policy`].
 //!
 //! They are created when missing and corrected when changed: at start, and again whenever a watch
 //! reports a change to one of them. Every server does this without leader election, because each
 //! step is idempotent.
 
+mod endpoints;
 mod legacy_tokens;
 mod policy;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use api::kinds::{endpoints, priority_class};
+pub(crate) use self::endpoints::Endpoint;
+use api::kinds::priority_class;
 use api::{FieldSelector, Key, Kind, Object, Selector, Status, kinds};
-use registry::{Actor, Event, Part, Registry, WatchOptions, WriteOptions};
+use registry::{Actor, Event, Registry, WatchOptions, WriteOptions};
 
 /// The namespaces that components count on.
 const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
@@ -28,42 +30,54 @@ const NAMESPACE: &str = "default";
 /// Pause after the store refused.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Reconciles the objects until `stop`. `bootstrapped` is set once all of them have been written.
+/// Reconciles the objects until `stop`, then leaves the endpoints. `bootstrapped` is set once all
+/// objects have been written.
 pub(crate) async fn run(
     registry: &Registry,
-    advertise: SocketAddr,
+    endpoint: &Endpoint<'_>,
     bootstrapped: watch::Sender<bool>,
     stop: &CancellationToken,
 ) {
     let actor = Actor::system("system:apiserver");
-    while !stop.is_cancelled() {
-        // The watch starts at a revision from before the reads, so that no change is missed.
-        let round = async {
-            let revision = registry.newest_revision().await?;
-            ensure(registry, &actor, advertise).await?;
-            legacy_tokens::track(registry, &actor).await;
-            if !*bootstrapped.borrow() {
-                policy::reconcile(registry, &actor).await?;
-                bootstrapped.send_replace(true);
-            }
-            changed(registry, revision).await
-        };
-        let outcome = tokio::select! {
-            () = stop.cancelled() => return,
-            outcome = round => outcome,
-        };
-        if let Err(status) = outcome {
-            logging::warn!("cannot keep the cluster's own objects: {status}");
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(RETRY) => {}
+    let rounds = async {
+        loop {
+            if let Err(status) = Box::pin(round(registry, &actor, endpoint, &bootstrapped)).await {
+                logging::warn!("cannot keep the cluster's own objects: {status}");
+                tokio::time::sleep(RETRY).await;
             }
         }
+    };
+    tokio::select! {
+        () = stop.cancelled() => {}
+        () = endpoint.register() => {}
+        () = rounds => {}
+    }
+    Box::pin(endpoint.leave(&actor)).await;
+}
+
+/// Writes the objects, and waits until they may need it again.
+async fn round(
+    registry: &Registry,
+    actor: &Actor,
+    endpoint: &Endpoint<'_>,
+    bootstrapped: &watch::Sender<bool>,
+) -> Result<(), Status> {
+    // The watches start at a revision from before the reads, so that no change is missed.
+    let revision = registry.newest_revision().await?;
+    ensure(registry, actor, endpoint).await?;
+    legacy_tokens::track(registry, actor).await;
+    if !*bootstrapped.borrow() {
+        policy::reconcile(registry, actor).await?;
+        bootstrapped.send_replace(true);
+    }
+    tokio::select! {
+        changed = changed(registry, revision) => changed,
+        changed = endpoint.changed(revision) => changed,
     }
 }
 
 /// Creates the missing objects and corrects the changed ones.
-async fn ensure(registry: &Registry, actor: &Actor, advertise: SocketAddr) -> Result<(), Status> {
+async fn ensure(registry: &Registry, actor: &Actor, endpoint: &Endpoint<'_>) -> Result<(), Status> {
     for name in NAMESPACES {
         create_if_missing(registry, actor, &kinds::NAMESPACE, &Key::cluster(name), |_| {}).await?;
     }
@@ -77,17 +91,10 @@ async fn ensure(registry: &Registry, actor: &Actor, advertise: SocketAddr) -> Re
     }
     let key = Key::namespaced(NAMESPACE, SERVICE);
     let address = registry.config().service_cidr.nth(1);
-    let service = service(address.map(IpAddr::from), advertise.port());
+    let service = service(address.map(IpAddr::from), endpoint.local.port());
     let desired = |object: &mut Object| object.set("/spec", service.clone());
     create_if_missing(registry, actor, &kinds::SERVICE, &key, desired).await?;
-    if endpoints::validate_endpoint_ip(advertise.ip()).is_none() {
-        let label = ("kubernetes.io/service-name", SERVICE);
-        create_or_update(registry, actor, &kinds::ENDPOINT_SLICE, label, &slice(advertise)).await?;
-        let subsets = json!([{"addresses": [{"ip": advertise.ip()}], "ports": ports(advertise)}]);
-        let label = (endpoints::SKIP_MIRROR, "true");
-        create_or_update(registry, actor, &kinds::ENDPOINTS, label, &[("/subsets", subsets)])
-            .await?;
-    }
+    endpoint.publish(actor).await?;
     let range = |object: &mut Object| {
         object.set("/spec/cidrs", [registry.config().service_cidr.to_string()])
     };
@@ -119,29 +126,6 @@ async fn create_if_missing(
     }
 }
 
-/// Creates the object, or sets its fields to the desired values.
-async fn create_or_update(
-    registry: &Registry,
-    actor: &Actor,
-    kind: &Kind,
-    label: (&str, &str),
-    desired: &[(&str, Value)],
-) -> Result<(), Status> {
-    let key = &Key::namespaced(NAMESPACE, SERVICE);
-    let apply = |object: &mut Object| {
-        object.set_label(label.0, label.1);
-        for (pointer, value) in desired {
-            object.set(pointer, value.clone());
-        }
-    };
-    create_if_missing(registry, actor, kind, key, apply).await?;
-    let change = |object: &mut Object| {
-        apply(object);
-        Ok(())
-    };
-    registry.modify(actor, kind, key, Part::Main, change).await.map(|_| ())
-}
-
 fn service(address: Option<IpAddr>, port: u16) -> Value {
     let mut spec = json!({
         "type": "ClusterIP",
@@ -152,20 +136,6 @@ fn service(address: Option<IpAddr>, port: u16) -> Value {
         spec["clusterIP"] = json!(address.to_string());
     }
     spec
-}
-
-fn ports(advertise: SocketAddr) -> Value {
-    json!([{"name": "https", "protocol": "TCP", "port": advertise.port()}])
-}
-
-fn slice(advertise: SocketAddr) -> [(&'static str, Value); 3] {
-    let family = if advertise.is_ipv4() { "IPv4" } else { "IPv6" };
-    let ready = json!({"ready": true});
-    [
-        ("/addressType", json!(family)),
-        ("/endpoints", json!([{"addresses": [advertise.ip().to_string()], "conditions": ready}])),
-        ("/ports", ports(advertise)),
-    ]
 }
 
 /// Waits until one of the objects changes after the revision, or a watch ends.
