@@ -4,6 +4,7 @@
 //! Every test waits for a state, never for an event, and fails with what it waited for. Nothing
 //! listens on a port and all data are in a directory that goes with the test.
 
+mod elections;
 mod pod_gc;
 mod workloads;
 

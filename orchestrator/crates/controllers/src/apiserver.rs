@@ -21,6 +21,8 @@ use registry::token::{DEFAULT_SECONDS, ISSUER, Request};
 
 const HOST: &str = "kubernetes.default.svc";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Shared among the masters' addresses, so that a silent one does not keep the others from a try.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// How long the server's address and the token are reused.
 const SESSION_LIFETIME: Duration = Duration::from_secs(60);
@@ -91,6 +93,7 @@ impl Client {
             .resolve_to_addrs(HOST, &addresses)
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy()
+            .connect_timeout(CONNECT_TIMEOUT)
             .timeout(REQUEST_TIMEOUT)
             .build()?;
         let key = Key::namespaced("kube-system", self.account);
@@ -112,7 +115,7 @@ impl Client {
     }
 }
 
-/// The endpoint of the Service `kubernetes`, and the same port on loopback: an API server that
+/// The endpoints of the Service `kubernetes`, and the same port on loopback: an API server that
 /// listens only on loopback cannot be an endpoint.
 async fn server_addresses(api: &Api) -> anyhow::Result<Vec<SocketAddr>> {
     let key = Key::namespaced("default", "kubernetes");
@@ -122,7 +125,8 @@ async fn server_addresses(api: &Api) -> anyhow::Result<Vec<SocketAddr>> {
         None => api.get(&SERVICE, &key).await?.and_then(|one| one.int("/spec/ports/0/targetPort")),
     };
     let port = port.context("the API server has no endpoint")?.try_into()?;
-    let ip = slice.and_then(|slice| slice.text("/endpoints/0/addresses/0")?.parse().ok());
-    let ips = ip.into_iter().chain([Ipv4Addr::LOCALHOST.into()]);
+    let endpoints = slice.iter().flat_map(|slice| slice.items("/endpoints"));
+    let ips = endpoints.filter_map(|endpoint| endpoint["addresses"][0].as_str()?.parse().ok());
+    let ips = ips.chain([Ipv4Addr::LOCALHOST.into()]);
     Ok(ips.map(|ip| SocketAddr::new(ip, port)).collect())
 }

@@ -3,16 +3,22 @@
 //! A pod without a matching toleration is evicted at once. Otherwise it is evicted after the
 //! `tolerationSeconds` of the first match, counted from when the taint was added or the pod was
 //! scheduled, whichever is later. Removing the taint before then cancels the eviction.
+//!
+//! A node may have recovered while the cluster could not hear of it. So a new leader gives each node
+//! the grace period to report, before it evicts for `not-ready` or `unreachable`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use jiff::Timestamp;
+use tokio::time::Instant;
 
 use super::enqueue_object;
+use super::node::{NOT_READY, UNREACHABLE};
 use api::Key;
 use client::condition::Condition;
+use client::election::Term;
 use client::view::{Effect, Index, Node, ObjectRef, Pod, Taint};
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 
@@ -22,12 +28,15 @@ pub(super) struct TaintEvictionController {
     /// The `NoExecute` taints by node. A taint without `timeAdded`, as kubectl writes it, gets the
     /// time when it was first seen.
     taints: Arc<Mutex<BTreeMap<String, Vec<Taint>>>>,
+    /// Until then the taints of lost nodes evict nothing.
+    patient_until: Instant,
 }
 
 impl TaintEvictionController {
-    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+    pub(super) fn new(context: &Context, grace: Duration) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
-        let this = Self { pods: context.caches.get(), taints: Arc::default() };
+        let patient_until = Term::current().map_or_else(Instant::now, |term| term.began() + grace);
+        let this = Self { pods: context.caches.get(), taints: Arc::default(), patient_until };
         this.pods.subscribe(enqueue_object(&work));
         let (queue, pods, taints) = (work.clone(), this.pods.clone(), Arc::clone(&this.taints));
         context.caches.get::<Node>().subscribe(move |change| {
@@ -80,11 +89,18 @@ impl Controller for TaintEvictionController {
         let now = api.now();
         let taints =
             self.taints.lock().unwrap_or_else(PoisonError::into_inner).get(&pod.node).cloned();
-        match tolerated_until(&pod, &taints.unwrap_or_default(), now) {
-            None => Ok(Next::Await),
+        let mut taints = taints.unwrap_or_default();
+        let patience = self.patient_until.saturating_duration_since(Instant::now());
+        let is_put_off = |taint: &mut Taint| {
+            !patience.is_zero() && [NOT_READY, UNREACHABLE].contains(&taint.key.as_str())
+        };
+        let put_off = taints.extract_if(.., is_put_off).count();
+        let next = if put_off > 0 { Next::After(patience) } else { Next::Await };
+        match tolerated_until(&pod, &taints, now) {
+            None => Ok(next),
             Some(until) if until > now => {
                 let left = u64::try_from(until.as_second() - now.as_second()).unwrap_or(0);
-                Ok(Next::After(Duration::from_secs(left.max(1))))
+                Ok(next.sooner(Next::After(Duration::from_secs(left.max(1)))))
             }
             Some(_) => {
                 let about = ObjectRef::to(&*pod);

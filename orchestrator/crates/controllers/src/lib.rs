@@ -75,6 +75,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use api::{Key, Kind, Object};
+use client::election::Term;
 use client::view::{ReplicaSet, ReplicationController, View};
 use client::{AnyCache, Change, Context, Controller, Error, WorkQueue, controller};
 use pki::Signer;
@@ -122,50 +123,11 @@ pub async fn run_with(
     config: Config,
     grace_periods: GracePeriods,
 ) -> Result<(), Error> {
-    let root_ca = config.root_ca.clone();
-    let GracePeriods { silent_node, missing_node } = grace_periods;
-    // The caches start now, so that they are warm when this process becomes the leader.
-    let all: [Arc<dyn Drive>; _] = [
-        runner(&context, deployment::DeploymentController::new),
-        runner(&context, replicaset::ReplicaSetController::<ReplicaSet>::new),
-        runner(&context, replicaset::ReplicaSetController::<ReplicationController>::new),
-        runner(&context, statefulset::StatefulSetController::new),
-        runner(&context, volume::claims::ClaimController::new),
-        runner(&context, volume::volumes::VolumeController::new),
-        runner(&context, volume::attach::AttachDetachController::new),
-        runner(&context, volume::ephemeral::EphemeralVolumeController::new),
-        runner(&context, volume::local_path::LocalPathProvisioner::new),
-        runner(&context, daemonset::DaemonSetController::new),
-        runner(&context, cronjob::CronJobController::new),
-        runner(&context, job::JobController::new),
-        runner(&context, |context| autoscaler::AutoscalerController::new(context, config.clone())),
-        runner(&context, job::orphans::OrphanPodController::new),
-        runner(&context, endpointslice::EndpointSliceController::new),
-        runner(&context, ip_address::IpAddressController::new),
-        runner(&context, |context| namespace::NamespaceController::new(context, config.clone())),
-        runner(&context, |context| defaults::NamespaceDefaultsController::new(context, root_ca)),
-        runner(&context, |context| tokens::TokensController::new(context, config.clone())),
-        runner(&context, aggregation::AggregationController::new),
-        runner(&context, |context| {
-            certificates::CertificateController::new(context, config.signer.clone())
-        }),
-        runner(&context, disruption::DisruptionController::new),
-        runner(&context, disruption::StaleDisruptionController::new),
-        runner(&context, endpointslice::legacy::EndpointsController::new),
-        runner(&context, quota::ResourceQuotaController::new),
-        runner(&context, garbage::GarbageCollector::new),
-        runner(&context, custom::CrdFinalizer::new),
-        runner(&context, |context| node::NodeLifecycleController::new(context, silent_node)),
-        runner(&context, eviction::TaintEvictionController::new),
-        runner(&context, |context| pod_gc::PodGc::new(context, missing_node)),
-        runner(&context, pod_certificates::Cleaner::new),
-        runner(&context, policy_status::PolicyStatusController::new),
-        runner(&context, migration::MigrationController::new),
-    ];
+    // Each term has new controllers, as a new process would: one that stands by queues nothing.
     let work = |term: CancellationToken| {
         let mut running = JoinSet::new();
-        for one in &all {
-            running.spawn(Arc::clone(one).drive(term.clone()));
+        for one in all(&context, &config, grace_periods) {
+            running.spawn(Term::inherit(one.drive(term.clone())));
         }
         async move {
             running.join_all().await;
@@ -173,6 +135,48 @@ pub async fn run_with(
         }
     };
     context.lead("controllers", work).await
+}
+
+fn all(context: &Context, config: &Config, grace_periods: GracePeriods) -> Vec<Arc<dyn Drive>> {
+    let root_ca = config.root_ca.clone();
+    let GracePeriods { silent_node, missing_node } = grace_periods;
+    vec![
+        runner(context, deployment::DeploymentController::new),
+        runner(context, replicaset::ReplicaSetController::<ReplicaSet>::new),
+        runner(context, replicaset::ReplicaSetController::<ReplicationController>::new),
+        runner(context, statefulset::StatefulSetController::new),
+        runner(context, volume::claims::ClaimController::new),
+        runner(context, volume::volumes::VolumeController::new),
+        runner(context, volume::attach::AttachDetachController::new),
+        runner(context, volume::ephemeral::EphemeralVolumeController::new),
+        runner(context, volume::local_path::LocalPathProvisioner::new),
+        runner(context, daemonset::DaemonSetController::new),
+        runner(context, cronjob::CronJobController::new),
+        runner(context, job::JobController::new),
+        runner(context, |context| autoscaler::AutoscalerController::new(context, config.clone())),
+        runner(context, job::orphans::OrphanPodController::new),
+        runner(context, endpointslice::EndpointSliceController::new),
+        runner(context, ip_address::IpAddressController::new),
+        runner(context, |context| namespace::NamespaceController::new(context, config.clone())),
+        runner(context, |context| defaults::NamespaceDefaultsController::new(context, root_ca)),
+        runner(context, |context| tokens::TokensController::new(context, config.clone())),
+        runner(context, aggregation::AggregationController::new),
+        runner(context, |context| {
+            certificates::CertificateController::new(context, config.signer.clone())
+        }),
+        runner(context, disruption::DisruptionController::new),
+        runner(context, disruption::StaleDisruptionController::new),
+        runner(context, endpointslice::legacy::EndpointsController::new),
+        runner(context, quota::ResourceQuotaController::new),
+        runner(context, garbage::GarbageCollector::new),
+        runner(context, custom::CrdFinalizer::new),
+        runner(context, |context| node::NodeLifecycleController::new(context, silent_node)),
+        runner(context, |context| eviction::TaintEvictionController::new(context, silent_node)),
+        runner(context, |context| pod_gc::PodGc::new(context, missing_node)),
+        runner(context, pod_certificates::Cleaner::new),
+        runner(context, policy_status::PolicyStatusController::new),
+        runner(context, migration::MigrationController::new),
+    ]
 }
 
 /// A controller with its work queue and its own context.

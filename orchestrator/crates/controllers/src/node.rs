@@ -3,7 +3,8 @@
 //! A kubelet renews its Lease every few seconds. After 50 s without a renewal or a status update,
 //! the node's conditions become Unknown and its pods not ready. The time is measured from when this
 //! process saw the last heartbeat, never by comparing two machines' clocks, so no node times out
-//! before this process has watched it for 50 s.
+//! before this process has watched it for 50 s. The controller is made anew for each term of its
+//! election, and a loss of quorum ends the term: heartbeats that could not be written are not missed.
 //!
 //! Conditions are mirrored as taints, which the scheduler and `eviction.rs` act on: `not-ready` and
 //! `unreachable` (`NoSchedule` and `NoExecute`), pressure and cordon (`NoSchedule`). `NoExecute`
@@ -29,8 +30,8 @@ use registry::Part;
 const LEASES: &str = "kube-node-lease";
 /// Conditions that only the kubelet reports; they become Unknown without heartbeats.
 const KUBELET_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
-const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+pub(super) const NOT_READY: &str = "node.kubernetes.io/not-ready";
+pub(super) const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const CORDON: &str = "node.kubernetes.io/unschedulable";
 /// Conditions that keep new pods away while true.
 const PRESSURES: [(&str, &str); 4] = [

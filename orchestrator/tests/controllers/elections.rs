@@ -1,0 +1,65 @@
+//! What becomes of a leader that is replaced without its knowing.
+
+use std::sync::Arc;
+
+use orchestrator::client::view::Pod;
+use orchestrator::client::{Context, Error};
+use orchestrator::etcd::{Store, Txn};
+use orchestrator::registry::{Config, Registry};
+use orchestrator::tasks::Tasks;
+use tokio::time::timeout;
+
+use super::{Cluster, TIMEOUT};
+
+/// A process with the identity `master`, and a lease of its own.
+fn process(cluster: &Cluster, tasks: &Tasks) -> Context {
+    let registry = Registry::new(Store::from_channel(cluster.store.connect()), Config::default());
+    Context::new(registry, tasks, tasks).with_leader_election("master")
+}
+
+/// The first process keeps renewing its lease, so the second cannot have waited for its end.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_successor_leads_at_once_and_its_predecessor_writes_nothing_more() {
+    let cluster = Cluster::start(0).await;
+    let (old_tasks, new_tasks) = (Tasks::new(), Tasks::new());
+    let (old, new) = (process(&cluster, &old_tasks), process(&cluster, &new_tasks));
+    let write = async |context: &Context, value: &'static str| {
+        context.registry.store().txn(Txn::new().put("decision", value)).await
+    };
+    let subscriber = Arc::new(());
+    let replaced = async {
+        let lead = |_| async {
+            write(&new, "new").await.expect("it leads");
+            new_tasks.stop();
+            Ok::<(), Error>(())
+        };
+        new.lead("test", lead).await
+    };
+    let (leads, mut led) = tokio::sync::watch::channel(false);
+    let lead = |term: tokio_util::sync::CancellationToken| {
+        let (old, old_tasks, new_tasks, leads) = (&old, &old_tasks, &new_tasks, &leads);
+        let held = Arc::clone(&subscriber);
+        old.caches.get::<Pod>().subscribe(move |_| drop(Arc::clone(&held)));
+        async move {
+            write(old, "old").await.expect("it leads");
+            leads.send_replace(true);
+            new_tasks.stopping().await;
+            write(old, "stale").await.expect_err("it is deposed");
+            term.cancelled().await;
+            old_tasks.stop();
+            Ok::<(), Error>(())
+        }
+    };
+    let both = async {
+        tokio::try_join!(old.lead("test", lead), async {
+            led.wait_for(|led| *led).await.expect("the sender lives");
+            replaced.await
+        })
+    };
+    timeout(TIMEOUT, Box::pin(both)).await.expect("nobody waits for a lease").expect("no error");
+    let decision = cluster.registry.store().get("decision").await.expect("read").expect("there");
+    assert_eq!(decision.value, "new");
+    old.caches.get::<Pod>().subscribe(|_| ());
+    assert_eq!(Arc::strong_count(&subscriber), 1, "the term's subscriber is dropped");
+    cluster.stop().await;
+}
