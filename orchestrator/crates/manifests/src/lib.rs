@@ -11,6 +11,10 @@
 //! a namespace, claim, volume or custom resource definition. It pauses while the folder is missing
 //! or a file cannot be parsed, and spares the objects of a file that is empty, skipped or failing,
 //! or that lay on a disk which is no longer mounted.
+//!
+//! Each master applies its own folder, as a field manager of its own. An object that several
+//! folders declare is deleted when the last one drops it. Where they differ, the folder that was
+//! edited or started last wins, and the others report the difference.
 
 mod folder;
 mod parse;
@@ -29,7 +33,7 @@ use client::Context;
 use reconcile::Reconciler;
 pub use state::Summary;
 
-/// The field manager, and the source of events.
+/// The first master's field manager, and the source of events.
 const COMPONENT: &str = "manifests";
 const ROUND_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -40,13 +44,22 @@ pub struct Config {
     data_dir: PathBuf,
     /// The folder is the default one, which is made for the user.
     create: bool,
+    /// The field manager of its applies.
+    manager: String,
 }
 
 impl Config {
     /// `folder`, or else `manifests` in the data directory.
     pub fn new(data_dir: PathBuf, folder: Option<PathBuf>) -> Self {
         let create = folder.is_none();
-        Self { folder: folder.unwrap_or_else(|| data_dir.join("manifests")), data_dir, create }
+        let folder = folder.unwrap_or_else(|| data_dir.join("manifests"));
+        Self { folder, data_dir, create, manager: COMPONENT.to_owned() }
+    }
+
+    /// For the folder of a master other than the first.
+    #[must_use]
+    pub fn of_master(self, name: &str) -> Self {
+        Self { manager: format!("{COMPONENT}/{name:.100}"), ..self }
     }
 }
 

@@ -6,7 +6,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::COMPONENT;
 use crate::parse::Document;
+use api::managed::MANAGED_FIELDS;
 use api::{Key, Kind, Kinds, Object};
 
 /// Marks the objects that the folder created, and names their file. No others are pruned.
@@ -129,6 +131,12 @@ pub(crate) fn reason_to_keep(id: &Id, live: &Object) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+/// The field managers of the other masters' folders that declare the object.
+pub(crate) fn other_folders<'a>(live: &'a Object, own: &str) -> Vec<&'a str> {
+    let managers = live.items(MANAGED_FIELDS).iter().filter_map(|entry| entry["manager"].as_str());
+    managers.filter(|name| *name != own && name.split('/').next() == Some(COMPONENT)).collect()
 }
 
 /// Why a document's kind cannot be applied, with the remedy.

@@ -10,7 +10,8 @@ use crate::folder::{self, Contents, Listing};
 use crate::parse::Document;
 use crate::plan::{self, Id};
 use crate::state::State;
-use crate::{COMPONENT, Config, write};
+use crate::write::Writer;
+use crate::{COMPONENT, Config};
 use api::kinds::NAMESPACE;
 use api::{Key, Kinds};
 use client::view::ObjectRef;
@@ -48,6 +49,8 @@ pub(crate) struct Reconciler {
 struct Tracked {
     document: Document,
     outcome: Outcome,
+    /// It has not been applied since it was read, so it may overrule other masters' folders.
+    is_fresh: bool,
     /// It is not applied before this time.
     due: Instant,
 }
@@ -154,8 +157,9 @@ impl Reconciler {
             let unchanged = before.remove(&id).filter(|old| {
                 old.document.file == document.file && old.document.same_object(document)
             });
-            let outcome = unchanged.map_or(Outcome::Pending, |old| old.outcome);
-            self.objects.insert(id, Tracked { document: document.clone(), outcome, due });
+            let (outcome, is_fresh) =
+                unchanged.map_or((Outcome::Pending, true), |old| (old.outcome, old.is_fresh));
+            self.objects.insert(id, Tracked { document: document.clone(), outcome, is_fresh, due });
         }
         self.duplicates = duplicates;
     }
@@ -179,16 +183,17 @@ impl Reconciler {
     async fn apply(&mut self, id: Id) {
         let Some(tracked) = self.objects.get_mut(&id) else { return };
         let (document, registry) = (&tracked.document, &self.context.registry);
+        let writer = Writer { registry, manager: &self.config.manager };
         let result = match self.kinds.of(&document.api_version, &document.kind) {
             Some(kind) if kind.served && kind.verbs.contains(&"patch") => {
-                write::apply(registry, kind, &id, document).await
+                writer.apply(kind, &id, document, tracked.is_fresh).await
             }
             _ => Err(plan::unknown_kind(&id, document, &self.kinds)),
         };
         match result {
             Ok(revision) => {
                 self.state.applied.insert(id, document.file.clone());
-                tracked.outcome = Outcome::Applied { revision };
+                (tracked.outcome, tracked.is_fresh) = (Outcome::Applied { revision }, false);
                 tracked.due = Instant::now() + REAPPLY_DELAY;
             }
             Err(error) => {
@@ -222,8 +227,9 @@ impl Reconciler {
         if removed.is_empty() || folder::list(&self.config.folder) != self.listing {
             return;
         }
+        let writer = Writer { registry: &self.context.registry, manager: &self.config.manager };
         for id in removed {
-            match write::prune(&self.context.registry, &id).await {
+            match writer.prune(&id).await {
                 Ok(()) => drop(self.state.applied.remove(&id)),
                 Err(error) => {
                     self.prune_failures.push(format!("cannot delete {id}: {error}"));

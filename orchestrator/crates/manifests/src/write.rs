@@ -2,10 +2,9 @@
 
 use serde_json::Value;
 
-use crate::COMPONENT;
 use crate::parse::Document;
 use crate::plan::{self, CREATED_FROM, Id};
-use api::{Kind, Object, Status, user};
+use api::{Key, Kind, Object, Status, user};
 use registry::{Actor, DeleteOptions, Part, Preconditions, Propagation, Registry, WriteOptions};
 
 /// Whoever can write to the folder is root on the machine, and so an administrator.
@@ -13,54 +12,134 @@ fn actor() -> Actor {
     Actor::new("system:manifests", &[user::MASTERS, user::AUTHENTICATED])
 }
 
-/// Server-side apply, which takes fields from other managers. Returns the object's revision.
-pub(crate) async fn apply(
-    registry: &Registry,
-    kind: &Kind,
-    id: &Id,
-    document: &Document,
-) -> Result<i64, String> {
-    let mut config = document.object();
-    match apply_config(registry, kind, id, &document.file, &mut config).await {
-        Ok(revision) => Ok(revision),
-        // `helm template` leaves the namespace out.
-        Err(status) if status.is_not_found() && status.message.starts_with("namespaces ") => {
-            Err(format!("{}; add a Namespace to the folder", status.message))
-        }
-        Err(status) if kind.kind == "Secret" => Err(without_secrets(status.message, &config)),
-        Err(status) => Err(status.message),
-    }
+/// The folder of one master, as a writer.
+pub(crate) struct Writer<'a> {
+    pub(crate) registry: &'a Registry,
+    pub(crate) manager: &'a str,
 }
 
-async fn apply_config(
-    registry: &Registry,
-    kind: &Kind,
-    id: &Id,
-    file: &str,
-    config: &mut Object,
-) -> Result<i64, Status> {
-    let (actor, key) = (actor(), id.key());
-    match &key.namespace {
-        Some(namespace) => config.set("/metadata/namespace", namespace.as_str()),
-        None => drop(config.remove("/metadata/namespace")),
-    }
-    let live = registry.find(kind, &key).await?;
-    if live.as_ref().is_none_or(|live| live.annotation(CREATED_FROM).is_some()) {
-        config.set_annotation(CREATED_FROM, file);
-    }
-    let field_manager = Some(COMPONENT.to_owned());
-    let options = WriteOptions { field_manager, force: true, ..WriteOptions::strict() };
-    let applied = match live {
-        Some(_) => registry.apply(&actor, kind, &key, Part::Main, config, &options).await?,
-        None => registry.create_applied(&actor, kind, &key, config, &options).await?,
-    };
-    if live.is_none_or(|live| live.resource_version() != applied.resource_version()) {
-        logging::info!(file, object = %id, "applied");
-        for warning in options.warnings.take() {
-            logging::warn!(file, object = %id, "{warning}");
+impl Writer<'_> {
+    /// Server-side apply, which takes fields from other managers; from other masters' folders only
+    /// if it `overrules` them. Returns the object's revision.
+    pub(crate) async fn apply(
+        &self,
+        kind: &Kind,
+        id: &Id,
+        document: &Document,
+        overrules: bool,
+    ) -> Result<i64, String> {
+        let mut config = document.object();
+        match Box::pin(self.apply_config(kind, id, &document.file, &mut config, overrules)).await {
+            Ok(revision) => Ok(revision),
+            // `helm template` leaves the namespace out.
+            Err(status) if status.is_not_found() && status.message.starts_with("namespaces ") => {
+                Err(format!("{}; add a Namespace to the folder", status.message))
+            }
+            Err(status) if kind.kind == "Secret" => Err(without_secrets(status.message, &config)),
+            Err(status) => Err(status.message),
         }
     }
-    Ok(applied.resource_version().unwrap_or_default())
+
+    async fn apply_config(
+        &self,
+        kind: &Kind,
+        id: &Id,
+        file: &str,
+        config: &mut Object,
+        overrules: bool,
+    ) -> Result<i64, Status> {
+        let (registry, actor, key) = (self.registry, actor(), id.key());
+        match &key.namespace {
+            Some(namespace) => config.set("/metadata/namespace", namespace.as_str()),
+            None => drop(config.remove("/metadata/namespace")),
+        }
+        let live = registry.find(kind, &key).await?;
+        let others = live.as_ref().map(|live| plan::other_folders(live, self.manager));
+        let others = others.unwrap_or_default();
+        match live.as_ref().map(|live| live.annotation(CREATED_FROM)) {
+            Some(None) => {}
+            // Another master may have it in a file of another name.
+            Some(Some(first)) if !others.is_empty() => config.set_annotation(CREATED_FROM, first),
+            Some(Some(_)) | None => config.set_annotation(CREATED_FROM, file),
+        }
+        if !overrules && !others.is_empty() {
+            self.check_agreement(kind, &key, config, &others).await?;
+        }
+        let options = self.options();
+        let applied = match live {
+            Some(_) => registry.apply(&actor, kind, &key, Part::Main, config, &options).await?,
+            None => registry.create_applied(&actor, kind, &key, config, &options).await?,
+        };
+        if live.is_none_or(|live| live.resource_version() != applied.resource_version()) {
+            logging::info!(file, object = %id, "applied");
+            for warning in options.warnings.take() {
+                logging::warn!(file, object = %id, "{warning}");
+            }
+        }
+        Ok(applied.resource_version().unwrap_or_default())
+    }
+
+    /// Fails if `config` would change a field that one of the `others` has set.
+    async fn check_agreement(
+        &self,
+        kind: &Kind,
+        key: &Key,
+        config: &Object,
+        others: &[&str],
+    ) -> Result<(), Status> {
+        let options = WriteOptions { force: false, dry_run: true, ..self.options() };
+        let tried = self.registry.apply(&actor(), kind, key, Part::Main, config, &options).await;
+        let Err(refusal) = tried else { return Ok(()) };
+        for cause in refusal.details.iter().flat_map(|details| &details.causes) {
+            if let Some(other) = others.iter().find(|it| cause.message.contains(&format!("{it:?}")))
+            {
+                let master = other.split_once('/').map_or("the first master", |(_, name)| name);
+                return Err(Status::bad_request(format!(
+                    "the folder of {master} declares {} differently, and was applied later; make \
+                     the files equal, or remove one",
+                    cause.field
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes an object whose manifest is gone, unless there is a reason to keep it.
+    pub(crate) async fn prune(&self, id: &Id) -> Result<(), Status> {
+        let (registry, key) = (self.registry, id.key());
+        let kinds = registry.catalog().now();
+        let Some(kind) = id.kind(&kinds) else { return Ok(()) };
+        let Some(live) = registry.find(kind, &key).await? else { return Ok(()) };
+        if !plan::other_folders(&live, self.manager).is_empty() {
+            // Gives up its fields. Of two folders that do so at once, one fails and prunes later.
+            let (mut nothing, options) = (Object::new(kind, &key), self.options());
+            nothing.copy(&live, "/metadata/resourceVersion");
+            Box::pin(registry.apply(&actor(), kind, &key, Part::Main, &nothing, &options)).await?;
+            logging::info!(object = %id, "its manifest is gone; another master's folder has it");
+            return Ok(());
+        }
+        if let Some(reason) = plan::reason_to_keep(id, &live) {
+            logging::info!(object = %id, reason, "its manifest is gone; it stays");
+            return Ok(());
+        }
+        let options = DeleteOptions {
+            // By default a Job would leave its pods behind.
+            propagation: Some(Propagation::Background),
+            preconditions: Preconditions {
+                uid: Some(live.uid().to_owned()),
+                resource_version: None,
+            },
+            ..DeleteOptions::default()
+        };
+        registry.delete(&actor(), kind, &key, &options).await?;
+        logging::info!(object = %id, "its manifest is gone; deleted");
+        Ok(())
+    }
+
+    fn options(&self) -> WriteOptions {
+        let field_manager = Some(self.manager.to_owned());
+        WriteOptions { field_manager, force: true, ..WriteOptions::strict() }
+    }
 }
 
 /// Errors may quote a value, and more people read events and logs than Secrets.
@@ -72,24 +151,4 @@ fn without_secrets(message: String, secret: &Object) -> String {
     });
     // Shorter values would match parts of words.
     values.filter(|value| value.len() > 3).fold(message, |text, value| text.replace(&value, "***"))
-}
-
-/// Deletes an object whose manifest is gone, unless there is a reason to keep it.
-pub(crate) async fn prune(registry: &Registry, id: &Id) -> Result<(), Status> {
-    let (kinds, key) = (registry.catalog().now(), id.key());
-    let Some(kind) = id.kind(&kinds) else { return Ok(()) };
-    let Some(live) = registry.find(kind, &key).await? else { return Ok(()) };
-    if let Some(reason) = plan::reason_to_keep(id, &live) {
-        logging::info!(object = %id, reason, "its manifest is gone; it stays");
-        return Ok(());
-    }
-    let options = DeleteOptions {
-        // By default a Job would leave its pods behind.
-        propagation: Some(Propagation::Background),
-        preconditions: Preconditions { uid: Some(live.uid().to_owned()), resource_version: None },
-        ..DeleteOptions::default()
-    };
-    registry.delete(&actor(), kind, &key, &options).await?;
-    logging::info!(object = %id, "its manifest is gone; deleted");
-    Ok(())
 }

@@ -12,7 +12,7 @@ use tasks::Tasks;
 #[non_exhaustive]
 pub struct ManifestOptions {
     /// Folder whose .yaml, .yml and .json files are kept applied; removing a file deletes what it
-    /// created, except namespaces, claims, volumes and CRDs [default: DATA_DIR/manifests]
+    /// created, except namespaces, claims, volumes and CRDs. Each master has its own [default: DATA_DIR/manifests]
     #[arg(long, value_name = "DIR")]
     pub manifests_dir: Option<PathBuf>,
 }
@@ -25,7 +25,11 @@ pub(super) fn start(
     root: &Tasks,
 ) -> anyhow::Result<()> {
     let folder = setup.options.manifests.manifests_dir.as_deref().map(absolute).transpose()?;
-    let config = manifests::Config::new(setup.data_dir.to_owned(), folder);
+    let mut config = manifests::Config::new(setup.data_dir.to_owned(), folder);
+    // The first pod range tells the first master, whatever it is named and however it was restored.
+    if setup.membership.pod_cidr != setup.ranges.pods() {
+        config = config.of_master(&setup.config.node_name);
+    }
     tasks.spawn("manifests", root, manifests::run(context.separate(), config));
     Ok(())
 }
