@@ -26,7 +26,8 @@ pub(super) fn how_to_start() -> &'static str {
 
 /// The certificate that ends first, or one that is not valid yet.
 pub(super) fn certificates(data_dir: &Path, now: Timestamp) -> Option<Line> {
-    let files = fs::read_dir(data_dir.join("pki")).ok()?.flatten().map(|entry| entry.path());
+    let folders = ["pki", join::MACHINE_FOLDER].map(|folder| fs::read_dir(data_dir.join(folder)));
+    let files = folders.into_iter().flatten().flatten().flatten().map(|entry| entry.path());
     let files = files.filter(|path| path.extension().is_some_and(|extension| extension == "crt"));
     let all = Vec::from_iter(files.filter_map(|path| {
         let blocks = x509::blocks(&fs::read(&path).ok()?).ok()?;

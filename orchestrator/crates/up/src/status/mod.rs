@@ -1,9 +1,12 @@
 //! `orchestrator status`: whether the cluster is well, and if not why.
 //!
 //! It reads the data directory and the store, not the API, so it still answers when the API server
-//! is down or a certificate or webhook locks kubectl out. Every request has a deadline.
+//! is down or a certificate or webhook locks kubectl out. A node that has joined has no
+//! store, and asks the masters. Every request has a deadline.
 
 mod files;
+mod masters;
+mod node;
 mod objects;
 mod probes;
 
@@ -19,6 +22,7 @@ use super::config::absolute;
 use super::footprint::Footprint;
 use super::record::Record;
 use super::{args, root};
+use join::{Membership, Role};
 pub(crate) use probes::{api_address, record_api_address};
 
 /// As `systemctl status` exits for a service that does not run.
@@ -59,18 +63,23 @@ pub fn run(args: &args::Data) -> anyhow::Result<ExitCode> {
     let record =
         record.with_context(|| format!("cannot read data directory {}", data_dir.display()))?;
     let holder = check::lock_holder(&data_dir);
+    let membership = Membership::read(&data_dir).context("cannot read the membership")?;
+    let as_node = membership.filter(|membership| membership.role == Role::Node);
     let mut lines = match (holder, &record) {
-        (None, None) => {
+        (None, None) if as_node.is_none() => {
             let text = "holds no cluster; `orchestrator up` makes one, --data-dir names another";
             writeln!(std::io::stdout(), "{} {text}", data_dir.display())?;
             return Ok(ExitCode::from(NOT_RUNNING));
         }
-        (None, Some(_)) => vec![Health::Problem.line("up", files::how_to_start())],
+        (None, _) => vec![Health::Problem.line("up", files::how_to_start())],
         (Some(pid), None) => vec![Health::Problem.line("up", format!("process {pid} is starting"))],
         (Some(pid), Some(record)) => {
             let mut lines = vec![Health::Ok.line("up", format!("process {pid}"))];
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            lines.extend(runtime.block_on(Box::pin(probes::all(&data_dir, record))));
+            lines.extend(match &as_node {
+                Some(membership) => runtime.block_on(node::all(&data_dir, membership)),
+                None => runtime.block_on(Box::pin(probes::all(&data_dir, record))),
+            });
             runtime.shutdown_background();
             lines.extend(files::manifests(&data_dir));
             lines

@@ -72,6 +72,47 @@ pub(super) fn node(node: &Object, lease: Option<&Object>, now: Timestamp) -> Vec
     lines
 }
 
+/// Puts the lines of nodes that need attention first, and counts the others if they are many.
+pub(super) fn nodes_in_short(lines: Vec<Line>) -> Vec<Line> {
+    let (well, mut lines): (Vec<_>, Vec<_>) =
+        lines.into_iter().partition(|line| line.health == Health::Ok);
+    lines.sort_by_key(|line| line.health != Health::Problem);
+    match well.len() {
+        ..=3 => lines.extend(well),
+        count => lines.insert(0, Health::Ok.line("node", format!("{count} are Ready"))),
+    }
+    lines
+}
+
+/// Counts the pods that are fine, and has a line for each other one.
+#[derive(Default)]
+pub(super) struct PodTally {
+    counts: BTreeMap<&'static str, usize>,
+    lines: Vec<Line>,
+}
+
+impl PodTally {
+    /// `warning` is the last event of that type about the pod.
+    pub(super) fn add(&mut self, object: &Object, warning: Option<&str>, now: Timestamp) {
+        let line = |health: Health, why| health.line("pods", format!("{}: {why}", object.key()));
+        match pod(object, warning, now) {
+            PodState::Fine(state) => *self.counts.entry(state).or_default() += 1,
+            PodState::Failing(why) => self.lines.push(line(Health::Problem, why)),
+            PodState::Lost(why) => self.lines.push(line(Health::Warning, why)),
+        }
+    }
+
+    pub(super) fn lines(self) -> Vec<Line> {
+        let Self { counts, mut lines } = self;
+        lines.sort_by_key(|line| line.health != Health::Problem);
+        if !counts.is_empty() {
+            let counts = counts.iter().map(|(state, count)| format!("{count} {state}"));
+            lines.insert(0, Health::Ok.line("pods", Vec::from_iter(counts).join(", ")));
+        }
+        lines
+    }
+}
+
 /// Keeps the time and text of the last warning about each pod, by its uid.
 pub(super) fn note_warning(event: &Object, last: &mut BTreeMap<String, (String, String)>) {
     let text = |pointer| event.text(pointer).unwrap_or_default().to_owned();
@@ -82,7 +123,7 @@ pub(super) fn note_warning(event: &Object, last: &mut BTreeMap<String, (String, 
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum PodState {
+enum PodState {
     /// A word by which such pods are counted.
     Fine(&'static str),
     Failing(String),
@@ -90,8 +131,7 @@ pub(super) enum PodState {
     Lost(String),
 }
 
-/// `warning` is the last event of that type about the pod.
-pub(super) fn pod(pod: &Object, warning: Option<&str>, now: Timestamp) -> PodState {
+fn pod(pod: &Object, warning: Option<&str>, now: Timestamp) -> PodState {
     let is_overdue =
         |since: Option<Timestamp>| since.is_some_and(|at| now.duration_since(at) > POD_PATIENCE);
     let is_false = |kind| pod.condition(kind).filter(|condition| condition["status"] == "False");

@@ -8,18 +8,19 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, ensure};
 use jiff::Timestamp;
 
-use super::objects::{self, PodState};
-use super::{Health, Line};
+use super::objects::{self, PodTally};
+use super::{Health, Line, masters};
+use crate::node::LEASE_NAMESPACE;
 use crate::record::{Record, StoreAccess};
+use api::Object;
 use api::kinds::{self, Kind};
-use api::{Key, Object};
 use etcd::{Store, Tls};
 use registry::{ListOptions, Registry};
 
 /// In the data directory: where the API server listens.
 const API_ADDRESS_FILE: &str = "api-address";
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-const LIST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Leaves the API server's address for `status`, which does not know the flags of `up`.
 pub(crate) fn record_api_address(data_dir: &Path, mut address: SocketAddr) {
@@ -44,8 +45,6 @@ pub(super) async fn all(data_dir: &Path, record: &Record) -> Vec<Line> {
         within(PROBE_TIMEOUT, store(&record.store)),
         within(PROBE_TIMEOUT, api_server(data_dir))
     );
-    let problem =
-        |subject, error: anyhow::Error| Health::Problem.line(subject, format!("{error:#}"));
     let api = api.unwrap_or_else(|error| problem("API", error));
     let (store, mut lines) = match store {
         Ok(answered) => answered,
@@ -55,18 +54,25 @@ pub(super) async fn all(data_dir: &Path, record: &Record) -> Vec<Line> {
     };
     lines.push(api);
     let registry = Registry::new(store, registry::Config::default());
-    let (nodes, pods, webhooks) = tokio::join!(
+    let (masters, nodes, pods, webhooks) = tokio::join!(
+        within(LIST_TIMEOUT, masters::lines(registry.store())),
         within(LIST_TIMEOUT, nodes(&registry, record.node.is_some())),
         within(LIST_TIMEOUT, pods(&registry)),
         within(LIST_TIMEOUT, webhooks(&registry))
     );
-    for (subject, found) in [("node", nodes), ("pods", pods), ("webhooks", webhooks)] {
+    for (subject, found) in
+        [("masters", masters), ("node", nodes), ("pods", pods), ("webhooks", webhooks)]
+    {
         lines.extend(found.unwrap_or_else(|error| vec![problem(subject, error)]));
     }
     lines
 }
 
-fn within<T>(
+pub(super) fn problem(subject: &'static str, error: anyhow::Error) -> Line {
+    Health::Problem.line(subject, format!("{error:#}"))
+}
+
+pub(super) fn within<T>(
     limit: Duration,
     request: impl Future<Output = anyhow::Result<T>>,
 ) -> impl Future<Output = anyhow::Result<T>> {
@@ -87,6 +93,11 @@ async fn store(access: &StoreAccess) -> anyhow::Result<(Store, Vec<Line>)> {
     let identity = cert?.zip(key?);
     let store = Store::connect(&access.endpoints, ca?.map(|ca| Tls { ca, identity }).as_ref())?;
     let status = store.status().await?;
+    ensure!(
+        status.leader != 0,
+        "no quorum: this member does not reach a majority of the masters. Pods keep running. Start \
+         the others; if they are lost for good, see `orchestrator cluster-reset`"
+    );
     let [used, quota] = [status.db_size, status.db_size_quota].map(i64::unsigned_abs);
     Ok((store, objects::store(used, quota, &status.errors)))
 }
@@ -119,12 +130,14 @@ async fn each(
 }
 
 async fn nodes(registry: &Registry, is_expected: bool) -> anyhow::Result<Vec<Line>> {
-    let mut lines = Vec::new();
-    for node in registry.list(&kinds::NODE, None, &ListOptions::default()).await?.items {
-        let key = Key::namespaced("kube-node-lease", node.name());
-        let lease = registry.find(&kinds::LEASE, &key).await?;
-        lines.extend(objects::node(&node, lease.as_ref(), Timestamp::now()));
-    }
+    let all = ListOptions::default();
+    let leases = registry.list(&kinds::LEASE, Some(LEASE_NAMESPACE), &all).await?;
+    let leases = BTreeMap::from_iter(leases.items.iter().map(|lease| (lease.name(), lease)));
+    let (mut lines, now) = (Vec::new(), Timestamp::now());
+    let judge =
+        |node: Object| lines.extend(objects::node(&node, leases.get(node.name()).copied(), now));
+    each(registry, &kinds::NODE, judge).await?;
+    let mut lines = objects::nodes_in_short(lines);
     if lines.is_empty() && is_expected {
         lines.push(Health::Problem.line("node", "it has not registered"));
     }
@@ -135,23 +148,12 @@ async fn pods(registry: &Registry) -> anyhow::Result<Vec<Line>> {
     // Only an event says why a pod is not starting.
     let mut warnings = BTreeMap::new();
     each(registry, &kinds::EVENT, |event| objects::note_warning(&event, &mut warnings)).await?;
-    let (mut counts, mut lines, now) = (BTreeMap::new(), Vec::new(), Timestamp::now());
+    let (mut tally, now) = (PodTally::default(), Timestamp::now());
     each(registry, &kinds::POD, |pod| {
-        let warning = warnings.get(pod.uid()).map(|(_, text)| text.as_str());
-        let line = |health: Health, why| health.line("pods", format!("{}: {why}", pod.key()));
-        match objects::pod(&pod, warning, now) {
-            PodState::Fine(state) => *counts.entry(state).or_insert(0_usize) += 1,
-            PodState::Failing(why) => lines.push(line(Health::Problem, why)),
-            PodState::Lost(why) => lines.push(line(Health::Warning, why)),
-        }
+        tally.add(&pod, warnings.get(pod.uid()).map(|(_, text)| text.as_str()), now);
     })
     .await?;
-    lines.sort_by_key(|line| line.health != Health::Problem);
-    if !counts.is_empty() {
-        let counts = Vec::from_iter(counts.iter().map(|(state, count)| format!("{count} {state}")));
-        lines.insert(0, Health::Ok.line("pods", counts.join(", ")));
-    }
-    Ok(lines)
+    Ok(tally.lines())
 }
 
 async fn webhooks(registry: &Registry) -> anyhow::Result<Vec<Line>> {
