@@ -5,6 +5,7 @@
 
 mod apply;
 mod cache;
+mod endpoints;
 
 use std::time::Duration;
 
