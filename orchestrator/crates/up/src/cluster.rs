@@ -1,11 +1,11 @@
-//! The parts of a cluster above its store, in stages that start in order and stop backwards.
+//! The parts of a cluster above its store, in stages that start in order.
 //!
 //! | stage | parts | stopped |
 //! |---|---|---|
-//! | `front` | API server | last: the others write until they end, and people look on |
+//! | `front` | API server | after the pods, if they stop: people look on |
 //! | `control` | scheduler, controllers, ingress | first: they would replace every pod that stops |
-//! | `edge` | proxy, DNS, and the caches of the node | third: they serve as long as there are pods |
-//! | `node` | kubelet | second, with the pods or without |
+//! | `edge` | proxy, DNS, the shared address, the node's caches | last: they serve pods and clients |
+//! | `node` | kubelet | second if the pods stop, else last |
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -22,13 +22,15 @@ use super::node::{self, LEASE_NAMESPACE, NodeKeys, NodeSetup};
 use super::options::UpOptions;
 use super::progress::Progress;
 use super::ranges::Ranges;
+use super::settings::Follower;
 use super::signals::{ShutdownMode, Signals};
+use super::{host, vip};
 use api::{Key, user};
 use apiserver::{Pem, StaticToken};
 use client::view::{Namespace, View};
 use client::{Cache, Context};
 use etcd::Store;
-use join::Membership;
+use join::{Membership, Transport};
 use kubelet::ShutdownHandle;
 use pki::{Identity, Pki, Role};
 use registry::{Actor, Registry};
@@ -57,6 +59,20 @@ pub(super) struct Setup<'a> {
 }
 
 impl Setup<'_> {
+    /// Where other machines reach the API server.
+    fn api_for_machines(&self) -> SocketAddr {
+        let api = self.config.api;
+        if host::is_specific(api.ip()) { api } else { SocketAddr::new(self.node_ip, api.port()) }
+    }
+
+    /// Where the pods of a cluster of one reach it. A CNI plugin has no bridge that we know of.
+    fn api_for_pods(&self) -> SocketAddr {
+        match self.membership.settings.transport {
+            Transport::Cni => self.api_for_machines(),
+            Transport::Vxlan { .. } | Transport::Direct => self.advertise,
+        }
+    }
+
     /// The settings of this master's own node.
     fn node(&self) -> anyhow::Result<NodeSetup<'_>> {
         let Self { config, options, membership, footprint, data_dir, node_ip, pki, .. } = *self;
@@ -136,36 +152,24 @@ impl Cluster {
         listeners: &Listeners,
         progress: &mut Progress,
     ) -> anyhow::Result<()> {
-        registry::claim(&store).await?;
         let registry = &Registry::new(store, registry_config(setup.ranges));
         let node = self.has_node.then_some((&*setup.config.node_name, setup.membership.pod_cidr));
         if Box::pin(super::range_change::apply(registry, setup.ranges, node)).await? {
             progress.warn("the Service range has changed; a Service keeps its address until you create it again");
         }
-        let config = ApiserverSetup {
-            pki: setup.pki,
-            advertise: setup.advertise,
-            access: &setup.config.access,
-            compact_every: setup.config.compact_every,
-        };
-        super::status::record_api_address(setup.data_dir, listeners.api.local_addr()?);
-        let config = config.config(registry.clone(), share(&listeners.api)?)?;
-        let stop = self.front.token();
-        let guard = super::reserve::guard(setup.config, setup.data_dir);
-        let mut options = apiserver::Options::default();
-        options.registrar = Some(setup.options.join.registrar(setup.pki)?);
-        options.admin_paths.push(setup.members.clone());
-        let api = apiserver::run_with(config, options, guard, stop);
-        self.front.spawn("API server", &self.root, api);
+        self.start_front(setup, registry, listeners)?;
 
-        let context = Context::new(registry.clone(), &self.control, &self.root);
+        let context = Context::new(registry.clone(), &self.control, &self.root)
+            .with_leader_election(&setup.config.node_name);
         let control = controllers::Config {
             root_ca: setup.pki.ca_pem.clone(),
             signer: setup.options.join.signer(setup.pki),
             token_keys: setup.pki.token_keys.clone(),
         };
         self.control.spawn("scheduler", &self.root, scheduler::run(context.clone()));
-        self.control.spawn("controllers", &self.root, controllers::run(context.clone(), control));
+        let grace_periods = setup.options.controllers.grace_periods();
+        let controllers = controllers::run_with(context.clone(), control, grace_periods);
+        self.control.spawn("controllers", &self.root, controllers);
         // The node's heartbeat is an object in this namespace, which the API server makes.
         let namespaces: Cache<Namespace> = context.caches.get();
         let lease_namespace = Key::cluster(LEASE_NAMESPACE);
@@ -186,6 +190,48 @@ impl Cluster {
         Ok(())
     }
 
+    /// Starts the API server, and what leads to it.
+    fn start_front(
+        &self,
+        setup: &Setup<'_>,
+        registry: &Registry,
+        listeners: &Listeners,
+    ) -> anyhow::Result<()> {
+        let follower = Follower::new(setup, registry.store().clone())?;
+        let config = ApiserverSetup {
+            pki: setup.pki,
+            advertise: setup.api_for_pods(),
+            access: &setup.config.access,
+            compact_every: setup.config.compact_every,
+        };
+        super::status::record_api_address(setup.data_dir, listeners.api.local_addr()?);
+        let config = config.config(registry.clone(), share(&listeners.api)?)?;
+        let stop = self.front.token();
+        let guard = super::reserve::guard(setup.config, setup.data_dir);
+        let mut options = apiserver::Options::default();
+        options.registrar = Some(setup.options.join.registrar(setup.pki)?);
+        options.admin_paths.push(setup.members.clone());
+        options.machine_name = Some(setup.config.node_name.clone());
+        options.machine_ip = Some(setup.api_for_machines().ip());
+        options.identities = Some(follower.identity.subscribe());
+        let api = apiserver::run_with(config, options, guard, stop);
+        self.front.spawn("API server", &self.root, api);
+
+        // A server that listens at one address cannot serve at the shared one.
+        if setup.config.api.ip().is_unspecified() {
+            let candidate = vip::Candidate {
+                store: registry.store().clone(),
+                name: setup.config.node_name.clone(),
+                settings: follower.settings.subscribe(),
+                resign: self.control.token(),
+                drained: self.edge.token(),
+            };
+            self.edge.spawn("shared address", &self.root, candidate.run());
+        }
+        self.front.spawn("settings", &self.root, follower.run(self.front.token()));
+        Ok(())
+    }
+
     /// Waits until a component has failed, and returns its error.
     pub(super) async fn failed(&self) -> anyhow::Error {
         self.root.stopping().await;
@@ -193,11 +239,16 @@ impl Cluster {
         failure.map_or_else(|| anyhow::anyhow!("the cluster stopped"), Into::into)
     }
 
-    /// Stops everything and leaves the pods as they are.
+    /// Stops everything and leaves the pods as they are. Other masters take over the elections,
+    /// then the API's clients; the proxy must still run to send this machine's pods to them.
     pub(super) async fn abandon(&self) {
-        self.root.stop();
-        for stage in [&self.control, &self.node, &self.edge, &self.front] {
+        for stage in [&self.control, &self.front] {
+            stage.stop();
             // A task that does not stop in time ends with the process.
+            let _ = stage.wait(STAGE_TIMEOUT).await;
+        }
+        self.root.stop();
+        for stage in [&self.node, &self.edge] {
             let _ = stage.wait(STAGE_TIMEOUT).await;
         }
     }
@@ -298,7 +349,7 @@ pub(super) fn registry_config(ranges: Ranges) -> registry::Config {
     registry::Config { service_cidr: ranges.service, ..registry::Config::default() }
 }
 
-fn pem(identity: Identity) -> Pem {
+pub(super) fn pem(identity: Identity) -> Pem {
     Pem { certificates: identity.cert_pem, key: identity.key_pem }
 }
 

@@ -46,7 +46,8 @@ fn list() -> std::io::Result<Vec<Address>> {
     let mut addresses = Vec::new();
     for interface in getifaddrs()? {
         let usable = interface.flags.contains(InterfaceFlags::IFF_UP)
-            && !interface.flags.contains(InterfaceFlags::IFF_LOOPBACK);
+            && !interface.flags.contains(InterfaceFlags::IFF_LOOPBACK)
+            && !interface.interface_name.ends_with(super::vip::LABEL);
         let Some(storage) = interface.address.filter(|_| usable) else { continue };
         let v4 = storage.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
         let v6 = storage.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip()));

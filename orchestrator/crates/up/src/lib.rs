@@ -24,6 +24,7 @@ pub mod check;
 mod claim;
 mod cluster;
 pub mod config;
+mod controller_flags;
 pub mod data_dir;
 mod deprecated;
 pub mod down;

@@ -20,6 +20,8 @@ pub struct UpOptions {
     #[command(flatten)]
     pub kubelet: KubeletOptions,
     #[command(flatten)]
+    pub(crate) controllers: crate::controller_flags::ControllerFlags,
+    #[command(flatten)]
     pub dns: crate::network::DnsOptions,
     #[command(flatten)]
     pub transport: crate::network::TransportOptions,
@@ -38,6 +40,7 @@ impl UpOptions {
     pub(crate) fn check(&self) -> anyhow::Result<()> {
         self.kubelet.build()?;
         self.transport.check()?;
+        self.vip.check()?;
         self.dns.build(&self.kubelet.network.resolver)?;
         self.snapshots.check()
     }

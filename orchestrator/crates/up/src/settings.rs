@@ -6,18 +6,32 @@
 //! | `--pod-network`, `--vxlan-port` | follows the flags | follows those of the first master |
 //! | `--tls-san` | follows the flags | every master adds to it |
 //! | `--api-vip` | stays until a flag changes it | may be set and unset; another is refused |
+//!
+//! Names and the shared address take effect on every master while it runs ([`Follower`]).
 
+use std::convert::Infallible;
 use std::fmt::Display;
+use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::ensure;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
-use super::config::Config;
+use super::cluster::{Setup, pem};
+use super::config::{Config, StoreConfig};
+use super::host;
 use super::network::ResolverOptions;
 use super::options::UpOptions;
 use super::ranges::Ranges;
-use etcd::Store;
+use apiserver::Pem;
+use etcd::{Range, Store};
 use join::version::{self, Version};
 use join::{Membership, Settings, Transport};
+use pki::{Names, Pki, Role};
+use registry::key;
+
+const RETRY: Duration = Duration::from_secs(1);
 
 /// Where this master stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +61,16 @@ async fn standing(store: &Store, config: &Config) -> anyhow::Result<Standing> {
     if Membership::read(&config.data_dir)?.is_some_and(|known| known.joined_at.is_some()) {
         return Ok(Standing::Joined);
     }
-    let has_others = version::of_masters(store).await?.len() > 1;
+    let machines = Range { limit: 2, keys_only: true, ..Range::prefix(key::MACHINES) };
+    let has_others = match &store.range(&machines).await?.entries[..] {
+        [] => false,
+        // The only machine of an embedded store is this one, if under a former name.
+        [only] => {
+            matches!(config.store, StoreConfig::Remote(_))
+                && only.key != key::master_binding(&config.node_name)
+        }
+        _ => true,
+    };
     Ok(if has_others { Standing::First } else { Standing::Alone })
 }
 
@@ -56,6 +79,50 @@ pub(super) fn api_names(settings: &Settings) -> Vec<String> {
     let service = format!("kubernetes.default.svc.{}", settings.domain);
     let vip = settings.api_vip.map(|address| address.to_string());
     settings.tls_sans.iter().cloned().chain([service]).chain(vip).collect()
+}
+
+/// Follows the settings in the store, and issues the API server's certificate for new names.
+pub(super) struct Follower {
+    store: Store,
+    pki_dir: PathBuf,
+    names: Names,
+    pub(super) settings: watch::Sender<Settings>,
+    pub(super) identity: watch::Sender<Pem>,
+}
+
+impl Follower {
+    pub(super) fn new(setup: &Setup<'_>, store: Store) -> anyhow::Result<Self> {
+        let Setup { config, ranges, membership, pki, data_dir, .. } = *setup;
+        let mut names = host::names(&host::name()?, &config.node_name, ranges, config.api.ip())?;
+        names.addresses.push(setup.advertise.ip());
+        Ok(Self {
+            store,
+            pki_dir: data_dir.join("pki"),
+            names,
+            settings: watch::Sender::new(membership.settings.clone()),
+            identity: watch::Sender::new(pem(pki.identity(Role::Apiserver)?)),
+        })
+    }
+
+    pub(super) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
+        while let Some(followed) = stop.run_until_cancelled(self.follow_one_change()).await {
+            if let Err(error) = followed {
+                logging::warn!("cannot follow the cluster's settings: {error:#}");
+                stop.run_until_cancelled(tokio::time::sleep(RETRY)).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn follow_one_change(&self) -> anyhow::Result<()> {
+        let known = self.settings.borrow().clone();
+        let new = known.changed(&self.store).await?;
+        let now = time::OffsetDateTime::now_utc();
+        let pki = Pki::open_with(&self.pki_dir, &self.names, &api_names(&new), now)?;
+        self.identity.send_replace(pem(pki.identity(Role::Apiserver)?));
+        self.settings.send_replace(new);
+        Ok(())
+    }
 }
 
 fn merge(
@@ -71,7 +138,7 @@ fn merge(
         domain: options.kubelet.network.resolver.cluster_domain().to_owned(),
         tls_sans: options.tls_san.clone(),
         api_vip: options.vip.requested(stored.and_then(|stored| stored.api_vip)),
-        transport,
+        transport: options.transport.requested(Some(transport), ranges.cluster),
     };
     if let Some(stored) = stored.filter(|_| standing != Standing::Alone) {
         // The default cannot be told from a flag that is left out.

@@ -1,11 +1,38 @@
-//! The shared address of the API: one of the masters holds it, for people and their tools.
+//! The shared address of the API: an elected master holds it, for people and their tools.
+//!
+//! The holder adds the address to its link, and tells the neighbours by gratuitous ARP. Both are
+//! repeated every second, and the address has a lifetime, so the kernel removes it from a master
+//! that is killed or frozen. A master without a quorum loses the election, and with it the address.
 
+use std::convert::Infallible;
 use std::net::Ipv4Addr;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::net::if_::{InterfaceFlags, if_nametoindex};
+use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, SockaddrStorage};
+use rtnetlink::AddressMessageBuilder;
+use rtnetlink::packet_route::address::{AddressAttribute, CacheInfo};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use client::election::Election;
+use etcd::Store;
+use join::Settings;
+
+/// Ends the label of the address, as in `eth0:vip`. It is none of the machine's own.
+pub(super) const LABEL: &str = ":vip";
+/// The kernel allows a label 15 bytes.
+const LINK_NAME_MAX: usize = 15 - LABEL.len();
+const REFRESH: Duration = Duration::from_secs(1);
+/// As long as the lease of an election.
+const LIFETIME_S: u32 = 4;
 
 /// The flag of the shared address.
 #[derive(Debug, Clone, Default, clap::Args)]
-#[non_exhaustive]
-pub struct VipOptions {
+pub(crate) struct VipOptions {
     /// A free address of the masters' network that one ready master holds, so that kubectl needs
     /// no load balancer. The cluster keeps it until a master starts with `none`
     #[arg(long, value_name = "IP|none", value_parser = parse)]
@@ -20,6 +47,16 @@ impl VipOptions {
     pub(crate) fn requested(&self, known: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
         self.api_vip.map_or(known, |Requested(address)| address)
     }
+
+    /// Refuses an address that this machine could not hold.
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
+        let Some(vip) = self.requested(None) else { return Ok(()) };
+        anyhow::ensure!(
+            !own_addresses().any(|(_, address, _)| address == vip),
+            "--api-vip {vip} is an address of this machine; choose one that no machine has"
+        );
+        Ok(())
+    }
 }
 
 fn parse(text: &str) -> Result<Requested, &'static str> {
@@ -30,4 +67,140 @@ fn parse(text: &str) -> Result<Requested, &'static str> {
         None if text != "none" => Err("give a free IPv4 address of the masters' network, or none"),
         address => Ok(Requested(address)),
     }
+}
+
+/// A master that can hold the address.
+pub(super) struct Candidate {
+    pub(super) store: Store,
+    pub(super) name: String,
+    pub(super) settings: watch::Receiver<Settings>,
+    /// Ends the candidacy.
+    pub(super) resign: CancellationToken,
+    /// Follows `resign`, once the API server has said goodbye to the clients of the address.
+    pub(super) drained: CancellationToken,
+}
+
+impl Candidate {
+    /// Stands for whichever address the settings name.
+    pub(super) async fn run(mut self) -> Result<(), Infallible> {
+        while !self.resign.is_cancelled() {
+            let vip = self.settings.borrow_and_update().api_vip;
+            let (mut settings, over) = (self.settings.clone(), self.resign.child_token());
+            let replaced = async {
+                let other = settings.wait_for(|settings| settings.api_vip != vip);
+                // The settings' sender ends only together with the candidacy.
+                drop(over.run_until_cancelled(other).await);
+                over.cancel();
+            };
+            let standing = async {
+                if let Some(vip) = vip {
+                    Box::pin(self.stand(vip, &over)).await;
+                }
+            };
+            tokio::join!(replaced, standing);
+        }
+        self.drained.cancelled().await;
+        Ok(())
+    }
+
+    async fn stand(&self, vip: Ipv4Addr, over: &CancellationToken) {
+        let election = Election::new(self.store.clone(), "api-vip", &self.name);
+        if link_towards(vip).is_none() {
+            logging::warn!(%vip, "this master is not in the network of --api-vip, so it cannot hold it");
+        }
+        while !over.is_cancelled() {
+            if let Some(link) = link_towards(vip) {
+                let link = &link;
+                let hold = |term: CancellationToken| async move {
+                    let held = term.run_until_cancelled(self.hold(vip, link)).await;
+                    if !self.resign.is_cancelled() {
+                        remove(vip, link).await;
+                    }
+                    held.unwrap_or(Ok(()))
+                };
+                if let Err(error) = election.run(over, hold).await {
+                    logging::warn!(%vip, "cannot hold the shared address: {error:#}");
+                } else if self.resign.is_cancelled() {
+                    self.drained.cancelled().await;
+                    remove(vip, link).await;
+                }
+            }
+            over.run_until_cancelled(tokio::time::sleep(REFRESH * LIFETIME_S)).await;
+        }
+    }
+
+    async fn hold(&self, vip: Ipv4Addr, link: &str) -> anyhow::Result<()> {
+        let lease = self.store.session().lease().await;
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+        let socket = nix::sys::socket::socket(AddressFamily::Packet, SockType::Raw, flags, None)?;
+        // A process that thaws gets here before it learns that its term has ended.
+        while lease.is_valid() {
+            add(vip, link).await.with_context(|| format!("cannot add it to {link}"))?;
+            announce(&socket, vip, link).with_context(|| format!("cannot send ARP on {link}"))?;
+            tokio::time::sleep(REFRESH).await;
+        }
+        Ok(())
+    }
+}
+
+/// The machine's IPv4 addresses, each with its link and mask.
+fn own_addresses() -> impl Iterator<Item = (String, Ipv4Addr, Ipv4Addr)> {
+    let v4 = |address: Option<SockaddrStorage>| Some(address?.as_sockaddr_in()?.ip());
+    let is_own = |one: &InterfaceAddress| {
+        one.flags.contains(InterfaceFlags::IFF_UP) && !one.interface_name.ends_with(LABEL)
+    };
+    getifaddrs().into_iter().flatten().filter(is_own).filter_map(move |one| {
+        let link = one.interface_name.split(':').next()?.to_owned();
+        Some((link, v4(one.address)?, v4(one.netmask)?))
+    })
+}
+
+/// The link whose network contains the address.
+fn link_towards(vip: Ipv4Addr) -> Option<String> {
+    let near = own_addresses().filter(|(_, address, mask)| address & mask == vip & mask);
+    near.max_by_key(|(_, _, mask)| *mask).map(|(link, ..)| link)
+}
+
+/// Adds the address, or renews its lifetime. As a /32 it is never the source of a connection.
+async fn add(vip: Ipv4Addr, link: &str) -> anyhow::Result<()> {
+    let mut lifetime = CacheInfo::default();
+    (lifetime.ifa_preferred, lifetime.ifa_valid) = (LIFETIME_S, LIFETIME_S);
+    let label = format!("{}{LABEL}", &link[..link.floor_char_boundary(LINK_NAME_MAX)]);
+    let (connection, handle, _) = rtnetlink::new_connection()?;
+    let mut request = handle.address().add(if_nametoindex(link)?, vip.into(), 32).replace();
+    let attributes = [AddressAttribute::CacheInfo(lifetime), AddressAttribute::Label(label)];
+    request.message_mut().attributes.extend(attributes);
+    tokio::select! {
+        () = connection => anyhow::bail!("netlink has closed"),
+        added = request.execute() => Ok(added?),
+    }
+}
+
+/// An address that cannot be removed is not there, or soon expires.
+async fn remove(vip: Ipv4Addr, link: &str) {
+    let Ok(index) = if_nametoindex(link) else { return };
+    let Ok((connection, handle, _)) = rtnetlink::new_connection() else { return };
+    let address = AddressMessageBuilder::<Ipv4Addr>::new().index(index).address(vip, 32).build();
+    tokio::select! {
+        () = connection => {}
+        _ = handle.address().del(address).execute() => {}
+    }
+}
+
+fn announce(socket: &OwnedFd, vip: Ipv4Addr, link: &str) -> anyhow::Result<()> {
+    let mut on_link = getifaddrs()?.filter(|one| one.interface_name == link);
+    let device = on_link.find_map(|one| one.address?.as_link_addr().copied());
+    let device = device.context("the link has no hardware address")?;
+    let frame = gratuitous_arp(device.addr().unwrap_or_default(), vip);
+    nix::sys::socket::sendto(socket.as_raw_fd(), &frame, &device, MsgFlags::empty())?;
+    Ok(())
+}
+
+/// An Ethernet frame with the ARP announcement of RFC 5227: a request for the sender's own address.
+fn gratuitous_arp(mac: [u8; 6], ip: Ipv4Addr) -> Vec<u8> {
+    const ETHERTYPE_ARP: [u8; 2] = [0x08, 0x06];
+    // Ethernet, IPv4, the lengths of their addresses, and the operation.
+    const REQUEST: [u8; 8] = [0, 1, 0x08, 0, 6, 4, 0, 1];
+    let (broadcast, unknown, ip) = ([0xff; 6], [0; 6], ip.octets());
+    [&broadcast[..], &mac, &ETHERTYPE_ARP, &REQUEST, &mac, &ip, &unknown, &ip].concat()
 }
