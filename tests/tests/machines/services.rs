@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tests::machines::{Kubectl, Machine, Machines};
 use tests::process::eventually;
-use tests::world::text;
+use tests::world::{run, text};
 
 /// The node ports of the Services `web`, with the policy `Cluster`, and `near`, with `Local`.
 const CLUSTER_PORT: u16 = 30_080;
@@ -42,6 +42,7 @@ fn services_names_and_policies_work_from_and_to_every_node() {
     pods_and_hosts_reach_services_by_name_and_address(cluster);
     the_policy_cluster_answers_everywhere(cluster);
     the_policy_local_keeps_the_clients_address(cluster);
+    an_external_address_answers_through_every_node(cluster);
     every_node_leads_to_the_ingress(cluster);
     a_program_keeps_its_port(cluster);
     traffic_distribution_keeps_connections_near(cluster);
@@ -77,7 +78,7 @@ fn the_policy_local_keeps_the_clients_address(cluster: &Machines) {
         reaches_web(|| cluster.http(&at(home, port)));
         let mut curl = cluster.world.command("curl");
         curl.args(["--noproxy", "*", "-so/dev/null", "-w%{local_port}", &at(home, port)]);
-        let own: u16 = tests::world::run(&mut curl).trim().parse().expect("curl prints its port");
+        let own: u16 = run(&mut curl).trim().parse().expect("curl prints its port");
         let own = format!("{}:{own:04X}", hex(cluster.host_address()));
         assert!(connections_of_web(cluster).contains(&own), "the pod sees the client");
     }
@@ -88,6 +89,17 @@ fn the_policy_local_keeps_the_clients_address(cluster: &Machines) {
     // Clients in the cluster are not bound by it.
     reaches_web(|| from_pod(cluster, other, &at(home, 8001), 1));
     reaches_web(|| other.http(&at(other, LOCAL_PORT)));
+}
+
+fn an_external_address_answers_through_every_node(cluster: &Machines) {
+    let address = cluster.spare_address(200);
+    let spec = json!({"externalIPs": [address], "ports": [{"port": 8080}]});
+    apply(cluster, &[service("external", "web", spec)]);
+    for machine in cluster.all() {
+        let route = format!("route replace {address} via {}", machine.address());
+        run(cluster.world.command("ip").args(route.split(' ')));
+        reaches_web(|| cluster.http(&format!("{address}:8080")));
+    }
 }
 
 fn every_node_leads_to_the_ingress(cluster: &Machines) {
@@ -177,7 +189,7 @@ fn three_masters_publish_as_one_and_the_ingress_outlives_the_first() {
     }
     nothing_is_written_again(cluster);
 
-    cluster.masters[0].terminate();
+    cluster.masters[0].kill();
     let rest = &cluster.via(&cluster.masters[1]);
     has_addresses(rest, "ingress/web", cluster.all().skip(1));
     let through_node = || cluster.http(&at(&cluster.nodes[0], 80)).is_ok();

@@ -32,6 +32,7 @@ pub const INGRESS_SERVICE: &str = "orchestrator-ingress";
 pub const ADDRESSES_MAX: usize = 100;
 
 const NAMESPACE: &str = "kube-system";
+const API_SLICE: (&str, &str) = ("default", "kubernetes");
 const RESERVED_PORTS: &str = "orchestrator.local/reserved-ports";
 const SERVER_ADDRESS: &str = "orchestrator.local/address";
 const SERVER_NODE: &str = "orchestrator.local/node";
@@ -113,7 +114,7 @@ pub struct IngressServer {
     pub ports: BTreeMap<String, u16>,
     /// Whether the nodes may forward to it: it listens on all addresses.
     pub is_shared: bool,
-    /// False after it has stopped, and while its node is not ready.
+    /// False after it has stopped, and while its machine seems to be down.
     pub is_ready: bool,
 }
 
@@ -128,13 +129,27 @@ impl IngressServer {
 
     /// All proxies of the cluster.
     pub fn all(slices: &Cache<EndpointSlice>, nodes: &Cache<Node>) -> Vec<Self> {
-        let slices = slices.by(Index::Service, &format!("{NAMESPACE}/{INGRESS_SERVICE}"));
-        let with_node = |mut server: Self| {
-            let node = nodes.get(&Key::cluster(&server.node));
-            server.is_ready &= node.is_none_or(|node| is_ready(&node));
-            server
+        let own = slices.by(Index::Service, &format!("{NAMESPACE}/{INGRESS_SERVICE}"));
+        let mut all: Vec<Self> = own.iter().filter_map(|slice| Self::of(slice)).collect();
+        // A dead master leaves the API's endpoints within seconds, long before its Node is not
+        // ready. That tells nothing where API servers have other addresses than the proxies.
+        let api = slices.get(&Key::namespaced(API_SLICE.0, API_SLICE.1));
+        let serves_api = |server: &Self| {
+            let mut endpoints = api.iter().flat_map(|slice| &slice.endpoints);
+            endpoints.any(|one| one["addresses"][0] == server.address.to_string())
         };
-        slices.iter().filter_map(|slice| Self::of(slice)).map(with_node).collect()
+        let api_tells = all.iter().any(serves_api);
+        for server in &mut all {
+            let Some(node) = nodes.get(&Key::cluster(&server.node)) else { continue };
+            server.is_ready &= is_ready(&node) && (!api_tells || serves_api(server));
+        }
+        all
+    }
+
+    /// Whether [`Self::all`] depends on this slice.
+    pub fn depend_on(slice: &EndpointSlice) -> bool {
+        (slice.meta.namespace.as_str(), slice.meta.name.as_str()) == API_SLICE
+            || Self::of(slice).is_some()
     }
 
     /// Reads a slice; `None` if it is not that of an ingress proxy.

@@ -77,7 +77,7 @@ impl Publisher {
         let changed = Arc::new(Notify::new());
         let (of_slices, of_nodes) = (Arc::clone(&changed), Arc::clone(&changed));
         slices.subscribe(move |change| {
-            if change.sides().any(|slice| IngressServer::of(slice).is_some()) {
+            if change.sides().any(|slice| IngressServer::depend_on(slice)) {
                 of_slices.notify_one();
             }
         });

@@ -72,6 +72,9 @@ impl DesiredState {
         self.services.subscribe(move |change| marks.add(change.key.to_string()));
         let marks = dirty.clone();
         self.slices.subscribe(move |change| {
+            if change.sides().any(|slice| IngressServer::depend_on(slice)) {
+                marks.add(PORTS.to_owned());
+            }
             // A slice that was moved from one Service to another concerns both.
             change.sides().filter_map(|slice| slice_owner(slice)).for_each(|name| marks.add(name));
         });
@@ -242,9 +245,6 @@ fn is_built_in_dns(service: &Service) -> bool {
 }
 
 fn slice_owner(slice: &EndpointSlice) -> Option<String> {
-    if IngressServer::of(slice).is_some() {
-        return Some(PORTS.to_owned());
-    }
     let service = slice.meta().labels.get(SERVICE_NAME_LABEL)?;
     Some(format!("{}/{service}", slice.meta().namespace))
 }
