@@ -95,8 +95,10 @@ pub async fn teardown_keeping_history(config: &TeardownConfig) -> Vec<String> {
 async fn remove_node(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     let owned = config.clone();
     let uids = uids(&config.data_dir);
+    let released = network::release(&config.data_dir.join("kubelet")).await;
+    let mut failures = Vec::from_iter(released.iter().map(ToString::to_string));
     let blocking = tokio::task::spawn_blocking(move || remove_pods(&owned, keep)).await;
-    let mut failures = blocking.unwrap_or_else(|error| vec![format!("removing the pods: {error}")]);
+    failures.extend(blocking.unwrap_or_else(|error| vec![format!("removing the pods: {error}")]));
     if let Err(error) = network::remove(&config.bridge, &uids).await {
         failures.push(error.to_string());
     }

@@ -15,6 +15,7 @@ use rtnetlink::packet_route::route::{
 use rtnetlink::{Handle, LinkBridge, LinkUnspec, RouteMessageBuilder};
 
 use crate::link::{self, failed, hardware_address, host_link, is, name_of, with_netlink};
+use crate::mesh::{self, MeshOptions};
 use crate::{NetworkConfig, NetworkError, Pool, Route, SHARED_BRIDGE, alias, kernel, routes};
 
 /// The MTU of pods on a machine without a default route.
@@ -29,7 +30,11 @@ pub(crate) struct Host {
 }
 
 /// Makes what is missing of the bridge, and changes nothing else.
-pub(crate) async fn ensure(config: &NetworkConfig, pool: &Pool) -> Result<Host, NetworkError> {
+pub(crate) async fn ensure(
+    config: &NetworkConfig,
+    pool: &Pool,
+    mesh: Option<&MeshOptions>,
+) -> Result<Host, NetworkError> {
     with_netlink(async |handle| {
         let (name, gateway) = (config.bridge.as_str(), pool.gateway());
         if link::index_of(&handle, name).await?.is_none() {
@@ -45,7 +50,7 @@ pub(crate) async fn ensure(config: &NetworkConfig, pool: &Pool) -> Result<Host, 
         let bridge = bridge.ok_or_else(|| kernel(name)(io::ErrorKind::NotFound.into()))?;
         let index = bridge.header.index;
         configure(&handle, bridge, config).await?;
-        ensure_address(&handle, index, config, gateway).await?;
+        ensure_address(&handle, index, name, gateway, config.pod_cidr.prefix_length()).await?;
         let routes = routes::list(&handle, &links).await?;
         ensure_routes(&handle, index, config, gateway, &routes).await?;
         // The ports of a bridge that was deleted.
@@ -59,7 +64,11 @@ pub(crate) async fn ensure(config: &NetworkConfig, pool: &Pool) -> Result<Host, 
         // A bridge silently drops frames that are too large for a port, so new pods take the MTU
         // of those that run.
         let ports = links.iter().filter(|link| controller(link) == Some(index));
-        let mtu = ports.filter_map(mtu_of).min().or_else(|| uplink_mtu(&routes, &links));
+        let mtu = match (ports.filter_map(mtu_of).min(), mesh) {
+            (None, Some(mesh)) => mesh::pod_mtu(&handle, mesh, name, &routes, &links).await?,
+            (running, _) => running,
+        };
+        let mtu = mtu.or_else(|| uplink_mtu(&routes, &links));
         Ok(Host { links: host_links(&links), mtu: mtu.unwrap_or(DEFAULT_MTU) })
     })
     .await
@@ -75,8 +84,9 @@ pub(crate) fn host_links(links: &[LinkMessage]) -> Vec<String> {
     names.map(str::to_owned).collect()
 }
 
+/// True also of a bridge's vxlan device.
 pub(crate) fn is_cluster_bridge(name: &str) -> bool {
-    name == SHARED_BRIDGE || name.starts_with("orch-")
+    name == SHARED_BRIDGE || name.starts_with("orch-") || name == mesh::device_name(SHARED_BRIDGE)
 }
 
 async fn configure(
@@ -111,14 +121,15 @@ fn skips_netfilter(bridge: &LinkMessage) -> bool {
     )
 }
 
-async fn ensure_address(
+/// Gives the link `name` the node's address in its pod range.
+pub(crate) async fn ensure_address(
     handle: &Handle,
     index: u32,
-    config: &NetworkConfig,
+    name: &str,
     gateway: Ipv4Addr,
+    prefix_length: u8,
 ) -> Result<(), NetworkError> {
-    let context = || format!("{}: address {gateway}", config.bridge);
-    let prefix_length = config.pod_cidr.prefix_length();
+    let context = || format!("{name}: address {gateway}");
     let present = handle.address().get().set_link_index_filter(index).execute();
     let present: Vec<_> = present.try_collect().await.map_err(failed(context()))?;
     let wanted = AddressAttribute::Local(gateway.into());
@@ -161,7 +172,7 @@ async fn ensure_routes(
 }
 
 /// The MTU of the preferred default route: its own, or that of its link.
-fn uplink_mtu(routes: &[(RouteMessage, Route)], links: &[LinkMessage]) -> Option<u32> {
+pub(crate) fn uplink_mtu(routes: &[(RouteMessage, Route)], links: &[LinkMessage]) -> Option<u32> {
     let defaults = routes.iter().filter(|(_, route)| route.range.prefix_length() == 0);
     let defaults = defaults.filter(|(_, route)| route.link.is_some());
     let (message, route) = defaults.min_by_key(|(_, route)| route.metric)?;
@@ -178,7 +189,7 @@ fn uplink_mtu(routes: &[(RouteMessage, Route)], links: &[LinkMessage]) -> Option
     own.chain(link.and_then(mtu_of)).min().map(|mtu| mtu.min(u16::MAX.into()))
 }
 
-fn mtu_of(link: &LinkMessage) -> Option<u32> {
+pub(crate) fn mtu_of(link: &LinkMessage) -> Option<u32> {
     link.attributes.iter().find_map(|attribute| match attribute {
         LinkAttribute::Mtu(mtu) => Some(*mtu),
         _ => None,

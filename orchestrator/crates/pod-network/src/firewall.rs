@@ -1,27 +1,27 @@
-//! Lets pods' packets through the host's firewall.
+//! Lets the packets of the bridge, and those that the [`mesh`] marks, through the host's firewall.
 //!
 //! | firewall | how |
 //! |---|---|
 //! | nftables, iptables-nft (Docker, ufw) | rules over netlink, where [`ruleset`](crate::ruleset) finds them missing |
 //! | iptables-legacy | the same rules, by its own program |
-//! | firewalld, which locks its table | `firewall-cmd` puts the bridge into the zone `trusted` |
+//! | [`firewalld`], which locks its table | by its zone `trusted` |
 //!
 //! Nothing is written to a firewall's configuration. The rules accept in the firewall's own tables,
 //! so packets still pass those of Services and NetworkPolicies. All calls block.
 
 use std::io;
 
+use crate::firewalld::{self, PROGRAM as FIREWALL_CMD};
 use crate::nftables::{self, Batch, FAMILY_INET};
-use crate::programs;
-use crate::ruleset::{COMMENT, Hook, Side, Table};
+use crate::ruleset::{COMMENT, Condition, Hook, MARK, MARK_AND_MASK, Side, Table, Traffic};
+use crate::{mesh, programs};
 
 const FIREWALLD: &str = "inet firewalld";
-const FIREWALL_CMD: &str = "firewall-cmd";
 const LEGACY: &str = "iptables-legacy";
 /// Prefixes of the tables that are left alone: those of clusters, and the one with which firewalld
 /// drops everything while it reloads.
-const SKIPPED: [&str; 4] =
-    ["orchestrator", "policy-orchestrator", "forward-orch", "firewalld_policy_drop"];
+const SKIPPED: [&str; 5] =
+    ["orchestrator", "policy-orchestrator", "forward-orch", "peers-orch", "firewalld_policy_drop"];
 
 /// A chain that refuses pods' packets.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,35 +33,41 @@ pub(crate) struct Blocked {
 
 impl Blocked {
     /// One line that says what does not work, and the command that mends it.
-    pub(crate) fn describe(&self, bridge: &str) -> String {
+    pub(crate) fn describe(&self, traffic: Traffic<'_>) -> String {
         let harm = match self.hook {
+            _ if traffic == Traffic::Marked => "packets that the cluster needs between its nodes",
             Hook::Input => "incoming packets, so pods reach neither the name server nor the API",
             Hook::Forward => "forwarded packets, so pods may not reach each other or the outside",
             Hook::Output => "outgoing packets, so probes and Ingresses do not reach pods",
         };
-        let (chain, remedy) = (&self.chain, self.remedy(bridge));
+        let (chain, remedy) = (&self.chain, self.remedy(traffic));
         format!("the firewall chain {chain} refuses {harm}; allow them with: {remedy}")
     }
 
-    fn remedy(&self, bridge: &str) -> String {
+    fn remedy(&self, traffic: Traffic<'_>) -> String {
         let (table, chain) = self.chain.rsplit_once(' ').unwrap_or(("", &self.chain));
-        if table == FIREWALLD {
+        if let (FIREWALLD, Traffic::Bridge(bridge)) = (table, traffic) {
             return format!(
                 "{FIREWALL_CMD} --permanent --zone=trusted --add-interface={bridge}; \
                  {FIREWALL_CMD} --reload"
             );
         }
-        let command = |side: &Side| match table {
-            LEGACY => format!("{LEGACY} -I {chain} {} {bridge} -j ACCEPT", option(*side)),
-            "ip filter" if chain == chain.to_ascii_uppercase() => {
-                format!("iptables -I {chain} {} {bridge} -j ACCEPT", option(*side))
-            }
-            _ => {
-                let key = if *side == Side::In { "iifname" } else { "oifname" };
-                format!("nft insert rule {table} {chain} {key} {bridge} accept")
+        let command = |condition| {
+            let options = options(condition).join(" ");
+            let expression = match condition {
+                Condition::Link(Side::In, link) => format!("iifname {link}"),
+                Condition::Link(Side::Out, link) => format!("oifname {link}"),
+                Condition::Mark => format!("meta mark and {MARK:#x} == {MARK:#x}"),
+            };
+            match table {
+                LEGACY => format!("{LEGACY} -I {chain} {options} -j ACCEPT"),
+                _ if is_of_iptables(table, chain) => {
+                    format!("iptables -I {chain} {options} -j ACCEPT")
+                }
+                _ => format!("nft insert rule {table} {chain} {expression} accept"),
             }
         };
-        self.hook.sides().iter().map(command).collect::<Vec<_>>().join("; ")
+        Vec::from_iter(traffic.conditions(self.hook).into_iter().map(command)).join("; ")
     }
 }
 
@@ -69,36 +75,41 @@ impl Blocked {
 pub(crate) fn locked(bridge: &str) -> Vec<Blocked> {
     // No nf_tables in the kernel: nothing of it can refuse.
     let mut tables = foreign_tables().unwrap_or_default();
-    tables.retain(|table| {
-        table.owned && (label(table) != FIREWALLD || programs::find(FIREWALL_CMD).is_none())
-    });
-    tables.iter().flat_map(|table| blocked(table, &label(table), bridge)).collect()
+    tables.retain(|table| table.owned && !is_firewalld(table));
+    tables.iter().flat_map(|table| blocked(table, &label(table), Traffic::Bridge(bridge))).collect()
 }
 
-/// Opens the firewalls in nf_tables for `bridge`, if that is `allowed`. Returns a line for each
-/// chain that still refuses.
-pub(crate) fn open(bridge: &str, allowed: bool) -> Vec<String> {
-    let tables = match foreign_tables() {
-        Ok(tables) => tables,
-        Err(error) => return vec![format!("cannot read the firewall's rules: {error}")],
-    };
+/// Opens the firewalls for `traffic`, if that is `allowed`. Returns a line for each chain that
+/// still refuses.
+pub(crate) fn open(traffic: Traffic<'_>, allowed: bool) -> Vec<String> {
     let one = |table: &Table| {
-        let blocked = blocked(table, &label(table), bridge);
-        mend(&blocked, bridge, allowed, || open_table(table, bridge))
+        let blocked = blocked(table, &label(table), traffic);
+        mend(&blocked, traffic, allowed, || open_table(table, traffic))
     };
-    tables.iter().flat_map(one).collect()
+    let problems = match foreign_tables() {
+        Ok(tables) => tables.iter().flat_map(one).collect(),
+        Err(error) => vec![format!("cannot read the firewall's rules: {error}")],
+    };
+    [problems, open_legacy(traffic, allowed)].concat()
 }
 
-fn open_table(table: &Table, bridge: &str) -> io::Result<()> {
-    if label(table) == FIREWALLD {
-        let trusted = trust(&[&format!("--add-interface={bridge}")]);
+fn open_table(table: &Table, traffic: Traffic<'_>) -> io::Result<()> {
+    let label = label(table);
+    if let (FIREWALLD, Traffic::Bridge(bridge)) = (label.as_str(), traffic) {
+        let trusted = firewalld::trust_link(bridge);
         if trusted.is_ok() || table.owned {
             return trusted;
         }
     }
-    let mut batch = Batch::new(table.family, &table.name);
-    table.missing(bridge).into_iter().for_each(|missing| batch.accept(missing, bridge));
-    batch.commit()
+    let add = |has_xtables: bool| {
+        let mut batch = Batch::new(table.family, &table.name);
+        for missing in table.missing(traffic) {
+            batch.accept(missing, has_xtables && is_of_iptables(&label, missing.chain));
+        }
+        batch.commit()
+    };
+    // A kernel may lack the matches of iptables.
+    add(true).or_else(|_| add(false))
 }
 
 /// Whether iptables-legacy is in use. Running its program where it is not would load its table.
@@ -107,33 +118,35 @@ pub(crate) fn has_legacy() -> bool {
     names.is_ok_and(|names| names.lines().any(|name| name == "filter"))
 }
 
-/// [`open`] for iptables-legacy.
-pub(crate) fn open_legacy(bridge: &str, allowed: bool) -> Vec<String> {
+fn open_legacy(traffic: Traffic<'_>, allowed: bool) -> Vec<String> {
     let table = match legacy_table() {
         Ok(table) => table,
         Err(error) => return vec![format!("cannot read the rules of {LEGACY}: {error}")],
     };
-    mend(&blocked(&table, LEGACY, bridge), bridge, allowed, || {
-        table.missing(bridge).iter().try_for_each(|missing| {
-            let rule = legacy_rule(missing.side, bridge);
+    mend(&blocked(&table, LEGACY, traffic), traffic, allowed, || {
+        table.missing(traffic).iter().try_for_each(|missing| {
             let number = missing.before.map(|number| number.to_string());
             let place = match &number {
                 Some(number) => vec!["-I", missing.chain, number],
                 None => vec!["-A", missing.chain],
             };
-            legacy(&[&place[..], &rule].concat()).map(drop)
+            legacy(&[place, legacy_rule(missing.condition)].concat()).map(drop)
         })
     })
 }
 
-/// Removes what [`open`] and [`open_legacy`] have added, and leaves the administrator's own rules
-/// for the bridge. Goes on after a failure, and returns the first.
-pub(crate) fn close(bridge: &str) -> io::Result<()> {
+/// Removes what [`open`] has added, and leaves the administrator's own rules for the same traffic.
+/// Goes on after a failure, and returns the first.
+pub(crate) fn close(traffic: Traffic<'_>) -> io::Result<()> {
     let mut outcomes = Vec::new();
     for table in foreign_tables().unwrap_or_default() {
-        let added = table.added(bridge);
-        if label(&table) == FIREWALLD && added.is_empty() && table.names(bridge) {
-            distrust(bridge);
+        let added = table.added(traffic);
+        if let Traffic::Bridge(bridge) = traffic
+            && label(&table) == FIREWALLD
+            && added.is_empty()
+            && table.names(bridge)
+        {
+            firewalld::distrust_link(bridge);
         } else if !table.owned {
             let mut batch = Batch::new(table.family, &table.name);
             added.into_iter().for_each(|(chain, _, handle)| batch.delete_rule(chain, handle));
@@ -141,16 +154,21 @@ pub(crate) fn close(bridge: &str) -> io::Result<()> {
         }
     }
     // Rules that cannot be read were not added either.
-    for (chain, side, _) in legacy_table().unwrap_or_default().added(bridge) {
-        outcomes.push(legacy(&[&["-D", chain][..], &legacy_rule(side, bridge)].concat()).map(drop));
+    for (chain, condition, _) in legacy_table().unwrap_or_default().added(traffic) {
+        outcomes.push(legacy(&[vec!["-D", chain], legacy_rule(condition)].concat()).map(drop));
     }
     outcomes.into_iter().collect()
+}
+
+/// Whether a cluster on this machine marks packets. All share the rules for the mark.
+pub(crate) fn has_marks() -> bool {
+    nftables::has_table(|name| name.starts_with(mesh::TABLE_PREFIX))
 }
 
 /// Calls `open` if a chain refuses; returns the lines for the log if that does not help.
 fn mend(
     blocked: &[Blocked],
-    bridge: &str,
+    traffic: Traffic<'_>,
     allowed: bool,
     open: impl FnOnce() -> io::Result<()>,
 ) -> Vec<String> {
@@ -159,15 +177,19 @@ fn mend(
         Some(Err(error)) => format!("cannot add a rule ({error}): "),
         None => String::new(),
     };
-    blocked.iter().map(|one| format!("{failure}{}", one.describe(bridge))).collect()
+    blocked.iter().map(|one| format!("{failure}{}", one.describe(traffic))).collect()
 }
 
-fn blocked(table: &Table, label: &str, bridge: &str) -> Vec<Blocked> {
-    // firewalld has put the bridge into a zone, and that zone decides.
-    if label == FIREWALLD && table.names(bridge) {
+fn blocked(table: &Table, label: &str, traffic: Traffic<'_>) -> Vec<Blocked> {
+    // firewalld has put the bridge, or the peers' addresses, into a zone, and that zone decides.
+    let is_in_zone = match traffic {
+        Traffic::Bridge(bridge) => label == FIREWALLD && table.names(bridge),
+        Traffic::Marked => is_firewalld(table),
+    };
+    if is_in_zone {
         return Vec::new();
     }
-    let missing = table.missing(bridge).into_iter();
+    let missing = table.missing(traffic).into_iter();
     let mut blocked: Vec<Blocked> = missing
         .map(|missing| Blocked { chain: format!("{label} {}", missing.chain), hook: missing.hook })
         .collect();
@@ -184,25 +206,27 @@ fn label(table: &Table) -> String {
     format!("{} {}", if table.family == FAMILY_INET { "inet" } else { "ip" }, table.name)
 }
 
-fn option(side: Side) -> &'static str {
-    if side == Side::In { "-i" } else { "-o" }
+/// Whether it is firewalld's table, and firewalld can be asked to change it.
+fn is_firewalld(table: &Table) -> bool {
+    label(table) == FIREWALLD && programs::find(FIREWALL_CMD).is_some()
 }
 
-/// Runs `firewall-cmd` on the zone `trusted`.
-fn trust(arguments: &[&str]) -> io::Result<()> {
-    programs::run(FIREWALL_CMD, &[&["--zone=trusted"], arguments].concat()).map(drop)
+/// Whether iptables-nft manages this chain of the table with this [`label`].
+fn is_of_iptables(table: &str, chain: &str) -> bool {
+    table == "ip filter" && chain == chain.to_ascii_uppercase()
 }
 
-/// Takes the bridge out of the zone, unless firewalld's configuration puts it there.
-fn distrust(bridge: &str) {
-    if trust(&["--permanent", &format!("--query-interface={bridge}")]).is_err() {
-        // It fails if the administrator has chosen another zone, which is not ours to undo.
-        let _ = trust(&[&format!("--remove-interface={bridge}")]);
+/// The condition as options of `iptables`.
+fn options(condition: Condition<'_>) -> Vec<&str> {
+    match condition {
+        Condition::Link(Side::In, link) => vec!["-i", link],
+        Condition::Link(Side::Out, link) => vec!["-o", link],
+        Condition::Mark => vec!["-m", "mark", "--mark", MARK_AND_MASK],
     }
 }
 
-fn legacy_rule(side: Side, bridge: &str) -> [&str; 8] {
-    [option(side), bridge, "-m", "comment", "--comment", COMMENT, "-j", "ACCEPT"]
+fn legacy_rule(condition: Condition<'_>) -> Vec<&str> {
+    [options(condition), vec!["-m", "comment", "--comment", COMMENT, "-j", "ACCEPT"]].concat()
 }
 
 fn legacy_table() -> io::Result<Table> {
@@ -240,7 +264,10 @@ mod tests {
                 "firewall-cmd --permanent --zone=trusted --add-interface=br; firewall-cmd --reload",
             ),
         ] {
-            assert_eq!(Blocked { chain: chain.to_owned(), hook }.remedy("br"), expected);
+            assert_eq!(
+                Blocked { chain: chain.to_owned(), hook }.remedy(Traffic::Bridge("br")),
+                expected
+            );
         }
     }
 }

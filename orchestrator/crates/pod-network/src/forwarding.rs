@@ -7,7 +7,7 @@
 //! ```text
 //! table ip forward-orch-… {
 //!   chain arriving { hook forward; iifname eth0 oifname != eth0 goto leaving; so for each of those }
-//!   chain leaving { oifname eth0 drop; so for each link } }
+//!   chain leaving { what the mesh has marked: accept; oifname eth0 drop; so for each link } }
 //! ```
 //!
 //! The kernel keeps the record: it takes any number but 0 for "on", and ours is 2. Turning
@@ -27,19 +27,30 @@ const CHAINS: [&str; 2] = ["arriving", "leaving"];
 
 /// Turns forwarding on for `bridge` and for the host's `links`.
 pub(crate) fn enable(bridge: &str, links: &[String]) -> io::Result<()> {
-    let is_router = sysctl::get("ipv4/ip_forward").is_some_and(|value| value != OFF);
     let is_ours = |link: &&str| matches!(setting(link).as_deref(), Some(OFF | ON_FOR_PODS));
     let ours: Vec<&str> = links.iter().map(String::as_str).filter(is_ours).collect();
     // On a router, a link that does not forward is the administrator's choice.
-    let ours = if is_router { Vec::new() } else { ours };
+    let ours = if is_router() { Vec::new() } else { ours };
     let all: Vec<&str> = links.iter().map(String::as_str).collect();
     isolate(bridge, (!ours.is_empty() && all.len() > 1).then_some([&ours[..], &all[..]]))?;
-    for link in ours.into_iter().chain([bridge]) {
-        if setting(link).as_deref() == Some(OFF) {
-            set(link, ON_FOR_PODS).or_else(|_| set(link, ON))?;
-        }
+    ours.into_iter().chain([bridge]).try_for_each(enable_link)
+}
+
+/// Turns forwarding on for what arrives at one link.
+pub(crate) fn enable_link(link: &str) -> io::Result<()> {
+    if setting(link).as_deref() == Some(OFF) {
+        set(link, ON_FOR_PODS).or_else(|_| set(link, ON))?;
     }
     Ok(())
+}
+
+/// Makes the machine a router, as CNI plugins expect of a node: their links come and go with pods.
+pub(crate) fn enable_all() -> io::Result<()> {
+    if is_router() { Ok(()) } else { sysctl::set("ipv4/ip_forward", ON) }
+}
+
+fn is_router() -> bool {
+    sysctl::get("ipv4/ip_forward").is_some_and(|value| value != OFF)
 }
 
 /// Turns forwarding off for those of `links` that forward for pods only, and removes the table.
@@ -58,7 +69,9 @@ fn isolate(bridge: &str, links: Option<[&[&str]; 2]>) -> io::Result<()> {
         (Some(table), Some(links)) => CHAINS.iter().zip(links).all(|(chain, links)| {
             let rules = table.chain(chain).into_iter().flat_map(|chain| &chain.rules);
             let named = rules.flat_map(|rule| &rule.links).map(|(_, link)| link.as_str());
-            named.eq(links.iter().copied())
+            // That of an earlier version lacks the rule for the mark.
+            let mut all = table.chains.iter().flat_map(|chain| &chain.rules);
+            named.eq(links.iter().copied()) && all.any(|rule| rule.is_for_mark)
         }),
         (table, links) => table.is_none() && links.is_none(),
     };

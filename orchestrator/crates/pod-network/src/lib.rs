@@ -12,16 +12,22 @@
 //! default route. Ports of the bridge are in hairpin mode, so a pod reaches itself through a
 //! Service; bridged packets pass netfilter, so pods of one node reach each other through one.
 //!
+//! The `mesh` leads to the pods of other nodes. With `cni`, plugins take the place of both.
+//!
 //! The host may change under it. `sync` keeps the `bridge`, `forwarding` and the accept rules in the
 //! host's `firewall` in place, whenever `monitor` sees a change. All this speaks netlink; programs
 //! are run only for iptables-legacy and firewalld.
 
 mod bridge;
+mod cni;
 mod deprecated;
+mod expressions;
 mod firewall;
+mod firewalld;
 mod forwarding;
 mod ipam;
 mod link;
+mod mesh;
 mod monitor;
 mod netlink;
 mod nftables;
@@ -41,17 +47,25 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use tokio::sync::watch;
+
+pub use cni::{CniOptions, plugin_address};
 pub use ipam::Pool;
+pub use mesh::{MeshOptions, Peer, Peers, Prober, Report, Vxlan};
 pub use preflight::{Finding, preflight};
 pub use routes::{Route, route_via};
 
-use api::Cidr;
+use api::{Cidr, Object};
+use cni::Cni;
+use ruleset::Traffic;
 
 #[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::deprecated::{Routed, routed};
 
 /// The bridge of every cluster that an earlier version set up: it may carry pods of several.
 pub const SHARED_BRIDGE: &str = "orch0";
+/// A bridge's vxlan device has its name and this.
+pub const VXLAN_SUFFIX: &str = "-v";
 /// The kernel's limit for a link's alias.
 const ALIAS_BYTES: usize = 255;
 
@@ -75,6 +89,14 @@ pub enum NetworkError {
 pub(crate) fn kernel(context: impl Into<String>) -> impl FnOnce(std::io::Error) -> NetworkError {
     let context = context.into();
     move |source| NetworkError::Kernel { context, source }
+}
+
+/// Runs `work` on tokio's blocking pool.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, NetworkError> + Send + 'static,
+) -> Result<T, NetworkError> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| kernel("a blocking call")(std::io::Error::other(error)))?
 }
 
 /// What the pod network is made of.
@@ -102,6 +124,10 @@ pub struct Options {
     pub no_firewall_rules: bool,
     /// The file that pods take the node's resolvers from, instead of `/etc/resolv.conf`.
     pub resolv_conf: Option<PathBuf>,
+    /// For [`Network::connect_peers`]; `None` leaves the routes between nodes to others.
+    pub mesh: Option<MeshOptions>,
+    /// Leaves pods' links and addresses to CNI plugins.
+    pub cni: Option<CniOptions>,
 }
 
 /// The node's pod network.
@@ -112,6 +138,10 @@ pub struct Network {
     pool: Pool,
     /// For the next pod.
     mtu: AtomicU32,
+    /// Where the node keeps the state of its network.
+    folder: PathBuf,
+    cni: Option<Cni>,
+    problem: watch::Sender<Option<String>>,
 }
 
 impl Network {
@@ -133,10 +163,34 @@ impl Network {
             Pool::open(config.pod_cidr, record).map_err(kernel(record.display().to_string()))?;
         // Where br_netfilter cannot be loaded, preflight says what will not work.
         preflight::bridge_netfilter();
-        let network = Self { config, options, pool, mtu: AtomicU32::new(bridge::DEFAULT_MTU) };
+        let folder = record.parent().unwrap_or(record).to_owned();
+        let has_other_pods = match options.cni {
+            Some(_) => {
+                routes::all().await?.iter().any(|it| it.link.as_ref() == Some(&config.bridge))
+            }
+            None => cni::has_pods(&folder),
+        };
+        if has_other_pods {
+            let remedy = "run `orchestrator down` before --no-network is given or taken back";
+            return Err(kernel("this node has another one")(std::io::Error::other(remedy)));
+        }
+        let cni = options.cni.clone().map(|cni| Cni::open(cni, config.pod_cidr, &folder));
+        let (cni, mtu) = (cni.transpose()?, AtomicU32::new(bridge::DEFAULT_MTU));
+        let problem = watch::Sender::new(cni.as_ref().and_then(Cni::problem));
+        let network = Self { config, options, pool, mtu, folder, cni, problem };
         // `maintain` logs what is wrong with the firewall.
         network.sync().await?;
         Ok(network)
+    }
+
+    /// Whether CNI plugins connect the pods.
+    pub fn has_plugin(&self) -> bool {
+        self.cni.is_some()
+    }
+
+    /// Why no pod can be connected now, if so. [`Self::maintain`] keeps it current.
+    pub fn problem(&self) -> watch::Receiver<Option<String>> {
+        self.problem.subscribe()
     }
 
     /// The resolver configuration that pods inherit from the node.
@@ -166,10 +220,37 @@ impl Network {
         Ok(address)
     }
 
-    /// Takes the pod's interface away; its address stays its own. Not an error if it had none.
+    /// The address of a pod that was connected earlier.
+    pub fn known_address(&self, uid: &str) -> Option<Ipv4Addr> {
+        if self.has_plugin() { plugin_address(&self.folder, uid) } else { self.address(uid).ok() }
+    }
+
+    /// [`Self::attach`] by the bridge or by the plugins.
+    #[tasks::boxed]
+    pub async fn connect(&self, pod: &Object, netns: OwnedFd) -> Result<Ipv4Addr, NetworkError> {
+        match &self.cni {
+            Some(cni) => cni.add(pod, netns).await,
+            None => self.attach(pod.uid(), netns).await,
+        }
+    }
+
+    /// Asks the plugins, if there are any, whether a pod is still connected as they left it.
+    #[tasks::boxed]
+    pub async fn check(&self, uid: &str) -> Result<(), NetworkError> {
+        match &self.cni {
+            Some(cni) => cni.check(uid).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Takes the pod's interface away; on the bridge its address stays its own. Not an error if it
+    /// had none.
     #[tasks::boxed]
     pub async fn disconnect(&self, uid: &str) -> Result<(), NetworkError> {
-        link::disconnect(uid).await
+        match &self.cni {
+            Some(cni) => cni.release(uid).await,
+            None => link::disconnect(uid).await,
+        }
     }
 
     /// Takes the pod's interface away and frees its address. Not an error if it had none.
@@ -184,22 +265,43 @@ pub fn alias(owner: &str) -> &str {
     &owner[..owner.floor_char_boundary(ALIAS_BYTES)]
 }
 
-/// Removes the bridge, the interfaces of its pods, and what the host's firewall and forwarding have
-/// for them. Not an error if there are none. Where the bridge is shared, `uids` tell which pods are
-/// ours.
+/// Undoes what only the node's state in `folder` tells of: the work of CNI plugins, and the
+/// addresses that firewalld trusts. Returns the failures.
+#[tasks::boxed]
+pub async fn release(folder: &Path) -> Vec<NetworkError> {
+    let mut failures = cni::release_all(folder).await;
+    let folder = folder.to_owned();
+    let distrust = move || {
+        let none = std::collections::BTreeSet::new();
+        if firewalld::runs() { firewalld::trust_sources(&folder, &none, true) } else { Ok(()) }
+    };
+    failures.extend(blocking(distrust).await.err());
+    failures
+}
+
+/// Removes the bridge, the interfaces of its pods, its vxlan device, and what the host's firewall
+/// and forwarding have for them. Not an error if there are none. Where the bridge is shared, `uids`
+/// tell which pods are ours.
 #[tasks::boxed]
 pub async fn remove(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
     link::remove_bridge(bridge, uids).await?;
+    mesh::remove_device(bridge).await?;
     let links = link::with_netlink(async |handle| link::all(&handle).await).await?;
     // The last cluster turns forwarding off.
     let is_last = !links.iter().filter_map(link::name_of).any(bridge::is_cluster_bridge);
     let links = if is_last { bridge::host_links(&links) } else { Vec::new() };
     let bridge = bridge.to_owned();
-    let removed = tokio::task::spawn_blocking(move || {
-        let closed = firewall::close(&bridge).map_err(kernel("removing firewall rules"));
-        forwarding::disable(&bridge, &links).map_err(kernel("turning off forwarding")).and(closed)
-    });
-    removed.await.map_err(|error| kernel("removing")(std::io::Error::other(error)))?
+    blocking(move || {
+        let close = |traffic| firewall::close(traffic).map_err(kernel("removing firewall rules"));
+        let outcomes = [
+            mesh::remove_filter(&bridge),
+            close(Traffic::Bridge(&bridge)),
+            if firewall::has_marks() { Ok(()) } else { close(Traffic::Marked) },
+            forwarding::disable(&bridge, &links).map_err(kernel("turning off forwarding")),
+        ];
+        outcomes.into_iter().collect()
+    })
+    .await
 }
 
 /// For a bridge whose host runs no proxy: makes a table that masquerades what the host routes from

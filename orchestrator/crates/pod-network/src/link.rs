@@ -134,9 +134,7 @@ pub(super) async fn configure(
         // Pods inherit this from a Kubernetes node, and VPN servers in pods rely on it.
         sysctl::set("ipv4/ip_forward", "1").map_err(kernel("the pod's network"))?;
         with_netlink(async |handle| {
-            // Loopback is the first link of every namespace.
-            let lo = LinkUnspec::new_with_index(1).up().build();
-            handle.link().set(lo).execute().await.map_err(failed("lo"))?;
+            set_loopback_up(&handle).await?;
             let index = index_of(&handle, "eth0")
                 .await?
                 .ok_or_else(|| kernel("eth0")(io::ErrorKind::NotFound.into()))?;
@@ -162,6 +160,17 @@ pub(super) async fn configure(
         .await
     })
     .await
+}
+
+/// Inside a pod whose other links are left to a plugin.
+pub(super) async fn start_loopback(netns: OwnedFd) -> Result<(), NetworkError> {
+    in_namespace(netns, || with_netlink(async |handle| set_loopback_up(&handle).await)).await
+}
+
+async fn set_loopback_up(handle: &Handle) -> Result<(), NetworkError> {
+    // Loopback is the first link of every namespace.
+    let lo = LinkUnspec::new_with_index(1).up().build();
+    handle.link().set(lo).execute().await.map_err(failed("lo"))
 }
 
 /// Runs a future on a thread of its own that has entered `netns`.
@@ -227,7 +236,7 @@ pub(super) async fn remove_bridge(bridge: &str, uids: &[String]) -> Result<(), N
     .await
 }
 
-async fn delete(handle: &Handle, index: u32, context: &str) -> Result<(), NetworkError> {
+pub(super) async fn delete(handle: &Handle, index: u32, context: &str) -> Result<(), NetworkError> {
     match handle.link().del(index).execute().await {
         Err(error) if !is(&error, nix::Error::ENODEV) => Err(failed(context)(error)),
         _ => Ok(()),

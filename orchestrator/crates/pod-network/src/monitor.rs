@@ -1,7 +1,7 @@
 //! The kernel's notifications about links, addresses, routes, forwarding and packet filters.
 //!
-//! A notification only says that it is time to look again. Those that pods cause by coming and
-//! going are skipped, and so are those about set elements, which Services and policies cause.
+//! A notification only says that it is time to look again. Those that pods and peers cause by coming
+//! and going are skipped, and so are those about set elements, which Services and policies cause.
 
 use std::io;
 
@@ -10,10 +10,11 @@ use rtnetlink::sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, SocketAddr, TokioSocket};
 
 use crate::netlink::{find, messages, text};
-use crate::{link, nftables};
+use crate::{link, mesh, nftables};
 
 /// The multicast groups of links (1), IPv4 addresses (5), routes (7) and settings (24), as bits.
 const ROUTE_GROUPS: u32 = 1 | (1 << 4) | (1 << 6) | (1 << 23);
+const NEIGHBOUR_GROUP: u32 = 1 << 2;
 const NFTABLES_GROUP: u32 = 1 << 6;
 
 const NEW_LINK: u16 = 16;
@@ -34,32 +35,50 @@ pub(crate) struct Monitor {
 
 impl Monitor {
     pub(crate) fn open() -> io::Result<Self> {
+        Self::of(ROUTE_GROUPS)
+    }
+
+    /// Also hears of neighbours and forwarding entries.
+    pub(crate) fn with_neighbours() -> io::Result<Self> {
+        Self::of(ROUTE_GROUPS | NEIGHBOUR_GROUP)
+    }
+
+    fn of(route_groups: u32) -> io::Result<Self> {
         let listen = |protocol, groups| {
             let mut socket = TokioSocket::new(protocol)?;
             socket.socket_mut().bind(&SocketAddr::new(0, groups))?;
             io::Result::Ok(socket)
         };
         let filters = listen(NETLINK_NETFILTER, NFTABLES_GROUP).ok();
-        Ok(Self { routes: listen(NETLINK_ROUTE, ROUTE_GROUPS)?, filters })
+        Ok(Self { routes: listen(NETLINK_ROUTE, route_groups)?, filters })
     }
 
-    /// Returns after a change that may concern the pod network. Cancel safe.
+    /// Returns after a change that may concern the bridge or the firewall. Cancel safe.
     pub(crate) async fn changed(&mut self) -> io::Result<()> {
+        self.next(concerns_host, |kind, _: &[u8]| nftables::changes_rules(kind)).await
+    }
+
+    /// Returns after a notification that matters, by its type and body. Cancel safe.
+    pub(crate) async fn next(
+        &mut self,
+        of_routes: impl Fn(u16, &[u8]) -> bool,
+        of_filters: impl Fn(u16, &[u8]) -> bool,
+    ) -> io::Result<()> {
         let Self { routes, filters } = self;
         let filters = async {
             match filters {
-                Some(socket) => next(socket, |kind, _| nftables::changes_rules(kind)).await,
+                Some(socket) => next(socket, of_filters).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            changed = next(routes, concerns_host) => changed,
+            changed = next(routes, of_routes) => changed,
             changed = filters => changed,
         }
     }
 }
 
-async fn next(socket: &mut TokioSocket, matters: fn(u16, &[u8]) -> bool) -> io::Result<()> {
+async fn next(socket: &mut TokioSocket, matters: impl Fn(u16, &[u8]) -> bool) -> io::Result<()> {
     loop {
         match socket.recv_from_full().await {
             Ok((datagram, _)) if messages(&datagram).any(|(kind, body)| matters(kind, body)) => {
@@ -80,6 +99,6 @@ fn concerns_host(kind: u16, body: &[u8]) -> bool {
         // A new link announces all its settings; a change of forwarding announces only that.
         NEW_SETTING => find(after(SETTING_HEADER_BYTES), SETTING_RP_FILTER).is_none(),
         DEL_SETTING => false,
-        _ => true,
+        _ => !mesh::is_peer_route(kind, body),
     }
 }

@@ -13,7 +13,7 @@ pub(crate) fn message(kind: u16, flags: u16, body: &[u8]) -> Vec<u8> {
 }
 
 pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
-    let length = u16::try_from(4 + value.len()).expect("an attribute holds a few names at most");
+    let length = u16::try_from(4 + value.len()).expect("long lists are split");
     let mut bytes = [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat();
     bytes.resize(bytes.len().next_multiple_of(4), 0);
     bytes
@@ -21,6 +21,15 @@ pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
 
 pub(crate) fn nested(kind: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
     attribute(kind | NESTED, &attributes.concat())
+}
+
+pub(crate) fn string(kind: u16, value: &str) -> Vec<u8> {
+    attribute(kind, &[value.as_bytes(), &[0]].concat())
+}
+
+/// A number in network byte order, as netfilter has them.
+pub(crate) fn word(kind: u16, value: u32) -> Vec<u8> {
+    attribute(kind, &value.to_be_bytes())
 }
 
 /// The type and the body of each message; a torn one ends the iteration.

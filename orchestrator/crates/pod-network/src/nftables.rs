@@ -1,11 +1,13 @@
-//! Reads and changes the host's nf_tables over netlink, with the few expressions that this takes.
+//! Reads and changes the host's nf_tables over netlink.
 //!
 //! `iptables` of every current distribution is a front end of nf_tables, so the rules of Docker and
 //! ufw show here. Rules are written as `iptables -i LINK -j ACCEPT` writes them, since it refuses to
 //! work on a table that holds any other form. The constants are those of
 //! `linux/netfilter/nf_tables.h`.
 
+use std::collections::BTreeSet;
 use std::io;
+use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 
 use nix::sys::socket::{
@@ -14,8 +16,14 @@ use nix::sys::socket::{
 };
 use nix::sys::time::{TimeVal, TimeValLike as _};
 
-use crate::netlink::{attribute, attributes, find, message, messages, nested, text};
-use crate::ruleset::{COMMENT, Chain, Hook, Missing, Rule, Scope, Side, Table, Verdict};
+use crate::expressions::{
+    self as is, ACCEPT, Address, DROP, EQUAL, GOTO, JUMP, META_IN_NAME, META_MARK, META_OUT_NAME,
+    NETWORK_HEADER, RETURN,
+};
+use crate::netlink::{attribute, attributes, find, message, messages, nested, string, text, word};
+use crate::ruleset::{
+    COMMENT, Chain, Condition, Hook, MARK, Missing, Rule, Scope, Side, Table, Verdict,
+};
 
 pub(crate) const FAMILY_INET: u8 = 1;
 pub(crate) const FAMILY_IPV4: u8 = 2;
@@ -31,6 +39,9 @@ const GET_CHAIN: u8 = 4;
 const NEW_RULE: u8 = 6;
 const GET_RULE: u8 = 7;
 const DEL_RULE: u8 = 8;
+const NEW_SET: u8 = 9;
+const NEW_ELEMENT: u8 = 12;
+const DEL_ELEMENT: u8 = 14;
 
 const ERROR: u16 = 2;
 const DONE: u16 = 3;
@@ -41,7 +52,7 @@ const F_CREATE: u16 = 0x400;
 const F_APPEND: u16 = 0x800;
 
 /// The attribute that names the table, in messages of every kind.
-const TABLE_NAME: u16 = 1;
+pub(crate) const TABLE_NAME: u16 = 1;
 const TABLE_FLAGS: u16 = 2;
 const TABLE_DORMANT: u32 = 1;
 const TABLE_OWNER: u32 = 2;
@@ -55,22 +66,22 @@ const RULE_EXPRESSIONS: u16 = 4;
 const RULE_POSITION: u16 = 6;
 const RULE_USER_DATA: u16 = 7;
 
-const HOOK_INPUT: u32 = 1;
-const HOOK_FORWARD: u32 = 2;
-const HOOK_OUTPUT: u32 = 3;
-const META_IN_NAME: u32 = 6;
-const META_OUT_NAME: u32 = 7;
-const NETWORK_HEADER: u32 = 1;
-/// Where the addresses begin in an IPv4 header.
-const ADDRESSES_OFFSET: u32 = 12;
-const REGISTER: u32 = 1;
-const EQUAL: u32 = 0;
-const NOT_EQUAL: u32 = 1;
-const DROP: u32 = 0;
-const ACCEPT: u32 = 1;
-const JUMP: u32 = (-3_i32).cast_unsigned();
-const GOTO: u32 = (-4_i32).cast_unsigned();
-const RETURN: u32 = (-5_i32).cast_unsigned();
+const SET_NAME: u16 = 2;
+const SET_KEY_TYPE: u16 = 4;
+const SET_KEY_LENGTH: u16 = 5;
+const SET_ID: u16 = 10;
+const SET_ELEMENTS: u16 = 3;
+/// `ipv4_addr`, by the numbers of `nft`.
+const TYPE_ADDRESS: u32 = 7;
+/// Elements in one message: an attribute counts its bytes in 16 bits.
+const ELEMENTS_MAX: usize = 2000;
+
+pub(crate) const HOOK_PREROUTING: u32 = 0;
+pub(crate) const HOOK_INPUT: u32 = 1;
+pub(crate) const HOOK_FORWARD: u32 = 2;
+pub(crate) const HOOK_OUTPUT: u32 = 3;
+const HOOK_POSTROUTING: u32 = 4;
+const PRIORITY_SOURCE_NAT: i32 = 100;
 
 const RESPONSE_TIMEOUT_S: i64 = 10;
 const DATAGRAM_BYTES: usize = 64 << 10;
@@ -78,6 +89,18 @@ const DATAGRAM_BYTES: usize = 64 << 10;
 /// Whether a notification of this type tells of a table, a chain or a rule.
 pub(crate) fn changes_rules(kind: u16) -> bool {
     matches!(kind.to_be_bytes(), [SUBSYSTEM, NEW_TABLE..=DEL_RULE])
+}
+
+/// Whether a notification of this type tells of elements that have left a set.
+pub(crate) fn deletes_element(kind: u16) -> bool {
+    kind.to_be_bytes() == [SUBSYSTEM, DEL_ELEMENT]
+}
+
+/// Whether there is a table whose name is `wanted`. False in a kernel without nf_tables.
+pub(crate) fn has_table(wanted: impl Fn(&str) -> bool) -> bool {
+    let mut found = false;
+    let _ = dump(GET_TABLE, 0, &[], |_, table| found |= wanted(&text(table, TABLE_NAME)));
+    found
 }
 
 /// The active tables that filter IPv4 at a [`Hook`], of those whose name is `wanted`.
@@ -126,18 +149,25 @@ fn read_rule(bytes: &[u8]) -> Rule {
     let mut rule = Rule { handle: handle.map_or(0, u64::from_be_bytes), ..Rule::default() };
     rule.is_ours = find(bytes, RULE_USER_DATA) == Some(&comment()[..]);
     // The link name that the previous expression has loaded.
-    let mut loaded = None;
+    let (mut loaded, mut reads_mark) = (None, false);
     for (_, expression) in attributes(find(bytes, RULE_EXPRESSIONS).unwrap_or_default()) {
         let data = find(expression, 2).unwrap_or_default();
         match (text(expression, 1).as_str(), loaded.take()) {
             ("meta", _) if number(data, 2) == Some(META_IN_NAME) => loaded = Some(Side::In),
             ("meta", _) if number(data, 2) == Some(META_OUT_NAME) => loaded = Some(Side::Out),
+            ("meta", _) if number(data, 2) == Some(META_MARK) => {
+                (reads_mark, rule.scope) = (true, rule.scope.max(Scope::Kind));
+            }
+            ("cmp", None) if reads_mark && number(data, 2) == Some(EQUAL) => {
+                let value = find(data, 3).and_then(|value| find(value, 1));
+                rule.is_for_mark = value == Some(&MARK.to_ne_bytes()[..]);
+            }
             ("cmp", Some(side)) if number(data, 2) == Some(EQUAL) => {
                 rule.links.push((side, text(find(data, 3).unwrap_or_default(), 1)));
             }
             ("payload", _)
                 if number(data, 2) == Some(NETWORK_HEADER)
-                    && number(data, 3) >= Some(ADDRESSES_OFFSET) =>
+                    && number(data, 3) >= Some(Address::Source as u32) =>
             {
                 rule.scope = Scope::Addresses;
             }
@@ -146,6 +176,11 @@ fn read_rule(bytes: &[u8]) -> Rule {
                 // Our comment takes this form when `iptables-restore` loads a saved rule.
                 "comment" => rule.is_ours = text(data, 3) == COMMENT,
                 "set" | "iprange" => rule.scope = Scope::Addresses,
+                "mark" => {
+                    rule.is_for_mark =
+                        find(data, 3).is_some_and(|it| it.starts_with(&is::mark_match()));
+                    rule.scope = rule.scope.max(Scope::Kind);
+                }
                 _ => rule.scope = rule.scope.max(Scope::Kind),
             },
             ("reject", _) => rule.verdict = Verdict::Refuse,
@@ -198,10 +233,14 @@ impl<'a> Batch<'a> {
         Self { family, table, messages: Vec::new() }
     }
 
-    /// Adds a rule that accepts the packets of `link`.
-    pub(crate) fn accept(&mut self, missing: Missing<'_>, link: &str) {
-        let rule = [link_name(missing.side, EQUAL, link), verdict(ACCEPT, None)];
-        self.add_rule(missing.chain, missing.before, &rule);
+    /// Adds an accept rule; `for_iptables` in the form that every `iptables` can read.
+    pub(crate) fn accept(&mut self, missing: Missing<'_>, for_iptables: bool) {
+        let condition = match missing.condition {
+            Condition::Link(side, link) => is::link(side, link, true),
+            Condition::Mark if for_iptables => is::marked_for_iptables(),
+            Condition::Mark => is::marked(),
+        };
+        self.add_rule(missing.chain, missing.before, &[condition, is::accept()].concat());
     }
 
     pub(crate) fn delete_rule(&mut self, chain: &str, handle: u64) {
@@ -215,52 +254,80 @@ impl<'a> Batch<'a> {
         self.push(DEL_TABLE, 0, &[]);
     }
 
-    /// Creates the table, with two chains that drop what is routed from one of the `sources` to
-    /// another link among the `targets`.
-    pub(crate) fn isolate(&mut self, [from, to]: [&str; 2], [sources, targets]: [&[&str]; 2]) {
-        let hook = nested(CHAIN_HOOK, &[word(1, HOOK_FORWARD), word(2, 0)]);
+    pub(crate) fn add_table(&mut self) {
         self.push(NEW_TABLE, F_CREATE, &[]);
-        self.push(NEW_CHAIN, F_CREATE, &[string(CHAIN_NAME, to)]);
-        let base = [string(CHAIN_NAME, from), hook, string(CHAIN_TYPE, "filter")];
-        self.push(NEW_CHAIN, F_CREATE, &base);
-        for link in sources {
-            // Bridged packets pass this hook too, with the bridge on both sides.
-            let (arrives, leaves) =
-                (link_name(Side::In, EQUAL, link), link_name(Side::Out, NOT_EQUAL, link));
-            self.add_rule(from, None, &[arrives, leaves, verdict(GOTO, Some(to))]);
-        }
-        for link in targets {
-            self.add_rule(to, None, &[link_name(Side::Out, EQUAL, link), verdict(DROP, None)]);
+    }
+
+    /// A chain of the type `filter`, which accepts by default.
+    pub(crate) fn add_base_chain(&mut self, name: &str, hook: u32, priority: i32) {
+        self.add_hooked_chain(name, "filter", hook, priority);
+    }
+
+    fn add_hooked_chain(&mut self, name: &str, kind: &str, hook: u32, priority: i32) {
+        let hook = nested(CHAIN_HOOK, &[word(1, hook), word(2, priority.cast_unsigned())]);
+        let chain = [string(CHAIN_NAME, name), hook, string(CHAIN_TYPE, kind)];
+        self.push(NEW_CHAIN, F_CREATE, &chain);
+    }
+
+    /// The only set of its transaction.
+    pub(crate) fn add_address_set(&mut self, name: &str) {
+        let key = [word(SET_KEY_TYPE, TYPE_ADDRESS), word(SET_KEY_LENGTH, 4)].concat();
+        self.push(NEW_SET, F_CREATE, &[string(SET_NAME, name), key, word(SET_ID, 1)]);
+    }
+
+    pub(crate) fn add_addresses(&mut self, set: &str, addresses: &BTreeSet<Ipv4Addr>) {
+        self.push_addresses(NEW_ELEMENT, F_CREATE, set, addresses);
+    }
+
+    /// Adding them first makes the deletion succeed whether or not they are in the set.
+    pub(crate) fn delete_addresses(&mut self, set: &str, addresses: &BTreeSet<Ipv4Addr>) {
+        self.add_addresses(set, addresses);
+        self.push_addresses(DEL_ELEMENT, 0, set, addresses);
+    }
+
+    fn push_addresses(&mut self, kind: u8, flags: u16, set: &str, addresses: &BTreeSet<Ipv4Addr>) {
+        let element = |ip: &Ipv4Addr| nested(1, &[nested(1, &[attribute(1, &ip.octets())])]);
+        for elements in Vec::from_iter(addresses.iter().map(element)).chunks(ELEMENTS_MAX) {
+            self.push(kind, flags, &[string(SET_NAME, set), nested(SET_ELEMENTS, elements)]);
         }
     }
 
     /// Creates the table of [`masquerade`](crate::masquerade).
     pub(crate) fn masquerade(&mut self, bridge: &str) {
-        const HOOK_POSTROUTING: u32 = 4;
-        const PRIORITY_SOURCE_NAT: u32 = 100;
-        self.push(NEW_TABLE, F_CREATE, &[]);
-        for (name, kind, hook, priority) in [
-            ("arriving", "filter", HOOK_INPUT, 0),
-            ("leaving", "nat", HOOK_POSTROUTING, PRIORITY_SOURCE_NAT),
-        ] {
-            let hook = nested(CHAIN_HOOK, &[word(1, hook), word(2, priority)]);
-            let chain = [string(CHAIN_NAME, name), hook, string(CHAIN_TYPE, kind)];
-            self.push(NEW_CHAIN, F_CREATE, &chain);
+        let (arrives, loopback) = (is::link(Side::In, bridge, true), "127.0.0.0/8".parse());
+        let loopback = loopback.expect("a range");
+        self.add_table();
+        self.add_base_chain("arriving", HOOK_INPUT, 0);
+        for which in [Address::Source, Address::Destination] {
+            let rule = [arrives.clone(), is::in_range(which, loopback), is::drop()];
+            self.add_rule("arriving", None, &rule.concat());
         }
-        let arrives = link_name(Side::In, EQUAL, bridge);
-        // The first byte of the source address, then of the destination's.
-        for offset in [ADDRESSES_OFFSET, ADDRESSES_OFFSET + 4] {
-            let load = [word(1, REGISTER), word(2, NETWORK_HEADER), word(3, offset), word(4, 1)];
-            let compare = [word(1, REGISTER), word(2, EQUAL), nested(3, &[attribute(1, &[127])])];
-            let loopback = [expression("payload", &load), expression("cmp", &compare)].concat();
-            self.add_rule("arriving", None, &[arrives.clone(), loopback, verdict(DROP, None)]);
-        }
-        let leaves = link_name(Side::Out, NOT_EQUAL, bridge);
-        self.add_rule("leaving", None, &[arrives, leaves, expression("masq", &[])]);
+        self.add_hooked_chain("leaving", "nat", HOOK_POSTROUTING, PRIORITY_SOURCE_NAT);
+        let rule = [arrives, is::link(Side::Out, bridge, false), is::masquerade()];
+        self.add_rule("leaving", None, &rule.concat());
     }
 
-    fn add_rule(&mut self, chain: &str, before: Option<u64>, expressions: &[Vec<u8>]) {
-        let mut rule = vec![string(RULE_CHAIN, chain), nested(RULE_EXPRESSIONS, expressions)];
+    /// Creates the table, with two chains that drop what is routed from one of the `sources` to
+    /// another link among the `targets`, unless it has our mark.
+    pub(crate) fn isolate(&mut self, [from, to]: [&str; 2], [sources, targets]: [&[&str]; 2]) {
+        self.add_table();
+        self.push(NEW_CHAIN, F_CREATE, &[string(CHAIN_NAME, to)]);
+        self.add_base_chain(from, HOOK_FORWARD, 0);
+        for link in sources {
+            // Bridged packets pass this hook too, with the bridge on both sides.
+            let (arrives, leaves) =
+                (is::link(Side::In, link, true), is::link(Side::Out, link, false));
+            self.add_rule(from, None, &[arrives, leaves, is::goto(to)].concat());
+        }
+        self.add_rule(to, None, &[is::marked(), is::accept()].concat());
+        for link in targets {
+            self.add_rule(to, None, &[is::link(Side::Out, link, true), is::drop()].concat());
+        }
+    }
+
+    pub(crate) fn add_rule(&mut self, chain: &str, before: Option<u64>, expressions: &[u8]) {
+        let expressions = nested(RULE_EXPRESSIONS, &[expressions.to_vec()]);
+        let mut rule = vec![string(RULE_CHAIN, chain), expressions];
         rule.push(attribute(RULE_USER_DATA, &comment()));
         rule.extend(before.map(|handle| attribute(RULE_POSITION, &handle.to_be_bytes())));
         self.push(NEW_RULE, if before.is_some() { F_CREATE } else { F_CREATE | F_APPEND }, &rule);
@@ -283,32 +350,6 @@ impl<'a> Batch<'a> {
         bytes.extend(message(BATCH_END, F_REQUEST, &[0, 0, 0, SUBSYSTEM]));
         exchange(&bytes, |_, _| {})
     }
-}
-
-/// The expressions that compare the name of a packet's link.
-fn link_name(side: Side, operator: u32, link: &str) -> Vec<u8> {
-    let key = if side == Side::In { META_IN_NAME } else { META_OUT_NAME };
-    let compare = [word(1, REGISTER), word(2, operator), nested(3, &[string(1, link)])];
-    [expression("meta", &[word(1, REGISTER), word(2, key)]), expression("cmp", &compare)].concat()
-}
-
-/// The expressions that count a packet and decide on it.
-fn verdict(code: u32, chain: Option<&str>) -> Vec<u8> {
-    let verdict = [word(1, code), chain.map(|chain| string(2, chain)).unwrap_or_default()];
-    let immediate = [word(1, 0), nested(2, &[nested(2, &verdict)])];
-    [expression("counter", &[]), expression("immediate", &immediate)].concat()
-}
-
-fn expression(name: &str, data: &[Vec<u8>]) -> Vec<u8> {
-    nested(1, &[string(1, name), nested(2, data)])
-}
-
-fn string(kind: u16, value: &str) -> Vec<u8> {
-    attribute(kind, &[value.as_bytes(), &[0]].concat())
-}
-
-fn word(kind: u16, value: u32) -> Vec<u8> {
-    attribute(kind, &value.to_be_bytes())
 }
 
 fn number(attributes: &[u8], kind: u16) -> Option<u32> {
@@ -363,8 +404,19 @@ mod tests {
         let read: Vec<_> = read.map(|rule| (rule.links, rule.scope, rule.verdict)).collect();
         let expected = [
             (vec![(Side::In, "eth0".to_owned())], Scope::Kind, Verdict::Jump("to".to_owned())),
+            (vec![], Scope::Kind, Verdict::Accept),
             (vec![(Side::Out, "eth1".to_owned())], Scope::All, Verdict::Refuse),
         ];
         assert_eq!(read, expected);
+    }
+
+    #[test]
+    fn the_rule_for_our_mark_is_known_in_both_forms() {
+        for for_iptables in [false, true] {
+            let mut batch = Batch::new(FAMILY_IPV4, "t");
+            let (hook, condition) = (Hook::Input, Condition::Mark);
+            batch.accept(Missing { chain: "c", hook, condition, before: None }, for_iptables);
+            assert!(read_rule(&batch.messages[0].2).accepts(condition));
+        }
     }
 }

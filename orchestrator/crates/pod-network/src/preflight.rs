@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::firewall::{self, Blocked};
 use crate::programs;
-use crate::ruleset::Hook;
+use crate::ruleset::{Hook, Traffic};
 
 const LOG_TARGET: &str = "orchestrator::kubelet::network::preflight";
 
@@ -33,7 +33,7 @@ pub enum Finding {
 impl fmt::Display for Finding {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let describe = |chain: &String, hook, bridge: &String| {
-            Blocked { chain: chain.clone(), hook }.describe(bridge)
+            Blocked { chain: chain.clone(), hook }.describe(Traffic::Bridge(bridge))
         };
         match self {
             Self::ForwardDrop { chain, bridge } => {

@@ -17,6 +17,11 @@
 const JUMPS_MAX: u32 = 16;
 /// The comment that tells our accept rules from the administrator's.
 pub(crate) const COMMENT: &str = "orchestrator";
+/// The bit of a packet's mark that says: the cluster needs this packet. It is outside the bits of
+/// kube-proxy, Calico, Tailscale and the CNI plugin `portmap`.
+pub(crate) const MARK: u32 = 0x1000;
+/// The same for `iptables -m mark --mark`.
+pub(crate) const MARK_AND_MASK: &str = "0x1000/0x1000";
 
 /// A table of nf_tables, or the table `filter` of iptables-legacy.
 #[derive(Debug, Clone, Default)]
@@ -48,14 +53,32 @@ pub(crate) enum Hook {
     Output,
 }
 
-impl Hook {
-    /// The sides on which packets at this hook can have the bridge.
-    pub(crate) fn sides(self) -> &'static [Side] {
-        match self {
-            Self::Input => &[Side::In],
-            Self::Forward => &[Side::In, Side::Out],
-            Self::Output => &[Side::Out],
-        }
+/// Packets that the firewall must let through.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Traffic<'a> {
+    /// Those of the pods on this bridge.
+    Bridge(&'a str),
+    /// Those with our [`MARK`].
+    Marked,
+}
+
+/// What an accept rule matches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Condition<'a> {
+    Link(Side, &'a str),
+    Mark,
+}
+
+impl<'a> Traffic<'a> {
+    /// The rules that a chain at this hook needs.
+    pub(crate) fn conditions(self, hook: Hook) -> Vec<Condition<'a>> {
+        let Self::Bridge(bridge) = self else { return vec![Condition::Mark] };
+        let sides: &[Side] = match hook {
+            Hook::Input => &[Side::In],
+            Hook::Forward => &[Side::In, Side::Out],
+            Hook::Output => &[Side::Out],
+        };
+        sides.iter().map(|side| Condition::Link(*side, bridge)).collect()
     }
 }
 
@@ -77,6 +100,8 @@ pub(crate) struct Rule {
     pub(crate) verdict: Verdict,
     /// It has our [`COMMENT`].
     pub(crate) is_ours: bool,
+    /// It matches our [`MARK`].
+    pub(crate) is_for_mark: bool,
 }
 
 /// The packets that a rule matches, from wide to narrow.
@@ -107,23 +132,28 @@ pub(crate) enum Verdict {
 pub(crate) struct Missing<'a> {
     pub(crate) chain: &'a str,
     pub(crate) hook: Hook,
-    pub(crate) side: Side,
+    pub(crate) condition: Condition<'a>,
     /// The handle of the rule that it must precede; none at the chain's end.
     pub(crate) before: Option<u64>,
 }
 
 impl Rule {
-    /// The side on which the rule accepts all packets of the link, if that is all it does.
-    fn accepts(&self, link: &str) -> Option<Side> {
-        let [(side, name)] = &self.links[..] else { return None };
-        (name == link && self.scope == Scope::All && self.verdict == Verdict::Accept)
-            .then_some(*side)
+    /// Whether the rule accepts all packets that meet the condition.
+    pub(crate) fn accepts(&self, condition: Condition<'_>) -> bool {
+        let matches = match (condition, &self.links[..]) {
+            (Condition::Link(side, link), [(own_side, name)]) => {
+                side == *own_side && link == name && self.scope == Scope::All
+            }
+            (Condition::Mark, []) => self.is_for_mark,
+            _ => false,
+        };
+        matches && self.verdict == Verdict::Accept
     }
 }
 
 impl Table {
-    /// The rules that must be added for the packets of `bridge` to pass.
-    pub(crate) fn missing(&self, bridge: &str) -> Vec<Missing<'_>> {
+    /// The rules that must be added for `traffic` to pass.
+    pub(crate) fn missing<'a>(&'a self, traffic: Traffic<'a>) -> Vec<Missing<'a>> {
         let mut missing = Vec::new();
         for chain in &self.chains {
             let Some(hook) = chain.hook else { continue };
@@ -135,20 +165,22 @@ impl Table {
             let reached = &chain.rules[..end];
             let default = reached.iter().rev().take_while(|rule| self.is_default(rule, 0)).count();
             let before = chain.rules.get(end - default).map(|rule| rule.handle);
-            let is_open = |side| reached.iter().any(|rule| rule.accepts(bridge) == Some(side));
-            let closed = hook.sides().iter().copied().filter(|side| !is_open(*side));
-            missing.extend(closed.map(|side| Missing { chain: &chain.name, hook, side, before }));
+            let mut closed = traffic.conditions(hook);
+            closed.retain(|condition| !reached.iter().any(|rule| rule.accepts(*condition)));
+            let rule = |condition| Missing { chain: &chain.name, hook, condition, before };
+            missing.extend(closed.into_iter().map(rule));
         }
         missing
     }
 
-    /// Our accept rules for `bridge` in the base chains: each one's chain, side and handle.
-    pub(crate) fn added(&self, bridge: &str) -> Vec<(&str, Side, u64)> {
+    /// Our accept rules for `traffic` in the base chains: each one's chain, condition and handle.
+    pub(crate) fn added<'a>(&'a self, traffic: Traffic<'a>) -> Vec<(&'a str, Condition<'a>, u64)> {
         let mut added = Vec::new();
-        for chain in self.chains.iter().filter(|chain| chain.hook.is_some()) {
-            let place =
-                |rule: &Rule| Some((chain.name.as_str(), rule.accepts(bridge)?, rule.handle));
-            added.extend(chain.rules.iter().filter(|rule| rule.is_ours).filter_map(place));
+        for chain in &self.chains {
+            for condition in chain.hook.into_iter().flat_map(|hook| traffic.conditions(hook)) {
+                let ours = chain.rules.iter().filter(|it| it.is_ours && it.accepts(condition));
+                added.extend(ours.map(|rule| (chain.name.as_str(), condition, rule.handle)));
+            }
         }
         added
     }
@@ -237,6 +269,10 @@ fn iptables_rule(line: &str) -> Rule {
             // A match module shows in its options.
             "-m" => drop(words.next()),
             "--comment" => rule.is_ours = words.next() == Some(COMMENT),
+            "--mark" => {
+                rule.is_for_mark = words.next() == Some(MARK_AND_MASK);
+                rule.scope = rule.scope.max(Scope::Kind);
+            }
             "-j" | "-g" => {
                 rule.verdict = match words.next().unwrap_or_default() {
                     "ACCEPT" => Verdict::Accept,
@@ -260,8 +296,11 @@ mod tests {
     /// The missing rules as `CHAIN side before`.
     fn missing(rules: &str) -> String {
         let table = Table::from_iptables(&rules.replace("; ", "\n"));
-        let line = |one: &Missing<'_>| format!("{} {:?} {:?}", one.chain, one.side, one.before);
-        table.missing("br").iter().map(line).collect::<Vec<_>>().join(", ")
+        let line = |one: &Missing<'_>| match one.condition {
+            Condition::Link(side, _) => format!("{} {side:?} {:?}", one.chain, one.before),
+            Condition::Mark => panic!("no rule for a bridge"),
+        };
+        table.missing(Traffic::Bridge("br")).iter().map(line).collect::<Vec<_>>().join(", ")
     }
 
     #[test]
@@ -303,7 +342,20 @@ mod tests {
                      -A FORWARD -i br -j ACCEPT\n-A FORWARD -i br -o eth0 OURS\n-A own -i br OURS";
         let ours = "-m comment --comment orchestrator -j ACCEPT";
         let table = Table::from_iptables(&rules.replace("OURS", ours));
-        assert_eq!(table.added("br"), [("FORWARD", Side::Out, 2)]);
+        let added = table.added(Traffic::Bridge("br"));
+        assert_eq!(added, [("FORWARD", Condition::Link(Side::Out, "br"), 2)]);
         assert!(table.names("eth0") && !table.names("eth1"));
+    }
+
+    #[test]
+    fn each_chain_that_refuses_needs_one_rule_for_the_mark() {
+        let table = Table::from_iptables(
+            "-P INPUT DROP\n-P FORWARD DROP\n-P OUTPUT ACCEPT\n\
+             -A INPUT -m mark --mark 0x1000/0x1000 -m comment --comment orchestrator -j ACCEPT\n\
+             -A FORWARD -m mark --mark 0x4000/0x4000 -j ACCEPT",
+        );
+        let missing = table.missing(Traffic::Marked);
+        assert_eq!(Vec::from_iter(missing.iter().map(|rule| rule.chain)), ["FORWARD"]);
+        assert_eq!(table.added(Traffic::Marked), [("INPUT", Condition::Mark, 1)]);
     }
 }

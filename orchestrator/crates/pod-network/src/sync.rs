@@ -11,7 +11,8 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::monitor::Monitor;
-use crate::{Network, NetworkError, bridge, firewall, forwarding, kernel, sysctl};
+use crate::ruleset::Traffic;
+use crate::{Network, NetworkError, blocking, bridge, firewall, forwarding, kernel, sysctl};
 
 const LOG_TARGET: &str = "orchestrator::kubelet::network";
 /// Changes come in bursts, as when a firewall is reloaded; a sync waits this long for the rest.
@@ -23,6 +24,14 @@ impl Network {
     /// Repairs the pod network whenever the host's links, routes or firewall change. Never returns.
     #[tasks::boxed]
     pub async fn maintain(&self) -> Infallible {
+        let Some(cni) = &self.cni else { return self.keep_host().await };
+        tokio::select! {
+            never = self.keep_host() => never,
+            never = cni.maintain(&self.problem) => never,
+        }
+    }
+
+    async fn keep_host(&self) -> Infallible {
         let mut problems = Vec::new();
         loop {
             let Err(error) = self.follow_host(&mut problems).await;
@@ -58,17 +67,32 @@ impl Network {
 
     /// One sync. Returns what is wrong with the firewall, which does not keep the node from starting.
     pub(crate) async fn sync(&self) -> Result<Vec<String>, NetworkError> {
-        let host = bridge::ensure(&self.config, &self.pool).await?;
-        self.mtu.store(self.options.mtu.unwrap_or(host.mtu), Ordering::Relaxed);
-        let (bridge, allowed) = (self.config.bridge.clone(), !self.options.no_firewall_rules);
-        let synced = tokio::task::spawn_blocking(move || {
-            sysctl::configure_bridge(&bridge).map_err(kernel(bridge.as_str()))?;
-            let mut problems = firewall::open(&bridge, allowed);
-            problems.extend(firewall::open_legacy(&bridge, allowed));
-            let forwarding = forwarding::enable(&bridge, &host.links).err();
-            problems.extend(forwarding.map(|error| format!("cannot turn on forwarding: {error}")));
-            Ok(problems)
-        });
-        synced.await.map_err(|error| kernel("syncing")(io::Error::other(error)))?
+        let allowed = !self.options.no_firewall_rules;
+        let mut problems = match self.cni {
+            Some(_) => forwarding_problem(forwarding::enable_all()),
+            None => self.sync_bridge(allowed).await?,
+        };
+        if self.options.mesh.is_some() {
+            let open =
+                move || firewall::has_marks().then(|| firewall::open(Traffic::Marked, allowed));
+            problems.extend(blocking(move || Ok(open().unwrap_or_default())).await?);
+        }
+        Ok(problems)
     }
+
+    async fn sync_bridge(&self, allowed: bool) -> Result<Vec<String>, NetworkError> {
+        let host = bridge::ensure(&self.config, &self.pool, self.options.mesh.as_ref()).await?;
+        self.mtu.store(self.options.mtu.unwrap_or(host.mtu), Ordering::Relaxed);
+        let bridge = self.config.bridge.clone();
+        blocking(move || {
+            sysctl::configure_bridge(&bridge).map_err(kernel(bridge.as_str()))?;
+            let problems = firewall::open(Traffic::Bridge(&bridge), allowed);
+            Ok([problems, forwarding_problem(forwarding::enable(&bridge, &host.links))].concat())
+        })
+        .await
+    }
+}
+
+fn forwarding_problem(enabled: io::Result<()>) -> Vec<String> {
+    Vec::from_iter(enabled.err().map(|error| format!("cannot turn on forwarding: {error}")))
 }

@@ -18,7 +18,7 @@ pub(crate) fn set(name: &str, value: &str) -> io::Result<()> {
     written.map_err(|error| io::Error::new(error.kind(), format!("{path}: {error}")))
 }
 
-/// The settings of the bridge.
+/// The settings of the bridge, and of the vxlan device.
 pub(crate) fn configure_bridge(bridge: &str) -> io::Result<()> {
     // Replies from a Service return by another path than the request took, so `rp_filter` must be
     // loose. The kernel uses the higher of the link's own setting and that for all links.

@@ -14,6 +14,7 @@ use anyhow::Context as _;
 use super::footprint::{self, Footprint};
 use super::ranges::{Ranges, RequestedRanges};
 use super::record::{NodeTrace, Record};
+use join::{Membership, Transport};
 use pod_network::{self, Route};
 
 /// Another cluster's choice takes a few milliseconds.
@@ -23,12 +24,23 @@ const LOCK_RETRY: Duration = Duration::from_millis(10);
 /// The names of the node in `data_dir`. One that shares its names with a cluster that runs now gets its
 /// own.
 pub(super) async fn footprint(data_dir: &Path, trace: Option<&NodeTrace>) -> Footprint {
-    let recorded = Footprint::of(data_dir, trace);
+    let recorded = recorded(data_dir, trace);
     if !recorded.is_shared() {
         return recorded;
     }
     let routes = pod_network::list_routes().await.unwrap_or_default();
     if recorded.is_taken(data_dir, &routes) { Footprint::of(data_dir, None) } else { recorded }
+}
+
+/// The names of the node in `data_dir` by its files alone.
+pub(super) fn recorded(data_dir: &Path, trace: Option<&NodeTrace>) -> Footprint {
+    let footprint = Footprint::of(data_dir, trace);
+    match Membership::read(data_dir).ok().flatten().map(|membership| membership.settings) {
+        Some(settings) if settings.transport == Transport::Cni => {
+            footprint.with_plugin(settings.cluster_cidr)
+        }
+        _ => footprint,
+    }
 }
 
 /// Chooses the ranges and adds their routes. `before` is the record of an earlier start.
@@ -100,7 +112,13 @@ fn find_overlaps(ranges: Ranges, routes: &[Route], footprint: &Footprint) -> Vec
         [("pod", "--cluster-cidr", ranges.cluster), ("Service", "--service-cidr", ranges.service)]
     {
         let taken = routes.iter().filter(|route| is_taken(route, footprint));
-        for other in taken.filter(|route| route.range.overlaps(range)) {
+        // Another cluster's routes to its peers lie within the range that it has claimed.
+        let is_to_peer = |route: &Route| {
+            footprint::bridge_behind(route).is_some_and(|bridge| {
+                route.link.as_ref().is_some_and(|link| *link != bridge && link != "lo")
+            })
+        };
+        for other in taken.filter(|route| route.range.overlaps(range) && !is_to_peer(route)) {
             let fatal = other.range.prefix_length() >= range.prefix_length()
                 || footprint::bridge_behind(other).is_some();
             let remedy = if fatal {
@@ -138,12 +156,18 @@ pub(super) async fn with_neighbours(error: anyhow::Error, own: &Footprint) -> an
 /// puts in its place, nor a rejecting route, unless it is another cluster's claim.
 fn is_taken(route: &Route, footprint: &Footprint) -> bool {
     let leads = route.link.is_some() || footprint::bridge_behind(route).is_some();
-    leads && route.range.prefix_length() > 1 && !footprint.owns(route)
+    leads
+        && route.range.prefix_length() > 1
+        && !footprint.owns(route)
+        && !footprint.is_of_plugin(route)
 }
 
 /// Whether the cluster claimed the route's range earlier, and has another one now.
 fn is_stale(route: &Route, ranges: Ranges, footprint: &Footprint) -> bool {
-    route.metric == footprint.metric && ![ranges.cluster, ranges.service].contains(&route.range)
+    let leads_to_peer = ranges.cluster.overlaps(route.range)
+        && route.link.as_ref().is_some_and(|link| link != "lo");
+    let is_claim = [ranges.cluster, ranges.service].contains(&route.range);
+    route.metric == footprint.metric && !is_claim && !leads_to_peer
 }
 
 /// Whose a route is, as the end of a sentence.
@@ -207,5 +231,17 @@ mod tests {
         assert!(!is_stale(&route("10.96.0.0/12", own), ranges, &footprint));
         assert!(!is_stale(&route("10.244.0.0/16", own), ranges, &footprint));
         assert!(!is_stale(&route("10.112.0.0/12", own ^ 1), ranges, &footprint));
+        let to_peer = Route { link: Some("eth0".into()), ..route("10.244.1.0/24", own) };
+        assert!(!is_stale(&to_peer, ranges, &footprint));
+        assert!(find_overlaps(ranges, &[to_peer], &footprint).is_empty());
+    }
+
+    #[test]
+    fn the_routes_of_a_cni_plugin_are_no_overlap() {
+        let (footprint, ranges) = (Footprint::of(Path::new("/data"), None), Ranges::default());
+        let link = Some("cni0".to_owned());
+        let routes = [Route { range: ranges.pods(), link, alias: None, metric: 0 }];
+        assert_eq!(find_overlaps(ranges, &routes, &footprint).len(), 1);
+        assert!(find_overlaps(ranges, &routes, &footprint.with_plugin(ranges.cluster)).is_empty());
     }
 }

@@ -10,7 +10,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::ranges::Ranges;
 use super::record::NodeTrace;
-use pod_network::{Route, SHARED_BRIDGE, alias};
+use api::Cidr;
+use pod_network::{Route, SHARED_BRIDGE, VXLAN_SUFFIX, alias};
 use proxy::SHARED_TABLE;
 
 /// Every metric of ours is above those of real routes to the same range, which therefore win.
@@ -28,6 +29,8 @@ pub struct Footprint {
     /// The ranges of a node that an earlier version set up, under names that every cluster shared. It
     /// keeps those names until it is taken down.
     shared: Option<Ranges>,
+    /// The cluster's pod range, if a CNI plugin makes the routes within it.
+    plugin_range: Option<Cidr>,
 }
 
 impl Footprint {
@@ -41,7 +44,20 @@ impl Footprint {
             Some(_) => (SHARED_BRIDGE.to_owned(), SHARED_TABLE.to_owned()),
             None => (bridge(metric), format!("{SHARED_TABLE}-{name}")),
         };
-        Self { cgroup_root: format!("/kubepods-{name}"), bridge, table, metric, shared }
+        let cgroup_root = format!("/kubepods-{name}");
+        Self { cgroup_root, bridge, table, metric, shared, plugin_range: None }
+    }
+
+    /// The same for a node whose pods a CNI plugin connects, with addresses of `range`.
+    pub(crate) fn with_plugin(self, range: Cidr) -> Self {
+        Self { plugin_range: Some(range), ..self }
+    }
+
+    /// Whether the node's CNI plugin is taken to have made the route.
+    pub(crate) fn is_of_plugin(&self, route: &Route) -> bool {
+        let within =
+            |range: Cidr| range.overlaps(route.range) && route.range.size() <= range.size();
+        bridge_behind(route).is_none() && self.plugin_range.is_some_and(within)
     }
 
     /// The name to store in the record; `None` for a node under shared names.
@@ -78,14 +94,17 @@ impl Footprint {
     }
 }
 
-/// Whether the link is the bridge of a cluster, of this data directory or another.
+/// Whether the link is the bridge or the vxlan device of a cluster, of this data directory or another.
 pub(crate) fn is_bridge(link: &str) -> bool {
-    link.starts_with(BRIDGE_PREFIX) || link == SHARED_BRIDGE
+    link.starts_with(BRIDGE_PREFIX)
+        || link.strip_suffix(VXLAN_SUFFIX).unwrap_or(link) == SHARED_BRIDGE
 }
 
 /// The bridge of the cluster that made a route, if one of ours did.
 pub fn bridge_behind(route: &Route) -> Option<String> {
-    let by_name = route.link.clone().filter(|link| link.starts_with(BRIDGE_PREFIX));
+    let is_bridge =
+        |link: &String| link.starts_with(BRIDGE_PREFIX) && !link.ends_with(VXLAN_SUFFIX);
+    let by_name = route.link.clone().filter(is_bridge);
     by_name.or_else(|| (route.metric >= METRIC_BASE).then(|| bridge(route.metric)))
 }
 

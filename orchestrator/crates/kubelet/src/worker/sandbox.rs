@@ -19,6 +19,8 @@ use shim::{SANDBOX_FILE, STATE_FILE, Sandbox};
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before a sandbox that failed is tried again.
 const RETRY_MS: i64 = 5_000;
+/// Pause while the node has no pod network.
+const NETWORK_RETRY_MS: i64 = 1_000;
 /// The pod as it was admitted, with the resources that are allocated to it.
 const RECORD_FILE: &str = "pod.json";
 /// The ids of the containers that ran in earlier sandboxes.
@@ -51,7 +53,7 @@ impl Worker {
                 self.watch = Some(watch);
                 self.sandbox_ms = Some(self.created_ms());
                 self.plan_state.inherited = self.read_inherited();
-                self.address = self.known_address();
+                self.adopt_network().await;
                 self.filter_adopted_devices().await;
                 self.resume_resize();
                 // Drivers go on expanding and republishing. A failure shows when a container starts.
@@ -100,11 +102,17 @@ impl Worker {
         Ok(())
     }
 
-    fn known_address(&self) -> Option<std::net::Ipv4Addr> {
+    async fn adopt_network(&mut self) {
         if self.host_network() {
-            return None;
+            return;
         }
-        self.shared.network.address(&self.uid).ok()
+        self.address = self.shared.network.known_address(&self.uid);
+        if self.address.is_none() && self.shared.network.has_plugin() {
+            // The last kubelet ended before the plugins had answered.
+            self.end_shim().await;
+        } else if let Err(error) = self.shared.network.check(&self.uid).await {
+            self.event(Severity::Warning, "FailedPodSandBoxStatus", error.to_string());
+        }
     }
 
     /// When the sandbox was created: the mtime of its description, which is written just before.
@@ -154,6 +162,9 @@ impl Worker {
 
     /// Starts the shim and connects the network.
     pub(super) async fn make_sandbox(&mut self) {
+        if self.lacks_network() {
+            return;
+        }
         if !self.state.containers.is_empty() && !self.plan_state.waits.contains_key(SANDBOX) {
             let text = "Pod sandbox changed, it will be killed and re-created.".to_owned();
             self.event(Severity::Normal, "SandboxChanged", text);
@@ -173,10 +184,23 @@ impl Worker {
         }
     }
 
+    /// Makes the pod wait if it needs the pod network, and the node has none yet.
+    fn lacks_network(&mut self) -> bool {
+        let problem = self.shared.network.problem().borrow().clone();
+        let Some(problem) = problem.filter(|_| !self.host_network()) else { return false };
+        let text = format!("network is not ready: {problem}");
+        if self.plan_state.waits.get(SANDBOX).is_none_or(|wait| wait.message != text) {
+            self.event(Severity::Warning, "NetworkNotReady", text.clone());
+        }
+        self.fail(SANDBOX, "ContainerCreating", text, NETWORK_RETRY_MS);
+        true
+    }
+
     async fn try_sandbox(&mut self) -> Result<(), String> {
         let spec = self.pod.spec.clone().unwrap_or_default();
         let host_network = self.host_network();
-        let address = if host_network {
+        // A plugin names the address only when it connects the pod.
+        let address = if host_network || self.shared.network.has_plugin() {
             None
         } else {
             Some(self.shared.network.address(&self.uid).map_err(|error| error.to_string())?)
@@ -202,15 +226,14 @@ impl Worker {
         self.state = watch.next().await.ok_or("the shim ended at once")?;
         host::shims::detach(&self.shared.config.cgroup_root, &self.state).await;
         self.watch = Some(watch);
-        if let Some(address) = address {
+        if !host_network {
             let path = format!("/proc/{}/ns/net", self.state.pid);
             let netns = std::fs::File::open(&path).map_err(|error| format!("{path}: {error}"))?;
-            self.shared
-                .network
-                .attach(&self.uid, netns.into())
-                .await
-                .map_err(|error| error.to_string())?;
-            self.address = Some(address);
+            let connected = self.shared.network.connect(&self.object, netns.into()).await;
+            self.address = Some(connected.map_err(|error| error.to_string())?);
+            if self.address != address {
+                self.write_files(self.address).await?;
+            }
         }
         Ok(())
     }

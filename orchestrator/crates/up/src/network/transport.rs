@@ -1,9 +1,11 @@
 //! The flags that say how packets of pods travel between nodes.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use api::Cidr;
-use join::Transport;
+use join::{Membership, Transport};
+use pod_network::{CniOptions, MeshOptions, Vxlan};
 
 /// Linux's own default, which flannel and k3s use.
 const DEFAULT_VXLAN_PORT: u16 = 8472;
@@ -63,6 +65,43 @@ impl TransportOptions {
             None if self.vxlan_port.is_none() => known.unwrap_or(vxlan),
             Some(Mode::Vxlan) | None => vxlan,
         }
+    }
+
+    /// Connects the node at `node_ip` as its cluster has it. Other nodes must reach its `tcp_ports`.
+    pub(crate) fn apply(
+        &self,
+        options: &mut pod_network::Options,
+        membership: &Membership,
+        node_ip: IpAddr,
+        tcp_ports: Vec<u16>,
+    ) -> anyhow::Result<()> {
+        let mut vxlan = None;
+        match membership.settings.transport {
+            Transport::Vxlan { port, vni } => vxlan = Some(Vxlan { port, vni }),
+            Transport::Direct => {}
+            Transport::Cni => options.cni = Some(self.cni()?),
+        }
+        if options.cni.is_none() && (self.cni_conf_dir.is_some() || !self.cni_bin_dir.is_empty()) {
+            logging::warn!("--cni-conf-dir and --cni-bin-dir have no effect without --no-network");
+        }
+        // The pod network has only IPv4.
+        let IpAddr::V4(address) = node_ip else { return Ok(()) };
+        let mesh = options.mesh.insert(MeshOptions::new(address));
+        (mesh.vxlan, mesh.tcp_ports) = (vxlan, tcp_ports);
+        mesh.has_joined = membership.joined_at.is_some();
+        Ok(())
+    }
+
+    fn cni(&self) -> std::io::Result<CniOptions> {
+        let mut cni = CniOptions::default();
+        if let Some(folder) = &self.cni_conf_dir {
+            cni.conf_dir = std::path::absolute(folder)?;
+        }
+        if !self.cni_bin_dir.is_empty() {
+            let folders = self.cni_bin_dir.iter().map(std::path::absolute);
+            cni.bin_dirs = folders.collect::<Result<_, _>>()?;
+        }
+        Ok(cni)
     }
 }
 

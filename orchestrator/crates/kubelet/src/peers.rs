@@ -1,0 +1,162 @@
+//! The other nodes, for the pod network, and the condition that names those out of reach.
+//!
+//! A node announces by a label how it connects its pods. One without the label, such as a kubelet
+//! that runs alone, gets a direct route and no probes.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use super::Shared;
+use api::kinds::NODE;
+use api::{Cidr, Key, Object};
+use client::condition::{Condition, set_condition};
+use client::view::Node;
+use pod_network::{MeshOptions, Options, Peer, Peers, Prober, Report};
+use registry::Part;
+
+const LABEL: &str = "orchestrator.local/pod-network";
+const VXLAN: &str = "vxlan";
+/// No controller taints or evicts for it: the fault may as well be at the other end.
+const CONDITION: &str = "PeersUnreachable";
+
+/// The label that this node must have.
+pub(super) fn label(options: &Options) -> Option<(&'static str, &'static str)> {
+    let value = match options.mesh.as_ref()?.vxlan {
+        _ if options.cni.is_some() => "cni",
+        Some(_) => VXLAN,
+        None => "direct",
+    };
+    Some((LABEL, value))
+}
+
+/// Whether the Node has its [`label`].
+pub(super) fn is_labelled(node: &Node, options: &Options) -> bool {
+    label(options).is_none_or(|(name, value)| node.meta.labels.get(name).is_some_and(|it| it == value))
+}
+
+/// Connects this node to the others, until it is dropped.
+pub(super) async fn run(shared: &Shared) {
+    let Some(options) = &shared.options.network.mesh else { return };
+    let own = OwnNode {
+        name: shared.config.node_name.clone(),
+        address: options.address,
+        pod_cidr: shared.config.network.pod_cidr,
+        cluster_cidr: shared.config.network.cluster_cidr,
+        has_vxlan: options.vxlan.is_some(),
+    };
+    let (nodes, peers) = (shared.config.context.caches.summaries::<Node>(), Peers::default());
+    let handle = peers.clone();
+    nodes.subscribe(move |change| {
+        let peer = |node: Option<&Arc<Node>>| own.peer(node?);
+        if peer(change.old) != peer(change.new) {
+            handle.set(&change.key.name, peer(change.new));
+        }
+    });
+    // While no master answers, the routes of the last run stay.
+    nodes.synced().await;
+    tokio::join!(shared.network.connect_peers(options, &peers), report(shared, options, &peers));
+}
+
+/// This node, as far as it decides which others are its peers.
+struct OwnNode {
+    name: String,
+    address: Ipv4Addr,
+    pod_cidr: Cidr,
+    cluster_cidr: Cidr,
+    has_vxlan: bool,
+}
+
+impl OwnNode {
+    /// `None` for a node that has no range or address yet, or one whose route would do harm here.
+    fn peer(&self, node: &Node) -> Option<Peer> {
+        let pod_cidr: Cidr = node.spec.pod_cidr.parse().ok()?;
+        let mut internal = node.status.addresses.iter().filter(|one| one["type"] == "InternalIP");
+        let address: Ipv4Addr = internal.find_map(|one| one["address"].as_str()?.parse().ok())?;
+        let is_other = node.meta.name != self.name && address != self.address;
+        let is_routable = !self.cluster_cidr.contains(address) && !address.is_loopback();
+        // A range that holds the cluster's also overlaps ours.
+        let fits = self.cluster_cidr.overlaps(pod_cidr) && !self.pod_cidr.overlaps(pod_cidr);
+        let transport = node.meta.labels.get(LABEL);
+        (is_other && is_routable && fits).then(|| Peer {
+            pod_cidr,
+            address,
+            is_encapsulated: self.has_vxlan && transport.is_some_and(|it| it == VXLAN),
+            is_probed: transport.is_some() && node.condition("Ready").is_some_and(|it| it.is_true()),
+        })
+    }
+}
+
+/// Keeps the condition. A node that has never had a fault does not have it.
+async fn report(shared: &Shared, options: &MeshOptions, peers: &Peers) {
+    if shared.network.has_plugin() {
+        return;
+    }
+    let key = Key::cluster(&shared.config.node_name);
+    let api = shared.config.context.separate().api("kubelet");
+    let mut prober = Prober::new(&key.name, options, peers.clone());
+    let mut written: Option<Report> = None;
+    loop {
+        let report = prober.next().await;
+        let node = shared.nodes.get(&key);
+        let is_shown = node.is_some_and(|node| node.condition(CONDITION).is_some_and(|it| it.is_true()));
+        if report == written && is_shown == report.is_some() {
+            continue;
+        }
+        let (status, reason, message) = match &report {
+            Some(report) => ("True", report.reason, report.message.as_str()),
+            None => ("False", "PeersReachable", "no Ready node fails the probes of the pod network"),
+        };
+        let set = |node: &mut Object| {
+            set_condition(node, Condition { kind: CONDITION, status, reason, message }, api.now());
+            Ok(())
+        };
+        if let Err(error) = api.modify(&NODE, &key, Part::Status, set).await {
+            logging::warn!(%error, message, "the node's condition cannot be written");
+            continue;
+        }
+        if let Some(report) = &report {
+            super::node::warn(shared, report.reason, report.message.clone());
+        }
+        written = report;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_other_nodes_with_a_range_of_their_own_are_peers() {
+        let own = OwnNode {
+            name: "own".to_owned(),
+            address: [192, 0, 2, 1].into(),
+            pod_cidr: "10.244.0.0/24".parse().expect("a range"),
+            cluster_cidr: "10.244.0.0/16".parse().expect("a range"),
+            has_vxlan: true,
+        };
+        for (name, range, address, label, ready, expected) in [
+            ("b", "10.244.1.0/24", "192.0.2.2", Some("vxlan"), "True", Some((true, true))),
+            ("b", "10.244.1.0/24", "192.0.2.2", Some("vxlan"), "Unknown", Some((true, false))),
+            ("b", "10.244.1.0/24", "192.0.2.2", Some("direct"), "True", Some((false, true))),
+            ("b", "10.244.1.0/24", "192.0.2.2", None, "True", Some((false, false))),
+            ("own", "10.244.1.0/24", "192.0.2.2", None, "True", None),
+            ("b", "10.244.1.0/24", "192.0.2.1", None, "True", None),
+            ("b", "10.244.1.0/24", "10.244.1.1", None, "True", None),
+            ("b", "10.244.0.0/24", "192.0.2.2", None, "True", None),
+            ("b", "10.0.0.0/8", "192.0.2.2", None, "True", None),
+            ("b", "192.168.0.0/24", "192.0.2.2", None, "True", None),
+            ("b", "", "192.0.2.2", None, "True", None),
+        ] {
+            let node = json!({
+                "metadata": {"name": name, "labels": label.map(|value| json!({LABEL: value}))},
+                "spec": {"podCIDR": range},
+                "status": {"addresses": [{"type": "InternalIP", "address": address}],
+                    "conditions": [{"type": "Ready", "status": ready}]},
+            });
+            let peer = own.peer(&serde_json::from_value(node.clone()).expect("a node"));
+            assert_eq!(peer.map(|it| (it.is_encapsulated, it.is_probed)), expected, "{node}");
+        }
+    }
+}

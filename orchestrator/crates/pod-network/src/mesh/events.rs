@@ -1,0 +1,76 @@
+//! Tells from a notification of the kernel whether entries of peers may be lost. No sockets.
+//!
+//! The mesh's own removals are announced too, but they name no peer that it still has.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use super::Peer;
+use super::filter::Filter;
+use super::links::{Links, PROTOCOL};
+use crate::netlink::{attributes, find, text};
+use crate::{firewalld, nftables};
+
+const NEW_LINK: u16 = 16;
+const DEL_LINK: u16 = 17;
+const NEW_ADDRESS: u16 = 20;
+const DEL_ADDRESS: u16 = 21;
+const NEW_ROUTE: u16 = 24;
+const DEL_ROUTE: u16 = 25;
+const DEL_NEIGHBOUR: u16 = 29;
+/// Routes and neighbours both have a header of this size, and this attribute.
+const HEADER_BYTES: usize = 12;
+const DESTINATION: u16 = 1;
+const ROUTE_PROTOCOL_OFFSET: usize = 5;
+const NFTABLES_HEADER_BYTES: usize = 4;
+const ELEMENTS: u16 = 3;
+
+/// Whether the notification is about the route to a peer.
+pub(crate) fn is_peer_route(kind: u16, body: &[u8]) -> bool {
+    matches!(kind, NEW_ROUTE | DEL_ROUTE) && body.get(ROUTE_PROTOCOL_OFFSET) == Some(&PROTOCOL)
+}
+
+/// For a notification of rtnetlink.
+pub(super) fn loses_route(
+    kind: u16,
+    body: &[u8],
+    links: &Links<'_>,
+    peers: &BTreeMap<String, Peer>,
+) -> bool {
+    let index = body.get(4..8).and_then(|index| index.try_into().ok()).map(u32::from_ne_bytes);
+    let destination = || address(find(body.get(HEADER_BYTES..)?, DESTINATION)?);
+    match kind {
+        // Routes go with their link or their source address, and nobody is told.
+        NEW_LINK | DEL_LINK => [links.device, links.underlay].contains(&index),
+        NEW_ADDRESS | DEL_ADDRESS => true,
+        DEL_ROUTE if is_peer_route(kind, body) => destination()
+            .is_some_and(|lost| peers.values().any(|peer| peer.pod_cidr.network() == lost)),
+        DEL_NEIGHBOUR if index == links.device => destination().is_some_and(|lost| {
+            peers.values().any(|peer| [peer.gateway(), peer.address].contains(&lost))
+        }),
+        _ => false,
+    }
+}
+
+/// For a notification of nf_tables.
+pub(super) fn loses_rule(
+    kind: u16,
+    body: &[u8],
+    filter: &Filter,
+    peers: &BTreeMap<String, Peer>,
+) -> bool {
+    let body = body.get(NFTABLES_HEADER_BYTES..).unwrap_or_default();
+    let table = text(body, nftables::TABLE_NAME);
+    if nftables::changes_rules(kind) {
+        return table == filter.table || table == firewalld::TABLE;
+    }
+    let elements = attributes(find(body, ELEMENTS).unwrap_or_default());
+    let mut keys = elements.filter_map(|(_, element)| address(find(find(element, 1)?, 1)?));
+    nftables::deletes_element(kind)
+        && table == filter.table
+        && keys.any(|lost| peers.values().any(|peer| peer.address == lost))
+}
+
+fn address(bytes: &[u8]) -> Option<Ipv4Addr> {
+    <[u8; 4]>::try_from(bytes).ok().map(Ipv4Addr::from)
+}

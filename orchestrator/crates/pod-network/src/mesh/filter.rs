@@ -1,0 +1,152 @@
+//! The table that guards the vxlan port, and marks what the host's firewall must let through.
+//!
+//! `VXLAN` stands for `udp dport 8472` with this cluster's network identifier:
+//!
+//! ```text
+//! table ip peers-orch-… {
+//!   set nodes { the addresses of the peers }
+//!   chain received { hook prerouting priority raw
+//!     VXLAN iifname orch-… drop                   a pod can forge a node's address
+//!     VXLAN ip daddr OWN notrack }
+//!   chain delivered { hook input priority mangle
+//!     VXLAN ip saddr @nodes ip daddr OWN mark accept
+//!     VXLAN drop
+//!     iifname orch-…-v mark                       without vxlan: ip saddr 10.244.0.0/16
+//!     ip saddr @nodes tcp dport 6443 mark         so for each port of the cluster, and for probes }
+//!   chain routed { hook forward priority mangle
+//!     VXLAN ip daddr @nodes ip saddr != @nodes drop      masquerading would make it a node's
+//!     ct status dnat, from or to a pod or a node: mark }
+//!   chain sent { hook output priority raw
+//!     VXLAN notrack
+//!     to a pod or a node: mark } }
+//! ```
+//!
+//! vxlan has no authentication: whoever reaches the port can send as any pod. Its packets are not
+//! tracked, which saves a look-up and an entry for each flow, and keeps them from being translated.
+//!
+//! Another table cannot name our set. With the mark, one rule in each of the firewall's chains
+//! serves any number of nodes, and opens no port to others. All calls block.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::Ipv4Addr;
+
+use super::{MeshOptions, Vxlan, device_name, probe};
+use crate::expressions::{self as is, Address, TCP, UDP};
+use crate::nftables::{self, Batch, FAMILY_IPV4};
+use crate::ruleset::Side;
+use crate::{Network, NetworkError, kernel};
+
+pub(crate) const TABLE_PREFIX: &str = "peers-";
+const NODES: &str = "nodes";
+const RAW: i32 = -300;
+const MANGLE: i32 = -150;
+/// The 24 bits of the identifier follow the UDP header and four bytes of flags.
+const VNI_OFFSET: u32 = 12;
+
+/// The expressions of one rule.
+type Rule = Vec<u8>;
+
+/// The table of one node.
+#[derive(Debug, Clone)]
+pub(super) struct Filter {
+    pub(super) table: String,
+    /// The name, hook, priority and rules of each.
+    chains: [(&'static str, u32, i32, Vec<Rule>); 4],
+}
+
+impl Filter {
+    pub(super) fn new(network: &Network, options: &MeshOptions) -> Self {
+        let (bridge, cluster) = (&network.config.bridge, network.config.cluster_cidr);
+        let [mut received, mut delivered, mut routed, mut sent] = [const { Vec::<Rule>::new() }; 4];
+        let rule = |parts: &[&[u8]]| parts.concat();
+        let (mark, drop, notrack) = (&is::set_mark(), &is::drop(), &is::notrack());
+        let from_node = &is::in_set(Address::Source, NODES, true);
+        let to_node = &is::in_set(Address::Destination, NODES, true);
+        let from_pod = &is::in_range(Address::Source, cluster);
+        let to_pod = &is::in_range(Address::Destination, cluster);
+        if let Some(Vxlan { port, vni }) = options.vxlan {
+            let vni = is::transport_bytes(VNI_OFFSET, &vni.to_be_bytes()[1..]);
+            let vxlan = &[is::to_port(UDP, port), vni].concat();
+            let to_own = &is::address(Address::Destination, options.address);
+            let from_stranger = &is::in_set(Address::Source, NODES, false);
+            received.push(rule(&[vxlan, &is::link(Side::In, bridge, true), drop]));
+            received.push(rule(&[vxlan, to_own, notrack]));
+            delivered.push(rule(&[vxlan, from_node, to_own, mark, &is::accept()]));
+            delivered.push(rule(&[vxlan, drop]));
+            delivered.push(rule(&[&is::link(Side::In, &device_name(bridge), true), mark]));
+            routed.push(rule(&[vxlan, to_node, from_stranger, drop]));
+            sent.push(rule(&[vxlan, notrack]));
+        } else {
+            delivered.push(rule(&[from_pod, mark]));
+        }
+        let ports = options.tcp_ports.iter().map(|port| (TCP, *port)).chain([(UDP, probe::PORT)]);
+        for (protocol, port) in ports {
+            delivered.push(rule(&[&is::to_port(protocol, port), from_node, mark]));
+        }
+        for end in [from_pod, to_pod, from_node, to_node] {
+            routed.push(rule(&[&is::translated(), end, mark]));
+        }
+        // The firewall has no rules for the links of a plugin.
+        if network.has_plugin() {
+            routed.extend([from_pod, to_pod].map(|end| rule(&[end, mark])));
+        }
+        sent.extend([to_pod, to_node].map(|end| rule(&[end, mark])));
+        let chains = [
+            ("received", nftables::HOOK_PREROUTING, RAW, received),
+            ("delivered", nftables::HOOK_INPUT, MANGLE, delivered),
+            ("routed", nftables::HOOK_FORWARD, MANGLE, routed),
+            ("sent", nftables::HOOK_OUTPUT, RAW, sent),
+        ];
+        Self { table: format!("{TABLE_PREFIX}{bridge}"), chains }
+    }
+
+    /// Adds the `nodes`. Replaces the whole table, in one step, if it lacks a rule or `afresh` is set.
+    pub(super) fn ensure(
+        &self,
+        nodes: &BTreeSet<Ipv4Addr>,
+        afresh: bool,
+    ) -> Result<(), NetworkError> {
+        let mut batch = Batch::new(FAMILY_IPV4, &self.table);
+        if afresh || !self.is_whole().map_err(kernel(&self.table))? {
+            batch.delete_table();
+            batch.add_table();
+            batch.add_address_set(NODES);
+            for (name, hook, priority, rules) in &self.chains {
+                batch.add_base_chain(name, *hook, *priority);
+                rules.iter().for_each(|rule| batch.add_rule(name, None, rule));
+            }
+        }
+        batch.add_addresses(NODES, nodes);
+        batch.commit().map_err(kernel(&self.table))
+    }
+
+    fn is_whole(&self) -> io::Result<bool> {
+        let table = nftables::tables(|name| name == self.table)?.pop().unwrap_or_default();
+        let count = |name| table.chain(name).map(|chain| chain.rules.len());
+        Ok(self.chains.iter().all(|(name, .., rules)| count(name) == Some(rules.len())))
+    }
+
+    /// Changes the set of nodes.
+    pub(super) fn update(
+        &self,
+        gone: &BTreeSet<Ipv4Addr>,
+        new: &BTreeSet<Ipv4Addr>,
+    ) -> Result<(), NetworkError> {
+        let mut batch = Batch::new(FAMILY_IPV4, &self.table);
+        batch.delete_addresses(NODES, gone);
+        batch.add_addresses(NODES, new);
+        batch.commit().map_err(kernel(&self.table))
+    }
+}
+
+/// Removes the table of a bridge, if there is one.
+pub(crate) fn remove(bridge: &str) -> Result<(), NetworkError> {
+    let name = format!("{TABLE_PREFIX}{bridge}");
+    if !nftables::has_table(|found| found == name) {
+        return Ok(());
+    }
+    let mut batch = Batch::new(FAMILY_IPV4, &name);
+    batch.delete_table();
+    batch.commit().map_err(kernel(&name))
+}

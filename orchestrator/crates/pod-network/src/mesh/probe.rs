@@ -1,0 +1,140 @@
+//! Finds the peers whose pods this node cannot reach, and says why.
+//!
+//! A probe is a UDP datagram to a closed port at the peer's address on its bridge, as `traceroute`
+//! sends. It takes the way of pods' packets, and the peer's kernel answers "port unreachable". So
+//! nothing listens for probes, and a busy or restarting peer passes.
+
+use std::io::ErrorKind;
+use std::net::Ipv4Addr;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::net::UdpSocket;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::suspects::{Fault, ROUND_MAX, Suspects};
+use super::{MeshOptions, Peer, Peers, Vxlan};
+
+/// The first port of `traceroute`.
+pub(super) const PORT: u16 = 33434;
+const PERIOD: Duration = Duration::from_secs(5);
+/// Between the rounds that confirm a failure. Linux answers one probe a second.
+const RECHECK: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The headers of IPv4 and UDP.
+const HEADER_BYTES: u32 = 28;
+
+/// Why some peers are unreachable, for a condition of the Node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Report {
+    pub reason: &'static str,
+    pub message: String,
+}
+
+/// Probes the peers of one node, a few at a time.
+#[derive(Debug)]
+pub struct Prober {
+    peers: Peers,
+    vxlan: Option<Vxlan>,
+    suspects: Suspects,
+    started: Instant,
+}
+
+impl Prober {
+    /// For the node `name`.
+    pub fn new(name: &str, options: &MeshOptions, peers: Peers) -> Self {
+        Self { peers, vxlan: options.vxlan, suspects: Suspects::new(name), started: Instant::now() }
+    }
+
+    /// Waits a few seconds and probes. `None` if no peer is known to be unreachable.
+    #[tasks::boxed]
+    pub async fn next(&mut self) -> Option<Report> {
+        sleep(PERIOD).await;
+        self.round().await;
+        // Twice is enough for the suspects of the first round.
+        for _ in 0..2 {
+            if self.suspects.is_undecided() {
+                sleep(RECHECK).await;
+                self.round().await;
+            }
+        }
+        self.suspects.retain(&self.peers.lock().by_name);
+        report(&self.suspects.unreachable(self.started.elapsed()), self.vxlan, self.mtu())
+    }
+
+    fn mtu(&self) -> u32 {
+        self.peers.0.mtu.load(Ordering::Relaxed)
+    }
+
+    async fn round(&mut self) {
+        let (round, mtu) = (self.suspects.round(&self.peers.lock().by_name), self.mtu());
+        let probes =
+            round.iter().map(|(name, peer)| probe(peer, mtu, self.suspects.contains(name)));
+        let faults = join_all(probes).await;
+        for ((name, peer), fault) in round.into_iter().zip(faults) {
+            self.suspects.record(name, peer, fault, self.started.elapsed());
+        }
+    }
+}
+
+/// Sends a packet of full size, and to a suspect also those that tell the faults apart.
+async fn probe(peer: &Peer, mtu: u32, is_suspect: bool) -> Option<Fault> {
+    let small = async |address| is_suspect && answers(address, 0).await;
+    let full = answers(peer.gateway(), mtu.saturating_sub(HEADER_BYTES));
+    match tokio::join!(full, small(peer.gateway()), small(peer.address)) {
+        (true, ..) => None,
+        (false, true, _) => Some(Fault::Size),
+        (false, false, true) => Some(Fault::Blocked),
+        (false, false, false) => Some(Fault::Silent),
+    }
+}
+
+async fn answers(address: Ipv4Addr, bytes: u32) -> bool {
+    let exchange = async {
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
+        socket.connect((address, PORT)).await?;
+        socket.send(&vec![0; bytes as usize]).await?;
+        socket.recv(&mut [0]).await
+    };
+    match timeout(ANSWER_TIMEOUT, exchange).await {
+        Ok(Ok(_)) => true,
+        Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
+        Err(_) => false,
+    }
+}
+
+fn report(unreachable: &[(&str, Peer, Fault)], vxlan: Option<Vxlan>, mtu: u32) -> Option<Report> {
+    // Peers that nothing reaches come before those that lose only large packets.
+    let is_size = unreachable.iter().all(|(.., fault)| *fault == Fault::Size);
+    let named = unreachable.iter().filter(|(.., fault)| (*fault == Fault::Size) == is_size);
+    let is_encapsulated = named.clone().next()?.1.is_encapsulated;
+    let names = Vec::from_iter(named.map(|(name, peer, _)| format!("{name} ({})", peer.address)));
+    let more = if unreachable.len() == ROUND_MAX { " and perhaps more" } else { "" };
+    let pods = format!("the pods of {}{more}", names.join(", "));
+    let (reason, message) = match vxlan.filter(|_| is_encapsulated) {
+        _ if is_size => (
+            "LargePacketsLost",
+            format!(
+                "small packets reach {pods}, but those of {mtu} bytes do not; start the nodes with \
+                 a lower --mtu"
+            ),
+        ),
+        Some(Vxlan { port, .. }) => (
+            "VxlanBlocked",
+            format!(
+                "cannot reach {pods} by vxlan; allow UDP port {port} between the nodes, in both \
+                 directions"
+            ),
+        ),
+        None => (
+            "DirectRouteFailed",
+            format!(
+                "cannot reach {pods} by a direct route; the nodes must be on one link that passes \
+                 the addresses of pods, or else use --pod-network vxlan"
+            ),
+        ),
+    };
+    Some(Report { reason, message })
+}
