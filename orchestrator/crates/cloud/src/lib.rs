@@ -51,6 +51,11 @@ pub trait Provider: Send + Sync {
     /// Deletes the load balancer of a Service, if there is one.
     fn delete_load_balancer<'a>(&'a self, service: &'a Key) -> Call<'a, ()>;
 
+    /// Whether it routes the nodes' pod ranges. If not, the three methods below are never called.
+    fn has_routes(&self) -> bool {
+        true
+    }
+
     /// The destinations of the cluster's routes.
     fn routes(&self) -> Call<'_, Vec<Cidr>>;
 

@@ -25,13 +25,19 @@ pub struct Local {
     address: IpAddr,
     /// The route metric that identifies this cluster's routes.
     metric: u32,
+    has_routes: bool,
     ports: Mutex<Ports>,
 }
 
 impl Local {
     /// The provider of this machine, which is `node` at `address`.
     pub fn new(node: &str, address: IpAddr, metric: u32) -> Self {
-        Self { node: node.to_owned(), address, metric, ports: Mutex::default() }
+        Self { node: node.to_owned(), address, metric, has_routes: true, ports: Mutex::default() }
+    }
+
+    /// The same, making routes only if `has_routes`: `up` has a pod network that makes them.
+    pub fn with_routes(self, has_routes: bool) -> Self {
+        Self { has_routes, ..self }
     }
 
     fn ports(&self) -> MutexGuard<'_, Ports> {
@@ -142,6 +148,10 @@ impl Provider for Local {
     fn delete_load_balancer<'a>(&'a self, service: &'a Key) -> Call<'a, ()> {
         self.release(service);
         Box::pin(ready(Ok(())))
+    }
+
+    fn has_routes(&self) -> bool {
+        self.has_routes
     }
 
     fn routes(&self) -> Call<'_, Vec<Cidr>> {

@@ -1,4 +1,4 @@
-//! Keeps a route to the pod range of each node.
+//! Keeps a route to the pod range of each node, unless the pod network has its own.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -24,10 +24,10 @@ impl RouteController {
         cluster: Cidr,
     ) -> (Self, WorkQueue<()>) {
         let (nodes, work) = (context.caches.get::<Node>(), WorkQueue::default());
-        let queue = work.clone();
+        let (queue, has_routes) = (work.clone(), provider.has_routes());
         nodes.subscribe(move |change| {
             let of = |node: &Arc<Node>| route(node, cluster);
-            if change.old.and_then(of) != change.new.and_then(of) {
+            if has_routes && change.old.and_then(of) != change.new.and_then(of) {
                 queue.add(());
             }
         });
@@ -48,7 +48,7 @@ impl Controller for RouteController {
     const NAME: &'static str = "route-controller";
 
     fn keys(&self) -> Vec<()> {
-        vec![()]
+        Vec::from_iter(self.provider.has_routes().then_some(()))
     }
 
     async fn reconcile(&self, (): &(), api: &Api) -> Result<Next, Error> {

@@ -33,7 +33,7 @@ pub(super) fn start(setup: &Setup<'_>, context: &Context, tasks: &Tasks, root: &
         tasks.spawn("cloud controller", root, async move {
             // A restart must not hand the ports of Ingresses to a Service that waits for them.
             let _ = ingress_has_ports.await;
-            cloud::run(context, Arc::new(local), range).await
+            cloud::run(context, Arc::new(local.with_routes(false)), range).await
         });
     }
     let (context, stop) = (context.separate(), tasks.token());

@@ -232,6 +232,8 @@ pub fn cloud_controller(args: &args::Proxy) -> anyhow::Result<()> {
     let node_name =
         node_name::resolve(args.node_name.as_deref(), &args.component.data.data_dir, &host_name)?;
     let local = cloud::Local::new(&node_name, node_address(ranges)?, footprint.metric);
+    let membership = join::Membership::read(&absolute(&args.component.data.data_dir)?)?;
+    let local = local.with_routes(membership.is_none());
     run(&args.component, Some(ranges), async |component| {
         let provider = std::sync::Arc::new(local);
         let cloud = cloud::run(component.leader_elected()?, provider, ranges.cluster);
