@@ -27,6 +27,7 @@ mod local_path;
 mod log_reader;
 mod logs;
 mod node;
+mod peers;
 pub mod pod;
 mod pod_workers;
 pub mod probes;
@@ -287,6 +288,7 @@ pub async fn run_with(
             Box::pin(local_path::run(&shared, background_stop.clone())),
             Box::pin(shared.csi.run(shared.config.context.separate(), background_stop.clone())),
             background_stop.run_until_cancelled(shared.network.maintain()),
+            background_stop.run_until_cancelled(Box::pin(peers::run(&shared))),
             images::gc::run(shared.images.clone(), background_stop.clone()),
             node_pods::follow_with(
                 &shared.config.context,

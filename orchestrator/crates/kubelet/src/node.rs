@@ -99,6 +99,7 @@ async fn keep_status(shared: &Shared, port: u16, mut images: Value) {
     let key = Key::cluster(&shared.config.node_name);
     let (mut nodes, mut pressures) =
         (shared.nodes.revisions(), shared.evictions.pressures.subscribe());
+    let mut network = shared.network.problem();
     let mut ticks = tokio::time::interval(HEARTBEAT);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     shared.nodes.synced().await;
@@ -114,6 +115,7 @@ async fn keep_status(shared: &Shared, port: u16, mut images: Value) {
             tokio::select! {
                 Ok(()) = nodes.changed() => {}
                 Ok(()) = pressures.changed() => {}
+                Ok(()) = network.changed() => break,
                 () = shared.shutting_down.cancelled(), if !shutting_down => {}
                 now = ticks.tick() => if now >= due || list_images(shared).await != images {
                     break;
@@ -132,10 +134,17 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
         let condition = node.condition(pressure.condition());
         condition.is_some_and(|it| it.is_true()) == pressures.contains(pressure)
     };
-    let ready = if shared.shutting_down.is_cancelled() { "False" } else { "True" };
+    let ready = if not_ready(shared).is_some() { "False" } else { "True" };
     node.status.allocatable == allocatable(&shared.options.node, node.status.capacity.clone())
         && node.condition("Ready").is_some_and(|it| it.status == ready)
         && Pressure::ALL.iter().all(shows)
+        && super::peers::is_labelled(node, &shared.options.network)
+}
+
+/// Why the node is not ready, if so.
+fn not_ready(shared: &Shared) -> Option<String> {
+    let shutdown = shared.shutting_down.is_cancelled().then(|| "node is shutting down".to_owned());
+    shutdown.or_else(|| shared.network.problem().borrow().clone())
 }
 
 /// Writes the Node and its status, however long that takes. Returns the images that it lists.
@@ -171,7 +180,9 @@ async fn describe(shared: &Shared, marks: &[Mark]) -> Result<(), Status> {
     let (backend, actor, name) = (shared.backend(), &shared.actor, &shared.config.node_name);
     let key = Key::cluster(name);
     let describe = |node: &mut Object| {
-        for (name, value) in labels(name) {
+        for (name, value) in
+            labels(name).into_iter().chain(super::peers::label(&shared.options.network))
+        {
             node.set_label(name, value);
         }
         marks::apply(node, &shared.options.node, marks);
@@ -199,9 +210,8 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
     let name = &shared.config.node_name;
     let update = |node: &mut Object| {
         let pressures = shared.evictions.pressures.borrow().clone();
-        let (old, shutting_down) =
-            (node.items("/status/conditions"), shared.shutting_down.is_cancelled());
-        let conditions = conditions(old, &pressures, shutting_down, Timestamp::now());
+        let (old, not_ready) = (node.items("/status/conditions"), not_ready(shared));
+        let conditions = conditions(old, &pressures, not_ready.as_deref(), Timestamp::now());
         node.set("/status/conditions", conditions);
         allocatable::report(node, &shared.options.node, &shared.config.data_dir);
         let addresses = json!([
@@ -241,7 +251,7 @@ fn architecture() -> &'static str {
 fn conditions(
     old: &[Value],
     pressures: &BTreeSet<Pressure>,
-    shutting_down: bool,
+    not_ready: Option<&str>,
     now: Timestamp,
 ) -> Vec<Value> {
     let now = time::seconds(now);
@@ -258,8 +268,8 @@ fn conditions(
         let holds = pressures.contains(&pressure);
         condition(pressure.condition(), holds, pressure.describe(holds))
     }));
-    own.push(if shutting_down {
-        condition("Ready", false, ("NotReady", "node is shutting down"))
+    own.push(if let Some(why) = not_ready {
+        condition("Ready", false, ("NotReady", why))
     } else {
         condition("Ready", true, ("Ready", "kubelet is posting ready status"))
     });
@@ -345,8 +355,8 @@ mod tests {
     fn conditions_keep_their_times_until_they_change() {
         let at = |time: &str| time.parse().expect("a time");
         let (first, second) = ("2026-01-01T00:00:00Z", "2026-01-01T00:05:00Z");
-        let before = conditions(&[json!({"type": "Other"})], &BTreeSet::new(), false, at(first));
-        let after = conditions(&before, &[Pressure::Disk].into(), false, at(second));
+        let before = conditions(&[json!({"type": "Other"})], &BTreeSet::new(), None, at(first));
+        let after = conditions(&before, &[Pressure::Disk].into(), None, at(second));
         let [_, disk, _, ready, other] = after.as_slice() else { panic!("{after:?}") };
         assert_eq!([&ready["lastTransitionTime"], &ready["lastHeartbeatTime"]], [first, second]);
         assert_eq!(disk["lastTransitionTime"], second);

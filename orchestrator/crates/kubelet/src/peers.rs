@@ -31,7 +31,8 @@ pub(super) fn label(options: &Options) -> Option<(&'static str, &'static str)> {
 
 /// Whether the Node has its [`label`].
 pub(super) fn is_labelled(node: &Node, options: &Options) -> bool {
-    label(options).is_none_or(|(name, value)| node.meta.labels.get(name).is_some_and(|it| it == value))
+    label(options)
+        .is_none_or(|(name, value)| node.meta.labels.get(name).is_some_and(|it| it == value))
 }
 
 /// Connects this node to the others, until it is dropped.
@@ -81,7 +82,8 @@ impl OwnNode {
             pod_cidr,
             address,
             is_encapsulated: self.has_vxlan && transport.is_some_and(|it| it == VXLAN),
-            is_probed: transport.is_some() && node.condition("Ready").is_some_and(|it| it.is_true()),
+            is_probed: transport.is_some()
+                && node.condition("Ready").is_some_and(|it| it.is_true()),
         })
     }
 }
@@ -98,13 +100,16 @@ async fn report(shared: &Shared, options: &MeshOptions, peers: &Peers) {
     loop {
         let report = prober.next().await;
         let node = shared.nodes.get(&key);
-        let is_shown = node.is_some_and(|node| node.condition(CONDITION).is_some_and(|it| it.is_true()));
+        let is_shown =
+            node.is_some_and(|node| node.condition(CONDITION).is_some_and(|it| it.is_true()));
         if report == written && is_shown == report.is_some() {
             continue;
         }
         let (status, reason, message) = match &report {
             Some(report) => ("True", report.reason, report.message.as_str()),
-            None => ("False", "PeersReachable", "no Ready node fails the probes of the pod network"),
+            None => {
+                ("False", "PeersReachable", "no Ready node fails the probes of the pod network")
+            }
         };
         let set = |node: &mut Object| {
             set_condition(node, Condition { kind: CONDITION, status, reason, message }, api.now());

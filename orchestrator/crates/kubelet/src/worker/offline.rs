@@ -122,6 +122,9 @@ impl RunningPod {
 
 /// The address that the node has given to a pod; none to one in the host's network.
 fn pod_address(data_dir: &Path, uid: &str) -> Option<IpAddr> {
+    if let Some(address) = pod_network::plugin_address(&data_dir.join("kubelet"), uid) {
+        return Some(address.into());
+    }
     let text = std::fs::read(data_dir.join("kubelet/addresses.json")).ok()?;
     serde_json::from_slice::<Value>(&text).ok()?["held"][uid].as_str()?.parse().ok()
 }
