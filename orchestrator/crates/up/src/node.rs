@@ -88,9 +88,12 @@ pub(super) async fn start(
     };
     let config = config.config(context.clone(), listener, setup.node_ip)?;
     let mut options = setup.options.kubelet.build()?;
+    let mut ports = Vec::from_iter(setup.config.node.as_ref().map(|node| node.kubelet_port));
     if *role == join::Role::Master {
         options = super::node_flags::control_plane(options);
+        ports.push(setup.config.api.port());
     }
+    setup.options.transport.apply(&mut options.network, setup.membership, setup.node_ip, ports)?;
     node.spawn("kubelet", root, kubelet::run_with(config, options, node.token(), shutdown.clone()));
 
     super::services::start(cluster, setup, context)?;
@@ -103,7 +106,9 @@ pub(super) async fn start(
     // One from the future is older: the clock was set back.
     let is_new = |at| (started..=jiff::Timestamp::now()).contains(&at);
     wait_until(&leases, || heartbeat().is_some_and(is_new)).await;
-    wait_until(&nodes, || nodes.get(&key).is_some_and(|node| is_ready(&node))).await;
+    // A CNI plugin is usually installed after the start, and the node is NotReady until then.
+    let has_plugin = settings.transport == join::Transport::Cni;
+    wait_until(&nodes, || nodes.get(&key).is_some_and(|node| has_plugin || is_ready(&node))).await;
     Ok(())
 }
 
