@@ -1,26 +1,28 @@
 //! A whole cluster by `orchestrator up`, in a namespace of its own, driven by the real `kubectl`.
 
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::Arc;
 
 use nix::sys::signal::Signal;
-use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::process::{Process, eventually};
+use crate::kubectl::Kubectl;
+use crate::process::Process;
 use crate::tools;
-use crate::world::{World, run, text};
+use crate::world::{World, text};
 
 /// What `up` prints when the node is Ready.
 const READY: &str = "is ready";
 
-/// A running cluster. Dropping it runs `down --purge`.
+/// A running cluster, and a [`Kubectl`] for it. Dropping it runs `down --purge`.
 pub struct Cluster {
     /// The machine it runs on.
     pub world: Arc<World>,
     /// The `up` process.
     pub process: Process,
+    client: Kubectl,
     dir: TempDir,
     /// What `up` is started with, besides the places of its files.
     pub flags: Vec<String>,
@@ -54,7 +56,8 @@ impl Cluster {
         prepare(dir.path());
         let mut command = up(&world, dir.path(), &flags);
         let process = Process::start(&mut command, &dir.path().join("up.log"));
-        let mut cluster = Self { world, process, dir, flags };
+        let client = Kubectl::new(Arc::clone(&world), dir.path());
+        let mut cluster = Self { world, process, client, dir, flags };
         cluster.process.wait_for(READY, 0);
         cluster
     }
@@ -82,13 +85,6 @@ impl Cluster {
         assert!(self.process.wait().success(), "up failed: {}", self.process.output());
     }
 
-    /// Applies objects in YAML or JSON.
-    pub fn apply(&self, manifest: &str) {
-        let file = tempfile::NamedTempFile::new_in(self.dir()).expect("the folder is ours");
-        std::fs::write(&file, manifest).expect("the folder is ours");
-        run(self.kubectl_command("apply -f").arg(file.path()));
-    }
-
     /// The folder that holds data, kubeconfig and log of this cluster.
     pub fn dir(&self) -> &Path {
         self.dir.path()
@@ -97,38 +93,6 @@ impl Cluster {
     /// The data folder given to `up`.
     pub fn data_dir(&self) -> PathBuf {
         data_dir(self.dir.path())
-    }
-
-    /// A kubectl command, arguments split at blanks.
-    pub fn kubectl_command(&self, args: &str) -> Command {
-        let mut command = self.world.command(tools::required("kubectl"));
-        command.env("KUBECONFIG", kubeconfig(self.dir.path())).env("HOME", self.dir.path());
-        command.args(args.split_whitespace());
-        command
-    }
-
-    /// Runs kubectl and returns what it printed.
-    ///
-    /// # Panics
-    /// When it fails.
-    pub fn kubectl(&self, args: &str) -> String {
-        run(&mut self.kubectl_command(args))
-    }
-
-    /// Runs kubectl whatever comes of it.
-    pub fn try_kubectl(&self, args: &str) -> Output {
-        self.kubectl_command(args).output().expect("kubectl starts")
-    }
-
-    /// An object or a list, as JSON.
-    pub fn json(&self, args: &str) -> Value {
-        let text = self.kubectl(&format!("get {args} -o json"));
-        serde_json::from_str(&text).expect("kubectl prints JSON")
-    }
-
-    /// The items of a list.
-    pub fn items(&self, args: &str) -> Vec<Value> {
-        self.json(args)["items"].as_array().cloned().unwrap_or_default()
     }
 
     /// One HTTP GET from the machine itself: the body, or what went wrong.
@@ -173,18 +137,13 @@ impl Cluster {
     pub fn pids_of(&self, uid: &str) -> Vec<i32> {
         crate::process::in_cgroup(uid)
     }
+}
 
-    /// Waits until `kubectl get ARGS -o json` satisfies a condition on its items.
-    pub fn eventually_items(
-        &self,
-        args: &str,
-        what: &str,
-        ok: impl Fn(&[Value]) -> bool,
-    ) -> Vec<Value> {
-        eventually(what, || {
-            let items = self.items(args);
-            ok(&items).then_some(items)
-        })
+impl Deref for Cluster {
+    type Target = Kubectl;
+
+    fn deref(&self) -> &Kubectl {
+        &self.client
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::process::Output;
+use std::process::{Command, Output};
 use std::sync::Arc;
 
 use nix::sys::signal::Signal;
@@ -25,6 +25,16 @@ fn host(outside: &World) -> Arc<World> {
     ip(outside, "link set eth0 up");
     ip(&host, &format!("route add default via {OUTSIDE}"));
     Arc::new(host)
+}
+
+/// Gives this thread, and what it starts, a `resolv.conf` as systemd-resolved writes it.
+fn with_stub_resolver() -> tempfile::NamedTempFile {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, "nameserver 127.0.0.53\n").expect("it is ours");
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).expect("root may");
+    run(Command::new("mount").args(["--make-rslave", "/"]));
+    run(Command::new("mount").arg("--bind").arg(file.path()).arg("/etc/resolv.conf"));
+    file
 }
 
 fn ip(world: &World, args: &str) -> String {
@@ -59,6 +69,7 @@ fn a_local_cluster_lives_from_up_to_purge() {
     }
     let outside = World::new("local-outside");
     let host = host(&outside);
+    let _resolv_conf = with_stub_resolver();
     let state = || ["-brief address", "route"].map(|what| ip(&host, what).lines().count());
     let before = state();
     let config = tempfile::NamedTempFile::new().expect("a file");
@@ -69,6 +80,7 @@ fn a_local_cluster_lives_from_up_to_purge() {
     flags_and_the_configuration_reach_the_machines(&cluster);
     the_host_reaches_services_pods_and_ingresses(&cluster);
     machines_reach_the_outside_and_nothing_leaks(&cluster, &outside);
+    machines_ask_the_name_server_on_the_hosts_loopback(&cluster);
     commands_work_on_the_top_directory(&cluster);
     a_machine_stops_and_starts(&cluster);
     sigterm_leaves_the_pods_and_larger_numbers_grow_the_cluster(&mut cluster);
@@ -141,6 +153,24 @@ fn machines_reach_the_outside_and_nothing_leaks(cluster: &Machines, outside: &Wo
     let said = fails(&cluster.orchestrator(&["machine", "start", "bare"]));
     assert!(said.contains("bare has not joined the cluster"), "{said}");
     succeeds(&cluster.orchestrator(&["machine", "rm", "bare"]));
+}
+
+fn machines_ask_the_name_server_on_the_hosts_loopback(cluster: &Machines) {
+    // Answers every question with the address 192.0.2.7.
+    let script = "import socket
+server = socket.socket(type=socket.SOCK_DGRAM)
+server.bind(('127.0.0.53', 53))
+while True:
+    query, client = server.recvfrom(512)
+    answer = bytes.fromhex('c00c 0001 0001 00000001 0004 c0000207')
+    server.sendto(query[:2] + bytes.fromhex('8180 0001 0001 0000 0000') + query[12:] + answer, client)";
+    let mut server = cluster.world.command("python3");
+    let _server = Process::start(server.args(["-c", script]), &cluster.dir().join("stub.log"));
+    eventually("the name is resolved", || {
+        let mut getent = cluster.nodes[0].command("getent");
+        getent.args(["ahostsv4", "nas.example"]).env("RES_OPTIONS", "timeout:1 attempts:1");
+        text(&getent.output().ok()?).starts_with("192.0.2.7").then_some(())
+    });
 }
 
 fn commands_work_on_the_top_directory(cluster: &Machines) {

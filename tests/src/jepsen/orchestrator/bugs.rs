@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use super::history::{GUARDED, History, STATEFUL};
-use super::processes;
+use super::{api, processes};
 use crate::machines::Machines;
 use crate::process::eventually;
 use crate::world::run;
@@ -83,15 +83,13 @@ impl Bug {
 }
 
 fn force_delete(cluster: &Machines, marker: &str) {
-    let on_nodes = cluster.items(&format!("pods -l app={STATEFUL}"));
-    let on_nodes = on_nodes.iter().filter_map(|pod| {
-        let mut nodes = cluster.nodes.iter();
-        Some((
-            pod["metadata"]["name"].as_str()?,
-            nodes.find(|it| pod["spec"]["nodeName"] == it.name())?,
-        ))
-    });
-    let (pod, node) = on_nodes.min_by_key(|(pod, _)| *pod).expect("a pod runs on a node");
+    // A frozen master might take the API with it, so the pod first moves to a node.
+    let (pod, masters) = (format!("{STATEFUL}-0"), "-l node-role.kubernetes.io/control-plane");
+    cluster.kubectl(&format!("cordon {masters}"));
+    cluster.kubectl(&format!("delete pod {pod}"));
+    let moved = cluster.eventually_json(&format!("pod {pod}"), "it has moved", api::is_ready);
+    cluster.kubectl(&format!("uncordon {masters}"));
+    let node = cluster.named(&api::text(&moved["spec"]["nodeName"]));
     cluster.kubectl(&format!("cordon {}", node.name()));
     node.freeze();
     cluster.kubectl(&format!("delete pod {pod} --force --grace-period=0 --wait=false"));
