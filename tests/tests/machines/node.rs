@@ -13,7 +13,7 @@ use tests::world::text;
 
 const FLAGS: [&str; 2] = ["--node-label=rack=r1", "--node-taint=dedicated=test:NoSchedule"];
 /// So that a watch soon loses its history.
-const MASTER_FLAGS: [&str; 1] = ["--compaction-interval=1s"];
+const MASTER_FLAGS: [&str; 1] = ["--compaction-interval=1"];
 
 #[test]
 fn a_joined_node_runs_pods_with_and_without_a_master() {
