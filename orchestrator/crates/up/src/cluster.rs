@@ -182,8 +182,9 @@ impl Cluster {
             super::exposure::start(setup, &context, &self.control, &self.root);
             let edge = Context::new(registry.clone(), &self.edge, &self.root);
             super::master_tunnels::start(self, setup, &edge, listener.local_addr()?.port())?;
-            Box::pin(node::start(self, &setup.node()?, &edge, share(listener)?)).await?;
-            progress.done("node", &format!("{} is Ready", setup.config.node_name));
+            let state =
+                Box::pin(node::start(self, &setup.node()?, &edge, share(listener)?)).await?;
+            progress.done("node", &state);
         } else {
             super::exposure::start_for_other_nodes(setup, &context, &self.control, &self.root)?;
         }

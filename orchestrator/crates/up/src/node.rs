@@ -63,13 +63,14 @@ impl NodeKeys {
     }
 }
 
-/// Starts the parts in the stages of `cluster`, and waits until the node is Ready.
+/// Starts the parts in the stages of `cluster`, and waits until the node is Ready. Returns the line
+/// that says so.
 pub(super) async fn start(
     cluster: &Cluster,
     setup: &NodeSetup<'_>,
     context: &Context,
     listener: TcpListener,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<String> {
     let Cluster { root, node, shutdown, .. } = cluster;
     let Membership { role, pod_cidr, settings, .. } = setup.membership;
     let (name, ranges) = (&setup.config.node_name, Ranges::of(settings));
@@ -109,7 +110,8 @@ pub(super) async fn start(
     // A CNI plugin is usually installed after the start, and the node is NotReady until then.
     let has_plugin = settings.transport == join::Transport::Cni;
     wait_until(&nodes, || nodes.get(&key).is_some_and(|node| has_plugin || is_ready(&node))).await;
-    Ok(())
+    let waits = has_plugin && !nodes.get(&key).is_some_and(|node| is_ready(&node));
+    Ok(format!("{name} is {}", if waits { "NotReady until it has a CNI plugin" } else { "Ready" }))
 }
 
 fn is_ready(node: &Node) -> bool {

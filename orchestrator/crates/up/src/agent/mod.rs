@@ -111,11 +111,11 @@ impl<'a> Agent<'a> {
         let start = async {
             start_tunnel(&cluster, &client, &setup, self.listener.local_addr()?.port());
             let listener = cluster::share(&self.listener)?;
-            tokio::select! {
+            let state = tokio::select! {
                 started = Box::pin(node::start(&cluster, &setup, &context, listener)) => started?,
                 never = stall::report(&log) => match never {},
-            }
-            announce(progress, &config.node_name, std::mem::replace(&mut self.was_ready, true));
+            };
+            announce(progress, &state, std::mem::replace(&mut self.was_ready, true));
             std::future::pending().await
         };
         let outcome = tokio::select! {
@@ -204,8 +204,8 @@ fn start_tunnel(cluster: &Cluster, client: &rest::Client, setup: &NodeSetup<'_>,
     edge.spawn("tunnel", root, tunnel::run(client.clone(), targets, edge.token()));
 }
 
-fn announce(progress: &mut Progress, name: &str, again: bool) {
-    progress.done("node", &format!("{name} is Ready"));
+fn announce(progress: &mut Progress, state: &str, again: bool) {
+    progress.done("node", state);
     notify::ready("The node is ready");
     let total = progress.total();
     if again {
