@@ -42,6 +42,7 @@ mod sysctl;
 
 pub use link::in_namespace;
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -265,6 +266,23 @@ pub fn alias(owner: &str) -> &str {
     &owner[..owner.floor_char_boundary(ALIAS_BYTES)]
 }
 
+/// Lets these masters, and no former ones, reach TCP `port` through the host's firewall, also before
+/// the node of `bridge` runs. Returns a line for each chain that still refuses.
+#[tasks::boxed]
+pub async fn admit_masters(
+    bridge: String,
+    port: u16,
+    masters: BTreeSet<Ipv4Addr>,
+    no_firewall_rules: bool,
+) -> Result<Vec<String>, NetworkError> {
+    blocking(move || {
+        mesh::mark_masters(&bridge, port, &masters)?;
+        let open = || firewall::open(Traffic::Marked, !no_firewall_rules);
+        Ok(if masters.is_empty() { Vec::new() } else { open() })
+    })
+    .await
+}
+
 /// Undoes what only the node's state in `folder` tells of: the work of CNI plugins, and the
 /// addresses that firewalld trusts. Returns the failures.
 #[tasks::boxed]
@@ -272,7 +290,7 @@ pub async fn release(folder: &Path) -> Vec<NetworkError> {
     let mut failures = cni::release_all(folder).await;
     let folder = folder.to_owned();
     let distrust = move || {
-        let none = std::collections::BTreeSet::new();
+        let none = BTreeSet::new();
         if firewalld::runs() { firewalld::trust_sources(&folder, &none, true) } else { Ok(()) }
     };
     failures.extend(blocking(distrust).await.err());
@@ -295,6 +313,7 @@ pub async fn remove(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
         let close = |traffic| firewall::close(traffic).map_err(kernel("removing firewall rules"));
         let outcomes = [
             mesh::remove_filter(&bridge),
+            mesh::mark_masters(&bridge, 0, &BTreeSet::new()),
             close(Traffic::Bridge(&bridge)),
             if firewall::has_marks() { Ok(()) } else { close(Traffic::Marked) },
             forwarding::disable(&bridge, &links).map_err(kernel("turning off forwarding")),

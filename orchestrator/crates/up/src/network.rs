@@ -1,11 +1,13 @@
 //! The flags of the pod network and of the cluster's name server.
 
+mod masters;
 mod transport;
 
 use std::path::PathBuf;
 
 use anyhow::Context as _;
 
+pub(crate) use self::masters::StoreFirewall;
 pub use self::transport::TransportOptions;
 use api::validate::names::dns_subdomain;
 

@@ -140,13 +140,43 @@ impl Filter {
     }
 }
 
-/// Removes the table of a bridge, if there is one.
-pub(crate) fn remove(bridge: &str) -> Result<(), NetworkError> {
-    let name = format!("{TABLE_PREFIX}{bridge}");
-    if !nftables::has_table(|found| found == name) {
-        return Ok(());
+/// Makes a further table that marks TCP from and to `port` of these masters, or removes it if there
+/// are none. Members of the store must reach each other before their nodes can know of each other.
+pub(crate) fn mark_masters(
+    bridge: &str,
+    port: u16,
+    masters: &BTreeSet<Ipv4Addr>,
+) -> Result<(), NetworkError> {
+    let name = format!("{TABLE_PREFIX}{bridge}-store");
+    if masters.is_empty() {
+        return remove_table(&name);
     }
     let mut batch = Batch::new(FAMILY_IPV4, &name);
     batch.delete_table();
+    batch.add_table();
+    batch.add_address_set(NODES);
+    batch.add_addresses(NODES, masters);
+    for (chain, hook, other) in [
+        ("delivered", nftables::HOOK_INPUT, Address::Source),
+        ("sent", nftables::HOOK_OUTPUT, Address::Destination),
+    ] {
+        batch.add_base_chain(chain, hook, MANGLE);
+        let rule = [is::to_port(TCP, port), is::in_set(other, NODES, true), is::set_mark()];
+        batch.add_rule(chain, None, &rule.concat());
+    }
     batch.commit().map_err(kernel(&name))
+}
+
+/// Removes the table of a bridge, if there is one.
+pub(crate) fn remove(bridge: &str) -> Result<(), NetworkError> {
+    remove_table(&format!("{TABLE_PREFIX}{bridge}"))
+}
+
+fn remove_table(name: &str) -> Result<(), NetworkError> {
+    if !nftables::has_table(|found| found == name) {
+        return Ok(());
+    }
+    let mut batch = Batch::new(FAMILY_IPV4, name);
+    batch.delete_table();
+    batch.commit().map_err(kernel(name))
 }

@@ -34,7 +34,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 pub(crate) use self::events::is_peer_route;
 use self::filter::Filter;
-pub(crate) use self::filter::{TABLE_PREFIX, remove as remove_filter};
+pub(crate) use self::filter::{TABLE_PREFIX, mark_masters, remove as remove_filter};
 use self::links::Links;
 pub(crate) use self::links::{device_name, pod_mtu, remove_device};
 pub use self::probe::{Prober, Report};
