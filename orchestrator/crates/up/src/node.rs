@@ -92,7 +92,7 @@ pub(super) async fn start(
     let mut ports = Vec::from_iter(setup.config.node.as_ref().map(|node| node.kubelet_port));
     if *role == join::Role::Master {
         options = super::node_flags::control_plane(options);
-        ports.push(setup.config.api.port());
+        ports.extend([setup.config.api.port(), setup.options.member.store_peer_port]);
     }
     setup.options.transport.apply(&mut options.network, setup.membership, setup.node_ip, ports)?;
     node.spawn("kubelet", root, kubelet::run_with(config, options, node.token(), shutdown.clone()));

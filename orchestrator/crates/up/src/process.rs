@@ -149,7 +149,9 @@ impl<'a> Process<'a> {
                 count => progress.done("certificates", &format!("{count} made")),
             }
             let address = Some(watch.node_ip).filter(|ip| *ip != self.ranges.bridge());
-            let member = LocalMember::new(self.config, &self.options.member, address);
+            let mut member = LocalMember::new(self.config, &self.options.member, address);
+            let firewall = || super::network::StoreFirewall::new(&self.footprint, self.options);
+            member.firewall = self.config.node.is_some().then(firewall);
             match Box::pin(start_store(self.config, &pki, &member, progress)).await {
                 Err(error) if self.may_pass(&error) => {
                     let line = format!("waiting for the store: {error:#}");

@@ -50,6 +50,7 @@ impl LocalMember {
             if let Ok(roster) = read_roster(store, false).await {
                 let now = self.to_remember(&roster);
                 if remembered.as_ref() != Some(&now) {
+                    self.admit(&now.api_servers).await;
                     match now.write(&self.data_dir) {
                         Ok(()) => remembered = Some(now),
                         Err(error) => logging::debug!("{error:#}"),

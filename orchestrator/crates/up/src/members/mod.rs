@@ -86,6 +86,7 @@ pub(crate) struct LocalMember {
     api_port: u16,
     join_timeout: Duration,
     masters: Masters,
+    pub(crate) firewall: Option<crate::network::StoreFirewall>,
 }
 
 impl LocalMember {
@@ -101,6 +102,14 @@ impl LocalMember {
             api_port: config.api.port(),
             join_timeout: options.store_join_timeout,
             masters: Masters::of(&config.data_dir),
+            firewall: None,
+        }
+    }
+
+    /// Lets the masters at these `IP:PORT`s through the host's firewall.
+    async fn admit(&self, masters: &[String]) {
+        if let Some(firewall) = &self.firewall {
+            firewall.admit(masters).await;
         }
     }
 

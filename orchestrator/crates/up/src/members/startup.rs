@@ -49,6 +49,10 @@ impl LocalMember {
 
     /// How the store is to start. For a new member this asks the cluster for a place.
     pub(crate) async fn peering(&self) -> anyhow::Result<Peering> {
+        let known = Remembered::read(&self.data_dir)?.api_servers;
+        if !known.is_empty() {
+            self.admit(&known).await;
+        }
         let (listen, initial_cluster) =
             match (Remembered::read(&self.data_dir)?.standing, has_data(&self.data_dir)) {
                 (Standing::Removed(why), _) => return Err(with_remedy(&why)),
@@ -82,6 +86,8 @@ impl LocalMember {
             serde_json::from_value(answer.context("this master cannot join yet")?)?;
         secrets_encrypt::key_file(&self.data_dir).import(admitted.encryption_config.as_deref())?;
         Standing::Joining.record(&self.data_dir)?;
+        let addresses = admitted.members.iter().filter_map(|member| member.address());
+        self.admit(&Vec::from_iter(addresses.map(|address| address.to_string()))).await;
         // The store finds members by their URLs; the names need only differ.
         let named = admitted.members.into_iter().map(|member| match member.peer_url == peer_url {
             true => (self.name.clone(), member.peer_url),
