@@ -61,7 +61,8 @@ pub(super) fn start_for_other_nodes(
     let join::Membership { pod_cidr, settings, .. } = setup.membership;
     let dns = super::node::dns_config(setup.ranges, *pod_cidr, &settings.domain)?;
     let local = cloud::Local::new(&setup.config.node_name, setup.node_ip, setup.footprint.metric);
-    let local = (!setup.config.exposure.no_cloud_controller).then(|| Arc::new(local));
+    let local =
+        (!setup.config.exposure.no_cloud_controller).then(|| Arc::new(local.with_routes(false)));
     let (context, range) = (context.separate(), setup.ranges.cluster);
     tasks.spawn("exposure", root, async move {
         let nodes = context.caches.get::<Node>();
