@@ -145,8 +145,11 @@ impl Network {
         let mut mesh = Mesh::new(self, options, peers);
         loop {
             let Err(error) = Box::pin(mesh.follow()).await;
-            mesh.log(vec![error.to_string()]);
-            sleep(RETRY).await;
+            // A new failure is most likely a race with the change that is being repaired.
+            let problems = vec![error.to_string()];
+            let pause = if mesh.logged == problems { RETRY } else { SETTLE };
+            mesh.log(problems);
+            sleep(pause).await;
         }
     }
 }
