@@ -133,7 +133,7 @@ fn the_host_reaches_services_pods_and_ingresses(cluster: &Machines) {
 
 fn machines_reach_the_outside_and_nothing_leaks(cluster: &Machines, outside: &World) {
     let counter = "table ip seen { chain arriving { type filter hook prerouting priority 0; \
-                   ip saddr != 198.51.100.2 ip saddr != 198.51.100.1 counter; \
+                   iifname eth0 ip saddr != 198.51.100.2 counter; \
                    ip daddr 10.0.0.0/8 counter; }; }";
     run(outside.command("nft").arg(counter));
     let mut server = outside.command("python3");
