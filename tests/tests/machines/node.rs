@@ -261,7 +261,7 @@ fn a_static_pod_gets_a_mirror_pod(cluster: &Machines, node: &Machine) {
 }
 
 fn a_restart_writes_to_no_pod_and_survives_a_refused_label(cluster: &Machines, node: &Machine) {
-    let versions = || cluster.kubectl("get pods -o jsonpath={..resourceVersion}");
+    let versions = || cluster.kubectl("get pods -o jsonpath={.items[*].metadata.resourceVersion}");
     let before = versions();
     node.terminate();
     node.start(
@@ -303,6 +303,7 @@ fn without_a_master_containers_restart_and_watches_then_catch_up(
     master.start(&[]);
     node.thaw();
     wait_for_setting(cluster, "missed");
+    eventually("it has listed again", || node.log().contains("history is compacted").then_some(()));
     cluster.eventually_json("pod all", "the restart is reported", |pod| {
         pod["status"]["containerStatuses"][0]["restartCount"] == 1
     });
