@@ -123,7 +123,8 @@ impl Reflector {
         if error.is_expired() {
             logging::info!(kind, ?scope, "history is compacted, listing again");
             self.revision = None;
-        } else if self.pause.is_zero() && !matches!(scope, Scope::Named(_)) {
+        } else if self.pause == PAUSE_MIN && !matches!(scope, Scope::Named(_)) {
+            // Once for an outage, and not for a change of master, which the first retry mends.
             logging::warn!(kind, ?scope, %error, "the watch is lost, resuming");
         } else {
             logging::debug!(kind, ?scope, %error, "the watch is lost, resuming");
