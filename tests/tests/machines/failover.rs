@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use tests::machines::{Machine, Machines};
+use tests::machines::{Kubectl, Machine, Machines};
 use tests::process::eventually;
 use tests::tools;
 use tests::world::text;
@@ -24,11 +24,11 @@ fn masters_restart_and_fail_one_at_a_time() {
     every_master_is_an_endpoint(&cluster);
     a_rolling_restart_fails_no_request(&cluster);
     witnesses.are_undisturbed(&cluster, None);
-    a_name_and_the_shared_address_outlive_their_master(&cluster);
     std::thread::scope(|scope| {
         scope.spawn(|| folders_of_manifests_neither_fight_nor_prune_each_other(&cluster));
         a_master_that_is_cut_off_takes_no_node_with_it(&cluster, &witnesses);
     });
+    a_name_and_the_shared_address_outlive_their_master(&cluster);
 }
 
 #[test]
@@ -123,8 +123,8 @@ fn sole_holder<'a>(cluster: &'a Machines, former: Option<&Machine>) -> &'a Machi
 /// Scenario: the first master is cut off silently, and a node restarts meanwhile.
 fn a_master_that_is_cut_off_takes_no_node_with_it(cluster: &Machines, witnesses: &Witnesses) {
     let (first, rest) = cluster.masters.split_first().expect("there are three");
-    let (via, cut) = (cluster.via(&rest[0]), Instant::now());
     first.cut_off();
+    let (via, cut) = (cluster.via(&rest[0]), Instant::now());
     eventually("writes resume", || {
         via.try_kubectl("label namespace default cut=yes --overwrite")
             .status
@@ -132,6 +132,8 @@ fn a_master_that_is_cut_off_takes_no_node_with_it(cluster: &Machines, witnesses:
             .then_some(())
     });
     eprintln!("writes resumed after {:?}", cut.elapsed());
+    the_controllers_work(&via, "cut");
+    eprintln!("the controllers resumed after {:?}", cut.elapsed());
     cluster.nodes[1].terminate();
     cluster.nodes[1].start(&[]);
     wait_for_endpoints(cluster, rest);
@@ -152,32 +154,34 @@ fn folders_of_manifests_neither_fight_nor_prune_each_other(cluster: &Machines) {
     let ([_, second, third], via) = (&cluster.masters[..], cluster.via(&cluster.masters[1])) else {
         panic!("there are three masters");
     };
-    let file = |master: &Machine| master.data_dir().join("manifests/a.yaml");
-    let declare = |master: &Machine, maps: &[(&str, &str)]| {
-        let documents = maps.iter().map(|(name, value)| {
-            let (metadata, data) = (json!({"name": name}), json!({"key": value}));
-            let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
-            format!("--- {map}\n")
-        });
-        std::fs::write(file(master), String::from_iter(documents)).expect("the folder exists");
+    let file =
+        |master: &Machine, name: &str| master.data_dir().join(format!("manifests/{name}.json"));
+    let declare = |master: &Machine, name: &str, value: &str| {
+        let (metadata, data) = (json!({"name": name}), json!({"key": value}));
+        let map =
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
+        std::fs::write(file(master, name), map.to_string()).expect("the folder exists");
     };
     let wait_for = |name: &str, value: &str| {
         via.eventually_json(&format!("configmap {name}"), value, |map| map["data"]["key"] == value)
     };
-    declare(second, &[("shared", "same"), ("contested", "earlier"), ("own", "second")]);
+    ["shared", "contested", "own"].iter().for_each(|name| declare(second, name, "earlier"));
     wait_for("contested", "earlier");
-    declare(third, &[("shared", "same"), ("contested", "later")]);
+    declare(third, "shared", "earlier");
+    declare(third, "contested", "later");
     wait_for("contested", "later");
-    let shared = wait_for("shared", "same");
-    let report = "the folder of master-3 declares .data.key differently";
-    declare(second, &[("contested", "earlier")]);
-    eventually("the loser says so", || second.log().contains(report).then_some(()));
-    via.eventually_json("configmaps", "what one folder had is pruned", |maps| {
-        !maps.to_string().contains(r#""name":"own""#)
-    });
-    eventually("it lets go of the other", || {
-        second.log().contains("another master's folder has it").then_some(())
-    });
+    let shared = wait_for("shared", "earlier");
+    for name in ["shared", "own"] {
+        std::fs::remove_file(file(second, name)).expect("it was written");
+    }
+    for line in [
+        "another master's folder has it",
+        "its manifest is gone; deleted",
+        "the folder of master-3 declares .data.key differently",
+    ] {
+        eventually(line, || second.log().contains(line).then_some(()));
+    }
+    assert_eq!(via.kubectl("get configmap own --ignore-not-found"), "");
     assert_eq!(via.json("configmap shared")["metadata"]["uid"], shared["metadata"]["uid"]);
     assert_eq!(via.json("configmap contested")["data"]["key"], "later");
 }
@@ -207,10 +211,14 @@ fn a_frozen_majority_costs_no_process_and_no_pod(cluster: &Machines) {
     via.eventually_items("leases -n kube-node-lease", "all nodes report again", |leases| {
         leases.iter().all(|lease| lease["spec"]["renewTime"].as_str() > Some(&thawed))
     });
-    via.kubectl("create namespace thawed");
-    via.eventually_json("serviceaccount default -n thawed", "the controllers work", |_| true);
+    the_controllers_work(&via, "thawed");
     witnesses.are_undisturbed(cluster, None);
     assert_eq!(Vec::from_iter(cluster.all().map(Machine::pid)), pids);
+}
+
+fn the_controllers_work(via: &Kubectl, namespace: &str) {
+    via.kubectl(&format!("create namespace {namespace}"));
+    via.eventually_json(&format!("serviceaccount default -n {namespace}"), "it is made", |_| true);
 }
 
 /// The present, as a Lease writes it.
@@ -262,7 +270,7 @@ fn the_pods_of_a_dead_node_move_and_none_runs_twice(cluster: &Machines) {
 fn versions_and_settings_that_do_not_fit_are_refused(cluster: &Machines) {
     let (master, node) = (&cluster.masters[2], &cluster.nodes[0]);
     let etcdctl = |arguments: &str| {
-        let (ours, etcdctl) = (tools::ours("orchestrator"), tools::required("etcdctl"));
+        let (ours, etcdctl) = (tools::ours("orchestrator"), tools::required("etcdctl-3.7"));
         let (ours, etcdctl) = (ours.display(), etcdctl.display());
         cluster.masters[0].sh(&format!("eval \"$({ours} env)\"; {etcdctl} {arguments}"));
     };
