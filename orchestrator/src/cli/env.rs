@@ -18,6 +18,10 @@ pub fn run(args: &args::Env) -> anyhow::Result<()> {
         .with_context(|| {
             format!("{} holds no cluster yet; `orchestrator up` makes one", data_dir.display())
         })?;
+    anyhow::ensure!(
+        !record.store.endpoints.is_empty(),
+        "this machine is a node and has no credentials for the cluster; run this on a master"
+    );
     std::io::stdout().write_all(exports(&record).as_bytes())?;
     Ok(())
 }

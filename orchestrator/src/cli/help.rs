@@ -6,6 +6,8 @@ use clap::Command;
 pub(super) const AFTER_UP: &str = "\
 No flag is needed: `sudo orchestrator up` starts a cluster and makes it kubectl's current context.
   sudo orchestrator up --tls-san k8s.example.com    reach it from other machines by that name
+  sudo orchestrator up --join URL --token TOKEN     join a cluster; see `orchestrator token create`
+  sudo orchestrator up --masters 3 --nodes 5        a cluster of several machines on this one
   orchestrator up --no-node --data-dir ./cluster    the API alone, without root and without pods
 Every flag can be a key of /etc/orchestrator/config.yaml, such as `api-port: 6444`.";
 

@@ -15,12 +15,10 @@ use super::settings::flag;
 /// matching row counts.
 type Table = [(&'static str, &'static str)];
 
-const ONE_MACHINE: &str = "a cluster has one machine; others cannot join it yet";
-
 const COMMANDS: &Table = &[
     ("server start", "use `orchestrator up`"),
     ("stop killall uninstall reset", "use `orchestrator down`; with --purge it deletes the data"),
-    ("agent token", ONE_MACHINE),
+    ("agent", "use `orchestrator up` with --join and --token"),
     ("kubectl", "kubectl is not built in; install it, and `orchestrator up` writes its kubeconfig"),
     ("crictl ctr", "there is no containerd; use `orchestrator image` for images, kubectl for pods"),
     ("etcd-snapshot", "use `orchestrator snapshot`"),
@@ -36,7 +34,7 @@ const FLAGS: &Table = &[
         "node-external-ip node-external-dns node-internal-dns",
         "use --tls-san to reach the API by it",
     ),
-    ("tls-san-security", "certificates have only this machine's names and those of --tls-san"),
+    ("tls-san-security", "certificates have only a master's own names and those of --tls-san"),
     ("bind-address apiserver-bind-address", "use --api-address"),
     ("https-listen-port advertise-port apiserver-port supervisor-port", "use --api-port"),
     ("o write-kubeconfig", "use --kubeconfig"),
@@ -64,7 +62,12 @@ const FLAGS: &Table = &[
     ("etcd-s3-proxy", "set the variable HTTPS_PROXY"),
     ("etcd-s3-bucket-lookup-type", "see --etcd-s3-endpoint"),
     ("secrets-encryption-provider", "use --secrets-encryption, which has one cipher"),
-    ("t s token* agent-token* server lb-server-port vpn-auth* embedded-registry", ONE_MACHINE),
+    ("s server", "use --join"),
+    ("t", "use --token"),
+    ("agent-token*", "`orchestrator token create` makes tokens that admit nodes only"),
+    ("lb-server-port", "leave it out: a node finds the masters itself"),
+    ("vpn-auth*", "set the VPN up first, and give its address as --node-ip"),
+    ("embedded-registry", "nodes do not share images; name a mirror in --private-registry"),
     ("with-node-id", "use --node-name"),
     ("disable-agent", "use --no-node"),
     ("disable-cloud-controller servicelb-namespace", "see --no-cloud-controller"),
@@ -75,7 +78,10 @@ const FLAGS: &Table = &[
     ),
     ("disable-network-policy", "NetworkPolicies are always enforced"),
     ("flannel-* no-flannel", "see --pod-network vxlan|direct, or --no-network for a CNI plugin"),
-    ("egress-selector-mode", "leave it out: the API server reaches pods directly"),
+    (
+        "egress-selector-mode",
+        "leave it out: masters reach pods directly, or else through their node",
+    ),
     ("cluster-dns", "the name server has the tenth address of --service-cidr"),
     ("service-node-port-range", "the range is always 30000-32767"),
     ("default-local-storage-path", "volumes are in the folder of --data-dir"),

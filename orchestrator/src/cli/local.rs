@@ -32,6 +32,10 @@ pub(super) fn run(
         (Command::Up { args, options, local }, _) if local.is_requested() || cluster.is_some() => {
             local::up(*args, &options, local, flags(matches)?).map(|()| ExitCode::SUCCESS)
         }
+        (Command::Up { args, mut options, local }, _) => {
+            options.given_for_masters = flags(matches)?.only_for_masters();
+            otherwise(Command::Up { args, options, local })
+        }
         (Command::Down { args, options }, Some(_)) => {
             local::down(&args, &options).map(|()| ExitCode::SUCCESS)
         }

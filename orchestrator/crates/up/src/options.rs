@@ -33,6 +33,9 @@ pub struct UpOptions {
     pub snapshots: crate::snapshot::SnapshotOptions,
     #[command(flatten)]
     pub manifests: ManifestOptions,
+    /// The names of the given flags that only a master uses. A node warns of them.
+    #[arg(skip)]
+    pub given_for_masters: Vec<String>,
 }
 
 impl UpOptions {

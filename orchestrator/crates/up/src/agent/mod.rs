@@ -53,6 +53,9 @@ impl<'a> Agent<'a> {
         progress: &Progress,
     ) -> anyhow::Result<Self> {
         let node = config.node.as_ref().context("--no-node: this machine has joined as a node")?;
+        for flag in &options.given_for_masters {
+            progress.warn(&format!("--{flag} has no effect on a node; give it to the masters"));
+        }
         let signals = Signals::listen()?;
         let before = read_record(data)?;
         let footprint = claim::footprint(data.path(), before.node.as_ref()).await;
@@ -167,13 +170,6 @@ impl<'a> Agent<'a> {
     /// Routes the cluster's ranges, and records them for `down`.
     async fn claim_ranges(&self, membership: &Membership) -> anyhow::Result<()> {
         let (ranges, before) = (Ranges::of(&membership.settings), read_record(self.data)?);
-        let requested = self.config.ranges.or(ranges)?;
-        anyhow::ensure!(
-            requested == ranges,
-            "the cluster's ranges are {} and {}: leave out --cluster-cidr and --service-cidr",
-            ranges.cluster,
-            ranges.service
-        );
         let claimed = claim::claim(RequestedRanges::exactly(ranges), None, &self.footprint).await;
         claimed.context("this machine cannot use the cluster's ranges")?;
         let node = Some(NodeTrace::of(ranges, &self.footprint));

@@ -72,6 +72,11 @@ impl Flags {
         self.0.clone().into_iter().filter(|(name, _)| !is_among(name, &OF_MASTERS)).collect()
     }
 
+    /// The names of those that a node does not take.
+    pub fn only_for_masters(self) -> Vec<String> {
+        self.0.into_keys().filter(|name| is_among(name, &OF_MASTERS)).collect()
+    }
+
     /// As a configuration file. JSON's strings and lists are YAML's too.
     pub(super) fn to_yaml(&self) -> String {
         let line = |(name, values): (&String, &Vec<String>)| match &values[..] {
