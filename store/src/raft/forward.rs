@@ -233,17 +233,19 @@ impl<S: StateMachine, P: Peers> Forwarder<S, P> {
             Ok(false) => ProposeResult::Refused,
             Err(_) if Bug::ApplyTwice.is_seeded() => ProposeResult::Refused,
             Ok(true) => ProposeResult::MaybeAppended,
-            Err(_) => self.after_broken_connection(&to, term).await,
+            Err(_) => self.after_broken_connection(leader, term).await,
         }
     }
 
     /// Decides what became of an entry whose connection broke. A dead leader is replaced, and the
     /// entry is then resent. Under a live leader no new term would ever prove the entry lost, and a
     /// few such entries would block all writes of this member until their callers time out.
-    async fn after_broken_connection(&self, leader: &PeerAddress, term: u64) -> ProposeResult {
+    async fn after_broken_connection(&self, leader: u64, term: u64) -> ProposeResult {
         loop {
             sleep(DISCONNECT_BACKOFF).await;
-            if let Ok(Some(index)) = self.peers.read_index(leader).await {
+            // The connection may have broken because the leader's URLs have changed.
+            let to = PeerAddress { id: leader, urls: self.progress.urls_of(leader) };
+            if let Ok(Some(index)) = self.peers.read_index(&to).await {
                 let is_applied = super::reads::applied(&self.raft, index).await.is_ok();
                 let lives = is_applied && self.progress.leadership().term == term;
                 return if lives { ProposeResult::Abandoned } else { ProposeResult::MaybeAppended };
