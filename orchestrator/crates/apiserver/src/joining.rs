@@ -37,9 +37,10 @@ pub(super) async fn handle(
     record: &mut Option<AuditRecord>,
 ) -> Result<Response<Body>, Status> {
     let path = head.uri.path();
-    let registrar = server.registrar.as_ref().ok_or_else(|| {
-        Status::not_implemented("machines join only through the API server of `orchestrator up`")
-    })?;
+    let registrar = server
+        .registrar
+        .as_ref()
+        .ok_or_else(|| Status::not_implemented("this API server admits no machines"))?;
     if head.method != Method::POST {
         return Err(Status::no_such_method());
     }

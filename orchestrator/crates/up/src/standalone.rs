@@ -63,7 +63,10 @@ pub fn apiserver(args: &args::Apiserver) -> anyhow::Result<()> {
         let setup = ApiserverSetup { pki: &pki, advertise, compact_every, access: &args.access };
         let config = setup.config(component.registry.clone(), listener)?;
         let stop = component.tasks.token();
-        component.tasks.spawn("API server", &component.tasks, apiserver::run(config, stop));
+        let mut options = apiserver::Options::default();
+        options.registrar = Some(crate::joining::JoinOptions::default().registrar(&pki)?);
+        let api = apiserver::run_with(config, options, Box::new(|validator| validator), stop);
+        component.tasks.spawn("API server", &component.tasks, api);
         Ok(())
     })
 }
