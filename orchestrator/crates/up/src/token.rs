@@ -11,6 +11,7 @@ use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 
 use super::maintenance::Target;
+use super::ranges::Ranges;
 use super::record::Record;
 use super::{host, secrets_encrypt, status};
 use api::kinds::SECRET;
@@ -87,7 +88,8 @@ async fn create(
     description: &str,
 ) -> anyhow::Result<()> {
     let pin = join::authority(dir)?.context("the cluster has no authority yet")?;
-    let server = own_address(dir)?;
+    let ranges = Record::read(dir)?.map(|record| record.ranges()).unwrap_or_default();
+    let server = own_address(dir, ranges)?;
     let token = Token { role, pin, bootstrap: BootstrapToken::generate() };
     // Expiry is stored in whole seconds.
     let expires = (!ttl.is_zero()).then(|| Timestamp::now() + ttl + Duration::from_millis(999));
@@ -105,7 +107,9 @@ async fn create(
     if role == Role::Master {
         writeln!(hints, "Whoever has this token can get all keys of the cluster.")?;
     }
-    if TcpStream::connect_timeout(&server, PROBE_TIMEOUT).is_err() {
+    if server.ip() == ranges.bridge() {
+        writeln!(hints, "warning: this machine has no address that other machines reach")?;
+    } else if TcpStream::connect_timeout(&server, PROBE_TIMEOUT).is_err() {
         let remedy = "`up` must run, with an --api-address that other machines reach";
         writeln!(hints, "warning: nothing answers at {server} now; {remedy}")?;
     }
@@ -113,9 +117,8 @@ async fn create(
 }
 
 /// Where other machines probably reach this master's API server.
-fn own_address(dir: &Path) -> anyhow::Result<SocketAddr> {
+fn own_address(dir: &Path, ranges: Ranges) -> anyhow::Result<SocketAddr> {
     let listens = status::api_address(dir).context("`orchestrator up` has not run here yet")?;
-    let ranges = Record::read(dir)?.map(|record| record.ranges()).unwrap_or_default();
     let masters = Membership::read(dir)?.map(|membership| membership.masters).unwrap_or_default();
     let is_own = |master: &SocketAddr| {
         host::node_address(ranges, Some(master.ip()), None).is_ok_and(|own| own == master.ip())
