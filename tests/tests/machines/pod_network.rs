@@ -171,7 +171,7 @@ fn pods_and_hosts_reach_pods_services_and_names(two: &Two<'_>) {
     for (client, server) in [("old", "new"), ("new", "old")] {
         cluster.kubectl(&format!("expose pod {server} --port=80 --target-port=8080"));
         eventually(&format!("{client} calls the Service {server}"), || {
-            let answer = cluster.try_kubectl(&format!("exec {client} -- /testbox get {server}:80"));
+            let answer = cluster.try_kubectl(&format!("exec {client} -- testbox get {server}:80"));
             (answer.status.success() && text(&answer).contains(server)).then_some(())
         });
     }
@@ -394,7 +394,7 @@ fn a_configuration_makes_the_node_ready(cluster: &Machines, node: &Machine, fold
     let web = End::of_pod(cluster, "web");
     assert!(folder.join(format!("pods/{}", web.address)).exists(), "the plugin gave the address");
     assert!(
-        cluster.kubectl("exec web -- /testbox cat /etc/hosts").contains(&web.address.to_string())
+        cluster.kubectl("exec web -- testbox cat /etc/hosts").contains(&web.address.to_string())
     );
     assert!(node.sh("tc qdisc").contains("rate 800Mbit"));
     assert!(node.sh("iptables -t nat -S").contains("--dport 8081"));
@@ -406,7 +406,7 @@ fn pods_of_a_plugin_reach_names_services_and_the_api(cluster: &Machines, node: &
     client.reaches(web, "through the plugin's bridge");
     cluster.kubectl("expose pod web --port=80 --target-port=8080");
     eventually("a pod calls a Service by its name", || {
-        cluster.try_kubectl("exec client -- /testbox get web:80").status.success().then_some(())
+        cluster.try_kubectl("exec client -- testbox get web:80").status.success().then_some(())
     });
     let api = cluster.json("service kubernetes")["spec"]["clusterIP"].clone();
     let api: Ipv4Addr = api.as_str().and_then(|ip| ip.parse().ok()).expect("an address");
@@ -428,6 +428,7 @@ fn addresses_are_freed_after_a_restart_and_without_the_configuration(
     node.kill();
     std::fs::remove_file(folder.join("10-pods.conflist")).expect("the folder is ours");
     node.start(&[]);
+    assert!(!node.output().contains("overlaps"), "the plugin's routes are the cluster's own");
     condition(cluster, node, ["Ready", "False", "KubeletNotReady"]);
     client.reaches(web, "after a restart");
     cluster.kubectl("delete pod web --grace-period=1");

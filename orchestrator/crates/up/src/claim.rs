@@ -14,6 +14,7 @@ use anyhow::Context as _;
 use super::footprint::{self, Footprint};
 use super::ranges::{Ranges, RequestedRanges};
 use super::record::{NodeTrace, Record};
+use api::Cidr;
 use join::{Membership, Transport};
 use pod_network::{self, Route};
 
@@ -24,7 +25,7 @@ const LOCK_RETRY: Duration = Duration::from_millis(10);
 /// The names of the node in `data_dir`. One that shares its names with a cluster that runs now gets its
 /// own.
 pub(super) async fn footprint(data_dir: &Path, trace: Option<&NodeTrace>) -> Footprint {
-    let recorded = recorded(data_dir, trace);
+    let recorded = Footprint::of(data_dir, trace);
     if !recorded.is_shared() {
         return recorded;
     }
@@ -32,15 +33,20 @@ pub(super) async fn footprint(data_dir: &Path, trace: Option<&NodeTrace>) -> Foo
     if recorded.is_taken(data_dir, &routes) { Footprint::of(data_dir, None) } else { recorded }
 }
 
-/// The names of the node in `data_dir` by its files alone.
-pub(super) fn recorded(data_dir: &Path, trace: Option<&NodeTrace>) -> Footprint {
-    let footprint = Footprint::of(data_dir, trace);
-    match Membership::read(data_dir).ok().flatten().map(|membership| membership.settings) {
-        Some(settings) if settings.transport == Transport::Cni => {
-            footprint.with_plugin(settings.cluster_cidr)
-        }
-        _ => footprint,
+/// The machine's routes, but for those that the cluster's CNI plugin is taken to have made.
+async fn routes(footprint: &Footprint) -> anyhow::Result<Vec<Route>> {
+    let mut routes = pod_network::list_routes().await?;
+    if let Ok(Some(Membership { settings, .. })) = Membership::read(footprint.data_dir())
+        && settings.transport == Transport::Cni
+    {
+        routes.retain(|route| !is_of_plugin(route, settings.cluster_cidr));
     }
+    Ok(routes)
+}
+
+fn is_of_plugin(route: &Route, cluster: Cidr) -> bool {
+    let is_within = cluster.overlaps(route.range) && route.range.size() <= cluster.size();
+    is_within && footprint::bridge_behind(route).is_none()
 }
 
 /// Chooses the ranges and adds their routes. `before` is the record of an earlier start.
@@ -50,7 +56,7 @@ pub(super) async fn claim(
     footprint: &Footprint,
 ) -> anyhow::Result<Ranges> {
     let _lock = lock_ranges().await;
-    let routes = pod_network::list_routes().await?;
+    let routes = routes(footprint).await?;
     let ranges = choose(requested, before, footprint, &routes)?;
     if let Some(overlap) = find_overlaps(ranges, &routes, footprint).iter().find(|it| it.fatal) {
         anyhow::bail!("{}", overlap.message);
@@ -69,7 +75,7 @@ pub(super) async fn preview(
     before: Option<&Record>,
     footprint: &Footprint,
 ) -> anyhow::Result<Vec<Overlap>> {
-    let routes = pod_network::list_routes().await?;
+    let routes = routes(footprint).await?;
     Ok(find_overlaps(choose(requested, before, footprint, &routes)?, &routes, footprint))
 }
 
@@ -95,7 +101,7 @@ fn choose(
 
 /// What overlaps the ranges now, a line each.
 pub(super) async fn overlaps(ranges: Ranges, footprint: &Footprint) -> Vec<String> {
-    let routes = pod_network::list_routes().await.unwrap_or_default();
+    let routes = routes(footprint).await.unwrap_or_default();
     find_overlaps(ranges, &routes, footprint).into_iter().map(|overlap| overlap.message).collect()
 }
 
@@ -156,10 +162,7 @@ pub(super) async fn with_neighbours(error: anyhow::Error, own: &Footprint) -> an
 /// puts in its place, nor a rejecting route, unless it is another cluster's claim.
 fn is_taken(route: &Route, footprint: &Footprint) -> bool {
     let leads = route.link.is_some() || footprint::bridge_behind(route).is_some();
-    leads
-        && route.range.prefix_length() > 1
-        && !footprint.owns(route)
-        && !footprint.is_of_plugin(route)
+    leads && route.range.prefix_length() > 1 && !footprint.owns(route)
 }
 
 /// Whether the cluster claimed the route's range earlier, and has another one now.
@@ -234,14 +237,5 @@ mod tests {
         let to_peer = Route { link: Some("eth0".into()), ..route("10.244.1.0/24", own) };
         assert!(!is_stale(&to_peer, ranges, &footprint));
         assert!(find_overlaps(ranges, &[to_peer], &footprint).is_empty());
-    }
-
-    #[test]
-    fn the_routes_of_a_cni_plugin_are_no_overlap() {
-        let (footprint, ranges) = (Footprint::of(Path::new("/data"), None), Ranges::default());
-        let link = Some("cni0".to_owned());
-        let routes = [Route { range: ranges.pods(), link, alias: None, metric: 0 }];
-        assert_eq!(find_overlaps(ranges, &routes, &footprint).len(), 1);
-        assert!(find_overlaps(ranges, &routes, &footprint.with_plugin(ranges.cluster)).is_empty());
     }
 }

@@ -4,13 +4,12 @@
 //! its own whatever was written to disk: a cgroup, a bridge, an nf_tables table, and the metric of the
 //! routes, which tells whose they are.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 
 use super::ranges::Ranges;
 use super::record::NodeTrace;
-use api::Cidr;
 use pod_network::{Route, SHARED_BRIDGE, VXLAN_SUFFIX, alias};
 use proxy::SHARED_TABLE;
 
@@ -29,8 +28,7 @@ pub struct Footprint {
     /// The ranges of a node that an earlier version set up, under names that every cluster shared. It
     /// keeps those names until it is taken down.
     shared: Option<Ranges>,
-    /// The cluster's pod range, if a CNI plugin makes the routes within it.
-    plugin_range: Option<Cidr>,
+    data_dir: PathBuf,
 }
 
 impl Footprint {
@@ -45,19 +43,12 @@ impl Footprint {
             None => (bridge(metric), format!("{SHARED_TABLE}-{name}")),
         };
         let cgroup_root = format!("/kubepods-{name}");
-        Self { cgroup_root, bridge, table, metric, shared, plugin_range: None }
+        Self { cgroup_root, bridge, table, metric, shared, data_dir: data_dir.to_owned() }
     }
 
-    /// The same for a node whose pods a CNI plugin connects, with addresses of `range`.
-    pub(crate) fn with_plugin(self, range: Cidr) -> Self {
-        Self { plugin_range: Some(range), ..self }
-    }
-
-    /// Whether the node's CNI plugin is taken to have made the route.
-    pub(crate) fn is_of_plugin(&self, route: &Route) -> bool {
-        let within =
-            |range: Cidr| range.overlaps(route.range) && route.range.size() <= range.size();
-        bridge_behind(route).is_none() && self.plugin_range.is_some_and(within)
+    /// The data directory that the names belong to.
+    pub(crate) fn data_dir(&self) -> &Path {
+        &self.data_dir
     }
 
     /// The name to store in the record; `None` for a node under shared names.

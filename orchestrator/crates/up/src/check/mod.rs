@@ -63,7 +63,7 @@ pub fn run(args: args::Up, options: &UpOptions) -> anyhow::Result<ExitCode> {
     options.check()?;
     let record = Record::read(&config.data_dir).ok().flatten();
     let trace = record.as_ref().and_then(|record| record.node.as_ref());
-    let node = config.node.is_some().then(|| claim::recorded(&config.data_dir, trace));
+    let node = config.node.is_some().then(|| Footprint::of(&config.data_dir, trace));
     let mut findings = all(&config.data_dir, node.as_ref());
     if let Some(footprint) = &node {
         findings.extend(range_findings(&config, record.as_ref(), footprint));
