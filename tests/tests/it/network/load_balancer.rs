@@ -40,7 +40,7 @@ fn services_get_free_ports_at_the_nodes_address() {
     shows(cluster, "events --for service/later", "Service default/web has it");
     cluster.process.kill();
     cluster.up_again();
-    nodes_get_routes(cluster);
+    shows(cluster, "get node n1 -o yaml", "providerID: orchestrator://n1");
     has_address(cluster, "service/web", NODE);
     has_address(cluster, "service/later", "");
     cluster.kubectl("delete service web --timeout=60s");
@@ -73,8 +73,8 @@ fn connects(cluster: &Cluster, outcome: i32) {
     until("the load balancer", ask, |code| *code == Some(outcome));
 }
 
+/// In `up` the pod network makes the routes; a lone cloud controller makes its own.
 fn nodes_get_routes(cluster: &Cluster) {
-    shows(cluster, "get node n1 -o yaml", "providerID: orchestrator://n1");
     apply(cluster, "Node", json!({"name": "n2"}), json!({"podCIDR": "10.244.7.0/24"}));
     let status =
         json!({"status": {"addresses": [{"type": "InternalIP", "address": "10.244.0.99"}]}});
@@ -106,4 +106,5 @@ fn flags_switch_controllers_off(cluster: &mut Cluster) {
     let _cloud = start("cloud-controller", "--node-name=n1");
     answers(cluster, "localhost:8080", &["503 Service Unavailable"]);
     has_address(cluster, "service/later", NODE);
+    nodes_get_routes(cluster);
 }
