@@ -2,6 +2,7 @@
 
 use std::process::Output;
 
+use serde_json::{Value, json};
 use tests::machines::{Kubectl, Machine, Machines};
 use tests::process::eventually;
 use tests::world::{run, text};
@@ -46,19 +47,16 @@ fn await_voters(masters: &[&Machine]) {
 
 /// Starts a pod on a node, and returns its uid.
 fn start_pod(client: &Kubectl, name: &str, node: &str) -> String {
-    client.apply(&format!(
-        "{{apiVersion: v1, kind: Pod, metadata: {{name: {name}, labels: {{app: {name}}}}}, spec: {{
-          nodeName: {node}, terminationGracePeriodSeconds: 0,
-          containers: [{{name: c, image: 'testbox:v1'}}]}}}}"
-    ));
-    let runs = |pod: &serde_json::Value| pod["status"]["containerStatuses"][0]["ready"] == true;
+    let spec = json!({"spec": {"nodeName": node, "terminationGracePeriodSeconds": 0}});
+    client.kubectl(&format!("run {name} --image=testbox:v1 --labels=app={name} --overrides={spec}"));
+    let runs = |pod: &Value| pod["status"]["containerStatuses"][0]["ready"] == true;
     let pod = client.eventually_json(&format!("pod {name}"), &format!("{name} runs"), runs);
     pod["metadata"]["uid"].as_str().expect("a uid").to_owned()
 }
 
 fn revision(client: &Kubectl) -> u64 {
     let list = client.kubectl("get --raw /api/v1/namespaces/default/configmaps");
-    let list: serde_json::Value = serde_json::from_str(&list).expect("JSON");
+    let list: Value = serde_json::from_str(&list).expect("JSON");
     list["metadata"]["resourceVersion"].as_str().and_then(|it| it.parse().ok()).expect("a number")
 }
 
