@@ -48,7 +48,8 @@ fn await_voters(masters: &[&Machine]) {
 /// Starts a pod on a node, and returns its uid.
 fn start_pod(client: &Kubectl, name: &str, node: &str) -> String {
     let spec = json!({"spec": {"nodeName": node, "terminationGracePeriodSeconds": 0}});
-    client.kubectl(&format!("run {name} --image=testbox:v1 --labels=app={name} --overrides={spec}"));
+    client
+        .kubectl(&format!("run {name} --image=testbox:v1 --labels=app={name} --overrides={spec}"));
     let runs = |pod: &Value| pod["status"]["containerStatuses"][0]["ready"] == true;
     let pod = client.eventually_json(&format!("pod {name}"), &format!("{name} runs"), runs);
     pod["metadata"]["uid"].as_str().expect("a uid").to_owned()
@@ -211,7 +212,7 @@ fn a_cluster_comes_back_from_its_last_master_and_from_a_snapshot() {
         return;
     }
     let cluster = Machines::up("restore", 2, 1, &[]);
-    let uid = start_pod(&cluster, "web", "node-1");
+    let uid = start_pod(&cluster.via(&cluster.masters[0]), "web", "node-1");
     let processes = cluster.pids_of(&uid);
     the_cluster_follows_a_nodes_address(&cluster);
     a_reset_keeps_all_data_and_the_other_master_rejoins(&cluster);

@@ -171,9 +171,7 @@ impl<'a> Process<'a> {
         let outcome = Box::pin(self.run(&run, progress)).await;
         run.backend.shutdown().await;
         match outcome {
-            Err(error) if error.is::<Rejoin>() => {
-                run.member.discard().map(|()| Outcome::Restart(error.to_string()))
-            }
+            Err(error) if error.is::<Rejoin>() => Ok(Outcome::Restart(error.to_string())),
             Err(error) if run.member.has_others() && is_for_lack_of_quorum(&error) => {
                 Ok(Outcome::Restart(format!("the store was out of reach ({error:#})")))
             }

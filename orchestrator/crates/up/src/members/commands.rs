@@ -17,7 +17,7 @@ use super::masters::admin_client;
 use super::roster::{Member, Roster};
 use super::{Remembered, Standing, read_roster, unreachable};
 use crate::config::{self, absolute};
-use crate::maintenance::{self, STORE, Target};
+use crate::maintenance::{STORE, Target};
 use crate::pod_flags::duration;
 use crate::{args, host, node_name, snapshot, status};
 use etcd::Store;
@@ -245,7 +245,7 @@ fn rejoin(data_dir: &Path) -> anyhow::Result<()> {
         "this is the only master of its cluster, so there is none to rejoin"
     );
     let mut out = std::io::stdout();
-    if maintenance::uses_embedded_store(data_dir) {
+    if data_dir.join(STORE).exists() {
         let aside = snapshot::unused_name(&data_dir.join("store.before-rejoin"));
         std::fs::rename(data_dir.join(STORE), &aside).context("cannot set the store aside")?;
         writeln!(out, "Its store is kept in {}, until you delete it.", aside.display())?;

@@ -19,8 +19,10 @@ pub(crate) enum Standing {
     /// It is the only member. Without data it founds a new cluster.
     #[default]
     Alone,
-    /// It has not had a vote yet, as far as it knows.
+    /// It has no member yet. Whatever an interrupted start has left of a store is of no use.
     Joining,
+    /// Its member has started, and may have been given its vote since.
+    Learner,
     /// It is one of several.
     Joined,
     /// It must not start, for this reason, until `orchestrator node rejoin`.
@@ -61,6 +63,11 @@ impl Remembered {
 }
 
 impl Standing {
+    /// Whether it has never had a vote, as far as it knows.
+    pub(crate) fn is_joining(&self) -> bool {
+        matches!(self, Self::Joining | Self::Learner)
+    }
+
     /// Replaces the standing in the file.
     pub(super) fn record(self, data_dir: &Path) -> anyhow::Result<()> {
         let before = Remembered::read(data_dir)?;

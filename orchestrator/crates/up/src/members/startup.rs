@@ -53,18 +53,17 @@ impl LocalMember {
         if !known.is_empty() {
             self.admit(&known).await;
         }
-        let (listen, initial_cluster) =
-            match (Remembered::read(&self.data_dir)?.standing, has_data(&self.data_dir)) {
-                (Standing::Removed(why), _) => return Err(with_remedy(&why)),
-                (Standing::Joined, false) => return Err(with_remedy("its store is gone")),
-                (Standing::Alone, _) => (self.peer_port.standby(&self.data_dir), Vec::new()),
-                (Standing::Joining | Standing::Joined, true) => {
-                    (Some(self.peer_port.direct().await?), Vec::new())
-                }
-                (Standing::Joining, false) => {
-                    (Some(self.peer_port.direct().await?), self.ask_for_admission().await?)
-                }
-            };
+        let (listen, initial_cluster) = match Remembered::read(&self.data_dir)?.standing {
+            Standing::Removed(why) => return Err(with_remedy(&why)),
+            Standing::Alone => (self.peer_port.standby(&self.data_dir), Vec::new()),
+            Standing::Joining => {
+                (Some(self.peer_port.direct().await?), self.ask_for_admission().await?)
+            }
+            _ if !has_data(&self.data_dir) => return Err(with_remedy("its store is gone")),
+            Standing::Learner | Standing::Joined => {
+                (Some(self.peer_port.direct().await?), Vec::new())
+            }
+        };
         Ok(Peering { name: self.name.clone(), listen, initial_cluster })
     }
 
@@ -86,6 +85,11 @@ impl LocalMember {
             serde_json::from_value(answer.context("this master cannot join yet")?)?;
         secrets_encrypt::key_file(&self.data_dir).import(admitted.encryption_config.as_deref())?;
         Standing::Joining.record(&self.data_dir)?;
+        let store = self.data_dir.join(STORE);
+        if store.exists() {
+            let removed = std::fs::remove_dir_all(&store);
+            removed.with_context(|| format!("cannot remove {}", store.display()))?;
+        }
         let addresses = admitted.members.iter().filter_map(|member| member.address());
         self.admit(&Vec::from_iter(addresses.map(|address| address.to_string()))).await;
         // The store finds members by their URLs; the names need only differ.
@@ -101,8 +105,10 @@ impl LocalMember {
         if !self.is_embedded {
             return self.settle_remote(store).await;
         }
-        let is_joining = Remembered::read(&self.data_dir)?.standing == Standing::Joining;
-        if !is_joining {
+        let is_joining = Remembered::read(&self.data_dir)?.standing.is_joining();
+        if is_joining {
+            Standing::Learner.record(&self.data_dir)?;
+        } else {
             if read_roster(store, false).await.is_ok_and(|roster| roster.is_alone()) {
                 return Ok(());
             }
@@ -194,22 +200,13 @@ impl LocalMember {
     pub(crate) fn removed(&self) -> anyhow::Error {
         const WHY: &str = "it was removed from the cluster";
         let record = || {
-            if self.is_embedded && Remembered::read(&self.data_dir)?.standing == Standing::Joining {
+            if Remembered::read(&self.data_dir)?.standing == Standing::Learner {
+                Standing::Joining.record(&self.data_dir)?;
                 bail!(Rejoin);
             }
             Standing::Removed(WHY.to_owned()).record(&self.data_dir)
         };
         record().err().unwrap_or_else(|| with_remedy(WHY))
-    }
-
-    /// Removes the data of a learner after [`Rejoin`], once its store has stopped.
-    pub(crate) fn discard(&self) -> anyhow::Result<()> {
-        // Renamed first: half a store would be taken for a damaged one.
-        let (store, aside) = (self.data_dir.join(STORE), self.data_dir.join("store.discarded"));
-        let _ = std::fs::remove_dir_all(&aside);
-        let removed =
-            std::fs::rename(&store, &aside).and_then(|()| std::fs::remove_dir_all(&aside));
-        removed.with_context(|| format!("cannot remove {}", store.display()))
     }
 }
 

@@ -15,7 +15,7 @@ use super::{contents, restore};
 use crate::args;
 use crate::config::absolute;
 use crate::maintenance::{self, STORE};
-use crate::members::{Masters, Remembered, Standing};
+use crate::members::{Masters, Remembered};
 use etcd::Store;
 
 /// Flags of `cluster-reset`.
@@ -40,7 +40,7 @@ impl Reset {
             dir.display()
         );
         ensure!(
-            Remembered::read(&dir)?.standing != Standing::Joining,
+            !Remembered::read(&dir)?.standing.is_joining(),
             "this master has not finished joining and may lack data; reset another one"
         );
         let staging = Staging::new(&dir)?;
