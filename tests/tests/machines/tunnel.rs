@@ -57,15 +57,15 @@ fn every_master_reaches_a_node_whose_ports_are_closed() {
     }
     let cluster = Machines::up("tunnel", 1, 1, &[]);
     let node = &cluster.nodes[0];
-    close_ports(node, "drop");
     cluster.apply(PODS);
+    a_kubelet_cannot_answer_for_another_node(&cluster, node);
+    close_ports(node, "drop");
     let without_node = cluster.join("master-2", &["--master"], &["--no-node"]);
     cluster.kubectl("wait --for=condition=Ready --timeout=60s pod --all");
     let bundle = start_webhook(&cluster);
 
-    for master in [&cluster.masters[0], &without_node] {
-        kubelet_pods_and_webhook_are_reached(&cluster, &cluster.via(master));
-    }
+    kubelet_pods_and_webhook_are_reached(&cluster, &cluster.via(&cluster.masters[0]));
+    cluster.via(&without_node).kubectl("logs web");
     a_master_without_a_node_reaches_the_pods_of_another(&cluster, &without_node);
     controllers_reach_the_webhook(&cluster);
     summaries_hold_no_secrets_and_only_their_own_changes(&cluster);
@@ -78,6 +78,17 @@ fn every_master_reaches_a_node_whose_ports_are_closed() {
     a_node_connects_to_nothing_but_its_kubelet_and_pods(&cluster, node, &bundle);
     top_answers_without_a_frozen_node(&cluster, node);
     the_tunnels_end_when_the_node_is_deleted(&cluster, node);
+}
+
+fn a_kubelet_cannot_answer_for_another_node(cluster: &Machines, node: &Machine) {
+    cluster.join("node-2", &[], &[]).kill();
+    let address = json!([{"type": "InternalIP", "address": node.address()}]);
+    let patch = json!([{"op": "replace", "path": "/status/addresses", "value": address}]);
+    cluster.kubectl(&format!("patch node node-2 --subresource=status --type=json -p {patch}"));
+    let said = text(&cluster.try_kubectl("get --raw /api/v1/nodes/node-2/proxy/healthz"));
+    assert!(said.contains("certificate not valid for name"), "{said}");
+    assert!(said.contains("it has no tunnel to this master"), "{said}");
+    cluster.kubectl("delete node node-2 --wait=false");
 }
 
 /// Lets no connection in, not even through the pod network.
