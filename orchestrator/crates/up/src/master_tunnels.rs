@@ -2,11 +2,8 @@
 //! in the pod network, and reaches a webhook on this node only so.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 
-use tokio::sync::Notify;
-
-use super::cluster::{Cluster, Setup};
+use super::cluster::{Cluster, Setup, changes};
 use api::Key;
 use client::view::EndpointSlice;
 use client::{Cache, Context};
@@ -29,9 +26,7 @@ pub(super) fn start(
     edge.spawn("tunnel", root, tunnel::run(client.clone(), targets, edge.token()));
 
     let (slices, own): (Cache<EndpointSlice>, _) = (context.caches.get(), setup.node_ip);
-    let changed = Arc::new(Notify::new());
-    let notify = Arc::clone(&changed);
-    slices.subscribe(move |_| notify.notify_one());
+    let changed = changes(&slices);
     edge.spawn_transient(Box::pin(async move {
         let key = Key::namespaced("default", "kubernetes");
         loop {
