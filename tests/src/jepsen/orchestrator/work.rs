@@ -21,7 +21,7 @@ const VALUES_PER_LISTS: u64 = 300;
 
 /// The objects of a run, whose processes will have `marker` in their environment.
 pub(super) fn manifest(marker: &str) -> String {
-    let from = |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
+    let from = |name, path| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
     let env = [
         json!({"name": "JEPSEN_RUN", "value": marker}),
         from("JEPSEN_POD", "metadata.name"),

@@ -37,9 +37,10 @@ pub(super) async fn name_server(gateway: Ipv4Addr) -> Infallible {
         && let (Ok(udp), Ok(tcp)) =
             (UdpSocket::bind(address).await, TcpListener::bind(address).await)
     {
+        let dial = || async { Ok(TcpStream::connect(server).await?) };
         tokio::select! {
             never = datagrams(&udp, server) => match never {},
-            never = connections(&tcp, || async { Ok(TcpStream::connect(server).await?) }) => match never {},
+            never = connections(&tcp, dial) => match never {},
         }
     }
     std::future::pending().await

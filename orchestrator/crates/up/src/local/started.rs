@@ -13,6 +13,8 @@ use crate::progress::Progress;
 
 /// Part of the line by which `up` says that its machine is ready.
 const READY: &str = "is ready";
+/// Parts of the warnings that masters print while they join side by side.
+const TRANSIENT: [&str; 2] = ["two masters tolerate no failure", "joins first"];
 /// A start that takes longer is reported.
 const SLOW: Duration = Duration::from_secs(15);
 
@@ -63,7 +65,8 @@ impl Started {
         let ended = self.child.try_wait()?;
         while self.output.read_line(&mut self.line).is_ok() && self.line.ends_with('\n') {
             let line = std::mem::take(&mut self.line);
-            if let Some(warning) = line.trim().strip_prefix("warning: ") {
+            let is_lasting = |warning: &&str| !TRANSIENT.iter().any(|part| warning.contains(part));
+            if let Some(warning) = line.trim().strip_prefix("warning: ").filter(is_lasting) {
                 progress.warn(&format!("{}: {warning}", self.machine.name));
             } else if let Some(error) = line.trim().strip_prefix("error: ") {
                 self.error = Some(error.to_owned());

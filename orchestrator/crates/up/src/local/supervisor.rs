@@ -118,6 +118,8 @@ impl<'a> Supervisor<'a> {
             layout.flags.or_default("api-vip", address);
         }
         layout.write()?;
+        // A start that is interrupted may have founded the cluster on these ranges.
+        Record { ranges: Some(ranges), ..record.unwrap_or_default() }.write(data_dir)?;
         let network = Network::open(&layout).await?;
         drop(choosing);
 
@@ -129,6 +131,9 @@ impl<'a> Supervisor<'a> {
         }
         try_join_all(machines.iter().map(|machine| network.boot(machine))).await?;
         progress.done("machines", &format!("{} in {range}", machines.len()));
+        if machines.iter().filter(|machine| machine.is_master()).count() == 2 {
+            progress.warn("two masters tolerate no failure; --masters 3 tolerates one");
+        }
         let store = relay::store_listener().await.context("cannot listen on the loopback")?;
         Ok(Self { config, layout, ranges, network, store, started: RefCell::default() })
     }
