@@ -196,12 +196,15 @@ fn vxlan_is_accepted_only_from_nodes(two: &Two<'_>) {
     let Two { old, new, .. } = *two;
     let inbox = new.within(|| UdpSocket::bind((new.address, 0))).expect("a port");
     let port = inbox.local_addr().expect("bound").port();
+    let vni =
+        two.node.sh("ip -details link show type vxlan | grep -o 'vxlan id [0-9]*' | cut -c10-");
+    let vni = vni.trim().parse().expect("a number");
     let stranger = End { pid: two.cluster.process.pid().as_raw(), ..old };
     for (sender, word) in
         [(stranger, b"host"), (old, b"pod "), (End::of_host(two.master, old), b"node")]
     {
         let socket = sender.within(|| UdpSocket::bind("0.0.0.0:0")).expect("a port");
-        let frame = vxlan_frame(old.address, new.address, port, *word);
+        let frame = vxlan_frame(vni, old.address, new.address, port, *word);
         socket.send_to(&frame, (two.node.address(), 8472)).expect("sent");
     }
     let mut first = [0; 4];
@@ -211,9 +214,9 @@ fn vxlan_is_accepted_only_from_nodes(two: &Two<'_>) {
 }
 
 /// A UDP datagram between two pods, as a node would encapsulate it.
-fn vxlan_frame(from: Ipv4Addr, to: Ipv4Addr, port: u16, payload: [u8; 4]) -> Vec<u8> {
+fn vxlan_frame(vni: u32, from: Ipv4Addr, to: Ipv4Addr, port: u16, payload: [u8; 4]) -> Vec<u8> {
     let [a, b, c, _] = to.octets();
-    let vxlan = [8, 0, 0, 0, a, b, 0, 0];
+    let vxlan = [[8, 0, 0, 0], (vni << 8).to_be_bytes()].concat();
     let ethernet = [0x0a, 0x58, a, b, c, 1, 2, 0, 0, 0, 0, 1, 8, 0];
     let mut ip =
         [&[0x45, 0, 0, 32, 0, 0, 0, 0, 64, 17, 0, 0][..], &from.octets(), &to.octets()].concat();

@@ -131,14 +131,13 @@ fn merge(
     ranges: Ranges,
     standing: Standing,
 ) -> anyhow::Result<Settings> {
-    let transport = stored.map_or_else(new_transport, |stored| stored.transport);
     let mut new = Settings {
         cluster_cidr: ranges.cluster,
         service_cidr: ranges.service,
         domain: options.kubelet.network.resolver.cluster_domain().to_owned(),
         tls_sans: options.tls_san.clone(),
         api_vip: options.vip.requested(stored.and_then(|stored| stored.api_vip)),
-        transport: options.transport.requested(Some(transport), ranges.cluster),
+        transport: options.transport.requested(stored.map(|stored| stored.transport)),
     };
     if let Some(stored) = stored.filter(|_| standing != Standing::Alone) {
         // The default cannot be told from a flag that is left out.
@@ -158,11 +157,6 @@ fn merge(
         );
     }
     Ok(new)
-}
-
-/// A random VNI keeps apart two clusters with the same ranges on one network.
-fn new_transport() -> Transport {
-    Transport::Vxlan { port: 8472, vni: rand::random_range(1..1 << 24) }
 }
 
 /// Refuses what other machines could not follow.

@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use api::Cidr;
 use join::{Membership, Transport};
 use pod_network::{CniOptions, MeshOptions, Vxlan};
 
@@ -51,12 +50,12 @@ impl TransportOptions {
     }
 
     /// The transport that the flags ask for. What they leave open is as in `known`, the cluster's
-    /// setting so far, or else has its default. `cluster` is the range of all pods.
-    pub(crate) fn requested(&self, known: Option<Transport>, cluster: Cidr) -> Transport {
-        // Clusters that share a machine differ in their ranges, and so in the 24 bits of this.
+    /// setting so far, or else has its default.
+    pub(crate) fn requested(&self, known: Option<Transport>) -> Transport {
         let (port, vni) = match known {
             Some(Transport::Vxlan { port, vni }) => (port, vni),
-            _ => (DEFAULT_VXLAN_PORT, u32::from(cluster.network()) >> 8),
+            // A random identifier keeps apart the clusters on one machine or network.
+            _ => (DEFAULT_VXLAN_PORT, rand::random_range(1..1 << 24)),
         };
         let vxlan = Transport::Vxlan { port: self.vxlan_port.unwrap_or(port), vni };
         match self.pod_network {
@@ -120,18 +119,22 @@ mod tests {
     #[test]
     fn flags_change_only_what_they_name() {
         let vxlan = |port, vni| Transport::Vxlan { port, vni };
+        let requested = |line: &str, known| {
+            Line::parse_from(["up"].into_iter().chain(line.split_whitespace()))
+                .flags
+                .requested(known)
+        };
         for (line, known, expected) in [
-            ("", None, vxlan(8472, 0x0a_f400)),
             ("", Some(Transport::Cni), Transport::Cni),
             ("--pod-network vxlan", Some(vxlan(4789, 7)), vxlan(4789, 7)),
             ("--vxlan-port 1", Some(vxlan(4789, 7)), vxlan(1, 7)),
-            ("--vxlan-port 1", Some(Transport::Direct), vxlan(1, 0x0a_f400)),
             ("--pod-network direct", Some(vxlan(4789, 7)), Transport::Direct),
             ("--no-network", None, Transport::Cni),
         ] {
-            let flags = Line::parse_from(["up"].into_iter().chain(line.split_whitespace())).flags;
-            let cluster = "10.244.0.0/16".parse().expect("a range");
-            assert_eq!(flags.requested(known, cluster), expected, "{line}");
+            assert_eq!(requested(line, known), expected, "{line}");
         }
+        assert!(matches!(requested("", None), Transport::Vxlan { port: 8472, .. }));
+        let from_direct = requested("--vxlan-port 1", Some(Transport::Direct));
+        assert!(matches!(from_direct, Transport::Vxlan { port: 1, .. }));
     }
 }
