@@ -106,6 +106,11 @@ fn joins_queue_and_an_aborted_one_leaves_no_learner(
     first.wait_for("did not finish joining");
     await_voters(&[first]);
 
+    // A second master that left as a voter would take the quorum with it.
+    let refusal = second.refusal(&[&join[..], &["--cluster-domain=other.test"]].concat());
+    assert_has(&refusal, "--cluster-domain other.test");
+    await_voters(&[first]);
+
     second.spawn(&mut second.up_command(&join));
     third.spawn(&mut third.up_command(&[]));
     second.wait_ready();

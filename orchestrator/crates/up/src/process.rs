@@ -169,14 +169,18 @@ impl<'a> Process<'a> {
         };
         self.had_store = true;
         let outcome = Box::pin(self.run(&run, progress)).await;
-        run.backend.shutdown().await;
-        match outcome {
+        let outcome = match outcome {
             Err(error) if error.is::<Rejoin>() => Ok(Outcome::Restart(error.to_string())),
             Err(error) if run.member.has_others() && is_for_lack_of_quorum(&error) => {
                 Ok(Outcome::Restart(format!("the store was out of reach ({error:#})")))
             }
             outcome => outcome,
+        };
+        if outcome.is_err() && !self.was_ready {
+            Box::pin(run.member.withdraw(&run.backend.store)).await;
         }
+        run.backend.shutdown().await;
+        outcome
     }
 
     /// Whether a store that could not be started is worth another attempt. The change that caused

@@ -138,6 +138,9 @@ async fn add_machines(cluster: &Cluster, rows: &mut BTreeMap<String, Row>) -> an
         row.is_master = binding.role == Role::Master;
         row.pod_range = Some(binding.pod_cidr.to_string());
     }
+    for (name, version) in join::version::of_masters(&cluster.store).await? {
+        rows.entry(name).and_modify(|row| row.version = Some(version.release));
+    }
     let nodes = cluster.api.json(Method::GET, "/api/v1/nodes", None).await?;
     let text = |value: &Value| value.as_str().map(str::to_owned);
     for node in nodes["items"].as_array().into_iter().flatten() {
@@ -152,7 +155,10 @@ async fn add_machines(cluster: &Cluster, rows: &mut BTreeMap<String, Row>) -> an
         let internal = addresses.find(|address| address["type"] == "InternalIP");
         row.address = row.address.take().or_else(|| text(&internal?["address"]));
         row.pod_range = row.pod_range.take().or_else(|| text(&node["spec"]["podCIDR"]));
-        row.version = text(&node["status"]["nodeInfo"]["kubeletVersion"]);
+        // The kubelet's version is that of Kubernetes; the runtime's names our release.
+        let runtime = node["status"]["nodeInfo"]["containerRuntimeVersion"].as_str();
+        let release = runtime.and_then(|runtime| runtime.strip_prefix("orchestrator://"));
+        row.version = row.version.take().or_else(|| release.map(str::to_owned));
     }
     Ok(())
 }

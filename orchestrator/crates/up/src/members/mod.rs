@@ -35,6 +35,7 @@ mod drain;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -81,6 +82,8 @@ pub(crate) struct LocalMember {
     name: String,
     /// Whether the store runs in this process.
     is_embedded: bool,
+    /// Whether it began this run without a vote.
+    is_new: AtomicBool,
     peer_port: Arc<PeerPort>,
     data_dir: PathBuf,
     api_port: u16,
@@ -97,6 +100,7 @@ impl LocalMember {
         Self {
             name: config.node_name.clone(),
             is_embedded: matches!(config.store, StoreConfig::Embedded(_)),
+            is_new: AtomicBool::new(false),
             peer_port: Arc::new(PeerPort::new(listen, advertise)),
             data_dir: config.data_dir.clone(),
             api_port: config.api.port(),

@@ -107,8 +107,8 @@ impl Service {
             Admission::Queue(learner) => return Err(later(format!("{learner} joins first"))),
             Admission::Conflict(voter) => {
                 return Err(conflict(&format!(
-                    "{voter} is a master already; if it is gone for good, run `orchestrator node \
-                     remove {}` on another master",
+                    "{voter} is a master already; give this one its own --node-name or --node-ip, \
+                     or, if that one is gone for good, run `orchestrator node remove {}`",
                     voter.name
                 )));
             }

@@ -3,6 +3,7 @@
 //! [`LocalMember::peering`] comes before the store starts, and [`LocalMember::settle`] after.
 
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
@@ -108,6 +109,7 @@ impl LocalMember {
         let is_joining = Remembered::read(&self.data_dir)?.standing.is_joining();
         if is_joining {
             Standing::Learner.record(&self.data_dir)?;
+            self.is_new.store(true, Ordering::Relaxed);
         } else {
             if read_roster(store, false).await.is_ok_and(|roster| roster.is_alone()) {
                 return Ok(());
@@ -194,6 +196,24 @@ impl LocalMember {
         let (standing, api_servers) = (Standing::Removed(why.clone()), vec![master.server.clone()]);
         Remembered { standing, api_servers }.write(&self.data_dir)?;
         Err(with_remedy(&why))
+    }
+
+    /// Takes back the join of a master that fails before it was ever ready, as for a wrong flag. As
+    /// the second master it would take the quorum with it.
+    pub(crate) async fn withdraw(&self, store: &Store) {
+        let withdrawn = async {
+            let standing = Remembered::read(&self.data_dir)?.standing;
+            if self.is_new.load(Ordering::Relaxed) && standing == Standing::Joined {
+                store.member_remove(read_roster(store, false).await?.own_id).await?;
+                Standing::Joining.record(&self.data_dir)?;
+            }
+            anyhow::Ok(())
+        };
+        if let Err(error) = withdrawn.await {
+            let line = format!("this master stays a member, and counts as failed: {error:#}");
+            logging::warn!("{line}");
+            Progress::new().warn(&line);
+        }
     }
 
     /// Records that the cluster has removed this master, and returns the error that it ends with.
