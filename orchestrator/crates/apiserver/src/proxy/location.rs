@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use rand::seq::SliceRandom as _;
 
+use super::unavailable;
 use crate::backend::Backend;
 use crate::dispatch::Server;
 use crate::route::Target;
@@ -103,9 +104,8 @@ async fn endpoint(
         Err(_) => port,
         Ok(number) => {
             let found = service.items("/spec/ports").iter().find(|one| one["port"] == number);
-            let missing = || {
-                Status::unavailable(format!("no service port {number} found for service {name:?}"))
-            };
+            let missing =
+                || unavailable(format!("no service port {number} found for service {name:?}"));
             found.ok_or_else(missing)?["name"].as_str().unwrap_or_default()
         }
     };
@@ -130,7 +130,7 @@ async fn endpoint(
             return Ok((Host::of(&pod)?, number));
         }
     }
-    Err(Status::unavailable(format!("no endpoints available for service {name:?}")))
+    Err(unavailable(format!("no endpoints available for service {name:?}")))
 }
 
 #[cfg(test)]

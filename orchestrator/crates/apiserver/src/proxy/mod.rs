@@ -127,7 +127,12 @@ async fn rewritten(rewriter: &Rewriter<'_>, mut body: Body) -> std::io::Result<B
 }
 
 pub(super) fn unreachable(why: impl std::fmt::Display) -> Status {
-    Status::unavailable(format!("error trying to reach service: {why}"))
+    unavailable(format!("error trying to reach service: {why}"))
+}
+
+/// A 503 without `Retry-After`, on which kubectl would try ten more times before it shows the error.
+fn unavailable(message: String) -> Status {
+    Status::new(503, "ServiceUnavailable", message)
 }
 
 fn text(headers: &HeaderMap, name: HeaderName) -> &str {
