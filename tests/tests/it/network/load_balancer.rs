@@ -73,7 +73,7 @@ fn connects(cluster: &Cluster, outcome: i32) {
     until("the load balancer", ask, |code| *code == Some(outcome));
 }
 
-/// In `up` the pod network makes the routes; a lone cloud controller makes its own.
+/// In `up` the pod network makes the routes; on a machine wired by hand, the cloud controller.
 fn nodes_get_routes(cluster: &Cluster) {
     apply(cluster, "Node", json!({"name": "n2"}), json!({"podCIDR": "10.244.7.0/24"}));
     let status =
@@ -103,6 +103,8 @@ fn flags_switch_controllers_off(cluster: &mut Cluster) {
     assert!(cluster.items("ingressclasses").is_empty());
     shows(cluster, "get services -o jsonpath=<{.items[*].metadata.finalizers}>", "<>");
     let _ingress = start("ingress", "--ingress-http-port=8080");
+    // Without it, the cloud controller takes the machine for one that was wired by hand.
+    std::fs::remove_file(cluster.data_dir().join("membership.json")).expect("`up` has written it");
     let _cloud = start("cloud-controller", "--node-name=n1");
     answers(cluster, "localhost:8080", &["503 Service Unavailable"]);
     has_address(cluster, "service/later", NODE);
