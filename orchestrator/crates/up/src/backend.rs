@@ -80,6 +80,16 @@ impl Backend {
     }
 }
 
+/// `--log-level`, with Raft as quiet as in the store's own program unless the flag names it: it warns
+/// of every heartbeat to a master that is down.
+pub(super) fn log_level(flag: &str) -> String {
+    if flag.contains("openraft") {
+        flag.to_owned()
+    } else {
+        format!("{},{flag}", store::raft::LOG_FILTER)
+    }
+}
+
 /// Whether [`Backend::start`] has failed for a cause in the network, which may pass.
 pub(super) fn is_out_of_reach(config: &StoreConfig, error: &anyhow::Error) -> bool {
     matches!(config, StoreConfig::Remote(_))

@@ -105,7 +105,7 @@ pub fn run_with(args: args::Up, options: &UpOptions) -> anyhow::Result<()> {
     snapshot::finish_restore(data.path())?;
     config.node_name = node_name::resolve(named.as_deref(), data.path(), &host_name)?;
     oom::protect();
-    logging::to_file(&data.path().join(LOG_FILE), &config.log_level)?;
+    logging::to_file(&data.path().join(LOG_FILE), &backend::log_level(&config.log_level))?;
     let (version, path) = (env!("CARGO_PKG_VERSION"), data.path().display());
     progress.print(&format!("orchestrator {version}, data in {path}, log in {LOG_FILE} there"));
     let threads = runtime()?;
