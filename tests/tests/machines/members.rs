@@ -83,6 +83,8 @@ fn masters_join_move_fail_and_are_replaced() {
     a_running_master_is_drained_and_removed(&cluster, second);
     assert_eq!(members(&replacement).len(), 2);
     assert!(!processes.is_empty() && cluster.pids_of(&uid) == processes, "the pod ran throughout");
+    // The last to stop would spend its time on a store without a quorum.
+    [first, &replacement].iter().for_each(|master| master.kill());
 }
 
 fn joins_queue_and_an_aborted_one_leaves_no_learner(
@@ -131,7 +133,7 @@ fn secrets_stay_readable_on_all_masters_while_keys_change(
     third: &Machine,
 ) {
     let first = &cluster.masters[0];
-    third.terminate();
+    third.kill();
     for (nth, (rotates, writes)) in (1..).zip([(first, second), (second, first)]) {
         succeeds(rotates, "secrets-encrypt rotate-keys");
         cluster.via(writes).kubectl(&format!("create secret generic s{nth} --from-literal=k=v"));
@@ -153,7 +155,7 @@ fn secrets_stay_readable_on_all_masters_while_keys_change(
 
 fn the_members_follow_a_masters_address(cluster: &Machines, second: &Machine, third: &Machine) {
     let all = [&cluster.masters[0], second, third];
-    second.terminate();
+    second.kill();
     second.change_address(cluster.spare_address(202));
     second.start(&[]);
     await_voters(&all);
@@ -167,7 +169,7 @@ fn the_members_follow_a_masters_address(cluster: &Machines, second: &Machine, th
 
 fn a_master_without_a_quorum_waits(cluster: &Machines, second: &Machine, third: &Machine) {
     let first = &cluster.masters[0];
-    [third, second, first].iter().for_each(|master| master.terminate());
+    [third, second, first].iter().for_each(|master| master.kill());
     first.spawn(&mut first.up_command(&[]));
     first.wait_for("waiting for a quorum of the store: 2 of the 3 masters must run");
     assert_has(&first.last_output(), &format!("master-3 at {}:2380", third.address()));
