@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use crate::ShutdownHandle;
 use crate::pod::static_pod::is_critical;
 use crate::pod_workers::PodWorkers;
+use crate::teardown::{RunningPods, uids};
 use api::Key;
 
 /// How long the kubelet waits for the Node to show that it is shutting down.
@@ -70,9 +71,17 @@ impl PodWorkers {
             };
             while is_ready() && changes.changed().await.is_ok() {}
         };
+        // Until a master has listed this node's pods, those of the last run have no worker.
+        let mut unlisted = uids(&shared.config.data_dir);
+        unlisted.retain(|uid| !self.updates.contains_key(uid));
+        let unlisted = Box::pin(async {
+            let pods = RunningPods::among(&shared.config.data_dir, &unlisted).await;
+            pods.stop(ordinary, &|_| ()).await;
+        });
         let pods = async {
             self.request_stop(false, ordinary);
-            let _ = timeout(ordinary.unwrap_or(Duration::MAX), self.await_stop(shutdown)).await;
+            let listed = timeout(ordinary.unwrap_or(Duration::MAX), self.await_stop(shutdown));
+            let _ = tokio::join!(listed, unlisted);
             self.request_stop(true, critical);
             let limit = critical.map_or(Duration::MAX, |period| period + KILL_TIMEOUT);
             let _ = timeout(limit, self.await_stop(shutdown)).await;

@@ -35,7 +35,11 @@ impl RunningPods {
     /// Asks every shim.
     #[tasks::boxed]
     pub async fn find(data_dir: &Path) -> Self {
-        let uids = uids(data_dir);
+        Self::among(data_dir, &uids(data_dir)).await
+    }
+
+    /// Asks the shims of the pods with these uids.
+    pub(crate) async fn among(data_dir: &Path, uids: &[String]) -> Self {
         let pods = uids.iter().map(|uid| RunningPod::find(data_dir, uid));
         Self(futures_util::future::join_all(pods).await.into_iter().flatten().collect())
     }
@@ -106,7 +110,8 @@ async fn remove_node(config: &TeardownConfig, keep: Keep) -> Vec<String> {
 }
 
 /// The pods that this kubelet made, by their directories.
-fn uids(data_dir: &Path) -> Vec<String> {
+/// The uids of the pods that have a directory.
+pub(crate) fn uids(data_dir: &Path) -> Vec<String> {
     let pods = std::fs::read_dir(data_dir.join("pods"));
     let names = pods.into_iter().flatten().flatten().map(|entry| entry.file_name());
     names.map(|name| name.to_string_lossy().into_owned()).collect()
