@@ -93,7 +93,7 @@ impl PodWorkers {
             (!self.shared.pod_dir(pod.uid()).exists(), pod.creation_timestamp())
         });
         let (mirrors, pods): (Vec<_>, Vec<_>) = pods.into_iter().partition(|pod| is_mirror(pod));
-        self.static_pods.mirrors = mirrors.into_iter().map(|pod| (pod.key(), pod)).collect();
+        self.static_pods.set_mirrors(mirrors);
         self.resume_static_pods();
         pods.into_iter().for_each(|pod| self.update_pod(pod));
         self.clear_orphans(|_| true);

@@ -44,7 +44,7 @@ pub(crate) struct StaticPods {
     folder: Folder,
     next_scan: Instant,
     /// The mirror pods that are bound to this node.
-    pub(crate) mirrors: BTreeMap<Key, Arc<Object>>,
+    mirrors: BTreeMap<Key, Arc<Object>>,
     /// The workers may differ from the manifests.
     dirty: bool,
 }
@@ -70,6 +70,12 @@ impl StaticPods {
             mirrors: BTreeMap::new(),
             dirty: true,
         }
+    }
+
+    /// Takes the mirror pods of the first list, some of which may have lost their static pod.
+    pub(crate) fn set_mirrors(&mut self, mirrors: Vec<Arc<Object>>) {
+        self.mirrors = mirrors.into_iter().map(|pod| (pod.key(), pod)).collect();
+        self.dirty = true;
     }
 
     pub(crate) async fn scan_due(&self) {
