@@ -43,15 +43,20 @@ impl Tokens {
         self.0.get(wanted).is_none_or(|held| held.token.is_err() || held.renew_ms <= now)
     }
 
-    /// A token is renewed after four fifths of its life. If that fails, it serves to its end.
-    fn record(&mut self, wanted: Token, token: Result<String, String>, now: i64) {
+    /// A token is renewed after four fifths of its life. If that is refused, it serves to its end.
+    /// While no master answers it stays even longer, so that the pod's containers can restart.
+    fn record(&mut self, wanted: Token, token: Result<String, Status>, now: i64) {
         let life = wanted.seconds.saturating_mul(1000);
+        let is_outage = token.as_ref().is_err_and(|status| status.code >= 500);
+        let token = token.map_err(|status| format!("failed to fetch token: {status}"));
         let held = match (&token, self.0.remove(&wanted)) {
             (Ok(_), _) => {
                 let renew_ms = now + (life / 5 * 4).clamp(RETRY_MS, AGE_MAX_MS);
                 Held { token, renew_ms, expires_ms: now.saturating_add(life) }
             }
-            (Err(_), Some(old)) if now < old.expires_ms => Held { renew_ms: now + RETRY_MS, ..old },
+            (Err(_), Some(old)) if now < old.expires_ms || (is_outage && old.token.is_ok()) => {
+                Held { renew_ms: now + RETRY_MS, ..old }
+            }
             (Err(_), _) => Held { token, renew_ms: now + RETRY_MS, expires_ms: now },
         };
         self.0.insert(wanted, held);
@@ -64,7 +69,6 @@ impl Worker {
         for wanted in self.pod.spec.as_ref().map(tokens).unwrap_or_default() {
             if self.tokens.needs(&wanted, now_ms()) {
                 let token = Box::pin(self.fetch_token(&wanted)).await;
-                let token = token.map_err(|status| format!("failed to fetch token: {status}"));
                 self.tokens.record(wanted, token, now_ms());
             }
         }
@@ -111,11 +115,14 @@ mod tests {
         let mut tokens = Tokens::default();
         tokens.record(wanted.clone(), Ok("first".into()), 0);
         assert!(!tokens.needs(&wanted, 479_999) && tokens.needs(&wanted, 480_000));
-        tokens.record(wanted.clone(), Err("away".into()), 480_000);
+        let refusal = || Err(Status::not_found(&POD, "p"));
+        tokens.record(wanted.clone(), refusal(), 480_000);
         assert_eq!(tokens.current()[&wanted], Ok("first".into()));
         assert_eq!(tokens.due_ms(), Some(480_000 + RETRY_MS));
-        tokens.record(wanted.clone(), Err("away".into()), 600_000);
-        assert_eq!(tokens.current()[&wanted], Err("away".into()));
+        tokens.record(wanted.clone(), Err(Status::unavailable("no master")), 600_000);
+        assert_eq!(tokens.current()[&wanted], Ok("first".into()));
+        tokens.record(wanted.clone(), refusal(), 605_000);
+        assert!(tokens.current()[&wanted].is_err());
 
         let mut tokens = Tokens::default();
         tokens.record(Token { seconds: 1 << 32, ..wanted }, Ok("long".into()), 0);
