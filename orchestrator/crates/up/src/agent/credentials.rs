@@ -15,6 +15,8 @@ use join::{Credentials, Membership};
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between two attempts, and two looks at the clock.
 const PAUSE: Duration = Duration::from_secs(2);
+/// The pause doubles up to this while new certificates are no better than the old ones.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The renewal of one node's certificates for one address.
 pub(super) struct Renewal<'a> {
@@ -23,11 +25,13 @@ pub(super) struct Renewal<'a> {
     addresses: [IpAddr; 1],
     /// No master has answered since the node started or lost its connection.
     pending: bool,
+    /// The last failure that was logged.
+    logged: String,
 }
 
 impl<'a> Renewal<'a> {
     pub(super) fn new(data_dir: &'a Path, name: &'a str, address: IpAddr) -> Self {
-        Self { data_dir, name, addresses: [address], pending: true }
+        Self { data_dir, name, addresses: [address], pending: true, logged: String::new() }
     }
 
     /// Asks the masters before the parts start. The error is a refusal for good.
@@ -47,10 +51,14 @@ impl<'a> Renewal<'a> {
         credentials: &Credentials,
         membership: &Membership,
     ) -> Result<&'static str, join::Error> {
+        let mut pause = PAUSE;
         loop {
-            sleep(PAUSE).await;
+            sleep(pause).await;
             self.pending |= client.was_shut_out();
             let due = !self.suit(credentials);
+            if !due {
+                pause = PAUSE;
+            }
             if !due && !self.pending {
                 continue;
             }
@@ -58,9 +66,14 @@ impl<'a> Renewal<'a> {
             if (&now.settings, now.pod_cidr) != (&membership.settings, membership.pod_cidr) {
                 return Ok("the cluster's settings have changed");
             }
-            // With a clock that is wrong, new certificates look no better than the old ones.
-            if due && Credentials::read(self.data_dir).is_ok_and(|new| self.suit(&new)) {
+            // With a clock that is wrong, only the masters can tell that new certificates are better.
+            let is_better = due && Credentials::read(self.data_dir).is_ok_and(|it| self.suit(&it));
+            if is_better || is_rejected(client).await {
                 return Ok("the certificates are renewed");
+            }
+            if due {
+                logging::warn!("the new certificates look invalid; is this machine's clock right?");
+                pause = (pause * 2).min(PAUSE_MAX);
             }
         }
     }
@@ -75,13 +88,21 @@ impl<'a> Renewal<'a> {
         match join::renew(self.data_dir, self.name, &self.addresses).await {
             Ok(membership) => {
                 self.pending = false;
+                self.logged.clear();
                 Ok(Some(membership))
             }
             Err(refusal) if refusal.is_refusal() => Err(refusal),
             Err(error) => {
-                logging::warn!(%error, "the certificates are not renewed");
+                if std::mem::replace(&mut self.logged, error.to_string()) != self.logged {
+                    logging::warn!(%error, "the certificates are not renewed");
+                }
                 Ok(None)
             }
         }
     }
+}
+
+/// Whether a master answers that it does not accept the certificate of `client`.
+async fn is_rejected(client: &rest::Client) -> bool {
+    client.json(http::Method::GET, "/api", None).await.is_err_and(|status| status.code == 401)
 }

@@ -29,6 +29,8 @@ use credentials::Renewal;
 use join::{Credentials, Membership};
 use pki::jwt::SigningKeys;
 
+const REVOKED: &str = "The cluster no longer has this node, and may run its pods elsewhere.";
+
 /// What a node keeps while its parts restart.
 pub(super) struct Agent<'a> {
     config: &'a Config,
@@ -87,8 +89,7 @@ impl<'a> Agent<'a> {
         let mut renewal = Renewal::new(data_dir, &config.node_name, watch.node_ip);
         if let Err(refusal) = Box::pin(renewal.at_start(progress)).await {
             if matches!(refusal, join::Error::Revoked { .. }) {
-                progress.print("Stopping the pods: the cluster runs them elsewhere.");
-                kubelet::RunningPods::find(data_dir).await.stop(None, &|_| ()).await;
+                Box::pin(self.stop_pods(progress)).await;
             }
             return Err(refusal.into());
         }
@@ -131,6 +132,7 @@ impl<'a> Agent<'a> {
             change = Box::pin(renewal.keep(&client, &credentials, &membership)) => match change {
                 Ok(change) => Ok(Outcome::Restart(change.to_owned())),
                 Err(refusal @ join::Error::Revoked { .. }) => {
+                    progress.print(REVOKED);
                     cluster.stop(ShutdownMode::StopPods, &mut self.signals, progress).await;
                     Err(refusal.into())
                 }
@@ -144,6 +146,18 @@ impl<'a> Agent<'a> {
         };
         cluster.abandon().await;
         outcome
+    }
+
+    /// Stops the pods of the last run, before any part has started.
+    async fn stop_pods(&mut self, progress: &Progress) {
+        let pods = kubelet::RunningPods::find(self.data.path()).await;
+        if pods.count() > 0 {
+            progress.print(&format!("{REVOKED} Stopping them."));
+            tokio::select! {
+                () = pods.stop(None, &|_| ()) => {}
+                _ = self.signals.next() => progress.print("Pods that still run stay."),
+            }
+        }
     }
 
     /// Reads the machine's name, and its address towards the masters.
