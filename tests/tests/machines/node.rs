@@ -31,8 +31,9 @@ fn a_joined_node_runs_pods_with_and_without_a_master() {
     a_static_pod_gets_a_mirror_pod(&cluster, &node);
     a_restart_writes_to_no_pod_and_survives_a_refused_label(&cluster, &node);
     without_a_master_containers_restart_and_watches_then_catch_up(&cluster, &node);
-    static_pods_start_without_a_master(&cluster, &node);
+    static_pods_follow_their_files_without_a_master(&cluster, &node);
     files_are_removed_only_while_the_policy_says_so(&cluster, &node);
+    a_node_that_was_deleted_while_away_stops_its_pods(&cluster, &node);
 }
 
 /// A pod for the joined node.
@@ -103,7 +104,8 @@ fn a_pod_gets_its_volumes_and_variables(cluster: &Machines, node: &Machine) {
     cluster.kubectl("create configmap settings --from-literal=key=first");
     cluster.kubectl("create secret generic password --from-literal=key=sesame");
     cluster.kubectl("create service clusterip earlier --tcp=80");
-    let authority = &cluster.json("configmap kube-root-ca.crt")["data"]["ca.crt"];
+    let published = cluster.eventually_json("configmap kube-root-ca.crt", "it is made", |_| true);
+    let authority = &published["data"]["ca.crt"];
     let bundle = json!({
         "apiVersion": "certificates.k8s.io/v1", "kind": "ClusterTrustBundle",
         "metadata": {"name": "roots"}, "spec": {"trustBundle": authority},
@@ -256,6 +258,8 @@ fn write_static_pod(node: &Machine, name: &str) -> PathBuf {
 
 fn a_static_pod_gets_a_mirror_pod(cluster: &Machines, node: &Machine) {
     write_static_pod(node, "static");
+    write_static_pod(node, "dropped");
+    wait_ready(cluster, "dropped-worker");
     let mirror = wait_ready(cluster, "static-worker");
     assert_eq!(mirror["metadata"]["ownerReferences"][0]["name"], "worker");
 }
@@ -309,16 +313,32 @@ fn without_a_master_containers_restart_and_watches_then_catch_up(
     });
 }
 
-fn static_pods_start_without_a_master(cluster: &Machines, node: &Machine) {
-    let master = &cluster.masters[0];
-    master.terminate();
-    node.terminate();
-    let started = write_static_pod(node, "early");
+/// Starts the node's `up` without a route to the master, which comes back after `meanwhile`.
+fn start_without_a_master(cluster: &Machines, node: &Machine, meanwhile: impl FnOnce()) {
+    let master = cluster.masters[0].address();
+    node.sh(&format!("ip route add unreachable {master}"));
     node.spawn(&mut node.up_command(&FLAGS));
-    eventually("the static pod runs", || started.exists().then_some(()));
-    master.start(&[]);
+    node.wait_for("no master answers");
+    meanwhile();
+    node.sh(&format!("ip route del unreachable {master}"));
+}
+
+fn static_pods_follow_their_files_without_a_master(cluster: &Machines, node: &Machine) {
+    let mirror = cluster.json("pod dropped-worker");
+    let uid = mirror["metadata"]["annotations"]["kubernetes.io/config.hash"].as_str();
+    let dropped = node.data_dir().join("pods").join(uid.expect("it names its static pod"));
+    node.terminate();
+    assert!(dropped.exists());
+    std::fs::remove_file(node.data_dir().join("pod-manifests/dropped.json")).expect("it is there");
+    let started = write_static_pod(node, "early");
+    start_without_a_master(cluster, node, || {
+        eventually("the new static pod runs", || started.exists().then_some(()));
+        eventually("the dropped one is removed", || (!dropped.exists()).then_some(()));
+    });
     node.wait_ready();
     wait_ready(cluster, "early-worker");
+    let mirrors = "pods --field-selector=metadata.name=dropped-worker";
+    cluster.eventually_items(mirrors, "its mirror pod goes", <[Value]>::is_empty);
     let restarts = cluster.kubectl("get pod all static-worker -o jsonpath={..restartCount}");
     assert_eq!(restarts, "1 0");
 }
@@ -349,4 +369,15 @@ fn files_are_removed_only_while_the_policy_says_so(cluster: &Machines, node: &Ma
     apply(cluster, &[claim("later"), pod("later", json!({}), &[("data", volume)])]);
     wait_ready(cluster, "later");
     assert!(kept.join("file").exists());
+}
+
+/// No master ever lists the pods for this run of the kubelet.
+fn a_node_that_was_deleted_while_away_stops_its_pods(cluster: &Machines, node: &Machine) {
+    let uid = cluster.kubectl("get pod later -o jsonpath={.metadata.uid}");
+    node.terminate();
+    cluster.kubectl("delete node worker");
+    start_without_a_master(cluster, node, || assert!(!cluster.pids_of(&uid).is_empty()));
+    assert!(node.wait().is_some_and(|status| !status.success()));
+    assert!(node.last_output().contains("no longer the node"), "{}", node.last_output());
+    eventually("the pod has stopped", || cluster.pids_of(&uid).is_empty().then_some(()));
 }
