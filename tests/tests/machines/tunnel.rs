@@ -65,7 +65,7 @@ fn every_master_reaches_a_node_whose_ports_are_closed() {
     let bundle = start_webhook(&cluster);
 
     kubelet_pods_and_webhook_are_reached(&cluster, &cluster.via(&cluster.masters[0]));
-    cluster.via(&without_node).kubectl("logs web");
+    logs_are_read(&cluster.via(&without_node));
     a_master_without_a_node_reaches_the_pods_of_another(&cluster, &without_node);
     controllers_reach_the_webhook(&cluster);
     summaries_hold_no_secrets_and_only_their_own_changes(&cluster);
@@ -112,12 +112,21 @@ fn pod_range(node: &Machine) -> String {
     membership["podCidr"].as_str().expect("it has a range").to_owned()
 }
 
-fn kubelet_pods_and_webhook_are_reached(cluster: &Machines, master: &Kubectl) {
-    let logs = eventually("the node has found the master", || {
-        let output = master.try_kubectl("logs web");
-        output.status.success().then(|| text(&output))
+/// Waits until kubectl says something, with or without success.
+fn await_output(master: &Kubectl, args: &str, expected: &str) {
+    eventually(&format!("`kubectl {args}` says {expected:?}"), || {
+        let said = text(&master.try_kubectl(args));
+        eprintln!("kubectl {args}: {said}");
+        said.contains(expected).then_some(())
     });
-    assert!(logs.contains("serves on port 8080"), "{logs}");
+}
+
+fn logs_are_read(master: &Kubectl) {
+    await_output(master, "logs web", "serves on port 8080");
+}
+
+fn kubelet_pods_and_webhook_are_reached(cluster: &Machines, master: &Kubectl) {
+    logs_are_read(master);
     assert!(master.kubectl("exec web -- /bin/testbox env").contains("PASSWORD=hunter2"));
     eventually("top shows the pod", || {
         master.try_kubectl("top pod web").status.success().then_some(())
@@ -131,20 +140,15 @@ fn kubelet_pods_and_webhook_are_reached(cluster: &Machines, master: &Kubectl) {
     forward.kill();
 
     for backend in ["pods/web:8080", "services/web:http", "pods/host:8090"] {
-        let path = format!("/api/v1/namespaces/default/{backend}/proxy/healthz");
-        assert_eq!(master.kubectl(&format!("get --raw {path}")).trim(), "ok", "{backend}");
+        let get = format!("get --raw /api/v1/namespaces/default/{backend}/proxy/env");
+        await_output(master, &get, "TESTBOX_VERSION=");
     }
-    let denied = create_guarded_pod(master, "web");
-    assert!(denied.contains(DENIAL), "{denied}");
+    await_output(master, &create_guarded_pod("web"), DENIAL);
 }
 
-/// What kubectl says to a pod for which the webhook behind a Service is asked.
-fn create_guarded_pod(master: &Kubectl, service: &str) -> String {
-    let create = format!("run guarded --image=testbox:v1 --dry-run=server -l guard={service}");
-    eventually("the webhook is in force", || {
-        let output = master.try_kubectl(&create);
-        (!output.status.success()).then(|| text(&output))
-    })
+/// The arguments that create a pod for which the webhook behind a Service is asked.
+fn create_guarded_pod(service: &str) -> String {
+    format!("run guarded --image=testbox:v1 --dry-run=server -l guard={service}")
 }
 
 fn a_master_without_a_node_reaches_the_pods_of_another(cluster: &Machines, master: &Machine) {
@@ -234,8 +238,7 @@ ports: [{{port: 7001}}]
 endpoints: [{{addresses: [{bridge}], nodeName: node-1}}]"
     ));
     register_webhook(cluster, "bridge", bundle);
-    let said = create_guarded_pod(cluster, "bridge");
-    assert!(said.contains(REFUSAL), "{said}");
+    await_output(cluster, &create_guarded_pod("bridge"), REFUSAL);
 
     own_service.set_nonblocking(true).expect("it is a socket");
     assert_eq!(
