@@ -175,6 +175,8 @@ fn pure_folders_touch_neither_clock_nor_chance_nor_world() {
         "orchestrator/crates/ingress/src/annotations.rs",
         "orchestrator/crates/ingress/src/path.rs",
         "orchestrator/crates/kubelet/src/pod/",
+        "orchestrator/crates/pod-network/src/cni/config.rs",
+        "orchestrator/crates/pod-network/src/mesh/suspects.rs",
         "orchestrator/crates/proxy/src/plan.rs",
         "orchestrator/crates/kubelet/src/eviction/policy.rs",
         "orchestrator/crates/kubelet/src/eviction/tracker.rs",
