@@ -17,10 +17,11 @@ const DEFAULT_DOMAIN: &str = "cluster.local";
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
 pub struct NetworkOptions {
-    /// Largest packet on the link of a new pod [default: that of the default route]
+    /// Largest packet of a new pod, and of any pod to another node [default: that of the default
+    /// route; between nodes, vxlan takes 50 bytes of it]
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u16).range(576..))]
     pub mtu: Option<u16>,
-    /// Add no rules for pods to this host's firewall (iptables, ufw, nftables, firewalld); the log
+    /// Add no rules for pods and other nodes to this host's firewall (iptables, ufw, nftables, firewalld); the log
     /// then names those that it lacks
     #[arg(long)]
     pub no_firewall_rules: bool,
