@@ -9,6 +9,7 @@ mod correlator;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use jiff::Timestamp;
 use serde_json::json;
@@ -27,6 +28,8 @@ use tasks::Tasks;
 const WAITING_MAX: usize = 4096;
 /// Reports written at the same time.
 const WRITES_MAX: usize = 32;
+/// How long writes may hold up a stop. Without a quorum they would wait much longer.
+const LAST_WRITES: Duration = Duration::from_secs(1);
 /// Namespace of events about cluster-wide objects.
 const CLUSTER_NAMESPACE: &str = "default";
 
@@ -152,7 +155,14 @@ async fn write_out(
             }
         }
         let writes = events.values().map(|(report, entry)| write(&backend, report, entry));
-        futures_util::future::join_all(writes).await;
+        let overdue = async {
+            stop.cancelled().await;
+            tokio::time::sleep(LAST_WRITES).await;
+        };
+        tokio::select! {
+            _ = futures_util::future::join_all(writes) => {}
+            () = overdue => {}
+        }
     }
 }
 
