@@ -36,8 +36,11 @@ fn a_joined_node_runs_pods_with_and_without_a_master() {
     a_node_that_was_deleted_while_away_stops_its_pods(&cluster, &node);
 }
 
-/// A pod for the joined node.
+/// A pod for the joined node. After its `args` it sleeps, and so ends at once on SIGTERM.
 fn pod(name: &str, mut container: Value, volumes: &[(&str, Value)]) -> Value {
+    let first = container["args"].as_array().cloned().unwrap_or_default();
+    let last = (!first.is_empty()).then_some("then").into_iter().chain(["sleep", "999"]);
+    container["args"] = first.into_iter().chain(last.map(Value::from)).collect();
     let named = |(name, source): &(&str, Value)| {
         let mut volume = source.clone();
         volume["name"] = (*name).into();
@@ -128,7 +131,7 @@ fn a_pod_gets_its_volumes_and_variables(cluster: &Machines, node: &Machine) {
         ("scratch", json!({"ephemeral": {"volumeClaimTemplate": {"spec": claim("")["spec"]}}})),
     ];
     let container = json!({
-        "args": ["write", "/data/file", "kept", "then", "write", "/scratch/file", "x", "then", "http"],
+        "args": ["write", "/data/file", "kept", "then", "write", "/scratch/file", "x"],
         "env": [{"name": "PASSWORD", "valueFrom": {"secretKeyRef": {"name": "password", "key": "key"}}}],
         "envFrom": [{"prefix": "SET_", "configMapRef": {"name": "settings"}}],
     });
@@ -248,8 +251,7 @@ fn a_csi_volume_is_attached_mounted_and_expanded(cluster: &Machines) {
 /// Returns a file that the pod's container writes.
 fn write_static_pod(node: &Machine, name: &str) -> PathBuf {
     let (folder, started) = (node.data_dir().join("pod-manifests"), format!("{name}.started"));
-    let container =
-        json!({"args": ["write", format!("/host/{started}"), "x", "then", "sleep", "999"]});
+    let container = json!({"args": ["write", format!("/host/{started}"), "x"]});
     let host = json!({"hostPath": {"path": node.data_dir()}});
     let manifest = pod(name, container, &[("host", host)]).to_string();
     std::fs::write(folder.join(format!("{name}.json")), manifest).expect("the folder exists");
