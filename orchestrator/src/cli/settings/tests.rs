@@ -110,7 +110,7 @@ fn mistakes_name_their_line_and_no_secret() {
         ("dataDir: /a", "did you mean \"data-dir\"?"),
         ("--no-node: true", "did you mean \"no-node\"?"),
         ("purge: true", "config.yaml:2: unknown key \"purge\": the keys are the flags of"),
-        ("token: hunter2", "config.yaml:2: unknown key \"token\": a cluster has one machine"),
+        ("agent-token: hunter2", "config.yaml:2: unknown key \"agent-token\": `orchestrator token"),
         ("disable: [traefik]", "unknown key \"disable\": use no-ingress"),
         ("log-level: debug", "config.yaml:2: log-level is already set in line 1"),
         ("api-port: 70000", "config.yaml:2: invalid value for api-port: 70000 is not in"),
