@@ -576,7 +576,6 @@ async fn odd_requests_get_clear_answers() {
     let large = format!("Content-Type: application/json\r\n\r\n{}", " ".repeat(4 << 20));
     let cases = [
         ("GET", "/nothing", "\r\n", "404", "the server could not find the requested resource"),
-        ("GET", "/metrics", "\r\n", "200", r#"verb="GET",code="404"} 1"#),
         ("GET", "/api/v1/namespaces/..%2fx/pods", "\r\n", "404", "could not find"),
         ("PUT", pods, "\r\n", "405", "does not allow this method"),
         ("DELETE", "/api/v1/pods", "\r\n", "405", "does not allow this method"),
@@ -609,6 +608,8 @@ async fn odd_requests_get_clear_answers() {
         assert!(answer.contains(text), "{method} {path}: {answer}");
         assert!(answer.contains(r#""kind":"Status""#), "{method} {path}: {answer}");
     }
+    let metrics = tls::ask(&pki, api.address, "GET", "/metrics", "\r\n").await;
+    assert!(metrics.contains(r#"verb="other",code="405"} 1"#), "{metrics}");
     let head = tls::ask(&pki, api.address, "HEAD", "/openapi/v3", "\r\n").await;
     assert!(head.starts_with("HTTP/1.1 200 ") && head.ends_with("\r\n\r\n"), "{head}");
     let accept = "Accept: application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList\r\n";
