@@ -32,6 +32,7 @@ pub const INGRESS_SERVICE: &str = "orchestrator-ingress";
 pub const ADDRESSES_MAX: usize = 100;
 
 const NAMESPACE: &str = "kube-system";
+const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 const API_SLICE: (&str, &str) = ("default", "kubernetes");
 const RESERVED_PORTS: &str = "orchestrator.local/reserved-ports";
 const SERVER_ADDRESS: &str = "orchestrator.local/address";
@@ -42,9 +43,14 @@ pub fn is_managed(service: &Service) -> bool {
     service.meta.has_finalizer(FINALIZER) && service.spec.load_balancer_class.is_none()
 }
 
-/// Whether no other cloud provider has claimed the node.
-pub fn is_local_machine(node: &Node) -> bool {
-    node.spec.provider_id.split_once("://").is_none_or(|(scheme, _)| scheme == PROVIDER)
+/// The cloud provider that has claimed the node, if one has.
+pub fn provider_of(node: &Node) -> Option<&str> {
+    node.spec.provider_id.split_once("://").map(|(scheme, _)| scheme)
+}
+
+/// Whether load balancers may lead to the node.
+pub fn is_included(node: &Node) -> bool {
+    !node.meta.is_deleting() && node.meta.labels.get(EXCLUDED).is_none_or(|it| it == "false")
 }
 
 /// The address at which a node is exposed: its first IPv4 `InternalIP`.
@@ -88,8 +94,9 @@ impl ReservedPorts {
 
     /// Whether two versions of a node differ in what decides whether and where it is exposed.
     pub fn differ(old: &Node, new: &Node) -> bool {
+        let state = |node| (address_of(node), is_ready(node), is_included(node), provider_of(node));
         old.meta.annotation(RESERVED_PORTS) != new.meta.annotation(RESERVED_PORTS)
-            || (address_of(old), is_ready(old)) != (address_of(new), is_ready(new))
+            || state(old) != state(new)
     }
 
     /// Writes them into a Node.
@@ -114,7 +121,7 @@ pub struct IngressServer {
     pub ports: BTreeMap<String, u16>,
     /// Whether the nodes may forward to it: it listens on all addresses.
     pub is_shared: bool,
-    /// False after it has stopped, and while its machine seems to be down.
+    /// False after it has stopped, and while its Node is missing or seems to be down.
     pub is_ready: bool,
 }
 
@@ -139,9 +146,10 @@ impl IngressServer {
             endpoints.any(|one| one["addresses"][0] == server.address.to_string())
         };
         let api_tells = all.iter().any(serves_api);
-        for server in &mut all {
-            let Some(node) = nodes.get(&Key::cluster(&server.node)) else { continue };
-            server.is_ready &= is_ready(&node) && (!api_tells || serves_api(server));
+        for server in all.iter_mut().filter(|server| !server.node.is_empty()) {
+            let node = nodes.get(&Key::cluster(&server.node));
+            server.is_ready &=
+                node.is_some_and(|node| is_ready(&node)) && (!api_tells || serves_api(server));
         }
         all
     }
@@ -185,5 +193,35 @@ impl IngressServer {
         slice.set("/endpoints", Vec::from_iter(self.is_shared.then_some(endpoint)));
         let port = |(name, port)| json!({"name": name, "port": port, "protocol": "TCP"});
         slice.set("/ports", self.ports.iter().map(port).collect::<Value>());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::view::View;
+
+    fn cache<T: View>(objects: impl IntoIterator<Item = Value>) -> Cache<T> {
+        let objects = objects.into_iter().map(|it| serde_json::from_value(it).expect("valid"));
+        let cache = Cache::default();
+        cache.replace(objects.map(|it: T| (it.meta().key(), Arc::new(it))).collect(), 1);
+        cache
+    }
+
+    #[test]
+    fn a_masters_proxy_is_ready_only_while_its_node_is() {
+        let slices = cache(["", "down", "joining", "up"].map(|node| {
+            let mut slice = Object::new(&api::kinds::ENDPOINT_SLICE, &IngressServer::key(node));
+            IngressServer::new(node, [192, 0, 2, 1].into(), true).write(&mut slice);
+            slice.into_value()
+        }));
+        let nodes = cache([("down", "Unknown"), ("up", "True")].map(|(name, status)| {
+            let conditions = json!([{"type": "Ready", "status": status}]);
+            json!({"metadata": {"name": name}, "status": {"conditions": conditions}})
+        }));
+        let ready = IngressServer::all(&slices, &nodes).into_iter().filter(|one| one.is_ready);
+        assert_eq!(Vec::from_iter(ready.map(|one| one.node)), ["", "up"]);
     }
 }

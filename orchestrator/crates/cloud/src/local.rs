@@ -72,15 +72,20 @@ fn name(port: &ServicePort) -> String {
     ReservedPorts::name(&port.protocol, port.port)
 }
 
+/// Whether no other provider has claimed the node.
+fn is_ours(node: &Node) -> bool {
+    exposure::provider_of(node).is_none_or(|provider| provider == PROVIDER)
+}
+
 /// The addresses of the ready nodes that have reserved all ports of the Service.
 fn addresses(service: &Service, nodes: &[Arc<Node>]) -> io::Result<Vec<IpAddr>> {
     let unavailable = |why: &str| Err(io::Error::new(ErrorKind::AddrNotAvailable, why));
-    if nodes.is_empty() {
+    let nodes = nodes.iter().filter(|node| is_ours(node));
+    if nodes.clone().next().is_none() {
         return unavailable("there are no available nodes for LoadBalancer");
     }
     let requested = &service.spec.load_balancer_ip;
-    let nodes = nodes.iter().filter_map(|node| Some((node, exposure::address_of(node)?)));
-    let mut nodes: Vec<_> = nodes.collect();
+    let mut nodes = Vec::from_iter(nodes.filter_map(|it| Some((it, exposure::address_of(it)?))));
     nodes.retain(|(_, address)| requested.is_empty() || requested.parse() == Ok(*address));
     if nodes.is_empty() && !requested.is_empty() {
         return unavailable("loadBalancerIP can only be the address of a node");
@@ -117,7 +122,7 @@ fn addresses(service: &Service, nodes: &[Arc<Node>]) -> io::Result<Vec<IpAddr>> 
 impl Provider for Local {
     fn instance<'a>(&'a self, node: &'a Node) -> Call<'a, Option<Instance>> {
         // A Node without an address has no machine behind it, or not yet.
-        let is_machine = exposure::address_of(node).is_some() && exposure::is_local_machine(node);
+        let is_machine = exposure::address_of(node).is_some() && is_ours(node);
         let instance = (node.meta.name == self.node || is_machine).then(|| Instance {
             provider_id: format!("{PROVIDER}://{}", node.meta.name),
             labels: vec![("node.kubernetes.io/instance-type", PROVIDER.to_owned())],
@@ -211,10 +216,15 @@ mod tests {
             node(3, "True", &json!({})),
             node(4, "True", &json!({"refused": {"TCP/80": "in use"}})),
         ];
-        let outcome = |service: &Service, nodes| addresses(service, nodes).map_err(|it| it.kind());
+        let outcome =
+            |service: &Service, nodes: &[_]| addresses(service, nodes).map_err(|it| it.kind());
         assert_eq!(outcome(&service, &nodes), Ok(vec![IpAddr::from([192, 0, 2, 1])]));
         assert_eq!(outcome(&service, &nodes[1..]), Err(ErrorKind::WouldBlock));
         assert_eq!(outcome(&service, &nodes[3..]), Err(ErrorKind::AddrInUse));
+        let mut foreign = Node::clone(&nodes[2]);
+        foreign.spec.provider_id = "other://n".to_owned();
+        let foreign = [Arc::new(foreign)];
+        assert_eq!(outcome(&service, &foreign), Err(ErrorKind::AddrNotAvailable));
         service.status.load_balancer = json!({"ingress": [{"ip": "192.0.2.3"}]});
         assert_eq!(outcome(&service, &nodes), Err(ErrorKind::WouldBlock), "it keeps its address");
         service.spec.load_balancer_ip = "192.0.2.9".to_owned();

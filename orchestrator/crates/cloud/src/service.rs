@@ -14,14 +14,13 @@ use serde_json::{Value, json};
 use super::{Provider, failed};
 use api::kinds::SERVICE;
 use api::{Key, Object};
-use client::exposure::{FINALIZER, ReservedPorts, is_managed};
+use client::exposure::{FINALIZER, ReservedPorts, is_included, is_managed};
 use client::view::{
     EndpointConditions, EndpointSlice, Index, Node, ObjectRef, SERVICE_NAME_LABEL, Service,
 };
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
-const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// The polling interval for a port or address in use: no event signals that it became free.
 const RETRY: Duration = Duration::from_secs(2);
 
@@ -50,9 +49,7 @@ impl ServiceController {
         });
         let (queue, keys) = (work.clone(), Arc::clone(&managed));
         nodes.subscribe(move |change| {
-            if change.old.zip(change.new).is_none_or(|(old, new)| {
-                is_included(old) != is_included(new) || ReservedPorts::differ(old, new)
-            }) {
+            if change.old.zip(change.new).is_none_or(|(old, new)| ReservedPorts::differ(old, new)) {
                 lock(&keys).iter().for_each(|key| queue.add(key.clone()));
             }
         });
@@ -80,7 +77,8 @@ impl ServiceController {
 
     /// The nodes that the Service's load balancer may lead to.
     fn nodes(&self, service: &Service) -> Vec<Arc<Node>> {
-        let mut nodes: Vec<_> = self.nodes.list().into_iter().filter(is_included).collect();
+        let mut nodes = self.nodes.list();
+        nodes.retain(|node| is_included(node));
         let spec = &service.spec;
         if spec.external_traffic_policy == "Local"
             && spec.load_balancer_ip.is_empty()
@@ -147,10 +145,6 @@ impl ServiceController {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn is_included(node: &Arc<Node>) -> bool {
-    !node.meta.is_deleting() && node.meta.labels.get(EXCLUDED).is_none_or(|it| it == "false")
 }
 
 /// The load balancer status. It lists the ports, so that the proxy forwards only granted ports.

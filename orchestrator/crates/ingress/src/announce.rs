@@ -41,14 +41,19 @@ impl Announcer {
     pub(super) async fn announce(&self, server: &IngressServer) -> Result<(), Error> {
         let stored = self.slices.get(&self.key);
         let wanted = Some(server).filter(|server| !server.ports.is_empty());
-        if stored.as_deref().and_then(IngressServer::of).as_ref() == wanted {
+        // The slice of a master that is removed goes with its Node, which may come after the slice.
+        let node = self.nodes.get(&Key::cluster(&server.node));
+        let lacks_owner =
+            wanted.and(node.as_ref()).zip(stored.as_ref()).is_some_and(|(node, slice)| {
+                slice.meta.owners.iter().all(|owner| owner.uid != node.meta.uid)
+            });
+        if stored.as_deref().and_then(IngressServer::of).as_ref() == wanted && !lacks_owner {
             return Ok(());
         }
         if wanted.is_none() {
             return self.api.delete(&ENDPOINT_SLICE, &self.key, &DeleteOptions::default()).await;
         }
-        // The slice of a master that is removed goes with its Node.
-        let owner = self.nodes.get(&Key::cluster(&server.node)).map(|node| {
+        let owner = node.map(|node| {
             json!([{"apiVersion": "v1", "kind": "Node", "name": node.meta.name, "uid": node.meta.uid}])
         });
         let write = |slice: &mut Object| {

@@ -197,9 +197,16 @@ impl Proxy<'_> {
 
     fn subscribe(&self) -> Arc<Changes> {
         let changes = Arc::new(Changes::default());
-        let [ingresses, classes, services, slices, secrets] = [(); 5].map(|()| changes.clone());
+        let [ingresses, classes, nodes, services, slices, secrets] =
+            [(); 6].map(|()| changes.clone());
         self.objects.ingresses.subscribe(move |_| ingresses.add(None));
         self.objects.classes.subscribe(move |_| classes.add(None));
+        let own = self.announcer.server.node.clone();
+        self.nodes.subscribe(move |change| {
+            if change.old.is_none() && change.key.name == own {
+                nodes.add(None);
+            }
+        });
         self.builder.services.subscribe(move |change| {
             let has_ports = change.sides().any(|service| service.wants_load_balancer());
             services.add((!has_ports).then(|| Reference::Service(change.key.clone())));

@@ -163,8 +163,11 @@ impl DesiredState {
         servers.retain(|server| forwards && server.is_shared);
         let mut forwarded = ports(&servers);
         forwarded.retain(|port| !self.host_ports.has(*port));
-        // Another provider's load balancers are not at the node's address.
-        let address = address.filter(|_| node.is_some_and(exposure::is_local_machine));
+        // Other cloud controllers use the same finalizer, and need none of the node's ports.
+        let has_balancers = |node: &Node| {
+            exposure::provider_of(node) == Some(exposure::PROVIDER) && exposure::is_included(node)
+        };
+        let address = address.filter(|_| node.is_some_and(has_balancers));
         let reserved = self.reservations.sync(address, &IngressPorts { taken, forwarded });
         self.to_ingress = to_ingress(&servers, &reserved);
         self.reserved.send_replace(reserved);
