@@ -45,6 +45,7 @@ fn services_names_and_policies_work_from_and_to_every_node() {
     an_external_address_answers_through_every_node(cluster);
     every_node_leads_to_the_ingress(cluster);
     a_program_keeps_its_port(cluster);
+    an_excluded_node_gives_its_ports_back(cluster);
     traffic_distribution_keeps_connections_near(cluster);
     a_network_policy_sees_the_true_client_on_every_way(cluster);
 }
@@ -77,6 +78,8 @@ fn the_policy_local_keeps_the_clients_address(cluster: &Machines) {
     for port in [LOCAL_PORT, 8001] {
         reaches_web(|| cluster.http(&at(home, port)));
         let mut curl = cluster.world.command("curl");
+        // So the pod closes first, and is the side that remembers the connection.
+        curl.args(["--ignore-content-length", "--max-time", "20"]);
         curl.args(["--noproxy", "*", "-so/dev/null", "-w%{local_port}", &at(home, port)]);
         let own: u16 = run(&mut curl).trim().parse().expect("curl prints its port");
         let own = format!("{}:{own:04X}", hex(cluster.host_address()));
@@ -127,6 +130,14 @@ fn a_program_keeps_its_port(cluster: &Machines) {
     has_event(cluster, "service/second", "Service default/first has it");
     cluster.kubectl("delete pod program --grace-period=1 --wait=false");
     has_addresses(cluster, "service/first", cluster.all());
+}
+
+fn an_excluded_node_gives_its_ports_back(cluster: &Machines) {
+    let listens = || !cluster.named("node-2").sh("ss -Htln sport = :9000").is_empty();
+    assert!(listens());
+    cluster.kubectl("label node node-2 node.kubernetes.io/exclude-from-external-load-balancers=");
+    has_addresses(cluster, "service/first", ["master-1", "node-1"].map(|name| cluster.named(name)));
+    eventually("the port is free", || (!listens()).then_some(()));
 }
 
 fn traffic_distribution_keeps_connections_near(cluster: &Machines) {
@@ -188,6 +199,12 @@ fn three_masters_publish_as_one_and_the_ingress_outlives_the_first() {
         reaches_web(|| cluster.http(&at(machine, 80)));
     }
     nothing_is_written_again(cluster);
+    for master in &cluster.masters {
+        let slice = format!("-n kube-system endpointslice ingress-{}", master.name());
+        cluster.eventually_json(&slice, "the slice goes with its Node", |slice| {
+            slice["metadata"]["ownerReferences"][0]["name"] == master.name()
+        });
+    }
 
     cluster.masters[0].kill();
     let rest = &cluster.via(&cluster.masters[1]);
@@ -236,7 +253,6 @@ fn ingress() -> Value {
 }
 
 fn apply(cluster: &Kubectl, objects: &[Value]) {
-    cluster.eventually_json("serviceaccount default", "pods can be made", |_| true);
     cluster.apply(&json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string());
 }
 
@@ -267,7 +283,7 @@ fn is_dropped(mut curl: std::process::Command, to: &str) {
     eventually(&format!("packets to {to} are dropped"), || (code() == Some(DROPPED)).then_some(()));
 }
 
-/// The pod's `/proc/net/tcp`, which keeps closed connections for a minute.
+/// The pod's `/proc/net/tcp`, which keeps for a minute the connections that the pod has closed.
 fn connections_of_web(cluster: &Machines) -> String {
     cluster.kubectl("exec web -- testbox cat /proc/net/tcp")
 }
