@@ -10,6 +10,7 @@ use super::Shared;
 use api::kinds::NODE;
 use api::{Cidr, Key, Object};
 use client::condition::{Condition, set_condition};
+use client::exposure::{address_of, is_ready};
 use client::view::Node;
 use pod_network::{MeshOptions, Options, Peer, Peers, Prober, Report};
 use registry::Part;
@@ -71,8 +72,7 @@ impl OwnNode {
     /// `None` for a node that has no range or address yet, or one whose route would do harm here.
     fn peer(&self, node: &Node) -> Option<Peer> {
         let pod_cidr: Cidr = node.spec.pod_cidr.parse().ok()?;
-        let mut internal = node.status.addresses.iter().filter(|one| one["type"] == "InternalIP");
-        let address: Ipv4Addr = internal.find_map(|one| one["address"].as_str()?.parse().ok())?;
+        let address = address_of(node)?;
         let is_other = node.meta.name != self.name && address != self.address;
         let is_routable = !self.cluster_cidr.contains(address) && !address.is_loopback();
         // A range that holds the cluster's also overlaps ours.
@@ -82,8 +82,7 @@ impl OwnNode {
             pod_cidr,
             address,
             is_encapsulated: self.has_vxlan && transport.is_some_and(|it| it == VXLAN),
-            is_probed: transport.is_some()
-                && node.condition("Ready").is_some_and(|it| it.is_true()),
+            is_probed: transport.is_some() && is_ready(node),
         })
     }
 }
