@@ -298,9 +298,9 @@ impl Server {
         Measured::begin(&self.registry.catalog().now(), (method, verb), &route, &query)
     }
 
-    /// The fields by which a list or a watch is narrowed.
+    /// The fields by which a list or a watch is narrowed. A name in the path replaces them.
     fn selected(&self, route: &Route, verb: &str, query: &Query) -> FieldSelector {
-        let (Route::Resource(target), "list" | "watch", Some(text)) =
+        let (Route::Resource(target @ Target { name: None, .. }), "list" | "watch", Some(text)) =
             (route, verb, query.get("fieldSelector"))
         else {
             return FieldSelector::default();
