@@ -188,6 +188,12 @@ impl Write<'_> {
                 normalize(kind, &mut stored);
                 Cow::Borrowed(&stored)
             };
+            if kind == &*api::kinds::POD
+                && actor.node().is_some_and(|node| current.text("/spec/nodeName") != Some(node))
+            {
+                // Refused before its patch runs, whose errors can quote any field of the pod.
+                Box::pin(self.validate_admission(Some(&current), &current)).await?;
+            }
             let mut next = self.next(&current, &mut source).await?;
             if matches!(source, Source::Modify(_)) && next == *current {
                 // A component that changes nothing makes no request, so no webhook is called.
