@@ -61,7 +61,11 @@ impl<'a> AsNode<'a> {
         let mut command = self.curl(path);
         command.args(["--max-time", "20", "--write-out", "\n%{http_code}", "--request", method]);
         if let Some(body) = body {
-            let media = if method == "PATCH" { "merge-patch+json" } else { "json" };
+            let media = match method {
+                "PATCH" if body.is_array() => "json-patch+json",
+                "PATCH" => "merge-patch+json",
+                _ => "json",
+            };
             command.arg("--header").arg(format!("Content-Type: application/{media}"));
             command.arg("--data").arg(body.to_string());
         }
@@ -206,12 +210,19 @@ fn a_node_reads_nothing_of_others(cluster: &Machines) {
         ("namespaces/default/secrets/other", 403),
         ("pods", 403),
         ("pods?fieldSelector=spec.nodeName=master-1", 403),
+        ("namespaces/default/pods/other?watch=1&fieldSelector=spec.nodeName=node-1", 403),
+        ("watch/namespaces/default/pods/other?fieldSelector=spec.nodeName=node-1", 403),
+        ("namespaces/default/pods?watch=1&fieldSelector=metadata.name=own", 403),
+        ("secrets?fieldSelector=metadata.name=own", 403),
         ("namespaces/kube-system/secrets", 403),
         ("nodes", 403),
         ("nodes/master-1/proxy/pods", 403),
     ] {
         assert_eq!(node.get(&format!("/api/v1/{path}")), code, "{path}");
     }
+    let quote =
+        json!([{"op": "copy", "from": "/spec/containers/0/image", "path": "/metadata/name"}]);
+    node.may_not("PATCH", "/api/v1/namespaces/default/pods/other/status", &quote, "set to itself");
 }
 
 fn a_node_attracts_no_traffic_of_others(cluster: &Machines) {
@@ -238,6 +249,8 @@ fn a_node_attracts_no_traffic_of_others(cluster: &Machines) {
         node.may_not("PATCH", status, &address(ip), says);
     }
     cluster.kubectl("delete node fake");
+    let unregistered = json!({"status": {"nodeInfo": {"kubeletVersion": ""}}});
+    node.may_not("PATCH", status, &unregistered, "kubeletVersion");
     let hostname = json!({"metadata": {"labels": {"kubernetes.io/hostname": "master-1"}}});
     node.may_not("PATCH", "/api/v1/nodes/node-1", &hostname, "another name");
 
@@ -247,9 +260,9 @@ fn a_node_attracts_no_traffic_of_others(cluster: &Machines) {
     node.may_not("PATCH", &format!("{pods}/{status}"), &pod_ip(&foreign_ip), "outside its range");
 
     let uid = cluster.json("node node-1")["metadata"]["uid"].clone();
-    let mirror = json!({
+    let mut mirror = json!({
         "metadata": {
-            "name": "mirror", "labels": {"app": "web"},
+            "name": "mirror-node-1", "labels": {"app": "web"},
             "annotations": {"kubernetes.io/config.mirror": "x"},
             "ownerReferences": [
                 {"apiVersion": "v1", "kind": "Node", "name": "node-1", "uid": uid, "controller": true},
@@ -260,6 +273,8 @@ fn a_node_attracts_no_traffic_of_others(cluster: &Machines) {
     node.may_not("POST", pods, &mirror, "give a mirror pod the label");
     cluster.kubectl("annotate namespace default node.kubernetes.io/mirror.allowed-label-keys=app");
     node.may("POST", pods, &mirror);
+    mirror["metadata"]["name"] = "db-0".into();
+    node.may_not("POST", pods, &mirror, "does not end with -node-1");
     cluster.kubectl("delete pod own other --force");
 }
 

@@ -32,24 +32,19 @@ enum Rule {
 
 fn rule(node: &str, attributes: &Attributes<'_>) -> Rule {
     match (attributes.group, attributes.full_resource().as_str(), attributes.verb) {
-        ("", "pods", "list" | "watch") if attributes.name.is_empty() || attributes.node == node => {
-            only_if(
-                attributes.node == node,
-                "can only list/watch pods with spec.nodeName field selector",
-            )
-        }
+        // A name is not enough: a watch would go on to show a later pod of that name on another node.
+        ("", "pods", "list" | "watch") => only_if(
+            attributes.node == node,
+            "can only list/watch pods with spec.nodeName field selector",
+        ),
         // The settings of the name server, which runs on every node.
         ("", "configmaps", "get" | "list" | "watch")
             if (attributes.namespace, attributes.name) == ("kube-system", "cluster-dns") =>
         {
             Rule::Allowed
         }
-        (
-            "",
-            "pods" | "secrets" | "configmaps" | "persistentvolumeclaims",
-            "get" | "list" | "watch",
-        )
-        | ("", "serviceaccounts" | "persistentvolumes", "get")
+        ("", "secrets" | "configmaps" | "persistentvolumeclaims", "get" | "list" | "watch")
+        | ("", "pods" | "serviceaccounts" | "persistentvolumes", "get")
         | ("", "persistentvolumeclaims/status", "update" | "patch")
         | ("", "serviceaccounts/token", "create")
         | ("resource.k8s.io", "resourceclaims", "get")

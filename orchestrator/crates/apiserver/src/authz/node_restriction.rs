@@ -150,6 +150,9 @@ fn of_node(node: &str, attempt: &Attempt<'_>) -> Option<String> {
         Some(before) if !keeps_taints(before, object, joined) => {
             return Some("modify taints".to_owned());
         }
+        Some(before) if joined && has_registered(before) && !has_registered(object) => {
+            return Some("remove its kubeletVersion".to_owned());
+        }
         // A finalizer would put off its revocation.
         Some(before) if joined && before.finalizers().ne(object.finalizers()) => {
             return Some("modify finalizers".to_owned());
@@ -178,9 +181,12 @@ fn of_node(node: &str, attempt: &Attempt<'_>) -> Option<String> {
 /// may add taints until it has first reported its status.
 fn keeps_taints(before: &Object, after: &Object, joined: bool) -> bool {
     let (old, new) = (before.items("/spec/taints"), after.items("/spec/taints"));
-    let is_registering =
-        joined && before.text("/status/nodeInfo/kubeletVersion").is_none_or(str::is_empty);
+    let is_registering = joined && !has_registered(before);
     old == new || (is_registering && old.iter().all(|taint| new.contains(taint)))
+}
+
+fn has_registered(node: &Object) -> bool {
+    node.text("/status/nodeInfo/kubeletVersion").is_some_and(|version| !version.is_empty())
 }
 
 /// Administrators steer pods by reserved labels, so a node that set them could attract pods and

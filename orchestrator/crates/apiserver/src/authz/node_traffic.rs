@@ -31,7 +31,7 @@ impl Authorizer {
         let refusal = match before {
             _ if attempt.kind == &*NODE => self.of_addresses(before, after, joined).await?,
             Some(before) if attempt.kind == &*POD => self.of_pod_ips(node, before, after).await?,
-            None if attempt.kind == &*POD && joined => self.of_mirror_labels(after).await?,
+            None if attempt.kind == &*POD && joined => self.of_mirror(node, after).await?,
             _ => None,
         };
         refusal.map_or(Ok(()), |what| {
@@ -125,8 +125,12 @@ impl Authorizer {
         self.find_in_other_nodes(node, taken).await
     }
 
-    /// By its labels a mirror pod could become an endpoint of any Service.
-    async fn of_mirror_labels(&self, pod: &Object) -> Result<Option<String>, Status> {
+    /// By its name a mirror pod could take the place of a StatefulSet's pod, and by its labels
+    /// become an endpoint of any Service.
+    async fn of_mirror(&self, node: &str, pod: &Object) -> Result<Option<String>, Status> {
+        if !pod.name().ends_with(&format!("-{node}")) {
+            return Ok(Some(format!("give a mirror pod a name that does not end with -{node}")));
+        }
         if pod.labels().next().is_none() {
             return Ok(None);
         }
