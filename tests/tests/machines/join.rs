@@ -27,6 +27,7 @@ fn machines_join_by_token_and_a_node_is_trusted_with_its_own_only() {
     let second = cluster.join("second", &["--master"], &["--no-node"]);
     a_master_gets_the_authorities_and_no_node(&cluster, &second);
     a_name_is_bound_until_its_node_is_deleted(&cluster, &twin, &second);
+    joining_again_does_not_undo_a_revocation(&cluster, &twin);
     an_interrupted_join_is_repeated(&cluster, &twin);
 }
 
@@ -75,8 +76,9 @@ impl<'a> AsNode<'a> {
         (code.parse().expect("a number"), body.to_owned())
     }
 
+    /// The status code. A master whose store is slow may close a new connection without one.
     fn get(&self, path: &str) -> u16 {
-        self.send("GET", path, None).0
+        eventually("an answer", || Some(self.send("GET", path, None).0).filter(|code| *code != 0))
     }
 
     #[track_caller]
@@ -346,9 +348,11 @@ fn a_name_is_bound_until_its_node_is_deleted(cluster: &Machines, twin: &Machine,
     let mut watch = Process::start(&mut watch, &cluster.dir().join("watch.log"));
     watch.wait_for("ADDED", 0);
 
-    cluster.kubectl("delete node node-1");
-    assert_eq!(old.get("/api/v1/services"), 401);
+    let at_first = AsNode::copy(cluster, first, &cluster.masters[0]);
+    cluster.via(&cluster.masters[0]).kubectl("delete node node-1");
+    assert_eq!(at_first.get("/api/v1/services"), 401);
     watch.wait();
+    assert_eq!(old.get("/api/v1/services"), 401);
     twin.start(&["--join", &url, "--token", &token, "--node-name", "node-1"]);
     assert_eq!(old.get("/api/v1/services"), 401);
     assert_eq!(AsNode::copy(cluster, twin, second).get("/api/v1/services"), 200);
@@ -357,6 +361,19 @@ fn a_name_is_bound_until_its_node_is_deleted(cluster: &Machines, twin: &Machine,
     first.power_off();
     first.start(&["--join", &url, "--token", &token, "--node-name", "back"]);
     assert_eq!(pod_range(cluster, "back"), range);
+}
+
+fn joining_again_does_not_undo_a_revocation(cluster: &Machines, machine: &Machine) {
+    let (master, token) = (&cluster.masters[0], cluster.token(&[]));
+    let old = AsNode::copy(cluster, machine, master);
+    machine.terminate();
+    cluster.kubectl("delete node node-1");
+    let mistyped = token.replace(secret(&token), "0123456789abcdef");
+    assert!(refusal(machine, &master.url(), &mistyped, &[]).contains("no longer the node"));
+    assert!(machine.last_output().contains("is not known"), "{}", machine.last_output());
+    machine.start(&["--join", &master.url(), "--token", &token]);
+    assert_eq!(AsNode::copy(cluster, machine, master).get("/api"), 200);
+    assert_eq!(old.get("/api"), 401);
 }
 
 /// Method: the membership is the last file of a join, so without it the join has not happened.

@@ -3,6 +3,7 @@
 //! | file | on | |
 //! |---|---|---|
 //! | `machine/machine.key` | every machine | made before the first request, and never sent |
+//! | `machine/next.key` | a node that joins again | replaces the key once a master has bound it |
 //! | `machine/{ca,client,serving}.crt` | nodes | |
 //! | `machine/granted/` | a joining master | the files of `pki/`, until the membership is written |
 //!
@@ -24,6 +25,7 @@ use pki::machine::{Fingerprint, MachineKey, NodeCertificates};
 /// The machine's folder in the data directory.
 pub const MACHINE_FOLDER: &str = "machine";
 const KEY: &str = "machine.key";
+const NEXT_KEY: &str = "next.key";
 const CA: &str = "ca.crt";
 const CLIENT: &str = "client.crt";
 const SERVING: &str = "serving.crt";
@@ -98,6 +100,17 @@ pub fn authority(data_dir: &Path) -> io::Result<Option<Fingerprint>> {
 /// The machine's key, which is made if it is missing.
 pub(crate) fn open_key(data_dir: &Path) -> Result<MachineKey, pki::Error> {
     MachineKey::open(&data_dir.join(MACHINE_FOLDER).join(KEY))
+}
+
+/// The key with which a node joins again. Binding the old one anew would undo its revocation.
+pub(crate) fn open_next_key(data_dir: &Path) -> Result<MachineKey, pki::Error> {
+    MachineKey::open(&data_dir.join(MACHINE_FOLDER).join(NEXT_KEY))
+}
+
+pub(crate) fn adopt_next_key(data_dir: &Path) -> io::Result<()> {
+    let folder = data_dir.join(MACHINE_FOLDER);
+    fs::rename(folder.join(NEXT_KEY), folder.join(KEY))?;
+    fs::File::open(folder)?.sync_all()
 }
 
 pub(crate) fn write_certificates(data_dir: &Path, new: &NodeCertificates) -> io::Result<()> {

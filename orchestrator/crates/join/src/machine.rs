@@ -57,7 +57,8 @@ impl Error {
     }
 }
 
-/// Joins at `server`, a `HOST:PORT`, and writes the keys and the membership.
+/// Joins at `server`, a `HOST:PORT`, and writes the keys and the membership. A node that has joined
+/// before gets a new key.
 #[tasks::boxed]
 pub async fn join(
     data_dir: &Path,
@@ -65,8 +66,14 @@ pub async fn join(
     server: &str,
     token: &Token,
 ) -> Result<Membership, Error> {
-    let key = credentials::open_key(data_dir)?;
-    let preferred_pod_cidr = Membership::read(data_dir)?.map(|before| before.pod_cidr);
+    let before = Membership::read(data_dir)?;
+    let again = before.as_ref().is_some_and(|before| before.role == Role::Node);
+    let key = if again {
+        credentials::open_next_key(data_dir)?
+    } else {
+        credentials::open_key(data_dir)?
+    };
+    let preferred_pod_cidr = before.map(|before| before.pod_cidr);
     let deadline = Instant::now() + UNAVAILABLE_MAX;
     let (grant, reached) = loop {
         let connection = Connection::open(server, &token.pin, &key).await?;
@@ -77,6 +84,9 @@ pub async fn join(
             grant => break (grant?, reached),
         }
     };
+    if again {
+        credentials::adopt_next_key(data_dir)?;
+    }
     let membership = Membership {
         role: token.role,
         joined_at: Some(server.to_owned()),

@@ -21,7 +21,7 @@ use join::{Credentials, Membership, Role, Token};
 
 const DEFAULT_PORT: u16 = 6443;
 /// How long a machine that has joined waits for a master to judge its flags; it starts without one.
-const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The flags by which a machine joins, and those by which a master admits it.
 #[derive(Debug, Clone, clap::Args)]
@@ -118,7 +118,7 @@ pub(super) async fn ensure(
     }
 }
 
-/// The start of a node that has joined. If the masters refuse it, it joins again with the token.
+/// The start of a node that has joined. If its Node was deleted, it joins again with the token.
 async fn resume_node(
     config: &Config,
     membership: Membership,
@@ -134,8 +134,12 @@ async fn resume_node(
         );
         match timeout(ASK_TIMEOUT, join::renew(dir, name, &[])).await {
             Ok(Ok(renewed)) => return Ok(renewed),
-            Ok(Err(error)) if error.is_refusal() => {
-                return join_as(config, server, &token, progress).await;
+            Ok(Err(join::Error::Revoked { .. })) => {
+                match join_as(config, server, &token, progress).await {
+                    Ok(joined) => return Ok(joined),
+                    // It goes on as without a token, and so stops the pods that now run elsewhere.
+                    Err(error) => progress.warn(&format!("{error:#}")),
+                }
             }
             Ok(Err(_)) | Err(_) => {}
         }
