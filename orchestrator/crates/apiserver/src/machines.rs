@@ -1,8 +1,8 @@
 //! The machines whose names are bound to keys, as this server knows them.
 //!
 //! A certificate for a bound name counts only if it is for the bound key, and a joined node's only
-//! while the name is bound. A new connection is checked against the store, so it is never judged by
-//! a stale cache. An open one is closed, with its watches and tunnels, when the binding ends.
+//! while the name is bound. A new connection is checked against the store, and against the cache
+//! only if the store does not answer. It is closed, with its watches and tunnel, when the binding ends.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

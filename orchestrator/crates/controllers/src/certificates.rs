@@ -44,8 +44,8 @@ impl CertificateController {
         (Self { requests, rbac: Rbac::new(context), signer }, work)
     }
 
-    /// The approval message, if RBAC allows the node's request.
-    /// The name of a Node that exists is given only to that node itself.
+    /// The approval message, if RBAC allows the node's request. If its Node `exists`, only that node
+    /// itself may ask.
     fn approval(&self, object: &Object, request: &Request, exists: bool) -> Option<String> {
         let user = object.text("/spec/username").unwrap_or_default().to_owned();
         let requester =
