@@ -14,7 +14,7 @@ use crate::progress::Progress;
 /// Part of the line by which `up` says that its machine is ready.
 const READY: &str = "is ready";
 /// Parts of the warnings that masters print while they join side by side.
-const TRANSIENT: [&str; 2] = ["two masters tolerate no failure", "joins first"];
+const TRANSIENT: [&str; 2] = ["two masters tolerate no failure", "this master cannot join yet"];
 /// A start that takes longer is reported.
 const SLOW: Duration = Duration::from_secs(15);
 

@@ -1,8 +1,8 @@
 //! `up` for a local cluster: starts its machines side by side, and passes signals on to them.
 //!
-//! Members of the cluster start first and together, since several masters need each other for a
-//! quorum; then new machines join. A machine that ends later is reported and stays off until
-//! `machine start`, so that one can watch the cluster do without it.
+//! The masters that have run before start first and together, since they need each other for a
+//! quorum; then their nodes start, and new machines join. A machine that ends later is reported and
+//! left so until `machine start`, so that one can watch the cluster do without it.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -191,12 +191,10 @@ impl<'a> Supervisor<'a> {
             }
             outcome.map(|()| machine.clone())
         };
-        let masters = async {
-            let outcomes = join_all(masters.into_iter().map(&start)).await;
-            outcomes.into_iter().reduce(Result::or).context("the cluster has no master")?
-        };
-        let nodes = async { Ok(join_all(nodes.into_iter().map(&start)).await) };
-        Ok(tokio::try_join!(masters, nodes)?.0)
+        let outcomes = join_all(masters.into_iter().map(&start)).await;
+        let master = outcomes.into_iter().reduce(Result::or).context("the cluster has no master")??;
+        join_all(nodes.into_iter().map(&start)).await;
+        Ok(master)
     }
 
     /// Joins machines at `master`, by a token that is made for them with `token_flags`.
