@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::ShutdownHandle;
 use crate::pod::static_pod::is_critical;
 use crate::pod_workers::PodWorkers;
 use crate::teardown::{RunningPods, uids};
+use crate::{Shared, ShutdownHandle};
 use api::Key;
 
-/// How long the kubelet waits for the Node to show that it is shutting down.
+/// How long a shutdown waits for the write of a status, the Node's or a pod's.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time after the last grace period for killing containers and recording their exits.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,6 +44,15 @@ impl ShutdownGracePeriods {
     /// The time for all pods together.
     pub fn total(self) -> Duration {
         self.total
+    }
+}
+
+impl Shared {
+    /// Returns when a write that begins now has held up the node's shutdown for too long. The masters
+    /// may be stopping too, and a store without a quorum answers late.
+    pub(crate) async fn shutdown_write_timeout(&self) {
+        self.shutting_down.cancelled().await;
+        tokio::time::sleep(STATUS_TIMEOUT).await;
     }
 }
 

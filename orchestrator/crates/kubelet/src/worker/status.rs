@@ -138,7 +138,12 @@ impl Worker {
             Ok(())
         };
         let shared = Arc::clone(&self.shared);
-        match shared.backend().modify(&shared.actor, &POD, &self.key, Part::Status, change).await {
+        let backend = shared.backend();
+        let written = tokio::select! {
+            written = backend.modify(&shared.actor, &POD, &self.key, Part::Status, change) => written,
+            () = shared.shutdown_write_timeout() => Err(Status::timeout("the node is shutting down")),
+        };
+        match written {
             Ok(object) => {
                 (self.written, self.failed_writes) = (new, 0);
                 // The write's result may be newer than the last update from the watch.

@@ -192,7 +192,8 @@ impl<'a> Supervisor<'a> {
             outcome.map(|()| machine.clone())
         };
         let outcomes = join_all(masters.into_iter().map(&start)).await;
-        let master = outcomes.into_iter().reduce(Result::or).context("the cluster has no master")??;
+        let master =
+            outcomes.into_iter().reduce(Result::or).context("the cluster has no master")??;
         join_all(nodes.into_iter().map(&start)).await;
         Ok(master)
     }
