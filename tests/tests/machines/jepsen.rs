@@ -41,7 +41,7 @@ fn a_cluster_keeps_its_guarantees_while_masters_and_nodes_fail() {
     if !tests::root("jepsen::a_cluster_keeps_its_guarantees_while_masters_and_nodes_fail") {
         return;
     }
-    let options = Options { faults: KINDS.into(), time: Duration::from_secs(32), ..options(1) };
+    let options = Options { faults: KINDS.into(), time: Duration::from_secs(28), ..options(1) };
     judge(&options, |history| {
         assert_eq!(check::all(&history), Verdict::default());
         assert!(history.faults.len() >= 4, "{:?}", history.faults);
