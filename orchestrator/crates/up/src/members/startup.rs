@@ -204,13 +204,15 @@ impl LocalMember {
         let withdrawn = async {
             let standing = Remembered::read(&self.data_dir)?.standing;
             if self.is_new.load(Ordering::Relaxed) && standing == Standing::Joined {
+                // The answer may be lost. A learner finds out at its next start, and joins again.
+                Standing::Learner.record(&self.data_dir)?;
                 store.member_remove(read_roster(store, false).await?.own_id).await?;
                 Standing::Joining.record(&self.data_dir)?;
             }
             anyhow::Ok(())
         };
         if let Err(error) = withdrawn.await {
-            let line = format!("this master stays a member, and counts as failed: {error:#}");
+            let line = format!("this master may still be a member, and count as failed: {error:#}");
             logging::warn!("{line}");
             Progress::new().warn(&line);
         }
