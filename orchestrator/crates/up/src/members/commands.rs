@@ -252,9 +252,15 @@ fn rejoin(data_dir: &Path) -> anyhow::Result<()> {
     );
     let mut out = std::io::stdout();
     if data_dir.join(STORE).exists() {
+        snapshot::ensure_replaceable(data_dir, &[STORE])?;
         let aside = snapshot::unused_name(&data_dir.join("store.before-rejoin"));
         std::fs::rename(data_dir.join(STORE), &aside).context("cannot set the store aside")?;
-        writeln!(out, "Its store is kept in {}, until you delete it.", aside.display())?;
+        writeln!(
+            out,
+            "Its store is kept in {}, until you delete it. If no other master comes back, rename \
+             that to `{STORE}` and run `orchestrator cluster-reset --force`.",
+            aside.display()
+        )?;
     }
     Remembered { standing: Standing::Joining, ..remembered }.write(data_dir)?;
     let how = "if no master is at its former address, add `--join https://HOST:6443`";

@@ -20,7 +20,7 @@ use jiff::Timestamp;
 
 pub use self::args::{Command, Ls, Restore, Save, SnapshotOptions};
 pub use self::reset::Reset;
-pub(crate) use self::restore::take_master;
+pub(crate) use self::restore::{ensure_replaceable, take_master};
 pub(crate) use self::scheduled::start;
 pub(crate) use self::swap::{
     finish as finish_restore, is_unfinished as is_restore_unfinished, unused_name,

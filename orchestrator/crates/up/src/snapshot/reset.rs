@@ -23,8 +23,8 @@ use etcd::Store;
 pub struct Reset {
     #[command(flatten)]
     data: args::Data,
-    /// Reset although other masters still serve the cluster; what they have written since this one
-    /// stopped is lost
+    /// Reset although other masters still serve the cluster, or this one has not finished joining;
+    /// what has not reached it is lost
     #[arg(long)]
     force: bool,
 }
@@ -40,8 +40,9 @@ impl Reset {
             dir.display()
         );
         ensure!(
-            !Remembered::read(&dir)?.standing.is_joining(),
-            "this master has not finished joining and may lack data; reset another one"
+            self.force || !Remembered::read(&dir)?.standing.is_joining(),
+            "this master has not finished joining and may lack data; reset another one, or give \
+             --force if this is the last"
         );
         let staging = Staging::new(&dir)?;
         let staged = crate::runtime()?.block_on(Box::pin(self.stage(&dir, &staging)));
@@ -57,7 +58,9 @@ impl Reset {
     }
 
     async fn stage(&self, dir: &Path, staging: &Staging) -> anyhow::Result<()> {
-        if let Some(server) = Masters::of(dir).any_ready().await.filter(|_| !self.force) {
+        if !self.force
+            && let Some(server) = Masters::of(dir).any_ready().await
+        {
             bail!(
                 "the master at {server} still has a quorum; `orchestrator node remove` there retires \
                  a dead master, `node rejoin` here repairs this one, and --force resets all the same"

@@ -92,7 +92,7 @@ pub(crate) fn take_master(dir: &Path) -> anyhow::Result<DataDir> {
 }
 
 /// Fails if one of these entries of the data directory must stay in place.
-pub(super) fn ensure_replaceable(dir: &Path, names: &[&str]) -> anyhow::Result<()> {
+pub(crate) fn ensure_replaceable(dir: &Path, names: &[&str]) -> anyhow::Result<()> {
     match names.iter().find(|name| swap::is_elsewhere(dir, name)) {
         Some(name) => {
             bail!("{} is a mount point or a link; unmount or remove it", dir.join(name).display())
