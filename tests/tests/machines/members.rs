@@ -1,6 +1,7 @@
 //! Masters join, move, leave and are restored.
 
-use std::process::Output;
+use std::process::{Command, Output};
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tests::machines::{Kubectl, Machine, Machines};
@@ -120,9 +121,10 @@ fn joins_queue_and_an_aborted_one_leaves_no_learner(
     await_voters(&[first, second, third]);
     assert!(!first.output().contains("Restarting"), "{}", first.output());
 
-    let list = succeeds(second, "node ls");
-    assert_eq!(list.matches(" yes").count(), 1, "{list}");
-    assert_eq!(list.matches(" Ready ").count(), 3, "{list}");
+    eventually("`node ls` shows three Ready masters and their leader", || {
+        let list = text(&attempt(second, "node ls"));
+        ([" Ready ", " yes"].map(|cell| list.matches(cell).count()) == [3, 1]).then_some(())
+    });
     let stranger = cluster.try_kubectl("get --raw /orchestrator/v1/members --as=nobody");
     assert_has(&text(&stranger), "Forbidden");
 }
@@ -289,4 +291,71 @@ fn a_restore_at_another_address_keeps_credentials_and_pods(cluster: &Machines) {
     late.wait_for("join again");
     assert_has(&second.refusal(&["--join", &url]), "restored or reset without it");
     await_voters(&[&fresh]);
+}
+
+#[test]
+fn a_cluster_of_6e1cc1b_takes_a_node_and_a_second_master() {
+    if !tests::root("members::a_cluster_of_6e1cc1b_takes_a_node_and_a_second_master") {
+        return;
+    }
+    // Only its network is needed.
+    let host = Machines::up("earlier", 1, 0, &[]);
+    host.masters[0].kill();
+    let [first, second, node] = ["n1", "n2", "n3"].map(|name| host.add(name));
+    let client = start_from_data_of_6e1cc1b(&host, &first);
+    let starts = "-n shop exec db-0 -- /busybox cat /data/starts";
+    eventually("its pod runs again", || {
+        (client.try_kubectl(starts).stdout == b"started\nstarted\n").then_some(())
+    });
+
+    for (machine, create) in [(&node, "token create"), (&second, "token create --master")] {
+        let token = succeeds(&first, create);
+        machine.start(&["--join", &first.url(), "--token", token.trim()]);
+    }
+    let voters = [&first, &second].map(|it| format!("{} {} voter", it.name(), it.address()));
+    eventually("both masters have a vote", || (members(&second) == voters).then_some(()));
+    let client = client.at(&second.url());
+    assert_eq!(client.json("-n shop widget blue")["spec"]["size"], 3);
+    let starts = eventually("the second master reaches the first one's pod", || {
+        Some(client.try_kubectl(starts)).filter(|output| output.status.success())
+    });
+    assert_eq!(text(&starts), "started\nstarted\n", "the joins did not restart it");
+    start_pod(&client, "web", node.name());
+    let pod = client.kubectl("get pod web -o jsonpath={.status.podIP}");
+    eventually("the first master reaches the node's pod", || {
+        first.http(&format!("http://{pod}:8080/")).ok()
+    });
+
+    node.kill();
+    of_two_masters_that_are_both_reset_one_goes_on(&client, &second, &first);
+}
+
+/// Returns a client for it. `hosts/packages/upgrade.rs` says what the archive holds.
+fn start_from_data_of_6e1cc1b(host: &Machines, machine: &Machine) -> Kubectl {
+    let data_dir = machine.data_dir();
+    let home = data_dir.parent().expect("a machine has a folder");
+    std::fs::remove_dir_all(&data_dir).expect("ours");
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/upgrade/6e1cc1b.tar.gz");
+    let mut tar = Command::new("tar");
+    run(tar.args(["--xattrs", "--xattrs-include=*", "-xzf", archive]).current_dir(home));
+    // The name of its cgroup, which another test of the same archive may be using.
+    let record = std::fs::read_to_string(data_dir.join("cluster.json")).expect("in the archive");
+    let record = record.replace("b4415d49", &format!("b4{:06x}", std::process::id()));
+    std::fs::write(data_dir.join("cluster.json"), record).expect("ours");
+    machine.start(&[]);
+    Kubectl::new(Arc::clone(&host.world), home).at(&machine.url())
+}
+
+fn of_two_masters_that_are_both_reset_one_goes_on(
+    client: &Kubectl,
+    earlier: &Machine,
+    later: &Machine,
+) {
+    [earlier, later].iter().for_each(|master| master.kill());
+    for master in [earlier, later] {
+        succeeds(master, "cluster-reset");
+    }
+    later.start(&[]);
+    assert_has(&earlier.refusal(&[]), "restored or reset without it");
+    client.at(&later.url()).kubectl("-n shop get widget blue");
 }

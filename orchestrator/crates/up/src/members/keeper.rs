@@ -37,7 +37,11 @@ impl LocalMember {
         if !self.is_embedded {
             return self.keep_remote(store).await;
         }
-        self.peer_port.opened().await;
+        let has_former =
+            Remembered::read(&self.data_dir).is_ok_and(|it| !it.api_servers.is_empty());
+        if !has_former {
+            self.peer_port.opened().await;
+        }
         tokio::select! {
             never = self.follow_members(store) => match never {},
             superseded = self.watch_for_restore(store) => superseded,
@@ -45,6 +49,7 @@ impl LocalMember {
     }
 
     async fn follow_members(&self, store: &Store) -> Infallible {
+        self.peer_port.opened().await;
         let (mut learner, mut remembered, mut voters, mut leaderless) = (None, None, 0, 0);
         loop {
             if let Ok(roster) = read_roster(store, false).await {
@@ -105,11 +110,12 @@ impl LocalMember {
         Some(learner)
     }
 
-    /// Masters that a restore has left behind may still be a quorum, and must not serve old data.
+    /// Masters that a restore has left behind may still be a quorum, and must not serve old data. Of
+    /// several masters that were each restored, the last one goes on.
     async fn watch_for_restore(&self, store: &Store) -> anyhow::Error {
         loop {
             if let Ok(own) = read_roster(store, false).await
-                && !own.is_alone()
+                && Remembered::read(&self.data_dir).is_ok_and(|it| !it.api_servers.is_empty())
                 && let Ok(master) = self.masters.newest().await
                 && let Err(error) =
                     self.ensure_not_superseded(own.cluster_id, own.revision, &master)

@@ -34,7 +34,8 @@ pub(crate) enum Standing {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Remembered {
     pub(crate) standing: Standing,
-    /// `HOST:PORT` of the other members' API servers, also of those that are down.
+    /// `HOST:PORT` of the other members' API servers, also of those that are down. After a restore
+    /// or a reset, those of the former members, until a master joins.
     pub(crate) api_servers: Vec<String>,
 }
 

@@ -75,7 +75,7 @@ impl Reset {
             fs::copy(&from, to).with_context(|| format!("cannot copy {}", from.display()))?;
         }
         maintenance::with_store_alone(copy, async |store| save(store, &image).await).await?;
-        restore::import(&image, &staging.dir())
+        restore::import(&image, &staging.dir(), dir)
     }
 }
 

@@ -22,7 +22,7 @@ use super::swap::{self, Staging};
 use crate::config::absolute;
 use crate::data_dir::{self, DataDir};
 use crate::maintenance::{self, PKI, STORE};
-use crate::members::Remembered;
+use crate::members::{Remembered, Standing};
 use crate::record::{NodeTrace, Record};
 use crate::{node_name, secrets_encrypt};
 use api::kinds::PERSISTENT_VOLUME;
@@ -34,8 +34,9 @@ use store::image::{self, Image};
 /// A week of writes at 1500 a second.
 const BUMP_MIN: i64 = 1_000_000_000;
 
-pub(super) const OTHER_MASTERS: &str = "On each other master, stop `up`, run `orchestrator node \
-    rejoin` and start it again. Retire those that are lost with `orchestrator node remove NAME`.";
+pub(super) const OTHER_MASTERS: &str = "Do not repeat this on the other masters: there, stop `up`, \
+    run `orchestrator node rejoin` and start it again. Retire those that are lost with \
+    `orchestrator node remove NAME`.";
 const OTHER_MACHINES: &str = "If no master is at its former address, start each other machine once \
     with `--join https://HOST:6443` and no token; its pods keep running. A machine that joined after \
     the snapshot must join again.";
@@ -191,7 +192,7 @@ async fn stage(
         fs::create_dir(&scratch)?;
         std::io::copy(&mut file, &mut File::create(scratch.join(archive::STORE))?)?;
     }
-    import(&scratch.join(archive::STORE), &new)?;
+    import(&scratch.join(archive::STORE), &new, dir)?;
     let keys_in = if is_archive { new.as_path() } else { dir };
     let inspected = maintenance::with_stopped_store(new.join(STORE), async |store| {
         let namespaces = Range { count_only: true, ..Range::prefix(registry::key::NAMESPACES) };
@@ -274,9 +275,9 @@ async fn machines(store: &Store, new: &Path, dir: &Path) -> anyhow::Result<Vec<S
     Ok(notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()).collect())
 }
 
-/// Builds a store of one member in the data directory `new`, at a raised revision and with all
+/// Builds a store of one member in `new`, for the data directory `dir`. Its revision is raised and all
 /// history marked compacted: a client that knows a resourceVersion from before is told to list again.
-pub(super) fn import(snapshot: &Path, new: &Path) -> anyhow::Result<()> {
+pub(super) fn import(snapshot: &Path, new: &Path, dir: &Path) -> anyhow::Result<()> {
     let revision = image::status(&Image::open(File::open(snapshot)?)?)?.revision;
     let bump = format!("--bump-revision={}", bump(revision, Timestamp::now()));
     let token = format!("--initial-cluster-token={}", uuid::Uuid::new_v4());
@@ -286,7 +287,9 @@ pub(super) fn import(snapshot: &Path, new: &Path) -> anyhow::Result<()> {
     // It prints its own progress and errors.
     let outcome = store::offline::dispatch(words);
     ensure!(outcome == Some(ExitCode::SUCCESS), "its store cannot be loaded");
-    Remembered::default().write(new)
+    // The former masters may be restored too, as is the custom with etcd. Only one may go on.
+    let former = Remembered::read(dir).unwrap_or_default();
+    Remembered { standing: Standing::Alone, ..former }.write(new)
 }
 
 /// How far the revision is raised. A fixed amount would give out the same revisions again when one
