@@ -54,7 +54,7 @@ pub const KUBELET_CONNECTIONS_MAX: usize = 256;
 pub const NODE_CONNECTIONS_MAX: usize = 16;
 /// Watches: one for each ConfigMap and Secret that its pods use, and a dozen more. 429.
 pub const NODE_LONG_RUNNING_MAX: usize = 2000;
-/// Other requests in flight, until their responses are read. Further ones wait.
+/// Reads in flight, until their responses are taken, and as many writes. Further ones wait.
 pub const NODE_REQUESTS_MAX: usize = 24;
 /// Requests for its Lease, which do not wait behind those.
 pub const NODE_HEARTBEATS_MAX: usize = 2;

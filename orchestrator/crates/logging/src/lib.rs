@@ -94,9 +94,10 @@ pub fn filter(level: &str) -> anyhow::Result<EnvFilter> {
             "--log-level {level:?}: {word:?} is none of error, warn, info, debug, trace, off"
         );
     }
-    // Consensus tells each of its steps at `info`, which nobody reads unless it was asked for.
+    // Unless it is asked for: consensus logs each of its steps, and warns of every heartbeat that
+    // a stopped master misses. The store itself reports a member that it cannot reach.
     let level = &with_moved_targets(level);
-    let quieted = format!("openraft=warn,{level}");
+    let quieted = format!("openraft=error,{level}");
     let level = if level.contains("openraft") { level } else { &quieted };
     EnvFilter::try_new(level).with_context(|| format!("--log-level {level:?}"))
 }
