@@ -11,6 +11,8 @@ use tests::world::text;
 
 const GRACE: Duration = Duration::from_secs(20);
 const GRACE_FLAG: &str = "--node-monitor-grace-period=20s";
+/// That of a master in the store.
+const LEASE: Duration = Duration::from_secs(4);
 const VIP: &str = "192.168.240.200";
 const NEW_NAME: &str = "api.example.test";
 
@@ -40,6 +42,28 @@ fn a_quorum_and_a_node_are_lost_and_come_back() {
     a_frozen_majority_costs_no_process_and_no_pod(&cluster);
     the_pods_of_a_dead_node_move_and_none_runs_twice(&cluster);
     versions_and_settings_that_do_not_fit_are_refused(&cluster);
+}
+
+/// As when a virtual machine is paused: the lease of the process ends, but no quorum is missing.
+#[test]
+fn a_cluster_of_one_goes_on_after_a_stall() {
+    if !tests::root("a_cluster_of_one_goes_on_after_a_stall") {
+        return;
+    }
+    let cluster = Machines::up("stall", 1, 0, &[]);
+    let master = &cluster.masters[0];
+    the_controllers_work(&cluster, "before");
+    let mut watch = cluster.kubectl_command("get --raw /api/v1/namespaces?watch=true");
+    let mut watch = tests::process::Process::start(&mut watch, &cluster.dir().join("watch.log"));
+    watch.wait_for("ADDED", 0);
+
+    master.freeze();
+    std::thread::sleep(LEASE + Duration::from_secs(1));
+    master.thaw();
+    the_controllers_work(&cluster, "after-the-stall");
+    watch.wait_for("after-the-stall", 0);
+    let log = master.log();
+    assert!(log.contains("not renewed in time") && !log.contains("requests are refused"), "{log}");
 }
 
 fn every_master_is_an_endpoint(cluster: &Machines) {

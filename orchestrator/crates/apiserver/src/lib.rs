@@ -125,6 +125,8 @@ pub struct Options {
     pub machine_name: Option<String>,
     /// The address for other machines, if [`Config::advertise`] serves only this one's pods.
     pub machine_ip: Option<IpAddr>,
+    /// The store's member runs in this process.
+    pub is_store_embedded: bool,
     /// Successors of [`Config::identity`], for new connections.
     pub identities: Option<tokio::sync::watch::Receiver<Pem>>,
 }
@@ -243,7 +245,8 @@ async fn serve(
     };
     let store = config.registry.store();
     let compacting = registry::compact::run(store.clone(), config.compact_every, stop.clone());
-    let monitoring = stop.run_until_cancelled(server.quorum.monitor(store));
+    let monitoring =
+        stop.run_until_cancelled(server.quorum.monitor(store, options.is_store_embedded));
     let renewing = stop.run_until_cancelled(connections.follow_identity(options.identities));
     let following = definitions.follow(stop.clone());
     tokio::join!(

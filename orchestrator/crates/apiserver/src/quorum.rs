@@ -3,7 +3,8 @@
 //! While the lease of this process is renewed there is a quorum, so an election of the store's
 //! leader, which takes a second or two, only delays requests. Once the lease has lapsed, the store
 //! is asked. Without a leader there, this server sends its clients to the other masters: it answers
-//! 503, ends watches and closes connections.
+//! 503, ends watches and closes connections. Silence counts as no leader only if the store is
+//! elsewhere: a member in this process is silent when the machine is slow or was suspended.
 
 use std::time::Duration;
 
@@ -31,23 +32,26 @@ pub(crate) struct Quorum {
 
 impl Quorum {
     /// Keeps the state up to date; never returns.
-    pub(crate) async fn monitor(&self, store: &Store) {
+    pub(crate) async fn monitor(&self, store: &Store, is_embedded: bool) {
         let session = store.session();
         loop {
             let lease = tokio::select! {
                 biased;
                 lease = session.lease() => lease,
-                never = self.probe(store) => never,
+                never = self.probe(store, is_embedded) => never,
             };
             self.set(false);
             lease.lapsed().await;
         }
     }
 
-    async fn probe<T>(&self, store: &Store) -> T {
+    async fn probe<T>(&self, store: &Store, is_embedded: bool) -> T {
         loop {
-            let status = timeout(PROBE_TIMEOUT, store.status()).await;
-            self.set(!matches!(status, Ok(Ok(status)) if status.leader != 0));
+            match timeout(PROBE_TIMEOUT, store.status()).await {
+                Ok(Ok(status)) => self.set(status.leader == 0),
+                _ if is_embedded => {}
+                _ => self.set(true),
+            }
             sleep(PROBE_EVERY).await;
         }
     }
@@ -101,5 +105,25 @@ impl Quorum {
                 )),
             }),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_store_elsewhere_loses_its_quorum_by_not_answering() {
+        let (store, embedded, remote) = (Store::absent(), Quorum::default(), Quorum::default());
+        let lost = async {
+            remote.lost().await;
+            sleep(PROBE_EVERY).await;
+        };
+        tokio::select! {
+            () = embedded.monitor(&store, true) => {}
+            () = remote.monitor(&store, false) => {}
+            () = lost => {}
+        }
+        assert_eq!((embedded.is_lost(), remote.is_lost()), (false, true));
     }
 }

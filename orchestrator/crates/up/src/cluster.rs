@@ -214,6 +214,7 @@ impl Cluster {
         options.admin_paths.push(setup.members.clone());
         options.machine_name = Some(setup.config.node_name.clone());
         options.machine_ip = Some(setup.api_for_machines().ip());
+        options.is_store_embedded = matches!(setup.config.store, StoreConfig::Embedded(_));
         options.identities = Some(follower.identity.subscribe());
         let api = apiserver::run_with(config, options, guard, stop);
         self.front.spawn("API server", &self.root, api);
