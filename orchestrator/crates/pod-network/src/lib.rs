@@ -324,8 +324,12 @@ pub async fn remove(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
 }
 
 /// For a bridge whose host runs no proxy: makes a table that masquerades what the host routes from
-/// the bridge to other links, and keeps the bridge from the host's loopback addresses.
+/// the bridge to other links, and keeps the bridge from the host's loopback addresses. A table that
+/// is there stays as it is.
 pub fn masquerade(table: &str, bridge: &str) -> Result<(), NetworkError> {
+    if nftables::has_table(|name| name == table) {
+        return Ok(());
+    }
     let mut batch = nftables::Batch::new(nftables::FAMILY_IPV4, table);
     batch.delete_table();
     batch.masquerade(bridge);
