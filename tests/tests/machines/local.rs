@@ -140,6 +140,12 @@ fn machines_reach_the_outside_and_nothing_leaks(cluster: &Machines, outside: &Wo
     server.args(["-m", "http.server", "--bind", OUTSIDE, "8000"]).current_dir(cluster.dir());
     let _server = Process::start(&mut server, &cluster.dir().join("outside.log"));
     let bare = cluster.add("bare");
+    // As a reload of the host's firewall does.
+    run(cluster.world.command("nft").args(["flush", "ruleset"]));
+    eventually("the host masquerades again", || {
+        let rules = run(cluster.world.command("nft").args(["list", "ruleset"]));
+        rules.contains("masquerade").then_some(())
+    });
     for machine in [&cluster.nodes[0], &bare] {
         eventually("the outside answers", || machine.http(&format!("http://{OUTSIDE}:8000/")).ok());
     }
@@ -203,6 +209,16 @@ fn a_machine_stops_and_starts(cluster: &Machines) {
     let on_node =
         "get pods --field-selector=spec.nodeName=node-1 -o jsonpath={.items[0].metadata.uid}";
     let uid = cluster.kubectl(on_node);
+    let holder = node.data_dir().with_file_name("holder");
+    let holder = std::fs::read_to_string(holder).expect("the machine is on");
+    let holder = nix::unistd::Pid::from_raw(holder.parse().expect("it is a process id"));
+    nix::sys::signal::kill(holder, Signal::SIGKILL).expect("it is of this test");
+    eventually("the machine is off", || {
+        let list = succeeds(&cluster.orchestrator(&["machine", "ls"]));
+        list.trim_end().ends_with("off").then_some(())
+    });
+    let said = fails(&cluster.orchestrator(&["machine", "start", "node-1"]));
+    assert!(said.contains("machine stop node-1 --power-off"), "{said}");
     node.power_off();
     assert_eq!(cluster.pids_of(&uid), [0; 0], "the pods die with their machine");
     succeeds(&cluster.orchestrator(&["machine", "start", "node-1"]));

@@ -200,7 +200,7 @@ async fn start(named: &Named, flags: &[String]) -> anyhow::Result<()> {
 
 async fn stop(named: &Named, power_off: bool) -> anyhow::Result<()> {
     let (layout, machine) = named.find()?;
-    if power_off && machine.is_on() {
+    if power_off && (machine.is_on() || machine.has_processes().await) {
         let _lock = layout::lock(&layout.data_dir)?;
         return Network::open(&layout).await?.power_off(&machine).await;
     }

@@ -10,7 +10,7 @@ const OF_CLUSTER: [&str; 5] = ["masters", "nodes", "config", "data-dir", "kubeco
 const OF_ONE_MACHINE: [&str; 6] =
     ["node-name", "node-ip", "api-address", "join", "token", "token-file"];
 /// Flags of the control plane, and settings that nodes learn when they join.
-const OF_MASTERS: [&str; 22] = [
+const OF_MASTERS: [&str; 21] = [
     "api-*",
     "node-monitor-*",
     "tls-san",
@@ -29,7 +29,6 @@ const OF_MASTERS: [&str; 22] = [
     "service-cidr",
     "cluster-domain",
     "cluster-signing-*",
-    "node-monitor-*",
     "pod-network",
     "vxlan-port",
     "no-network",

@@ -28,7 +28,7 @@ use crate::data_dir::DataDir;
 use crate::footprint::Footprint;
 use crate::record::Record;
 use join::{Membership, Role};
-use kubelet::TeardownConfig;
+use kubelet::{RunningPods, TeardownConfig};
 
 const NAMESPACES: [(&str, CloneFlags); 3] = [
     ("net", CloneFlags::CLONE_NEWNET),
@@ -221,6 +221,11 @@ impl Machine {
             .is_some_and(|up| kill(up, signal).and_then(|()| kill(up, Signal::SIGCONT)).is_ok())
     }
 
+    /// Whether its `up` or a pod runs. They do so on a machine that is off if the holder was killed.
+    pub(super) async fn has_processes(&self) -> bool {
+        self.up().is_some() || RunningPods::find(&self.data_dir()).await.count() > 0
+    }
+
     /// Kills every process on it, pods included. Their logs stay, unless it is to be `purged`.
     pub(super) async fn kill_all(&self, purged: bool) -> anyhow::Result<()> {
         // While it is open, the namespace's number cannot be given to another.
@@ -233,6 +238,10 @@ impl Machine {
                 }
                 tokio::time::sleep(POLL).await;
             }
+        }
+        // Without the holder its `up` is known only by its lock, and its pods by their cgroups.
+        for _ in (0..KILL_ATTEMPTS).take_while(|_| self.signal(Signal::SIGKILL)) {
+            tokio::time::sleep(POLL).await;
         }
         let data_dir = self.data_dir();
         let trace = self.record().and_then(|record| record.node);

@@ -13,8 +13,9 @@
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
+use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use sha2::{Digest as _, Sha256};
 
 use super::layout::Layout;
@@ -25,6 +26,8 @@ use pod_network::resolv_conf::{self, ResolvConf};
 use pod_network::{NetworkConfig, Pool};
 
 const ADDRESSES_FILE: &str = "addresses.json";
+/// Between two looks for the table, which a reload of the host's firewall may have flushed.
+const TABLE_CHECK: Duration = Duration::from_secs(2);
 
 /// The host's side of the machines' network.
 pub(super) struct Network {
@@ -53,7 +56,17 @@ impl Network {
 
     /// Repairs the bridge and the firewall's rules whenever the host changes them.
     pub(super) async fn maintain(&self) -> Infallible {
-        self.bridge.maintain().await
+        let table = async {
+            loop {
+                tokio::time::sleep(TABLE_CHECK).await;
+                // A failure is tried again.
+                let _ = pod_network::masquerade(&self.footprint.table, &self.footprint.bridge);
+            }
+        };
+        tokio::select! {
+            never = self.bridge.maintain() => never,
+            never = table => never,
+        }
     }
 
     /// The host's address.
@@ -71,6 +84,13 @@ impl Network {
         if machine.is_on() {
             return Ok(());
         }
+        // New namespaces would leave its pods in the old ones, without a network.
+        ensure!(
+            !machine.has_processes().await,
+            "the process that kept the namespaces of machine {0} was killed; `orchestrator machine \
+             stop {0} --power-off` ends what still runs in them",
+            machine.name
+        );
         let mut resolver = resolv_conf::read(Path::new("/etc/resolv.conf"));
         if has_local_resolver(&resolver) {
             resolver.servers = vec![self.gateway().to_string()];
