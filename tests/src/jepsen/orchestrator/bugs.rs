@@ -1,9 +1,9 @@
-//! Seeded bugs, one for each checker. All but one are faults in the running cluster, made behind
-//! the clients' backs; the product has no code for them.
+//! Seeded bugs, one for each guarantee. Most are faults in the running cluster, made behind the
+//! clients' backs; the product has no code for them. The others change the recorded history.
 
 use std::process::Command;
 
-use super::history::{GUARDED, History, STATEFUL};
+use super::history::{Append, GUARDED, History, STATEFUL};
 use super::{api, processes};
 use crate::machines::Machines;
 use crate::process::eventually;
@@ -14,8 +14,12 @@ use crate::world::run;
 pub enum Bug {
     /// A list loses its values
     LoseWrite,
-    /// A watcher resumes at too high a revision
+    /// In the recorded history, a read misses the write before it
+    StaleRead,
+    /// A watcher passes over an event
     SkipEvents,
+    /// In the recorded history, a watcher is told of a change twice
+    RepeatEvent,
     /// In the recorded history, a pod changes its node; the API refuses to do that
     Rebind,
     /// A pod's network namespace gets another pod's address
@@ -34,7 +38,9 @@ impl Bug {
         use super::check::{budget, convergence, pods, watches, writes};
         match self {
             Self::LoseWrite => writes::DURABLE,
+            Self::StaleRead => writes::FRESH,
             Self::SkipEvents => watches::COMPLETE,
+            Self::RepeatEvent => watches::ORDERED,
             Self::Rebind => pods::ONE_NODE,
             Self::ShareAddress => pods::ONE_ADDRESS,
             Self::ForceDelete => pods::ONE_PER_ORDINAL,
@@ -69,15 +75,30 @@ impl Bug {
                     "delete pods {selector} --wait=false --request-timeout=3s"
                 ));
             }
-            Self::SkipEvents | Self::Rebind => {}
+            Self::StaleRead | Self::SkipEvents | Self::RepeatEvent | Self::Rebind => {}
         }
     }
 
     /// Does it to the history, if it is done there.
     pub fn doctor(self, history: &mut History) {
-        let mut pods = history.events.iter_mut().rev().filter_map(|event| event.pod.as_mut());
-        if let Some(pod) = pods.find(|pod| pod.is_ready).filter(|_| self == Self::Rebind) {
-            pod.node = Some("elsewhere".to_owned());
+        let History { appends, events, .. } = history;
+        match self {
+            Self::StaleRead => {
+                let write = appends.iter().find(|append| append.written.is_some()).cloned();
+                let after = |it: Append| Append { start: it.end + 1, written: None, ..it };
+                appends.extend(write.map(after));
+            }
+            Self::RepeatEvent => {
+                let last = events.iter().rfind(|event| event.pod.is_none()).cloned();
+                events.extend(last);
+            }
+            Self::Rebind => {
+                let mut pods = events.iter_mut().rev().filter_map(|event| event.pod.as_mut());
+                if let Some(pod) = pods.find(|pod| pod.is_ready) {
+                    pod.node = Some("elsewhere".to_owned());
+                }
+            }
+            _ => {}
         }
     }
 }

@@ -165,7 +165,7 @@ impl Run<'_> {
         let places =
             [LISTS, PODS].into_iter().flat_map(|path| (0..=count).map(move |at| (path, at)));
         let watchers = places.enumerate().map(|(id, (path, at))| {
-            let skips = if id == 0 && self.options.bugs.contains(&Bug::SkipEvents) { 5 } else { 0 };
+            let skips = id == 0 && self.options.bugs.contains(&Bug::SkipEvents);
             let client = self.client(at, at == count);
             Watcher { id, client, path, revision, skips, log: self.log }.run()
         });

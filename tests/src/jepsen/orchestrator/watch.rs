@@ -18,8 +18,8 @@ pub(super) struct Watcher<'a> {
     pub(super) client: Client,
     pub(super) path: &'static str,
     pub(super) revision: Revision,
-    /// A seeded bug: it resumes this many revisions too late.
-    pub(super) skips: Revision,
+    /// A seeded bug: it passes over its next event.
+    pub(super) skips: bool,
     pub(super) log: &'a Recorder,
 }
 
@@ -28,7 +28,6 @@ impl Watcher<'_> {
         loop {
             self.watch_once().await;
             self.client.hang_up();
-            self.revision += self.skips;
             sleep(RETRY).await;
         }
     }
@@ -61,6 +60,9 @@ impl Watcher<'_> {
         let mut pod = (self.path == PODS).then(|| api::pod(object));
         pod.iter_mut().for_each(|pod| pod.is_deleted |= event["type"] == "DELETED");
         self.revision = api::revision(object);
+        if std::mem::take(&mut self.skips) {
+            return Some(());
+        }
         let (at, watcher, revision) = (self.log.now(), self.id, self.revision);
         self.log.write(&Record::Event(Event {
             at,
