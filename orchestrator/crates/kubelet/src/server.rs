@@ -2,8 +2,8 @@
 //! forwarded ports, the pods it runs.
 //!
 //! The apiserver is admitted to all of it, by a certificate of the cluster's CA with the
-//! apiserver's name. Others get one request a connection, for statistics and settings, by a token. Of
-//! upstream's metrics endpoints only `/metrics/resource` exists; the others answer 501.
+//! apiserver's name. Others get one request a connection, for health, statistics and settings, by a
+//! token.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -173,12 +173,10 @@ impl Server {
     }
 
     async fn handle_scraper(&self, request: Request<Incoming>) -> Response<Body> {
-        let Some(subresource @ ("metrics" | "stats" | "configz")) =
-            request.uri().path().split('/').nth(1)
-        else {
+        let Some(subresources) = stats::subresources(request.uri().path()) else {
             return text(StatusCode::FORBIDDEN, "Forbidden: only the apiserver is admitted");
         };
-        match stats::authorize(&self.shared, request.headers(), subresource).await {
+        match stats::authorize(&self.shared, request.headers(), subresources).await {
             Ok(()) => self.handle(request).await,
             Err((status, why)) => text(status, why),
         }

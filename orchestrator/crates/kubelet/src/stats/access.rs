@@ -17,7 +17,7 @@ use api::rbac::Attributes;
 const ADMITTED_FOR: Duration = Duration::from_secs(60);
 const ADMITTED_MAX: usize = 256;
 
-/// The digest of a token, and a subresource.
+/// The digest of a token, and the subresources of which it may read one.
 type Grant = (Vec<u8>, String);
 
 /// The scrapers that were admitted lately, so that not every scrape of every node costs two reviews.
@@ -39,42 +39,64 @@ impl Scrapers {
     }
 }
 
-/// Refuses unless the bearer of a request may read this subresource of the node.
+/// The subresources of the node, any of which opens a path. None for what is the apiserver's alone.
+pub(crate) fn subresources(path: &str) -> Option<&'static [&'static str]> {
+    match path.split('/').nth(1)? {
+        "metrics" => Some(&["metrics"]),
+        "stats" => Some(&["stats"]),
+        "configz" => Some(&["configz", "proxy"]),
+        "healthz" => Some(&["healthz", "proxy"]),
+        _ => None,
+    }
+}
+
+/// Refuses unless the bearer of a request may read one of these subresources of the node.
 pub(crate) async fn authorize(
     shared: &Shared,
     headers: &HeaderMap,
-    subresource: &str,
+    subresources: &[&str],
 ) -> Result<(), (StatusCode, String)> {
     let unknown = || (StatusCode::UNAUTHORIZED, "Unauthorized".to_owned());
     let unchecked = |status: api::Status| (StatusCode::INTERNAL_SERVER_ERROR, status.message);
     let token =
         headers.get(AUTHORIZATION).and_then(|header| header.to_str().ok()?.strip_prefix("Bearer "));
     let token = token.map(str::trim).filter(|token| !token.is_empty()).ok_or_else(unknown)?;
-    let grant = (digest(&SHA256, token.as_bytes()).as_ref().to_vec(), subresource.to_owned());
+    let grant = (digest(&SHA256, token.as_bytes()).as_ref().to_vec(), subresources.join(" "));
     if shared.scrapers.current(Instant::now()).contains_key(&grant) {
         return Ok(());
     }
     let config = &shared.config;
     let user = config.context.review_token(&config.token_keys, token).await;
     let user = user.map_err(unchecked)?.ok_or_else(unknown)?;
-    let wanted = Attributes {
-        verb: "get",
-        resource: "nodes",
-        subresource,
-        name: &config.node_name,
-        ..Attributes::default()
-    };
-    if config.context.review_access(&user, &wanted).await.map_err(unchecked)? {
-        shared.scrapers.admit(grant, Instant::now());
-        return Ok(());
+    for &subresource in subresources {
+        let wanted = Attributes {
+            verb: "get",
+            resource: "nodes",
+            subresource,
+            name: &config.node_name,
+            ..Attributes::default()
+        };
+        if config.context.review_access(&user, &wanted).await.map_err(unchecked)? {
+            shared.scrapers.admit(grant, Instant::now());
+            return Ok(());
+        }
     }
-    let what = format!("verb=get, resource=nodes, subresource(s)=[{subresource}]");
+    let what = format!("verb=get, resource=nodes, subresource(s)=[{}]", grant.1);
     Err((StatusCode::FORBIDDEN, format!("Forbidden (user={}, {what})", user.user)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_token_opens_only_health_statistics_and_settings() {
+        assert_eq!(subresources("/healthz"), Some(&["healthz", "proxy"][..]));
+        assert_eq!(subresources("/metrics/resource"), Some(&["metrics"][..]));
+        for path in ["/pods", "/exec/n/p/c", "/containerLogs/n/p/c", "//healthz", "*"] {
+            assert_eq!(subresources(path), None, "{path}");
+        }
+    }
 
     #[test]
     fn few_scrapers_are_remembered_and_not_for_long() {

@@ -18,7 +18,7 @@ use jiff::Timestamp;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-pub(super) use self::access::{Scrapers, authorize};
+pub(super) use self::access::{Scrapers, authorize, subresources};
 use super::worker::run_blocking;
 use super::{Shared, cgroup};
 use api::Object;
