@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::eviction::Pressure;
 use super::pod::static_pod::is_critical;
 use super::pod::storage::EVICTED;
+use super::pod::support::is_safe_sysctl;
 use api::resources::{self, PodResources, QosClass, ResourceList, scalar};
 use api::{Object, Quantity};
 use client::view::{HostPort, Pod, Taint, Toleration};
@@ -70,6 +71,24 @@ impl Allocations {
     /// Notifies when allocations change, which may free room.
     pub(super) fn changes(&self) -> watch::Receiver<BTreeMap<String, ResourceList>> {
         self.0.subscribe()
+    }
+}
+
+/// Rejects a pod that is meant for another operating system, or sets an unsafe sysctl.
+pub(super) fn check_spec(pod: &Object) -> Result<(), Rejection> {
+    if pod.text("/spec/os/name").is_some_and(|name| name != "linux") {
+        return Err(Rejection {
+            reason: "PodOSNotSupported".into(),
+            message: "Failed to admit pod as the OS field doesn't match node OS".into(),
+        });
+    }
+    let sysctls = pod.items("/spec/securityContext/sysctls").iter();
+    match sysctls.filter_map(|one| one["name"].as_str()).find(|name| !is_safe_sysctl(name)) {
+        Some(name) => Err(Rejection {
+            reason: "SysctlForbidden".into(),
+            message: format!("forbidden sysctl: {name:?} not allowlisted"),
+        }),
+        None => Ok(()),
     }
 }
 
@@ -137,6 +156,19 @@ fn shortage(resource: &str, amounts: [&ResourceList; 3]) -> Option<Rejection> {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn another_system_and_unsafe_sysctls_are_rejected() {
+        let reason = |spec: serde_json::Value| {
+            let pod = Object::from_value(json!({"spec": spec})).expect("an object");
+            check_spec(&pod).err().map(|rejection| rejection.reason).unwrap_or_default()
+        };
+        assert_eq!(reason(json!({"os": {"name": "linux"}})), "");
+        assert_eq!(reason(json!({"os": {"name": "windows"}})), "PodOSNotSupported");
+        let sysctl = |name: &str| reason(json!({"securityContext": {"sysctls": [{"name": name}]}}));
+        assert_eq!(["kernel.shm_rmid_forced", "net/ipv4/tcp_rmem"].map(sysctl), ["", ""]);
+        assert_eq!(["kernel.msgmax", "net/ipv4.tcp_rmem"].map(sysctl), ["SysctlForbidden"; 2]);
+    }
 
     #[test]
     fn pressure_rejects_by_qos_class_toleration_and_priority() {

@@ -20,6 +20,8 @@ enum Support {
     Values(&'static [&'static str]),
     /// Only `true`, the field's default: `false` is an unsupported request.
     True,
+    /// The name of a safe sysctl.
+    Sysctl,
     /// An object with these fields.
     Fields(&'static [(&'static str, Self)]),
     /// An object with these fields, some of which are the members of a union.
@@ -30,7 +32,7 @@ enum Support {
     Each(&'static Self),
 }
 
-use Support::{All, Amounts, Each, Fields, True, Union, Values};
+use Support::{All, Amounts, Each, Fields, Sysctl, True, Union, Values};
 
 const POD: Support = Fields(&[
     ("activeDeadlineSeconds", All),
@@ -48,6 +50,7 @@ const POD: Support = Fields(&[
     ("hostPID", All),
     ("hostUsers", True),
     ("hostname", All),
+    ("hostnameOverride", All),
     ("imagePullSecrets", All),
     ("initContainers", Each(&CONTAINER)),
     ("nodeName", All),
@@ -82,7 +85,7 @@ const POD_SECURITY: Support = Fields(&[
     ("seccompProfile", All),
     ("supplementalGroups", All),
     ("supplementalGroupsPolicy", Values(&["Merge", "Strict"])),
-    ("sysctls", Each(&Fields(&[("name", Values(&SAFE_SYSCTLS)), ("value", All)]))),
+    ("sysctls", Each(&Fields(&[("name", Sysctl), ("value", All)]))),
 ]);
 
 /// Upstream's safe sysctls: namespaced, and without effect on other pods.
@@ -273,6 +276,11 @@ pub fn unsupported(spec: &Value, selinux: bool) -> Vec<String> {
     found
 }
 
+/// Whether pods may set a sysctl. Its name has either dots or slashes between its parts.
+pub(crate) fn is_safe_sysctl(name: &str) -> bool {
+    SAFE_SYSCTLS.iter().any(|safe| name == *safe || name == safe.replace('.', "/"))
+}
+
 fn walk(support: &Support, value: &Value, path: &str, found: &mut Vec<String>) {
     if let (True, Value::Bool(false)) = (support, value) {
         found.push(format!("{path}=false"));
@@ -307,7 +315,8 @@ fn walk(support: &Support, value: &Value, path: &str, found: &mut Vec<String>) {
             }
         }
         (Values(known), Value::String(text)) if known.contains(&text.as_str()) => {}
-        (Values(_), value) => found.push(format!("{path}={value}")),
+        (Sysctl, Value::String(name)) if is_safe_sysctl(name) => {}
+        (Values(_) | Sysctl, value) => found.push(format!("{path}={value}")),
         // A shape the schema does not allow; the apiserver lets none through.
         _ => found.push(path.to_owned()),
     }

@@ -20,6 +20,7 @@ pub(super) fn own(
     domain: &str,
 ) -> String {
     let subdomain = spec.subdomain.as_deref().filter(|name| !name.is_empty());
+    let subdomain = subdomain.filter(|_| spec.hostname_override.is_none());
     let full = subdomain.map(|name| format!("{hostname}.{name}.{namespace}.svc.{domain}\t"));
     let full = full.unwrap_or_default();
     format!("{HEADER}{address}\t{full}{hostname}\n{}", aliases(spec.host_aliases.as_deref()))
@@ -64,5 +65,7 @@ mod tests {
              # Entries added by HostAliases.\n192.0.2.7\ta\tb\n"
         );
         assert!(!own(&PodSpec::default(), "n", "p", "10.0.0.2", "c").contains("HostAliases"));
+        let renamed = PodSpec { hostname_override: Some("a.b".into()), ..spec };
+        assert!(own(&renamed, "n", "a.b", "10.0.0.2", "c").contains("10.0.0.2\ta.b\n"));
     }
 }

@@ -131,7 +131,9 @@ impl Worker {
         if self.host_network() {
             return self.shared.config.node_name.clone();
         }
-        let own = self.pod.spec.as_ref().and_then(|spec| spec.hostname.clone());
+        let spec = self.pod.spec.as_ref();
+        let own =
+            spec.and_then(|spec| spec.hostname_override.clone().or_else(|| spec.hostname.clone()));
         let mut name = own.filter(|name| !name.is_empty()).unwrap_or_else(|| self.key.name.clone());
         // The kernel's limit; the cut must not leave a dash or a dot at the end.
         name.truncate(63);
@@ -217,7 +219,8 @@ impl Worker {
             host_network,
             host_ipc: spec.host_ipc == Some(true),
             share_pids: spec.share_process_namespace == Some(true),
-            sysctls: sysctls.map(|one| (one.name.clone(), one.value.clone())).collect(),
+            // The shim knows the node's own settings by their dotted names.
+            sysctls: sysctls.map(|one| (one.name.replace('/', "."), one.value.clone())).collect(),
             tmpfs: volumes::tmpfs(&spec, &self.dir, self.shared.host.memory),
         };
         let program = &self.shared.config.program;
