@@ -325,13 +325,27 @@ fn node_info() -> Value {
     })
 }
 
+/// The uid of the Node, which owns the Lease. The cache does not show a new Node at once.
+async fn node_uid(shared: &Shared) -> Result<Option<String>, Status> {
+    let key = Key::cluster(&shared.config.node_name);
+    if let Some(node) = shared.nodes.get(&key) {
+        return Ok(Some(node.meta.uid.clone()));
+    }
+    Ok(shared.backend().find(&NODE, &key).await?.map(|node| node.uid().to_owned()))
+}
+
 async fn renew(shared: &Shared) -> Result<(), Status> {
     // A fail-closed webhook that is down would make the node NotReady, and get its own pod evicted.
     let backend = shared.backend().without_webhooks();
     let (actor, name) = (&shared.actor, &shared.config.node_name);
     let key = Key::namespaced(LEASE_NAMESPACE, name.as_str());
+    let owner = node_uid(shared).await?;
     let now = time::micros(Timestamp::now());
     let refresh = |lease: &mut Object| {
+        if let Some(uid) = &owner {
+            let node = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": uid});
+            lease.set("/metadata/ownerReferences", vec![node]);
+        }
         lease.set("/spec/holderIdentity", name.as_str());
         lease.set("/spec/leaseDurationSeconds", LEASE_SECONDS);
         lease.set("/spec/renewTime", now.as_str());
