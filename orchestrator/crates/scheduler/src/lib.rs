@@ -83,6 +83,11 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 }
 
 impl Scheduler {
+    /// Emits an event. Its source is the name by which pods ask for this scheduler.
+    fn report(&self, about: &ObjectRef, severity: Severity, reason: &str, message: String) {
+        self.api.context().events.report(state::NAME, about, severity, reason, message);
+    }
+
     /// Subscribes to the caches, until the term ends.
     fn new(context: &Context) -> Self {
         let scheduler = Self {
@@ -244,7 +249,7 @@ impl Scheduler {
         for victim in victims.iter().filter(|victim| !victim.meta.is_deleting()) {
             self.api.disrupt(victim, why, None).await?;
             let message = format!("Preempted by pod {} on node {node}", pod.meta.uid);
-            self.api.report(&ObjectRef::to(&**victim), Severity::Normal, "Preempted", message);
+            self.report(&ObjectRef::to(&**victim), Severity::Normal, "Preempted", message);
         }
         Ok(())
     }
@@ -255,7 +260,7 @@ impl Scheduler {
         // now.
         let Err(error) = self.api.bind(&key, &pod.meta.uid, node).await else {
             let message = format!("Successfully assigned {key} to {node}");
-            return self.api.report(&ObjectRef::to(pod), Severity::Normal, "Scheduled", message);
+            return self.report(&ObjectRef::to(pod), Severity::Normal, "Scheduled", message);
         };
         logging::debug!(pod = %key, node, %error, "not bound");
         self.report_write_error(pod, r#"Bind plugin "DefaultBinder""#, &error).await;
@@ -291,12 +296,7 @@ impl Scheduler {
         let is_reported = pod.condition("PodScheduled").is_some_and(|one| {
             one.status == "False" && one.reason == reason && one.message == message
         });
-        self.api.report(
-            &ObjectRef::to(pod),
-            Severity::Warning,
-            "FailedScheduling",
-            message.clone(),
-        );
+        self.report(&ObjectRef::to(pod), Severity::Warning, "FailedScheduling", message.clone());
         if is_reported && pod.nominated == nominated {
             return;
         }

@@ -20,7 +20,7 @@ use client::Change;
 use client::view::{Namespace, Node, Pod, VolumeAttachment};
 
 /// Pods whose `schedulerName` is another are left to that scheduler.
-const NAME: &str = "default-scheduler";
+pub(crate) const NAME: &str = "default-scheduler";
 
 #[derive(Default)]
 pub(super) struct State {
