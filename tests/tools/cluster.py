@@ -51,6 +51,12 @@ class Cluster:
         """The folders of the machines of `up --masters`."""
         return sorted(Path(self.home).glob("data/machines/*"))
 
+    def label_zones(self, kubectl: Path) -> None:
+        """Puts master-N and node-N into zone-N."""
+        for folder in self.machines():
+            label = f"topology.kubernetes.io/zone=zone-{folder.name.rpartition('-')[2]}"
+            self.run(kubectl, self.kubeconfig, f"--cache-dir={self.home}/cache", "label", "node", folder.name, label)
+
     def import_images(self, archive: Path) -> None:
         self.run(self.orchestrator, "image", "import", self.data, archive)
 
