@@ -272,6 +272,8 @@ async fn the_api_describes_itself() {
     assert!(api.do_(&["auth", "whoami"]).await.contains("system:masters"));
     assert_eq!(api.do_(&["auth", "can-i", "delete", "pods"]).await, "yes\n");
     assert_eq!(api.do_(&["get", "--raw", "/readyz"]).await, "ok");
+    let refused = api.fail(&["get", "--raw", "/version?timeout=soon"]).await;
+    assert!(refused.contains("invalid timeout specified in the request URL"), "{refused}");
     api.end().await;
 }
 

@@ -166,6 +166,9 @@ impl Server {
         let route = route(&path);
         let query = Query::parse(head.uri.query().unwrap_or(""))
             .ok_or_else(|| Status::bad_request("the query string holds a bad escape"))?;
+        if !matches!(route, Route::Resource(_)) {
+            options::timeout(&query)?;
+        }
         match &route {
             Route::Health if is_read(&head.method) => {
                 return Ok(Box::pin(health::probe(self, &path, &query)).await);
