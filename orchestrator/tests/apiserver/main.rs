@@ -278,6 +278,18 @@ async fn the_api_describes_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_revision_of_a_new_object_is_its_last_fault() {
+    let Some(api) = Api::start().await else { return };
+    for (name, fault) in [("A_B", "metadata.name"), ("a", "resourceVersion should not be set")] {
+        let object = format!(r#"{{"metadata": {{"name": "{name}", "resourceVersion": "5"}}}}"#);
+        let create = ["create", "--raw", "/api/v1/namespaces/default/configmaps", "-f", "-"];
+        let said = api.feed(&create, &object).await;
+        assert!(said.err.contains(fault), "{}", said.err);
+    }
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn strangers_are_told_so() {
     let Some(api) = Api::start().await else { return };
     let said = api.as_user("nobody", &["get", "pods"]).await;

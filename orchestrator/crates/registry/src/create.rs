@@ -86,6 +86,8 @@ impl Write<'_> {
         registry.choose_class(kind, &mut object).await?;
         registry.admit_create(self.actor, kind, &mut object).await?;
         Box::pin(self.mutate_new(&mut object, generated)).await?;
+        // Reported last, as upstream: a denial by admission tells the writer more.
+        let unversioned = lifecycle::clear_resource_version(&mut object);
         lifecycle::before_create(kind, &mut object, &super::new_uid(), super::now())?;
         // Some defaults follow from the name and from what the server has just decided.
         normalize(kind, &mut object);
@@ -96,6 +98,7 @@ impl Write<'_> {
         }
         self.validate_admission(None, &object).await?;
         self.validate_by_hooks("CREATE", None, &object).await?;
+        unversioned?;
         options.warn(kind.create_strategy().warnings_on_create(&object));
         options.warn(kind.validation().spec_warnings(&object));
         options.warn(inactive(kind));

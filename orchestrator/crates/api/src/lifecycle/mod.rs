@@ -82,6 +82,16 @@ pub fn generated_name(prefix: &str, suffix: &str) -> String {
     format!("{}{suffix}", &prefix[..end])
 }
 
+/// Removes the `resourceVersion` of a new object, and fails if it named a revision.
+pub fn clear_resource_version(object: &mut Object) -> Result<(), Status> {
+    match object.remove("/metadata/resourceVersion").as_ref().and_then(Value::as_str) {
+        None | Some("" | "0") => Ok(()),
+        Some(_) => {
+            Err(Status::bad_request("resourceVersion should not be set on objects to be created"))
+        }
+    }
+}
+
 /// Sets the server-owned fields of a new object: uid, timestamps, generation and status.
 pub fn before_create(
     kind: &Kind,
@@ -89,14 +99,8 @@ pub fn before_create(
     uid: &str,
     now: Timestamp,
 ) -> Result<(), Status> {
-    if object.text("/metadata/resourceVersion").is_some_and(|version| !matches!(version, "" | "0"))
-    {
-        return Err(Status::bad_request(
-            "resourceVersion should not be set on objects to be created",
-        ));
-    }
-    for field in ["resourceVersion", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"]
-    {
+    clear_resource_version(object)?;
+    for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
         object.remove(&format!("/metadata/{field}"));
     }
     object.set("/metadata/uid", uid);
