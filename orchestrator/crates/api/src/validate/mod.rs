@@ -75,7 +75,9 @@ pub fn update(
         let mut known = Causes::default();
         meta::check(kind, before, &mut known);
         kind.validation().validate(before, None, limits, &mut known);
-        ratchet(&mut causes, known.into_vec());
+        let mut known = known.into_vec();
+        known.retain(|fault| kind.validation().ratchets(before, after, fault));
+        ratchet(&mut causes, known);
     }
     causes
 }

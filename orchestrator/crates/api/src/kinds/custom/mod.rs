@@ -9,6 +9,7 @@ mod rules;
 mod definition;
 mod formats;
 mod path;
+mod ratchet;
 mod rule_validation;
 mod structural;
 mod structure;
@@ -30,6 +31,7 @@ use super::{Kind, Resource, version_priority};
 use crate::LabelSelector;
 use crate::object::Object;
 use crate::schema::METADATA;
+use crate::status::Cause;
 use crate::validate::error::{Causes, Path, text};
 use crate::validate::{Limits, meta};
 use crate::{schema, time};
@@ -395,6 +397,17 @@ impl Validation for Custom {
     fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         self.check_rules(Some(before), after, causes);
         self.check(after, causes);
+    }
+
+    fn ratchets(&self, before: &Object, after: &Object, fault: &Cause) -> bool {
+        // As upstream, duplicates are tolerated wherever the stored object has them.
+        fault.reason == "FieldValueDuplicate"
+            || !ratchet::in_changed_list(
+                self.schema(),
+                before.as_value(),
+                after.as_value(),
+                &fault.field,
+            )
     }
 
     fn deprecation_warning(&self) -> Option<&str> {

@@ -30,6 +30,11 @@ pub trait Validation {
     /// The further rules for an update, such as immutable fields.
     fn validate_update(&self, _before: &Object, _after: &Object, _causes: &mut Causes) {}
 
+    /// Whether the update to `after` may keep a fault that `before` has. All may be kept by default.
+    fn ratchets(&self, _before: &Object, _after: &Object, _fault: &crate::status::Cause) -> bool {
+        true
+    }
+
     /// The rules that apply only to writes in this version. Both objects are in the storage version.
     fn validate_version(&self, _before: Option<&Object>, _after: &Object, _causes: &mut Causes) {}
 
