@@ -73,6 +73,18 @@ async fn a_defined_kind_is_like_any_other() {
     api.end().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_discovered_kind_has_an_established_definition() {
+    let Some(api) = Api::start().await else { return };
+    assert!(api.feed(&["create", "-f", "-"], DEFINITION).await.ok);
+    let discovered =
+        async { while !api.kubectl(&["get", "--raw", "/apis/stable.example.com/v1"]).await.ok {} };
+    tokio::time::timeout(super::PATIENCE, discovered).await.expect("discovered");
+    let conditions = api.line("get crds -o jsonpath={.items[0].status.conditions[*].type}").await;
+    assert!(conditions.contains("Established"), "{conditions}");
+    api.end().await;
+}
+
 /// Goal: names of a group belong to who defined them first, until that definition is gone.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_taken_name_is_refused() {

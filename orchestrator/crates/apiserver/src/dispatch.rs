@@ -208,6 +208,7 @@ impl Server {
             other => {
                 let documents =
                     self.documents.of(self.registry.catalog(), self.aggregator.remotes());
+                self.registry.catalog().established().await;
                 return describe::handle(&documents, &other, &head, &path, &query).await;
             }
         };

@@ -145,6 +145,9 @@ impl Definitions {
     /// Serves the kinds of a definition, unless its names are taken.
     async fn serve(&mut self, definition: &Object) -> Result<(), Status> {
         let (name, generation) = (definition.name(), definition.generation());
+        let is_new = self.writes_status && !custom::is_established(definition);
+        let _establishing =
+            if is_new { Some(self.registry.catalog().establishing.lock().await) } else { None };
         let before = self.added.get(name);
         let own = before.map_or(&[][..], |added| &added.kinds);
         let conflict = conflict(definition, &self.registry.catalog().now(), own);
