@@ -111,7 +111,7 @@ fn discovery(
             let document = documents.discovery.aggregated(path).ok_or_else(Status::no_such_path)?;
             respond::document(document, discovery::AGGREGATED, known)
         }
-        Form::Object | Form::Protobuf | Form::Table | Form::Partial => {
+        Form::Object | Form::Protobuf | Form::Table | Form::Partial | Form::PartialProtobuf => {
             let document = documents.discovery.legacy(path).ok_or_else(Status::no_such_path)?;
             respond::document_as(document, Encoding { media, pretty }, known)
         }

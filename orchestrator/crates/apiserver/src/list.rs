@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use super::dispatch::{AuthorizedRequest, Server};
 use super::options;
 use super::pools::Permit;
-use super::present::{self, ResponseFormat};
+use super::present::ResponseFormat;
 use super::respond::{self, Body};
 use api::limits::LIST_STALL;
 use api::{Kind, Status};
@@ -135,7 +135,7 @@ impl ListWriter {
         let (mut items, first) = (self.buffer(), self.written == 0 && !self.complete);
         while !self.complete && items.len() < FRAME_BYTES {
             match self.listing.next_item().await? {
-                Some(item) => encode::list_item(&item.protobuf(), &mut items),
+                Some(item) => encode::list_item(&self.format.protobuf_item(&item), &mut items),
                 None => self.complete = true,
             }
             self.written += 1;
@@ -145,10 +145,10 @@ impl ListWriter {
         }
         let (mut rest, mut bytes) = (self.listing.clone(), items.len());
         while let Some(item) = rest.next_item().await? {
-            bytes += encode::list_item_bytes(&item.protobuf());
+            bytes += encode::list_item_bytes(&self.format.protobuf_item(&item));
             tokio::task::consume_budget().await;
         }
-        let metadata = present::list_metadata(rest.end().expect("told after the last object"));
-        Ok([encode::list_head(&self.kind, &metadata, bytes), items].concat().into())
+        let end = rest.end().expect("told after the last object");
+        Ok([self.format.protobuf_head(&self.kind, end, bytes), items].concat().into())
     }
 }

@@ -3,8 +3,8 @@
 //! Kubernetes puts a transformation into the media type: `application/json;as=Table;g=meta.k8s.io;
 //! v=v1` asks for the same list as a table. A clause is served only if every parameter of it is
 //! understood and the endpoint can do it, else the next one is tried; when none is left the answer
-//! is 406. Objects and lists of built-in kinds also come in protobuf. Clauses of CBOR, and of
-//! metadata alone in protobuf, are passed over: every client lists JSON after them.
+//! is 406. Objects and lists of built-in kinds also come in protobuf, and so does the metadata of
+//! any kind. Clauses of CBOR are passed over: every client lists JSON after them.
 //!
 //! Objects, lists, errors and legacy discovery can be had in YAML. Other documents are JSON under
 //! that name, which is YAML too.
@@ -20,6 +20,8 @@ pub(crate) enum Form {
     Table,
     /// Metadata alone, of an object or of a list's items.
     Partial,
+    /// The same in Kubernetes' protobuf.
+    PartialProtobuf,
     /// `apidiscovery.k8s.io/v2` aggregated discovery.
     Discovery,
 }
@@ -133,10 +135,16 @@ impl<'a> Clause<'a> {
         let media = match self.media {
             "*/*" | "application/*" | JSON => JSON,
             YAML | "application/x-yaml" => YAML,
-            PROTOBUF if self.r#as.is_none() => PROTOBUF,
+            PROTOBUF => PROTOBUF,
             _ => return None,
         };
-        let form = if media == PROTOBUF { Form::Protobuf } else { self.form()? };
+        let form = match (media, self.form()?) {
+            (PROTOBUF, Form::Object) => Form::Protobuf,
+            // The list of `v1beta1` numbers its fields otherwise.
+            (PROTOBUF, Form::Partial) if self.version == Some("v1") => Form::PartialProtobuf,
+            (PROTOBUF, _) => return None,
+            (_, form) => form,
+        };
         forms.contains(&form).then_some(Negotiated {
             form,
             media,
@@ -207,6 +215,8 @@ mod tests {
                         g=meta.k8s.io;v=v1,application/json;as=PartialObjectMetadataList;\
                         g=meta.k8s.io;v=v1,application/json";
         assert_eq!(form(metadata), Some(Form::Partial));
+        let found = negotiate(Some(metadata), &[Form::Partial, Form::PartialProtobuf]);
+        assert_eq!(found.map(|found| found.form), Some(Form::PartialProtobuf));
     }
 
     #[test]

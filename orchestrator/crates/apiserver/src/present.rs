@@ -1,5 +1,7 @@
 //! Objects and lists in the form a client asked for.
 
+use std::borrow::Cow;
+
 use http::{Response, StatusCode};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -60,13 +62,39 @@ impl ResponseFormat {
         kind: &Kind,
         part: Part,
     ) -> Result<Self, Status> {
-        let all = [Form::Protobuf, Form::Object, Form::Table, Form::Partial];
+        let all = [Form::Protobuf, Form::Object, Form::Table, Form::Partial, Form::PartialProtobuf];
         let forms = if part == Part::Scale { &all[..3] } else { &all };
         Self::of(request, if encode::knows(kind) { forms } else { &forms[1..] })
     }
 
     pub(crate) fn is_protobuf(&self) -> bool {
-        self.form == Form::Protobuf
+        matches!(self.form, Form::Protobuf | Form::PartialProtobuf)
+    }
+
+    /// An item of a list in protobuf.
+    pub(crate) fn protobuf_item<'a>(&self, item: &'a Item) -> Cow<'a, [u8]> {
+        match self.form {
+            Form::PartialProtobuf => encode::bare(&partial(item.clone().into_object())).into(),
+            _ => item.protobuf(),
+        }
+    }
+
+    /// A list in protobuf up to its items, which take `bytes`.
+    pub(crate) fn protobuf_head(&self, kind: &Kind, end: &ListEnd, bytes: usize) -> Vec<u8> {
+        match self.form {
+            Form::PartialProtobuf => encode::partial_list_head(&list_metadata(end), bytes),
+            _ => encode::list_head(kind, &list_metadata(end), bytes),
+        }
+    }
+
+    /// The object of one event of a watch in protobuf.
+    pub(crate) fn protobuf_event(&self, kind: &Kind, item: Item) -> Vec<u8> {
+        match self.form {
+            Form::PartialProtobuf => {
+                encode::object(&partial(item.into_object())).unwrap_or_default()
+            }
+            _ => encode::enveloped(&kind.api_version(), &kind.kind, &item.protobuf()),
+        }
     }
 
     /// One object.
@@ -86,7 +114,7 @@ impl ResponseFormat {
                 self.fill_row(kind, &mut table["rows"][0]);
                 table
             }
-            Form::Partial => partial(object),
+            Form::Partial | Form::PartialProtobuf => partial(object),
             Form::Object | Form::Discovery => whole(kind, object),
             Form::Protobuf => object.into_value(),
         };
@@ -127,7 +155,7 @@ impl ResponseFormat {
     pub(crate) fn begin_list(&self, kind: &Kind, to: &mut Vec<u8>) {
         let (elements, mut around) = match self.form {
             Form::Table => ("rows", table::render(kind, &[], self.include, true, Timestamp::now())),
-            Form::Partial => (
+            Form::Partial | Form::PartialProtobuf => (
                 "items",
                 json!({"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1"}),
             ),
@@ -179,7 +207,7 @@ impl ResponseFormat {
                 self.fill_row(kind, &mut table["rows"][0]);
                 table["rows"][0].take()
             }
-            (Form::Partial, one) => partial(one.into_object()),
+            (Form::Partial | Form::PartialProtobuf, one) => partial(one.into_object()),
             (Form::Object | Form::Protobuf | Form::Discovery, one) if typed => {
                 one.into_object().into_value()
             }
@@ -236,7 +264,7 @@ impl ResponseFormat {
     }
 }
 
-pub(crate) fn list_metadata(end: &ListEnd) -> Value {
+fn list_metadata(end: &ListEnd) -> Value {
     let mut metadata = version_only(Some(end.resource_version));
     if let Some(token) = &end.continue_token {
         metadata["continue"] = json!(token);
@@ -311,6 +339,19 @@ mod tests {
         assert_eq!(value["kind"], "PartialObjectMetadata");
         assert_eq!(value["metadata"]["name"], "p");
         assert_eq!(value.get("spec"), None);
+    }
+
+    #[test]
+    fn metadata_alone_in_protobuf() {
+        let (format, item) = (format(Form::PartialProtobuf), Item::Decoded(pod()));
+        let decode = |bytes: &[u8]| registry::protobuf::decode(bytes).expect("protobuf");
+        let mut items = Vec::new();
+        encode::list_item(&format.protobuf_item(&item), &mut items);
+        let head = format.protobuf_head(&kinds::POD, &ListEnd::default(), items.len());
+        let list = decode(&[head, items].concat());
+        assert_eq!(list["kind"], "PartialObjectMetadataList");
+        assert_eq!(list["items"], json!([{"metadata": pod().get("/metadata")}]));
+        assert_eq!(decode(&format.protobuf_event(&kinds::POD, item)), partial(pod()));
     }
 
     #[test]

@@ -164,9 +164,7 @@ impl WatchWriter {
             Err(status) => return self.write_value("ERROR", &status.to_value(), to),
         };
         if self.format.is_protobuf() {
-            let object =
-                encode::enveloped(&self.kind.api_version(), &self.kind.kind, &item.protobuf());
-            return encode::watch_event(name, &object, to);
+            return encode::watch_event(name, &self.format.protobuf_event(&self.kind, item), to);
         }
         let columns = !std::mem::replace(&mut self.columns_sent, true);
         line(name, to, |to| self.format.write_event(&self.kind, item, columns, to));

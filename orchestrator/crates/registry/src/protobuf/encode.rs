@@ -24,7 +24,7 @@ pub fn object(object: &Value) -> Option<Vec<u8>> {
 }
 
 /// An object of a known kind without its envelope.
-pub(crate) fn bare(object: &Value) -> Vec<u8> {
+pub fn bare(object: &Value) -> Vec<u8> {
     let mut to = Vec::new();
     TABLE.message_for(object).into_iter().for_each(|message| fields(message, object, &mut to));
     to
@@ -37,9 +37,18 @@ pub fn enveloped(api_version: &str, kind: &str, bare: &[u8]) -> Vec<u8> {
 
 /// The bytes of a list before its items, which take `items_bytes` as [`list_item`] writes them.
 pub fn list_head(kind: &Kind, metadata: &Value, items_bytes: usize) -> Vec<u8> {
+    head(&kind.api_version(), &kind.list_kind, metadata, items_bytes)
+}
+
+/// [`list_head`] for items that have only their metadata.
+pub fn partial_list_head(metadata: &Value, items_bytes: usize) -> Vec<u8> {
+    head("meta.k8s.io/v1", "PartialObjectMetadataList", metadata, items_bytes)
+}
+
+fn head(api_version: &str, list_kind: &str, metadata: &Value, items_bytes: usize) -> Vec<u8> {
     let mut head = Vec::new();
     field(1, &LIST_META, metadata, &mut head);
-    [envelope(&kind.api_version(), &kind.list_kind, head.len() + items_bytes), head].concat()
+    [envelope(api_version, list_kind, head.len() + items_bytes), head].concat()
 }
 
 /// Appends a [`bare`] object as one item of a list.

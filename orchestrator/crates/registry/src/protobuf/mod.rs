@@ -40,7 +40,14 @@ use wire::{Payload, Reader};
 /// The first bytes of every object in this encoding; no JSON text begins with them.
 pub(super) const MAGIC: &[u8; 4] = b"k8s\0";
 
-static TABLE: LazyLock<Table> = LazyLock::new(|| Table::parse(include_str!("table.txt")));
+/// The generated table, and the form of any object that has only its metadata.
+static TABLE: LazyLock<Table> = LazyLock::new(|| {
+    Table::parse(concat!(
+        include_str!("table.txt"),
+        ":meta/v1.PartialObjectMetadata meta.k8s.io/v1/PartialObjectMetadata\n",
+        "1 metadata meta/v1.ObjectMeta omit\n",
+    ))
+});
 
 /// Why a body could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
