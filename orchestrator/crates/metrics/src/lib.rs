@@ -38,6 +38,14 @@ impl Page {
         page
     }
 
+    /// A page that begins only with the start of the process, from which its counters count.
+    pub fn with_start_time() -> Self {
+        let mut page = Self::default();
+        process::report(&mut page);
+        page.samples.0.retain(|(name, _), _| *name == "process_start_time_seconds");
+        page
+    }
+
     /// Adds a metric that the component keeps between scrapes. A counter's name gets `_total`, and
     /// `help` a full stop.
     pub fn include(&mut self, name: &str, help: &str, metric: impl Metric) {
