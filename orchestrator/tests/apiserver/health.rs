@@ -28,5 +28,7 @@ async fn a_component_is_healthy_while_it_runs() {
     }
     let checks = api.do_(&["get", "--raw", "/readyz?verbose&exclude=etcd"]).await;
     assert!(checks.starts_with("[+]ping ok\n[+]etcd excluded: ok\n"), "{checks}");
+    let slis = api.do_(&["get", "--raw", "/metrics/slis"]).await;
+    assert!(slis.contains(r#"kubernetes_healthcheck{name="etcd",type="readyz"} 1"#), "{slis}");
     api.end().await;
 }

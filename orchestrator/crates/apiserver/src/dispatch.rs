@@ -62,6 +62,7 @@ pub(crate) struct Server {
     pub(crate) documents: DocumentCache,
     pub(crate) zpages: ZPages,
     pub(crate) metrics: RequestMetrics,
+    pub(crate) checks: health::Outcomes,
     pub(crate) tokens: TokenAuthenticator,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) audit: Option<Arc<Audit>>,
@@ -200,6 +201,9 @@ impl Server {
             Route::Resource(target) => target,
             Route::Unknown if path == "/metrics" && verb == "get" => {
                 return Ok(self.metrics.page());
+            }
+            Route::Unknown if path == "/metrics/slis" && verb == "get" => {
+                return Ok(self.checks.page());
             }
             Route::Page(page) if verb == "get" => return zpages::handle(self, page, &head, &query),
             Route::Unknown if verb == "get" => {

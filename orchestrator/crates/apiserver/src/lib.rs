@@ -227,6 +227,7 @@ async fn serve(
         documents: documents::DocumentCache::new(config.advertise),
         zpages,
         metrics: request_metrics::RequestMetrics::new(),
+        checks: health::Outcomes::default(),
         tokens,
         authorizer,
         audit: config.audit.map(Arc::new),
