@@ -31,6 +31,7 @@ fn programs_run_in_containers_for_kubectl() {
     }
     files_are_copied_both_ways(&cluster);
     run_attaches_and_cleans_up(&cluster);
+    a_client_detaches_from_an_input_that_stays_open(&cluster);
     a_client_that_leaves_takes_its_program_along(&cluster);
     a_program_finishes_the_input_of_a_client_that_has_left(&cluster);
     the_previous_log_is_that_of_the_last_crash(&cluster);
@@ -149,6 +150,14 @@ fn run_attaches_and_cleans_up(cluster: &Cluster) {
     assert!(String::from_utf8_lossy(&output.stdout).contains("through"), "{}", text(&output));
     assert_eq!(output.status.code(), Some(3), "{}", text(&output));
     cluster.eventually_items("pods", "the pod is removed", |pods| pods.len() == 1);
+}
+
+fn a_client_detaches_from_an_input_that_stays_open(cluster: &Cluster) {
+    let args = "run open -i --leave-stdin-open --image=busybox:test --restart=OnFailure --";
+    let output = with_input(&mut cluster.kubectl_command(args), &["cat"], b"through\n");
+    assert!(output.status.success(), "{}", text(&output));
+    assert_eq!(cluster.json("pod open")["status"]["phase"], "Running");
+    cluster.kubectl("delete pod open --now");
 }
 
 fn a_client_that_leaves_takes_its_program_along(cluster: &Cluster) {

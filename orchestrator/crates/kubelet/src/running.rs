@@ -143,6 +143,16 @@ impl Running {
         runs.then(|| (entry.object.uid().to_owned(), id.to_owned()))
     }
 
+    /// Whether the container's input ends with that of its first client.
+    pub(super) fn has_stdin_once(&self, key: &Key, container: &str) -> bool {
+        self.lock().get(key).is_some_and(|entry| {
+            ["/spec/containers", "/spec/initContainers", "/spec/ephemeralContainers"]
+                .iter()
+                .flat_map(|list| entry.object.items(list))
+                .any(|one| one["name"] == container && one["stdinOnce"] == true)
+        })
+    }
+
     /// The uid of the pod and the process that holds its namespaces, while a container runs.
     pub(super) fn sandbox(&self, key: &Key) -> Option<(String, i32)> {
         let pods = self.lock();

@@ -238,7 +238,8 @@ impl Server {
         let Some((uid, id)) = self.shared.running.container(key, container) else {
             return Err(format!("container {container:?} in pod {:?} is not running", key.name));
         };
-        let options = StreamOptions::parse(head.uri.query().unwrap_or(""))?;
+        let mut options = StreamOptions::parse(head.uri.query().unwrap_or(""))?;
+        options.stdin_once = self.shared.running.has_stdin_once(key, container);
         if exec == options.command.is_empty() {
             return Err(
                 if exec { "you must specify a command" } else { "unknown parameter" }.into()

@@ -2,7 +2,8 @@
 //!
 //! A session moves bytes between the socket's channels and the program's pipes, both ways at once and
 //! only as fast as the slower side takes them. It ends with the program, whose exit code is the last
-//! message, or with the client, whose program is killed.
+//! message, or with the client, whose program is killed. An `attach` to a container whose input
+//! stays open also ends with the client's input, as in containerd.
 
 use std::time::Duration;
 
@@ -29,12 +30,16 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// How long a program may keep processing input after its client disconnected: before protocol v5,
 /// disconnecting is the only way to close stdin.
 const GRACE: Duration = Duration::from_secs(15);
+/// How long a client that detaches by ending its input still gets the answer to that input.
+const LAST_ANSWER: Duration = Duration::from_secs(1);
 
 /// The options of an `exec` or `attach` request, in the query parameters of upstream's kubelet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct StreamOptions {
     /// Empty for an `attach`.
     pub(super) command: Vec<String>,
+    /// The container has `stdinOnce`: its input ends with that of the client.
+    pub(super) stdin_once: bool,
     stdin: bool,
     stdout: bool,
     stderr: bool,
@@ -170,15 +175,17 @@ impl StreamSession {
         let stdout = stdout.filter(|_| options.stdout || !attached);
         let early = self.early.take();
         let stream = &mut self.stream;
+        let detaches = attached && stdin.is_some() && terminal.is_none() && !options.stdin_once;
         let left = async {
-            copy_input(protocol, stream, stdin, terminal, early).await;
+            let end = copy_input(protocol, stream, stdin, terminal, early, detaches).await;
             if options.stdin && !options.tty && !attached {
                 tokio::time::sleep(GRACE).await;
             }
+            end
         };
         tokio::select! {
             end = copy_output(protocol, options, &mut self.sink, [stdout, stderr], code) => end,
-            () = left => None,
+            end = left => end,
         }
     }
 
@@ -261,14 +268,16 @@ impl StreamOptions {
     }
 }
 
-/// From the client to the program, until the client leaves.
+/// From the client to the program, until the client leaves, which gives `None`, or `detaches` at
+/// the end of its input.
 async fn copy_input(
     protocol: Protocol,
     stream: &mut MessageStream,
     mut stdin: Option<Pipe>,
     terminal: Option<Terminal>,
     early: Option<Input>,
-) {
+    detaches: bool,
+) -> Option<End> {
     let mut next = early;
     loop {
         match next.take() {
@@ -280,6 +289,10 @@ async fn copy_input(
                     stdin = None;
                 }
             }
+            Some(Input::End) if detaches => {
+                tokio::time::sleep(LAST_ANSWER).await;
+                return Some(End::Exited(0));
+            }
             Some(Input::End) => stdin = None,
             Some(Input::Resize(size)) => {
                 // It may have ended just now.
@@ -289,7 +302,7 @@ async fn copy_input(
         }
         match stream.next().await {
             Some(Ok(message)) => next = Some(protocol.input(message)),
-            Some(Err(_)) | None => return,
+            Some(Err(_)) | None => return None,
         }
     }
 }
