@@ -109,7 +109,6 @@ async fn remove_node(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     failures
 }
 
-/// The pods that this kubelet made, by their directories.
 /// The uids of the pods that have a directory.
 pub(crate) fn uids(data_dir: &Path) -> Vec<String> {
     let pods = std::fs::read_dir(data_dir.join("pods"));
