@@ -108,6 +108,12 @@ pub(super) fn is_for_lack_of_quorum(error: &anyhow::Error) -> bool {
     )
 }
 
+/// Whether a write has failed because the store is at its quota.
+pub(super) fn is_for_lack_of_space(error: &anyhow::Error) -> bool {
+    let (text, full) = (format!("{error:#}"), StoreError::NoSpace);
+    text.contains(&full.to_string()) || text.contains(&registry::codec::store_error(&full).message)
+}
+
 async fn embed(
     listen: &StoreListen,
     pki: &Pki,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
-use super::backend::{Backend, is_for_lack_of_quorum, is_out_of_reach};
+use super::backend::{Backend, is_for_lack_of_quorum, is_for_lack_of_space, is_out_of_reach};
 use super::cluster::{Cluster, Listeners, Setup};
 use super::config::{Config, StoreConfig};
 use super::data_dir::DataDir;
@@ -31,6 +31,9 @@ use pki::{Pki, Role};
 
 /// Between two attempts to reach the store, or to get a place in it.
 const STORE_RETRY: Duration = Duration::from_secs(1);
+
+const WAITING_FOR_SPACE: &str = "the store is at its quota and takes no write; waiting for \
+    `etcdctl compact`, `defrag` and `alarm disarm` (`orchestrator env` prints its variables)";
 
 /// How one run of the parts ended.
 pub(super) enum Outcome {
@@ -203,7 +206,23 @@ impl<'a> Process<'a> {
         let (encryption, data_dir) = (&self.options.encryption, self.data.path());
         let store =
             secrets_encrypt::start(encryption, &run.backend.store, data_dir, progress).await?;
-        let membership = Box::pin(self.register(&store, &run.pki)).await?;
+        let mut warned = false;
+        let membership = loop {
+            match Box::pin(self.register(&store, &run.pki)).await {
+                // The store must keep running, or nobody could make room in it.
+                Err(error) if is_for_lack_of_space(&error) => {
+                    if !std::mem::replace(&mut warned, true) {
+                        logging::warn!("{WAITING_FOR_SPACE}");
+                        progress.warn(WAITING_FOR_SPACE);
+                    }
+                }
+                registered => break registered?,
+            }
+            if let Ok(mode) = tokio::time::timeout(STORE_RETRY, self.signals.next()).await {
+                notify::stopping();
+                return self.stop_without_parts(mode, progress).await;
+            }
+        };
         Box::pin(self.run_parts(run, store, &membership, progress)).await
     }
 
