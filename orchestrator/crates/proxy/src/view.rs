@@ -14,6 +14,8 @@ use client::view::{self as stored_view, EndpointConditions};
 const AFFINITY: u32 = 10_800;
 /// The annotation that preceded `loadBalancerSourceRanges`.
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+/// The label of slices that are for name servers only.
+const HEADLESS: &str = "service.kubernetes.io/headless";
 
 /// The key of a Service known by `namespace/name`.
 pub(super) fn key(name: &str) -> Key {
@@ -93,9 +95,9 @@ pub(super) fn name_server(socket: SocketAddrV4) -> Slice {
     }
 }
 
-/// `None` for slices of other address families.
+/// `None` for slices of other address families, and for headless ones.
 pub(super) fn slice(stored: &stored_view::EndpointSlice, here: Place<'_>) -> Option<Slice> {
-    if stored.address_type != "IPv4" {
+    if stored.address_type != "IPv4" || stored.meta.labels.contains_key(HEADLESS) {
         return None;
     }
     let endpoints = stored.endpoints.iter().filter_map(|endpoint| one(endpoint, here));
@@ -150,6 +152,16 @@ mod tests {
         assert_eq!(read(json!({"ready": false})), (false, false, false));
         let stopping = json!({"ready": false, "serving": true, "terminating": true});
         assert_eq!(read(stopping), (false, true, true));
+    }
+
+    #[test]
+    fn a_headless_slice_is_left_out() {
+        let read = |labels: Value| {
+            let stored = json!({"metadata": {"labels": labels}, "addressType": "IPv4"});
+            slice(&serde_json::from_value(stored).expect("a slice"), Place::default())
+        };
+        assert!(read(json!({})).is_some());
+        assert!(read(json!({HEADLESS: ""})).is_none());
     }
 
     #[test]
