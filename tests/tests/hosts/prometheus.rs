@@ -68,7 +68,7 @@ fn the_standard_jobs_are_up_and_have_data() {
     std::fs::write(&config, configuration(&cluster).to_string()).unwrap();
     let mut command = cluster.world.command(program);
     command.current_dir(cluster.dir()).arg("--config.file").arg(config);
-    command.args(["--web.listen-address", ADDRESS]);
+    command.args(["--web.listen-address", ADDRESS, "--storage.tsdb.path", "series"]);
     let _prometheus = Process::start(&mut command, &cluster.dir().join("prometheus.log"));
     for query in QUERIES {
         eventually(query, || {

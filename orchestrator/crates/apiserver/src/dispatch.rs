@@ -197,24 +197,8 @@ impl Server {
             proxy::add_forwarded_for(&mut head.headers, peer.address);
             return Box::pin(aggregator::handle(self, &remote, &actor, head, body)).await;
         }
-        let target = match route {
-            Route::Resource(target) => target,
-            Route::Unknown if path == "/metrics" && verb == "get" => {
-                return Ok(self.metrics.page());
-            }
-            Route::Unknown if path == "/metrics/slis" && verb == "get" => {
-                return Ok(self.checks.page());
-            }
-            Route::Page(page) if verb == "get" => return zpages::handle(self, page, &head, &query),
-            Route::Unknown if verb == "get" => {
-                return token::document(self, &path).ok_or_else(Status::no_such_path);
-            }
-            other => {
-                let documents =
-                    self.documents.of(self.registry.catalog(), self.aggregator.remotes());
-                self.registry.catalog().established().await;
-                return describe::handle(&documents, &other, &head, &path, &query).await;
-            }
+        let Route::Resource(target) = route else {
+            return Box::pin(self.handle_other_path(&route, verb, &head, &query)).await;
         };
         super::connect::admit(self, &actor, &target, &query, warnings).await?;
         if let Some(rest) = &target.rest {
@@ -237,6 +221,31 @@ impl Server {
             return Box::pin(resource::handle(self, request, permit)).await;
         }
         self.handle_with_deadline(request, body, record).await
+    }
+
+    /// Handles an authorized request whose path names no resource.
+    async fn handle_other_path(
+        &self,
+        route: &Route,
+        verb: &str,
+        head: &Parts,
+        query: &Query,
+    ) -> Result<Response<Body>, Status> {
+        let path = head.uri.path();
+        match (route, verb) {
+            (Route::Unknown, "get") => match path {
+                "/metrics" => Ok(self.metrics.page()),
+                "/metrics/slis" => Ok(self.checks.page()),
+                _ => token::document(self, path).ok_or_else(Status::no_such_path),
+            },
+            (Route::Page(page), "get") => zpages::handle(self, *page, head, query),
+            _ => {
+                let documents =
+                    self.documents.of(self.registry.catalog(), self.aggregator.remotes());
+                self.registry.catalog().established().await;
+                describe::handle(&documents, route, head, path, query).await
+            }
+        }
     }
 
     /// Handles a request that is not long-running, within its deadline.
