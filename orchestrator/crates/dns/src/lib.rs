@@ -12,7 +12,7 @@
 //!
 //! Each node runs a [`Server`] for its own pods, beside the kubelet and not in a pod: it is there
 //! before the first pod is, and the same address leads to the next process after a restart. A server
-//! writes nothing; the masters [`publish`].
+//! writes nothing; the masters [`publish()`].
 
 mod config_map;
 mod custom;
