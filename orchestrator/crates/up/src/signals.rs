@@ -17,7 +17,9 @@ use kubelet::ShutdownHandle;
 
 /// Exists if systemd runs the machine: sd_booted(3).
 const SYSTEMD: &str = "/run/systemd/system";
-const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(5);
+/// systemd answers slowly while it stops a busy machine. With the default grace period of 60 s, this
+/// stays within the unit's `TimeoutStopSec`.
+const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Programs that run one command as a container's first process, and end with it.
 const CONTAINER_INITS: [&str; 7] =
     ["catatonit", "docker-init", "dumb-init", "orchestrator", "podman-init", "tini", "tini-static"];
