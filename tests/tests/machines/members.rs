@@ -125,8 +125,8 @@ fn joins_queue_and_an_aborted_one_leaves_no_learner(
         let list = text(&attempt(second, "node ls"));
         ([" Ready ", " yes"].map(|cell| list.matches(cell).count()) == [3, 1]).then_some(())
     });
-    let stranger = cluster.try_kubectl("get --raw /orchestrator/v1/members --as=nobody");
-    assert_has(&text(&stranger), "Forbidden");
+    let outsider = cluster.try_kubectl("get --raw /orchestrator/v1/members --as=nobody");
+    assert_has(&text(&outsider), "Forbidden");
 }
 
 fn secrets_stay_readable_on_all_masters_while_keys_change(

@@ -199,9 +199,9 @@ fn vxlan_is_accepted_only_from_nodes(two: &Two<'_>) {
     let vni =
         two.node.sh("ip -details link show type vxlan | grep -o 'vxlan id [0-9]*' | cut -c10-");
     let vni = vni.trim().parse().expect("a number");
-    let stranger = End { pid: two.cluster.process.pid().as_raw(), ..old };
+    let outsider = End { pid: two.cluster.process.pid().as_raw(), ..old };
     for (sender, word) in
-        [(stranger, b"host"), (old, b"pod "), (End::of_host(two.master, old), b"node")]
+        [(outsider, b"host"), (old, b"pod "), (End::of_host(two.master, old), b"node")]
     {
         let socket = sender.within(|| UdpSocket::bind("0.0.0.0:0")).expect("a port");
         let frame = vxlan_frame(vni, old.address, new.address, port, *word);

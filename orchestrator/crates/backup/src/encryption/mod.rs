@@ -300,7 +300,7 @@ mod tests {
 
     #[test]
     fn a_master_reads_values_of_keys_that_it_has_not_heard_of_and_a_stranger_does_not() {
-        let [(_a, first), (_b, second), (_c, stranger)] = ["seed", "seed\n", "other"].map(master);
+        let [(_a, first), (_b, second), (_c, outsider)] = ["seed", "seed\n", "other"].map(master);
         let mut keys = Keys::default();
         keys.add_key(jiff::Timestamp::UNIX_EPOCH).expect("random numbers");
         first.write(&keys).expect("ours");
@@ -312,7 +312,7 @@ mod tests {
             for file in [&first, &second] {
                 assert_eq!(file.transform_from_storage(b"/a", stored.clone()), Ok("value".into()));
             }
-            assert!(stranger.transform_from_storage(b"/a", stored.clone()).is_err());
+            assert!(outsider.transform_from_storage(b"/a", stored.clone()).is_err());
         }
         assert_eq!(first.transform_from_storage(b"/a", late), Ok("value".into()));
         second.activate(Some(&rotations[2].0)).expect("derived");
