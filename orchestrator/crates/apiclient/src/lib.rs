@@ -1,0 +1,1 @@
+//! The Kubernetes API with the user's kubeconfig, for the command line and the dashboard.

@@ -1,0 +1,1 @@
+//! get, describe, apply, logs and the other commands that users know from kubectl.

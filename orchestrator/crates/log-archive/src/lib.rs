@@ -1,0 +1,1 @@
+//! The compressed logs that a node keeps, and the search in them.

@@ -1,0 +1,1 @@
+//! Reads objects from files of YAML, JSON and Jsonnet.
