@@ -154,6 +154,13 @@ impl DbDirectory {
         Ok(store)
     }
 
+    /// Whether the database, which must be there, was left before it got its tables and identity.
+    pub(super) fn is_blank(&self) -> Result<bool, Fault> {
+        let file = self.disk.open(Self::DATABASE);
+        let file = file.map_err(|error| self.fault("open", Self::DATABASE, error))?;
+        Ok(meta::format(&self.store(Self::DATABASE, file, false)?.database)?.is_none())
+    }
+
     /// Opens a database that must be there, with every page of it checked.
     pub(super) fn existing(&self) -> Result<Arc<Store>, Fault> {
         let file = self.disk.open(Self::DATABASE);

@@ -28,6 +28,11 @@ pub fn exists(directory: &Path) -> bool {
     directory.join(DbDirectory::DATABASE).is_file()
 }
 
+/// Whether a directory holds no member's identity. A database that cannot be read may hold one.
+pub(crate) fn is_blank(directory: &Path) -> bool {
+    !exists(directory) || db_dir(directory).and_then(|it| it.is_blank()).unwrap_or(false)
+}
+
 fn db_dir(directory: &Path) -> Result<DbDirectory, Fault> {
     if !exists(directory) {
         let path = directory.display();

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::StartError;
 use crate::command::MemberId;
 use crate::config::{Config, StorageKind};
-use crate::engine::{Devices, Engine, EngineConfig, Identity, Storage};
+use crate::engine::{Devices, Engine, EngineConfig, Identity, Storage, maintenance};
 use crate::fault::Fault;
 use crate::ids::Ids;
 use crate::limits::{DATA_DIRECTORY_LOCK_TIMEOUT, VOLATILE_SEGMENT_BYTES};
@@ -47,7 +47,7 @@ impl Directories {
         take_over(root, &wal)
             .map_err(|reason| StartError::Takeover { path: root.clone(), reason })?;
         let devices = config.devices.as_ref();
-        let new = !devices.map_or_else(|| member.join("db").exists(), Devices::are_used);
+        let new = !devices.map_or_else(|| has_begun(&member.join("db"), &wal), Devices::are_used);
         make_directory(&member)?;
         make_directory(&wal)?;
         if config.disk.wal_dir.is_some() {
@@ -55,6 +55,13 @@ impl Directories {
         }
         Ok(Some(Self { db: member.join("db"), wal, new }))
     }
+}
+
+/// Whether a start has got as far as writing the member's identity. The log is begun after that.
+fn has_begun(db: &Path, wal: &Path) -> bool {
+    let is_segment = |entry: std::fs::DirEntry| entry.path().extension() == Some("wal".as_ref());
+    let has_log = || std::fs::read_dir(wal).is_ok_and(|files| files.flatten().any(is_segment));
+    db.exists() && (has_log() || !maintenance::is_blank(db))
 }
 
 fn make_directory(path: &Path) -> Result<(), StartError> {

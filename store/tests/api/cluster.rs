@@ -87,6 +87,13 @@ impl Cluster {
 
     /// Adds a member to the running ones, and starts it as its operator would.
     async fn add(&mut self, is_learner: bool) -> usize {
+        let nth = self.announce(is_learner).await;
+        self.restart(nth).await;
+        nth
+    }
+
+    /// Adds a member to the running ones, and does not start it.
+    async fn announce(&mut self, is_learner: bool) -> usize {
         let (nth, own) = (self.nodes.len(), url(free_port()));
         let asked = self.nodes.iter().position(Option::is_some).expect("one runs");
         let request = pb::MemberAddRequest { peer_ur_ls: vec![own.to_string()], is_learner };
@@ -112,7 +119,6 @@ impl Cluster {
         config.disk.data_dir = self.dir.path().join(&config.member.name);
         self.configs.push(config);
         self.nodes.push(None);
-        self.restart(nth).await;
         nth
     }
 
@@ -359,6 +365,25 @@ async fn a_founder_without_its_data_does_not_begin_again() {
     let error = Node::start(cluster.configs[2].clone()).await.err().expect("it does not start");
     assert!(error.to_string().contains("has already been bootstrapped"), "{error}");
     cluster.end().await;
+}
+
+/// Goal: a joining member that was killed before it had written its identity asks for it again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_that_was_killed_early_is_repeated() {
+    for left in ["LOCK", "state.redb"] {
+        let mut cluster = Cluster::start(1).await;
+        cluster.kv(0).put(put("k", "1")).await.expect("a put");
+        let new = cluster.announce(true).await;
+        let db = cluster.configs[new].disk.data_dir.join("member/db");
+        std::fs::create_dir_all(&db).expect("ours");
+        std::fs::write(db.join(left), "").expect("ours");
+        cluster.restart(new).await;
+        let request = pb::MemberListRequest { linearizable: true };
+        let list = cluster.members(0).member_list(request).await.expect("a list").into_inner();
+        let learner = list.members.iter().find(|it| it.is_learner).expect("it was added");
+        assert_eq!(cluster.id(new).await, learner.id, "with {left} left");
+        cluster.end().await;
+    }
 }
 
 /// Goal: a learner holds everything, answers little, counts for nothing, and gets a vote when it is
