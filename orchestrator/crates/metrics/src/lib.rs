@@ -3,6 +3,8 @@
 //! Each component writes a [`Page`] of its own for each scrape, so that no series appears under two
 //! jobs although the components share a process.
 
+mod checks;
+mod labelled;
 mod process;
 
 use std::collections::BTreeMap;
@@ -16,7 +18,15 @@ use prometheus_client::registry::{Metric, Registry};
 pub use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
 pub use prometheus_client::metrics::counter::Counter;
 pub use prometheus_client::metrics::family::Family;
-pub use prometheus_client::metrics::histogram::Histogram;
+pub use prometheus_client::metrics::gauge::Gauge;
+pub use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+
+pub use self::checks::{Checks, HEALTH_ENDPOINTS};
+pub use self::labelled::{Buckets, CounterVec, GaugeVec, HistogramVec, MetricVec};
+
+/// The buckets of a histogram for which Kubernetes names none, in seconds.
+pub const DEFAULT_BUCKETS: [f64; 11] =
+    [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// The version of Kubernetes that every component reports. An alert fires if two pages differ.
 pub const GIT_VERSION: &str = "v1.37.0";
