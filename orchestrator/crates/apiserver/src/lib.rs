@@ -31,6 +31,7 @@ mod health;
 mod identity;
 mod impersonate;
 mod joining;
+mod kubelets;
 mod list;
 mod listen;
 mod log;

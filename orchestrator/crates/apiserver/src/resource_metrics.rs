@@ -7,18 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use futures_util::{FutureExt as _, StreamExt as _};
-use http::{HeaderMap, Response, StatusCode};
-use http_body_util::{BodyExt as _, Limited};
+use futures_util::StreamExt as _;
+use http::Response;
 use serde_json::{Value, json};
 
 use super::aggregator::Remotes;
 use super::dispatch::{AuthorizedRequest, Server};
+use super::kubelets::{self, Limits};
 use super::negotiate::Form;
 use super::present::ResponseFormat;
 use super::respond::Body;
 use super::route::Target;
-use super::{backend, options, resource};
+use super::{options, resource};
 use api::kinds::strategy::{KindStrategy, TableConvertor, impl_defaults};
 use api::kinds::{NODE, POD, Resource};
 use api::quantity::Format;
@@ -29,10 +29,9 @@ use registry::ListOptions;
 
 const GROUP: &str = "metrics.k8s.io";
 const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
-const KUBELETS_AT_ONCE: usize = 128;
-/// How long a kubelet is waited for. Its first summary takes a second.
-const KUBELET_TIMEOUT: Duration = Duration::from_secs(4);
-const SUMMARY_BYTES_MAX: usize = 8 << 20;
+const SUMMARY_PATH: &str = "/stats/summary?only_cpu_and_memory=true";
+/// A kubelet's first summary takes a second.
+const SUMMARY_LIMITS: Limits = Limits { timeout: Duration::from_secs(4), bytes_max: 8 << 20 };
 
 struct Metrics(Resource);
 
@@ -108,13 +107,8 @@ pub(super) async fn handle(
     let format = ResponseFormat::of(request, &[Form::Object, Form::Table])?;
     let subjects = subjects(server, kind, request).await?;
     let nodes: BTreeSet<String> = subjects.iter().map(|one| one.node.clone()).collect();
-    let fetches: Vec<_> = nodes.into_iter().map(|node| summary_of(server, node).boxed()).collect();
-    let summaries: BTreeMap<_, _> = futures_util::stream::iter(fetches)
-        .buffer_unordered(KUBELETS_AT_ONCE)
-        .collect()
-        .boxed()
-        .await;
-    let found = subjects.iter().filter_map(|one| measure(kind, one, &summaries[&one.node]));
+    let summaries = summaries(server, Vec::from_iter(nodes)).await;
+    let found = subjects.iter().filter_map(|one| measure(kind, one, summaries.get(&one.node)?));
     format.computed(kind, request.target.name.as_deref(), found)
 }
 
@@ -156,26 +150,17 @@ async fn subjects(
     Ok(all)
 }
 
-async fn summary_of(server: &Server, name: String) -> (String, Value) {
-    let fetched = tokio::time::timeout(KUBELET_TIMEOUT, fetch_summary(server, &name)).await;
-    let summary = fetched.map_err(Status::internal).flatten().unwrap_or_else(|error| {
-        logging::debug!(node = name, %error, "no metrics");
-        Value::Null
-    });
-    (name, summary)
-}
-
-async fn fetch_summary(server: &Server, name: &str) -> Result<Value, Status> {
-    let node = server.registry.get(&NODE, &Key::cluster(name)).await?;
-    if node.condition("Ready").is_some_and(|ready| ready["status"] == "Unknown") {
-        return Err(Status::unavailable("the kubelet has stopped posting its status"));
+/// The summaries of those nodes that answer.
+async fn summaries(server: &Server, nodes: Vec<String>) -> BTreeMap<String, Value> {
+    let mut answers = kubelets::get_all(server, nodes, SUMMARY_PATH, SUMMARY_LIMITS);
+    let mut summaries = BTreeMap::new();
+    while let Some((node, answer)) = answers.next().await {
+        match answer.and_then(|body| serde_json::from_slice(&body).map_err(Status::internal)) {
+            Ok(summary) => drop(summaries.insert(node, summary)),
+            Err(error) => logging::debug!(node, %error, "no metrics"),
+        }
     }
-    let path = "/stats/summary?only_cpu_and_memory=true";
-    let exchange =
-        backend::call_kubelet(server, &node, path, HeaderMap::new(), StatusCode::OK).await?;
-    let body = Limited::new(exchange.relay(server, None, None).into_body(), SUMMARY_BYTES_MAX);
-    serde_json::from_slice(&body.collect().await.map_err(Status::internal)?.to_bytes())
-        .map_err(Status::internal)
+    summaries
 }
 
 fn measure(kind: &Kind, subject: &Subject, summary: &Value) -> Option<Object> {
