@@ -4,9 +4,10 @@
 //! controller, or below the one v2 root. A host that mounts both is treated as v1, as libcontainer
 //! treats it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
@@ -75,7 +76,13 @@ pub fn create_for_container(cgroup: &str) -> io::Result<PathBuf> {
 
 /// The path of a file of the controller `by`, if this node has that controller.
 pub fn file(cgroup: &str, by: &str, name: &str) -> Option<PathBuf> {
-    Some(controller(by)?.join(cgroup.trim_start_matches('/')).join(name))
+    /// Counters are read all day, and on v1 finding a controller means listing all of them.
+    static FOUND: Mutex<BTreeMap<String, PathBuf>> = Mutex::new(BTreeMap::new());
+    let mut found = FOUND.lock().unwrap_or_else(PoisonError::into_inner);
+    if !found.contains_key(by) {
+        found.insert(by.to_owned(), controller(by)?);
+    }
+    Some(found[by].join(cgroup.trim_start_matches('/')).join(name))
 }
 
 /// The text of one of a controller's files.
