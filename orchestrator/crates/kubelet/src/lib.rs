@@ -9,8 +9,8 @@
 //!
 //! On disk, below the data directory: `pods/<uid>/` (one pod: its shim's socket and state, its
 //! volumes, the bundles of its containers), `kubelet/addresses.json` (pod IP allocations),
-//! `images/`, `storage/` (persistent volumes), `csi/` (sockets and mounts of drivers). Logs are
-//! where every tool looks for them, in `/var/log/pods`.
+//! `kubelet/usage-history`, `images/`, `storage/` (persistent volumes), `csi/` (sockets and mounts of
+//! drivers). Logs are where every tool looks for them, in `/var/log/pods`.
 //!
 //! The kubelet can die at any moment: pods live in their shims, and the next kubelet adopts them.
 
@@ -39,6 +39,7 @@ mod stats;
 mod streaming;
 mod port_forward;
 mod teardown;
+mod usage;
 mod volumes;
 mod worker;
 
@@ -218,6 +219,7 @@ struct Shared {
     /// Holds this node's own Node.
     nodes: Cache<Node>,
     scrapers: stats::Scrapers,
+    usage: usage::Usage,
     csi: csi::Csi,
     /// Cancelled when the node begins to stop its pods.
     shutting_down: CancellationToken,
@@ -289,6 +291,7 @@ pub async fn run_with(
             Box::pin(shared.csi.run(shared.config.context.separate(), background_stop.clone())),
             background_stop.run_until_cancelled(shared.network.maintain()),
             background_stop.run_until_cancelled(Box::pin(peers::run(&shared))),
+            Box::pin(usage::run(&shared, background_stop.clone())),
             images::gc::run(shared.images.clone(), background_stop.clone()),
             node_pods::follow_with(
                 &shared.config.context,
@@ -352,6 +355,7 @@ async fn prepare(
         logging::warn!(%error, "only privileged containers can start");
     }
     let csi = csi::Csi::new(&config);
+    let usage = usage::Usage::load(config.data_dir.join("kubelet/usage-history"));
     let nodes = config.context.caches.named(&Key::cluster(&config.node_name));
     let shared = Shared {
         config,
@@ -369,6 +373,7 @@ async fn prepare(
         evictions: eviction::Evictions::default(),
         nodes,
         scrapers: stats::Scrapers::default(),
+        usage,
         csi,
         shutting_down: CancellationToken::new(),
     };

@@ -2,13 +2,15 @@
 //!
 //! Workers publish; the server and the shutdown read. Short sections under one lock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde_json::Value;
+use tokio::sync::Notify;
 
 use super::pod::plan::{exit_status, latest_attempt};
 use super::probes::{ProbeResult, ProbeType};
+use api::kinds::POD;
 use api::{Key, Object};
 use shim::{ContainerPhase, State};
 
@@ -16,6 +18,7 @@ use shim::{ContainerPhase, State};
 #[derive(Debug, Default)]
 pub(super) struct Running {
     pods: Mutex<BTreeMap<Key, Entry>>,
+    started: Notify,
 }
 
 #[derive(Debug)]
@@ -53,9 +56,25 @@ impl Running {
         });
         if !replaced {
             let before = pods.remove(&key).filter(|entry| entry.object.uid() == object.uid());
+            let ran = |id| before.iter().any(|entry| running_ids(&entry.state).any(|it| it == id));
+            if !running_ids(state).all(ran) {
+                self.started.notify_one();
+            }
             let probes = before.map(|entry| entry.probes).unwrap_or_default();
             pods.insert(key, Entry { object: Arc::clone(object), state: state.clone(), probes });
         }
+    }
+
+    /// Waits until a container has started since the last call. For one caller.
+    pub(super) async fn container_started(&self) {
+        self.started.notified().await;
+    }
+
+    /// The uids of the pods that have neither succeeded nor failed.
+    pub(super) fn live_uids(&self) -> BTreeSet<String> {
+        let pods = self.lock();
+        let live = pods.values().filter(|it| POD.scheme().terminal_phase(&it.object).is_none());
+        live.map(|entry| entry.object.uid().to_owned()).collect()
     }
 
     /// Counts one run of a probe.
@@ -185,6 +204,14 @@ impl Running {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Entry>> {
         self.pods.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn running_ids(state: &State) -> impl Iterator<Item = &String> {
+    state
+        .containers
+        .iter()
+        .filter(|(_, one)| one.phase == ContainerPhase::Running)
+        .map(|(id, _)| id)
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ pub mod env;
 pub mod fields;
 pub mod limits;
 pub mod oci;
+pub(super) mod owners;
 pub mod plan;
 pub(super) mod recovery;
 pub mod references;

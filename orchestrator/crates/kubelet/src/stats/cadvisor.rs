@@ -3,22 +3,24 @@
 
 use std::collections::BTreeMap;
 
-use super::counters::{self, ROOT, field};
+use super::counters::{self, Interface, ROOT, Throttling, Traffic, field};
 use super::{Pod, Sample};
 use crate::pod::status::container_digest;
 use crate::{cgroup, host};
 use metrics::Page;
 
-/// A value's name and help, and its column in a line of `/proc/net/dev`.
-const NETWORK: [(&str, &str, usize); 8] = [
-    ("container_network_receive_bytes_total", "Bytes received.", 0),
-    ("container_network_receive_packets_total", "Packets received.", 1),
-    ("container_network_receive_errors_total", "Errors while receiving.", 2),
-    ("container_network_receive_packets_dropped_total", "Packets dropped while receiving.", 3),
-    ("container_network_transmit_bytes_total", "Bytes sent.", 8),
-    ("container_network_transmit_packets_total", "Packets sent.", 9),
-    ("container_network_transmit_errors_total", "Errors while sending.", 10),
-    ("container_network_transmit_packets_dropped_total", "Packets dropped while sending.", 11),
+/// Names and help, in the order of the fields of [`Traffic`].
+const RECEIVE: [[&str; 2]; 4] = [
+    ["container_network_receive_bytes_total", "Bytes received."],
+    ["container_network_receive_packets_total", "Packets received."],
+    ["container_network_receive_errors_total", "Errors while receiving."],
+    ["container_network_receive_packets_dropped_total", "Packets dropped while receiving."],
+];
+const TRANSMIT: [[&str; 2]; 4] = [
+    ["container_network_transmit_bytes_total", "Bytes sent."],
+    ["container_network_transmit_packets_total", "Packets sent."],
+    ["container_network_transmit_errors_total", "Errors while sending."],
+    ["container_network_transmit_packets_dropped_total", "Packets dropped while sending."],
 ];
 /// A value's name and help, and its key in cgroup v2's `io.stat`.
 const DISK: [(&str, &str, &str); 4] = [
@@ -121,13 +123,11 @@ fn usage(page: &mut Page, sample: &Sample, group: Group<'_>) {
     ] {
         add(name, help, value as f64);
     }
-    let cpu = cgroup::read(id, "cpu", "cpu.stat").unwrap_or_default();
-    let of = |name| field(&cpu, name) as f64;
-    // Periods are counted only under a CPU limit.
-    if of("nr_periods") > 0.0 {
-        let seconds = if v2 { of("throttled_usec") / 1e6 } else { of("throttled_time") / 1e9 };
-        add("container_cpu_cfs_periods_total", "Periods of the CPU limit.", of("nr_periods"));
-        add("container_cpu_cfs_throttled_periods_total", "Periods throttled.", of("nr_throttled"));
+    if let Some(Throttling { periods, throttled_periods, throttled_ns }) = counters::throttling(id)
+    {
+        let (throttled, seconds) = (throttled_periods as f64, throttled_ns as f64 / 1e9);
+        add("container_cpu_cfs_periods_total", "Periods of the CPU limit.", periods as f64);
+        add("container_cpu_cfs_throttled_periods_total", "Periods throttled.", throttled);
         add("container_cpu_cfs_throttled_seconds_total", "Time throttled.", seconds);
     }
     for (number, counts) in disks(id) {
@@ -139,12 +139,11 @@ fn usage(page: &mut Page, sample: &Sample, group: Group<'_>) {
 }
 
 fn network(page: &mut Page, pod: Group<'_>, pid: i32) {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default();
-    let interfaces = text.lines().filter_map(|line| line.trim().split_once(':'));
-    for (interface, counts) in interfaces.filter(|(interface, _)| *interface != "lo") {
-        for (name, help, column) in NETWORK {
-            if let Some(Ok(count)) = counts.split_whitespace().nth(column).map(str::parse) {
-                pod.add(page, [name, help], Some(("interface", interface)), count);
+    for Interface { name, receive, transmit } in counters::interfaces(&pid.to_string()) {
+        for (names, traffic) in [(RECEIVE, receive), (TRANSMIT, transmit)] {
+            let Traffic { bytes, packets, errors, dropped } = traffic;
+            for (about, count) in names.into_iter().zip([bytes, packets, errors, dropped]) {
+                pod.add(page, about, Some(("interface", &name)), count as f64);
             }
         }
     }

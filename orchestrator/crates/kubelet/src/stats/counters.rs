@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use crate::{cgroup, host};
 
@@ -25,7 +24,7 @@ pub(crate) struct Memory {
 pub(crate) const ROOT: &str = "/";
 
 /// Nanoseconds of processor time since the cgroup was made.
-pub(super) fn cpu(group: &str) -> Option<i64> {
+pub(crate) fn cpu(group: &str) -> Option<i64> {
     if cgroup::is_v2() {
         return Some(
             field(&cgroup::read(group, "cpu", "cpu.stat")?, "usage_usec").saturating_mul(1000),
@@ -34,22 +33,50 @@ pub(super) fn cpu(group: &str) -> Option<i64> {
     number(group, "cpuacct", "cpuacct.usage")
 }
 
+/// How a cgroup has fared under its CPU limit.
+pub(crate) struct Throttling {
+    pub(crate) periods: i64,
+    pub(crate) throttled_periods: i64,
+    pub(super) throttled_ns: i64,
+}
+
+/// `None` without a CPU limit, under which alone periods are counted.
+pub(crate) fn throttling(group: &str) -> Option<Throttling> {
+    let stat = cgroup::read(group, "cpu", "cpu.stat")?;
+    let of = |name| field(&stat, name);
+    Some(Throttling {
+        periods: Some(of("nr_periods")).filter(|periods| *periods > 0)?,
+        throttled_periods: of("nr_throttled"),
+        // Each version has one of the two.
+        throttled_ns: of("throttled_time") + of("throttled_usec").saturating_mul(1000),
+    })
+}
+
 pub(crate) fn memory(group: &str) -> Option<Memory> {
+    let memory = memory_in_use(group)?;
+    let limit = memory_limit(group).or_else(|| (group == ROOT).then(host::memory));
+    let available_bytes = limit.map(|limit| (limit - memory.working_set_bytes).max(0));
+    Some(Memory { available_bytes, ..memory })
+}
+
+pub(crate) fn working_set(group: &str) -> Option<i64> {
+    Some(memory_in_use(group)?.working_set_bytes)
+}
+
+fn memory_in_use(group: &str) -> Option<Memory> {
     let (stat, v2) = (cgroup::read(group, "memory", "memory.stat")?, cgroup::is_v2());
     let of = |old: &str, new: &str| field(&stat, if v2 { new } else { old });
     let rss_bytes = of("total_rss", "anon");
     // The root of v2 has no file for it.
     let usage_bytes =
         cgroup::memory_usage(group).unwrap_or_else(|| rss_bytes + of("total_cache", "file"));
-    let working_set_bytes = (usage_bytes - of("total_inactive_file", "inactive_file")).max(0);
-    let limit = memory_limit(group).or_else(|| (group == ROOT).then(host::memory));
     Some(Memory {
         usage_bytes,
-        working_set_bytes,
+        working_set_bytes: (usage_bytes - of("total_inactive_file", "inactive_file")).max(0),
         rss_bytes,
         page_faults: of("total_pgfault", "pgfault"),
         major_page_faults: of("total_pgmajfault", "pgmajfault"),
-        available_bytes: limit.map(|limit| (limit - working_set_bytes).max(0)),
+        available_bytes: None,
     })
 }
 
@@ -91,32 +118,65 @@ pub(super) fn field(text: &str, name: &str) -> i64 {
         .unwrap_or(0)
 }
 
-/// The `FsStats` of the disk that holds `path`.
-pub(super) fn disk(path: &Path, time: &str) -> Value {
-    let Ok(disk) = nix::sys::statvfs::statvfs(path) else { return json!({"time": time}) };
-    let bytes = |blocks| disk.fragment_size().saturating_mul(blocks);
-    json!({
-        "time": time, "capacityBytes": bytes(disk.blocks()),
-        "availableBytes": bytes(disk.blocks_available()),
-        "usedBytes": bytes(disk.blocks().saturating_sub(disk.blocks_free())),
-        "inodes": disk.files(), "inodesFree": disk.files_free(),
-    })
+/// A file system, by the names of the Summary API.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Disk {
+    pub(crate) capacity_bytes: u64,
+    pub(crate) available_bytes: u64,
+    pub(crate) used_bytes: u64,
+    pub(crate) inodes: u64,
+    pub(crate) inodes_free: u64,
+    pub(crate) inodes_used: u64,
 }
 
-/// The `NetworkStats` of the namespace of a process, which is named as in `/proc`.
-pub(super) fn network(process: &str, time: &str) -> Value {
+impl Disk {
+    /// The file system that holds `path`.
+    pub(crate) fn of(path: &Path) -> Option<Self> {
+        let disk = nix::sys::statvfs::statvfs(path).ok()?;
+        let bytes = |blocks| disk.fragment_size().saturating_mul(blocks);
+        Some(Self {
+            capacity_bytes: bytes(disk.blocks()),
+            available_bytes: bytes(disk.blocks_available()),
+            used_bytes: bytes(disk.blocks().saturating_sub(disk.blocks_free())),
+            inodes: disk.files(),
+            inodes_free: disk.files_free(),
+            inodes_used: disk.files().saturating_sub(disk.files_free()),
+        })
+    }
+}
+
+/// A network interface.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Interface {
+    pub(crate) name: String,
+    pub(crate) receive: Traffic,
+    pub(crate) transmit: Traffic,
+}
+
+/// What has passed an interface in one direction.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Traffic {
+    pub(crate) bytes: u64,
+    pub(super) packets: u64,
+    pub(super) errors: u64,
+    pub(super) dropped: u64,
+}
+
+/// The interfaces but `lo` in the network namespace of a process, which is named as in `/proc`.
+pub(crate) fn interfaces(process: &str) -> Vec<Interface> {
     let text = std::fs::read_to_string(format!("/proc/{process}/net/dev")).unwrap_or_default();
-    let interface = |line: &str| {
-        let (name, counts) = line.trim().split_once(':').filter(|(name, _)| *name != "lo")?;
-        let at = |nth| counts.split_whitespace().nth(nth)?.parse::<u64>().ok();
-        Some(json!({
-            "name": name, "rxBytes": at(0), "rxErrors": at(2), "txBytes": at(8), "txErrors": at(10),
-        }))
+    text.lines().filter_map(interface).filter(|one| one.name != "lo").collect()
+}
+
+fn interface(line: &str) -> Option<Interface> {
+    let (name, counts) = line.trim().split_once(':')?;
+    let counts: Vec<u64> = counts.split_whitespace().map_while(|it| it.parse().ok()).collect();
+    let traffic = |column: usize| {
+        let &[bytes, packets, errors, dropped] = counts.get(column..)?.first_chunk()?;
+        Some(Traffic { bytes, packets, errors, dropped })
     };
-    let all: Vec<Value> = text.lines().filter_map(interface).collect();
-    let mut stats = all.iter().find(|one| one["name"] == "eth0").cloned().unwrap_or_default();
-    (stats["time"], stats["interfaces"]) = (time.into(), all.into());
-    stats
+    Some(Interface { name: name.to_owned(), receive: traffic(0)?, transmit: traffic(8)? })
 }
 
 #[cfg(test)]
@@ -129,5 +189,13 @@ mod tests {
             "anon 1\nfile 70\nshmem 10\ninactive_file 20\nactive_file 40\nslab_reclaimable 5\n";
         let v1 = "active_file 1\ntotal_shmem 10\ntotal_inactive_file 20\ntotal_active_file 40\n";
         assert_eq!([reclaimable(v2, true), reclaimable(v1, false)], [65, 60]);
+    }
+
+    #[test]
+    fn a_line_of_proc_net_dev_has_both_directions() {
+        let found = interface("  eth0: 1 2 3 4 0 0 0 0 5 6 7 8 0 0 0 0").expect("an interface");
+        assert_eq!(found.receive, Traffic { bytes: 1, packets: 2, errors: 3, dropped: 4 });
+        assert_eq!(found.transmit, Traffic { bytes: 5, packets: 6, errors: 7, dropped: 8 });
+        assert_eq!(interface(" face |bytes    packets errs drop"), None);
     }
 }

@@ -1,13 +1,14 @@
 //! A sample as the Summary API and as Prometheus have it.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::counters::{self, ROOT};
-use super::{Pod, Sample, files};
+use super::counters::{self, Disk, Interface, ROOT};
+use super::files::{self, DiskUsage};
+use super::{Pod, Sample};
 use crate::eviction::signals;
 use crate::{Shared, cgroup};
 use api::time;
@@ -21,16 +22,16 @@ pub(super) fn summary(sample: &Sample, shared: &Shared, full: bool) -> Value {
     }
     if full {
         let (data_dir, pids) = (&shared.config.data_dir, signals::pids());
-        node["fs"] = counters::disk(data_dir, &now);
-        node["runtime"] = json!({"imageFs": counters::disk(&data_dir.join("images"), &now)});
+        node["fs"] = disk(data_dir, &now);
+        node["runtime"] = json!({"imageFs": disk(&data_dir.join("images"), &now)});
         node["rlimit"] = json!({"time": now, "maxpid": pids.capacity, "curproc": pids.capacity - pids.available});
-        node["network"] = counters::network("thread-self", &now);
+        node["network"] = network("thread-self", &now);
     }
     let pods = sample.pods.iter().map(|pod| {
         let mut stats = of_pod(sample, pod);
         if full {
             add_storage(&mut stats, pod, shared, &node["fs"]);
-            stats["network"] = counters::network(&pod.state.pid.to_string(), &now);
+            stats["network"] = network(&pod.state.pid.to_string(), &now);
             stats["process_stats"] = json!({"process_count": cgroup::processes(&pod.cgroup).len()});
         }
         stats
@@ -48,6 +49,27 @@ fn usage(sample: &Sample, group: &str) -> Value {
         "time": time, "usageNanoCores": usage.nano_cores, "usageCoreNanoSeconds": usage.cpu_ns,
     });
     json!({"cpu": cpu, "memory": memory})
+}
+
+/// The `FsStats` of the disk that holds `path`.
+fn disk(path: &Path, time: &str) -> Value {
+    let mut stats = json!(Disk::of(path));
+    stats["time"] = time.into();
+    stats
+}
+
+/// The `NetworkStats` of the namespace of a process.
+fn network(process: &str, time: &str) -> Value {
+    let of = |Interface { name, receive, transmit }| {
+        json!({
+            "name": name, "rxBytes": receive.bytes, "rxErrors": receive.errors,
+            "txBytes": transmit.bytes, "txErrors": transmit.errors,
+        })
+    };
+    let all: Vec<Value> = counters::interfaces(process).into_iter().map(of).collect();
+    let mut stats = all.iter().find(|one| one["name"] == "eth0").cloned().unwrap_or_default();
+    (stats["time"], stats["interfaces"]) = (time.into(), all.into());
+    stats
 }
 
 fn of_pod(sample: &Sample, Pod { object, cgroup, state }: &Pod) -> Value {
@@ -69,16 +91,17 @@ fn of_pod(sample: &Sample, Pod { object, cgroup, state }: &Pod) -> Value {
 /// Writable layers, logs, and `emptyDir` volumes on the disk.
 fn add_storage(stats: &mut Value, Pod { object, state, .. }: &Pod, shared: &Shared, disk: &Value) {
     let (own, logs) = (shared.pod_dir(object.uid()), shared.log_dir(&object.key(), object.uid()));
-    let used = |bytes: i64| {
+    let used = |DiskUsage { bytes, inodes }| {
         let mut stats = disk.clone();
-        stats["usedBytes"] = bytes.into();
+        (stats["usedBytes"], stats["inodesUsed"]) = (bytes.into(), inodes.into());
         stats
     };
-    let mut total = 0;
+    let mut total = DiskUsage::default();
     let mut measure = |path: PathBuf| {
-        let bytes = files::usage(&[path]).bytes;
-        total += bytes;
-        used(bytes)
+        let found = files::usage(&[path]);
+        total.bytes += found.bytes;
+        total.inodes += found.inodes;
+        used(found)
     };
     for (nth, (id, one)) in state.containers.iter().enumerate() {
         stats["containers"][nth]["rootfs"] = measure(own.join("containers").join(id).join("upper"));

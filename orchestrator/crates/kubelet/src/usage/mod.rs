@@ -1,0 +1,151 @@
+//! A day of the usage of this node and its pods, for the dashboard's graphs.
+//!
+//! ```text
+//! cgroups, /proc ─▶ sampler ─▶ history (rings) ─▶ report ─▶ /stats/usage ─▶ the API server
+//!                                 ▲▼
+//!                     file: kubelet/usage-history
+//! ```
+//!
+//! `ring`, `history` and `report` are pure. Samples are taken at the multiples of 15 seconds, and as
+//! soon as a container has started. Nothing goes into the store.
+
+mod file;
+mod history;
+mod report;
+mod ring;
+mod sampler;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use prost::Message as _;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use self::history::History;
+use self::report::Query;
+use self::ring::Range;
+use self::sampler::{Sample, Sampler};
+use crate::Shared;
+use crate::worker::run_blocking;
+
+/// The shortest time between two passes, and so the shortest over which a rate is taken.
+const PAUSE: Duration = Duration::from_secs(1);
+/// A crash loses at most this much of the history. A stop loses nothing.
+const SAVE_EVERY: Duration = Duration::from_mins(15);
+
+/// The history, and the clock that it goes by.
+pub(crate) struct Usage {
+    path: PathBuf,
+    history: Mutex<History>,
+    /// When the machine booted, by the wall clock. That moves only if the clock is set: unlike the
+    /// monotonic clock, the uptime goes on during a suspend, which is a gap and no jump.
+    booted: Mutex<Option<i64>>,
+}
+
+impl Usage {
+    /// Reads the history that an earlier kubelet has saved.
+    pub(crate) fn load(path: PathBuf) -> Self {
+        let (mut history, now) = (file::load(&path), Timestamp::now().as_second());
+        // The clock was set back meanwhile, by at least this much.
+        history.shift((now - history.node.updated).min(0));
+        Self { path, history: Mutex::new(history), booted: Mutex::new(boot_time(now)) }
+    }
+
+    /// The time. If the clock was set, the history is moved with it first.
+    fn now(&self) -> i64 {
+        let mut known = lock(&self.booted);
+        let now = Timestamp::now().as_second();
+        if let (Some(old), Some(new)) = (*known, boot_time(now))
+            && (new - old).abs() >= Range::HOUR.step
+        {
+            lock(&self.history).shift(new - old);
+            *known = Some(new);
+        }
+        now
+    }
+
+    fn record(&self, now: i64, Sample { node, pods }: Sample) {
+        let mut history = lock(&self.history);
+        for (pod, points) in pods {
+            let record = history.pod(&pod);
+            for (container, metric, value) in points {
+                record.record(now, &container, metric, value);
+            }
+        }
+        // The node is sampled once in each slot, which is often enough for this.
+        if !node.is_empty() {
+            history.expire(now);
+        }
+        for (_, metric, value) in node {
+            history.node.record(now, "", metric, value);
+        }
+    }
+
+    fn save(&self) {
+        let message = lock(&self.history).encode_to_vec();
+        if let Err(error) = file::save(&self.path, &message) {
+            logging::warn!(file = %self.path.display(), %error, "the usage history cannot be saved");
+        }
+    }
+}
+
+/// Samples until `stop`, and then saves the history.
+pub(crate) async fn run(shared: &Arc<Shared>, stop: CancellationToken) {
+    let save = || {
+        let shared = Arc::clone(shared);
+        run_blocking(move || shared.usage.save())
+    };
+    let (mut sampler, mut saved) = (Sampler::new(shared.config.node_ip), Instant::now());
+    while !stop.is_cancelled() {
+        let own = Arc::clone(shared);
+        let pass = run_blocking(move || {
+            let now = own.usage.now();
+            own.usage.record(now, sampler.sample(&own, now));
+            (sampler, now)
+        });
+        let sampled;
+        (sampler, sampled) = pass.await;
+        if saved.elapsed() >= SAVE_EVERY {
+            save().await;
+            saved = Instant::now();
+        }
+        stop.run_until_cancelled(next_pass(shared, sampled, sampler.has_new_sources())).await;
+    }
+    save().await;
+}
+
+/// Waits for the slot after that of the time `sampled`, or for a source that is new.
+async fn next_pass(shared: &Shared, sampled: i64, has_new_sources: bool) {
+    sleep(PAUSE).await;
+    if has_new_sources {
+        return;
+    }
+    let step = Range::HOUR.step;
+    let left_ms = (Range::HOUR.slot(sampled) + 1) * step * 1000 - Timestamp::now().as_millisecond();
+    // The clock may have been set since.
+    let left = Duration::from_millis(left_ms.clamp(0, step * 1000).unsigned_abs());
+    let _ = tokio::time::timeout(left, shared.running.container_started()).await;
+}
+
+/// Answers `/stats/usage`. The error says what is wrong with the query.
+pub(crate) async fn report(shared: &Arc<Shared>, query: &str) -> Result<String, String> {
+    let (shared, query) = (Arc::clone(shared), query.to_owned());
+    run_blocking(move || {
+        let query = Query::parse(&query, shared.usage.now())?;
+        let live = shared.running.live_uids();
+        Ok(query.report(&lock(&shared.usage.history), &live))
+    })
+    .await
+}
+
+fn boot_time(now: i64) -> Option<i64> {
+    let uptime = std::fs::read_to_string("/proc/uptime").ok()?;
+    Some(now - uptime.split_once('.')?.0.parse::<i64>().ok()?)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
