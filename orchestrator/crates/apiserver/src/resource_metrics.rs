@@ -20,14 +20,14 @@ use super::respond::Body;
 use super::route::Target;
 use super::{options, resource};
 use api::kinds::strategy::{KindStrategy, TableConvertor, impl_defaults};
-use api::kinds::{NODE, POD, Resource};
+use api::kinds::{NODE, POD, Resource, mirror_pod};
 use api::quantity::Format;
 use api::table::{self, Layout, column};
 use api::validate::error::{list, text};
 use api::{Key, Kind, Object, Quantity, Status};
 use registry::ListOptions;
 
-const GROUP: &str = "metrics.k8s.io";
+pub(super) const GROUP: &str = "metrics.k8s.io";
 const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const SUMMARY_PATH: &str = "/stats/summary?only_cpu_and_memory=true";
 /// A kubelet's first summary takes a second.
@@ -112,6 +112,11 @@ pub(super) async fn handle(
     format.computed(kind, request.target.name.as_deref(), found)
 }
 
+/// The uid by which a pod's kubelet knows it: for a mirror pod, that of its static pod.
+pub(super) fn uid_on_node(pod: &Object) -> &str {
+    pod.annotation(mirror_pod::ANNOTATION).unwrap_or_else(|| pod.uid())
+}
+
 /// A node or a pod whose metrics are requested.
 struct Subject {
     key: Key,
@@ -129,7 +134,8 @@ async fn subjects(
     let subject = |object: Object| {
         let node = if kind.namespaced { of.scheme().node_name(&object)? } else { object.name() };
         let labels = object.get("/metadata/labels").cloned();
-        Some(Subject { key: object.key(), uid: object.uid().into(), labels, node: node.into() })
+        let uid = uid_on_node(&object).to_owned();
+        Some(Subject { key: object.key(), uid, labels, node: node.into() })
     };
     if request.target.name.is_some() {
         return Ok(Vec::from_iter(subject(
