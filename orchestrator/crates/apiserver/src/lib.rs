@@ -58,6 +58,7 @@ mod backend;
 mod tls;
 mod token;
 mod tunnels;
+mod usage;
 mod watch;
 mod zpages;
 

@@ -34,6 +34,9 @@ pub(crate) async fn handle(
     slot: Option<Permit>,
 ) -> Result<Response<Body>, Status> {
     let target = &request.target;
+    if target.usage {
+        return Box::pin(super::usage::handle(server, &request)).await;
+    }
     let kinds = server.registry.catalog().now();
     let gvr = (&*target.group, &*target.version, &*target.resource);
     let is_health = gvr == ("", "v1", "componentstatuses");

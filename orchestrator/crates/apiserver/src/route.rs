@@ -6,6 +6,7 @@
 //!   namespaces/NS/RESOURCE[/NAME[/SUB]]            one namespace
 //!   namespaces/NAME[/status|/finalize]             the namespace object itself
 //! /orchestrator/v1/summaries/{pods,nodes}          what every node may read of them
+//! /orchestrator/v1/usage/…                         the last day of their usage
 //! ```
 //!
 //! A segment is percent-decoded once, here; one that decodes to something with a slash, or to `.`
@@ -69,6 +70,8 @@ pub(crate) struct Target {
     pub(crate) watch: bool,
     /// The path names the summaries of the collection, which can only be listed and watched.
     pub(crate) summaries: bool,
+    /// The path names the usage history, which is authorized as the resource in `metrics.k8s.io`.
+    pub(crate) usage: bool,
 }
 
 /// Parses a request path.
@@ -123,8 +126,17 @@ fn parse(path: &str) -> Route {
             let (version, resource) = ("v1".to_owned(), (*resource).to_owned());
             Route::Resource(Target { version, resource, summaries: true, ..Target::default() })
         }
+        ["orchestrator", "v1", "usage", rest @ ..] => usage(rest),
         ["api", version, rest @ ..] => target("", version, rest),
         ["apis", group, version, rest @ ..] => target(group, version, rest),
+        _ => Route::Unknown,
+    }
+}
+
+fn usage(rest: &[&str]) -> Route {
+    let is_served = matches!(rest, ["nodes" | "pods"] | ["nodes", _] | ["namespaces", _, "pods"]);
+    match target(super::resource_metrics::GROUP, "v1", rest) {
+        Route::Resource(target) if is_served => Route::Resource(Target { usage: true, ..target }),
         _ => Route::Unknown,
     }
 }

@@ -199,6 +199,12 @@ impl Server {
                     head.uri.query().is_some_and(|it| it.contains("only_cpu_and_memory=true"));
                 document("application/json", self.stats.summary(&self.shared, !brief).await)
             }
+            ["stats", "usage"] => {
+                match super::usage::report(&self.shared, head.uri.query().unwrap_or("")).await {
+                    Ok(lines) => document("application/jsonl", lines),
+                    Err(why) => text(StatusCode::BAD_REQUEST, why),
+                }
+            }
             ["metrics"] => document(metrics::CONTENT_TYPE, stats::kubelet::page(&self.shared)),
             ["metrics", "probes"] => {
                 document(metrics::CONTENT_TYPE, stats::kubelet::probes(&self.shared))

@@ -92,6 +92,7 @@ impl Aggregator {
     /// The server that answers a path, unless it is this one.
     pub(super) fn find(&self, route: &Route) -> Option<Arc<Remote>> {
         let (group, version) = match route {
+            Route::Resource(Target { usage: true, .. }) => return None,
             Route::Resources { group, version }
             | Route::Resource(Target { group, version, .. }) => (group.as_str(), version.as_str()),
             Route::OpenApiDocument(name) => name.strip_prefix("apis/")?.split_once('/')?,
