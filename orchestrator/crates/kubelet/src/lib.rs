@@ -4,8 +4,9 @@
 //! mounts. `pod_workers` admits pods and starts their workers, `static_pods` adds those from files,
 //! [`eviction`] ends pods when the node runs short, and `shutdown` stops all with the node. `configs`
 //! watches the ConfigMaps and Secrets that pods refer to, `node` maintains the Node and its Lease,
-//! `server` serves the apiserver. Three crates are re-exported: [`shim`] holds a pod's processes,
-//! [`images`] stores and pulls images, [`network`] connects pods.
+//! `server` serves the apiserver, with the metrics of `stats` and the history of `usage`. Three
+//! crates are re-exported: [`shim`] holds a pod's processes, [`images`] stores and pulls images,
+//! [`network`] connects pods.
 //!
 //! On disk, below the data directory: `pods/<uid>/` (one pod: its shim's socket and state, its
 //! volumes, the bundles of its containers), `kubelet/addresses.json` (pod IP allocations),
@@ -56,6 +57,7 @@ pub use local_path::locate as locate_volume;
 pub use node::NodeOptions;
 pub use server::ServerTls;
 pub use shutdown::ShutdownGracePeriods;
+pub use stats::kubelet::CredentialStatus;
 pub use teardown::{RunningPods, TeardownConfig, teardown, teardown_keeping_history};
 pub use volumes::Dns;
 
@@ -129,6 +131,8 @@ pub struct Options {
     pub shutdown: ShutdownGracePeriods,
     /// Labels, taints, reservations and eviction.
     pub node: NodeOptions,
+    /// For the metrics about certificates.
+    pub credentials: CredentialStatus,
 }
 
 impl KubeletConfig {
@@ -219,6 +223,8 @@ struct Shared {
     /// Holds this node's own Node.
     nodes: Cache<Node>,
     scrapers: stats::Scrapers,
+    metrics: stats::kubelet::Metrics,
+    volumes: stats::volumes::VolumeMetrics,
     usage: usage::Usage,
     csi: csi::Csi,
     /// Cancelled when the node begins to stop its pods.
@@ -354,7 +360,8 @@ async fn prepare(
     if let Some(error) = device_filter.as_ref().and_then(DeviceFilter::error) {
         logging::warn!(%error, "only privileged containers can start");
     }
-    let csi = csi::Csi::new(&config);
+    let volumes = stats::volumes::VolumeMetrics::default();
+    let csi = csi::Csi::new(&config, volumes.clone());
     let usage = usage::Usage::load(config.data_dir.join("kubelet/usage-history"));
     let nodes = config.context.caches.named(&Key::cluster(&config.node_name));
     let shared = Shared {
@@ -373,6 +380,8 @@ async fn prepare(
         evictions: eviction::Evictions::default(),
         nodes,
         scrapers: stats::Scrapers::default(),
+        metrics: stats::kubelet::Metrics::default(),
+        volumes,
         usage,
         csi,
         shutting_down: CancellationToken::new(),

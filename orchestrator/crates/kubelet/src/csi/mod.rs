@@ -9,6 +9,7 @@ mod operations;
 mod registration;
 mod root;
 mod rpc;
+mod stats;
 mod watches;
 
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ use self::operations::{Operation, Unattached};
 pub(super) use self::root::Root;
 use self::root::User;
 use super::KubeletConfig;
+use super::stats::volumes::VolumeMetrics;
 use api::kinds::CSI_NODE;
 use api::{Key, Object, Status};
 use client::backend::Scope;
@@ -94,10 +96,11 @@ pub(super) struct Csi {
     work: WorkQueue<Item>,
     needed: SetOnce<()>,
     changes: watch::Sender<()>,
+    metrics: VolumeMetrics,
 }
 
 impl Csi {
-    pub(super) fn new(config: &KubeletConfig) -> Self {
+    pub(super) fn new(config: &KubeletConfig, metrics: VolumeMetrics) -> Self {
         let (root, mut state) = (Root::of(&config.data_dir), State::default());
         for (volume, user) in root.records() {
             state
@@ -114,6 +117,7 @@ impl Csi {
             state: Mutex::new(state),
             work: WorkQueue::default(),
             changes: watch::Sender::default(),
+            metrics,
         }
     }
 

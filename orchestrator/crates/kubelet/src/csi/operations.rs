@@ -10,6 +10,7 @@ use super::registration::Driver;
 use super::root::{User, for_driver, staging, target};
 use super::rpc::{self, Strings};
 use super::{Csi, Mount, Published, REPUBLISH_EVERY};
+use crate::stats::volumes::CSI;
 use api::kinds::{
     CSI_DRIVER, NODE, PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM as CLAIM, POD, SECRET,
     VOLUME_ATTACHMENT,
@@ -37,6 +38,18 @@ pub(super) struct Operation<'a> {
 
 impl Operation<'_> {
     pub(super) async fn publish(&self, user: &User, mount: &Mount) -> anyhow::Result<Published> {
+        let (began, outcome) = (Instant::now(), self.stage_and_publish(user, mount).await);
+        if !outcome.as_ref().is_err_and(anyhow::Error::is::<Unattached>) {
+            self.record("volume_mount", began, outcome.is_ok());
+        }
+        outcome
+    }
+
+    fn record(&self, operation: &'static str, began: Instant, succeeded: bool) {
+        self.csi.metrics.operation(CSI, operation, began.into_std(), succeeded);
+    }
+
+    async fn stage_and_publish(&self, user: &User, mount: &Mount) -> anyhow::Result<Published> {
         let (driver, source) = (self.csi.driver(&self.volume.driver)?, &mount.spec["csi"]);
         let driver_spec = self.driver_spec(mount).await?;
         let mut request = rpc::NodePublishVolumeRequest {
@@ -184,7 +197,7 @@ impl Operation<'_> {
     pub(super) async fn unpublish(&self, user: &User) -> anyhow::Result<()> {
         let point = target(user);
         if self.csi.root.is_recorded(&point) {
-            self.undo("NodeUnpublishVolume", &point).await?;
+            self.undo("NodeUnpublishVolume", "volume_unmount", &point).await?;
             self.csi.root.erase(&point)?;
         }
         Ok(())
@@ -194,7 +207,7 @@ impl Operation<'_> {
         let (root, point) = (&self.csi.root, staging(self.volume));
         if root.is_recorded(&point) {
             if root.has(&point)? {
-                self.undo("NodeUnstageVolume", &point).await?;
+                self.undo("NodeUnstageVolume", "unmount_device", &point).await?;
             }
             self.mark_in_use(false).await?;
             root.erase(&point)?;
@@ -202,12 +215,15 @@ impl Operation<'_> {
         Ok(())
     }
 
-    async fn undo(&self, method: &str, point: &str) -> anyhow::Result<()> {
-        let request = rpc::UndoRequest {
+    async fn undo(&self, method: &str, operation: &'static str, point: &str) -> anyhow::Result<()> {
+        let request = rpc::VolumePathRequest {
             volume_id: self.volume.volume_handle.clone(),
             path: for_driver(point),
         };
-        self.csi.driver(&self.volume.driver)?.call(method, request).await
+        let (driver, began) = (self.csi.driver(&self.volume.driver)?, Instant::now());
+        let outcome = driver.call(method, request).await;
+        self.record(operation, began, outcome.is_ok());
+        outcome
     }
 
     /// Grows the file system, if the driver's resizer has grown the volume and left that to the node.

@@ -16,9 +16,14 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 // Capabilities of a node service.
 pub(super) const STAGE_UNSTAGE_VOLUME: i32 = 1;
+pub(super) const GET_VOLUME_STATS: i32 = 2;
 pub(super) const EXPAND_VOLUME: i32 = 3;
 pub(super) const SINGLE_NODE_MULTI_WRITER: i32 = 5;
 pub(super) const VOLUME_MOUNT_GROUP: i32 = 6;
+
+// Units of a `VolumeUsage`.
+pub(super) const UNIT_BYTES: i32 = 1;
+pub(super) const UNIT_INODES: i32 = 2;
 
 pub(super) type Strings = BTreeMap<String, String>;
 
@@ -177,9 +182,9 @@ pub(super) struct NodePublishVolumeRequest {
     pub(super) volume_context: Strings,
 }
 
-/// `NodeUnstageVolumeRequest` and `NodeUnpublishVolumeRequest`.
+/// `NodeUnstageVolumeRequest`, `NodeUnpublishVolumeRequest` and `NodeGetVolumeStatsRequest`.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct UndoRequest {
+pub(super) struct VolumePathRequest {
     #[prost(string, tag = "1")]
     pub(super) volume_id: String,
     #[prost(string, tag = "2")]
@@ -206,4 +211,22 @@ pub(super) struct NodeExpandVolumeRequest {
 pub(super) struct CapacityRange {
     #[prost(int64, tag = "1")]
     pub(super) required_bytes: i64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct NodeGetVolumeStatsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) usage: Vec<VolumeUsage>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct VolumeUsage {
+    #[prost(int64, tag = "1")]
+    pub(super) available: i64,
+    #[prost(int64, tag = "2")]
+    pub(super) total: i64,
+    #[prost(int64, tag = "3")]
+    pub(super) used: i64,
+    #[prost(int32, tag = "4")]
+    pub(super) unit: i32,
 }

@@ -161,6 +161,7 @@ impl Manager<'_> {
             return false;
         };
         let failure = rank::failure(&victim, &shortage, &self.shared.options.node.eviction);
+        self.shared.metrics.evictions.with([signal.name()]).inc();
         self.evict(&victim.pod, failure).await;
         true
     }

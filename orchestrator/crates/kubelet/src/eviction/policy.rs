@@ -95,7 +95,7 @@ impl Default for Policy {
 }
 
 impl Signal {
-    const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::Memory,
         Self::AllocatableMemory,
         Self::NodeFs,

@@ -18,6 +18,10 @@ pub(crate) const EVICTED: &str = "Evicted";
 /// The grace period of a pod that is evicted at once.
 pub(crate) const EVICTION_GRACE_MS: i64 = 1_000;
 
+/// The signals by which evictions for the limit of a volume, a pod and a container are counted.
+pub(crate) const LIMIT_SIGNALS: [&str; 3] =
+    ["emptydirfs.limit", "ephemeralpodfs.limit", "ephemeralcontainerfs.limit"];
+
 /// Bytes in use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Usage {
@@ -52,24 +56,30 @@ pub fn is_limited(spec: &PodSpec) -> bool {
 
 /// The first limit that is exceeded, as the message of the eviction.
 pub fn exceeded(spec: &PodSpec, usage: &Usage) -> Option<String> {
+    exceeded_signal(spec, usage).map(|(_, message)| message)
+}
+
+/// The same, after its one of the [`LIMIT_SIGNALS`].
+pub(crate) fn exceeded_signal(spec: &PodSpec, usage: &Usage) -> Option<(&'static str, String)> {
+    let [of_volume, of_pod, of_container] = LIMIT_SIGNALS;
     for volume in volumes(spec) {
         let used = usage.volumes.get(&volume.name).copied().unwrap_or(0);
         if let Some((limit, text)) = volume_limit(volume)
             && used > limit
         {
             let name = &volume.name;
-            return Some(format!(
-                "Usage of EmptyDir volume \"{name}\" exceeds the limit \"{text}\". "
-            ));
+            let why = format!("Usage of EmptyDir volume \"{name}\" exceeds the limit \"{text}\". ");
+            return Some((of_volume, why));
         }
     }
     if let Some(limit) = pod_limit(spec)
         && usage.total() > limit
     {
-        return Some(format!(
+        let why = format!(
             "Pod ephemeral local storage usage exceeds the total limit of containers {}. ",
             Quantity::from_units(limit).to_text(Format::Binary)
-        ));
+        );
+        return Some((of_pod, why));
     }
     let init = spec.init_containers.iter().flatten();
     let sidecars = init.filter(|one| one.restart_policy.as_deref() == Some("Always"));
@@ -77,9 +87,9 @@ pub fn exceeded(spec: &PodSpec, usage: &Usage) -> Option<String> {
         let (limit, text) = container_limit(container)?;
         let used = usage.containers.get(&container.name).copied().unwrap_or(0);
         let name = &container.name;
-        (used > limit).then(|| {
-            format!("Container {name} exceeded its local ephemeral storage limit \"{text}\". ")
-        })
+        let why =
+            format!("Container {name} exceeded its local ephemeral storage limit \"{text}\". ");
+        (used > limit).then_some((of_container, why))
     })
 }
 

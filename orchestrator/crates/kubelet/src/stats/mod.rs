@@ -9,6 +9,7 @@ pub(crate) mod counters;
 pub(crate) mod files;
 pub(crate) mod kubelet;
 mod render;
+pub(crate) mod volumes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

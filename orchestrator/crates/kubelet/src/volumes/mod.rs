@@ -37,6 +37,7 @@ mod volume_mount;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
 
@@ -48,6 +49,7 @@ pub(super) use self::mounts::{MountInput, binds};
 pub(super) use self::stage::{mount_point, share_on_node};
 use super::pod::env::{ConfigError, PodContext};
 use super::pod::oci::amount;
+use super::stats::volumes::{VolumeMetrics, plugin};
 use api::quantity::Quantity;
 use shim::Tmpfs;
 
@@ -136,11 +138,21 @@ pub(super) fn set_up(
     pod_dir: &Path,
     context: &PodContext,
     shim: i32,
+    metrics: &VolumeMetrics,
 ) -> Result<(), VolumeError> {
+    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+    let measured = |volume: &Volume, mount: &dyn Fn() -> Result<(), VolumeError>| {
+        let plugin = plugin(&serde_json::json!(volume));
+        metrics.desired(uid, &volume.name, plugin);
+        let (began, outcome) = (Instant::now(), mount());
+        metrics.operation(plugin, "volume_mount", began, outcome.is_ok());
+        outcome.inspect(|()| metrics.mounted(uid, &volume.name, None))
+    };
     let volumes = || pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let of_node = volumes().filter_map(|volume| {
         let failed = |message| VolumeError::SetUp { volume: volume.name.clone(), message };
-        Some(host_path::check(volume.host_path.as_ref()?).map_err(failed))
+        let source = volume.host_path.as_ref()?;
+        Some(measured(volume, &|| host_path::check(source).map_err(failed)))
     });
     let of_node: Vec<Result<(), VolumeError>> = of_node.collect();
     let work = || {
@@ -151,7 +163,7 @@ pub(super) fn set_up(
                 && volume.csi.is_none()
                 && volume.nfs.is_none()
         });
-        own.map(|volume| set_up_one(pod, volume, pod_dir, context)).collect::<Vec<_>>()
+        Vec::from_iter(own.map(|one| measured(one, &|| set_up_one(pod, one, pod_dir, context))))
     };
     let own = namespace::within(shim, work).map_err(disk(pod_dir))?;
     of_node.into_iter().chain(own).collect()

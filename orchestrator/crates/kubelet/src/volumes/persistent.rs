@@ -6,6 +6,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Instant;
 
 use k8s_openapi::api::core::v1::{
     HostPathVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeSpec, PodSpec,
@@ -16,6 +17,7 @@ use super::ownership::{self, Access};
 use super::{VolumeError, directory, fs_group, host_path};
 use crate::csi::Mount;
 use crate::last_known::LastKnown;
+use crate::stats::volumes::{self as stats, Claim, Meter, VolumeMetrics};
 use crate::{Shared, local_path};
 use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 use api::validate::error::text;
@@ -26,6 +28,9 @@ use client::view::{self, ClaimUse, CsiVolume, Meta, PersistentVolumeClaim};
 pub(crate) struct Claimed {
     name: String,
     source: Source,
+    plugin: &'static str,
+    /// The claim, unless the volume is inline.
+    claim: Option<Key>,
 }
 
 enum Source {
@@ -33,6 +38,8 @@ enum Source {
     Path {
         source: HostPathVolumeSource,
         managed: bool,
+        /// The volume that a driver has published there.
+        csi: Option<CsiVolume>,
     },
     Nfs(Share),
 }
@@ -58,16 +65,18 @@ pub(crate) async fn resolve(
         let name = text(volume, "name");
         let failed = |message| VolumeError::SetUp { volume: name.to_owned(), message };
         let claim_is_read_only = volume["persistentVolumeClaim"]["readOnly"] == true;
-        let publish = |id, persistent, spec: serde_json::Value| {
+        let publish = |id: CsiVolume, persistent, spec: serde_json::Value| {
             let read_only = spec["csi"]["readOnly"] == true || claim_is_read_only;
             let mount = Mount { pod: Arc::clone(pod), persistent, spec, read_only };
-            let done =
-                shared.csi.mount(id, name, mount).ok_or(VolumeError::Pending)?.map_err(failed)?;
-            Ok(existing(&done.path, done.chown))
+            let done = shared.csi.mount(id.clone(), name, mount).ok_or(VolumeError::Pending)?;
+            done.map(|done| existing(&done.path, done.chown, Some(id))).map_err(failed)
         };
+        let (mut plugin, mut claim) = (stats::plugin(volume), None);
         let found = if let Some(used) = view.claims.iter().find(|used| used.volume == name) {
             let (persistent, spec) =
                 find(objects, &view.meta, used).await.map_err(|why| failed(why.to_string()))?;
+            plugin = stats::plugin(&serde_json::json!(spec));
+            claim = Some(Key::namespaced(&view.meta.namespace, &used.name));
             match spec.csi.clone() {
                 Some(csi) => publish(
                     CsiVolume { driver: csi.driver, volume_handle: csi.volume_handle },
@@ -89,7 +98,8 @@ pub(crate) async fn resolve(
         } else {
             continue;
         };
-        all.push(found.map(|source| Claimed { name: name.to_owned(), source }));
+        shared.volumes.desired(pod.uid(), name, plugin);
+        all.push(found.map(|source| Claimed { name: name.to_owned(), source, plugin, claim }));
     }
     all.into_iter().collect()
 }
@@ -134,42 +144,73 @@ fn built_in(
         (_, Some(local), _) => {
             let recorded = Path::new(&local.path);
             let present = local_path::locate(data_dir, name, recorded);
-            Ok(existing(present.as_deref().unwrap_or(recorded), true))
+            Ok(existing(present.as_deref().unwrap_or(recorded), true, None))
         }
-        (_, _, Some(source)) => Ok(Source::Path { source, managed: false }),
+        (_, _, Some(source)) => Ok(Source::Path { source, managed: false, csi: None }),
     }
 }
 
-fn existing(path: &Path, managed: bool) -> Source {
+fn existing(path: &Path, managed: bool, csi: Option<CsiVolume>) -> Source {
     let path = path.to_string_lossy().into_owned();
-    Source::Path { source: HostPathVolumeSource { path, type_: Some("Directory".into()) }, managed }
+    let source = HostPathVolumeSource { path, type_: Some("Directory".into()) };
+    Source::Path { source, managed, csi }
 }
 
 /// Prepares the paths, and returns the spec with `hostPath` and `nfs` volumes in place of its claims.
 pub(crate) fn substitute(
     mut spec: PodSpec,
-    all: Vec<Claimed>,
+    all: &[Claimed],
     pod_dir: &Path,
+    metrics: &VolumeMetrics,
 ) -> Result<PodSpec, VolumeError> {
-    for Claimed { name, source } in all {
+    for Claimed { name, source, plugin, .. } in all {
         let failed = |message| VolumeError::SetUp { volume: name.clone(), message };
-        let Some(volume) = spec.volumes.iter_mut().flatten().find(|one| one.name == name) else {
+        let Some(volume) = spec.volumes.iter_mut().flatten().find(|one| one.name == *name) else {
             continue;
         };
-        let Source::Path { source, managed } = source else {
+        let Source::Path { source, managed, csi } = source else {
             // It is mounted already: only the volume's type matters from here on.
             volume.nfs.get_or_insert_with(NFSVolumeSource::default);
             continue;
         };
-        host_path::check(&source).map_err(failed)?;
+        let (began, checked) = (Instant::now(), host_path::check(source));
+        // A driver's calls were timed where they were made.
+        if csi.is_none() {
+            metrics.operation(plugin, "volume_mount", began, checked.is_ok());
+        }
+        checked.map_err(failed)?;
         volume.host_path = Some(source.clone());
-        if managed && !super::volume_mount::is_read_only(volume) {
-            let done = directory(pod_dir, &name);
+        if *managed && !super::volume_mount::is_read_only(volume) {
+            let done = directory(pod_dir, name);
             apply_fs_group(&spec, Path::new(&source.path), &done)
                 .map_err(|why| failed(why.to_string()))?;
         }
     }
     Ok(spec)
+}
+
+/// Records for the metrics that a pod's volumes are mounted, and how its claims are measured.
+pub(crate) fn report_mounted(
+    all: &[Claimed],
+    uid: &str,
+    pod_dir: &Path,
+    shim: i32,
+    metrics: &VolumeMetrics,
+) {
+    for Claimed { name, source, plugin, claim } in all {
+        let meter = match source {
+            Source::Path { csi: Some(volume), .. } => Some(Meter::Driver(volume.clone())),
+            Source::Path { source, .. } => {
+                (*plugin == stats::LOCAL).then(|| Meter::FileSystem(source.path.clone().into()))
+            }
+            // Only the pod's mount namespace has the share. A link would lead out of it.
+            Source::Nfs(_) => pod_dir.canonicalize().ok().map(|dir| {
+                let inside = format!("/proc/{shim}/root{}", directory(&dir, name).display());
+                Meter::FileSystem(inside.into())
+            }),
+        };
+        metrics.mounted(uid, name, claim.clone().zip(meter).map(|it| Claim::new(it.0, it.1)));
+    }
 }
 
 /// Applies `fsGroup` once per pod, which `done` records, so that later mode changes by its

@@ -146,7 +146,7 @@ impl Worker {
     /// Creates the pod's volumes and writes their content.
     pub(super) async fn set_up_volumes(&self, context: &PodContext) -> Result<(), VolumeError> {
         let (pod, dir, shim) = (self.pod.clone(), self.dir.clone(), self.state.pid);
-        let context = context.clone();
-        run_blocking(move || volumes::set_up(&pod, &dir, &context, shim)).await
+        let (context, metrics) = (context.clone(), self.shared.volumes.clone());
+        run_blocking(move || volumes::set_up(&pod, &dir, &context, shim, &metrics)).await
     }
 }

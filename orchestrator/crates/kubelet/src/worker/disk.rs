@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use super::super::eviction;
 use super::super::pod::plan::{PodFailure, any_running, is_finished};
 use super::super::pod::static_pod::is_critical;
-use super::super::pod::storage::{EVICTED, EVICTION_GRACE_MS, Usage, exceeded, is_limited};
+use super::super::pod::storage::{EVICTED, EVICTION_GRACE_MS, Usage, exceeded_signal, is_limited};
 use super::super::stats::files::PodFiles;
 use super::{Worker, run_blocking};
 use client::Severity;
@@ -52,7 +52,9 @@ impl Worker {
 
     /// Evicts the pod if it uses more than it may.
     pub(super) fn evict_if_over_limit(&mut self, usage: &Usage) {
-        if let Some(message) = self.pod.spec.as_ref().and_then(|spec| exceeded(spec, usage)) {
+        let exceeded = self.pod.spec.as_ref().and_then(|spec| exceeded_signal(spec, usage));
+        if let Some((signal, message)) = exceeded {
+            self.shared.metrics.evictions.with([signal]).inc();
             let (reason, grace_ms) = (EVICTED.to_owned(), Some(EVICTION_GRACE_MS));
             self.fail_evicted(PodFailure { reason, message, grace_ms });
         }

@@ -201,7 +201,9 @@ impl Worker {
             found.iter().for_each(|image| store.touch(image));
             Ok::<_, ImageError>(found)
         };
-        let found = run_blocking(find).await.map_err(create_error)?;
+        let (began, found) = (Instant::now(), run_blocking(find).await);
+        self.shared.metrics.runtime_operation("image_status", began, found.is_ok());
+        let found = found.map_err(create_error)?;
         let policy = container.image_pull_policy.as_deref();
         // An imported image has no newer version in any registry.
         let usable = found.filter(|image| policy != Some("Always") || !image.is_pulled());
@@ -251,8 +253,10 @@ impl Worker {
         let logins = self.logins(&reference).await;
         let pull = self.shared.puller.pull(&reference, logins, Arc::new(Progress::default()));
         let (container, image) = (container.name.clone(), text.to_owned());
+        let shared = Arc::clone(&self.shared);
         self.images.pulls.spawn(async move {
             let outcome = pull.await;
+            shared.metrics.runtime_operation("pull_image", begun, outcome.is_ok());
             PullResult { container, image, outcome, took: begun.elapsed() }
         });
         Ok(())

@@ -29,6 +29,7 @@ mod sandbox;
 mod shutdown;
 mod start;
 mod status;
+mod timing;
 mod tokens;
 mod termination;
 
@@ -36,7 +37,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::Value;
@@ -162,6 +163,7 @@ pub(super) struct Worker {
     linked: BTreeSet<String>,
     /// Set for a static pod.
     mirror: Option<mirror::Mirror>,
+    timing: timing::Timing,
 }
 
 impl Worker {
@@ -210,6 +212,7 @@ impl Worker {
             clock_jumps: shared.config.context.clock_jumps(),
             linked: BTreeSet::new(),
             mirror: static_pod::is_static(&object).then(mirror::Mirror::default),
+            timing: timing::Timing::new(!dir.exists()),
             shared,
             updates,
             object,
@@ -228,6 +231,7 @@ impl Worker {
             let end = self.sync_pod().await;
             if let Some(end) = end {
                 if end == WorkerExit::Removed {
+                    self.end_sync(true);
                     self.shared.running.forget(&self.key, &self.uid);
                 }
                 return end;
@@ -367,7 +371,9 @@ impl Worker {
     }
 
     async fn signal(&mut self, id: &str, signal: i32) {
-        if let Err(error) = self.shim.signal(id, signal).await {
+        let (began, outcome) = (Instant::now(), self.shim.signal(id, signal).await);
+        self.shared.metrics.runtime_operation("stop_container", began, outcome.is_ok());
+        if let Err(error) = outcome {
             self.shim_failed(&error).await;
         }
     }
@@ -383,7 +389,8 @@ impl Worker {
     }
 
     async fn forget(&mut self, id: &str) {
-        let outcome = self.shim.forget(id).await;
+        let (began, outcome) = (Instant::now(), self.shim.forget(id).await);
+        self.shared.metrics.runtime_operation("remove_container", began, outcome.is_ok());
         let Some(container) = self.state.containers.remove(id) else { return };
         self.log_link(id, &container).remove();
         self.linked.remove(id);
@@ -453,8 +460,17 @@ impl Worker {
         all.find(|container| container.name == name)
     }
 
-    /// Waits until something changed or `wake` came.
+    /// Ends a sync, waits for a reason for the next one, and begins that.
     async fn wait(&mut self, wake: Option<i64>) -> Option<WorkerExit> {
+        self.end_sync(false);
+        let generation = self.generation();
+        let exit = self.wait_for_change(wake).await;
+        self.timing.begin_sync(if self.generation() == generation { "sync" } else { "update" });
+        exit
+    }
+
+    /// Waits until something changed or `wake` came.
+    async fn wait_for_change(&mut self, wake: Option<i64>) -> Option<WorkerExit> {
         let now = now_ms();
         let sleep = wake.map(|at| Duration::from_millis(u64::try_from(at - now).unwrap_or(0)));
         let shim = async {

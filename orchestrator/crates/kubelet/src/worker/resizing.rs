@@ -5,6 +5,8 @@
 //! shim, so that a pod can be resized whatever version its shim has.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Instant;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
@@ -193,9 +195,10 @@ impl Worker {
         for (id, new) in in_place {
             let (group, limits) = (format!("{}/{id}", self.cgroup), PodLimits::of_container(new));
             check_usage(&group, &format!("container {:?}", new.name), limits)?;
-            run_blocking(move || cgroup::resize(&group, &limits))
-                .await
-                .map_err(|error| error.to_string())?;
+            let began = Instant::now();
+            let resized = run_blocking(move || cgroup::resize(&group, &limits)).await;
+            self.shared.metrics.runtime_operation("update_container", began, resized.is_ok());
+            resized.map_err(|error| error.to_string())?;
             self.resizing.actuated.remove(&id);
         }
         if self.resizing.actuated.is_empty() {
@@ -205,10 +208,11 @@ impl Worker {
     }
 
     async fn limit_pod(&self, limits: PodLimits) -> Result<(), String> {
-        let group = self.cgroup.clone();
+        let (group, shared) = (self.cgroup.clone(), Arc::clone(&self.shared));
         run_blocking(move || {
             check_usage(&group, "pod", limits)?;
-            cgroup::create(&group, &limits).map_err(|error| error.to_string())
+            let set = shared.metrics.cgroup_operation("update", || cgroup::create(&group, &limits));
+            set.map_err(|error| error.to_string())
         })
         .await
     }

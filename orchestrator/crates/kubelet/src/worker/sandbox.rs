@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use k8s_openapi::api::core::v1::PodSpec;
 
 use super::super::pod::limits::PodLimits;
 use super::super::pod::plan::{SANDBOX, is_finished};
 use super::super::pod::recovery;
-use super::super::{cgroup, host, volumes};
+use super::super::volumes::{self, persistent};
+use super::super::{cgroup, host};
 use super::{Worker, mark_lost, run_blocking};
 use api::Object;
 use client::Severity;
@@ -58,7 +60,9 @@ impl Worker {
                 self.resume_resize();
                 // Drivers go on expanding and republishing. A failure shows when a container starts.
                 let (shared, objects) = (&self.shared, &self.last_known);
-                let _ = Box::pin(volumes::persistent::resolve(shared, objects, &self.object)).await;
+                let claimed = Box::pin(persistent::resolve(shared, objects, &self.object)).await;
+                let (claimed, shim) = (claimed.unwrap_or_default(), self.state.pid);
+                persistent::report_mounted(&claimed, &self.uid, &self.dir, shim, &shared.volumes);
                 // ConfigMaps and Secrets may have changed while no kubelet ran.
                 self.refresh().await;
             }
@@ -171,7 +175,9 @@ impl Worker {
             let text = "Pod sandbox changed, it will be killed and re-created.".to_owned();
             self.event(Severity::Normal, "SandboxChanged", text);
         }
-        match self.try_sandbox().await {
+        let (began, outcome) = (Instant::now(), self.try_sandbox().await);
+        self.shared.metrics.runtime_operation("run_podsandbox", began, outcome.is_ok());
+        match outcome {
             Ok(()) => {
                 self.plan_state.waits.remove(SANDBOX);
                 self.sandbox_ms = Some(self.created_ms());
@@ -271,8 +277,11 @@ impl Worker {
         let address = address
             .map_or_else(|| self.shared.config.node_ip.to_string(), |address| address.to_string());
         let resolv_conf = self.shared.network.resolv_conf();
+        let shared = Arc::clone(&self.shared);
         run_blocking(move || {
-            cgroup::create(&group, &limits).map_err(|error| format!("cgroup {group}: {error}"))?;
+            let made =
+                shared.metrics.cgroup_operation("create", || cgroup::create(&group, &limits));
+            made.map_err(|error| format!("cgroup {group}: {error}"))?;
             volumes::write_etc(&pod, &dir, &hostname, &address, &dns, resolv_conf)
                 .map_err(|error| error.to_string())
         })
@@ -287,6 +296,7 @@ impl Worker {
 
     async fn free_address_and_volumes(&mut self) {
         self.shared.csi.release(|uid| uid == self.uid);
+        self.shared.volumes.release(&self.uid);
         self.address = None;
         if !self.host_network()
             && let Err(error) = self.shared.network.detach(&self.uid).await
@@ -310,10 +320,12 @@ impl Worker {
     async fn end_shim(&mut self) {
         self.nfs = volumes::nfs::Mounter::default();
         self.watch = None;
-        self.sandbox_ms = None;
-        let pid = self.state.pid;
-        if self.shim.shutdown().await.is_err() && pid > 1 {
-            kill_shim(pid, &self.dir);
+        let (began, stopped) = (Instant::now(), self.shim.shutdown().await.is_ok());
+        if self.sandbox_ms.take().is_some() {
+            self.shared.metrics.runtime_operation("stop_podsandbox", began, stopped);
+        }
+        if !stopped && self.state.pid > 1 {
+            kill_shim(self.state.pid, &self.dir);
         }
         self.remove_cgroup().await;
     }
@@ -321,10 +333,12 @@ impl Worker {
     /// Kills any remaining processes and removes the pod's cgroup, after its shim has ended.
     async fn remove_cgroup(&mut self) {
         mark_lost(&mut self.state);
-        let group = self.cgroup.clone();
+        let (group, shared) = (self.cgroup.clone(), Arc::clone(&self.shared));
         let outcome = run_blocking(move || {
             cgroup::kill_all(&group, KILL_TIMEOUT)
-                .and_then(|()| cgroup::remove(&group))
+                .and_then(|()| {
+                    shared.metrics.cgroup_operation("destroy", || cgroup::remove(&group))
+                })
                 .and_then(|()| cgroup::update_qos_weight(&group))
         })
         .await;

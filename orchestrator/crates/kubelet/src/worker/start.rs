@@ -1,6 +1,7 @@
 //! Starting one container: environment, identity, volumes, then the shim.
 
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use serde_json::Value;
@@ -132,7 +133,9 @@ impl Worker {
         self.add_profiles(&mut request.spec, spec, container).await.map_err(create_error)?;
         let id = request.id.clone();
         self.filter_devices(&container.name, &id).await.map_err(create_error)?;
+        let began = Instant::now();
         let outcome = self.shim.start(request).await;
+        self.shared.metrics.runtime_operation("start_container", began, outcome.is_ok());
         // Fetch the state directly: the watch may lag.
         match self.shim.state().await {
             Ok(state) => self.state = state,
@@ -232,8 +235,14 @@ impl Worker {
         let claimed = Box::pin(claimed).await?;
         self.published = None;
         self.nfs.mount(volumes::persistent::shares(&claimed), &self.dir, self.state.pid)?;
-        let dir = self.dir.clone();
-        run_blocking(move || volumes::persistent::substitute(spec, claimed, &dir)).await
+        let (dir, shim, metrics) = (self.dir.clone(), self.state.pid, self.shared.volumes.clone());
+        let uid = self.uid.clone();
+        run_blocking(move || {
+            let spec = volumes::persistent::substitute(spec, &claimed, &dir, &metrics)?;
+            volumes::persistent::report_mounted(&claimed, &uid, &dir, shim, &metrics);
+            Ok(spec)
+        })
+        .await
     }
 
     async fn request(

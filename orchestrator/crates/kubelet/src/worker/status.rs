@@ -30,6 +30,7 @@ impl Worker {
     pub(super) async fn write_status(&mut self) {
         if !self.updates.borrow().gone {
             let new = self.build_status();
+            self.time_start(&new);
             self.commit_status(new).await;
         } else if self.mirror.is_some() {
             Box::pin(self.terminate_mirror()).await;
