@@ -191,7 +191,10 @@ impl Server {
             return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is served");
         }
         match parts.as_slice() {
-            ["healthz"] => text(StatusCode::OK, "ok"),
+            ["healthz"] => {
+                self.shared.metrics.checks.record("ping", "healthz", true);
+                text(StatusCode::OK, "ok")
+            }
             ["pods"] => self.pods(),
             ["configz"] => document("application/json", node::configz(&self.shared).to_string()),
             ["stats", "summary"] => {
@@ -205,7 +208,12 @@ impl Server {
                     Err(why) => text(StatusCode::BAD_REQUEST, why),
                 }
             }
-            ["metrics"] => document(metrics::CONTENT_TYPE, stats::kubelet::page(&self.shared)),
+            ["metrics"] => {
+                document(metrics::CONTENT_TYPE, Box::pin(stats::kubelet::page(&self.shared)).await)
+            }
+            ["metrics", "slis"] => {
+                document(metrics::CONTENT_TYPE, self.shared.metrics.checks.page().into_text())
+            }
             ["metrics", "probes"] => {
                 document(metrics::CONTENT_TYPE, stats::kubelet::probes(&self.shared))
             }

@@ -48,6 +48,7 @@ pub(super) struct NodeKeys {
     /// Signs the certificates of the kubelet's clients.
     pub(super) authority: String,
     pub(super) token_keys: SigningKeys,
+    pub(super) status: kubelet::CredentialStatus,
 }
 
 impl NodeKeys {
@@ -59,6 +60,7 @@ impl NodeKeys {
             key: identity.key_pem,
             authority: pki.ca_pem.clone(),
             token_keys: pki.token_keys.clone(),
+            status: kubelet::CredentialStatus::default(),
         })
     }
 }
@@ -89,6 +91,7 @@ pub(super) async fn start(
     };
     let config = config.config(context.clone(), listener, setup.node_ip)?;
     let mut options = setup.options.kubelet.build()?;
+    options.credentials = setup.keys.status.clone();
     let mut ports = Vec::from_iter(setup.config.node.as_ref().map(|node| node.kubelet_port));
     if *role == join::Role::Master {
         options = super::node_flags::control_plane(options);

@@ -3,6 +3,8 @@
 
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use time::OffsetDateTime;
@@ -27,11 +29,14 @@ pub(super) struct Renewal<'a> {
     pending: bool,
     /// The last failure that was logged.
     logged: String,
+    /// How often a renewal that was due has failed.
+    pub(super) errors: Arc<AtomicU64>,
 }
 
 impl<'a> Renewal<'a> {
     pub(super) fn new(data_dir: &'a Path, name: &'a str, address: IpAddr) -> Self {
-        Self { data_dir, name, addresses: [address], pending: true, logged: String::new() }
+        let (logged, errors) = Default::default();
+        Self { data_dir, name, addresses: [address], pending: true, logged, errors }
     }
 
     /// Asks the masters before the parts start. The error is a refusal for good.
@@ -62,7 +67,10 @@ impl<'a> Renewal<'a> {
             if !due && !self.pending {
                 continue;
             }
-            let Some(now) = self.renew().await? else { continue };
+            let Some(now) = self.renew().await? else {
+                self.errors.fetch_add(due.into(), Ordering::Relaxed);
+                continue;
+            };
             if (&now.settings, now.pod_cidr) != (&membership.settings, membership.pod_cidr) {
                 return Ok("the cluster's settings have changed");
             }

@@ -109,7 +109,7 @@ impl<'a> Agent<'a> {
             footprint: &self.footprint,
             data_dir,
             node_ip: watch.node_ip,
-            keys: node_keys(&credentials),
+            keys: node_keys(&credentials, &renewal),
         };
         let log = data_dir.join(LOG_FILE);
         let start = async {
@@ -195,12 +195,16 @@ impl<'a> Agent<'a> {
     }
 }
 
-fn node_keys(credentials: &Credentials) -> NodeKeys {
+fn node_keys(credentials: &Credentials, renewal: &Renewal<'_>) -> NodeKeys {
+    let mut status = kubelet::CredentialStatus::default();
+    status.client_certificate = Some(credentials.client_certificate.clone());
+    status.renew_errors = std::sync::Arc::clone(&renewal.errors);
     NodeKeys {
         certificate: credentials.serving_certificate.clone(),
         key: credentials.key.clone(),
         authority: credentials.ca.clone(),
         token_keys: SigningKeys::none(),
+        status,
     }
 }
 
