@@ -61,7 +61,8 @@ impl Registry {
             if options.dry_run {
                 return Ok(bound);
             }
-            let change = Change::new(&kinds::POD, pod, Some(&current), Some(&bound));
+            let change =
+                Change::new(&kinds::POD, pod, Some(&current), Some(&bound)).by(actor, None);
             match self.commit(&change).await? {
                 Outcome::Done(revision) => {
                     logging::debug!(%pod, node, user = actor.user, "bound");

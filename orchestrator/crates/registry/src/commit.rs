@@ -4,12 +4,15 @@
 //! object, and whatever must change with it. A lost answer is settled by reading the object back:
 //! only we can have written exactly these bytes.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 
-use super::{Registry, codec, key};
+use super::history::stamp::{self, Author, Stamp};
+use super::{Actor, Registry, codec, key};
 use api::managed::MANAGED_FIELDS;
 use api::{Key, Kind, Object, Status};
-use etcd::{Entry, Range, StoreError, Txn};
+use etcd::{Entry, Range, StoreError, Txn, TxnResponse};
 
 /// A change of one object.
 #[derive(Debug)]
@@ -28,6 +31,8 @@ pub(super) struct Change<'a> {
     pub acquire: Vec<String>,
     /// Allocation keys to release.
     pub release: Vec<String>,
+    /// Who makes it, for history.
+    pub author: Author<'a>,
 }
 
 /// How a change ended.
@@ -49,7 +54,13 @@ impl<'a> Change<'a> {
         after: Option<&'a Object>,
     ) -> Self {
         let (unchanged, acquire, release) = (Vec::new(), Vec::new(), Vec::new());
-        Self { kind: kind.stored(), key, before, after, lease: 0, unchanged, acquire, release }
+        let (kind, author) = (kind.stored(), Author::default());
+        Self { kind, key, before, after, lease: 0, unchanged, acquire, release, author }
+    }
+
+    /// Names who makes the change.
+    pub(super) fn by(self, actor: &'a Actor, field_manager: Option<&'a str>) -> Self {
+        Self { author: Author { actor: Some(actor), field_manager }, ..self }
     }
 
     fn revision(&self) -> i64 {
@@ -108,7 +119,7 @@ impl Registry {
             return Ok(Outcome::Done(change.revision()));
         }
         let value = change.after.map(codec::encode);
-        let response = self.store().txn(change.txn(begun, &path, value.as_ref())).await;
+        let response = self.send(change, begun, &path, value.as_ref()).await;
         self.shared.hooks.note_write(change.kind);
         let outcome = match response {
             Ok(response) if response.succeeded => Ok(Outcome::Done(response.revision)),
@@ -130,6 +141,30 @@ impl Registry {
             self.shared.caches.note_write(change.kind, revision);
         }
         outcome
+    }
+
+    /// Runs the transaction of a change, with its stamp for history. History yields where it would
+    /// fail the write: a full store takes only deletions, and a transaction only so many operations.
+    async fn send(
+        &self,
+        change: &Change<'_>,
+        begun: Txn,
+        path: &str,
+        value: Option<&Bytes>,
+    ) -> Result<TxnResponse, StoreError> {
+        if self.shared.stamps_writes.load(Ordering::Relaxed) {
+            let mut txn = Stamp::new(change.author).put(change.txn(begun.clone(), path, value));
+            if value.is_none() {
+                let (bucket, hash) = stamp::deletion(path);
+                txn = txn.put(bucket, hash);
+            }
+            match self.store().txn(txn).await {
+                Err(StoreError::NoSpace) if value.is_none() => {}
+                Err(StoreError::Refused(why)) if why.contains("too many operations") => {}
+                response => return response,
+            }
+        }
+        self.store().txn(change.txn(begun, path, value)).await
     }
 
     /// Commits a change. An object that is too large only with its `managedFields` is stored and

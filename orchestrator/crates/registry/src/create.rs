@@ -142,7 +142,8 @@ impl Write<'_> {
             }
             let namespace = registry.active_namespace(kind, &object).await?;
             registry.allocate(kind, &mut claims, &mut object).await?;
-            let mut change = Change::new(kind, &key, None, Some(&object));
+            let mut change = Change::new(kind, &key, None, Some(&object))
+                .by(actor, options.field_manager.as_deref());
             change.lease = lease;
             change.unchanged.extend(namespace);
             change.acquire.extend(claims.acquired());

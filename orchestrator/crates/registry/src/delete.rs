@@ -53,12 +53,12 @@ impl Registry {
                 Deletion::Remove => None,
             };
             if after.is_none()
-                && let Some(gone) = self.remove_gracefully(kind, &current, options).await?
+                && let Some(gone) = self.remove_gracefully(actor, kind, &current, options).await?
             {
                 logging::debug!(kind = kind.kind, %key, user = actor.user, "deleted");
                 return Ok(Deleted::Gone(gone));
             }
-            let mut change = Change::new(kind, key, Some(&current), after);
+            let mut change = Change::new(kind, key, Some(&current), after).by(actor, None);
             match after {
                 // An Event keeps its lease when it is marked for deletion.
                 Some(_) => change.lease = entry.lease,
@@ -96,6 +96,7 @@ impl Registry {
     #[tasks::boxed]
     async fn remove_gracefully(
         &self,
+        actor: &Actor,
         kind: &Kind,
         current: &Object,
         options: &DeleteOptions,
@@ -110,12 +111,15 @@ impl Registry {
         }
         let (key, mut marked) = (&current.key(), current.clone());
         lifecycle::mark_as_deleting(&mut marked, 0, super::now());
-        match self.commit(&Change::new(kind, key, Some(current), Some(&marked))).await {
+        match self
+            .commit(&Change::new(kind, key, Some(current), Some(&marked)).by(actor, None))
+            .await
+        {
             Ok(Outcome::Done(revision)) => marked.set_resource_version(revision),
             _ => return Ok(None),
         }
         for _ in 0..ATTEMPTS_MAX {
-            match self.commit(&Change::new(kind, key, Some(&marked), None)).await? {
+            match self.commit(&Change::new(kind, key, Some(&marked), None).by(actor, None)).await? {
                 Outcome::Done(revision) => marked.set_resource_version(revision),
                 Outcome::Changed(Some(entry)) => {
                     let newer = codec::decode(&entry)?;

@@ -14,6 +14,8 @@
 //! | `/orchestrator/settings` | what all machines of the cluster agree on |
 //! | `/orchestrator/versions/<master>` | the version that a master last started with |
 //! | `/orchestrator/apiservers/<name>` | the address of a running API server, on its lease |
+//! | `/orchestrator/history/stamp` | the time and the user of the last write; see `history/` |
+//! | `/orchestrator/history/deleted/<bucket>` | the hash of the key that was deleted last |
 
 use api::claim::Claim;
 use api::{Key, Kind};
@@ -40,6 +42,9 @@ pub const COMPACT: &str = "compact_rev_key";
 pub const MACHINES: &str = "/orchestrator/machines/";
 /// The pod range that was given last.
 pub const LAST_POD_RANGE: &str = "/orchestrator/allocated/last-pod-range";
+/// When the last write was made, and by whom.
+pub const STAMP: &str = "/orchestrator/history/stamp";
+const DELETIONS: &str = "/orchestrator/history/deleted/";
 const PODS_BY_NODE: &str = "/orchestrator/index/pods-by-node/";
 const QUOTA_USAGE: &str = "/orchestrator/quota-usage/";
 const ELECTIONS: &str = "/orchestrator/elections/";
@@ -150,6 +155,11 @@ pub fn node_ports() -> &'static str {
 /// Key of the upper bound of what is used of a quota.
 pub fn quota_usage(quota: &Key) -> String {
     format!("{QUOTA_USAGE}{quota}")
+}
+
+/// Key whose versions list one share of all deletions.
+pub(crate) fn deletions(bucket: u64) -> String {
+    format!("{DELETIONS}{bucket}")
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 //! Every write, over HTTP or from a component, takes the same path: check against the schema →
 //! default → admit → validate → one compare-and-swap transaction. The transaction compares all
 //! preconditions (the revision that the writer saw, a namespace that is not terminating) and writes
-//! all derived keys (the pods-by-node copy). It changes at most one object, so that a revision
-//! names one change.
+//! all derived keys (the pods-by-node copy, the stamp for history). It changes at most one object,
+//! so that a revision names one change.
 //!
 //! A [`Registry`] is a cheap handle; every component holds one.
 
@@ -29,6 +29,7 @@ mod deprecated;
 pub mod dial;
 mod dynamic;
 pub mod endpoints;
+pub mod history;
 mod outbound;
 pub mod key;
 mod leases;
@@ -45,6 +46,7 @@ pub mod token;
 mod watch;
 mod write;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use jiff::Timestamp;
@@ -87,6 +89,8 @@ struct Shared {
     quota_namespaces: quota::QuotaNamespaces,
     components: components::Local,
     event_lease: tokio::sync::Mutex<Option<leases::SharedLease>>,
+    /// False once the API server of this process has turned history off.
+    stamps_writes: AtomicBool,
 }
 
 impl Registry {
@@ -109,6 +113,7 @@ impl Registry {
                 caches,
                 namespaces,
                 event_lease,
+                stamps_writes: AtomicBool::new(true),
             }),
         }
     }

@@ -3,7 +3,7 @@
 //! A client pages through a long list, and every page is read at the revision of the first, so that
 //! together they are one consistent list. The continue token holds that revision and the start key;
 //! its format is upstream's, because a client may have got it from another server. When the
-//! revision has been compacted meanwhile, the 410 carries a token that continues at the newest
+//! revision has expired meanwhile, the 410 carries a token that continues at the newest
 //! revision, for clients that prefer an inconsistent list to none.
 //!
 //! A selector is applied here, not in the store: a page of selected objects may take several reads.
@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::cache::Cache;
 use super::options::{ListEnd, ListOptions, Match};
-use super::{Encoded, Item, Registry, codec, key, summary};
+use super::{Encoded, Item, Registry, codec, compact, key, summary};
 use api::validate::error::Path;
 use api::{Key, Kind, Object, Selector, Status};
 use etcd::{Entry, Range, RangeResponse, StoreError};
@@ -116,12 +116,23 @@ enum Fetched {
 
 impl Registry {
     /// Begins to list the objects of a kind, in one namespace or in all.
-    #[tasks::boxed]
     pub async fn listing(
         &self,
         kind: &Kind,
         namespace: Option<&str>,
         options: &ListOptions,
+    ) -> Result<Listing, Status> {
+        self.listing_at(kind, namespace, options, None).await
+    }
+
+    /// [`Self::listing`], or with `past` the same at that revision, even if it has expired.
+    #[tasks::boxed]
+    pub(crate) async fn listing_at(
+        &self,
+        kind: &Kind,
+        namespace: Option<&str>,
+        options: &ListOptions,
+        past: Option<i64>,
     ) -> Result<Listing, Status> {
         let token = options.continue_token.as_deref().map(ContinueToken::decode).transpose()?;
         let constraint = revision_constraint(options)?;
@@ -147,6 +158,10 @@ impl Registry {
             cache: None,
             summaries: false,
         };
+        match past {
+            Some(revision) => listing.revision = revision,
+            None => listing.check_expiry().await?,
+        }
         match single_key(kind, namespace, options) {
             Some(key) => listing.read_one(&key).await?,
             None if options.cached => listing.read_first_cached().await?,
@@ -250,8 +265,20 @@ impl Listing {
         ListEnd { resource_version: self.revision, continue_token, remaining }
     }
 
+    /// Refuses a revision that the store keeps only for history.
+    async fn check_expiry(&self) -> Result<(), Status> {
+        if self.revision == 0 {
+            return Ok(());
+        }
+        match compact::first_unexpired(self.registry.store()).await {
+            Ok(first) if first <= self.revision => Ok(()),
+            Ok(first) => Err(self.refusal(&StoreError::Compacted { oldest: Some(first) })),
+            Err(error) => Err(self.refusal(&error)),
+        }
+    }
+
     async fn read_one(&mut self, key: &Key) -> Result<(), Status> {
-        let range = Range::key(key::object(&self.kind, key));
+        let range = Range { revision: self.revision, ..Range::key(key::object(&self.kind, key)) };
         let response = self.registry.store().range(&range).await;
         self.accept_page(response.map_err(|error| codec::store_error(&error))?).await
     }

@@ -17,7 +17,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::cache::{Cache, Change, Subscription, Topic};
 use super::listing::Listing;
 use super::options::{ListOptions, WatchOptions};
-use super::{Item, Registry, codec, key, summary};
+use super::{Item, Registry, codec, compact, key, summary};
 use api::{Key, Kind, Object, Selector, Status};
 use etcd::{Entry, EventKind, StoreError, WatchEvent, WatchFrom, WatchStream};
 
@@ -87,6 +87,8 @@ enum Phase {
         prefix: String,
         waiting: std::vec::IntoIter<Arc<Change>>,
     },
+    /// The watch would begin before this revision, in what the store keeps only for history.
+    Expired(i64),
     End,
 }
 
@@ -222,6 +224,11 @@ impl Watch {
         if let Some(cached) = self.cached() {
             return Ok(cached);
         }
+        let first = compact::first_unexpired(self.registry.store()).await;
+        let first = first.map_err(|error| watch_error(&error))?;
+        if self.revision < first - 1 {
+            return Ok(Phase::Expired(first));
+        }
         let (from, to) = range(&self.kind, self.namespace.as_deref(), &self.options.selector);
         let from = WatchFrom {
             key: from.into(),
@@ -246,6 +253,9 @@ impl Watch {
         loop {
             let step = match self.phase {
                 Phase::End => return None,
+                Phase::Expired(first) => {
+                    Err(watch_error(&StoreError::Compacted { oldest: Some(first) }))
+                }
                 Phase::InitialList(_) => Box::pin(self.step_initial_list()).await,
                 Phase::Stored { .. } => Box::pin(self.step_stored()).await,
                 Phase::Cached { .. } => self.step_cached().await,
@@ -265,7 +275,7 @@ impl Watch {
             Phase::InitialList(listing) => listing.has_more(),
             Phase::Stored { waiting, .. } => waiting.len() > 0,
             Phase::Cached { waiting, .. } => waiting.len() > 0,
-            Phase::End => false,
+            Phase::Expired(_) | Phase::End => false,
         }
     }
 

@@ -358,7 +358,8 @@ impl Write<'_> {
         let mut claims = allocate::Plan::new(kind, Some(current), &next);
         registry.allocate(kind, &mut claims, &mut next).await?;
         let ends = lifecycle::should_delete_during_update(kind, &next);
-        let mut change = Change::new(kind, key, Some(current), (!ends).then_some(&next));
+        let mut change = Change::new(kind, key, Some(current), (!ends).then_some(&next))
+            .by(self.actor, self.options.field_manager.as_deref());
         change.acquire.extend(claims.acquired());
         change.release.extend(claims.released());
         if ends {
