@@ -87,7 +87,13 @@ pub(super) enum Command {
     #[command(subcommand)]
     Machine(up::local::Command),
     /// Run the API server alone against a store
-    Apiserver(Apiserver),
+    #[group(skip)]
+    Apiserver {
+        #[command(flatten)]
+        args: Box<Apiserver>,
+        #[command(flatten)]
+        history: up::options::HistoryOptions,
+    },
     /// Run the scheduler alone against a store
     Scheduler(Component),
     /// Run the controllers alone against a store

@@ -26,7 +26,7 @@ const SECTIONS: [(&str, &str); 14] = [
     ("Images", "private-registry disable-default-registry-endpoint"),
     ("Manifests", "manifests-dir pod-manifest-path"),
     ("Reserved resources and eviction", "system-reserved kube-reserved eviction-*"),
-    ("Store", "store-* compaction-interval secrets-encryption"),
+    ("Store", "store-* compaction-interval history-retention secrets-encryption"),
     ("Snapshots", "etcd-disable-snapshots etcd-snapshot-*"),
     ("Snapshots in S3", "etcd-s3 etcd-s3-*"),
     ("Sign-in by OpenID Connect", "oidc-*"),

@@ -76,7 +76,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::ClusterReset(reset) => reset.run(),
         Command::SecretsEncrypt(command) => up::secrets_encrypt::run(&command),
         Command::Machine(command) => command.run(),
-        Command::Apiserver(args) => standalone::apiserver(&args),
+        Command::Apiserver { args, history } => standalone::apiserver_with(&args, &history),
         Command::Scheduler(args) => standalone::scheduler(&args),
         Command::Controllers(args) => standalone::controllers(&args),
         Command::Kubelet { args, options } => standalone::kubelet_with(&args, &options),

@@ -82,6 +82,7 @@ pub(crate) async fn handle(
         Route::Health
         | Route::Version
         | Route::Tunnel
+        | Route::History
         | Route::Page(_)
         | Route::Resource(_)
         | Route::Unknown => Err(Status::no_such_path()),

@@ -36,7 +36,9 @@ use super::respond::{self, Body, Encoding};
 use super::review::Review;
 use super::route::{Query, Route, Target, route};
 use super::zpages::{self, ZPages};
-use super::{VERSION, body, describe, health, impersonate, options, proxy, resource, token};
+use super::{
+    VERSION, body, describe, health, history, impersonate, options, proxy, resource, token,
+};
 use api::rbac::Attributes;
 use api::{FieldSelector, Status, user};
 use registry::annotations::Annotations;
@@ -46,6 +48,7 @@ use streams::upgrade::Upgrade;
 /// The state that all handlers share.
 pub(crate) struct Server {
     pub(crate) registry: Registry,
+    pub(crate) history: registry::history::History,
     /// Dials kubelets.
     pub(crate) kubelets: TlsConnector,
     pub(crate) machines: Arc<super::machines::Machines>,
@@ -186,10 +189,12 @@ impl Server {
         let actor = self.authenticate(peer, &mut head, &route, &attributes, record).await?;
         match &route {
             Route::Tunnel => return super::tunnels::handle(self, peer, head),
+            Route::History => return Box::pin(history::window(self, &actor, &head)).await,
             // Anybody but a node needs the permission for the whole objects.
             Route::Resource(target) if target.summaries && actor.node().is_some() => {}
             _ => self.authorize(&actor, attributes).await?,
         }
+        history::admit(self, &actor, &route, verb)?;
         if let Some(handler) = super::admin::find(&self.admin_paths, &path) {
             return Box::pin(super::admin::handle(self, handler, &actor, head, body)).await;
         }
@@ -205,6 +210,7 @@ impl Server {
             proxy::add_forwarded_for(&mut head.headers, peer.address);
             return Box::pin(proxy::handle(self, &target, rest, head, body)).await;
         }
+        let sender = history::sender(&actor, &mut head);
         let request = AuthorizedRequest {
             actor,
             verb,
@@ -220,7 +226,7 @@ impl Server {
             let permit = is_shared.then(|| self.pools.long_running_permit()).transpose()?;
             return Box::pin(resource::handle(self, request, permit)).await;
         }
-        self.handle_with_deadline(request, body, record).await
+        sender.scope(self.handle_with_deadline(request, body, record)).await
     }
 
     /// Handles an authorized request whose path names no resource.
@@ -272,6 +278,7 @@ impl Server {
             }
             request.body = body;
             let handling = match Review::at(&request.target) {
+                _ if request.target.past.is_some() => history::handle(self, request).boxed(),
                 Some(review) => review.handle(self, request).boxed(),
                 None => resource::handle(self, request, None).boxed(),
             };
@@ -305,7 +312,9 @@ impl Server {
         if let (Some(record), Some(other)) = (record, &other) {
             record.impersonated(other);
         }
-        Ok(other.unwrap_or(sender))
+        let Some(other) = other else { return Ok(sender) };
+        head.extensions.insert(history::Impersonator(sender.user));
+        Ok(other)
     }
 
     fn measure(&self, method: &Method, uri: &Uri) -> Measured {

@@ -28,6 +28,7 @@ mod dispatch;
 mod documents;
 mod eviction;
 mod health;
+mod history;
 mod identity;
 mod impersonate;
 mod joining;
@@ -131,6 +132,8 @@ pub struct Options {
     pub is_store_embedded: bool,
     /// Successors of [`Config::identity`], for new connections.
     pub identities: Option<tokio::sync::watch::Receiver<Pem>>,
+    /// How far the history of objects reaches back; zero: there is none.
+    pub history_retention: Duration,
 }
 
 /// Why the server cannot run.
@@ -216,6 +219,10 @@ async fn serve(
     );
     let server = Arc::new(dispatch::Server {
         registry: config.registry.validated_by(guard(authorizer.clone())),
+        history: registry::history::History::new(
+            config.registry.clone(),
+            options.history_retention,
+        ),
         kubelets,
         machines: machines.clone(),
         registrar: options.registrar,
@@ -247,7 +254,7 @@ async fn serve(
         stop.cancel();
     };
     let store = config.registry.store();
-    let compacting = registry::compact::run(store.clone(), config.compact_every, stop.clone());
+    let compacting = server.history.compact(config.compact_every, stop.clone());
     let monitoring =
         stop.run_until_cancelled(server.quorum.monitor(store, options.is_store_embedded));
     let renewing = stop.run_until_cancelled(connections.follow_identity(options.identities));

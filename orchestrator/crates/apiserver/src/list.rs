@@ -41,6 +41,16 @@ pub(crate) async fn handle(
     let namespace = request.target.namespace.as_deref().filter(|_| kind.namespaced);
     let listing = server.registry.listing(kind, namespace, &options).await?;
     let listing = if request.target.summaries { listing.summaries() } else { listing };
+    send(server, kind, listing, format).await
+}
+
+/// Answers with a list that has begun.
+pub(crate) async fn send(
+    server: &Server,
+    kind: &Kind,
+    listing: Listing,
+    format: ResponseFormat,
+) -> Result<Response<Body>, Status> {
     let mut list = ListWriter { listing, kind: kind.clone(), format, written: 0, complete: false };
     let first = list.frame().await?;
     if list.complete {

@@ -43,17 +43,16 @@ pub(crate) fn timeout(query: &Query) -> Result<Duration, Status> {
 pub(crate) fn write_of(request: &AuthorizedRequest, what: &str) -> Result<WriteOptions, Status> {
     let mut options =
         WriteOptions { warnings: request.warnings.clone(), ..write(&request.query, what)? };
-    options.field_manager.get_or_insert_with(|| {
-        let agent = request.headers.get(http::header::USER_AGENT).and_then(|one| one.to_str().ok());
-        let product = agent.and_then(|agent| agent.split('/').next()).filter(|one| !one.is_empty());
-        product
-            .unwrap_or("unknown")
-            .chars()
-            .filter(|one| !one.is_control())
-            .take(MANAGER_MAX)
-            .collect()
-    });
+    let agent = request.headers.get(http::header::USER_AGENT);
+    options.field_manager.get_or_insert_with(|| product(agent));
     Ok(options)
+}
+
+/// The product in a `User-Agent`, as the name of a field manager.
+pub(crate) fn product(agent: Option<&http::HeaderValue>) -> String {
+    let agent = agent.and_then(|one| one.to_str().ok());
+    let product = agent.and_then(|agent| agent.split('/').next()).filter(|one| !one.is_empty());
+    product.unwrap_or("unknown").chars().filter(|one| !one.is_control()).take(MANAGER_MAX).collect()
 }
 
 /// Options of a patch, which is a server-side apply or not.

@@ -22,6 +22,8 @@ pub(crate) struct ResponseFormat {
     include: Include,
     /// Of `meta.k8s.io`, the client knows only `v1beta1`.
     beta: bool,
+    /// The time to which a table counts ages, if not now.
+    at: Option<Timestamp>,
 }
 
 impl ResponseFormat {
@@ -39,7 +41,16 @@ impl ResponseFormat {
         };
         let beta = matches!(form, Form::Table | Form::Partial)
             && negotiated(&request.headers, forms)?.beta;
-        Ok(Self { encoding, form, include, beta })
+        Ok(Self { encoding, form, include, beta, at: None })
+    }
+
+    /// The same format for objects as they were at a time.
+    pub(crate) fn at(self, time: Timestamp) -> Self {
+        Self { at: Some(time), ..self }
+    }
+
+    fn now(&self) -> Timestamp {
+        self.at.unwrap_or_else(Timestamp::now)
     }
 
     /// Gives a Table, one of its rows or metadata the version that was asked for.
@@ -108,8 +119,7 @@ impl ResponseFormat {
             Form::Table => {
                 let version = object.resource_version();
                 let objects = [object];
-                let mut table =
-                    table::render(kind, &objects, self.include, columns, Timestamp::now());
+                let mut table = table::render(kind, &objects, self.include, columns, self.now());
                 table["metadata"] = version_only(version);
                 self.fill_row(kind, &mut table["rows"][0]);
                 table
@@ -154,7 +164,7 @@ impl ResponseFormat {
     /// Writes a list up to its first element.
     pub(crate) fn begin_list(&self, kind: &Kind, to: &mut Vec<u8>) {
         let (elements, mut around) = match self.form {
-            Form::Table => ("rows", table::render(kind, &[], self.include, true, Timestamp::now())),
+            Form::Table => ("rows", table::render(kind, &[], self.include, true, self.now())),
             Form::Partial | Form::PartialProtobuf => (
                 "items",
                 json!({"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1"}),
@@ -202,7 +212,7 @@ impl ResponseFormat {
                 return encoded.write_json(typed, to);
             }
             (Form::Table, one) => {
-                let (objects, now) = ([one.into_object()], Timestamp::now());
+                let (objects, now) = ([one.into_object()], self.now());
                 let mut table = table::render(kind, &objects, self.include, false, now);
                 self.fill_row(kind, &mut table["rows"][0]);
                 table["rows"][0].take()
@@ -309,7 +319,13 @@ mod tests {
     use api::{Key, kinds};
 
     fn format(form: Form) -> ResponseFormat {
-        ResponseFormat { encoding: Encoding::JSON, form, include: Include::Metadata, beta: false }
+        ResponseFormat {
+            encoding: Encoding::JSON,
+            form,
+            include: Include::Metadata,
+            beta: false,
+            at: None,
+        }
     }
 
     fn pod() -> Object {

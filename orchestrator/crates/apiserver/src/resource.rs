@@ -91,7 +91,7 @@ fn in_own_group(kind: &Kind, mut status: Status) -> Status {
 }
 
 /// Refuses paths that no object of the kind can have, and verbs that the kind does not know.
-fn check_scope(kind: &Kind, request: &AuthorizedRequest) -> Result<(), Status> {
+pub(super) fn check_scope(kind: &Kind, request: &AuthorizedRequest) -> Result<(), Status> {
     let target = &request.target;
     // A namespace's own path looks like one in a namespace.
     let within = target.namespace.is_some() && kind != &*NAMESPACE;

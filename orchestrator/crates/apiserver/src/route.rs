@@ -7,6 +7,7 @@
 //!   namespaces/NAME[/status|/finalize]             the namespace object itself
 //! /orchestrator/v1/summaries/{pods,nodes}          what every node may read of them
 //! /orchestrator/v1/usage/…                         the last day of their usage
+//! /orchestrator/v1/{at/TIME,history}/api…          the past of either; see `history.rs`
 //! ```
 //!
 //! A segment is percent-decoded once, here; one that decodes to something with a slash, or to `.`
@@ -21,6 +22,8 @@ pub(crate) enum Route {
     Version,
     /// `/orchestrator/v1/tunnel`.
     Tunnel,
+    /// `/orchestrator/v1/history`.
+    History,
     /// A page about this server.
     Page(Page),
     /// `/api`.
@@ -72,6 +75,17 @@ pub(crate) struct Target {
     pub(crate) summaries: bool,
     /// The path names the usage history, which is authorized as the resource in `metrics.k8s.io`.
     pub(crate) usage: bool,
+    /// The path asks for the past of the object or the collection.
+    pub(crate) past: Option<Past>,
+}
+
+/// What a path asks about the past.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Past {
+    /// The state at this time, which is not parsed yet.
+    At(String),
+    /// Who changed what when.
+    Changes,
 }
 
 /// Parses a request path.
@@ -127,6 +141,15 @@ fn parse(path: &str) -> Route {
             Route::Resource(Target { version, resource, summaries: true, ..Target::default() })
         }
         ["orchestrator", "v1", "usage", rest @ ..] => usage(rest),
+        ["orchestrator", "v1", "history"] => Route::History,
+        ["orchestrator", "v1", "history", rest @ ..] => past(rest, Past::Changes),
+        ["orchestrator", "v1", "at", time, rest @ ..] => past(rest, Past::At((*time).to_owned())),
+        parts => resource_path(parts),
+    }
+}
+
+fn resource_path(parts: &[&str]) -> Route {
+    match parts {
         ["api", version, rest @ ..] => target("", version, rest),
         ["apis", group, version, rest @ ..] => target(group, version, rest),
         _ => Route::Unknown,
@@ -138,6 +161,13 @@ fn usage(rest: &[&str]) -> Route {
     match target(super::resource_metrics::GROUP, "v1", rest) {
         Route::Resource(target) if is_served => Route::Resource(Target { usage: true, ..target }),
         _ => Route::Unknown,
+    }
+}
+
+fn past(parts: &[&str], past: Past) -> Route {
+    match resource_path(parts) {
+        Route::Resource(target) => Route::Resource(Target { past: Some(past), ..target }),
+        other => other,
     }
 }
 

@@ -216,6 +216,7 @@ impl Cluster {
         options.machine_ip = Some(setup.api_for_machines().ip());
         options.is_store_embedded = matches!(setup.config.store, StoreConfig::Embedded(_));
         options.identities = Some(follower.identity.subscribe());
+        options.history_retention = setup.options.history.retention();
         let api = apiserver::run_with(config, options, guard, stop);
         self.front.spawn("API server", &self.root, api);
 

@@ -30,6 +30,7 @@ mod deprecated;
 pub mod down;
 mod exposure;
 pub mod footprint;
+mod history_flags;
 mod host;
 mod host_watch;
 pub mod joining;

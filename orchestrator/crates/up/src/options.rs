@@ -4,6 +4,7 @@
 use std::net::Ipv4Addr;
 
 pub use crate::addons::ManifestOptions;
+pub use crate::history_flags::HistoryOptions;
 
 /// Further flags of `up`.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -33,6 +34,8 @@ pub struct UpOptions {
     pub snapshots: crate::snapshot::SnapshotOptions,
     #[command(flatten)]
     pub manifests: ManifestOptions,
+    #[command(flatten)]
+    pub history: HistoryOptions,
     /// The names of the given flags that only a master uses. A node warns of them.
     #[arg(skip)]
     pub given_for_masters: Vec<String>,

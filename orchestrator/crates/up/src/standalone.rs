@@ -14,7 +14,7 @@ use super::data_dir::DataDir;
 use super::footprint::Footprint;
 use super::network::{DnsOptions, ResolverOptions};
 use super::node::{self, KubeletSetup, NodeKeys};
-use super::options::KubeletOptions;
+use super::options::{HistoryOptions, KubeletOptions};
 use super::ranges::{Ranges, RequestedRanges};
 use super::record::{NodeTrace, Record};
 use super::signals::{ShutdownMode, Signals};
@@ -51,8 +51,13 @@ impl Component {
     }
 }
 
-/// Runs the API server alone.
+/// [`apiserver_with`] the default options.
 pub fn apiserver(args: &args::Apiserver) -> anyhow::Result<()> {
+    apiserver_with(args, &HistoryOptions::default())
+}
+
+/// Runs the API server alone.
+pub fn apiserver_with(args: &args::Apiserver, history: &HistoryOptions) -> anyhow::Result<()> {
     let (ranges, _) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     let address = SocketAddr::new(args.api_address, args.api_port);
     run(&args.component, Some(ranges), async |component| {
@@ -65,6 +70,7 @@ pub fn apiserver(args: &args::Apiserver) -> anyhow::Result<()> {
         let stop = component.tasks.token();
         let mut options = apiserver::Options::default();
         options.registrar = Some(crate::joining::JoinOptions::default().registrar(&pki)?);
+        options.history_retention = history.retention();
         let api = apiserver::run_with(config, options, Box::new(|validator| validator), stop);
         component.tasks.spawn("API server", &component.tasks, api);
         Ok(())

@@ -10,7 +10,7 @@ const OF_CLUSTER: [&str; 5] = ["masters", "nodes", "config", "data-dir", "kubeco
 const OF_ONE_MACHINE: [&str; 6] =
     ["node-name", "node-ip", "api-address", "join", "token", "token-file"];
 /// Flags of the control plane, and settings that nodes learn when they join.
-const OF_MASTERS: [&str; 21] = [
+const OF_MASTERS: [&str; 22] = [
     "api-*",
     "node-monitor-*",
     "tls-san",
@@ -19,6 +19,7 @@ const OF_MASTERS: [&str; 21] = [
     "store-*",
     "etcd-*",
     "compaction-interval",
+    "history-retention",
     "secrets-encryption",
     "manifests-dir",
     "no-node",

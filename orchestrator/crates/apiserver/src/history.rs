@@ -1,0 +1,193 @@
+//! The past of objects, from the registry's [`History`](registry::history::History).
+//!
+//! ```text
+//! /orchestrator/v1/history          the times that can be read
+//! /orchestrator/v1/at/TIME/PATH     the get or the list PATH, as it was then
+//! /orchestrator/v1/history/PATH     who changed which fields of the object PATH when
+//! ```
+//!
+//! The last two are authorized and audited as PATH itself, with today's roles. Those of a namespace
+//! reach back only to its creation, and a node reads no history at all: it may read a Secret only
+//! while one of its pods needs it.
+
+use http::header::USER_AGENT;
+use http::request::Parts;
+use http::{Response, StatusCode};
+use jiff::Timestamp;
+use serde_json::json;
+
+use super::dispatch::{AuthorizedRequest, Server, is_read};
+use super::negotiate::Form;
+use super::present::ResponseFormat;
+use super::respond::{self, Body, Encoding};
+use super::route::{Past, Route, Target};
+use super::{list, options, resource};
+use api::rbac::Attributes;
+use api::{Kind, Status, time};
+use registry::history::{Changes, ChangesOptions, Sender};
+use registry::{Actor, ContinueToken, ListOptions, Part};
+
+/// The authenticated user of an impersonated request, among the request's extensions.
+#[derive(Debug, Clone)]
+pub(crate) struct Impersonator(pub(crate) String);
+
+/// What the writes of a request are stamped with.
+pub(crate) fn sender(actor: &Actor, head: &mut Parts) -> Sender {
+    Sender {
+        user: actor.user.clone(),
+        impersonator: head.extensions.remove::<Impersonator>().map(|it| it.0),
+        program: options::product(head.headers.get(USER_AGENT)),
+    }
+}
+
+/// `/orchestrator/v1/history`, for every user.
+pub(crate) async fn window(
+    server: &Server,
+    actor: &Actor,
+    head: &Parts,
+) -> Result<Response<Body>, Status> {
+    if !is_read(&head.method) {
+        return Err(Status::no_such_method());
+    }
+    check_available(server, actor)?;
+    let oldest = server.history.oldest().await?;
+    let window = json!({
+        "now": time::micros(Timestamp::now()),
+        "oldest": time::micros(oldest),
+        "retentionSeconds": server.history.retention().as_secs(),
+    });
+    Ok(respond::value(StatusCode::OK, &window, Encoding::JSON))
+}
+
+/// Refuses a request for the past that [`handle`] cannot answer, before it is routed elsewhere.
+pub(crate) fn admit(
+    server: &Server,
+    actor: &Actor,
+    route: &Route,
+    verb: &str,
+) -> Result<(), Status> {
+    let Route::Resource(target @ Target { past: Some(past), .. }) = route else { return Ok(()) };
+    check_available(server, actor)?;
+    let why = match (verb, &target.subresource) {
+        ("get" | "list", Some(part)) => format!("only whole objects have a history, not {part:?}"),
+        ("get" | "list", _) if server.aggregator.find(route).is_some() => {
+            format!("the group {} has no history: another server answers for it", target.group)
+        }
+        ("list", _) if *past == Past::Changes => "the path must name one object".to_owned(),
+        ("get" | "list", _) => return Ok(()),
+        ("watch", _) => "the past cannot be watched".to_owned(),
+        _ => return Err(Status::no_such_method()),
+    };
+    Err(Status::bad_request(why))
+}
+
+fn check_available(server: &Server, actor: &Actor) -> Result<(), Status> {
+    if actor.node().is_some() {
+        return Err(Status::forbidden_path("nodes cannot read history"));
+    }
+    if server.history.retention().is_zero() {
+        return Err(Status::expired("this cluster keeps no history: --history-retention is 0"));
+    }
+    Ok(())
+}
+
+/// Answers a request that was admitted.
+pub(crate) async fn handle(
+    server: &Server,
+    request: AuthorizedRequest,
+) -> Result<Response<Body>, Status> {
+    let Target { group, version, resource, past, .. } = &request.target;
+    let kinds = server.registry.catalog().now();
+    let kind = kinds.find(group, version, resource).filter(|kind| kind.served);
+    let kind = kind.ok_or_else(|| {
+        let why = format!(
+            "{resource:?} have no history: they are not stored here, or their definition is gone"
+        );
+        Status::new(404, "NotFound", why)
+    })?;
+    resource::check_scope(kind, &request)?;
+    let first_revision = first_revision(server, &request).await?;
+    let Some(Past::At(text)) = past else {
+        return changes(server, kind, &request, first_revision).await;
+    };
+    let at = parse_time(text)?;
+    if request.query.get("resourceVersion").is_some_and(|version| version != "0") {
+        return Err(Status::bad_request("a time and a resourceVersion exclude each other"));
+    }
+    match read_at(server, kind, &request, at, first_revision).await {
+        Err(status) if status.is_expired() => Err(server.history.gone(at).await),
+        done => done,
+    }
+}
+
+/// The first revision that the user may read. A right in one namespace does not reach into an
+/// earlier namespace of the same name.
+async fn first_revision(server: &Server, request: &AuthorizedRequest) -> Result<i64, Status> {
+    let Target { group, resource, namespace: Some(namespace), name, .. } = &request.target else {
+        return Ok(0);
+    };
+    let name = name.as_deref().unwrap_or_default();
+    let everywhere = Attributes { verb: request.verb, group, resource, name, ..Default::default() };
+    if server.authorizer.decide(&request.actor, &everywhere).await?.allowed {
+        return Ok(0);
+    }
+    server.history.namespace_revision(namespace).await
+}
+
+async fn read_at(
+    server: &Server,
+    kind: &Kind,
+    request: &AuthorizedRequest,
+    at: Timestamp,
+    first_revision: i64,
+) -> Result<Response<Body>, Status> {
+    let format = ResponseFormat::of_part(request, kind, Part::Main)?.at(at);
+    if request.verb == "get" {
+        let (key, revision) =
+            (resource::key(kind, request)?, server.history.revision_at(at).await?);
+        if revision < first_revision {
+            return Err(Status::not_found(kind, &key.name));
+        }
+        let object = server.history.get(kind, &key, revision).await?;
+        return Ok(respond::value(StatusCode::OK, &format.one(kind, object), format.encoding));
+    }
+    let options = ListOptions { cached: false, ..options::list(kind, &request.query)? };
+    let revision = match options.continue_token.as_deref().map(ContinueToken::decode).transpose()? {
+        Some(ContinueToken { revision: revision @ 1.., .. }) => revision,
+        _ => server.history.revision_at(at).await?,
+    };
+    // A namespace is empty at the revision of its creation.
+    let (namespace, revision) = (request.target.namespace.as_deref(), revision.max(first_revision));
+    let listing = server.history.listing(kind, namespace, &options, revision).await?;
+    list::send(server, kind, listing, format).await
+}
+
+async fn changes(
+    server: &Server,
+    kind: &Kind,
+    request: &AuthorizedRequest,
+    first_revision: i64,
+) -> Result<Response<Body>, Status> {
+    let (query, (_, encoding)) = (&request.query, request.form(&[Form::Object])?);
+    let number = |name| query.number(name).map_err(|why| Status::bad_request(why.to_string()));
+    let options = ChangesOptions {
+        limit: number("limit")?.and_then(|limit| limit.try_into().ok()).unwrap_or(0),
+        since: query.get("sinceTime").map(parse_time).transpose()?,
+        first_revision,
+        from: number("continue")?.map(|revision| revision.max(1)),
+        without_status: query.get("status").is_some() && !query.flag("status"),
+    };
+    let key = resource::key(kind, request)?;
+    let Changes { items, next } = server.history.changes(kind, &key, &options).await?;
+    let mut page = json!({"complete": items.last().is_some_and(|last| last["type"] == "ADDED")});
+    page["items"] = items.into();
+    if let Some(next) = next {
+        page["continue"] = next.to_string().into();
+    }
+    Ok(respond::value(StatusCode::OK, &page, encoding))
+}
+
+fn parse_time(text: &str) -> Result<Timestamp, Status> {
+    let why = || format!("{text:?} is no time in the form 2006-01-02T15:04:05Z");
+    time::parse(text).ok_or_else(|| Status::bad_request(why()))
+}
