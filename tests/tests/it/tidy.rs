@@ -247,8 +247,18 @@ const LAYERS: [&[&str]; 8] = [
         "ctl",
         "dashboard",
     ],
-    &["client", "shim", "pod-network", "kubeconfig", "streams", "backup", "join", "tunnel", "log-sink"],
-    &["registry", "images", "cgroupfs", "apiclient", "object-files", "log-archive"],
+    &[
+        "client",
+        "shim",
+        "pod-network",
+        "apiclient",
+        "streams",
+        "backup",
+        "join",
+        "tunnel",
+        "log-sink",
+    ],
+    &["registry", "images", "cgroupfs", "kubeconfig", "object-files", "log-archive"],
     &["etcd", "pki", "rest", "metrics"],
     &["api", "tasks"],
     &["logging"],
@@ -395,6 +405,7 @@ fn only_named_files_run_programs() {
         "orchestrator/crates/kubelet/src/host/apparmor.rs",
         "orchestrator/crates/up/src/local/machine.rs",
         "orchestrator/crates/up/src/signals.rs",
+        "orchestrator/crates/dashboard/src/browser.rs",
     ];
     let builds = ["orchestrator/crates/images/build.rs"];
     forbid(&["Command::new"], &["orchestrator/crates/"], &[&runners[..], &builds].concat());

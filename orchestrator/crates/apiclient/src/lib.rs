@@ -1,1 +1,21 @@
-//! The Kubernetes API with the user's kubeconfig, for the command line and the dashboard.
+//! The Kubernetes API as a user sees it, for the command line and the dashboard.
+//!
+//! `options` finds the user's kubeconfig, `client` makes requests with it, and `discovery` turns the
+//! words that users type into resources. Errors and YAML read as kubectl's.
+
+mod client;
+mod discovery;
+mod error;
+mod lines;
+mod options;
+mod resource;
+mod yaml;
+
+pub use client::{Client, JSON, TABLE};
+pub use discovery::Discovery;
+pub use error::Error;
+pub use kube::client::Body;
+pub use lines::Lines;
+pub use options::Options;
+pub use resource::{Resource, escape, with_query};
+pub use yaml::to_yaml;

@@ -1,0 +1,219 @@
+//! Requests to one API server.
+
+use std::collections::BTreeSet;
+use std::io::Write as _;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, RETRY_AFTER, USER_AGENT, WARNING};
+use http::{HeaderMap, HeaderValue, Method, Request, Response};
+use http_body_util::BodyExt as _;
+use kube::Config;
+use serde_json::Value;
+
+use crate::error::root_cause;
+use crate::{Body, Error, Lines, Options};
+
+pub const JSON: &str = "application/json";
+/// Asks for the columns of `kubectl get`.
+pub const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
+
+const AGENT: &str = concat!("orchestrator/", env!("CARGO_PKG_VERSION"));
+/// How often a request is repeated for which the server says `Retry-After`.
+const RETRIES_MAX: u32 = 10;
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
+
+/// Cheap to clone; clones share their connections.
+#[derive(Clone)]
+pub struct Client {
+    kube: kube::Client,
+    config: Arc<Config>,
+    context: String,
+    timeout: Option<Duration>,
+    authorization: Option<HeaderValue>,
+    /// The warnings that have been printed; `None` prints none.
+    warned: Option<Arc<Mutex<BTreeSet<String>>>>,
+}
+
+impl Client {
+    /// Reads the kubeconfig. The server's warnings go to standard error, each once.
+    #[tasks::boxed]
+    pub async fn connect(options: &Options) -> Result<Self, Error> {
+        let (config, context) = options.load().await?;
+        let client = Self::new(config, context)?;
+        Ok(Self { timeout: options.request_timeout, warned: Some(Arc::default()), ..client })
+    }
+
+    /// The settings that [`Client::connect`] would use, and the name of their context.
+    #[tasks::boxed]
+    pub async fn settings(options: &Options) -> Result<(Config, String), Error> {
+        options.load().await
+    }
+
+    /// A client that prints nothing.
+    pub fn new(mut config: Config, context: String) -> Result<Self, Error> {
+        // kube would repeat even a write that timed out, and for hours.
+        config.default_retry = false;
+        config.headers = vec![(USER_AGENT, HeaderValue::from_static(AGENT))];
+        let kube = kube::Client::try_from(config.clone())
+            .map_err(|error| Error::Other(format!("context {context:?}: {error}")))?;
+        let config = Arc::new(config);
+        Ok(Self { kube, config, context, timeout: None, authorization: None, warned: None })
+    }
+
+    /// The same connections, with this `Authorization` on each request.
+    pub fn with_authorization(&self, authorization: HeaderValue) -> Self {
+        Self { authorization: Some(authorization), ..self.clone() }
+    }
+
+    /// That of `--namespace`, or else of the context.
+    pub fn namespace(&self) -> &str {
+        &self.config.default_namespace
+    }
+
+    pub fn context(&self) -> &str {
+        &self.context
+    }
+
+    /// The server's URL, without a final slash.
+    pub fn server(&self) -> String {
+        self.config.cluster_url.to_string().trim_end_matches('/').to_owned()
+    }
+
+    pub fn kube(&self) -> &kube::Client {
+        &self.kube
+    }
+
+    /// The response, whatever its status code.
+    #[tasks::boxed]
+    pub async fn send(&self, mut request: Request<Bytes>) -> Result<Response<Body>, Error> {
+        self.authorize(request.headers_mut());
+        let mut retries = 0;
+        loop {
+            let response = self.kube.send(request.clone().map(Body::from));
+            let response = self.in_time(response).await?;
+            self.warn(response.headers());
+            match retry_after(&response) {
+                Some(pause) if retries < RETRIES_MAX => tokio::time::sleep(pause).await,
+                _ => return Ok(response),
+            }
+            retries += 1;
+        }
+    }
+
+    /// The body of a successful response, as it arrives.
+    #[tasks::boxed]
+    pub async fn open(&self, request: Request<Bytes>) -> Result<Body, Error> {
+        let (head, body) = self.send(request).await?.into_parts();
+        if head.status.is_success() {
+            return Ok(body);
+        }
+        Err(Error::of_response(head.status, &self.collect(body).await?))
+    }
+
+    /// The whole of a body.
+    #[tasks::boxed]
+    pub async fn collect(&self, body: Body) -> Result<Bytes, Error> {
+        Ok(self.in_time(body.collect()).await?.to_bytes())
+    }
+
+    #[tasks::boxed]
+    pub async fn get(&self, path: &str, accept: &str) -> Result<Value, Error> {
+        self.value(Request::get(path).header(ACCEPT, accept).body(Bytes::new())).await
+    }
+
+    #[tasks::boxed]
+    pub async fn json(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, Error> {
+        let body = body.map(Value::to_string).unwrap_or_default();
+        let request = Request::builder().method(method).uri(path).header(ACCEPT, JSON);
+        self.value(request.header(CONTENT_TYPE, JSON).body(body.into())).await
+    }
+
+    /// `media` is the type of the patch, such as `application/merge-patch+json`.
+    #[tasks::boxed]
+    pub async fn patch(&self, path: &str, media: &str, patch: &Value) -> Result<Value, Error> {
+        let request = Request::patch(path).header(ACCEPT, JSON).header(CONTENT_TYPE, media);
+        self.value(request.body(patch.to_string().into())).await
+    }
+
+    /// Starts a GET whose response is read line by line.
+    #[tasks::boxed]
+    pub async fn lines(&self, path: &str, accept: &str) -> Result<Lines, Error> {
+        let request = Request::get(path).header(ACCEPT, accept).body(Bytes::new());
+        Ok(Lines::new(self.open(request.map_err(malformed)?).await?, self.server()))
+    }
+
+    /// Opens the WebSocket of an `exec` or `attach` path.
+    #[tasks::boxed]
+    pub async fn websocket(&self, path: &str) -> Result<kube::client::Connection, Error> {
+        let mut request = Request::get(path).body(Vec::new()).map_err(malformed)?;
+        self.authorize(request.headers_mut());
+        self.in_time(self.kube.connect(request)).await
+    }
+
+    /// The error for one that a call of [`Client::kube`] has returned.
+    pub fn error(&self, error: &kube::Error) -> Error {
+        match error {
+            kube::Error::Api(status) => {
+                Error::Status(Box::new(serde_json::to_value(status).unwrap_or_default()))
+            }
+            kube::Error::HyperError(_) | kube::Error::Service(_) => {
+                Error::Unreachable { server: self.server(), cause: root_cause(error) }
+            }
+            _ => Error::Other(error.to_string()),
+        }
+    }
+
+    async fn value(&self, request: http::Result<Request<Bytes>>) -> Result<Value, Error> {
+        let body = self.collect(self.open(request.map_err(malformed)?).await?).await?;
+        serde_json::from_slice(&body)
+            .map_err(|error| Error::Other(format!("the server's answer is not JSON: {error}")))
+    }
+
+    async fn in_time<T>(&self, work: impl Future<Output = kube::Result<T>>) -> Result<T, Error> {
+        let limit = self.timeout.filter(|limit| !limit.is_zero()).unwrap_or(Duration::MAX);
+        let done = tokio::time::timeout(limit, work).await.map_err(|_| Error::Unreachable {
+            server: self.server(),
+            cause: format!("no answer within {limit:?}"),
+        })?;
+        done.map_err(|error| self.error(&error))
+    }
+
+    fn authorize(&self, headers: &mut HeaderMap) {
+        headers.extend(self.authorization.clone().map(|value| (AUTHORIZATION, value)));
+    }
+
+    fn warn(&self, headers: &HeaderMap) {
+        let Some(warned) = &self.warned else { return };
+        let mut warned = warned.lock().unwrap_or_else(PoisonError::into_inner);
+        for text in headers.get_all(WARNING).iter().filter_map(warning_text) {
+            if warned.insert(text.clone()) {
+                let _ = writeln!(std::io::stderr(), "Warning: {text}");
+            }
+        }
+    }
+}
+
+/// The text of `299 - "text"`.
+fn warning_text(header: &HeaderValue) -> Option<String> {
+    let header = String::from_utf8_lossy(header.as_bytes());
+    let (_, quoted) = header.strip_prefix("299 ")?.split_once(' ')?;
+    let text: String = serde_json::from_str(quoted).ok()?;
+    Some(text.replace(char::is_control, " "))
+}
+
+fn retry_after(response: &Response<Body>) -> Option<Duration> {
+    let seconds = response.headers().get(RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
+    let may_pass = response.status() == 429 || response.status().is_server_error();
+    may_pass.then(|| Duration::from_secs(seconds).min(RETRY_AFTER_MAX))
+}
+
+fn malformed(error: http::Error) -> Error {
+    Error::Other(format!("cannot make the request: {error}"))
+}
