@@ -1,1 +1,171 @@
-//! The dashboard: its pages, and the server that connects them to the API.
+//! `orchestrator dashboard`: the pages of `assets/`, and the server that connects them to the API.
+//!
+//! The server is a client with the user's kubeconfig, on a port of its own. On the API server's port a
+//! browser would warn of the certificate, and any pod could serve scripts on the same origin.
+//!
+//! `routes` answers requests, after `guard` and `login` have let them in. `socket` carries all
+//! watches, logs and terminals of a page, because a browser opens only six connections to a host.
+
+mod assets;
+mod browser;
+mod diff;
+mod guard;
+mod login;
+mod routes;
+mod screen;
+mod socket;
+mod terminal;
+mod upstream;
+
+use std::convert::Infallible;
+use std::io::{ErrorKind, IsTerminal as _, Write as _};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tasks::Tasks;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Semaphore;
+
+use assets::Assets;
+use login::Logins;
+use routes::Server;
+use upstream::Upstream;
+
+/// A fixed port, so that addresses of pages stay valid from one start to the next.
+const PORT: u16 = 8090;
+const CONNECTIONS_MAX: usize = 512;
+
+const EXAMPLES: &str = "\
+Examples:
+  orchestrator dashboard                       open it in this machine's browser
+  ssh -tL 8090:localhost:8090 HOST orchestrator dashboard
+                                               from another machine; open the address that it prints
+  orchestrator dashboard --token-login --listen 0.0.0.0:8090
+                                               for a team, behind a proxy or an Ingress with TLS";
+
+/// The flags of `orchestrator dashboard`.
+#[derive(Debug, clap::Args)]
+#[group(id = "dashboard")]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Where to listen, by plain HTTP [default: 127.0.0.1:8090, or a free port if that is taken]
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    listen: Option<SocketAddr>,
+    /// Only print the address; start no browser
+    #[arg(long)]
+    no_open: bool,
+    /// Use none of the kubeconfig's credentials: each user logs in with a token of the cluster
+    #[arg(long, conflicts_with_all = ["token", "impersonate"])]
+    token_login: bool,
+    /// Serve the pages from this folder, to work on them without a build
+    #[arg(long, value_name = "DIR", hide = true)]
+    assets: Option<PathBuf>,
+    #[command(flatten)]
+    connection: apiclient::Options,
+}
+
+impl Args {
+    /// Serves until SIGINT or SIGTERM.
+    pub fn run(self) -> anyhow::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let done = runtime.block_on(self.serve());
+        // The read of standard input may still be waiting.
+        runtime.shutdown_background();
+        done
+    }
+
+    async fn serve(self) -> anyhow::Result<()> {
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let upstream = Upstream::connect(self.connection, self.token_login).await?;
+        let listener = listen(self.listen).await?;
+        let server = Arc::new(Server {
+            upstream,
+            logins: (!self.token_login).then(Logins::default),
+            assets: self.assets.map_or(Assets::Embedded, Assets::Folder),
+            tasks: Tasks::new(),
+        });
+        tokio::select! {
+            never = announce(&server, listener.local_addr()?, !self.no_open) => match never {},
+            never = accept(&server, &listener) => match never {},
+            never = server.upstream.keep_connected() => match never {},
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+        server.tasks.stop();
+        Ok(())
+    }
+}
+
+async fn listen(address: Option<SocketAddr>) -> anyhow::Result<TcpListener> {
+    let wanted = address.unwrap_or_else(|| (Ipv4Addr::LOCALHOST, PORT).into());
+    let listener = match TcpListener::bind(wanted).await {
+        Err(error) if address.is_none() && error.kind() == ErrorKind::AddrInUse => {
+            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await
+        }
+        listener => listener,
+    };
+    listener.with_context(|| format!("cannot listen on {wanted}; choose another with --listen"))
+}
+
+/// Prints the address and opens it. On a terminal, each Enter prints a new one.
+async fn announce(server: &Server, address: SocketAddr, open: bool) -> Infallible {
+    let print = |text: &str| _ = writeln!(std::io::stdout(), "{text}");
+    let client = server.upstream.link().client;
+    print(&format!("The dashboard of context {:?} ({}):", client.context(), client.server()));
+    let Some(logins) = &server.logins else {
+        print(&format!("  http://{address}/\nEach user logs in with a token. Ctrl-C stops it."));
+        return std::future::pending().await;
+    };
+    let url = || format!("http://{address}/#code={}", logins.new_code(jiff::Timestamp::now()));
+    let (first, minutes) = (url(), login::CODE_LIFE.as_mins());
+    print(&format!("  {first}\nThis address logs in once, within {minutes} minutes."));
+    if !address.ip().is_loopback() {
+        print("Warning: the connection is not encrypted; `ssh -L` is the safe way from elsewhere.");
+    }
+    if open && let Err(reason) = browser::open(&first) {
+        print(&format!("Open it in a browser ({reason})."));
+    }
+    // A job in the background would be stopped by a read of its terminal.
+    let foreground = nix::unistd::tcgetpgrp(std::io::stdin());
+    if std::io::stdin().is_terminal() && foreground == Ok(nix::unistd::getpgrp()) {
+        print("Enter prints a new address, and Ctrl-C stops the dashboard.");
+        let read_line = || std::io::stdin().read_line(&mut String::new());
+        while let Ok(Ok(1..)) = tokio::task::spawn_blocking(read_line).await {
+            print(&format!("  {}", url()));
+        }
+    }
+    std::future::pending().await
+}
+
+async fn accept(server: &Arc<Server>, listener: &TcpListener) -> Infallible {
+    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        let slot = Arc::new(Arc::clone(&slots).acquire_owned().await.expect("it is never closed"));
+        let Ok((stream, _)) = listener.accept().await else {
+            // Most likely the process has no file descriptor left.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        let _ = stream.set_nodelay(true);
+        let shared = Arc::clone(server);
+        let service = service_fn(move |mut request: http::Request<_>| {
+            // A WebSocket keeps the slot with its request.
+            request.extensions_mut().insert(Arc::clone(&slot));
+            let server = Arc::clone(&shared);
+            async move { Ok::<_, Infallible>(server.answer(request).await) }
+        });
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .serve_connection(TokioIo::new(stream), service)
+            .with_upgrades();
+        server.tasks.spawn_transient(Box::pin(async move { _ = connection.await }));
+    }
+}

@@ -1,0 +1,255 @@
+//! Answers the browser's requests.
+//!
+//! | path | answer |
+//! |---|---|
+//! | `/-/config`, `/-/login` | how to log in; the key for a code. All below need the key |
+//! | `/-/context`, `/-/code` | the kubeconfig's context; a code for another browser |
+//! | `/-/k8s/PATH` | the API |
+//! | `/-/socket` | the WebSocket of [`crate::socket`] |
+//! | `/-/yaml`, `/-/diff` | an object as YAML; the difference of two texts |
+//! | any other | a file of [`crate::assets`] |
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::Status;
+use apiclient::{Error, JSON};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use http::header::{self, HeaderName, HeaderValue};
+use http::{HeaderMap, Request, Response, StatusCode};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Incoming;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use tasks::Tasks;
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+
+use crate::assets::Assets;
+use crate::login::Logins;
+use crate::upstream::{Link, Upstream};
+use crate::{diff, guard, socket};
+
+/// Two texts of the largest object.
+const BODY_BYTES_MAX: usize = 8 << 20;
+const LOGIN_BYTES_MAX: usize = 1024;
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+const PROTOCOL: &str = "dashboard.v1";
+/// A browser cannot give a WebSocket headers, so the key follows this as a second sub-protocol.
+const KEY_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
+
+type Answer = Response<UnsyncBoxBody<Bytes, kube::Error>>;
+
+pub(crate) struct Server {
+    pub(crate) upstream: Upstream,
+    /// `None` if users log in with their own tokens.
+    pub(crate) logins: Option<Logins>,
+    pub(crate) assets: Assets,
+    pub(crate) tasks: Tasks,
+}
+
+/// A browser that has logged in.
+#[derive(Clone)]
+pub(crate) struct User {
+    server: Arc<Server>,
+    /// The `Authorization` of a user with a token.
+    token: Option<HeaderValue>,
+}
+
+impl User {
+    /// The present connection, with this user's rights.
+    pub(crate) fn link(&self) -> Link {
+        let mut link = self.server.upstream.link();
+        if let Some(token) = &self.token {
+            link.client = link.client.with_authorization(token.clone());
+        }
+        link
+    }
+
+    pub(crate) fn tasks(&self) -> &Tasks {
+        &self.server.tasks
+    }
+
+    /// Has the API server check a token, before we work for its holder.
+    async fn verify(&self) -> Result<(), Error> {
+        if self.token.is_some() {
+            let link = self.link();
+            link.unless_lost(link.client.get("/api", JSON)).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Server {
+    pub(crate) async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Answer {
+        let mut answer = self.route(request).await.unwrap_or_else(|error| {
+            let status = error.to_status();
+            let code = status["code"].as_u64().and_then(|code| u16::try_from(code).ok());
+            let code = code.and_then(|code| StatusCode::from_u16(code).ok());
+            let mut answer = whole(status.to_string(), JSON);
+            *answer.status_mut() = code.unwrap_or(StatusCode::BAD_GATEWAY);
+            answer
+        });
+        for (name, value) in [
+            (header::CONTENT_SECURITY_POLICY, guard::CONTENT_SECURITY_POLICY),
+            (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+            (header::REFERRER_POLICY, "no-referrer"),
+            (header::CACHE_CONTROL, "no-store"),
+        ] {
+            answer.headers_mut().insert(name, HeaderValue::from_static(value));
+        }
+        answer
+    }
+
+    async fn route(self: Arc<Self>, request: Request<Incoming>) -> Result<Answer, Error> {
+        // Without rights of our own, a foreign site gains nothing, and an Ingress may use any name.
+        if self.logins.is_some() && !guard::is_local_host(text(request.headers(), &header::HOST)) {
+            let message = "open the dashboard by its address or as localhost, or use --token-login";
+            return Err(Status::forbidden_path(message).into());
+        }
+        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+        let Some(route) = path.strip_prefix("/-/") else {
+            let asset = self.assets.get(&path).filter(|_| method.is_safe());
+            let (content, media) = asset.ok_or_else(Status::no_such_path)?;
+            return Ok(whole(content, media));
+        };
+        let value = match (method.as_str(), route, &self.logins) {
+            ("GET", "config", Some(_)) => json!({"login": "code"}),
+            ("GET", "config", None) => json!({"login": "token"}),
+            ("POST", "login", Some(logins)) => {
+                let body = read_json(request, LOGIN_BYTES_MAX).await?;
+                let key =
+                    logins.redeem(body["code"].as_str().unwrap_or_default(), Timestamp::now());
+                let spent = || Status::new(401, "Unauthorized", "this code is used or has expired");
+                json!({"key": key.ok_or_else(spent)?})
+            }
+            _ => return self.user(request.headers())?.route(route, request).await,
+        };
+        Ok(whole(value.to_string(), JSON))
+    }
+
+    fn user(self: &Arc<Self>, headers: &HeaderMap) -> Result<User, Status> {
+        let offered = text(headers, &header::SEC_WEBSOCKET_PROTOCOL).split(',');
+        let of_socket = offered.filter_map(|protocol| {
+            let key = URL_SAFE_NO_PAD.decode(protocol.trim().strip_prefix(KEY_PROTOCOL)?).ok()?;
+            String::from_utf8(key).ok()
+        });
+        let of_header = text(headers, &header::AUTHORIZATION).strip_prefix("Bearer ");
+        let key = of_header.map(str::to_owned).into_iter().chain(of_socket).next();
+        let key = key.filter(|key| !key.trim().is_empty()).ok_or_else(Status::unauthorized)?;
+        let token = match &self.logins {
+            Some(logins) if logins.is_key(&key) => None,
+            Some(_) => return Err(Status::unauthorized()),
+            None => Some(format!("Bearer {key}").try_into().map_err(|_| Status::unauthorized())?),
+        };
+        Ok(User { server: Arc::clone(self), token })
+    }
+}
+
+impl User {
+    async fn route(self, route: &str, request: Request<Incoming>) -> Result<Answer, Error> {
+        if route.starts_with("k8s/") {
+            return self.forward(request).await;
+        }
+        self.verify().await?;
+        let value = match (request.method().as_str(), route, &self.server.logins) {
+            ("GET", "socket", _) => return Ok(self.upgrade(request)?),
+            ("GET", "context", _) => {
+                let client = self.link().client;
+                let (context, namespace) = (client.context(), client.namespace());
+                json!({"context": context, "namespace": namespace, "server": client.server()})
+            }
+            ("POST", "code", Some(logins)) => json!({"code": logins.new_code(Timestamp::now())}),
+            ("POST", "yaml", _) => {
+                let object = read_json(request, BODY_BYTES_MAX).await?;
+                return Ok(whole(apiclient::to_yaml(&object), "application/yaml"));
+            }
+            ("POST", "diff", _) => {
+                let texts = read_json(request, BODY_BYTES_MAX).await?;
+                let text = |name| texts[name].as_str().unwrap_or_default();
+                diff::hunks(text("before"), text("after"))
+            }
+            _ => return Err(Status::no_such_path().into()),
+        };
+        Ok(whole(value.to_string(), JSON))
+    }
+
+    async fn forward(&self, request: Request<Incoming>) -> Result<Answer, Error> {
+        let (head, body) = request.into_parts();
+        let path = head.uri.path_and_query().and_then(|path| path.as_str().strip_prefix("/-/k8s"));
+        let mut request = Request::new(read(body, BODY_BYTES_MAX).await?);
+        *request.method_mut() = head.method;
+        *request.uri_mut() = api_path(path.unwrap_or_default())?;
+        for name in [header::ACCEPT, header::CONTENT_TYPE] {
+            request
+                .headers_mut()
+                .extend(head.headers.get(&name).map(|value| (name, value.clone())));
+        }
+        let link = self.link();
+        let (head, body) = link.unless_lost(link.client.send(request)).await?.into_parts();
+        let mut answer = Response::new(body.boxed_unsync());
+        *answer.status_mut() = head.status;
+        let media = guard::harmless_media(text(&head.headers, &header::CONTENT_TYPE));
+        answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
+        for warning in head.headers.get_all(header::WARNING) {
+            answer.headers_mut().append(header::WARNING, warning.clone());
+        }
+        Ok(answer)
+    }
+
+    fn upgrade(self, mut request: Request<Incoming>) -> Result<Answer, Status> {
+        let headers = request.headers();
+        let origin = text(headers, &header::ORIGIN);
+        let is_ours = |host| guard::is_same_origin(origin, text(headers, &host));
+        if !is_ours(header::HOST) && !is_ours(HeaderName::from_static("x-forwarded-host")) {
+            return Err(Status::forbidden_path("the WebSocket is for the dashboard's own pages"));
+        }
+        let key = headers.get(header::SEC_WEBSOCKET_KEY);
+        let key = key.ok_or_else(|| Status::bad_request("this is the path of a WebSocket"))?;
+        let answer = Response::builder()
+            .status(StatusCode::SWITCHING_PROTOCOLS)
+            .header(header::CONNECTION, "Upgrade")
+            .header(header::UPGRADE, "websocket")
+            .header(header::SEC_WEBSOCKET_PROTOCOL, PROTOCOL)
+            .header(header::SEC_WEBSOCKET_ACCEPT, derive_accept_key(key.as_bytes()))
+            .body(UnsyncBoxBody::default());
+        self.tasks().clone().spawn_transient(Box::pin(async move {
+            if let Ok(upgraded) = hyper::upgrade::on(&mut request).await {
+                socket::serve(upgraded, &self).await;
+            }
+        }));
+        Ok(answer.expect("the headers are valid"))
+    }
+}
+
+/// The path, if the pages may ask the API for it.
+pub(crate) fn api_path(path: &str) -> Result<http::Uri, Status> {
+    let uri = path.parse().ok().filter(|_| guard::is_api_path(path));
+    uri.ok_or_else(|| Status::forbidden_path(format!("the dashboard does not pass on {path:?}")))
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+fn whole(content: impl Into<Bytes>, media: &'static str) -> Answer {
+    let body = Full::new(content.into()).map_err(|never| match never {});
+    let mut answer = Response::new(body.boxed_unsync());
+    answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
+    answer
+}
+
+async fn read(body: Incoming, bytes_max: usize) -> Result<Bytes, Status> {
+    match tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, bytes_max).collect()).await {
+        Ok(Ok(body)) => Ok(body.to_bytes()),
+        Ok(Err(error)) => Err(Status::bad_request(format!("cannot read the request: {error}"))),
+        Err(_) => Err(Status::bad_request("the request did not arrive in time")),
+    }
+}
+
+async fn read_json(request: Request<Incoming>, bytes_max: usize) -> Result<Value, Status> {
+    serde_json::from_slice(&read(request.into_body(), bytes_max).await?)
+        .map_err(|error| Status::bad_request(format!("the request is not JSON: {error}")))
+}
