@@ -14,8 +14,9 @@ const AFTER_HELP: &str = "\
 Getting started:
   sudo orchestrator up               start a whole cluster in this terminal
 In a second terminal:
-  kubectl apply -f orchestrator/examples/hello.yaml
-  kubectl get pods -o wide           three replicas behind a Service
+  orchestrator apply -f orchestrator/examples/hello.yaml
+  orchestrator get pods -o wide      three replicas behind a Service
+  orchestrator dashboard             the same in a browser
   sudo orchestrator status           whether the cluster is well, and if not why
   eval \"$(sudo orchestrator env)\"    then etcdctl, as root, reads the cluster's store
   sudo orchestrator down --purge     remove everything it made";
@@ -56,6 +57,10 @@ pub(super) enum Command {
     },
     /// Say whether the cluster is well, and if not why; exits with 0 if well, 1 if not, 3 if not running
     Status(Data),
+    #[command(flatten)]
+    Ctl(Box<ctl::Command>),
+    /// Open the cluster in a browser, with your own rights: what is wrong, objects, logs, terminals
+    Dashboard(Box<dashboard::Args>),
     /// Say what this machine lacks for `up` with these flags, and the remedy; exits with 1 if it is fatal
     #[command(with_sections())]
     Check {

@@ -19,7 +19,7 @@ const COMMANDS: &Table = &[
     ("server start", "use `orchestrator up`"),
     ("stop killall uninstall reset", "use `orchestrator down`; with --purge it deletes the data"),
     ("agent", "use `orchestrator up` with --join and --token"),
-    ("kubectl", "kubectl is not built in; install it, and `orchestrator up` writes its kubeconfig"),
+    ("kubectl", "leave that word out, as in `orchestrator get`; --help lists the commands"),
     ("crictl ctr", "there is no containerd; use `orchestrator image` for images, kubectl for pods"),
     ("etcd-snapshot", "use `orchestrator snapshot`"),
     ("certificate", "certificates renew themselves; `orchestrator status` shows when they end"),

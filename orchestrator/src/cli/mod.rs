@@ -13,6 +13,7 @@ mod help;
 pub mod image;
 mod init;
 mod k3s;
+mod kubectl;
 mod local;
 mod manual;
 mod service;
@@ -34,7 +35,8 @@ pub fn main() -> ExitCode {
     if init::is_needed() {
         return init::run().inspect_err(print_error).unwrap_or(ExitCode::FAILURE);
     }
-    let words: Vec<OsString> = std::env::args_os().collect();
+    let mut words: Vec<OsString> = std::env::args_os().collect();
+    kubectl::put_command_first(&mut words);
     let (args, sources) = match settings::parse(&words, settings::DEFAULT_FILE.as_ref()) {
         Ok(parsed) => parsed,
         // Help and version are "errors" of the parser too: it knows where each is printed.
@@ -67,6 +69,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Up { args, options, .. } => up::run_with(*args, &options),
         Command::Down { args, options } => up::down::run_with(&args, &options),
         Command::Status(args) => return up::status::run(&args),
+        Command::Ctl(command) => return Ok(command.run()),
+        Command::Dashboard(dashboard) => dashboard.run(),
         Command::Check { args, options } => return up::check::run(*args, &options),
         Command::Env(args) => env::run(&args),
         Command::Image(command) => command.run(),
@@ -103,7 +107,8 @@ fn version() -> anyhow::Result<()> {
 fn explain(failure: Failure, words: &[OsString]) -> String {
     match failure {
         Failure::Settings(message) => format!("error: {message}"),
-        Failure::Usage(error) => k3s::explain(&error, words)
+        Failure::Usage(error) => kubectl::explain(&error, words)
+            .or_else(|| k3s::explain(&error, words))
             .map_or_else(|| one_line(&error.to_string()), |hint| format!("error: {hint}")),
     }
 }
@@ -138,6 +143,8 @@ mod tests {
             (&["up", "--disable", "traefik"], "unknown flag --disable: use --no-ingress"),
             (&["up", "--disable=servicelb,traefik"], "--no-cloud-controller; use --no-ingress"),
             (&["up", "--kube-apiserver-arg=oidc-client-id=a"], "use --oidc-client-id"),
+            (&["rollout", "undo"], "unknown command \"rollout\": use `kubectl rollout`"),
+            (&["get", "pods", "--frob"], "unknown flag --frob: see `orchestrator get --help`"),
             (&["up", "-d", "/data"], "unknown flag -d: use --data-dir"),
         ] {
             let words = Vec::from_iter(["orchestrator"].iter().chain(words).map(OsString::from));

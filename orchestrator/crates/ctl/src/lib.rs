@@ -1,1 +1,49 @@
-//! get, describe, apply, logs and the other commands that users know from kubectl.
+//! The commands that users know from kubectl, with its words, flags and output.
+//!
+//! Each has a module with its flags and a `run`. They are clients of the Kubernetes API with the user's
+//! kubeconfig, and know nothing of the machine that they run on.
+
+use std::io::{ErrorKind, Write as _};
+use std::process::ExitCode;
+
+/// The sub-commands.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {}
+
+impl Command {
+    /// Runs the command, and prints its error.
+    pub fn run(self) -> ExitCode {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let done = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
+            let done = runtime.block_on(self.dispatch());
+            // A read of standard input may still be waiting.
+            runtime.shutdown_background();
+            done
+        });
+        done.unwrap_or_else(|error| {
+            if is_closed_pipe(&error) {
+                return ExitCode::SUCCESS;
+            }
+            print_error(&error);
+            ExitCode::FAILURE
+        })
+    }
+
+    async fn dispatch(self) -> anyhow::Result<ExitCode> {
+        match self {}
+    }
+}
+
+/// Prints an error as kubectl does. For a command that goes on after it.
+pub(crate) fn print_error(error: &anyhow::Error) {
+    use apiclient::Error::{Status, Unreachable};
+    let outermost = error.chain().next().and_then(|error| error.downcast_ref());
+    let prefix =
+        if matches!(outermost, Some(Status(_) | Unreachable { .. })) { "" } else { "error: " };
+    let _ = writeln!(std::io::stderr(), "{prefix}{error:#}");
+}
+
+/// Whether the reader of our output has left, as `head` does.
+fn is_closed_pipe(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<std::io::Error>().is_some_and(|io| io.kind() == ErrorKind::BrokenPipe)
+}

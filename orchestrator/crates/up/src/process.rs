@@ -489,10 +489,11 @@ fn print_ready(progress: &Progress, kubeconfig: &KubeconfigEntry, with_node: boo
     progress
         .print(&format!("The cluster is ready after {}. In a second terminal:", progress.total()));
     progress.print(&format!(
-        "  kubectl get nodes     context \"{context}\" in {} is current",
+        "  orchestrator get nodes    or kubectl; context \"{context}\" in {} is current",
         path.display()
     ));
-    progress.print("  orchestrator env      variables for etcdctl");
+    progress.print("  orchestrator dashboard    the cluster in a browser");
+    progress.print("  orchestrator env          variables for etcdctl");
     progress.print(if with_node {
         "Ctrl-C stops the pods and this process; pressed twice, the pods stay."
     } else {

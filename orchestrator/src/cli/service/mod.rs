@@ -120,6 +120,7 @@ fn install(system: &System, flags: Option<Vec<String>>) -> anyhow::Result<()> {
         print_line(
             "The cluster is ready. Unless the settings name another kubeconfig, run as root:",
         );
+        print_line(&format!("  orchestrator dashboard --kubeconfig {KUBECONFIG}"));
         print_line(&format!("  kubectl --kubeconfig {KUBECONFIG} get nodes"));
     }
     Ok(())

@@ -322,8 +322,9 @@ fn print_ready(progress: &Progress, KubeconfigEntry { path, context }: &Kubeconf
     }
     progress.print(&format!(
         "The cluster is ready after {total}. In a second terminal:\n  \
-         kubectl get nodes       context \"{context}\" in {path} is current\n  \
-         orchestrator machine    list, stop, start and enter machines\n\
+         orchestrator get nodes    or kubectl; context \"{context}\" in {path} is current\n  \
+         orchestrator dashboard    the cluster in a browser\n  \
+         orchestrator machine      list, stop, start and enter machines\n\
          Ctrl-C stops the pods and this process; pressed twice, the pods stay."
     ));
 }

@@ -1,0 +1,74 @@
+//! Helps those who type what they know from kubectl.
+
+use std::ffi::OsString;
+
+use clap::Subcommand as _;
+use clap::error::{ContextKind, ErrorKind};
+
+/// The commands of kubectl that we do not have.
+const COMMANDS: &str = "annotate api-resources api-versions attach auth autoscale cluster-info \
+    config cordon cp create debug drain edit events explain expose kustomize label patch \
+    port-forward proxy replace rollout run scale set taint top uncordon wait";
+
+/// Flags with a value that kubectl users put before the command, often by an alias.
+const LEADING: [&str; 6] = ["-n", "--namespace", "--context", "--kubeconfig", "--as", "--token"];
+
+/// Turns `-n NAME get pods` into `get -n NAME pods`. The first word is the program.
+pub(super) fn put_command_first(words: &mut [OsString]) {
+    let mut index = 1;
+    while let Some(word) = words.get(index).and_then(|word| word.to_str()) {
+        match word.split_once('=') {
+            Some((flag, _)) if LEADING.contains(&flag) => index += 1,
+            None if LEADING.contains(&word) => index += 2,
+            None if is_client(word) => return words[1..=index].rotate_right(1),
+            _ => return,
+        }
+    }
+}
+
+/// The message for a command or flag that only kubectl may have.
+pub(super) fn explain(error: &clap::Error, words: &[OsString]) -> Option<String> {
+    let command = words.get(1)?.to_str()?;
+    match error.kind() {
+        ErrorKind::InvalidSubcommand if COMMANDS.split(' ').any(|name| name == command) => {
+            Some(format!(
+                "unknown command {command:?}: use `kubectl {command}`, which works with this cluster"
+            ))
+        }
+        ErrorKind::UnknownArgument if ctl::Command::has_subcommand(command) => {
+            let flag = error.get(ContextKind::InvalidArg)?.to_string();
+            let similar = error.get(ContextKind::SuggestedArg);
+            let similar = similar.map(|flag| format!("did you mean {flag}? ")).unwrap_or_default();
+            flag.starts_with('-').then(|| {
+                format!(
+                    "unknown flag {flag}: {similar}see `orchestrator {command} --help`, and use \
+                     kubectl for the flags that it lacks"
+                )
+            })
+        }
+        _ => None,
+    }
+}
+
+fn is_client(command: &str) -> bool {
+    command == "dashboard" || ctl::Command::has_subcommand(command)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_of_the_connection_may_come_before_the_command() {
+        for (typed, read) in [
+            ("o -n get --context=a get pods", "o get -n get --context=a pods"),
+            ("o get pods", "o get pods"),
+            ("o --kubeconfig a up", "o --kubeconfig a up"),
+            ("o -n", "o -n"),
+        ] {
+            let mut words = Vec::from_iter(typed.split(' ').map(OsString::from));
+            put_command_first(&mut words);
+            assert_eq!(words.join(" ".as_ref()), *read);
+        }
+    }
+}
