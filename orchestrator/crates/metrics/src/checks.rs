@@ -20,6 +20,14 @@ struct Tally {
 }
 
 impl Checks {
+    /// Those of a component that has just started, and so has passed `ping`. No kubelet probes our
+    /// components, so the page would else be empty.
+    pub fn started() -> Self {
+        let checks = Self::default();
+        checks.record("ping", "healthz", true);
+        checks
+    }
+
     /// Records a run of `check` for one of the [`HEALTH_ENDPOINTS`].
     pub fn record(&self, check: &'static str, endpoint: &str, passed: bool) {
         let Some(endpoint) = HEALTH_ENDPOINTS.into_iter().find(|known| *known == endpoint) else {

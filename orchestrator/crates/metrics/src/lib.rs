@@ -1,28 +1,35 @@
 //! Pages of metrics for Prometheus.
 //!
 //! Each component writes a [`Page`] of its own for each scrape, so that no series appears under two
-//! jobs although the components share a process.
+//! jobs although the components share a process. What it counts between scrapes is in its own
+//! [`Registry`].
 
 mod checks;
+mod histogram;
 mod labelled;
 mod process;
+mod registry;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text};
+use prometheus_client::encoding::{
+    DescriptorEncoder, EncodeMetric as _, NoLabelSet, prometheus_text,
+};
 use prometheus_client::metrics::MetricType;
-use prometheus_client::registry::{Metric, Registry};
+use prometheus_client::registry::Metric;
 
 pub use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
 pub use prometheus_client::metrics::counter::Counter;
 pub use prometheus_client::metrics::family::Family;
 pub use prometheus_client::metrics::gauge::Gauge;
-pub use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+pub use prometheus_client::metrics::histogram::exponential_buckets;
 
 pub use self::checks::{Checks, HEALTH_ENDPOINTS};
+pub use self::histogram::Histogram;
 pub use self::labelled::{Buckets, CounterVec, GaugeVec, HistogramVec, MetricVec};
+pub use self::registry::{Collect, Registry};
 
 /// The buckets of a histogram for which Kubernetes names none, in seconds.
 pub const DEFAULT_BUCKETS: [f64; 11] =
@@ -34,7 +41,7 @@ pub const GIT_VERSION: &str = "v1.37.0";
 /// The answer to one scrape.
 #[derive(Debug, Default)]
 pub struct Page {
-    kept: Registry,
+    kept: prometheus_client::registry::Registry,
     samples: Samples,
 }
 
@@ -52,7 +59,7 @@ impl Page {
     pub fn with_start_time() -> Self {
         let mut page = Self::default();
         process::report(&mut page);
-        page.samples.0.retain(|(name, _), _| *name == "process_start_time_seconds");
+        page.samples.values.retain(|(name, _), _| *name == "process_start_time_seconds");
         page
     }
 
@@ -71,8 +78,19 @@ impl Page {
         labels: &[(&'static str, &str)],
         value: f64,
     ) {
-        let labels = labels.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
-        self.samples.0.entry((name, help)).or_default().push((labels, value));
+        self.samples.values.entry((name, help)).or_default().push((owned(labels), value));
+    }
+
+    /// Adds one series of a histogram whose labels are not static text.
+    pub fn histogram(
+        &mut self,
+        name: &'static str,
+        help: &'static str,
+        labels: &[(&'static str, &str)],
+        histogram: &Histogram,
+    ) {
+        let series = (owned(labels), histogram.clone());
+        self.samples.histograms.entry((name, help)).or_default().push(series);
     }
 
     /// The page in the format of [`CONTENT_TYPE`].
@@ -84,15 +102,23 @@ impl Page {
     }
 }
 
-type Series = (Vec<(&'static str, String)>, f64);
+type Labels = Vec<(&'static str, String)>;
+/// The series of each name and help.
+type ByName<T> = BTreeMap<(&'static str, &'static str), Vec<(Labels, T)>>;
 
-/// By name and help.
+fn owned(labels: &[(&'static str, &str)]) -> Labels {
+    labels.iter().map(|(name, value)| (*name, (*value).to_owned())).collect()
+}
+
 #[derive(Debug, Default)]
-struct Samples(BTreeMap<(&'static str, &'static str), Vec<Series>>);
+struct Samples {
+    values: ByName<f64>,
+    histograms: ByName<Histogram>,
+}
 
 impl Collector for Samples {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        for ((name, help), series) in &self.0 {
+        for ((name, help), series) in &self.values {
             let counter = name.strip_suffix("_total");
             let kind = if counter.is_some() { MetricType::Counter } else { MetricType::Gauge };
             let mut family =
@@ -103,6 +129,12 @@ impl Collector for Samples {
                     Some(_) => one.encode_counter::<NoLabelSet, _, f64>(value, None)?,
                     None => one.encode_gauge(value)?,
                 }
+            }
+        }
+        for ((name, help), series) in &self.histograms {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
+            for (labels, histogram) in series {
+                histogram.encode(family.encode_family(labels)?)?;
             }
         }
         Ok(())
