@@ -33,6 +33,7 @@ pub struct Context {
     pub events: Recorder,
     identity: Option<Arc<str>>,
     clock_jumps: watch::Sender<()>,
+    metrics: metrics::Registry,
 }
 
 impl Context {
@@ -61,7 +62,8 @@ impl Context {
         };
         let clock_jumps = watch::Sender::default();
         tasks.spawn("clock", root, clock::watch_jumps(clock_jumps.clone(), tasks.token()));
-        Self { registry, caches, events, identity: None, clock_jumps }
+        let metrics = metrics::Registry::default();
+        Self { registry, caches, events, identity: None, clock_jumps, metrics }
     }
 
     /// The store or the API, for a component that writes as a user of its own choice, or follows
@@ -81,6 +83,17 @@ impl Context {
     pub fn separate(&self) -> Self {
         let caches = Caches { inner: Arc::clone(&self.caches.inner), requested: Arc::default() };
         Self { caches, ..self.clone() }
+    }
+
+    /// A context for a component whose metrics go into a registry of their own.
+    #[must_use]
+    pub fn with_own_metrics(&self) -> Self {
+        Self { metrics: metrics::Registry::default(), ..self.clone() }
+    }
+
+    /// The component's metrics.
+    pub fn metrics(&self) -> &metrics::Registry {
+        &self.metrics
     }
 
     /// Runs a task that ends with the components, or with the current term.

@@ -30,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::api::{Api, Error};
 use super::queue::{Outcome, Queue};
+use super::queue_metrics::{MeasuredQueue, Series};
 
 #[expect(deprecated, reason = "keeps the former path")]
 pub use crate::deprecated::Work;
@@ -86,7 +87,7 @@ pub struct WorkQueue<K> {
 }
 
 struct Inner<K> {
-    queue: Mutex<Queue<K>>,
+    queue: Mutex<MeasuredQueue<K>>,
     added: Notify,
 }
 
@@ -103,7 +104,7 @@ impl<K: Ord + Clone> Default for WorkQueue<K> {
 }
 
 impl<K: Ord + Clone> WorkQueue<K> {
-    fn queue(&self) -> MutexGuard<'_, Queue<K>> {
+    fn queue(&self) -> MutexGuard<'_, MeasuredQueue<K>> {
         // The queue's own assertions are the only panics under this lock; they mean a bug that the
         // log shows, and the sets they guard are still usable.
         self.inner.queue.lock().unwrap_or_else(PoisonError::into_inner)
@@ -111,15 +112,29 @@ impl<K: Ord + Clone> WorkQueue<K> {
 
     /// Asks for a run of `key`.
     pub fn add(&self, key: K) {
-        self.queue().add(key);
+        self.queue().change(now(), |queue| queue.add(key));
         self.inner.added.notify_one();
     }
 
     /// Asks for a run of `key` after some time.
     pub fn add_after(&self, key: K, wait: Duration) {
-        self.queue().add_at(key, (Instant::now() + wait).into_std());
+        let now = now();
+        self.queue().change(now, |queue| queue.add_at(key, now + wait));
         self.inner.added.notify_one();
     }
+}
+
+/// Ends a queue's reports when its loop ends or is dropped.
+struct Reporting<'a, K: Ord + Clone>(&'a WorkQueue<K>);
+
+impl<K: Ord + Clone> Drop for Reporting<'_, K> {
+    fn drop(&mut self) {
+        self.0.queue().report_as(None);
+    }
+}
+
+fn now() -> std::time::Instant {
+    Instant::now().into_std()
 }
 
 /// Runs a controller until `stop`.
@@ -165,14 +180,18 @@ async fn run_workers<K: Ord + Clone + Debug>(
     stop: CancellationToken,
 ) {
     // An earlier term of leadership may have ended in the middle of runs.
-    work.queue().recover();
+    work.queue().change(now(), Queue::recover);
+    let series = Series::of(api.context().metrics(), controller.name());
+    work.queue().report_as(Some(series));
+    let _reporting = Reporting(work);
     let mut resync = tokio::time::interval(RESYNC);
     let mut clock_jumps = api.context().clock_jumps();
     let mut running = FuturesUnordered::new();
     loop {
         while running.len() < WORKERS {
-            let Some(key) = work.queue().next(Instant::now().into_std()) else { break };
-            running.push(attempt(controller, key, api));
+            let began = now();
+            let Some(key) = work.queue().next(began) else { break };
+            running.push(attempt(controller, key, api).map(move |ended| (ended, began)));
         }
         // While all workers are busy no timer is needed: the end of a run wakes the loop.
         let wake = work.queue().wake_at().filter(|_| running.len() < WORKERS);
@@ -186,13 +205,13 @@ async fn run_workers<K: Ord + Clone + Debug>(
             () = stop.cancelled() => return,
             () = work.inner.added.notified() => {}
             () = alarm => {}
-            Some((key, outcome)) = running.next(), if !running.is_empty() => {
-                work.queue().done(key, outcome);
+            Some(((key, outcome), began)) = running.next(), if !running.is_empty() => {
+                work.queue().done(key, outcome, began, now());
             }
             Ok(()) = clock_jumps.changed() => resync.reset_immediately(),
             _ = resync.tick() => {
-                let mut queue = work.queue();
-                controller.keys().into_iter().for_each(|key| queue.add(key));
+                let keys = controller.keys().into_iter();
+                work.queue().change(now(), |queue| keys.for_each(|key| queue.add(key)));
             }
         }
     }

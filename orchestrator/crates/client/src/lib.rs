@@ -22,6 +22,7 @@ pub mod exposure;
 pub mod local_path;
 pub mod node_pods;
 pub mod queue;
+mod queue_metrics;
 pub mod rbac;
 pub mod references;
 mod informer;

@@ -148,6 +148,11 @@ impl<K: Ord + Clone> Queue<K> {
         self.later.first().map(|(at, _)| *at)
     }
 
+    /// How many keys are ready.
+    pub fn depth(&self) -> usize {
+        self.ready.len()
+    }
+
     /// True when no key is ready or running; planned keys do not count.
     pub fn is_idle(&self) -> bool {
         self.ready.is_empty() && self.running.is_empty()

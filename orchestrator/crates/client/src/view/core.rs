@@ -235,6 +235,9 @@ impl EndpointConditions {
     }
 }
 
+/// The annotation that says when the cause of a slice's last change happened.
+pub const TRIGGER_TIME_ANNOTATION: &str = "endpoints.kubernetes.io/last-change-trigger-time";
+
 /// The label that names the Service a slice belongs to.
 pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 

@@ -28,7 +28,7 @@ pub use self::attachment::{CsiNode, CsiVolume, VolumeAttachment};
 pub use self::budget::PodDisruptionBudget;
 pub use self::core::{
     EndpointConditions, EndpointSlice, Lease, Namespace, Object, SERVICE_NAME_LABEL, Service,
-    ServicePort, TargetPort,
+    ServicePort, TRIGGER_TIME_ANNOTATION, TargetPort,
 };
 pub use self::cron_job::{CronJob, CronJobStatus, Reference};
 pub use self::host_port::HostPort;
