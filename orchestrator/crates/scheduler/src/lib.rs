@@ -27,6 +27,7 @@ mod images;
 mod volumes;
 mod attach_limits;
 mod preemption;
+mod instruments;
 mod deprecated;
 #[cfg(test)]
 mod tests;
@@ -42,6 +43,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::decide::PendingReason;
+use self::instruments::{AttemptResult, Instruments};
 use self::pending::ClusterEvent;
 use self::state::{Action, State, mirror, needs_scheduling};
 use self::volumes::Binding;
@@ -65,6 +67,7 @@ pub async fn run(context: Context) -> Result<(), Error> {
     let context = context.separate();
     // A standby keeps the largest caches warm.
     let _ = (context.caches.get::<Pod>(), context.caches.get::<Node>());
+    context.metrics().get::<Instruments>();
     let term = async |term| Scheduler::new(&context).work(term).await;
     context.lead("scheduler", |token| Box::pin(term(token))).await
 }
@@ -74,6 +77,15 @@ struct Scheduler {
     pods: Cache<Pod>,
     state: Arc<Mutex<State>>,
     woken: Arc<Notify>,
+    instruments: Arc<Instruments>,
+}
+
+/// One scheduling cycle of a pod.
+struct Attempt {
+    pod: Arc<Pod>,
+    began: std::time::Instant,
+    /// Since when the pod has waited, and its attempts with this one.
+    waited: Option<(std::time::Instant, usize)>,
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
@@ -95,6 +107,7 @@ impl Scheduler {
             pods: context.caches.get(),
             state: Arc::default(),
             woken: Arc::default(),
+            instruments: context.metrics().get(),
         };
         scheduler.follow(State::node_changed);
         scheduler.follow(State::pod_changed);
@@ -131,8 +144,8 @@ impl Scheduler {
         let mut actions = FuturesUnordered::new();
         loop {
             while actions.len() < IN_FLIGHT_MAX {
-                let Some((action, pod)) = self.next_action() else { break };
-                actions.push(self.execute(action, pod));
+                let Some((action, attempt)) = self.next_action() else { break };
+                actions.push(self.execute(action, attempt));
                 // Starts the new action, and drops the finished actions.
                 while let Some(Some(())) = actions.next().now_or_never() {}
                 tokio::task::yield_now().await;
@@ -155,7 +168,7 @@ impl Scheduler {
     }
 
     /// Runs a scheduling cycle for the next pod in the queue.
-    fn next_action(&self) -> Option<(Action, Arc<Pod>)> {
+    fn next_action(&self) -> Option<(Action, Attempt)> {
         let now = Instant::now().into_std();
         let mut state = lock(&self.state);
         let state = &mut *state;
@@ -165,13 +178,28 @@ impl Scheduler {
                 state.pending.remove(&key);
                 continue;
             };
-            return Some((state.schedule(&pod, now), pod));
+            let (action, waited) = (state.schedule(&pod, now), state.pending.waited(&key));
+            if pod.gates.is_empty() {
+                self.instruments.searched(now.elapsed());
+            }
+            return Some((action, Attempt { pod, began: now, waited }));
         }
     }
 
-    async fn execute(&self, action: Action, pod: Arc<Pod>) {
+    async fn execute(&self, action: Action, Attempt { pod, began, waited }: Attempt) {
+        if pod.gates.is_empty()
+            && matches!(action, Action::ReportFailure(..) | Action::Preempt { .. })
+        {
+            self.instruments.attempted(AttemptResult::Unschedulable, began.elapsed());
+        }
         let prepared = match action {
-            Action::Bind(node) => return self.bind(&pod, &node).await,
+            Action::Bind(node) => {
+                let result = self.bind(&pod, &node).await;
+                if let (AttemptResult::Scheduled, Some((since, attempts))) = (result, waited) {
+                    self.instruments.bound(attempts, since.elapsed());
+                }
+                return self.instruments.attempted(result, began.elapsed());
+            }
             // A gated pod has had its `PodScheduled` condition since its creation.
             Action::ReportFailure(_, PendingReason::Gated) => return,
             Action::ReportFailure(message, _) => {
@@ -254,13 +282,14 @@ impl Scheduler {
         Ok(())
     }
 
-    async fn bind(&self, pod: &Pod, node: &str) {
+    async fn bind(&self, pod: &Pod, node: &str) -> AttemptResult {
         let key = pod.meta.key();
         // A bound pod is dequeued by its cache event, not here: another pod may have its name by
         // now.
         let Err(error) = self.api.bind(&key, &pod.meta.uid, node).await else {
             let message = format!("Successfully assigned {key} to {node}");
-            return self.report(&ObjectRef::to(pod), Severity::Normal, "Scheduled", message);
+            self.report(&ObjectRef::to(pod), Severity::Normal, "Scheduled", message);
+            return AttemptResult::Scheduled;
         };
         logging::debug!(pod = %key, node, %error, "not bound");
         self.report_write_error(pod, r#"Bind plugin "DefaultBinder""#, &error).await;
@@ -275,6 +304,7 @@ impl Scheduler {
         state.pending.add_backoff(&key, now);
         state.pending.requeue_on(ClusterEvent::Room, now);
         self.woken.notify_one();
+        AttemptResult::Error
     }
 
     /// Reports a failed write on the pod, unless it only lost a race.

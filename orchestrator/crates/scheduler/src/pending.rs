@@ -54,6 +54,9 @@ struct Entry {
     /// The queue's counts of events when the pod was popped; `None` if the pod has changed since.
     seen: Option<EventCounts>,
     state: State,
+    /// Since when it could be scheduled, and how often it has been popped.
+    since: Option<Instant>,
+    pops: usize,
 }
 
 /// By [`ClusterEvent`].
@@ -98,11 +101,25 @@ impl SchedulingQueue {
             backoff_until: None,
             seen: None,
             state: State::Active,
+            since: None,
+            pops: 0,
         });
         entry.state = State::Active;
         entry.attempts = 0;
         entry.backoff_until = None;
         self.active.insert((entry.order, key.clone()));
+    }
+
+    /// Starts the time of a pod's wait anew: it has arrived, or lost its last gate.
+    pub(crate) fn start_clock(&mut self, key: &Key, now: Instant) {
+        if let Some(entry) = self.pods.get_mut(key) {
+            (entry.since, entry.pops) = (Some(now), 0);
+        }
+    }
+
+    /// Since when a pod has waited, and how many attempts it has had.
+    pub(crate) fn waited(&self, key: &Key) -> Option<(Instant, usize)> {
+        self.pods.get(key).and_then(|entry| Some((entry.since?, entry.pops)))
     }
 
     /// Removes a pod that was bound or deleted.
@@ -122,6 +139,7 @@ impl SchedulingQueue {
         let (_, key) = self.active.pop_first()?;
         let entry = self.pods.get_mut(&key).expect("an active pod is pending");
         (entry.state, entry.seen) = (State::InFlight, Some(self.events));
+        entry.pops += 1;
         // If the pod is requeued, it goes behind the pods that have not been tried yet.
         entry.order.1 = self.arrivals;
         self.arrivals += 1;

@@ -188,6 +188,9 @@ impl State {
             if change.old.is_none_or(|old| scheduling_inputs_differ(old, pod)) {
                 self.pending.add(change.key, pod.priority);
             }
+            if change.old.is_none_or(|old| old.meta.uid != pod.meta.uid || !old.gates.is_empty()) {
+                self.pending.start_clock(change.key, now);
+            }
             // The room that an earlier leader has made is kept.
             if change.old.is_none() && !pod.nominated.is_empty() {
                 self.nominate(pod, &pod.nominated, true);
