@@ -216,13 +216,15 @@ impl DesiredState {
         if service.meta.labels.contains_key(OTHER_PROXY) {
             return None;
         }
-        if let Some(socket) = self.options.name_server.filter(|_| is_built_in_dns(&service)) {
-            return Some((view::service(&service), vec![view::name_server(socket)]));
-        }
         let here = Place { node: &self.config.node_name, zone };
         let slices = self.slices.by(Index::Service, name);
-        let slices = slices.iter().filter_map(|slice| view::slice(slice, here));
-        Some((view::service(&service), slices.collect()))
+        let mut slices = Vec::from_iter(slices.iter().filter_map(|slice| view::slice(slice, here)));
+        if let Some(socket) = self.options.name_server.filter(|_| is_built_in_dns(&service)) {
+            // Queries stay on this node; only the port of the metrics follows its slice.
+            slices.retain(|slice| slice.ports.iter().all(|port| port.name == "metrics"));
+            slices.push(view::name_server(socket));
+        }
+        Some((view::service(&service), slices))
     }
 
     /// Deletes the conntrack entries of UDP flows to removed endpoints.

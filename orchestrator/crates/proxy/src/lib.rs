@@ -25,6 +25,7 @@ mod desired;
 mod guard;
 mod health;
 mod host_ports;
+mod instruments;
 mod message;
 mod neighbours;
 mod plan;
@@ -40,7 +41,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -49,6 +50,7 @@ use api::{Cidr, Key};
 use client::Context;
 use desired::{DesiredState, PORTS};
 use guard::{Removal, TableMonitor};
+use instruments::Instruments;
 use message::EncodedBatch;
 use plan::{Changes, Element, Frontend, Plan, Protocol};
 use ruleset::{Ranges, Writer};
@@ -148,7 +150,9 @@ pub async fn run_with(
     let (own_node, reserved) = (desired.own_node.clone(), desired.reserved.subscribe());
     let report =
         reservations::report(context.api(COMPONENT), own_node, Key::cluster(&node), reserved);
-    let dirty = DirtySet::default();
+    let (dirty, instruments) = (DirtySet::default(), context.metrics().get::<Instruments>());
+    // Before the subscriber that wakes the sync loop, which then finds the change's trigger time.
+    instruments.follow(&context.caches.get());
     let host_ports = desired.host_ports.clone();
     let pods = host_ports.follow(&context, &node, &dirty, stop.clone());
     let services = async {
@@ -157,7 +161,7 @@ pub async fn run_with(
             () = stop.cancelled() => return Ok(()),
             _ = synced => {}
         }
-        write(&mut desired, &dirty, &mut kernel, &mut monitor, &stop).await
+        write(&mut desired, &dirty, &mut kernel, &mut monitor, &instruments, &stop).await
     };
     // Services and pods both end on `stop`; a failure returns at once.
     tokio::select! {
@@ -175,6 +179,7 @@ async fn write(
     dirty: &DirtySet,
     kernel: &mut Kernel,
     monitor: &mut TableMonitor,
+    instruments: &Instruments,
     stop: &CancellationToken,
 ) -> Result<(), Error> {
     // The first write replaces the table, so that it is there also when there is no Service.
@@ -183,11 +188,16 @@ async fn write(
     let mut port_retry = tokio::time::interval(PORT_RETRY);
     port_retry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
+        let (began, pending) = (Instant::now(), instruments.pending());
         let changes = desired.update(dirty.take());
         changes.again.iter().for_each(|name| dirty.add(name.clone()));
         flows |= changes.flows;
         if full_sync || !changes.is_empty() {
             full_sync = !kernel.write(full_sync, &changes, &desired.plan).await;
+            instruments.wrote(began.elapsed(), !full_sync);
+        }
+        if !full_sync {
+            instruments.programmed(pending);
         }
         if flows && !full_sync {
             desired.clear_stale_flows().await;

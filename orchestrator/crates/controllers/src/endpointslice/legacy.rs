@@ -108,11 +108,11 @@ impl EndpointsController {
                         Action::Create(slice)
                     }
                 };
-                execute(action, api).await?;
+                execute(action, None, api).await?;
             }
         }
         for slice in slices {
-            execute(Action::Delete(slice), api).await?;
+            execute(Action::Delete(slice), None, api).await?;
         }
         Ok(())
     }

@@ -10,21 +10,24 @@
 
 mod hints;
 pub(super) mod legacy;
+mod trigger;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::try_join_all;
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::enqueue_object;
 use api::kinds::ENDPOINT_SLICE;
+use api::object::escape;
 use api::selector::map_matches;
 use api::{Key, Object};
 use client::api::uid_precondition;
 use client::view::{
     EndpointSlice, Index, Node, ObjectRef, Pod, SERVICE_NAME_LABEL, Service, ServicePort,
-    TargetPort,
+    TRIGGER_TIME_ANNOTATION, TargetPort,
 };
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use hints::Capacity;
@@ -161,7 +164,10 @@ impl Controller for EndpointSliceController {
         if is_news && hints::is_automatic(&service) {
             report_hints(&service, &pods, &slices, &topology, api);
         }
-        let writes = actions.into_iter().map(|action| execute(action, api));
+        let writes = actions.into_iter().map(|action| {
+            let triggered = trigger::time(&action, &service, &pods, &slices);
+            execute(action, triggered, api)
+        });
         try_join_all(writes).await.inspect_err(|error| {
             report(
                 &service,
@@ -438,9 +444,19 @@ fn create(service: &Service, content: &DesiredSlice) -> Value {
     })
 }
 
-async fn execute(action: Action, api: &Api) -> Result<(), Error> {
+/// Makes one write, whose cause happened at `triggered`.
+async fn execute(action: Action, triggered: Option<Timestamp>, api: &Api) -> Result<(), Error> {
+    let annotation = format!("/metadata/annotations/{}", escape(TRIGGER_TIME_ANNOTATION));
+    let annotate = |slice: &mut Object| match triggered {
+        Some(time) => slice.set(&annotation, api::time::seconds(time)),
+        None => _ = slice.remove(&annotation),
+    };
     match action {
-        Action::Create(value) => api.create(&ENDPOINT_SLICE, value).await.map(drop),
+        Action::Create(value) => {
+            let mut slice = Object::from_value(value).expect("a slice is an object");
+            annotate(&mut slice);
+            api.create(&ENDPOINT_SLICE, slice.into_value()).await.map(drop)
+        }
         Action::Delete(slice) => {
             api.delete(&ENDPOINT_SLICE, &slice.meta.key(), &uid_precondition(&slice.meta.uid)).await
         }
@@ -450,6 +466,7 @@ async fn execute(action: Action, api: &Api) -> Result<(), Error> {
                     object.set("/metadata/labels", json!(content.labels));
                     object.set("/endpoints", content.endpoints.clone());
                     object.set("/ports", content.ports.clone());
+                    annotate(object);
                 }
                 Ok(())
             };
@@ -555,6 +572,23 @@ mod tests {
     }
 
     #[test]
+    fn the_trigger_time_is_that_of_the_pod_that_changed() {
+        let at = |time: &str, status: &str| {
+            let ready = json!({"type": "Ready", "status": status, "lastTransitionTime": time});
+            json!({"status": {"conditions": [ready]}})
+        };
+        let (early, late) = ("2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z");
+        let mut pods = vec![pod(1, 80, at(early, "True")), pod(2, 80, at(early, "True"))];
+        let (service, slices) = (service(), settle(&pods, Vec::new()));
+        let time = |pods: &[Arc<Pod>]| {
+            trigger::time(&plan(&service, pods, &slices)[0], &service, pods, &slices)
+        };
+        pods[1] = pod(2, 80, at(late, "False"));
+        assert_eq!(time(&pods), late.parse().ok());
+        assert_eq!(time(&pods[..1]), None, "no object says when a pod went");
+    }
+
+    #[test]
     fn pods_with_other_ports_get_a_slice_of_their_own() {
         let pods = [pod(1, 80, json!({})), pod(2, 81, json!({})), pod(3, 80, json!({}))];
         let slices = settle(&pods, Vec::new());
@@ -579,7 +613,7 @@ mod tests {
             plan(&successor, &[], &slices)[..],
             [Action::Create(_), Action::Delete(_)]
         ));
-        service.meta.deleted = Some(jiff::Timestamp::UNIX_EPOCH);
+        service.meta.deleted = Some(Timestamp::UNIX_EPOCH);
         assert!(matches!(plan(&service, &[], &slices)[..], [Action::Change(..)]));
         Arc::make_mut(&mut slices[0]).meta.deleted = service.meta.deleted;
         assert!(plan(&service, &[], &slices).is_empty());
