@@ -17,11 +17,11 @@ use hickory_resolver::proto::op::ResponseCode;
 use hickory_resolver::proto::rr::{Name, Record, RecordType};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::cache::{Cache, Question};
+use super::instruments::Instruments;
+
 /// The most forwarded queries in flight; further queries get SERVFAIL.
 const IN_FLIGHT: usize = 1000;
-/// The number of cached responses, and their longest TTL.
-const CACHE_SIZE: u64 = 10_000;
-const CACHE_TTL_MAX: Duration = Duration::from_secs(30);
 /// The timeout of one attempt; clients give up after five seconds.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const ATTEMPTS: usize = 1;
@@ -34,7 +34,7 @@ const SERVERS_MAX: usize = 64;
 const RECHECK: Duration = Duration::from_secs(1);
 
 /// The response of an upstream resolver.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct UpstreamResponse {
     pub(super) code: ResponseCode,
     pub(super) answers: Vec<Record>,
@@ -54,25 +54,46 @@ pub(super) struct Forwarder {
     read_resolvers: Box<dyn Fn() -> Vec<SocketAddr> + Send + Sync>,
     /// What that last returned, and when.
     resolvers: Mutex<Option<(Vec<SocketAddr>, Instant)>>,
-    servers: Mutex<BTreeMap<SocketAddr, Arc<Server>>>,
+    servers: Arc<Servers>,
     in_flight: Arc<Semaphore>,
+    pub(super) instruments: Arc<Instruments>,
+}
+
+/// The upstream servers that are in use.
+#[derive(Default)]
+pub(super) struct Servers(Mutex<BTreeMap<SocketAddr, Arc<Server>>>);
+
+impl Servers {
+    /// How many responses in their caches are `wanted`.
+    pub(super) fn count_cached(&self, wanted: impl Fn(&UpstreamResponse) -> bool) -> usize {
+        let (servers, now) = (lock(&self.0).clone(), Instant::now());
+        let count = |server: &Arc<Server>| {
+            lock(&server.cache).responses(now).filter(|response| wanted(response)).count()
+        };
+        servers.values().map(count).sum()
+    }
 }
 
 /// One upstream server.
 struct Server {
     resolver: TokioResolver,
+    cache: Mutex<Cache>,
     /// When it last let the full timeout pass, unless it has answered since.
     silent: Mutex<Option<Instant>>,
 }
 
 impl Forwarder {
     /// `resolvers` is called periodically. It must not return this server, or queries would loop.
-    pub(super) fn new(resolvers: impl Fn() -> Vec<SocketAddr> + Send + Sync + 'static) -> Self {
+    pub(super) fn new(
+        resolvers: impl Fn() -> Vec<SocketAddr> + Send + Sync + 'static,
+        instruments: Arc<Instruments>,
+    ) -> Self {
         Self {
             read_resolvers: Box::new(resolvers),
             resolvers: Mutex::default(),
-            servers: Mutex::default(),
+            servers: Arc::clone(&instruments.servers),
             in_flight: Arc::new(Semaphore::new(IN_FLIGHT)),
+            instruments,
         }
     }
 
@@ -91,13 +112,27 @@ impl Forwarder {
         let servers = servers.map_or_else(|| self.resolvers(), <[_]>::to_vec);
         let (mut name, mut response) = (name.clone(), UpstreamResponse::failed());
         name.set_fqdn(true);
+        let question = (name, kind);
         for (nth, address) in servers.iter().enumerate() {
             let Some(server) = self.server(*address) else { continue };
-            response = server.lookup(&name, kind, nth + 1 == servers.len()).await;
+            response = self.ask(&server, &question, nth + 1 == servers.len()).await;
             if matches!(response.code, ResponseCode::NoError | ResponseCode::NXDomain) {
                 break;
             }
         }
+        response
+    }
+
+    /// Asks a server's cache, and then the server.
+    async fn ask(&self, server: &Server, question: &Question, is_last: bool) -> UpstreamResponse {
+        let began = Instant::now();
+        if let Some(response) = lock(&server.cache).get(question, began) {
+            self.instruments.cached(&response);
+            return response;
+        }
+        let mut response = server.lookup(&question.0, question.1, is_last).await;
+        self.instruments.forwarded(&response, began.elapsed());
+        lock(&server.cache).put(question.clone(), &mut response, Instant::now());
         response
     }
 
@@ -110,7 +145,7 @@ impl Forwarder {
         let now = (self.read_resolvers)();
         if last.as_ref().is_none_or(|(before, _)| *before != now) {
             // On another network, cached answers may be wrong.
-            lock(&self.servers).clear();
+            lock(&self.servers.0).clear();
             if now.is_empty() {
                 logging::warn!("this node has no resolvers: only names of the cluster are known");
             }
@@ -120,14 +155,16 @@ impl Forwarder {
     }
 
     fn server(&self, address: SocketAddr) -> Option<Arc<Server>> {
-        let mut servers = lock(&self.servers);
+        let mut servers = lock(&self.servers.0);
         if let Some(server) = servers.get(&address) {
             return Some(Arc::clone(server));
         }
         if servers.len() >= SERVERS_MAX {
             servers.clear();
         }
-        let server = Arc::new(Server { resolver: build(address)?, silent: Mutex::default() });
+        let resolver = build(address)?;
+        let server =
+            Arc::new(Server { resolver, cache: Mutex::default(), silent: Mutex::default() });
         servers.insert(address, Arc::clone(&server));
         Some(server)
     }
@@ -152,7 +189,10 @@ impl Server {
             Err(NetError::Dns(DnsError::NoRecordsFound(none))) => UpstreamResponse {
                 code: none.response_code,
                 answers: Vec::new(),
-                authority: none.soa.map(|soa| soa.into_record_of_rdata()),
+                authority: none.soa.map(|mut soa| {
+                    soa.ttl = none.negative_ttl.unwrap_or(0);
+                    soa.into_record_of_rdata()
+                }),
             },
             Err(NetError::Dns(DnsError::ResponseCode(code))) => {
                 UpstreamResponse { code, ..UpstreamResponse::default() }
@@ -183,9 +223,8 @@ fn build(address: SocketAddr) -> Option<TokioResolver> {
     let mut options = ResolverOpts::default();
     options.timeout = TIMEOUT;
     options.attempts = ATTEMPTS;
-    options.cache_size = CACHE_SIZE;
-    options.positive_max_ttl = Some(CACHE_TTL_MAX);
-    options.negative_max_ttl = Some(CACHE_TTL_MAX);
+    // Its cache tells neither its hits nor its size, so we have our own.
+    options.cache_size = 0;
     options.max_active_requests = IN_FLIGHT;
     options.preserve_intermediates = true;
     // The node's `/etc/hosts` does not apply to pods.

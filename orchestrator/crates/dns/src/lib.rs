@@ -6,7 +6,7 @@
 //! ```
 //!
 //! `zone` resolves cluster names from the cached `objects`, `reply` turns a query into a response,
-//! `server` owns the sockets, `forward` queries the node's resolvers, and `publish` maintains the
+//! `server` owns the sockets, `forward` queries the node's resolvers through a `cache`, and `publish` maintains the
 //! `kube-dns` Service. Queries for cluster names are never forwarded. `custom` holds the
 //! administrator's own names and forwarders, from flags and from a `config_map`.
 //!
@@ -14,9 +14,11 @@
 //! before the first pod is, and the same address leads to the next process after a restart. A server
 //! writes nothing; the masters [`publish()`].
 
+mod cache;
 mod config_map;
 mod custom;
 mod forward;
+mod instruments;
 mod objects;
 mod publish;
 mod reply;
@@ -171,11 +173,12 @@ impl Server {
         let objects = Caches::of(&context);
         let own = [IpAddr::from(config.service), config.listen.into()];
         let (current, mut custom) = watch::channel(Arc::default());
+        let resolvers = move || upstream_servers(resolv_conf.as_deref(), &own);
         let responder = Arc::new(Responder {
             zone: Zone::new(domain, [config.cluster_cidr, config.service_cidr], config.service),
             objects: objects.clone(),
             custom: custom.clone(),
-            forwarder: Forwarder::new(move || upstream_servers(resolv_conf.as_deref(), &own)),
+            forwarder: Forwarder::new(resolvers, context.metrics().get()),
         });
         let api = context.api(COMPONENT);
         let serving = async {

@@ -85,7 +85,13 @@ async fn ensure(api: &Api, kind: &Kind, desired: Value, fields: &[&str]) -> Resu
             object.set_label(label, value.as_str().unwrap_or_default());
         }
         for field in fields {
-            object.set(&format!("/{field}"), desired[field].clone());
+            let (pointer, mut value) = (format!("/{field}"), desired[field].clone());
+            // With `--expose-metrics`, `up` keeps a subset of its own in the Endpoints.
+            if let Some(items) = value.as_array_mut() {
+                let of_metrics = |subset: &&Value| subset["ports"][0]["name"] == "metrics";
+                items.extend(object.items(&pointer).iter().filter(of_metrics).cloned());
+            }
+            object.set(&pointer, value);
         }
         Ok(())
     };

@@ -13,6 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::custom::Custom;
 use super::forward::Forwarder;
+use super::instruments::Received;
 use super::zone::{Lookup, Objects, Zone};
 
 /// The largest UDP payload that common networks carry without fragmentation.
@@ -110,6 +111,11 @@ impl<O: Objects> Responder<O> {
             return Reply::Ready(response);
         };
         Reply::Forward(PendingQuery { response, name, kind, _permit: permit })
+    }
+
+    /// Counts a query, whose response has so many bytes.
+    pub(super) fn count(&self, query: Received, response: &Response, bytes: usize) {
+        self.forwarder.instruments.answered(query, &response.message, bytes);
     }
 
     /// Forwards the query, and completes the response with the upstream records.

@@ -16,8 +16,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 
+use super::instruments::Received;
 use super::objects::Caches;
-use super::reply::{Reply, Responder};
+use super::reply::{Reply, Responder, Response};
 
 type Names = Responder<Caches>;
 
@@ -91,14 +92,17 @@ async fn serve_datagrams(socket: Arc<UdpSocket>, responder: &Arc<Names>) {
         };
         // A receive error refers to an earlier response, whose client is gone.
         let Ok((length, client)) = received else { continue };
+        let query = Received::now("udp", length);
         match responder.read(&buffer[..length]) {
             None => {}
-            Some(Reply::Ready(response)) => send(&socket, &response.datagram(), client).await,
+            Some(Reply::Ready(response)) => {
+                send(&socket, responder, query, &response, client).await
+            }
             Some(Reply::Forward(pending)) => {
                 let (socket, responder) = (Arc::clone(&socket), Arc::clone(responder));
                 waiting.spawn(async move {
                     let response = responder.finish(pending).await;
-                    send(&socket, &response.datagram(), client).await;
+                    send(&socket, &responder, query, &response, client).await;
                 });
             }
         }
@@ -106,8 +110,16 @@ async fn serve_datagrams(socket: Arc<UdpSocket>, responder: &Arc<Names>) {
 }
 
 /// Ignores send errors: like after any lost datagram, the client retries.
-async fn send(socket: &UdpSocket, bytes: &[u8], client: SocketAddr) {
-    let _ = socket.send_to(bytes, client).await;
+async fn send(
+    socket: &UdpSocket,
+    responder: &Names,
+    query: Received,
+    response: &Response,
+    client: SocketAddr,
+) {
+    let bytes = response.datagram();
+    let _ = socket.send_to(&bytes, client).await;
+    responder.count(query, response, bytes.len());
 }
 
 async fn serve_streams(listener: &TcpListener, responder: &Arc<Names>) {
@@ -136,11 +148,14 @@ async fn serve_stream(mut stream: TcpStream, responder: &Names) -> io::Result<()
             io::Result::Ok(request)
         });
         let request = request.await??;
+        let query = Received::now("tcp", request.len());
         let response = match responder.read(&request) {
             None => return Ok(()),
             Some(Reply::Ready(response)) => response,
             Some(Reply::Forward(pending)) => responder.finish(pending).await,
         };
-        tokio::time::timeout(IDLE, stream.write_all(&response.framed())).await??;
+        let framed = response.framed();
+        responder.count(query, &response, framed.len() - size_of::<u16>());
+        tokio::time::timeout(IDLE, stream.write_all(&framed)).await??;
     }
 }

@@ -271,7 +271,8 @@ fn own_names_and_nodes_are_known() {
 
 fn responder(objects: FakeCluster, servers: Vec<std::net::SocketAddr>) -> Responder<FakeCluster> {
     let (_, custom) = tokio::sync::watch::channel(Arc::default());
-    Responder { zone: zone(), objects, custom, forwarder: Forwarder::new(move || servers.clone()) }
+    let forwarder = Forwarder::new(move || servers.clone(), Arc::default());
+    Responder { zone: zone(), objects, custom, forwarder }
 }
 
 fn question(name: &str, kind: RecordType) -> Message {
