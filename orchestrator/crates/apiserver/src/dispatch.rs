@@ -65,7 +65,7 @@ pub(crate) struct Server {
     pub(crate) documents: DocumentCache,
     pub(crate) zpages: ZPages,
     pub(crate) metrics: RequestMetrics,
-    pub(crate) checks: health::Outcomes,
+    pub(crate) checks: metrics::Checks,
     pub(crate) tokens: TokenAuthenticator,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) audit: Option<Arc<Audit>>,
@@ -124,9 +124,10 @@ impl Handler for Server {
         let (method, uri) = (parts.method.clone(), parts.uri.clone());
         let about = || format!("{method} {}", uri.path());
         let wishes = [ACCEPT, USER_AGENT].map(|name| parts.headers.get(name).cloned());
-        let measured = self.measure(&method, &uri);
+        let mut measured = self.metrics.begin();
         let (mut record, warnings) = (None, Warnings::default());
-        let handling = Box::pin(self.dispatch(peer, parts, body, &mut record, &warnings));
+        let handling =
+            Box::pin(self.dispatch(peer, parts, body, &mut record, &warnings, &mut measured));
         let handling =
             AssertUnwindSafe(self.quorum.guard(&method, uri.path(), handling)).catch_unwind();
         let outcome = match self.audit {
@@ -146,7 +147,7 @@ impl Handler for Server {
             }
             respond::error(&status, error_encoding(&uri, &wishes))
         });
-        self.metrics.record(measured, response.status());
+        measured.record(&method, response.status());
         respond::warn(&mut response, &warnings.take());
         let response =
             if method == Method::HEAD { respond::without_body(response) } else { response };
@@ -165,6 +166,7 @@ impl Server {
         body: Incoming,
         record: &mut Option<AuditRecord>,
         warnings: &Warnings,
+        measured: &mut Measured<'_>,
     ) -> Result<Response<Body>, Status> {
         let path = head.uri.path().to_owned();
         let route = route(&path);
@@ -184,6 +186,7 @@ impl Server {
             _ => {}
         }
         let verb = verb(&route, &head.method, &query)?;
+        measured.classify(self.registry.catalog(), (&head, verb), &route, &query);
         let selected = self.selected(&route, verb, &query);
         let attributes = request_attributes(&route, verb, &path, &selected);
         let actor = self.authenticate(peer, &mut head, &route, &attributes, record).await?;
@@ -241,7 +244,7 @@ impl Server {
         match (route, verb) {
             (Route::Unknown, "get") => match path {
                 "/metrics" => Ok(self.metrics.page()),
-                "/metrics/slis" => Ok(self.checks.page()),
+                "/metrics/slis" => Ok(health::slis(self)),
                 _ => token::document(self, path).ok_or_else(Status::no_such_path),
             },
             (Route::Page(page), "get") => zpages::handle(self, *page, head, query),
@@ -298,7 +301,9 @@ impl Server {
         record: &mut Option<AuditRecord>,
     ) -> Result<Actor, Status> {
         super::bearer::take_from_subprotocols(&mut head.headers)?;
-        let sender = match peer.client_cert.user(UnixTime::now()) {
+        let now = UnixTime::now();
+        self.metrics.saw_certificate(&peer.client_cert, now);
+        let sender = match peer.client_cert.user(now) {
             Some(user) => Ok(user.clone()),
             None => self.tokens.authenticate(&head.headers).await,
         };
@@ -315,13 +320,6 @@ impl Server {
         let Some(other) = other else { return Ok(sender) };
         head.extensions.insert(history::Impersonator(sender.user));
         Ok(other)
-    }
-
-    fn measure(&self, method: &Method, uri: &Uri) -> Measured {
-        let (route, query) =
-            (route(uri.path()), uri.query().and_then(Query::parse).unwrap_or_default());
-        let verb = verb(&route, method, &query).unwrap_or_default();
-        Measured::begin(&self.registry.catalog().now(), (method, verb), &route, &query)
     }
 
     /// The fields by which a list or a watch is narrowed. A name in the path replaces them.

@@ -1,8 +1,6 @@
 //! Health: of this server at `/livez`, `/healthz` and `/readyz`, and of the control plane in
 //! `componentstatuses`. `/metrics/slis` tells how the checks have turned out.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use http::{Response, StatusCode};
@@ -20,7 +18,6 @@ use api::kinds::COMPONENT_STATUS;
 use api::{Key, Object, Status};
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-const ENDPOINTS: [&str; 3] = ["healthz", "livez", "readyz"];
 const TEXT: &str = "text/plain; charset=utf-8";
 
 #[derive(Clone, Copy)]
@@ -76,45 +73,14 @@ impl Check {
     }
 }
 
-/// The outcomes of the checks that clients have asked for, by check and endpoint.
-#[derive(Default)]
-pub(crate) struct Outcomes(Mutex<BTreeMap<(&'static str, &'static str), Tally>>);
-
-#[derive(Default)]
-struct Tally {
-    passed_last: bool,
-    successes: f64,
-    errors: f64,
-}
-
-impl Outcomes {
-    fn record(&self, check: &'static str, endpoint: &str, passed: bool) {
-        let Some(endpoint) = ENDPOINTS.into_iter().find(|known| *known == endpoint) else { return };
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let tally = all.entry((check, endpoint)).or_default();
-        tally.passed_last = passed;
-        *if passed { &mut tally.successes } else { &mut tally.errors } += 1.0;
-    }
-
-    /// Answers `/metrics/slis`.
-    pub(super) fn page(&self) -> Response<Body> {
-        let mut page = metrics::Page::with_start_time();
-        for (&(check, endpoint), tally) in &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
-            let (name, endpoint) = (("name", check), ("type", endpoint));
-            let (help, last) = ("Whether a check passed when it last ran.", tally.passed_last);
-            page.sample("kubernetes_healthcheck", help, &[name, endpoint], u8::from(last).into());
-            for (status, count) in [("success", tally.successes), ("error", tally.errors)] {
-                let labels = [name, ("status", status), endpoint];
-                page.sample("kubernetes_healthchecks_total", "Runs of a check.", &labels, count);
-            }
-        }
-        respond::bytes(StatusCode::OK, metrics::CONTENT_TYPE, page.into_text())
-    }
+/// Answers `/metrics/slis`.
+pub(super) fn slis(server: &Server) -> Response<Body> {
+    respond::bytes(StatusCode::OK, metrics::CONTENT_TYPE, server.checks.page().into_text())
 }
 
 /// The health endpoints, and the checks below them.
 pub(super) fn paths() -> impl Iterator<Item = String> {
-    ENDPOINTS.into_iter().flat_map(|endpoint| {
+    metrics::HEALTH_ENDPOINTS.into_iter().flat_map(|endpoint| {
         let checks = CHECKS.map(|(name, _)| format!("/{endpoint}/{name}"));
         checks.into_iter().chain([format!("/{endpoint}")])
     })

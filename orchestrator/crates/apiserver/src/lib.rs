@@ -236,7 +236,7 @@ async fn serve(
         documents: documents::DocumentCache::new(config.advertise),
         zpages,
         metrics: request_metrics::RequestMetrics::new(),
-        checks: health::Outcomes::default(),
+        checks: metrics::Checks::started(),
         tokens,
         authorizer,
         audit: config.audit.map(Arc::new),

@@ -1,23 +1,42 @@
 //! Counts and times requests for `/metrics`, under kube-apiserver's names and labels.
 //!
-//! A client cannot make series without end: only kinds that are served become labels, and past
-//! [`SERIES_MAX`] a new series loses them too.
+//! A request takes no lock and allocates nothing, unless it is the first of its series: series are
+//! in a hash table of fixed size whose slots are written once. A client cannot make series without
+//! end: only kinds that are served become labels, and once the table is full a new series loses
+//! them too.
 
-use std::borrow::Cow;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
 
+use http::header::CONTENT_TYPE;
+use http::request::Parts;
 use http::{Method, Response, StatusCode};
+use rustls::pki_types::UnixTime;
 
+use super::identity::ClientCert;
 use super::respond::{self, Body};
-use super::route::{Query, Route, Target};
-use api::kinds::Kinds;
-use metrics::{Counter, Family, Histogram, Page};
+use super::route::{Query, Route};
+use metrics::{Histogram, Page};
+use registry::Catalog;
 
-const SERIES_MAX: usize = 5000;
+/// The slots for series with a kind, and for those without.
+const WITH_KIND: usize = 4096;
+const WITHOUT_KIND: usize = 512;
+/// A search ends after so many slots.
+const PROBES_MAX: usize = 64;
+/// The most status codes of one series.
+const CODES_MAX: usize = 24;
+
 const SLI_BUCKETS: [f64; 21] = [
     0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0,
     30.0, 45.0, 60.0,
+];
+const EXPIRATION_BUCKETS: [u32; 14] = [
+    0, 1800, 3600, 7200, 21_600, 43_200, 86_400, 172_800, 345_600, 604_800, 2_592_000, 7_776_000,
+    15_552_000, 31_104_000,
 ];
 /// Subresources whose requests hold a connection.
 const STREAMS: [&str; 5] = ["attach", "exec", "log", "portforward", "proxy"];
@@ -33,107 +52,319 @@ const SUBRESOURCES: [&str; 9] = [
     "token",
 ];
 
-type Label = (&'static str, Cow<'static, str>);
-type Labels = [Label; 8];
-type Code = [(&'static str, u16); 1];
-type Histograms = Family<Labels, Histogram, fn() -> Histogram>;
-
-/// The metrics of one server's requests.
+/// The metrics of one server.
 pub(crate) struct RequestMetrics {
-    requests: Family<(Labels, Code), Counter>,
-    durations: Histograms,
-    slis: Histograms,
-    /// How many series of `requests` were asked for.
-    series: AtomicUsize,
+    hasher: RandomState,
+    with_kind: Box<[OnceLock<Box<Series>>]>,
+    without_kind: Box<[OnceLock<Box<Series>>]>,
+    certificate_seconds: Histogram,
+    /// By the name of the APIService.
+    api_services: Mutex<BTreeMap<String, Availability>>,
+}
+
+/// The group, version and resource of a request.
+type Resource<'a> = [&'a str; 3];
+
+/// The other labels of a request.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+struct Operation {
+    verb: &'static str,
+    subresource: &'static str,
+    scope: &'static str,
+    is_dry_run: bool,
+}
+
+/// The metrics of all requests with the same labels.
+struct Series {
+    resource: [String; 3],
+    operation: Operation,
+    is_deprecated: bool,
+    /// Each status code, and how many responses had it.
+    codes: [OnceLock<(StatusCode, AtomicU64)>; CODES_MAX],
+    seconds: Histogram,
+    sli_seconds: Histogram,
+}
+
+#[derive(Default)]
+struct Availability {
+    is_unavailable: bool,
+    /// How often it became unavailable, by reason.
+    outages: BTreeMap<&'static str, u32>,
 }
 
 /// A request that is being answered.
-pub(crate) struct Measured {
-    labels: Labels,
-    /// `None` for a request that lasts as long as its client likes.
-    since: Option<Instant>,
+pub(crate) struct Measured<'a> {
+    metrics: &'a RequestMetrics,
+    since: Instant,
+    /// Set if the request names a resource.
+    series: Option<&'a Series>,
 }
 
-impl Measured {
-    /// Begins to measure a request. `verb` is that of its authorization.
-    pub(crate) fn begin(
-        kinds: &Kinds,
-        (method, verb): (&Method, &str),
+impl Measured<'_> {
+    /// Finds the request's series. `verb` is that of its authorization.
+    pub(crate) fn classify(
+        &mut self,
+        catalog: &Catalog,
+        (head, verb): (&Parts, &str),
         route: &Route,
         query: &Query,
-    ) -> Self {
-        let target = match route {
-            Route::Resource(it) => kinds.find(&it.group, &it.version, &it.resource).and(Some(it)),
-            _ => None,
-        };
-        let of = |part: fn(&Target) -> &String| {
-            target.map_or_else(Cow::default, |it| part(it).clone().into())
-        };
-        let named = target.and_then(|target| target.subresource.as_deref());
+    ) {
+        let Route::Resource(target) = route else { return };
+        let named = target.subresource.as_deref();
         let subresource = STREAMS.into_iter().chain(SUBRESOURCES).find(|it| named == Some(*it));
-        let is_stream = subresource.is_some_and(|it| STREAMS.contains(&it));
         let verb = match verb {
-            _ if is_stream => "CONNECT",
+            _ if subresource.is_some_and(|it| STREAMS.contains(&it)) => "CONNECT",
             "watch" => "WATCH",
             "list" => "LIST",
-            _ => ["GET", "POST", "PUT", "PATCH", "DELETE"]
-                .into_iter()
-                .find(|known| method == known)
-                .unwrap_or("other"),
+            "patch" if is_apply(head) => "APPLY",
+            _ => method_name(&head.method),
         };
-        let scope = match target {
-            None => "",
-            Some(target) if target.name.is_some() || verb == "POST" => "resource",
-            Some(target) if target.namespace.is_some() => "namespace",
-            Some(_) => "cluster",
+        let scope = match (&target.name, &target.namespace) {
+            (None, Some(_)) if verb != "POST" => "namespace",
+            (None, None) if verb != "POST" => "cluster",
+            _ => "resource",
         };
-        let labels = [
-            ("group", of(|it| &it.group)),
-            ("resource", of(|it| &it.resource)),
-            ("version", of(|it| &it.version)),
-            ("component", if target.is_some() { "apiserver" } else { "" }.into()),
-            ("dry_run", if query.get("dryRun") == Some("All") { "All" } else { "" }.into()),
-            ("scope", scope.into()),
-            ("subresource", subresource.unwrap_or_default().into()),
-            ("verb", verb.into()),
-        ];
-        Self { labels, since: (!is_stream && verb != "WATCH").then(Instant::now) }
+        let (subresource, is_dry_run) =
+            (subresource.unwrap_or_default(), query.get("dryRun") == Some("All"));
+        let operation = Operation { verb, subresource, scope, is_dry_run };
+        let resource @ [group, version, plural] =
+            [&target.group, &target.version, &target.resource].map(String::as_str);
+        let is_deprecated = || {
+            let kinds = catalog.now();
+            Some(kinds.find(group, version, plural)?.validation().deprecation_warning().is_some())
+        };
+        let metrics = self.metrics;
+        self.series = metrics
+            .find(&metrics.with_kind, resource, operation, &is_deprecated)
+            .or_else(|| metrics.of_no_kind(operation));
+    }
+
+    /// Records the request, whose response begins with `code`.
+    pub(crate) fn record(self, method: &Method, code: StatusCode) {
+        let operation = || Operation { verb: method_name(method), ..Operation::default() };
+        let Some(series) = self.series.or_else(|| self.metrics.of_no_kind(operation())) else {
+            return;
+        };
+        let mut codes = series.codes.iter().map(|slot| slot.get_or_init(|| (code, 0.into())));
+        if let Some((_, count)) = codes.find(|(known, _)| *known == code) {
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+        if !series.operation.is_long_running() {
+            let seconds = self.since.elapsed().as_secs_f64();
+            series.seconds.observe(seconds);
+            series.sli_seconds.observe(seconds);
+        }
     }
 }
 
 impl RequestMetrics {
     pub(crate) fn new() -> Self {
+        let slots = |count| std::iter::repeat_with(OnceLock::new).take(count).collect();
         Self {
-            requests: Family::default(),
-            durations: Family::new_with_constructor(|| {
-                Histogram::new([0.005, 0.025].into_iter().chain(SLI_BUCKETS))
-            }),
-            slis: Family::new_with_constructor(|| Histogram::new(SLI_BUCKETS)),
-            series: AtomicUsize::new(0),
+            hasher: RandomState::new(),
+            with_kind: slots(WITH_KIND),
+            without_kind: slots(WITHOUT_KIND),
+            certificate_seconds: Histogram::new(EXPIRATION_BUCKETS.map(f64::from)),
+            api_services: Mutex::default(),
         }
     }
 
-    /// Records a request whose response begins with `code`.
-    pub(crate) fn record(&self, Measured { labels, since }: Measured, code: StatusCode) {
-        let mut series = (labels, [("code", code.as_u16())]);
-        let is_new = self.requests.get(&series).is_none();
-        if is_new && self.series.fetch_add(1, Ordering::Relaxed) >= SERIES_MAX {
-            series.0[..3].iter_mut().for_each(|label| label.1 = Cow::default());
+    /// Begins to measure a request.
+    pub(crate) fn begin(&self) -> Measured<'_> {
+        Measured { metrics: self, since: Instant::now(), series: None }
+    }
+
+    /// Records how long the certificate of a request is still valid.
+    pub(crate) fn saw_certificate(&self, certificate: &ClientCert, now: UnixTime) {
+        if let ClientCert::Valid { until, .. } = certificate {
+            self.certificate_seconds.observe(until.saturating_sub(now.as_secs()) as f64);
         }
-        self.requests.get_or_create(&series).inc();
-        if let Some(seconds) = since.map(|since| since.elapsed().as_secs_f64()) {
-            self.durations.get_or_create(&series.0).observe(seconds);
-            self.slis.get_or_create(&series.0).observe(seconds);
+    }
+
+    /// Records the probes of all APIServices: the name of each, and why it is unavailable if it is.
+    pub(crate) fn probed<'a>(&self, all: impl Iterator<Item = (&'a str, Option<&'static str>)>) {
+        let mut known = self.api_services();
+        let mut before = std::mem::take(&mut *known);
+        for (name, failure) in all {
+            let mut one = before.remove(name).unwrap_or_default();
+            if let Some(reason) = failure.filter(|_| !one.is_unavailable) {
+                *one.outages.entry(reason).or_default() += 1;
+            }
+            one.is_unavailable = failure.is_some();
+            known.insert(name.to_owned(), one);
         }
     }
 
     /// Answers `/metrics`.
     pub(crate) fn page(&self) -> Response<Body> {
         let mut page = Page::of_component();
-        page.include("apiserver_request", "Requests that were answered", self.requests.clone());
-        let help = "Time until the response begins";
-        page.include("apiserver_request_duration_seconds", help, self.durations.clone());
-        page.include("apiserver_request_sli_duration_seconds", help, self.slis.clone());
+        let all = self.with_kind.iter().chain(&self.without_kind).filter_map(OnceLock::get);
+        let mut deprecated = Vec::new();
+        for series in all {
+            series.report(&mut page);
+            deprecated.extend(series.is_deprecated.then(|| series.resource_labels()));
+        }
+        deprecated.sort_unstable();
+        deprecated.dedup();
+        for labels in deprecated {
+            let help = "Deprecated resources that clients have asked for.";
+            page.sample("apiserver_requested_deprecated_apis", help, &labels, 1.0);
+        }
+        // Without a series, queries could not tell "none" from "not measured".
+        page.sample(TERMINATIONS.0, TERMINATIONS.1, &[], 0.0);
+        page.include(
+            "apiserver_client_certificate_expiration_seconds",
+            "Time for which the certificate of a request was still valid",
+            self.certificate_seconds.clone(),
+        );
+        for (name, one) in &*self.api_services() {
+            let (name, value) = (("name", name.as_str()), u8::from(one.is_unavailable).into());
+            let help = "Whether an APIService is unavailable.";
+            page.sample("aggregator_unavailable_apiservice", help, &[name], value);
+            for (&reason, &count) in &one.outages {
+                let (help, labels) = ("Outages of an APIService.", [name, ("reason", reason)]);
+                page.sample("aggregator_unavailable_apiservice_total", help, &labels, count.into());
+            }
+        }
         respond::bytes(StatusCode::OK, metrics::CONTENT_TYPE, page.into_text())
+    }
+
+    fn of_no_kind(&self, operation: Operation) -> Option<&Series> {
+        self.find(&self.without_kind, Resource::default(), operation, &|| Some(false))
+    }
+
+    /// The series with these labels, made if need be. `None` if the table is full, or if the kind
+    /// is not served, for which `is_deprecated` gives `None`.
+    fn find<'a>(
+        &self,
+        table: &'a [OnceLock<Box<Series>>],
+        resource: Resource<'_>,
+        operation: Operation,
+        is_deprecated: &dyn Fn() -> Option<bool>,
+    ) -> Option<&'a Series> {
+        let start = self.hasher.hash_one((resource, operation)) % table.len() as u64;
+        let (before, after) = table.split_at(usize::try_from(start).ok()?);
+        for slot in after.iter().chain(before).take(PROBES_MAX) {
+            let series = match slot.get() {
+                Some(series) => series,
+                None => {
+                    let new = Series::new(resource, operation, is_deprecated()?);
+                    slot.get_or_init(|| Box::new(new))
+                }
+            };
+            if series.operation == operation && series.resource == resource {
+                return Some(series);
+            }
+        }
+        None
+    }
+
+    fn api_services(&self) -> MutexGuard<'_, BTreeMap<String, Availability>> {
+        self.api_services.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+const TERMINATIONS: (&str, &str) = (
+    "apiserver_request_terminations_total",
+    "Requests that were refused for overload, or cut off at their deadline.",
+);
+
+impl Operation {
+    /// Whether the request lasts as long as its client likes.
+    fn is_long_running(self) -> bool {
+        matches!(self.verb, "WATCH" | "CONNECT")
+    }
+
+    /// An eviction gets 429 from a disruption budget, too.
+    fn was_terminated(self, code: StatusCode) -> bool {
+        code == StatusCode::GATEWAY_TIMEOUT
+            || (code == StatusCode::TOO_MANY_REQUESTS && self.subresource != "eviction")
+    }
+}
+
+impl Series {
+    fn new(resource: Resource<'_>, operation: Operation, is_deprecated: bool) -> Self {
+        Self {
+            resource: resource.map(str::to_owned),
+            operation,
+            is_deprecated,
+            codes: Default::default(),
+            seconds: Histogram::new([0.005, 0.025].into_iter().chain(SLI_BUCKETS)),
+            sli_seconds: Histogram::new(SLI_BUCKETS),
+        }
+    }
+
+    fn resource_labels(&self) -> [(&'static str, &str); 4] {
+        let [group, version, resource] = self.resource.each_ref().map(String::as_str);
+        let subresource = self.operation.subresource;
+        [
+            ("group", group),
+            ("resource", resource),
+            ("subresource", subresource),
+            ("version", version),
+        ]
+    }
+
+    fn report(&self, page: &mut Page) {
+        let Operation { verb, scope, is_dry_run, .. } = self.operation;
+        let component = if scope.is_empty() { "" } else { "apiserver" };
+        let dry_run = if is_dry_run { "All" } else { "" };
+        let rest =
+            [("component", component), ("dry_run", dry_run), ("scope", scope), ("verb", verb)];
+        let labels = [self.resource_labels(), rest].concat();
+        for (code, count) in self.codes.iter().filter_map(OnceLock::get) {
+            let labels = [&labels[..], &[("code", code.as_str())]].concat();
+            let count = count.load(Ordering::Relaxed) as f64;
+            page.sample("apiserver_request_total", "Requests that were answered.", &labels, count);
+            if self.operation.was_terminated(*code) {
+                page.sample(TERMINATIONS.0, TERMINATIONS.1, &labels, count);
+            }
+        }
+        if !self.operation.is_long_running() {
+            let help = "Time until the response begins.";
+            page.histogram("apiserver_request_duration_seconds", help, &labels, &self.seconds);
+            let name = "apiserver_request_sli_duration_seconds";
+            page.histogram(name, help, &labels, &self.sli_seconds);
+        }
+    }
+}
+
+fn method_name(method: &Method) -> &'static str {
+    let known = ["GET", "POST", "PUT", "PATCH", "DELETE"];
+    known.into_iter().find(|known| method == known).unwrap_or("other")
+}
+
+fn is_apply(head: &Parts) -> bool {
+    let media = head.headers.get(CONTENT_TYPE);
+    media.is_some_and(|media| media.as_bytes().starts_with(b"application/apply-patch+"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn series_are_found_again_and_bounded() {
+        let metrics = RequestMetrics::new();
+        let find = |name: &str, is_served: bool| {
+            let (resource, operation) = (["", "v1", name], Operation::default());
+            metrics.find(&metrics.with_kind, resource, operation, &|| is_served.then_some(false))
+        };
+        assert!(find("unknown", false).is_none());
+        let pods = find("pods", true).unwrap();
+        let made = (0..2 * WITH_KIND).filter(|nth| find(&nth.to_string(), true).is_some()).count();
+        assert!((WITH_KIND / 2..WITH_KIND).contains(&made), "{made}");
+        assert!(std::ptr::eq(pods, find("pods", true).unwrap()));
+    }
+
+    #[test]
+    fn an_outage_counts_once_and_goes_with_its_api_service() {
+        let metrics = RequestMetrics::new();
+        for failure in [Some("Down"), Some("Down"), None, Some("Down")] {
+            metrics.probed([("v1.a", failure)].into_iter());
+        }
+        assert_eq!(metrics.api_services()["v1.a"].outages["Down"], 2);
+        metrics.probed(std::iter::empty());
+        assert!(metrics.api_services().is_empty());
     }
 }

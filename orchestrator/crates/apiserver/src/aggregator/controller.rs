@@ -64,6 +64,8 @@ async fn round(server: &Server) -> Result<(), Status> {
     let probes =
         join_all(all.items.iter().map(|api| probe(server, &api.as_value()["spec"]).boxed())).await;
     publish(server, &all.items, probes.iter().map(|probe| probe.served.clone()));
+    let failures = probes.iter().map(|probe| probe.served.is_none().then_some(probe.reason));
+    server.metrics.probed(all.items.iter().map(Object::name).zip(failures));
     let remotes = server.aggregator.remotes();
     let (any, all_available) =
         (!remotes.is_empty(), remotes.values().all(|one| one.served.is_some()));
