@@ -1,0 +1,268 @@
+//! The Services in `kube-system` by which Prometheus finds the [`Job`]s' ports.
+//!
+//! An elected master keeps three objects for each job: a headless Service, its Endpoints, which the
+//! Prometheus operator reads by default, and the slice `SERVICE-metrics`. `kube-dns` and its
+//! Endpoints are the name server's, and only get a further port and subset. A Service with a
+//! selector is a user's, and is left alone.
+//!
+//! A machine stays in them until its Node is deleted, so that Prometheus reports it while it is
+//! down. A master that is no node stays while its API server runs.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use super::{DNS, JOBS, Job, STORE};
+use api::kinds::endpoints::SKIP_MIRROR;
+use api::kinds::{ENDPOINT_SLICE, ENDPOINTS, SERVICE};
+use api::{Cidr, Key, Kind, Object};
+use client::exposure::address_of;
+use client::view::{EndpointSlice, Node, SERVICE_NAME_LABEL, Service};
+use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue, controller};
+use registry::{DeleteOptions, Part};
+
+const NAME: &str = "metrics-discovery";
+const NAMESPACE: &str = "kube-system";
+const JOB_LABEL: &str = "app.kubernetes.io/name";
+const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
+const SLICE_MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
+const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+/// The most endpoints that a slice may have.
+const TARGETS_MAX: usize = 1000;
+/// Machines that join within this time share one write, which every node's proxy is sent.
+const BATCH: Duration = Duration::from_secs(1);
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The addresses of machines, and the names of those that are nodes.
+type Targets = BTreeMap<Ipv4Addr, Option<String>>;
+
+/// Keeps the objects while this process is elected to. `pods` is the range of all pods.
+pub(super) async fn publish(
+    context: Context,
+    pods: Cidr,
+    has_store: bool,
+) -> Result<(), Infallible> {
+    let term = async |term: CancellationToken| {
+        let (publisher, work) = Publisher::new(&context, pods, has_store);
+        if term.run_until_cancelled(context.caches.synced()).await.is_some() {
+            controller::run(&publisher, &work, &context.api(NAME), term).await;
+        }
+        Ok(())
+    };
+    context.lead(NAME, |token| Box::pin(term(token))).await
+}
+
+/// Removes what [`publish`] has made, once. A master that still has the flag makes it again.
+pub(super) async fn withdraw_all(context: Context) -> Result<(), Infallible> {
+    let (api, stop) = (context.api(NAME), context.token());
+    let all = async {
+        for job in JOBS {
+            while let Err(error) = Box::pin(withdraw(job, &api)).await {
+                logging::debug!(%error, "cannot remove the Service of {}'s metrics", job.name);
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+    };
+    stop.run_until_cancelled(all).await;
+    stop.cancelled().await;
+    Ok(())
+}
+
+struct Publisher {
+    nodes: Cache<Node>,
+    services: Cache<Service>,
+    slices: Cache<EndpointSlice>,
+    pods: Cidr,
+    /// The store is the embedded one.
+    has_store: bool,
+}
+
+impl Publisher {
+    fn new(context: &Context, pods: Cidr, has_store: bool) -> (Self, WorkQueue<usize>) {
+        let (caches, work) = (&context.caches, WorkQueue::default());
+        let (nodes, services, slices) = (caches.get(), caches.get(), caches.get());
+        let this = Self { nodes, services, slices, pods, has_store };
+        for kind in [&*SERVICE, &*ENDPOINTS, &*ENDPOINT_SLICE] {
+            let work = work.clone();
+            caches.any(kind).subscribe_meta(Box::new(move |old, new| {
+                let Some(meta) = new.or(old).filter(|meta| meta.namespace == NAMESPACE) else {
+                    return;
+                };
+                let service = meta.name.strip_suffix("-metrics").unwrap_or(&meta.name);
+                JOBS.iter().position(|job| job.service == service).inspect(|job| work.add(*job));
+            }));
+        }
+        let queue = work.clone();
+        let moved = move || (0..JOBS.len()).for_each(|job| queue.add_after(job, BATCH));
+        let master_moved = moved.clone();
+        this.nodes.subscribe(move |change| {
+            let place = |node: &Arc<Node>| (address_of(node), is_master(node));
+            if change.old.map(place) != change.new.map(place) {
+                moved();
+            }
+        });
+        let api_servers = api_servers();
+        this.slices.subscribe(move |change| {
+            if *change.key == api_servers {
+                master_moved();
+            }
+        });
+        (this, work)
+    }
+
+    fn targets(&self, job: &Job) -> Targets {
+        let mut targets = Targets::new();
+        if let Some(slice) = self.slices.get(&api_servers()).filter(|_| job.is_of_masters) {
+            let addresses = slice.endpoints.iter().filter_map(|one| one["addresses"][0].as_str());
+            // A master that is alone publishes the address of its bridge. It has a Node.
+            let addresses = addresses.filter_map(|address| address.parse().ok());
+            targets.extend(addresses.filter(|ip| !self.pods.contains(*ip)).map(|ip| (ip, None)));
+        }
+        for node in self.nodes.list().iter().filter(|node| !job.is_of_masters || is_master(node)) {
+            targets.extend(address_of(node).map(|ip| (ip, Some(node.meta.name.clone()))));
+        }
+        if targets.len() > TARGETS_MAX {
+            logging::warn!("the Service {} names only {TARGETS_MAX} nodes", job.service);
+        }
+        targets.into_iter().take(TARGETS_MAX).collect()
+    }
+}
+
+impl Controller for Publisher {
+    /// An index of [`JOBS`].
+    type Key = usize;
+    const NAME: &'static str = NAME;
+
+    fn keys(&self) -> Vec<usize> {
+        (0..JOBS.len()).collect()
+    }
+
+    async fn reconcile(&self, index: &usize, api: &Api) -> Result<Next, Error> {
+        let job = JOBS[*index];
+        let key = Key::namespaced(NAMESPACE, job.service);
+        let is_ours = match self.services.get(&key) {
+            _ if *job == STORE && !self.has_store => false,
+            Some(service) => service.spec.selector.is_empty(),
+            None => *job != DNS,
+        };
+        if !is_ours {
+            api.delete(&ENDPOINT_SLICE, &slice_key(job), &DeleteOptions::default()).await?;
+            return Ok(Next::Await);
+        }
+        let targets = self.targets(job);
+        // The slice comes first: it tells `withdraw` that there is something to remove.
+        upsert(api, &ENDPOINT_SLICE, &slice_key(job), &|it| fill_slice(it, job, &targets)).await?;
+        upsert(api, &SERVICE, &key, &|it| fill_service(it, job)).await?;
+        upsert(api, &ENDPOINTS, &key, &|it| fill_endpoints(it, job, &targets)).await?;
+        Ok(Next::Await)
+    }
+}
+
+async fn withdraw(job: &Job, api: &Api) -> Result<(), Error> {
+    let (key, now) = (Key::namespaced(NAMESPACE, job.service), &DeleteOptions::default());
+    let slice = api.get(&ENDPOINT_SLICE, &slice_key(job)).await?;
+    if slice.is_none_or(|slice| slice.label(SLICE_MANAGED_BY) != Some(NAME)) {
+        return Ok(());
+    }
+    let service = api.get(&SERVICE, &key).await?;
+    if service.is_none_or(|service| service.label(MANAGED_BY) == Some(NAME)) {
+        api.delete(&SERVICE, &key, now).await?;
+        api.delete(&ENDPOINTS, &key, now).await?;
+    } else {
+        let without_port = |service: &mut Object| {
+            let ports = service.items("/spec/ports").iter();
+            let ports = ports.filter(|port| port["name"] != job.port_name).cloned();
+            service.set("/spec/ports", Value::from_iter(ports));
+        };
+        upsert(api, &SERVICE, &key, &without_port).await?;
+        upsert(api, &ENDPOINTS, &key, &|it| fill_endpoints(it, job, &Targets::new())).await?;
+    }
+    api.delete(&ENDPOINT_SLICE, &slice_key(job), now).await
+}
+
+/// Changes an object, or creates it from an empty one.
+async fn upsert(
+    api: &Api,
+    kind: &Kind,
+    key: &Key,
+    fill: &(dyn Fn(&mut Object) + Sync),
+) -> Result<(), Error> {
+    if api.get(kind, key).await?.is_none() {
+        let mut object = Object::new(kind, key);
+        fill(&mut object);
+        return api.create(kind, object.into_value()).await.map(drop);
+    }
+    let change = |object: &mut Object| {
+        fill(object);
+        Ok(())
+    };
+    api.modify(kind, key, Part::Main, change).await.map(drop)
+}
+
+fn fill_service(service: &mut Object, job: &Job) {
+    if service.get("/spec").is_none() {
+        service.set_label(MANAGED_BY, NAME);
+        service.set("/spec/clusterIP", "None");
+    }
+    service.set_label(JOB_LABEL, job.name);
+    let is_taken = |port: &Value| port["name"] == job.port_name || port["port"] == job.port;
+    if !service.items("/spec/ports").iter().any(is_taken) {
+        service.add_item("/spec/ports", &port(job));
+    }
+}
+
+fn fill_endpoints(endpoints: &mut Object, job: &Job, targets: &Targets) {
+    endpoints.set_label(SKIP_MIRROR, "true");
+    let others = endpoints.items("/subsets").iter();
+    let others = others.filter(|subset| subset["ports"][0]["name"] != job.port_name).cloned();
+    let addresses = targets.iter().map(|(ip, node)| on_node(json!({"ip": ip}), node.as_deref()));
+    let own = json!({"addresses": Value::from_iter(addresses), "ports": [port(job)]});
+    let subsets = Vec::from_iter(others.chain((!targets.is_empty()).then_some(own)));
+    if subsets.is_empty() {
+        endpoints.remove("/subsets");
+    } else {
+        endpoints.set("/subsets", subsets);
+    }
+}
+
+fn fill_slice(slice: &mut Object, job: &Job, targets: &Targets) {
+    slice.set_label(SERVICE_NAME_LABEL, job.service);
+    slice.set_label(SLICE_MANAGED_BY, NAME);
+    slice.set("/addressType", "IPv4");
+    let endpoints = targets.iter().map(|(ip, node)| {
+        on_node(json!({"addresses": [ip], "conditions": {"ready": true}}), node.as_deref())
+    });
+    slice.set("/endpoints", Value::from_iter(endpoints));
+    slice.set("/ports", [port(job)]);
+}
+
+/// Names the node of an address. The operator makes the label `node` of it.
+fn on_node(mut endpoint: Value, node: Option<&str>) -> Value {
+    if let Some(node) = node {
+        endpoint["nodeName"] = node.into();
+        endpoint["targetRef"] = json!({"kind": "Node", "name": node});
+    }
+    endpoint
+}
+
+fn port(job: &Job) -> Value {
+    json!({"name": job.port_name, "port": job.port, "protocol": "TCP"})
+}
+
+fn slice_key(job: &Job) -> Key {
+    Key::namespaced(NAMESPACE, format!("{}-metrics", job.service))
+}
+
+/// The slice that lists the API servers.
+fn api_servers() -> Key {
+    Key::namespaced("default", "kubernetes")
+}
+
+fn is_master(node: &Node) -> bool {
+    node.meta.labels.contains_key(CONTROL_PLANE)
+}

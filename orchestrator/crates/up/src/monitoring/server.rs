@@ -1,0 +1,172 @@
+//! The port of one component: `/metrics`, `/metrics/slis`, and the health endpoints.
+//!
+//! Over HTTPS, health is open to all, and the other pages need a service account's token whose roles
+//! allow `get` on their path, as at kube-scheduler. A connection serves one request.
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::request::Parts;
+use http::{HeaderValue, Method, Response, StatusCode};
+use http_body_util::Full;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::either::Either;
+use tokio_util::sync::CancellationToken;
+
+use api::rbac::Attributes;
+use api::{Status, user};
+use client::Context;
+use metrics::{Checks, HEALTH_ENDPOINTS};
+use pki::jwt::SigningKeys;
+use registry::Actor;
+
+/// Further clients wait to be accepted.
+const CONNECTIONS_MAX: usize = 64;
+/// How long a client may hold a connection.
+const TIMEOUT: Duration = Duration::from_secs(15);
+const HEAD_BYTES_MAX: usize = 64 << 10;
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+const TEXT: &str = "text/plain; charset=utf-8";
+
+/// What a port with HTTPS needs.
+pub(super) struct Security {
+    acceptor: TlsAcceptor,
+    token_keys: SigningKeys,
+}
+
+impl Security {
+    /// Reads it from a master's certificates. The kubelet's names the machine and its addresses.
+    pub(super) fn read(pki: &Path) -> anyhow::Result<Self> {
+        let (certificate, key) = (pki.join("kubelet-server.crt"), pki.join("kubelet-server.key"));
+        let missing = |path: &Path| {
+            let path = path.display();
+            format!(
+                "--expose-metrics: cannot read {path} (the API server makes it in its data directory)"
+            )
+        };
+        let chain = CertificateDer::pem_file_iter(&certificate)
+            .and_then(Iterator::collect)
+            .with_context(|| missing(&certificate))?;
+        let key = PrivateKeyDer::from_pem_file(&key).with_context(|| missing(&key))?;
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_single_cert(chain, key)?;
+        Ok(Self { acceptor: Arc::new(config).into(), token_keys: pki::token_keys(pki)? })
+    }
+}
+
+/// Serves the metrics of its context.
+pub(super) struct Server {
+    context: Context,
+    security: Option<Security>,
+    checks: Checks,
+}
+
+impl Server {
+    pub(super) fn new(context: Context, security: Option<Security>) -> Self {
+        Self { context, security, checks: Checks::started() }
+    }
+
+    /// Serves until `stop`.
+    pub(super) async fn run(
+        self,
+        listener: TcpListener,
+        stop: CancellationToken,
+    ) -> Result<(), Infallible> {
+        let (server, mut connections) = (Arc::new(self), JoinSet::new());
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return Ok(()),
+                Some(_) = connections.join_next() => {}
+                accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
+                    let Ok((stream, _)) = accepted else {
+                        // Most likely out of file descriptors.
+                        tokio::time::sleep(ACCEPT_RETRY).await;
+                        continue;
+                    };
+                    let serving = Box::pin(Arc::clone(&server).serve(stream));
+                    connections.spawn(tokio::time::timeout(TIMEOUT, serving));
+                }
+            }
+        }
+    }
+
+    /// A failure is the client's, and is not logged.
+    async fn serve(self: Arc<Self>, stream: TcpStream) -> anyhow::Result<()> {
+        let stream = match &self.security {
+            Some(security) => Either::Left(security.acceptor.accept(stream).await?),
+            None => Either::Right(stream),
+        };
+        let service = service_fn(|request: http::Request<hyper::body::Incoming>| {
+            let server = Arc::clone(&self);
+            async move { Ok::<_, Infallible>(server.handle(&request.into_parts().0).await) }
+        });
+        let mut http = http1::Builder::new();
+        http.keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
+        Ok(http.serve_connection(TokioIo::new(stream), service).await?)
+    }
+
+    async fn handle(&self, head: &Parts) -> Response<Full<Bytes>> {
+        let path = head.uri.path();
+        if !matches!(head.method, Method::GET | Method::HEAD) {
+            return respond(405, TEXT, "only GET is served\n".to_owned());
+        }
+        // A component that fails ends its process, so one that answers is well.
+        if let Some(endpoint) = path.strip_prefix('/').filter(|it| HEALTH_ENDPOINTS.contains(it)) {
+            self.checks.record("ping", endpoint, true);
+            return respond(200, TEXT, "ok".to_owned());
+        }
+        if let Err(status) = self.authorize(head).await {
+            return respond(status.code, "application/json", status.to_value().to_string());
+        }
+        let page = match path {
+            "/metrics" => self.context.metrics().page(),
+            "/metrics/slis" => self.checks.page(),
+            _ => return respond(404, TEXT, "404 page not found\n".to_owned()),
+        };
+        respond(200, metrics::CONTENT_TYPE, page.into_text())
+    }
+
+    async fn authorize(&self, head: &Parts) -> Result<(), Status> {
+        let Some(Security { token_keys, .. }) = &self.security else { return Ok(()) };
+        let actor = match head.headers.get(AUTHORIZATION).and_then(bearer_token) {
+            Some(token) => {
+                let reviewed = self.context.review_token(token_keys, token).await?;
+                reviewed.ok_or_else(Status::unauthorized)?
+            }
+            None => Actor::new(user::ANONYMOUS, &[user::UNAUTHENTICATED]),
+        };
+        let wanted =
+            Attributes { verb: "get", path: Some(head.uri.path()), ..Attributes::default() };
+        let is_allowed = self.context.review_access(&actor, &wanted).await?;
+        if is_allowed { Ok(()) } else { Err(wanted.forbidden(&actor.user, "")) }
+    }
+}
+
+fn bearer_token(header: &HeaderValue) -> Option<&str> {
+    let (scheme, token) = header.to_str().ok()?.trim().split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim_start())
+}
+
+fn respond(code: u16, media: &'static str, body: String) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::from(body));
+    *response.status_mut() =
+        StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media));
+    response
+}
