@@ -7,6 +7,7 @@ use clap::{Parser, Subcommand};
 use super::args::{Apiserver, Component, Dns, Down, Env, Ingress, Kubelet, Proxy, Shim, Up};
 use super::help::{self, WithSections as _};
 use up::args::Data;
+use up::monitoring::MetricsOptions;
 use up::network::{DnsOptions, ResolverOptions};
 use up::options::{KubeletOptions, UpOptions};
 
@@ -100,9 +101,21 @@ pub(super) enum Command {
         history: up::options::HistoryOptions,
     },
     /// Run the scheduler alone against a store
-    Scheduler(Component),
+    #[group(skip)]
+    Scheduler {
+        #[command(flatten)]
+        args: Component,
+        #[command(flatten)]
+        metrics: MetricsOptions,
+    },
     /// Run the controllers alone against a store
-    Controllers(Component),
+    #[group(skip)]
+    Controllers {
+        #[command(flatten)]
+        args: Component,
+        #[command(flatten)]
+        metrics: MetricsOptions,
+    },
     /// Run the node agent alone against a store
     #[group(skip)]
     Kubelet {
@@ -112,7 +125,13 @@ pub(super) enum Command {
         options: Box<KubeletOptions>,
     },
     /// Run the Service proxy alone against a store
-    Proxy(Proxy),
+    #[group(skip)]
+    Proxy {
+        #[command(flatten)]
+        args: Proxy,
+        #[command(flatten)]
+        metrics: MetricsOptions,
+    },
     /// Run the cluster's name server alone against a store
     #[group(skip)]
     Dns {
@@ -122,6 +141,8 @@ pub(super) enum Command {
         resolver: ResolverOptions,
         #[command(flatten)]
         options: DnsOptions,
+        #[command(flatten)]
+        metrics: MetricsOptions,
     },
     /// Run the ingress controller alone against a store
     Ingress(Ingress),

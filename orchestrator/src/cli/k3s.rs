@@ -52,7 +52,7 @@ const FLAGS: &Table = &[
     ("cluster-init", "leave it out: the embedded store is the default, and speaks etcd's API"),
     ("cluster-reset", "use `orchestrator cluster-reset`"),
     ("cluster-reset-restore-path", "use `orchestrator snapshot restore`"),
-    ("etcd-expose-metrics", "the store serves /metrics at --store-listen"),
+    ("etcd-expose-metrics", "use --expose-metrics"),
     ("etcd-snapshot-compress", "leave it out: snapshots are always compressed"),
     (
         "etcd-snapshot-reconcile-interval",

@@ -81,12 +81,12 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::SecretsEncrypt(command) => up::secrets_encrypt::run(&command),
         Command::Machine(command) => command.run(),
         Command::Apiserver { args, history } => standalone::apiserver_with(&args, &history),
-        Command::Scheduler(args) => standalone::scheduler(&args),
-        Command::Controllers(args) => standalone::controllers(&args),
+        Command::Scheduler { args, metrics } => standalone::scheduler_with(&args, metrics),
+        Command::Controllers { args, metrics } => standalone::controllers_with(&args, metrics),
         Command::Kubelet { args, options } => standalone::kubelet_with(&args, &options),
-        Command::Proxy(args) => standalone::proxy(&args),
-        Command::Dns { args, resolver, options } => {
-            standalone::dns_with(&args, &resolver, &options)
+        Command::Proxy { args, metrics } => standalone::proxy_with(&args, metrics),
+        Command::Dns { args, resolver, options, metrics } => {
+            standalone::dns_with_metrics(&args, &resolver, &options, metrics)
         }
         Command::Ingress(args) => standalone::ingress(&args),
         Command::CloudController(args) => standalone::cloud_controller(&args),

@@ -10,6 +10,7 @@ use anyhow::Context as _;
 
 use super::config::{StoreConfig, StoreListen};
 use super::members::{LocalMember, Waiting};
+use super::monitoring::MetricsOptions;
 use super::record::StoreAccess;
 use crate::args;
 use etcd::{Range, Store, StoreError, Tls, WatchFrom};
@@ -50,11 +51,12 @@ impl Backend {
         pki: &Pki,
         data_dir: &Path,
         member: &LocalMember,
+        metrics: MetricsOptions,
     ) -> anyhow::Result<Self> {
         member.ensure_not_removed()?;
         match config {
             StoreConfig::Embedded(listen) => {
-                embed(listen, pki, data_dir, &Box::pin(member.peering()).await?).await
+                embed(listen, pki, data_dir, &Box::pin(member.peering()).await?, metrics).await
             }
             StoreConfig::Remote(remote) => {
                 let (store, access) = connect(remote).await?;
@@ -119,6 +121,7 @@ async fn embed(
     pki: &Pki,
     data_dir: &Path,
     peering: &Peering,
+    metrics: MetricsOptions,
 ) -> anyhow::Result<Backend> {
     let server = pki.identity(Role::StoreServer)?;
     let [cacert, cert, key] = pki.store_client_files();
@@ -130,6 +133,8 @@ async fn embed(
     let tls = TlsConfig { client_ca_file: Some(cacert.clone()), ..tls };
     config.listen.tls = listen.tls.then(|| tls.clone());
     config.listen.peer_urls = peering.listen.as_deref().map(urls).transpose()?.unwrap_or_default();
+    config.listen.metrics_urls =
+        metrics.store_url().as_deref().map(urls).transpose()?.unwrap_or_default();
     // A peer's address is not checked: it may just have changed, and the relay hides it.
     let (shown, rules) = (Some((cert.clone(), key.clone())), PeerRules::default());
     config.cluster.tls = Some(PeerTlsConfig { listener: tls, shown, rules });

@@ -24,7 +24,7 @@ use super::progress::Progress;
 use super::ranges::Ranges;
 use super::settings::Follower;
 use super::signals::{ShutdownMode, Signals};
-use super::{host, vip};
+use super::{host, monitoring, vip};
 use api::{Key, user};
 use apiserver::{Pem, StaticToken};
 use client::view::{Namespace, View};
@@ -166,9 +166,12 @@ impl Cluster {
             signer: setup.options.join.signer(setup.pki),
             token_keys: setup.pki.token_keys.clone(),
         };
-        self.control.spawn("scheduler", &self.root, scheduler::run(context.clone()));
+        let stage = (&self.control, &self.root);
+        let of = |job| setup.options.metrics.expose(job, &context, setup.data_dir, stage);
+        self.control.spawn("scheduler", &self.root, scheduler::run(of(&monitoring::SCHEDULER)?));
         let grace_periods = setup.options.controllers.grace_periods();
-        let controllers = controllers::run_with(context.clone(), control, grace_periods);
+        let controllers =
+            controllers::run_with(of(&monitoring::CONTROLLERS)?, control, grace_periods);
         self.control.spawn("controllers", &self.root, controllers);
         // The node's heartbeat is an object in this namespace, which the API server makes.
         let namespaces: Cache<Namespace> = context.caches.get();
@@ -176,6 +179,7 @@ impl Cluster {
         wait_until(&namespaces, || namespaces.get(&lease_namespace).is_some()).await;
         progress.done("control plane", &format!("https://{}", setup.config.api));
         super::snapshot::start(setup, &context, &self.control, &self.root)?;
+        monitoring::start_discovery(setup, &context, &self.control, &self.root);
         super::addons::start(setup, &context, &self.control, &self.root)?;
 
         if let Some(listener) = &listeners.kubelet {

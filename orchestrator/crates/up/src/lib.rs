@@ -37,6 +37,7 @@ pub mod joining;
 pub mod local;
 mod maintenance;
 pub mod members;
+pub mod monitoring;
 pub mod network;
 mod master_tunnels;
 mod node;

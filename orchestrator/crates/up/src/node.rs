@@ -97,6 +97,7 @@ pub(super) async fn start(
         options = super::node_flags::control_plane(options);
         ports.extend([setup.config.api.port(), setup.options.member.store_peer_port]);
     }
+    ports.extend(setup.options.metrics.ports(*role == join::Role::Master));
     setup.options.transport.apply(&mut options.network, setup.membership, setup.node_ip, ports)?;
     node.spawn("kubelet", root, kubelet::run_with(config, options, node.token(), shutdown.clone()));
 

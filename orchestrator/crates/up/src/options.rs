@@ -36,6 +36,8 @@ pub struct UpOptions {
     pub manifests: ManifestOptions,
     #[command(flatten)]
     pub history: HistoryOptions,
+    #[command(flatten)]
+    pub metrics: crate::monitoring::MetricsOptions,
     /// The names of the given flags that only a master uses. A node warns of them.
     #[arg(skip)]
     pub given_for_masters: Vec<String>,

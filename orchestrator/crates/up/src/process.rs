@@ -155,7 +155,7 @@ impl<'a> Process<'a> {
             let mut member = LocalMember::new(self.config, &self.options.member, address);
             let firewall = || super::network::StoreFirewall::new(&self.footprint, self.options);
             member.firewall = self.config.node.is_some().then(firewall);
-            match Box::pin(start_store(self.config, &pki, &member, progress)).await {
+            match Box::pin(start_store(self.config, self.options, &pki, &member, progress)).await {
                 Err(error) if self.may_pass(&error) => {
                     let line = format!("waiting for the store: {error:#}");
                     if std::mem::replace(&mut reported, line) != reported {
@@ -439,11 +439,13 @@ impl<'a> Process<'a> {
 
 async fn start_store(
     config: &Config,
+    options: &UpOptions,
     pki: &Pki,
     member: &LocalMember,
     progress: &mut Progress,
 ) -> anyhow::Result<Backend> {
-    let backend = Backend::start(&config.store, pki, &config.data_dir, member).await?;
+    let backend =
+        Backend::start(&config.store, pki, &config.data_dir, member, options.metrics).await?;
     let what = match &config.store {
         StoreConfig::Embedded(listen) => listen.url.clone(),
         StoreConfig::Remote(_) => {

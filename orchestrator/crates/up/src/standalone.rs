@@ -12,6 +12,7 @@ use super::cluster::ApiserverSetup;
 use super::config::{self, absolute};
 use super::data_dir::DataDir;
 use super::footprint::Footprint;
+use super::monitoring::{self, Job, MetricsOptions};
 use super::network::{DnsOptions, ResolverOptions};
 use super::node::{self, KubeletSetup, NodeKeys};
 use super::options::{HistoryOptions, KubeletOptions};
@@ -49,6 +50,17 @@ impl Component {
         let host = host::name().context("cannot read the host name")?;
         Ok(self.context.clone().with_leader_election(&format!("{host}_{}", uuid::Uuid::new_v4())))
     }
+
+    /// Gives the component a registry of metrics, and serves it if the flag says so.
+    fn expose(
+        &self,
+        job: &Job,
+        context: &Context,
+        data: &args::Data,
+        metrics: MetricsOptions,
+    ) -> anyhow::Result<Context> {
+        metrics.expose(job, context, &absolute(&data.data_dir)?, (&self.tasks, &self.tasks))
+    }
 }
 
 /// [`apiserver_with`] the default options.
@@ -77,17 +89,28 @@ pub fn apiserver_with(args: &args::Apiserver, history: &HistoryOptions) -> anyho
     })
 }
 
-/// Runs the scheduler alone.
+/// [`scheduler_with`] the default options.
 pub fn scheduler(args: &args::Component) -> anyhow::Result<()> {
+    scheduler_with(args, MetricsOptions::default())
+}
+
+/// Runs the scheduler alone.
+pub fn scheduler_with(args: &args::Component, metrics: MetricsOptions) -> anyhow::Result<()> {
     run(args, None, async |component| {
         let context = component.leader_elected()?;
+        let context = component.expose(&monitoring::SCHEDULER, &context, &args.data, metrics)?;
         component.tasks.spawn("scheduler", &component.tasks, scheduler::run(context));
         Ok(())
     })
 }
 
-/// Runs the controllers alone.
+/// [`controllers_with`] the default options.
 pub fn controllers(args: &args::Component) -> anyhow::Result<()> {
+    controllers_with(args, MetricsOptions::default())
+}
+
+/// Runs the controllers alone.
+pub fn controllers_with(args: &args::Component, metrics: MetricsOptions) -> anyhow::Result<()> {
     let ca = pki_dir(&args.data)?.join("ca.crt");
     run(args, None, async |component| {
         // The root CA is published in every namespace.
@@ -103,7 +126,9 @@ pub fn controllers(args: &args::Component) -> anyhow::Result<()> {
         let signer = pki::signer(&pki_dir(&args.data)?);
         let token_keys = pki::token_keys(&pki_dir(&args.data)?)?;
         let config = controllers::Config { root_ca, token_keys, signer };
-        let controllers = controllers::run(component.leader_elected()?, config);
+        let context = component.leader_elected()?;
+        let context = component.expose(&monitoring::CONTROLLERS, &context, &args.data, metrics)?;
+        let controllers = controllers::run(context, config);
         component.tasks.spawn("controllers", &component.tasks, controllers);
         Ok(())
     })
@@ -181,8 +206,13 @@ fn record_node(data_dir: &Path, ranges: Ranges, footprint: &Footprint) -> std::i
     record.write(data_dir)
 }
 
-/// Runs the Service proxy alone.
+/// [`proxy_with`] the default options.
 pub fn proxy(args: &args::Proxy) -> anyhow::Result<()> {
+    proxy_with(args, MetricsOptions::default())
+}
+
+/// Runs the Service proxy alone.
+pub fn proxy_with(args: &args::Proxy, metrics: MetricsOptions) -> anyhow::Result<()> {
     let (ranges, footprint) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     crate::root::require("the Service proxy")?;
     let host_name = host::name().context("cannot read the host name")?;
@@ -191,7 +221,13 @@ pub fn proxy(args: &args::Proxy) -> anyhow::Result<()> {
     run(&args.component, Some(ranges), async |component| {
         let config = node::proxy_config(&node_name, ranges, &footprint);
         let stop = component.tasks.token();
-        let proxy = proxy::run(component.context.clone(), config, stop);
+        let context = component.expose(
+            &monitoring::PROXY,
+            &component.context,
+            &args.component.data,
+            metrics,
+        )?;
+        let proxy = proxy::run(context, config, stop);
         component.tasks.spawn("proxy", &component.tasks, proxy);
         Ok(())
     })
@@ -202,11 +238,21 @@ pub fn dns(args: &args::Dns) -> anyhow::Result<()> {
     dns_with(args, &ResolverOptions::default(), &DnsOptions::default())
 }
 
-/// Runs the cluster's name server alone.
+/// [`dns_with_metrics`] that are not exposed.
 pub fn dns_with(
     args: &args::Dns,
     resolver: &ResolverOptions,
     options: &DnsOptions,
+) -> anyhow::Result<()> {
+    dns_with_metrics(args, resolver, options, MetricsOptions::default())
+}
+
+/// Runs the cluster's name server alone.
+pub fn dns_with_metrics(
+    args: &args::Dns,
+    resolver: &ResolverOptions,
+    options: &DnsOptions,
+    metrics: MetricsOptions,
 ) -> anyhow::Result<()> {
     let options = options.build(resolver)?;
     let (ranges, _) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
@@ -215,7 +261,10 @@ pub fn dns_with(
     config.listen = args.dns_address.unwrap_or(config.listen);
     run(&args.component, Some(ranges), async |component| {
         let stop = component.tasks.token();
-        let dns = dns::run_with(component.leader_elected()?, config, options, stop);
+        let context = component.leader_elected()?;
+        let context =
+            component.expose(&monitoring::DNS, &context, &args.component.data, metrics)?;
+        let dns = dns::run_with(context, config, options, stop);
         component.tasks.spawn("cluster DNS", &component.tasks, dns);
         Ok(())
     })

@@ -71,6 +71,7 @@ pub fn run(args: args::Up, options: &UpOptions) -> anyhow::Result<ExitCode> {
     // A cluster that runs holds its own ports.
     if lock_holder(&config.data_dir).is_none() {
         findings.extend(ports::findings(&config));
+        findings.extend(options.metrics.ports(true).filter_map(ports::for_metrics));
     }
     if let Some(Err(error)) = options.kubelet.node_ip.map(host::check_node_ip) {
         findings.push(Severity::Fatal.finding(error));

@@ -31,6 +31,16 @@ fn required(flag: &str, address: SocketAddr) -> Option<Finding> {
     }))
 }
 
+/// A port of `--expose-metrics`, for which there is no other.
+pub(super) fn for_metrics(port: u16) -> Option<Finding> {
+    (!procfs::listeners(port).is_empty()).then(|| {
+        let user = user(port);
+        Severity::Fatal.finding(format!(
+            "port {port} is in use by {user}; stop it, or leave out --expose-metrics"
+        ))
+    })
+}
+
 /// These ports are needed only once there is an Ingress.
 fn for_ingress(flag: &str, port: u16) -> Option<Finding> {
     (!procfs::listeners(port).is_empty()).then(|| {
