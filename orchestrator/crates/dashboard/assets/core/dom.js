@@ -61,10 +61,14 @@ export function fill(parent, ...children) {
  */
 export function patch(parent, ...children) {
   const wanted = flatten(children).map((child) => (typeof child === "string" ? new Text(child) : child));
+  // Moving an element takes its focus, so remove the others first and let it stay.
+  const keys = new Set(wanted.map(keyOf));
+  for (const old of [...parent.children]) if (keyOf(old) !== null && !keys.has(keyOf(old))) old.remove();
   const keyed = new Map([...parent.childNodes].map((node) => [keyOf(node), node]));
   wanted.forEach((node, index) => {
     const current = parent.childNodes[index] ?? null;
     const old = keyOf(node) === null ? current : keyed.get(keyOf(node));
+    keyed.delete(keyOf(node));
     const next = old && canReuse(old, node) ? reuse(old, node) : node;
     if (next !== current) parent.insertBefore(next, current);
   });

@@ -12,7 +12,7 @@ import { apiPath, pathAt, withQuery } from "./paths.js";
 import { stream } from "./socket.js";
 import { backoff, oncePerFrame, sleep } from "./timers.js";
 
-/** @import { KubeObject, Resource } from "./paths.js" */
+/** @import { KubeObject, Metadata, Resource } from "./paths.js" */
 
 const TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io";
 /** The first page is small, to be on screen soon. */
@@ -117,8 +117,9 @@ export class LiveList {
 
   /** @param {ApiError | null} error */
   #setInterruption(error) {
+    if (interruptions.errors.has(this) === (error !== null)) return;
     if (error) interruptions.errors.set(this, error);
-    else if (!interruptions.errors.delete(this)) return;
+    else interruptions.errors.delete(this);
     interruptions.events.dispatchEvent(new Event("change"));
   }
 
@@ -183,7 +184,7 @@ export class LiveList {
     if (body.columnDefinitions?.length && this.columns.length === 0) this.columns = body.columnDefinitions;
     const receivedAt = Date.now();
     return (body.rows ?? []).map((/** @type {any} */ { object, cells }) => {
-      return { metadata: { ...object.metadata, managedFields: undefined }, cells, receivedAt };
+      return { metadata: essentials(object.metadata), cells, receivedAt };
     });
   }
 
@@ -212,3 +213,6 @@ export class LiveList {
 
 /** Objects that are computed, such as metrics, have no UID. @param {KubeObject} object */
 const uidOf = ({ metadata }) => metadata.uid ?? `${metadata.namespace}/${metadata.name}`;
+
+/** Metadata without its bulky parts, for lists that keep thousands. @param {Metadata} metadata */
+export const essentials = (metadata) => ({ ...metadata, managedFields: undefined, annotations: undefined });

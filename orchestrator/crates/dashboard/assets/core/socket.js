@@ -80,6 +80,7 @@ function connect() {
   socket.onmessage = ({ data }) => {
     const message = JSON.parse(data);
     const channel = channels.get(message.id);
+    if (message.error?.code === 401) session.events.dispatchEvent(new Event("expired"));
     if (message.end) channel?.end(message.error && new ApiError(message.error));
     else channel?.receive(message);
   };

@@ -1,0 +1,41 @@
+/**
+ * @file Starts the dashboard: logs in, learns what the cluster serves, and shows the frame.
+ *
+ * `core/` has no look, `components/` no knowledge of pages, `frame/` surrounds every page, and each other
+ * folder is a page that is loaded when it is first shown.
+ */
+
+import { errorState } from "./components/states.js";
+import { codeOf, session } from "./core/api.js";
+import { discover } from "./core/discovery.js";
+import { fill, h } from "./core/dom.js";
+import { backoff, sleep } from "./core/timers.js";
+import { showFrame } from "./frame/frame.js";
+import { loadIdentity } from "./frame/identity.js";
+import { askToLogIn, logInByAddress, reloadOnExpiry } from "./frame/login.js";
+import { preloadPage } from "./frame/routes.js";
+import { applyTheme } from "./frame/theme.js";
+
+const root = /** @type {HTMLElement} */ (document.getElementById("app"));
+
+applyTheme();
+preloadPage(location.pathname);
+let refusal = await logInByAddress();
+
+for (let failures = 0; ; failures++) {
+  try {
+    if (!session.key()) await askToLogIn(root, refusal);
+    const [identity] = await Promise.all([loadIdentity(), discover()]);
+    reloadOnExpiry();
+    showFrame(root, identity);
+    break;
+  } catch (error) {
+    if (codeOf(error) === 401) {
+      session.end();
+      refusal ??= "Your session has expired.";
+    } else {
+      fill(root, h("main", "login", h("h1", "visually-hidden", "Orchestrator"), errorState(error)));
+      await sleep(backoff(failures));
+    }
+  }
+}

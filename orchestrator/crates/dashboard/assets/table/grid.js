@@ -1,0 +1,162 @@
+/**
+ * @file A table of any length that has only its visible rows in the document.
+ *
+ * All rows have one height, so the scroll position says which are visible. The keys j and k move the
+ * focus from row to row; a link in the focused row answers to the key in its `aria-keyshortcuts`.
+ */
+
+import { h, patch } from "../core/dom.js";
+import { icon } from "../core/icons.js";
+import { isShortcut } from "../core/keys.js";
+
+/** @import { Child } from "../core/dom.js" */
+/** @import { KubeObject } from "../core/paths.js" */
+/** @import { Column } from "./columns.js" */
+/** @import { SortedRows } from "./rows.js" */
+
+/** In pixels, as in table.css. */
+const ROW_HEIGHT = 36;
+const CELL_PADDING = 24;
+const LINK_WIDTH = 28;
+/** Rows drawn beyond each edge, for the frames in which the browser scrolls ahead of the script. */
+const OVERSCAN = 8;
+/** Long cells shrink to the first width before the table scrolls sideways, and ask for at most the second. */
+const SHRINK_TO = { name: 240, other: 130 };
+const MAX_WIDTH = 640;
+
+/**
+ * @typedef {object} Content
+ * @property {Column[]} columns
+ * @property {{id: string, descending: boolean}} sort
+ * @property {number} now
+ * @property {number} linkCount
+ * @property {(column: Column, item: KubeObject, text: string) => Child} drawCell
+ * @property {(item: KubeObject) => Child} drawLinks
+ */
+
+export class Grid {
+  #head = h("div", { class: "grid-head", role: "rowgroup" });
+  #body = h("div", { class: "grid-body", role: "rowgroup" });
+  /** The widest text seen in each column. Columns never narrow, so they are still under churn. @type {Map<string, number>} */
+  #widths = new Map();
+  #ruler = /** @type {CanvasRenderingContext2D} */ (h("canvas").getContext("2d"));
+  /** @type {Content | null} */
+  #content = null;
+  #sorted;
+  #onSort;
+
+  /**
+   * @param {{label: string, sorted: SortedRows, signal: AbortSignal, onSort: (column: Column) => void}} options
+   */
+  constructor({ label, sorted, signal, onSort }) {
+    this.#sorted = sorted;
+    this.#onSort = onSort;
+    this.#ruler.font = `500 13px ${getComputedStyle(document.body).fontFamily}`;
+    this.element = h("div", { class: "grid", role: "table", "aria-label": label }, this.#head, this.#body);
+    this.element.addEventListener("scroll", () => this.#drawRows());
+    this.#body.addEventListener("click", openRow);
+    document.addEventListener("keydown", (event) => this.#onKey(event), { signal });
+    addEventListener("resize", () => this.#drawRows(), { signal });
+  }
+
+  /** @param {Content} content */
+  draw(content) {
+    this.#content = content;
+    const headers = content.columns.map((column) => this.#header(column, content.sort));
+    const links = h(
+      "div",
+      { class: "grid-links", role: "columnheader" },
+      h("span", "visually-hidden", "Actions"),
+    );
+    patch(this.#head, h("div", { role: "row", "aria-rowindex": 1 }, headers, content.linkCount > 0 && links));
+    this.#drawRows();
+  }
+
+  /** Scrolls to a row and gives it the focus. @param {number} index */
+  focusRow(index) {
+    const row = this.#sorted.rows[index];
+    if (!row) return;
+    const { scrollTop, clientHeight } = this.element;
+    const lowest = (index + 2) * ROW_HEIGHT - clientHeight;
+    this.element.scrollTop = Math.min(index * ROW_HEIGHT, Math.max(scrollTop, lowest));
+    this.#drawRows();
+    const element = [...this.#body.children].find((it) => it.getAttribute("data-key") === row.uid);
+    mainLink(element)?.focus({ preventScroll: true });
+  }
+
+  /** @param {Column} column @param {Content["sort"]} sort */
+  #header(column, { id, descending }) {
+    const isSorted = column.id === id;
+    const props = { type: "button", "data-key": column.id, onclick: () => this.#onSort(column) };
+    const arrow = isSorted && icon(descending ? "arrowDown" : "arrowUp");
+    const order = isSorted ? (descending ? "descending" : "ascending") : null;
+    const cell = { class: `grid-${column.role}-cell`, role: "columnheader", "aria-sort": order };
+    return h("div", { ...cell, title: column.description }, h("button", props, column.title, arrow));
+  }
+
+  #drawRows() {
+    const content = this.#content;
+    if (!content) return;
+    const { rows } = this.#sorted;
+    this.element.ariaRowCount = String(rows.length + 1);
+    this.#body.style.height = `${rows.length * ROW_HEIGHT}px`;
+    const first = Math.max(0, Math.floor(this.element.scrollTop / ROW_HEIGHT) - OVERSCAN);
+    const visible = rows.slice(first, first + Math.ceil(innerHeight / ROW_HEIGHT) + 2 * OVERSCAN);
+    this.#body.style.paddingTop = `${first * ROW_HEIGHT}px`;
+    const elements = visible.map(({ uid, item }, index) => {
+      const cells = content.columns.map((column) => this.#cell(content, column, item));
+      const links =
+        content.linkCount > 0 && h("div", { class: "grid-links", role: "cell" }, content.drawLinks(item));
+      return h("div", { role: "row", "data-key": uid, "aria-rowindex": first + index + 2 }, cells, links);
+    });
+    patch(this.#body, elements);
+    this.#sizeColumns(content);
+  }
+
+  /** @param {Content} content @param {Column} column @param {KubeObject} item */
+  #cell({ now, drawCell }, column, item) {
+    const text = column.text(item, now);
+    const width = this.#ruler.measureText(text).width + (/status|ready/.test(column.role) ? 18 : 4);
+    if (width > (this.#widths.get(column.id) ?? 0)) this.#widths.set(column.id, width);
+    const title = width > SHRINK_TO.other - CELL_PADDING ? text : null;
+    return h("div", { class: `grid-${column.role}-cell`, role: "cell", title }, drawCell(column, item, text));
+  }
+
+  /** @param {Content} content */
+  #sizeColumns({ columns, linkCount }) {
+    const tracks = columns.map(({ id, title, role }) => {
+      const header = this.#ruler.measureText(title).width + 12 + CELL_PADDING;
+      const wanted = Math.min(Math.max((this.#widths.get(id) ?? 0) + CELL_PADDING, header), MAX_WIDTH);
+      const floor = role === "status" ? wanted : /name$|object/.test(role) ? SHRINK_TO.name : SHRINK_TO.other;
+      return { least: Math.ceil(Math.max(header, Math.min(wanted, floor))), share: Math.ceil(wanted) };
+    });
+    if (linkCount > 0) tracks.push({ least: linkCount * LINK_WIDTH + 12, share: 0 });
+    const template = tracks.map(({ least, share }) => `minmax(${least}px, ${share}fr)`).join(" ");
+    this.element.style.setProperty("--columns", template);
+    this.element.style.setProperty("--least", `${tracks.reduce((sum, it) => sum + it.least, 0)}px`);
+  }
+
+  /** @param {KeyboardEvent} event */
+  #onKey(event) {
+    if (!isShortcut(event)) return;
+    const row = document.activeElement?.closest(".grid-body > *");
+    const index = this.#sorted.indexOf(row?.getAttribute("data-key") ?? "");
+    const last = this.#sorted.rows.length - 1;
+    const inRow = { ArrowDown: index + 1, ArrowUp: index - 1, Home: 0, End: last }[event.key];
+    const next = { j: index + 1, k: index - 1 }[event.key] ?? (row ? inRow : undefined);
+    const link = [...(row?.querySelectorAll("a") ?? [])].find((it) => it.ariaKeyShortcuts === event.key);
+    if (next !== undefined) this.focusRow(row ? next : Math.ceil(this.element.scrollTop / ROW_HEIGHT));
+    else if (link) link.click();
+    else return;
+    event.preventDefault();
+  }
+}
+
+/** @param {Element | null | undefined} row @returns {HTMLElement | null | undefined} */
+const mainLink = (row) => row?.querySelector(".grid-name");
+
+/** A click anywhere in a row opens it, unless it selected text. @param {MouseEvent} event */
+function openRow({ target }) {
+  if (!(target instanceof Element) || target.closest("a, button") || getSelection()?.toString()) return;
+  mainLink(target.closest("[role=row]"))?.click();
+}
