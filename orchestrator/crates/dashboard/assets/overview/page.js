@@ -1,0 +1,197 @@
+/** @file The overview: first what is wrong and why, then workloads, capacity and warnings. */
+
+import { button } from "../components/button.js";
+import { errorState, loadingState, notice } from "../components/states.js";
+import { builtIn } from "../core/discovery.js";
+import { fill, h, loadStyles, patch } from "../core/dom.js";
+import { count, counted, pluralKind } from "../core/format.js";
+import { icon } from "../core/icons.js";
+import { LiveList, essentials } from "../core/live.js";
+import { trimPod } from "../core/pods.js";
+import { setQuery } from "../core/router.js";
+import { every, oncePerFrame } from "../core/timers.js";
+import { MAX_MEASURED_PODS, pollUsage } from "../core/usage.js";
+import { capacityCard, card, podsCard, problemRow, trimEvent, warningsCard, workloadsCard } from "./cards.js";
+import { Excerpts } from "./excerpts.js";
+import { Problems } from "./problems.js";
+
+/** @import { KubeObject } from "../core/paths.js" */
+/** @import { View } from "../core/router.js" */
+/** @import { Amounts } from "../core/usage.js" */
+/** @import { Problem } from "./problems.js" */
+
+const WORKLOADS = ["deployments.apps", "statefulsets.apps", "daemonsets.apps"];
+const EXAMINED = ["pods", "nodes", ...WORKLOADS, "jobs.batch", "persistentvolumeclaims"];
+const PROBLEMS_AT_ONCE = 8;
+const MAX_PROBLEMS = 200;
+const REVIEW_MS = 5000;
+const styles = loadStyles(import.meta.resolve("./overview.css"));
+
+/** @param {View} view */
+export async function overviewPage(view) {
+  await styles;
+  await new Overview(view).loaded;
+}
+
+/** @param {KubeObject} object @returns {KubeObject} */
+function trim(object) {
+  if (object.kind === "Pod") return trimPod(object);
+  const [spec, status] = [
+    { ...object.spec, template: undefined },
+    { ...object.status, images: undefined },
+  ];
+  return { ...object, metadata: essentials(object.metadata), spec, status };
+}
+
+class Overview {
+  #main = h("div", "stack");
+  #side = h("div", "stack");
+  #problems = new Problems();
+  /** By the ID of their resource. @type {Record<string, LiveList>} */
+  #lists = {};
+  /** @type {Map<string, Amounts> | null} */
+  #usage = null;
+  #isMeasured = false;
+  #view;
+  #shown;
+  #events;
+  #excerpts;
+  #redraw;
+
+  /** @param {View} view */
+  constructor(view) {
+    this.#view = view;
+    this.#shown = Math.min(Number(view.query.get("problems")) || PROBLEMS_AT_ONCE, MAX_PROBLEMS);
+    this.#redraw = oncePerFrame(view.signal, () => this.#draw());
+    this.#excerpts = new Excerpts(view, this.#redraw);
+    for (const id of EXAMINED) {
+      this.#lists[id] = new LiveList({ ...view, resource: builtIn(id), trim }, (changed) => {
+        for (const uid of changed) this.#problems.setObject(uid, this.#lists[id].items.get(uid), this.#now());
+        this.#redraw();
+      });
+    }
+    const warnings = { ...view, resource: builtIn("events"), fieldSelector: "type=Warning", trim: trimEvent };
+    this.#events = new LiveList(warnings, (changed) => {
+      for (const uid of changed) this.#problems.setEvent(uid, this.#events.items.get(uid), this.#now());
+      this.#redraw();
+    });
+    const title = h("div", "page-title", h("h1", null, "Overview"), h("span", "muted", view.namespace));
+    fill(
+      view.root,
+      h("div", "page-header", title),
+      h("div", "page-body", h("div", "overview", this.#main, this.#side)),
+    );
+    void every(REVIEW_MS, view.signal, () => {
+      this.#problems.review(this.#now());
+      this.#redraw();
+    });
+    this.loaded = Promise.all(Object.values(this.#lists).map((list) => list.loaded)).then(() => this.#draw());
+  }
+
+  #now() {
+    return this.#view.at ? Date.parse(this.#view.at) : Date.now();
+  }
+
+  #draw() {
+    const { pods, nodes } = this.#lists;
+    const { namespace } = this.#view;
+    if (pods.state === "failed") {
+      patch(this.#main, h("div", "card", errorState(pods.error)));
+      return patch(this.#side);
+    }
+    this.#measure();
+    const problems = this.#problems.list(this.#lists["jobs.batch"].items.values());
+    const workloads = WORKLOADS.flatMap((id) => [...this.#lists[id].items.values()]);
+    const hasWorkloads = workloads.length > 0 || WORKLOADS.every((id) => this.#lists[id].state === "ready");
+    const hasPods = pods.state === "ready" || pods.items.size > 0;
+    const visibleNodes = nodes.state === "failed" ? null : [...nodes.items.values()];
+    patch(
+      this.#main,
+      this.#problemsCard(problems),
+      this.#gaps(),
+      hasWorkloads && workloadsCard(workloads, problems, namespace),
+    );
+    patch(
+      this.#side,
+      hasPods && [
+        capacityCard(visibleNodes, pods.items.values(), this.#usage, namespace),
+        podsCard(pods.items.values()),
+      ],
+      hasPods && this.#events.state === "ready" && warningsCard(this.#events.items.values(), this.#now()),
+    );
+  }
+
+  /** The usage of a namespace is that of its pods. */
+  #measure() {
+    const { state, items } = this.#lists.pods;
+    const isOfPods = this.#view.namespace !== "";
+    if (this.#isMeasured || (isOfPods && (state !== "ready" || items.size > MAX_MEASURED_PODS))) return;
+    this.#isMeasured = true;
+    pollUsage(isOfPods ? "pods" : "nodes", this.#view, (usage) => {
+      this.#usage = usage;
+      this.#redraw();
+    });
+  }
+
+  /** @param {Problem[]} problems */
+  #problemsCard(problems) {
+    const shown = problems.slice(0, this.#shown);
+    this.#excerpts.keep(shown);
+    if (problems.length === 0) {
+      const isLoading = Object.values(this.#lists).some((list) => list.state === "loading");
+      return isLoading ? h("div", "card", loadingState()) : this.#allIsWell();
+    }
+    const showMore = () => {
+      this.#shown = Math.min(this.#shown + 3 * PROBLEMS_AT_ONCE, MAX_PROBLEMS);
+      setQuery({ problems: this.#shown });
+      this.#draw();
+    };
+    const hidden = problems.length - shown.length;
+    const more =
+      this.#shown < MAX_PROBLEMS
+        ? button(`Show ${count(Math.min(hidden, 3 * PROBLEMS_AT_ONCE))} more`, showMore, {
+            kind: "ghost",
+            small: true,
+          })
+        : `Choose a namespace to see the other ${count(hidden)}.`;
+    return card(
+      "Needs attention",
+      h("span", `badge tone-${problems[0].finding.tone}`, count(problems.length)),
+      h(
+        "ul",
+        "problems",
+        shown.map((it) => problemRow(it, this.#excerpts.get(it))),
+      ),
+      hidden > 0 && h("div", "card-footer muted", more),
+    );
+  }
+
+  #allIsWell() {
+    const { pods, nodes } = this.#lists;
+    const checked = [
+      counted(pods.items.size, "pod"),
+      nodes.state === "ready" && counted(nodes.items.size, "node"),
+    ];
+    const text = h(
+      "p",
+      "muted",
+      `Checked ${checked.filter(Boolean).join(" and ")}, with roll-outs, jobs and volume claims.`,
+    );
+    const mark = h("span", "state-icon", icon("ok"));
+    return h(
+      "section",
+      "card all-well tone-ok",
+      mark,
+      h("div", null, h("h2", null, "Nothing needs attention"), text),
+    );
+  }
+
+  /** Names the kinds that could not be checked. Nodes are not the business of a namespace's user. */
+  #gaps() {
+    const failed = EXAMINED.filter(
+      (id) => this.#lists[id].state === "failed" && (id !== "nodes" || !this.#view.namespace),
+    );
+    const kinds = failed.map((id) => pluralKind(builtIn(id))).join(", ");
+    return kinds && notice("neutral", `Not checked, as they cannot be listed: ${kinds}.`);
+  }
+}
