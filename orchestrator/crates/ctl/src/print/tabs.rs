@@ -1,0 +1,104 @@
+//! Aligns tab-separated text in columns, as kubectl's tables and descriptions are aligned.
+//!
+//! A tab ends a cell, and the text after a line's last tab belongs to no column. Adjacent lines
+//! that all have an n-th cell give it one width, so a line without tabs starts a new alignment:
+//!
+//! ```text
+//! Name:       web
+//! Namespace:  default
+//! Containers:
+//!   Image:  nginx
+//! ```
+
+/// Collects lines and aligns them.
+pub(crate) struct TabWriter {
+    text: String,
+    padding: usize,
+    width_min: usize,
+    /// Of a table, the widths so far. Its columns never shrink, so the rows of a watch line up.
+    widths: Option<Vec<usize>>,
+}
+
+impl TabWriter {
+    /// For tables, as `get` prints them.
+    pub(crate) fn table() -> Self {
+        Self { text: String::new(), padding: 3, width_min: 6, widths: Some(Vec::new()) }
+    }
+
+    /// For the output of `describe`.
+    pub(crate) fn description() -> Self {
+        Self { text: String::new(), padding: 2, width_min: 0, widths: None }
+    }
+
+    /// Adds a row. Each cell is escaped, and cut at its first line break.
+    pub(crate) fn row<S: AsRef<str>>(&mut self, cells: impl IntoIterator<Item = S>) {
+        let mut separator = "";
+        for cell in cells {
+            let cell = cell.as_ref();
+            self.write(std::mem::replace(&mut separator, "\t"));
+            match cell.split_once(['\n', '\r', '\x0c']) {
+                Some((first, _)) => self.write(&format!("{first}...")),
+                None => self.write(cell),
+            }
+        }
+        self.write("\n");
+    }
+
+    /// Adds text, escaped, with the tabs and line breaks that it has.
+    pub(crate) fn write(&mut self, text: &str) {
+        self.text.push_str(&super::escape(text));
+    }
+
+    /// Aligns and returns the text that was added since the last call.
+    pub(crate) fn flush(&mut self) -> String {
+        let text = std::mem::take(&mut self.text);
+        let lines: Vec<Vec<&str>> =
+            text.split(['\n', '\x0c']).map(|line| line.split(['\t', '\x0b']).collect()).collect();
+        let mut aligned = vec![String::new(); lines.len()];
+        for column in 0..lines.iter().map(Vec::len).max().unwrap_or(0) {
+            let has_cell = |line: &[&str]| column + 1 < line.len();
+            let mut outputs = aligned.iter_mut();
+            for block in lines.chunk_by(|above, below| has_cell(above) && has_cell(below)) {
+                let width = if has_cell(&block[0]) { self.width(column, block) } else { 0 };
+                for (line, output) in block.iter().zip(&mut outputs) {
+                    let cell = line.get(column).copied().unwrap_or("");
+                    output.push_str(cell);
+                    output.push_str(&" ".repeat(width.saturating_sub(cell.chars().count())));
+                }
+            }
+        }
+        aligned.join("\n")
+    }
+
+    fn width(&mut self, column: usize, block: &[Vec<&str>]) -> usize {
+        let padded = block.iter().map(|line| line[column].chars().count() + self.padding);
+        let width = padded.fold(self.width_min, usize::max);
+        let Some(widths) = &mut self.widths else { return width };
+        widths.resize(widths.len().max(column + 1), 0);
+        widths[column] = widths[column].max(width);
+        widths[column]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_columns_of_a_table_never_shrink() {
+        let mut table = TabWriter::table();
+        table.row(["NAME", "N", "AGE"]);
+        table.row(["frontend", "1", "5m"]);
+        assert_eq!(table.flush(), "NAME       N     AGE\nfrontend   1     5m\n");
+        table.row(["db", "2", "\x1b[2Jone\ntwo"]);
+        assert_eq!(table.flush(), "db         2     ^[[2Jone...\n");
+        assert_eq!(table.flush(), "");
+    }
+
+    #[test]
+    fn a_line_without_a_cell_ends_the_column() {
+        let mut text = TabWriter::description();
+        text.write("a:\t1\tx\nlonger:\t2\n\t333\ty\nplain\né:\t4\n");
+        assert_eq!(text.flush(), "a:       1  x\nlonger:  2\n         333  y\nplain\né:  4\n");
+    }
+}
