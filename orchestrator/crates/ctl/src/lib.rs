@@ -3,12 +3,20 @@
 //! Each has a module with its flags and a `run`. They are clients of the Kubernetes API with the user's
 //! kubeconfig, and know nothing of the machine that they run on.
 
+mod select;
+mod print;
+mod get;
+mod describe;
+
 use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
 
 /// The sub-commands.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {}
+pub enum Command {
+    Get(get::Args),
+    Describe(describe::Args),
+}
 
 impl Command {
     /// Runs the command, and prints its error.
@@ -30,7 +38,10 @@ impl Command {
     }
 
     async fn dispatch(self) -> anyhow::Result<ExitCode> {
-        match self {}
+        match self {
+            Self::Get(args) => args.run().await,
+            Self::Describe(args) => args.run().await,
+        }
     }
 }
 
