@@ -1,0 +1,96 @@
+/** @file The card that says what is wrong with an object or one of its pods, with the container's last lines. */
+
+import { apiText } from "../core/api.js";
+import { builtIn } from "../core/discovery.js";
+import { h } from "../core/dom.js";
+import { icon } from "../core/icons.js";
+import { apiPath, withQuery } from "../core/paths.js";
+import { objectHref } from "../core/router.js";
+import { conditionOf } from "../core/status.js";
+import { ansiPieces, drawPieces } from "../logs/text.js";
+import { explain } from "../overview/diagnose.js";
+import { WORKLOADS, statusesOf } from "./kinds.js";
+import { link } from "./parts.js";
+
+/** @import { KubeObject } from "../core/paths.js" */
+/** @import { Finding } from "../overview/diagnose.js" */
+/** @import { Known } from "./subject.js" */
+
+const TAIL_LINES = 6;
+
+export class Diagnosis {
+  /** The last lines that were read, and the run of a container that was last asked for. */
+  #output = { of: "", run: "", text: "" };
+  #subject;
+  #onChange;
+
+  /** @param {Known} subject @param {() => void} onChange */
+  constructor(subject, onChange) {
+    this.#subject = subject;
+    this.#onChange = onChange;
+  }
+
+  /** @param {KubeObject[]} pods those of the object, the most urgent first @param {KubeObject[]} events the object's own */
+  draw(pods, events) {
+    const { object, view, isMissing, deletedAt } = this.#subject;
+    const now = Date.parse(view.at ?? deletedAt ?? "") || Date.now();
+    const isWorkload = WORKLOADS.includes(view.resource.id) && !isMissing && !object.status?.completionTime;
+    // A controller replaces a pod that has ended, except for a job's.
+    const counts = (/** @type {KubeObject} */ pod) =>
+      pod.status?.phase !== "Failed" || view.resource.id === "jobs.batch";
+    const pod = isWorkload ? pods.filter(counts).find((it) => explain(it, [], now)) : undefined;
+    const source = pod ?? object;
+    const finding = explain(source, pod ? [] : events, now) ?? unready(source);
+    if (!finding) return null;
+    const { tone, why, message, hint, container } = finding;
+    const output = container ? this.#lastLines(source, finding) : "";
+    const logs = container && objectHref(builtIn("pods"), source.metadata, { tab: "logs", container });
+    return h(
+      "section",
+      { class: `card diagnosis tone-${tone}`, "aria-label": "Problem" },
+      h(
+        "div",
+        "toolbar",
+        h("h2", null, icon(tone === "bad" ? "error" : "warning"), why),
+        h("span", "spacer"),
+        logs && h("a", { class: "button small", href: logs }, "Read the logs"),
+      ),
+      pod && h("p", null, "In the pod ", link("pods", view.namespace, pod.metadata.name), "."),
+      message && !output.includes(message.trim()) && h("p", null, message),
+      output && h("pre", { class: "code", title: "Its last lines" }, drawPieces(ansiPieces(output), null)),
+      hint && h("p", "muted", hint),
+    );
+  }
+
+  /** Reads them once for each run. `pods/log` knows only the present. @param {KubeObject} pod @param {Finding} finding */
+  #lastLines(pod, { container, previous }) {
+    const { namespace, name, uid } = pod.metadata;
+    const of = `${uid} ${container}`;
+    const run = `${of} ${previous} ${statusesOf(pod).find((it) => it.name === container)?.restartCount}`;
+    if (this.#subject.isLive && run !== this.#output.run) {
+      this.#output.run = run;
+      const query = { container, previous, tailLines: TAIL_LINES, limitBytes: 2000 };
+      const keep = (/** @type {string} */ text) => {
+        if (run === this.#output.run) this.#output = { of, run, text: text.trimEnd() };
+        this.#onChange();
+      };
+      apiText(withQuery(apiPath(builtIn("pods"), namespace, name, "log"), query), {
+        signal: this.#subject.view.signal,
+      }).then(keep, () => {});
+    }
+    return of === this.#output.of ? this.#output.text : "";
+  }
+}
+
+/** What a custom object reports by convention. @param {KubeObject} object @returns {Finding | null} */
+function unready(object) {
+  const ready =
+    object.kind !== "Pod" && Array.isArray(object.status?.conditions) && conditionOf(object, "Ready");
+  if (!ready || ready.status !== "False") return null;
+  return {
+    tone: "warn",
+    reason: ready.reason ?? "NotReady",
+    why: `The ${object.kind} is not ready.`,
+    message: ready.message ?? ready.reason,
+  };
+}

@@ -1,0 +1,116 @@
+/** @file The first tab of an object's page: what is wrong with it, what it is made of, and what it belongs to. */
+
+import { status } from "../components/badge.js";
+import { mayI } from "../core/access.js";
+import { builtIn } from "../core/discovery.js";
+import { fill, h, patch } from "../core/dom.js";
+import { every, oncePerFrame, sleep } from "../core/timers.js";
+import { containersCard } from "./containers.js";
+import { dataCard } from "./data.js";
+import { Diagnosis } from "./diagnosis.js";
+import { Events } from "./events.js";
+import { LAST_APPLIED, requirementsOf } from "./kinds.js";
+import { ago, card, chips, facts, link, mono, muted, table } from "./parts.js";
+import { Relations } from "./relations.js";
+import { cardsOf, factsOf } from "./summary.js";
+
+/** @import { Known } from "./subject.js" */
+
+/** Conditions that are bad when they are true. */
+const ALARMS = /Pressure|Unavailable|Fail|Stalled|Degraded|Denied|Disruption(?!Allowed)|Error|Limited/;
+/** How long the first drawing waits for the cards that need requests of their own. */
+const PATIENCE_MS = 200;
+
+/** @param {HTMLElement} panel @param {Known} subject */
+export async function showOverview(panel, subject) {
+  const { resource, namespace, name, at, signal } = subject.view;
+  const [problem, main, side] = [h("div", "problem-slot"), h("div", "stack"), h("div", "stack")];
+  const redraw = oncePerFrame(signal, draw);
+  const relations = new Relations(subject, redraw);
+  const events = new Events(subject, redraw);
+  const diagnosis = new Diagnosis(subject, redraw);
+  /** @type {Set<string>} */
+  const revealed = new Set();
+  let mayExec = false;
+
+  function draw() {
+    const { object } = subject;
+    const [containers, tree] = [containersCard(subject, mayExec), relations.card()];
+    patch(problem, diagnosis.draw(relations.pods(), events.all()));
+    patch(
+      main,
+      cardsOf(resource, object, at),
+      dataCard(subject, revealed, redraw),
+      resource.id === "pods" ? [containers, tree] : [tree, containers],
+      events.recentCard(),
+      conditionsCard(subject),
+    );
+    patch(side, detailsCard(subject), labelsCard(subject), annotationsCard(subject));
+  }
+
+  if (resource.id === "pods") {
+    void mayI("create", builtIn("pods"), { namespace, name, subresource: "exec" }).then(
+      (may) => ((mayExec = may), redraw()),
+    );
+  }
+  await Promise.race([Promise.all([relations.loaded, events.loaded]), sleep(PATIENCE_MS)]);
+  fill(panel, problem, h("div", "object-columns", main, side));
+  draw();
+  subject.follow(redraw);
+  // Ages go on, and owners are not watched.
+  if (!at)
+    void sleep(5000, signal).then(() => every(5000, signal, () => signal.aborted || relations.readOwners()));
+}
+
+/** @param {Known} subject */
+function detailsCard({ object, view: { resource, at } }) {
+  const { namespace, creationTimestamp, deletionTimestamp, finalizers } = object.metadata;
+  const all = {
+    Namespace: link("namespaces", "", namespace),
+    ...factsOf(resource, object, at),
+    "API version": resource.group.includes(".") && mono(object.apiVersion),
+    Created: ago(creationTimestamp, at),
+    Finalizers: deletionTimestamp && chips(finalizers),
+  };
+  return card("Details", h("div", "card-body", facts(all)));
+}
+
+/** @param {Known} subject */
+function labelsCard({ object }) {
+  const labels = chips(requirementsOf(object.metadata.labels));
+  return labels && card("Labels", h("div", "card-body", labels));
+}
+
+/** Without the copy of the whole object that `apply` keeps, which for a Secret has its values. @param {Known} subject */
+function annotationsCard({ object }) {
+  const annotations = Object.entries(object.metadata.annotations ?? {}).filter(
+    ([name]) => name !== LAST_APPLIED,
+  );
+  const rows = annotations.map(([name, value]) => [
+    h("dt", "muted", name),
+    h("dd", null, value.length > 400 ? `${value.slice(0, 400)}…` : value),
+  ]);
+  return rows.length > 0 && card("Annotations", h("dl", "card-body annotations", rows));
+}
+
+/** @param {Known} subject */
+function conditionsCard({ object, view }) {
+  /** @type {any[]} */
+  const conditions = Array.isArray(object.status?.conditions) ? object.status.conditions : [];
+  const rows = conditions.map(({ type, status: value, reason, message, lastTransitionTime }) => {
+    const isGood = value === (ALARMS.test(type) ? "False" : "True");
+    return [
+      type,
+      status(String(value), isGood ? "ok" : reason === "PodCompleted" ? "neutral" : "warn"),
+      message || muted(reason),
+      ago(lastTransitionTime, view.at),
+    ];
+  });
+  return (
+    rows.length > 0 &&
+    card(
+      "Conditions",
+      h("div", "prose-table conditions", table(["Condition", "Status", "Why", "Changed"], rows)),
+    )
+  );
+}
