@@ -55,7 +55,9 @@ export function dashboard(...flags) {
 /** Opens a dashboard's address in a new browser profile. `page.goto` then takes plain paths. */
 async function open(address) {
   browser ??= chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium" });
-  const context = await (await browser).newContext({
+  const context = await (
+    await browser
+  ).newContext({
     baseURL: new URL(address).origin,
     viewport: WIDE,
     locale: "en-GB",
@@ -68,8 +70,9 @@ async function open(address) {
   context.on("weberror", (event) => errors.push(event.error().stack));
   context.on("console", (message) => {
     // Chromium logs every refusal of the API, which pages expect. It logs violations of the CSP too.
-    const refusal = message.text().startsWith("Failed to load resource")
-      && new URL(message.location().url).pathname.startsWith("/-/");
+    const refusal =
+      message.text().startsWith("Failed to load resource") &&
+      new URL(message.location().url).pathname.startsWith("/-/");
     if (message.type() === "error" && !refusal) errors.push(`${message.text()} ${message.location().url}`);
   });
   const page = await context.newPage();
@@ -103,7 +106,10 @@ export function test(name, steps) {
       await sessions[0].page.setViewportSize(WIDE);
       for (const { page } of sessions.slice(1)) await page.context().close();
     }
-    assert.deepEqual(sessions.flatMap(({ errors }) => errors.splice(0)), []);
+    assert.deepEqual(
+      sessions.flatMap(({ errors }) => errors.splice(0)),
+      [],
+    );
   });
 }
 
@@ -117,14 +123,18 @@ async function report({ page, errors }, name) {
 export async function inspect(page, name) {
   if (!(await page.evaluate(() => "axe" in globalThis))) await page.evaluate(axe.source);
   // Only the contrast depends on the colours.
-  for (const [colorScheme, rules] of [["dark", { runOnly: ["color-contrast"] }], ["light", {}]]) {
+  for (const [colorScheme, rules] of [
+    ["dark", { runOnly: ["color-contrast"] }],
+    ["light", {}],
+  ]) {
     await page.emulateMedia({ colorScheme });
     if (SCREENSHOTS) await screenshot(page, `${name}-${colorScheme}`);
     const violations = await page.evaluate(async (rules) => {
       const options = { ...rules, resultTypes: ["violations"], preload: false };
       const { violations } = await globalThis.axe.run(options);
       return violations.flatMap(({ id, nodes }) =>
-        nodes.slice(0, 3).map((node) => `${id}: ${node.html.slice(0, 200)} ${node.failureSummary}`));
+        nodes.slice(0, 3).map((node) => `${id}: ${node.html.slice(0, 200)} ${node.failureSummary}`),
+      );
     }, rules);
     assert.deepEqual(violations, [], `axe on ${name}, ${colorScheme}:\n${violations.join("\n")}`);
   }

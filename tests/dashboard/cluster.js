@@ -13,8 +13,7 @@ export const PATIENCE = 30_000;
 
 export const REPOSITORY = fileURLToPath(new URL("../..", import.meta.url));
 
-export const ORCHESTRATOR =
-  process.env.ORCHESTRATOR ?? path.join(REPOSITORY, "target/debug/orchestrator");
+export const ORCHESTRATOR = process.env.ORCHESTRATOR ?? path.join(REPOSITORY, "target/debug/orchestrator");
 
 /** A folder that is removed when the tests end. */
 export const scratch = fs.mkdtempSync(path.join(os.tmpdir(), "dashboard-"));
@@ -101,7 +100,9 @@ async function importBusybox(name) {
     if (applet !== "busybox") fs.symlinkSync("busybox", file(`bin/${applet}`));
   }
   await run("tar", ["-C", folder, "-cf", file("layer.tar"), "bin", "tmp"]);
-  const digest = createHash("sha256").update(fs.readFileSync(file("layer.tar"))).digest("hex");
+  const digest = createHash("sha256")
+    .update(fs.readFileSync(file("layer.tar")))
+    .digest("hex");
   const rootfs = { type: "layers", diff_ids: [`sha256:${digest}`] };
   const config = { os: "linux", config: { Env: ["PATH=/bin"], Cmd: ["sh"] }, rootfs };
   const manifest = [{ Config: "config.json", RepoTags: [name], Layers: ["layer.tar"] }];
