@@ -57,13 +57,13 @@ impl History {
         let Some(oldest) = oldest.filter(|oldest| oldest.time() <= at) else { return Ok(None) };
         let after = oldest.revision + 1;
         let is_later = |stamp: &Stamp| stamp.time() > at && !is_future(stamp.time(), now);
-        let later = self.first_stamp(after..newest + 1, &is_later).await?;
+        let later = self.bisect_stamps(after..newest + 1, &is_later).await?;
         let last = self.stamp_at(later - 1).await?;
         if last.as_ref().is_none_or(|last| last.time() <= at) {
             return Ok(last);
         }
         // The time is from before the clock was set back.
-        let later = self.first_stamp(after..later, &|stamp| stamp.time() > at).await?;
+        let later = self.bisect_stamps(after..later, &|stamp| stamp.time() > at).await?;
         self.stamp_at(later - 1).await
     }
 
@@ -83,16 +83,28 @@ impl History {
             return Ok(Some(stamp));
         }
         let compacted = bisect(self.registry.store(), key::STAMP, 1..newest, &|_| true).await?;
-        let counts = |stamp: &Stamp| stamp.revision >= compacted && !is_future(stamp.time(), now);
-        let first = self.first_stamp(compacted..newest + 1, &counts).await?;
-        if first > newest {
-            return Ok(None);
+        let mut oldest =
+            self.first_stamp(compacted, newest, &|it| it.revision >= compacted).await?;
+        if let Some(future) = oldest.take_if(|stamp| is_future(stamp.time(), now)) {
+            let is_past = |stamp: &Stamp| !is_future(stamp.time(), now);
+            oldest = self.first_stamp(future.revision, newest, &is_past).await?;
         }
-        self.oldest.store(first, Ordering::Relaxed);
-        self.stamp_at(first).await
+        self.oldest.store(oldest.as_ref().map_or(0, |stamp| stamp.revision), Ordering::Relaxed);
+        Ok(oldest)
     }
 
+    /// The first stamp between two revisions that meets a condition, as all later ones must.
     async fn first_stamp(
+        &self,
+        first: i64,
+        last: i64,
+        holds: &(dyn Fn(&Stamp) -> bool + Sync),
+    ) -> Result<Option<Stamp>, StoreError> {
+        let found = self.bisect_stamps(first..last + 1, holds).await?;
+        if found > last { Ok(None) } else { self.stamp_at(found).await }
+    }
+
+    async fn bisect_stamps(
         &self,
         revisions: std::ops::Range<i64>,
         holds: &(dyn Fn(&Stamp) -> bool + Sync),
