@@ -6,6 +6,7 @@
 mod apply;
 mod cache;
 mod endpoints;
+mod history;
 
 use std::time::Duration;
 
@@ -35,9 +36,14 @@ impl World {
     }
 
     async fn with(config: Config) -> Self {
+        Self::with_quota(config, None).await
+    }
+
+    async fn with_quota(config: Config, quota_bytes: Option<u64>) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
-        let disk = store::config::Config::new("test", directory.path().to_path_buf());
-        let node = store::Node::start(disk).await.expect("the store starts");
+        let mut member = store::config::Config::new("test", directory.path().to_path_buf());
+        member.disk.quota_bytes = quota_bytes.or(member.disk.quota_bytes);
+        let node = store::Node::start(member).await.expect("the store starts");
         let registry = Registry::new(Store::from_channel(node.connect()), config);
         claim(registry.store()).await.expect("an empty store is ours");
         let world = Self { registry, node, directory, actor: Actor::system("tester") };
