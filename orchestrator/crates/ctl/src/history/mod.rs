@@ -1,0 +1,171 @@
+//! `history`: who changed which fields of an object when.
+//!
+//! The server compares the versions, and masks the values of Secrets; `report` makes text of that.
+
+mod report;
+
+use std::io::Write as _;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result, bail};
+use apiclient::{Client, Discovery, JSON, Options, to_yaml, with_query};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use serde_json::{Value, json};
+
+use crate::get::moment::Moment;
+use crate::print::{self, items, text};
+use crate::select::{self, Target};
+
+const ROOT: &str = "/orchestrator/v1/history";
+const EXAMPLES: &str = "\
+Examples:
+  orchestrator history deploy/web
+  orchestrator history pod/web-0 --status       # also of a pod that is gone
+  orchestrator history cm settings --since 15m -o yaml
+
+The newest change comes first. `orchestrator get --at TIME` shows the whole object as it was.";
+
+/// Show who changed which fields of an object when, also of a deleted one
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// The object, e.g. deploy/web, or its kind alone
+    #[arg(value_name = "KIND/NAME")]
+    object: String,
+    /// The name, after a kind alone
+    name: Option<String>,
+    /// Also show changes of the status, which the cluster's components write
+    #[arg(long)]
+    status: bool,
+    /// Only changes since then, e.g. 10m, 15:04 or 2026-01-02T15:04:05Z
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    since: Option<Moment>,
+    /// At most so many changes; 0 for all
+    #[arg(long, value_name = "N", default_value_t = 50)]
+    limit: usize,
+    /// Print the changes as data
+    #[arg(short, long, value_name = "FORMAT")]
+    output: Option<Format>,
+    #[command(flatten)]
+    connection: Options,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Format {
+    Json,
+    Yaml,
+}
+
+/// The changes that were asked for, newest first.
+#[derive(Debug, Default)]
+struct Changes {
+    items: Vec<Value>,
+    /// The limit has left older ones out.
+    is_cut: bool,
+}
+
+impl Changes {
+    /// Whether they reach back to the object's creation.
+    fn is_complete(&self) -> bool {
+        self.items.last().is_some_and(|last| last["type"] == "ADDED")
+    }
+}
+
+impl Args {
+    pub(crate) async fn run(self) -> Result<ExitCode> {
+        let (word, name) = match &self.name {
+            Some(name) if !self.object.contains('/') => (self.object.as_str(), name.as_str()),
+            None if self.object.contains('/') => select::split(&self.object)?,
+            _ => bail!("name one object, as in `orchestrator history deploy/web`"),
+        };
+        let client = Client::connect(&self.connection).await?;
+        let discovery = Discovery::fetch(&client).await?;
+        let target = Target::named(discovery.find(word)?, client.namespace(), name)?;
+        let ((now, oldest), zone) = (window(&client).await?, TimeZone::system());
+        let since = self.since.map(|since| since.seen_from(now, zone.clone())).transpose();
+        let since = since.context("--since is out of range")?;
+        let changes = self.fetch(&client, &target, since).await?;
+        let data = || json!({"items": changes.items, "complete": changes.is_complete()});
+        match self.output {
+            Some(Format::Json) => print::out(&print::json(&data()))?,
+            Some(Format::Yaml) => print::out(&to_yaml(&data()))?,
+            None => {
+                for item in &changes.items {
+                    print::out(&report::item(item, &zone))?;
+                }
+                if let Some(note) = self.note(&changes, since, oldest, &zone) {
+                    let _ = writeln!(std::io::stderr(), "{note}");
+                }
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// Reads pages up to the limit. Of an object that changes often, a page may be empty.
+    async fn fetch(
+        &self,
+        client: &Client,
+        target: &Target,
+        since: Option<Timestamp>,
+    ) -> Result<Changes> {
+        let since = since.map(|since| since.to_string()).unwrap_or_default();
+        let (path, status) = (format!("{ROOT}{}", target.path()), self.status.to_string());
+        let (mut found, mut token) = (Vec::new(), String::new());
+        loop {
+            // One more than the limit tells whether any are left out.
+            let left =
+                if self.limit == 0 { 0 } else { (self.limit - found.len()).saturating_add(1) };
+            let limit = left.min(10_000).to_string();
+            let query = [
+                ("limit", &*limit),
+                ("status", &status),
+                ("sinceTime", &since),
+                ("continue", &token),
+            ];
+            let page = client.get(&with_query(&path, &query), JSON).await?;
+            found.extend_from_slice(items(&page["items"]));
+            text(&page["continue"]).clone_into(&mut token);
+            let is_cut = self.limit > 0 && found.len() > self.limit;
+            if is_cut {
+                found.truncate(self.limit);
+            }
+            if is_cut || token.is_empty() {
+                return Ok(Changes { items: found, is_cut });
+            }
+        }
+    }
+
+    /// Why the report ends where it does, unless that is plain.
+    fn note(
+        &self,
+        changes: &Changes,
+        since: Option<Timestamp>,
+        oldest: Timestamp,
+        zone: &TimeZone,
+    ) -> Option<String> {
+        let start = report::time(since.map_or(oldest, |since| since.max(oldest)), zone);
+        if changes.is_cut {
+            Some("There are older changes; --limit 0 shows all.".to_owned())
+        } else if changes.items.is_empty() {
+            let hint = if self.status { "" } else { " Those of the status need --status." };
+            Some(format!("No changes since {start}.{hint}"))
+        } else {
+            let is_short = !changes.is_complete() && since.is_none_or(|since| since < oldest);
+            is_short.then(|| format!("The cluster's history begins at {start}."))
+        }
+    }
+}
+
+/// The server's time, and the oldest one of its history.
+async fn window(client: &Client) -> Result<(Timestamp, Timestamp)> {
+    let window = match client.get(ROOT, JSON).await {
+        // Kubernetes authorizes an unknown path before it looks for it.
+        Err(error) if matches!(error.code(), Some(403 | 404)) => {
+            bail!("{} serves no history: {}", client.server(), error.message())
+        }
+        answer => answer?,
+    };
+    let [now, oldest] = ["now", "oldest"].map(|name| api::time::parse(text(&window[name])));
+    now.zip(oldest).context("the server sent no time")
+}
