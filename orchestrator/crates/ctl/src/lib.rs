@@ -7,6 +7,7 @@ mod select;
 mod print;
 mod get;
 mod describe;
+mod history;
 
 use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
@@ -16,6 +17,7 @@ use std::process::ExitCode;
 pub enum Command {
     Get(get::Args),
     Describe(describe::Args),
+    History(history::Args),
 }
 
 impl Command {
@@ -41,6 +43,7 @@ impl Command {
         match self {
             Self::Get(args) => args.run().await,
             Self::Describe(args) => args.run().await,
+            Self::History(args) => args.run().await,
         }
     }
 }

@@ -5,7 +5,7 @@
 
 pub(crate) mod query;
 pub(crate) mod reader;
-mod moment;
+pub(crate) mod moment;
 mod format;
 mod watch;
 

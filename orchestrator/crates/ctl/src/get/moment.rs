@@ -9,7 +9,7 @@ use crate::print::text;
 
 /// A time as users write it. Those without an offset are in the user's time zone.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Moment {
+pub(crate) enum Moment {
     /// `10m`
     Ago(SignedDuration),
     /// `2026-01-02T15:04:05Z`
@@ -21,7 +21,7 @@ pub(super) enum Moment {
 }
 
 impl Moment {
-    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
         let seconds = api::time::duration_seconds(text).filter(|seconds| *seconds >= 0.0);
         let ago = seconds.and_then(|seconds| SignedDuration::try_from_secs_f64(seconds).ok());
         ago.map(Self::Ago)
@@ -49,7 +49,11 @@ impl Moment {
         self.seen_from(now, TimeZone::system()).context("--at is out of range")
     }
 
-    fn seen_from(self, now: Timestamp, zone: TimeZone) -> Result<Timestamp, jiff::Error> {
+    pub(crate) fn seen_from(
+        self,
+        now: Timestamp,
+        zone: TimeZone,
+    ) -> Result<Timestamp, jiff::Error> {
         match self {
             Self::Ago(duration) => now.checked_sub(duration),
             Self::Instant(instant) => Ok(instant),
