@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     fn show(changes: &[Value]) -> Vec<String> {
-        let side = |value: Option<&Value>| value.map_or("-".to_owned(), Value::to_string);
+        let side = |value: Option<&Value>| value.map_or_else(|| "-".into(), Value::to_string);
         let line = |it: &Value| {
             let path = it["path"].as_str().expect("a path");
             format!("{path} {} {}", side(it.get("old")), side(it.get("new")))
