@@ -7,7 +7,7 @@
  *     await pods.loaded;
  */
 
-import { ApiError, api } from "./api.js";
+import { ApiError, api, codeOf } from "./api.js";
 import { apiPath, pathAt, withQuery } from "./paths.js";
 import { stream } from "./socket.js";
 import { backoff, oncePerFrame, sleep } from "./timers.js";
@@ -18,6 +18,7 @@ const TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io";
 /** The first page is small, to be on screen soon. */
 const FIRST_PAGE = 250;
 const PAGE = 1000;
+const POLL_MS = 15_000;
 
 /**
  * @typedef {object} ListOptions
@@ -78,16 +79,17 @@ export class LiveList {
   }
 
   async #run() {
-    const { signal, at, resource } = this.#options;
+    const { signal, at } = this.#options;
     for (let failures = 0; !signal.aborted;) {
       const started = Date.now();
       try {
         // After a failure, a short request tells that the cluster is back: a quiet watch would not.
-        if (this.#resourceVersion && failures > 0) await api(this.#path({ limit: 1 }), { signal });
+        if (this.#resourceVersion && interruptions.errors.has(this))
+          await api(this.#path({ limit: 1 }), { signal });
         if (!this.#resourceVersion) await this.#list();
         this.#setInterruption(null);
-        if (at || !resource.verbs.includes("watch")) break;
-        await this.#watch();
+        if (at) break;
+        await this.#watch().catch((error) => this.#pollIfRefused(error));
       } catch (error) {
         if (signal.aborted || !this.#recover(error)) break;
       }
@@ -97,17 +99,21 @@ export class LiveList {
     this.#setInterruption(null);
   }
 
+  /** What may be listed but not watched is listed again after a while. @param {unknown} error */
+  async #pollIfRefused(error) {
+    if (codeOf(error) !== 403 && codeOf(error) !== 405) throw error;
+    this.#resourceVersion = "";
+    await sleep(POLL_MS, this.#options.signal);
+  }
+
   /** Notes an error, and says whether to try again. @param {unknown} thrown */
   #recover(thrown) {
     const error = thrown instanceof ApiError ? thrown : new ApiError({ message: String(thrown) });
-    if (error.code === 410 && !this.#options.at) {
-      this.#resourceVersion = "";
-      return true;
-    }
+    // 504 is the answer to a version from the future, after the cluster was restored from a backup.
+    if (error.code === 410 || error.code === 504) this.#resourceVersion = "";
+    if (error.code === 410 && !this.#options.at) return true;
     if (error.isTransient) this.#setInterruption(error);
-    // A user who may list but not watch still gets the list.
-    const keepsItems = this.state === "ready" && (error.isTransient || error.code === 403);
-    if (!keepsItems) {
+    if (this.state !== "ready" || !error.isTransient) {
       this.state = "failed";
       this.error = error;
       this.#notify();

@@ -38,14 +38,18 @@ export async function every(ms, signal, task) {
  * @param {() => void} draw
  */
 export function oncePerFrame(signal, draw) {
-  let requested = false;
+  /** @type {{frame: number, timer: ReturnType<typeof setTimeout>} | null} */
+  let request = null;
+  const run = () => {
+    if (!request) return;
+    cancelAnimationFrame(request.frame);
+    clearTimeout(request.timer);
+    request = null;
+    if (!signal.aborted) draw();
+  };
   return () => {
-    if (requested) return;
-    requested = true;
-    requestAnimationFrame(() => {
-      requested = false;
-      if (!signal.aborted) draw();
-    });
+    // A hidden tab has no frames, and would pile up changes without the timer.
+    request ??= { frame: requestAnimationFrame(run), timer: setTimeout(run, 2000) };
   };
 }
 

@@ -8,7 +8,7 @@
 /** @type {[string, IconName, string][]} */
 const BUILT_IN = [
   ["Workloads", "workload", "pods deployments statefulsets daemonsets jobs cronjobs replicasets"],
-  ["Network", "network", "services ingresses networkpolicies endpointslices ingressclasses"],
+  ["Network", "network", "services ingresses networkpolicies endpointslices"],
   [
     "Configuration",
     "config",

@@ -10,6 +10,7 @@ import { groupResources } from "./groups.js";
 import { copyLoginLink, logOut } from "./login.js";
 import { openPicker } from "./picker.js";
 import { chosenNamespace, chosenTime, pickNamespace } from "./scope.js";
+import { showShortcuts } from "./shortcuts.js";
 import { themeCommands } from "./theme.js";
 
 /** @import { IconName } from "../core/icons.js" */
@@ -84,6 +85,7 @@ export function accountCommands({ login }) {
   return [
     { label: "Copy a link to this page", icon: "link", run: () => copyText(location.href, "Link") },
     ...(login === "code" ? [invite] : []),
+    { label: "Keyboard shortcuts", icon: "keyboard", run: showShortcuts },
     { label: "Log out", icon: "drain", run: logOut },
   ];
 }

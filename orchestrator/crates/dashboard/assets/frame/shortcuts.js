@@ -36,6 +36,7 @@ const SHEET = {
     ["Open", "Enter"],
     ["Logs", "l"],
     ["Shell", "s"],
+    ["Actions", "a"],
   ],
 };
 

@@ -11,7 +11,7 @@ import { preference, setPreference } from "../core/preferences.js";
 import { href } from "../core/router.js";
 import { groupResources } from "./groups.js";
 import { accountCommands, openPalette } from "./palette.js";
-import { COMMAND_KEY, showShortcuts } from "./shortcuts.js";
+import { COMMAND_KEY } from "./shortcuts.js";
 import { themeCommands } from "./theme.js";
 
 /** @import { IconName } from "../core/icons.js" */
@@ -128,7 +128,7 @@ function footer(identity) {
     "div",
     "sidebar-footer",
     h("button", account, icon("user"), h("span", "truncate", user)),
-    iconButton("keyboard", "Keyboard shortcuts", showShortcuts),
+
     iconButton("sun", "Theme", (event) => openMenu(event.currentTarget, themeCommands())),
   );
 }

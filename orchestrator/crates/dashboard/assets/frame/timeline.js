@@ -116,7 +116,13 @@ export class Timeline {
     const share = Math.max(0, ((time ?? now) - oldest) / (now - oldest));
     this.#slider.style.setProperty("--filled", `${(share * 100).toFixed(2)}%`);
     patch(this.#start, `${duration((now - oldest) * 1000)} ago`);
-    if (time === null) return patch(this.#state, h("span", "status tone-ok", "Live"));
+    if (time === null) {
+      return patch(
+        this.#state,
+        h("span", "timeline-ago muted numeric", clockTime(now * 1000)),
+        h("span", "badge tone-ok", "Live"),
+      );
+    }
     patch(
       this.#state,
       h("strong", { class: "numeric", title: dateTime(time * 1000) }, clockTime(time * 1000)),

@@ -18,6 +18,7 @@ import { MAX_MEASURED_PODS, amountsOf, pollUsage, sum, usageKey } from "../core/
 import { explain } from "../overview/diagnose.js";
 import { parseFilter } from "../table/filter.js";
 import { natural } from "../table/rows.js";
+import { Trends } from "./trends.js";
 
 /** @import { KubeObject } from "../core/paths.js" */
 /** @import { View } from "../core/router.js" */
@@ -55,10 +56,12 @@ class NodesPage {
   #pods;
   #search;
   #redraw;
+  #trends;
 
   /** @param {View} view */
   constructor(view) {
     this.#view = view;
+    this.#trends = new Trends(view);
     this.#page = Math.floor(Number(view.query.get("page"))) || 1;
     this.#redraw = oncePerFrame(view.signal, () => this.#draw());
     this.#nodes = new LiveList({ ...view, resource: builtIn("nodes"), trim: trimNode }, this.#redraw);
@@ -67,11 +70,16 @@ class NodesPage {
       { ...view, namespace: "", resource: builtIn("pods"), trim: trimPod },
       this.#redraw,
     );
-    const texts = { label: "Search nodes", placeholder: "Search, or select labels: zone=a" };
+    const texts = { label: "Search nodes", placeholder: "Search, or zone=a" };
     this.#search = searchField(view, texts, () => this.#turnTo(1));
     const table = h("a", { class: "button", href: tableHref(builtIn("nodes")) }, icon("columns"), "Table");
     const title = h("div", "page-title", h("h1", null, "Nodes"), this.#count);
-    fill(view.root, h("div", "page-header", title, this.#search.element, table), this.#body);
+    fill(
+      view.root,
+      h("div", "page-header", title, this.#search.element, table),
+      this.#body,
+      this.#trends.element,
+    );
     this.#measure("nodes");
     this.#draw();
     this.loaded = Promise.all([this.#nodes.loaded, this.#pods.loaded]).then(() => this.#draw());
@@ -109,6 +117,7 @@ class NodesPage {
     const nodes = [...items.values()].filter(({ metadata }) => matches(metadata.name, metadata.labels ?? {}));
     patch(this.#count, nodes.length < items.size && `${count(nodes.length)} of `, count(items.size));
     if (nodes.length === 0) {
+      this.#trends.show([]);
       const [title, hint] =
         items.size > 0
           ? ["Nothing matches", "No node passes the filter."]
@@ -126,6 +135,7 @@ class NodesPage {
     const tiles = Math.max(POD_TILES.least, Math.floor(POD_TILES.total / shown.length));
     const cards = shown.map((node) => this.#card(node, podsOn.get(node.metadata.name) ?? [], tiles));
     patch(this.#body, cards, pages > 1 && this.#pager(page, pages));
+    this.#trends.show(shown.map((node) => node.metadata.name));
   }
 
   /** @param {number} page @param {number} pages */
@@ -178,7 +188,7 @@ class NodesPage {
     const links = pods.slice(0, tiles).map(({ pod: { metadata, summary }, tone }) => {
       const usage = this.#usage.pods.get(usageKey(metadata));
       const status = tone === "warn" && summary.status === "Running" ? "NotReady" : summary.status;
-      const detail = tone === "ok" && usage ? `${cores(usage.cpu)} · ${bytes(usage.memory)}` : status;
+      const detail = tone === "ok" && usage ? `${cores(usage.cpu)} CPU ·  ${bytes(usage.memory)}` : status;
       return h(
         "a",
         {

@@ -25,7 +25,7 @@ const PATIENCE_MS = 60_000;
 /** How long a failure that is over stays worth a mention. */
 const RECENT_MS = 10 * 60_000;
 
-const IMAGE_REASONS = ["ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull"];
+const IMAGE_REASONS = ["ErrImagePull", "ImagePullBackOff", "InvalidImageName"];
 const STARTING_REASONS = ["ContainerCreating", "PodInitializing"];
 const PRESSURES = ["MemoryPressure", "DiskPressure", "PIDPressure", "NetworkUnavailable"];
 
@@ -94,7 +94,7 @@ function explainPod(pod, warnings, now) {
       tone: "bad",
       reason: "Unschedulable",
       why: "No node can take the pod.",
-      message: scheduled.message,
+      message: scheduled.message?.replace(/ preemption: .*/s, ""),
     };
   }
   for (const status of [...initContainerStatuses, ...containerStatuses]) {
@@ -108,6 +108,8 @@ function explainPod(pod, warnings, now) {
 function explainWaiting({ name, image, state }, warnings) {
   const { reason, message } = state?.waiting ?? {};
   if (!reason || reason === "CrashLoopBackOff" || STARTING_REASONS.includes(reason)) return null;
+  if (reason === "ErrImageNeverPull")
+    return { tone: "bad", reason, why: `The image ${image} is not on the node.`, message };
   if (IMAGE_REASONS.includes(reason)) {
     // While the kubelet backs off, only the event may still have the registry's answer.
     const failure = warnings.find((it) => it.message?.startsWith("Failed to pull image"));
@@ -144,9 +146,7 @@ function explainExit(pod, { name, state = {}, lastState, restartCount, ready }, 
   if (exit.reason === "OOMKilled") {
     const spec = [...pod.spec.containers, ...(pod.spec.initContainers ?? [])].find((it) => it.name === name);
     const limit = spec?.resources?.limits?.memory;
-    const hint = limit
-      ? `Its limit is ${limit}. Raise it, or find what uses the memory.`
-      : "It has no limit, so the node ran short.";
+    const hint = limit ? `Its limit is ${limit}.` : "It has no limit, so the node ran short.";
     return { tone, reason: "OOMKilled", why: `${subject} ran out of memory${restarts}.`, hint, ...log };
   }
   const reason =
@@ -161,11 +161,14 @@ function explainExit(pod, { name, state = {}, lastState, restartCount, ready }, 
   const probe = warnings.find((it) => /^(Liveness|Startup) probe/.test(it.message) && isAbout(it, name));
   if (probe && lastSeen(probe) >= Date.parse(exit.startedAt) && [0, 137, 143].includes(exit.exitCode)) {
     const why = `${subject} fails its ${probe.message.split(" ")[0].toLowerCase()} probe${restarts}.`;
-    return { tone, reason, why, message: probe.message, ...log };
+    return { tone, reason, why, message: probeOutput(probe), ...log };
   }
   const why = `${subject} exited with code ${exit.exitCode}${restarts}.`;
   return { tone, reason, why, message: exit.message, hint: EXIT_HINTS[exit.exitCode], ...log };
 }
+
+/** Nothing for a probe that failed without a word. @param {KubeObject} event */
+const probeOutput = ({ message }) => (/failed:\s*$/.test(message) ? undefined : message);
 
 /** @param {KubeObject} event @param {string} container */
 const isAbout = (event, container) => event.involvedObject?.fieldPath?.endsWith(`{${container}}`) ?? true;
@@ -181,7 +184,7 @@ function explainUnready(pod, warnings, now) {
   // A few failed probes are part of an ordinary start.
   if (running && probe && ((probe.series?.count ?? probe.count) >= 3 || waited > PATIENCE_MS)) {
     const why = `Container ${running.name} runs, but fails its probe and gets no traffic.`;
-    return { tone: "warn", reason: "NotReady", why, message: probe.message, container: running.name };
+    return { tone: "warn", reason: "NotReady", why, message: probeOutput(probe), container: running.name };
   }
   const obstacle = warnings.find((it) => /Mount|Volume|SandBox|Network/.test(it.reason));
   if (pod.status?.phase === "Pending" && obstacle) {

@@ -130,8 +130,8 @@ function settledJobs(jobs) {
   const settled = new Set();
   const ended = new Set();
   /** @param {KubeObject} job */
-  const created = (job) => Date.parse(job.metadata.creationTimestamp ?? "");
-  for (const job of [...jobs].sort((a, b) => created(b) - created(a))) {
+  const created = (job) => job.metadata.creationTimestamp ?? "";
+  for (const job of [...jobs].sort((a, b) => (created(a) < created(b) ? 1 : -1))) {
     const cronJob = job.metadata.ownerReferences?.find((it) => it.kind === "CronJob")?.uid;
     if (job.status?.completionTime || ended.has(cronJob)) settled.add(keyOf(subjectOf(job)));
     if (cronJob && !job.status?.active && job.status?.conditions?.length) ended.add(cronJob);

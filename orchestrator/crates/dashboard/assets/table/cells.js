@@ -1,6 +1,9 @@
 /** @file Draws the cells of a row, and the links at its end. */
 
 import { status } from "../components/badge.js";
+import { iconButton } from "../components/button.js";
+import { openMenu } from "../components/menu.js";
+import { toast } from "../components/toast.js";
 import { allResources, builtIn } from "../core/discovery.js";
 import { h } from "../core/dom.js";
 import { icon } from "../core/icons.js";
@@ -27,7 +30,7 @@ const WORKLOADS = [
  * @param {string} text
  * @returns {Child}
  */
-export function drawCell(resource, { role }, { metadata }, text) {
+export function drawCell(resource, { role }, { metadata, cells }, text) {
   if (text === "") return h("span", "grid-none", "–");
   switch (role) {
     case "name":
@@ -40,14 +43,21 @@ export function drawCell(resource, { role }, { metadata }, text) {
       const [kind, name] = text.split("/");
       const target = allResources().find((it) => it.kind.toLowerCase() === kind);
       if (!target || !name) return text;
-      return h("a", { class: "grid-name", href: objectHref(target, { ...metadata, name }) }, text);
+      return h(
+        "a",
+        { class: "grid-name", href: objectHref(target, { ...metadata, name }, { tab: "events" }) },
+        text,
+      );
     }
     case "status":
       return status(text);
     case "ready":
       if (text === "True" || text === "False") return status(text, text === "True" ? "ok" : "warn");
-      // A pod's status says more, and one that has completed is rightly not ready.
-      return resource.id === "pods" ? text : status(text, readinessTone(text));
+      if (resource.id !== "pods") return status(text, readinessTone(text));
+      // A pod's status has the colour, unless "Running" hides that it is not ready.
+      return cells.includes("Running") && readinessTone(text) !== "ok"
+        ? h("strong", "tone-warn toned", text)
+        : text;
     default:
       return text;
   }
@@ -79,4 +89,16 @@ export function drawQuickLinks(resource, links, { metadata }) {
     const names = { title: label, "aria-label": `${label} of ${metadata.name}`, "aria-keyshortcuts": key };
     return h("a", { class: "button ghost small square", href, ...names }, icon(tab));
   });
+}
+
+/** The button that offers what the object's own page does. @param {Resource} resource @param {KubeObject} item */
+export function drawActions(resource, item) {
+  const button = iconButton("more", `Actions for ${item.metadata.name}`, async ({ currentTarget }) => {
+    const { actionsFor } = await import("../object/actions.js");
+    const actions = await actionsFor(resource, item);
+    if (actions.length > 0) openMenu(currentTarget, actions);
+    else toast(`You may not change ${item.metadata.name}.`, "bad");
+  });
+  button.classList.add("small");
+  return Object.assign(button, { title: "Actions", ariaHasPopup: "menu", ariaKeyShortcuts: "a" });
 }

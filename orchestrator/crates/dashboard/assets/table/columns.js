@@ -24,7 +24,7 @@ const AGES = ["Age", "Last Seen", "First Seen", "Last Schedule"];
 /** @type {Record<string, Column["role"]>} */
 const ROLES = { Status: "status", Phase: "status", State: "status", Ready: "ready", Node: "node" };
 /** Columns that kubectl shows only with `-o wide`, but that are worth their room. */
-const ALSO_DEFAULT = ["pods/Node", "deployments.apps/Images", "statefulsets.apps/Images", "events/Count"];
+const ALSO_DEFAULT = ["pods/Node", "deployments.apps/Images", "statefulsets.apps/Images"];
 
 /**
  * @param {Resource} resource

@@ -2,7 +2,7 @@
  * @file A table of any length that has only its visible rows in the document.
  *
  * All rows have one height, so the scroll position says which are visible. The keys j and k move the
- * focus from row to row; a link in the focused row answers to the key in its `aria-keyshortcuts`.
+ * focus from row to row; a control in the focused row answers to the key in its `aria-keyshortcuts`.
  */
 
 import { h, patch } from "../core/dom.js";
@@ -16,12 +16,12 @@ import { isShortcut } from "../core/keys.js";
 
 /** In pixels, as in table.css. */
 const ROW_HEIGHT = 36;
-const CELL_PADDING = 24;
+const CELL_PADDING = 20;
 const LINK_WIDTH = 28;
 /** Rows drawn beyond each edge, for the frames in which the browser scrolls ahead of the script. */
 const OVERSCAN = 8;
 /** Long cells shrink to the first width before the table scrolls sideways, and ask for at most the second. */
-const SHRINK_TO = { name: 240, other: 130 };
+const SHRINK_TO = { name: 200, other: 130 };
 const MAX_WIDTH = 640;
 
 /**
@@ -125,9 +125,9 @@ export class Grid {
   /** @param {Content} content */
   #sizeColumns({ columns, linkCount }) {
     const tracks = columns.map(({ id, title, role }) => {
-      const header = this.#ruler.measureText(title).width + 12 + CELL_PADDING;
+      const header = this.#ruler.measureText(title).width + 10 + CELL_PADDING;
       const wanted = Math.min(Math.max((this.#widths.get(id) ?? 0) + CELL_PADDING, header), MAX_WIDTH);
-      const floor = role === "status" ? wanted : /name$|object/.test(role) ? SHRINK_TO.name : SHRINK_TO.other;
+      const floor = ["name", "object", "status"].includes(role) ? SHRINK_TO.name : SHRINK_TO.other;
       return { least: Math.ceil(Math.max(header, Math.min(wanted, floor))), share: Math.ceil(wanted) };
     });
     if (linkCount > 0) tracks.push({ least: linkCount * LINK_WIDTH + 12, share: 0 });
@@ -144,9 +144,11 @@ export class Grid {
     const last = this.#sorted.rows.length - 1;
     const inRow = { ArrowDown: index + 1, ArrowUp: index - 1, Home: 0, End: last }[event.key];
     const next = { j: index + 1, k: index - 1 }[event.key] ?? (row ? inRow : undefined);
-    const link = [...(row?.querySelectorAll("a") ?? [])].find((it) => it.ariaKeyShortcuts === event.key);
+    const link = [...(row?.querySelectorAll(".button") ?? [])].find(
+      (it) => it.ariaKeyShortcuts === event.key,
+    );
     if (next !== undefined) this.focusRow(row ? next : Math.ceil(this.element.scrollTop / ROW_HEIGHT));
-    else if (link) link.click();
+    else if (link instanceof HTMLElement) link.click();
     else return;
     event.preventDefault();
   }

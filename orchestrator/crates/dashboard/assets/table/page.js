@@ -19,7 +19,7 @@ import { hrefWith, navigate, setQuery } from "../core/router.js";
 import { toneOf } from "../core/status.js";
 import { every } from "../core/timers.js";
 import { MAX_MEASURED_PODS, pollUsage } from "../core/usage.js";
-import { drawCell, drawQuickLinks, quickLinksOf } from "./cells.js";
+import { drawActions, drawCell, drawQuickLinks, quickLinksOf } from "./cells.js";
 import { columnsOf, searchText } from "./columns.js";
 import { parseFilter } from "./filter.js";
 import { Grid } from "./grid.js";
@@ -30,6 +30,7 @@ import { SortedRows } from "./rows.js";
 /** @import { Column } from "./columns.js" */
 
 const SELECTORS = ["selector", "fields"];
+const NARROW = matchMedia("(width < 600px)");
 const MAX_STATUS_FILTERS = 8;
 const TONE_ORDER = ["ok", "bad", "warn", "info", "neutral"];
 const styles = loadStyles(import.meta.resolve("./table.css"));
@@ -81,7 +82,7 @@ class TablePage {
       signal,
       onSort: (it) => this.#sortBy(it),
     });
-    const texts = { label: `Search ${this.#title}`, placeholder: "Search, or select labels: app=web" };
+    const texts = { label: `Search ${this.#title}`, placeholder: "Search, or app=web" };
     this.#search = searchField(view, texts, () => this.#rearrange());
     this.#search.input.addEventListener("keydown", (event) => {
       if (event.key !== "ArrowDown" && event.key !== "Enter") return;
@@ -167,7 +168,10 @@ class TablePage {
 
   #shownColumns() {
     const chosen = this.#columns.filter((it) => this.#chosen.split(",").includes(it.id));
-    return chosen.length > 0 ? chosen : this.#columns.filter((it) => it.isDefault);
+    const shown = chosen.length > 0 ? chosen : this.#columns.filter((it) => it.isDefault);
+    /** A phone has room for two columns. @param {Column} column */
+    const rank = ({ role }) => Number(role !== "name" && role !== "object") + Number(role !== "status") / 2;
+    return NARROW.matches ? shown.sort((a, b) => rank(a) - rank(b)) : shown;
   }
 
   /** Numbers start with the largest; a second click reverses. @param {Column} column */
@@ -222,13 +226,17 @@ class TablePage {
     patch(this.#state, shown === 0 && this.#emptyState());
     this.#grid.element.hidden = shown === 0;
     const links = quickLinksOf(this.#view, this.#mayExec);
+    const hasActions = !at && resource.kind !== "Event";
     this.#grid.draw({
       columns: this.#shownColumns(),
       sort: this.#order(),
       now: at ? Date.parse(at) : Date.now(),
-      linkCount: links.length,
+      linkCount: links.length + Number(hasActions),
       drawCell: (column, item, text) => drawCell(resource, column, item, text),
-      drawLinks: (item) => drawQuickLinks(resource, links, item),
+      drawLinks: (item) => [
+        ...drawQuickLinks(resource, links, item),
+        hasActions && drawActions(resource, item),
+      ],
     });
   }
 
