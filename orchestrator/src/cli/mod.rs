@@ -37,6 +37,11 @@ pub fn main() -> ExitCode {
     }
     let mut words: Vec<OsString> = std::env::args_os().collect();
     kubectl::put_command_first(&mut words);
+    if let [_, role, folder, file] = &words[..]
+        && role == manifests::jsonnet::ROLE
+    {
+        return manifests::jsonnet::main(folder.as_ref(), file.as_ref());
+    }
     let (args, sources) = match settings::parse(&words, settings::DEFAULT_FILE.as_ref()) {
         Ok(parsed) => parsed,
         // Help and version are "errors" of the parser too: it knows where each is printed.

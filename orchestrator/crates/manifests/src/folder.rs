@@ -6,17 +6,16 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use crate::parse::{self, Document};
-use crate::text;
+use serde::{Deserialize, Serialize};
 
-const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
+use crate::parse::{self, Document};
+use object_files::{is_jsonnet, is_manifest};
+
 /// As in k3s, `app.yaml.skip` has `app.yaml` ignored.
 const SKIP_SUFFIX: &str = ".skip";
 /// Of files and folders together. Also ends a loop of symbolic links.
 const ENTRIES_MAX: usize = 10_000;
-const FILE_BYTES_MAX: u64 = 32 << 20;
-/// The stack for parsing YAML: address space, mostly untouched.
-const YAML_STACK_BYTES: usize = 32 << 20;
+pub(crate) const FILE_BYTES_MAX: u64 = 32 << 20;
 
 /// What the folder holds, by paths relative to it. Equal listings mean equal contents.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -47,6 +46,13 @@ impl Listing {
         known.extend(filled.map(|(prefix, inode)| (prefix.clone(), *inode)));
     }
 
+    /// The Jsonnet files that are not empty.
+    pub(crate) fn programs(&self) -> impl Iterator<Item = &String> {
+        let programs =
+            self.files.iter().filter(|(file, stamp)| is_jsonnet(file) && stamp.bytes > 0);
+        programs.map(|(file, _)| file)
+    }
+
     fn has_files_in(&self, prefix: &str) -> bool {
         let next = self.files.range(prefix.to_owned()..).next();
         next.is_some_and(|(file, _)| file.starts_with(prefix))
@@ -54,11 +60,17 @@ impl Listing {
 }
 
 /// Changes when a file is written or replaced. No program can set the time of the last change back.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Stamp {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Stamp {
     inode: u64,
     bytes: u64,
     changed: (i64, i64),
+}
+
+impl Stamp {
+    pub(crate) fn of(file: &fs::Metadata) -> Self {
+        Self { inode: file.ino(), bytes: file.len(), changed: (file.ctime(), file.ctime_nsec()) }
+    }
 }
 
 /// What the files of a [`Listing`] declare.
@@ -102,9 +114,7 @@ pub(crate) fn list(folder: &Path) -> Listing {
                     listing.skipped.push(file);
                 }
                 Ok(found) if found.is_file() && is_manifest(name) => {
-                    let changed = (found.ctime(), found.ctime_nsec());
-                    let stamp = Stamp { inode: found.ino(), bytes: found.len(), changed };
-                    listing.files.insert(file, stamp);
+                    listing.files.insert(file, Stamp::of(&found));
                 }
                 Ok(_) => {}
                 // A dangling link may stand for a folder on a disk that is not mounted.
@@ -126,17 +136,13 @@ fn names_in(folder: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-fn is_manifest(name: &str) -> bool {
-    let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
-    EXTENSIONS.iter().any(|known| known.eq_ignore_ascii_case(extension))
-}
-
-/// Reads and parses the listed files. Blocks.
+/// Reads and parses the listed files, except the [`Listing::programs`]. Blocks.
 pub(crate) fn read(folder: &Path, listing: &Listing) -> io::Result<Contents> {
-    let read_all = || {
+    object_files::on_a_large_stack(|| {
         let (suspended, errors) = (listing.skipped.clone(), listing.errors.clone());
         let mut contents = Contents { documents: Vec::new(), suspended, errors };
-        for (file, stamp) in &listing.files {
+        let files = listing.files.iter();
+        for (file, stamp) in files.filter(|(file, stamp)| !is_jsonnet(file) || stamp.bytes == 0) {
             match read_file(folder, file, *stamp) {
                 Ok(None) => contents.suspended.push(file.clone()),
                 Ok(Some(documents)) => contents.documents.extend(documents),
@@ -144,11 +150,6 @@ pub(crate) fn read(folder: &Path, listing: &Listing) -> io::Result<Contents> {
             }
         }
         contents
-    };
-    std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().stack_size(YAML_STACK_BYTES);
-        let reading = thread.spawn_scoped(scope, read_all)?;
-        reading.join().map_err(|_| io::Error::other("the parser panicked"))
     })
 }
 
@@ -158,10 +159,13 @@ fn read_file(folder: &Path, file: &str, stamp: Stamp) -> Result<Option<Vec<Docum
         return Err(format!("{file}: larger than {} MiB; split it", FILE_BYTES_MAX >> 20));
     }
     let bytes = fs::read(folder.join(file)).map_err(|error| format!("{file}: {error}"))?;
-    let documents = text::decode(&bytes).and_then(|text| {
-        (!text.trim().is_empty()).then(|| parse::documents(file, &text)).transpose()
-    });
-    documents.map_err(|error| format!("{file}:{}: {}", error.line, error.message))
+    let text = object_files::text::decode(&bytes).map_err(|error| error.in_file(file))?;
+    if text.trim().is_empty() {
+        return Ok(None);
+    }
+    let declared =
+        object_files::parse::objects(file, &text).map_err(|error| error.in_file(file))?;
+    parse::documents(file, declared).map(Some)
 }
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
 //! Applies a folder of manifests to the cluster, and keeps it applied.
 //!
 //! ```text
-//! folder ─ list ─▶ changed? ─▶ text ─▶ parse ─▶ plan ─▶ write: server-side apply, prune
+//! folder ─ list ─▶ changed? ─▶ read, or evaluate Jsonnet ─▶ plan ─▶ write: server-side apply, prune
 //! ```
 //!
-//! An idle round reads no file and asks no store: it compares the files' metadata with the last
-//! listing, and the cached revision of each object with that of its last apply.
+//! An idle round reads no file and asks no store: it compares the metadata of the files, and of
+//! what they import, with the last listing, and the cached revision of each object with that of its
+//! last apply.
 //!
 //! Pruning errs on the side of keeping. It deletes only objects that the folder created, and never
 //! a namespace, claim, volume or custom resource definition. It pauses while the folder is missing
@@ -17,11 +18,11 @@
 //! edited or started last wins, and the others report the difference.
 
 mod folder;
+pub mod jsonnet;
 mod parse;
 mod plan;
 mod reconcile;
 mod state;
-pub mod text;
 mod write;
 
 use std::convert::Infallible;

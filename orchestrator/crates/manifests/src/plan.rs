@@ -55,23 +55,7 @@ impl Id {
 
     /// Objects are applied by rising rank, and pruned by falling rank.
     pub(crate) fn rank(&self) -> u8 {
-        match self.kind.as_str() {
-            "Namespace" | "CustomResourceDefinition" => 0,
-            // These need the accounts, settings, classes and limits that are applied before them.
-            "Pod"
-            | "Deployment"
-            | "StatefulSet"
-            | "DaemonSet"
-            | "ReplicaSet"
-            | "Job"
-            | "CronJob"
-            | "ReplicationController"
-            | "PersistentVolumeClaim"
-            | "Ingress" => 2,
-            // Until their servers run, these would have other objects refused.
-            "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration" | "APIService" => 3,
-            _ => 1,
-        }
+        object_files::rank(&self.kind)
     }
 }
 
@@ -92,12 +76,10 @@ pub(crate) fn index<'a>(
             Entry::Vacant(entry) => drop(entry.insert(document)),
             Entry::Occupied(first) if first.get().same_object(document) => {}
             Entry::Occupied(first) => errors.push(format!(
-                "{}:{}: {} is ignored: {}:{} declares it differently",
-                document.file,
-                document.line,
+                "{}: {} is ignored: {} declares it differently",
+                document.place(),
                 first.key(),
-                first.get().file,
-                first.get().line
+                first.get().place()
             )),
         }
     }
@@ -162,7 +144,7 @@ mod tests {
         let text = objects.iter().map(|(version, kind, metadata)| {
             format!("--- {{apiVersion: {version}, kind: {kind}, metadata: {{{metadata}}}}}\n")
         });
-        crate::parse::documents("a.yaml", &text.collect::<String>()).expect("it parses")
+        crate::parse::tests::yaml(&text.collect::<String>()).expect("it parses")
     }
 
     #[test]
@@ -175,7 +157,7 @@ mod tests {
             ("autoscaling/v2", "HorizontalPodAutoscaler", "name: a, namespace: default"),
         ]);
         let (declared, errors) = index(&documents, &Kinds::default());
-        assert_eq!(Vec::from_iter(declared.values().map(|one| one.line)), [1, 4]);
+        assert_eq!(Vec::from_iter(declared.values().filter_map(|one| one.line)), [1, 4]);
         assert_eq!(errors[0], "a.yaml:3: Namespace a is ignored: a.yaml:1 declares it differently");
         assert_eq!(errors.len(), 2);
     }

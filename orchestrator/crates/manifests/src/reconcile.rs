@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::folder::{self, Contents, Listing};
+use crate::jsonnet::Programs;
 use crate::parse::Document;
 use crate::plan::{self, Id};
 use crate::state::State;
@@ -31,6 +32,9 @@ pub(crate) struct Reconciler {
     context: Context,
     config: Config,
     listing: Listing,
+    programs: Programs,
+    /// `contents` is not what the folder holds, which kept changing while it was read.
+    is_stale: bool,
     changed_at: Instant,
     /// The kinds by which `objects` was indexed.
     kinds: Arc<Kinds>,
@@ -85,6 +89,8 @@ impl Reconciler {
             context,
             config,
             listing: Listing::default(),
+            programs: Programs::default(),
+            is_stale: false,
             changed_at: now,
             contents: Contents::default(),
             duplicates: Vec::new(),
@@ -125,28 +131,38 @@ impl Reconciler {
 
     /// Reads the folder if it has changed, and returns whether it did.
     async fn reload(&mut self) -> bool {
-        let listing = folder::list(&self.config.folder);
         // An error of reading may pass while the file stays the same.
         let retry = !self.contents.errors.is_empty() && self.changed_at.elapsed() > BACKOFF_MAX;
-        if listing == self.listing && !retry {
+        if self.is_current() && !retry {
             return false;
         }
-        self.changed_at = Instant::now();
+        let listing = folder::list(&self.config.folder);
+        (self.is_stale, self.changed_at) = (true, Instant::now());
         tokio::time::sleep(SETTLE).await;
         let (path, listed) = (self.config.folder.clone(), listing.clone());
         let read = tokio::task::spawn_blocking(move || folder::read(&path, &listed)).await;
+        self.programs.evaluate(&self.config.folder, &listing).await;
+        let is_still = folder::list(&self.config.folder) == listing && self.programs.are_current();
         match read.unwrap_or_else(|error| Err(error.into())) {
-            Ok(contents) if folder::list(&self.config.folder) == listing => {
+            Ok(mut contents) if is_still => {
+                self.programs.add_to(&mut contents);
                 for file in &contents.suspended {
                     logging::info!(file, "skipped or empty; its objects stay until it is removed");
                 }
-                (self.listing, self.contents) = (listing, contents);
+                (self.listing, self.contents, self.is_stale) = (listing, contents, false);
                 return true;
             }
             Ok(_) => {}
             Err(error) => logging::warn!(%error, "cannot read the manifests"),
         }
         false
+    }
+
+    /// Whether no file has changed since `contents` was read.
+    fn is_current(&self) -> bool {
+        !self.is_stale
+            && folder::list(&self.config.folder) == self.listing
+            && self.programs.are_current()
     }
 
     /// Rebuilds `objects`. Those that failed are due at once: the change may be their remedy.
@@ -224,7 +240,7 @@ impl Reconciler {
         let removed = plan::removed(&self.state.applied, |id| self.objects.contains_key(id), &held);
         self.prune_failures.clear();
         // Applying may have taken long, and the objects may be back.
-        if removed.is_empty() || folder::list(&self.config.folder) != self.listing {
+        if removed.is_empty() || !self.is_current() {
             return;
         }
         let writer = Writer { registry: &self.context.registry, manager: &self.config.manager };
@@ -263,7 +279,7 @@ impl Reconciler {
         for (id, Tracked { document, outcome, .. }) in &self.objects {
             // A first failure is usual: the object's definition or account is still being set up.
             if let Outcome::Failed { attempts: 2.., error } = outcome {
-                let message = format!("{}:{}: {id}: {error}", document.file, document.line);
+                let message = format!("{}: {id}: {error}", document.place());
                 failures.push(Failure { reason: "ApplyManifestFailed", about: Some(id), message });
             }
         }

@@ -11,7 +11,7 @@ use tasks::Tasks;
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
 pub struct ManifestOptions {
-    /// Folder whose .yaml, .yml and .json files are kept applied; removing a file deletes what it
+    /// Folder whose YAML, JSON and Jsonnet files are kept applied; removing a file deletes what it
     /// created, except namespaces, claims, volumes and CRDs. Each master has its own [default: DATA_DIR/manifests]
     #[arg(long, value_name = "DIR")]
     pub manifests_dir: Option<PathBuf>,

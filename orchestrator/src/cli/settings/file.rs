@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
-use manifests::text::{self, LineError};
+use object_files::text::{self, LineError};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 

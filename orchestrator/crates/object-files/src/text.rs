@@ -19,6 +19,11 @@ impl LineError {
         Self { line, message: message.into() }
     }
 
+    /// `FILE:LINE: MESSAGE`.
+    pub fn in_file(&self, file: &str) -> String {
+        format!("{file}:{}: {}", self.line, self.message)
+    }
+
     /// A syntax error of `text`. If the likely cause is invisible, it is named instead.
     pub fn syntax(text: &str, error: &ScanError) -> Self {
         let is_pasted = |line: &str| line.starts_with('\u{a0}') || line.contains(":\u{a0}");
@@ -35,6 +40,14 @@ impl LineError {
 /// Bytes of another encoding, such as Windows-1252, are tolerated in comments. In a value they are
 /// an error, because the encoding can only be guessed.
 pub fn decode(bytes: &[u8]) -> Result<String, LineError> {
+    decode_with(bytes, line_of_damaged_value)
+}
+
+/// [`decode`] for any language. `damaged` finds the line of a value with a replacement character.
+pub(crate) fn decode_with(
+    bytes: &[u8],
+    damaged: fn(&str) -> Option<usize>,
+) -> Result<String, LineError> {
     // Without a mark, the zero byte of the first character tells, as in the YAML specification.
     let (text, is_valid) = match bytes {
         [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(bytes, u16::from_le_bytes),
@@ -47,7 +60,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, LineError> {
         text.split_inclusive('\n').map(|line| line.trim_start_matches(BOM)).collect();
     // The parser would take a zero for the end of the text.
     let zero = text.lines().position(|line| line.contains('\0')).map(|index| index + 1);
-    match zero.or_else(|| if is_valid { None } else { line_of_damaged_value(&text) }) {
+    match zero.or_else(|| if is_valid { None } else { damaged(&text) }) {
         Some(line) => Err(LineError::new(line, "this is not UTF-8 text; save the file as UTF-8")),
         None => Ok(text),
     }
