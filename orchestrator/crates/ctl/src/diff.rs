@@ -1,0 +1,211 @@
+//! `diff`: shows what `apply` would change, by a dry run on the server.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result, bail};
+use api::Object;
+use api::managed::MANAGED_FIELDS;
+use apiclient::{Client, Discovery, Options, to_yaml};
+use serde_json::Value;
+use similar::TextDiff;
+
+use crate::apply::is_unreachable;
+use crate::apply::write::{Desired, Input, LAST_APPLIED, Writer, warn_if_deleting};
+use crate::files::FileObject;
+use crate::flags::{DryRun, GoFlag as _};
+use crate::{is_closed_pipe, print, print_error};
+
+const DIFFERS: u8 = 1;
+const FAILED: u8 = 2;
+/// How often an object is read again that has changed during its dry run.
+const RETRIES_MAX: u32 = 3;
+const SIDES: [&str; 2] = ["LIVE", "MERGED"];
+
+const EXAMPLES: &str = "\
+Exits with 0 if nothing would change, 1 if something would, and 2 after an error.
+
+Examples:
+  orchestrator diff -f app.jsonnet
+  KUBECTL_EXTERNAL_DIFF='colordiff -N -u' orchestrator diff -R -f manifests/";
+
+/// The flags of `diff`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(flatten)]
+    input: Input,
+    /// Compare managedFields too
+    #[arg(long, switch())]
+    show_managed_fields: bool,
+    /// Do not mask the values of Secrets
+    #[arg(long, switch())]
+    show_secrets: bool,
+    #[command(flatten)]
+    options: Options,
+}
+
+/// The YAML of each object as it is and as it would be, by the name of its file.
+type Texts = BTreeMap<String, [String; 2]>;
+
+impl Args {
+    pub(crate) async fn run(self) -> Result<ExitCode> {
+        Ok(ExitCode::from(self.compare_all().await.unwrap_or_else(|error| {
+            if is_closed_pipe(&error) {
+                return DIFFERS;
+            }
+            print_error(&error);
+            FAILED
+        })))
+    }
+
+    async fn compare_all(&self) -> Result<u8> {
+        let objects = self.input.read().await?;
+        let client = Client::connect(&self.options).await?;
+        let discovery = Discovery::fetch(&client).await?;
+        let writer = self.input.writer(&client, DryRun::Server, "");
+        let (mut texts, mut has_failed) = (Texts::new(), false);
+        for object in objects {
+            match self.compare(&writer, &discovery, object).await {
+                Ok((name, sides)) => drop(texts.insert(name, sides)),
+                Err(error) if is_unreachable(&error) => return Err(error),
+                Err(error) => {
+                    print_error(&error);
+                    has_failed = true;
+                }
+            }
+        }
+        let program = std::env::var("KUBECTL_EXTERNAL_DIFF").unwrap_or_default();
+        let differs = match Vec::from_iter(program.split_whitespace()).split_first() {
+            Some((program, args)) => run_external(program, args, &texts)?,
+            None => print_unified(&texts)?,
+        };
+        Ok(if has_failed { FAILED } else { u8::from(differs) })
+    }
+
+    async fn compare(
+        &self,
+        writer: &Writer<'_>,
+        discovery: &Discovery,
+        declared: Result<FileObject>,
+    ) -> Result<(String, [String; 2])> {
+        let declared = declared?;
+        let target = declared.target(discovery, writer.client, &self.options)?;
+        let desired = Desired::new(target, declared)?;
+        let (mut live, mut merged) = self.dry_run(writer, &desired).await?;
+        warn_if_deleting(&merged);
+        if !self.show_managed_fields {
+            live.iter_mut().chain([&mut merged]).for_each(|one| drop(one.remove(MANAGED_FIELDS)));
+        }
+        let name = file_name(&merged);
+        let (mut live, mut merged) =
+            (live.map_or(Value::Null, Object::into_value), merged.into_value());
+        if !self.show_secrets && merged["apiVersion"] == "v1" && merged["kind"] == "Secret" {
+            mask(&mut live, &mut merged);
+        }
+        let before = if live.is_null() { String::new() } else { to_yaml(&live) };
+        Ok((name, [before, to_yaml(&merged)]))
+    }
+
+    /// The object as it is, and as it would be.
+    async fn dry_run(
+        &self,
+        writer: &Writer<'_>,
+        desired: &Desired,
+    ) -> Result<(Option<Object>, Object)> {
+        let mut retries = 0;
+        loop {
+            let live = writer.get(desired).await?;
+            let merged = match &live {
+                _ if self.input.server_side => writer.apply_on_server(desired).await?,
+                None => writer.create(desired, desired.configuration()).await?,
+                Some(live) => {
+                    let patched = writer.update(desired, &desired.configuration(), live).await?;
+                    patched.unwrap_or_else(|| live.clone())
+                }
+            };
+            let has_changed = |live: &Object| live.resource_version() != merged.resource_version();
+            if retries == RETRIES_MAX || !live.as_ref().is_some_and(has_changed) {
+                return Ok((live, merged));
+            }
+            retries += 1;
+        }
+    }
+}
+
+/// `apps.v1.Deployment.default.web`.
+fn file_name(object: &Object) -> String {
+    let namespace = object.namespace().unwrap_or_default();
+    let name = format!("{}.{}.{namespace}.{}", object.api_version(), object.kind(), object.name());
+    name.replace('/', ".")
+}
+
+/// Hides a Secret's values, but not which of them differ. Its last applied configuration has them too.
+fn mask(before: &mut Value, after: &mut Value) {
+    let names = print::entries(&before["data"]).chain(print::entries(&after["data"]));
+    let pointers = names.map(|(name, _)| format!("/data/{}", api::object::escape(name)));
+    let mut pointers = std::collections::BTreeSet::from_iter(pointers);
+    pointers.insert(format!("/metadata/annotations/{}", api::object::escape(LAST_APPLIED)));
+    for pointer in pointers {
+        match (before.pointer_mut(&pointer), after.pointer_mut(&pointer)) {
+            (Some(old), Some(new)) if old != new => {
+                (*old, *new) = ("*** (before)".into(), "*** (after)".into());
+            }
+            (old, new) => old.into_iter().chain(new).for_each(|value| *value = "***".into()),
+        }
+    }
+}
+
+/// Prints as `diff -u -N` does for two folders, and returns whether they differ.
+fn print_unified(texts: &Texts) -> Result<bool> {
+    let mut differs = false;
+    for (name, [before, after]) in texts.iter().filter(|(_, [before, after])| before != after) {
+        let [old, new] = SIDES.map(|side| format!("{side}/{}", print::escape(name)));
+        let lines = TextDiff::from_lines(before.as_str(), after.as_str());
+        print::out(&format!(
+            "diff -u -N {old} {new}\n{}",
+            lines.unified_diff().header(&old, &new)
+        ))?;
+        differs = true;
+    }
+    Ok(differs)
+}
+
+/// Has the user's program compare two folders, and returns whether it found them to differ.
+fn run_external(program: &str, args: &[&str], texts: &Texts) -> Result<bool> {
+    use std::os::unix::fs::PermissionsExt as _;
+    let private = std::fs::Permissions::from_mode(0o700);
+    let scratch = tempfile::Builder::new().prefix("diff-").permissions(private).tempdir()?;
+    let folders = SIDES.map(|side| scratch.path().join(side));
+    for (side, folder) in folders.iter().enumerate() {
+        std::fs::create_dir(folder)?;
+        texts
+            .iter()
+            .try_for_each(|(name, texts)| std::fs::write(folder.join(name), &texts[side]))?;
+    }
+    let status = std::process::Command::new(program).args(args).args(&folders).status();
+    let status = status.with_context(|| format!("failed to run {program:?}"))?;
+    match status.code() {
+        Some(0) => Ok(false),
+        Some(1) => Ok(true),
+        _ => bail!("failed to run {program:?}: {status}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn masks_show_which_values_differ() {
+        let metadata = |text| json!({"annotations": {LAST_APPLIED: text}});
+        let mut before = json!({"metadata": metadata("x"), "data": {"a": "1", "b": "1", "c": "1"}});
+        let mut after = json!({"metadata": metadata("x"), "data": {"a": "1", "b": "2", "d": "1"}});
+        mask(&mut before, &mut after);
+        assert_eq!(before["data"], json!({"a": "***", "b": "*** (before)", "c": "***"}));
+        assert_eq!(after["data"], json!({"a": "***", "b": "*** (after)", "d": "***"}));
+        assert_eq!([&before["metadata"], &after["metadata"]], [&metadata("***"); 2]);
+    }
+}

@@ -1,0 +1,59 @@
+//! Flags as kubectl spells them, for the commands that write.
+
+use std::time::Duration;
+
+use clap::ArgAction;
+
+/// The value of `--dry-run`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum DryRun {
+    #[default]
+    #[value(alias = "false")]
+    None,
+    #[value(alias = "true")]
+    Client,
+    Server,
+}
+
+impl DryRun {
+    /// The value of the query's `dryRun`.
+    pub(crate) fn parameter(self) -> &'static str {
+        if self == Self::Server { "All" } else { "" }
+    }
+
+    /// What ends the line that reports a write.
+    pub(crate) fn suffix(self) -> &'static str {
+        match self {
+            Self::None => "",
+            Self::Client => " (dry run)",
+            Self::Server => " (server dry run)",
+        }
+    }
+}
+
+/// For `#[arg(..)]`.
+pub(crate) trait GoFlag {
+    /// `--flag=VALUE`, and `--flag` for the value `bare`.
+    fn optional_value(self, bare: &'static str) -> Self;
+
+    /// `--flag`, `--flag=true` or `--flag=false`.
+    fn switch(self) -> Self;
+}
+
+impl GoFlag for clap::Arg {
+    fn optional_value(self, bare: &'static str) -> Self {
+        self.action(ArgAction::Set).num_args(0..=1).require_equals(true).default_missing_value(bare)
+    }
+
+    fn switch(self) -> Self {
+        let flag = self.optional_value("true").value_name("BOOL").default_value("false");
+        flag.hide_default_value(true).hide_possible_values(true)
+    }
+}
+
+/// A duration as Go writes it.
+pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
+    let seconds = api::time::duration_seconds(text);
+    let duration = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    duration.ok_or("write it as 30s, 5m or 1h30m")
+}
