@@ -1,0 +1,149 @@
+//! The pod and the container that a user means, as kubectl chooses them for `exec` and `logs`.
+
+use std::cmp::Reverse;
+use std::io::Write as _;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use api::{LabelSelector, Object};
+use apiclient::{Client, Discovery, JSON, Resource, with_query};
+use tokio::time::Instant;
+
+use crate::print::{items, text};
+use crate::select::{Target, split};
+
+const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The pod `NAME`, or the best of the pods of `TYPE/NAME`; and among how many it was chosen.
+///
+/// `patience` is how long a workload may be without any pod.
+pub(crate) async fn pod(
+    client: &Client,
+    word: &str,
+    patience: Duration,
+) -> Result<(Object, usize)> {
+    let pods = Resource {
+        version: "v1".into(),
+        plural: "pods".into(),
+        namespaced: true,
+        ..Resource::default()
+    };
+    let target = if word.contains('/') {
+        let (kind, name) = split(word)?;
+        Target::named(Discovery::fetch(client).await?.find(kind)?, client.namespace(), name)?
+    } else {
+        Target::named(&pods, client.namespace(), word)?
+    };
+    let object = Object::from_value(client.get(&target.path(), JSON).await?);
+    let object = object.context("the server sent no object")?;
+    if object.kind() == "Pod" {
+        return Ok((object, 1));
+    }
+    let selector = selector(&object).with_context(|| format!("{word} selects no pods"))?;
+    let path =
+        with_query(&pods.path(Some(client.namespace()), None), &[("labelSelector", &selector)]);
+    let start = Instant::now();
+    loop {
+        let list = client.get(&path, JSON).await?;
+        let found = items(&list["items"]);
+        if let Some(best) = found.iter().cloned().filter_map(Object::from_value).min_by_key(rank) {
+            return Ok((best, found.len()));
+        }
+        ensure!(start.elapsed() < patience, "timed out waiting for a pod of {word}");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The container that is named, or else the default one. Unless `quiet`, says when it had a choice.
+pub(crate) fn container(pod: &Object, name: Option<&str>, quiet: bool) -> Result<String> {
+    let lists =
+        [("containers", ""), ("ephemeralContainers", " (ephem)"), ("initContainers", " (init)")];
+    let all = Vec::from_iter(lists.into_iter().flat_map(|(list, note)| {
+        items(&pod.as_value()["spec"][list]).iter().map(move |one| (text(&one["name"]), note))
+    }));
+    let listed = Vec::from_iter(all.iter().map(|(name, note)| format!("{name}{note}"))).join(", ");
+    let names = [name, pod.annotation(DEFAULT_CONTAINER)];
+    match (names.into_iter().flatten().find(|name| !name.is_empty()), all.as_slice()) {
+        (Some(name), _) if all.iter().any(|(own, _)| *own == name) => Ok(name.to_owned()),
+        (Some(name), _) => {
+            let name = name.escape_debug();
+            bail!("container {name} is not valid for pod {} out of: {listed}", pod.name())
+        }
+        (None, []) => bail!("pod {} does not have any containers", pod.key()),
+        (None, [(first, _), others @ ..]) => {
+            if !quiet && !others.is_empty() {
+                let _ =
+                    writeln!(std::io::stderr(), "Defaulted container {first:?} out of: {listed}");
+            }
+            Ok((*first).to_owned())
+        }
+    }
+}
+
+/// The selector of an object's pods, unless it would select none or all.
+fn selector(object: &Object) -> Option<String> {
+    let selector = object.get("/spec/selector")?;
+    let selector = match object.kind() {
+        "Service" | "ReplicationController" => LabelSelector::from_map(selector),
+        _ => LabelSelector::from_json(selector)?,
+    };
+    (!selector.is_everything()).then(|| selector.to_text())
+}
+
+/// The pod that is most likely to work and to stay has the lowest.
+fn rank(pod: &Object) -> impl Ord + use<> {
+    let is_scheduled = pod.text("/spec/nodeName").is_some();
+    let is_running = pod.text("/status/phase") == Some("Running");
+    let ready = pod.condition("Ready").filter(|ready| ready["status"] == "True");
+    let ready_since = ready.and_then(|ready| api::time::parse(text(&ready["lastTransitionTime"])));
+    let containers = pod.items("/status/containerStatuses").iter();
+    let restarts = containers.filter_map(|one| one["restartCount"].as_i64()).max();
+    let health = Reverse((is_scheduled, is_running, ready.is_some(), !pod.is_deleting()));
+    (health, ready_since, restarts, pod.creation_timestamp())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn object(value: Value) -> Object {
+        Object::from_value(value).expect("an object")
+    }
+
+    #[test]
+    fn the_pod_that_has_been_ready_longest_is_chosen() {
+        let pod = |phase, ready, since: &str| {
+            let time = format!("2020-01-01T00:00:{since}Z");
+            let ready = json!({"type": "Ready", "status": ready, "lastTransitionTime": time});
+            object(
+                json!({"spec": {"nodeName": "a"}, "status": {"phase": phase, "conditions": [ready]}}),
+            )
+        };
+        let best_first = [
+            pod("Running", "True", "10"),
+            pod("Running", "True", "20"),
+            pod("Running", "False", "00"),
+            pod("Pending", "False", "00"),
+            object(json!({})),
+        ];
+        assert!(best_first.windows(2).all(|pair| rank(&pair[0]) < rank(&pair[1])));
+    }
+
+    #[test]
+    fn a_flag_beats_the_annotation_and_that_the_first_container() {
+        let spec = json!({"containers": [{"name": "a"}, {"name": "b"}], "initContainers": [{"name": "c"}]});
+        let mut pod = object(json!({"metadata": {"name": "p"}, "spec": spec}));
+        let chosen =
+            |pod: &Object, name| container(pod, name, true).unwrap_or_else(|it| it.to_string());
+        assert_eq!(chosen(&pod, None), "a");
+        pod.set_annotation(DEFAULT_CONTAINER, "b");
+        assert_eq!([chosen(&pod, None), chosen(&pod, Some("c"))], ["b", "c"]);
+        assert_eq!(
+            chosen(&pod, Some("d")),
+            "container d is not valid for pod p out of: a, b, c (init)"
+        );
+    }
+}
