@@ -8,6 +8,13 @@ mod print;
 mod get;
 mod describe;
 mod history;
+mod flags;
+mod files;
+mod apply;
+mod diff;
+mod delete;
+mod compile;
+mod exec;
 
 use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
@@ -18,6 +25,16 @@ pub enum Command {
     Get(get::Args),
     Describe(describe::Args),
     History(history::Args),
+    /// Create or update the objects of YAML, JSON and Jsonnet files
+    Apply(apply::Args),
+    /// Show what `apply` would change
+    Diff(diff::Args),
+    /// Delete objects by name, selector or file
+    Delete(delete::Args),
+    /// Print the objects of Jsonnet files; needs no cluster
+    Compile(compile::Args),
+    /// Run a command in a container
+    Exec(exec::Args),
 }
 
 impl Command {
@@ -44,6 +61,11 @@ impl Command {
             Self::Get(args) => args.run().await,
             Self::Describe(args) => args.run().await,
             Self::History(args) => args.run().await,
+            Self::Apply(args) => args.run().await,
+            Self::Diff(args) => args.run().await,
+            Self::Delete(args) => args.run().await,
+            Self::Compile(args) => args.run().await,
+            Self::Exec(args) => args.run().await,
         }
     }
 }
