@@ -1,1 +1,44 @@
 //! The compressed logs that a node keeps, and the search in them.
+//!
+//! ```text
+//! shim ─▶ 0.log, 0.log.1 … ─ tail ─▶ blocks of whole lines ─ rotation, exit ─▶ segments ─▶ retention
+//!                                       └────────────── catalog ──────────────────┘
+//!                                                         └─▶ read, search, follow
+//! ```
+//!
+//! There is no index: a search decompresses the blocks of the selected streams and time range, the
+//! newest first, and runs the pattern over each as a whole.
+//!
+//! Reading order: `stream` has the words, `records` and `level` parse, `block` and `segment` are the
+//! format on disk. `tail` follows one container's files, `writer` all of them, and `catalog` is what
+//! readers see. `query`, `search`, `found`, `histogram` and `follow` make up the search.
+//!
+//! Nothing here is async or runs by itself: the kubelet calls [`Archive::maintain`].
+
+mod stream;
+mod records;
+mod level;
+mod block;
+mod segment;
+mod tail;
+mod writer;
+mod catalog;
+mod retention;
+mod archive;
+mod query;
+mod search;
+mod found;
+mod histogram;
+mod follow;
+#[cfg(test)]
+mod tests;
+
+pub use archive::{Archive, Run};
+pub use follow::Follower;
+pub use found::{Found, Key, Match, Reply};
+pub use histogram::Histogram;
+pub use level::Level;
+pub use query::{Grant, Query, Search};
+pub use retention::Retention;
+pub use search::Outcome;
+pub use stream::{Batch, Changes, Labels, Line, Output, Source, Stream, StreamId, nanoseconds};

@@ -1,0 +1,113 @@
+//! Follows a search: reads on in the streams that have grown, and in new ones from their start.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::archive::Archive;
+use crate::catalog::Catalog;
+use crate::found::{Match, Reply};
+use crate::query::Search;
+use crate::stream::{Line, Stream, StreamId};
+
+/// What is read of one stream before the next has its turn.
+const TURN_BYTES: usize = 256 << 10;
+/// What one call reads, if it need not stop within a turn.
+const CALL_BYTES: u64 = 1 << 20;
+
+/// The place of a search in each stream.
+pub struct Follower {
+    archive: Archive,
+    search: Search,
+    version: u64,
+    /// Of the streams that may grow.
+    cursors: BTreeMap<StreamId, Cursor>,
+    /// The streams with unread lines, in their turns.
+    behind: VecDeque<Stream>,
+}
+
+#[derive(Default)]
+struct Cursor {
+    next: u64,
+    /// The latest lines that were not sent, as context for a match to come.
+    before: VecDeque<Line>,
+    /// How many lines are still context of the last match.
+    after: usize,
+}
+
+impl Follower {
+    /// Starts at the present ends of the streams, selected or not: labels may change.
+    pub(crate) fn new(archive: Archive, search: Search, catalog: &Catalog) -> Self {
+        let growing = catalog.entries.iter().filter(|it| search.query.follow && it.1.live.is_some());
+        let cursors = growing.map(|(id, it)| (*id, Cursor { next: it.end, ..Cursor::default() }));
+        let cursors = cursors.collect();
+        Self { archive, search, version: catalog.version, cursors, behind: VecDeque::new() }
+    }
+
+    /// Whether [`Follower::read`] has more to do, even if no stream grows.
+    pub fn is_behind(&self) -> bool {
+        !self.behind.is_empty()
+    }
+
+    /// Reads some of the new lines, and returns the matches among them, with their context.
+    pub fn read(&mut self) -> Vec<Reply> {
+        self.queue_changes();
+        let (mut replies, mut bytes) = (Vec::new(), 0);
+        while bytes < CALL_BYTES
+            && let Some(stream) = self.behind.pop_front()
+        {
+            let cursor = self.cursors.entry(stream.id).or_default();
+            // A stream that cannot be read now is tried again when it grows.
+            let Ok(batch) = self.archive.read(stream.id, cursor.next, TURN_BYTES) else { continue };
+            bytes += batch.next - cursor.next;
+            cursor.next = batch.next;
+            for line in batch.lines {
+                replies.extend(cursor.reply(&self.search, &stream, line));
+            }
+            if cursor.next < stream.end {
+                self.behind.push_back(stream);
+            }
+        }
+        replies.sort_by_key(|reply| match reply {
+            Reply::Match(one) | Reply::Context(one) => Some(one.line.time),
+            _ => None,
+        });
+        replies
+    }
+
+    fn queue_changes(&mut self) {
+        let changes = self.archive.changes(self.version);
+        self.version = changes.version;
+        let changed = BTreeSet::from_iter(changes.streams.iter().map(|stream| stream.id));
+        self.behind.retain(|stream| !changed.contains(&stream.id));
+        for stream in changes.streams {
+            if self.search.selects(&stream.source) {
+                self.behind.push_back(stream);
+            } else {
+                self.cursors.insert(stream.id, Cursor { next: stream.end, ..Cursor::default() });
+            }
+        }
+        if !changed.is_empty() {
+            let catalog = self.archive.0.catalog();
+            let busy = BTreeSet::from_iter(self.behind.iter().map(|stream| stream.id));
+            self.cursors.retain(|id, _| busy.contains(id) || catalog.may_change(*id, self.version));
+        }
+    }
+}
+
+impl Cursor {
+    fn reply(&mut self, search: &Search, stream: &Stream, line: Line) -> Option<Reply> {
+        if search.matches(&line) {
+            self.after = search.query.context;
+            let context = self.before.drain(..).collect();
+            return Some(Reply::Match(Box::new(Match::new(stream, line, context))));
+        }
+        if self.after > 0 {
+            self.after -= 1;
+            return Some(Reply::Context(Box::new(Match::new(stream, line, Vec::new()))));
+        }
+        self.before.push_back(line);
+        if self.before.len() > search.query.context {
+            self.before.pop_front();
+        }
+        None
+    }
+}

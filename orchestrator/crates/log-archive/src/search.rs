@@ -1,0 +1,221 @@
+//! The search in what a node has stored.
+//!
+//! The blocks of the selected streams are sorted by their newest line, and a few threads take them
+//! in that order. Once the limit is reached, the first block that is older than all matches ends the
+//! search, unless a histogram has to count everything.
+
+use std::cmp::Reverse;
+use std::num::NonZeroUsize;
+use std::path::Path;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use crate::archive::{Archive, lock};
+use crate::block::Block;
+use crate::catalog::Place;
+use crate::follow::Follower;
+use crate::found::{Found, Match};
+use crate::histogram::Histogram;
+use crate::query::Search;
+use crate::segment::Reader;
+use crate::stream::{Line, Stream};
+use crate::Level;
+
+/// A search leaves the other cores of a large node to its pods.
+const THREADS_MAX: usize = 4;
+/// A thread is started for so many blocks, or more.
+const BLOCKS_PER_THREAD: usize = 8;
+const NANOS_PER_MILLI: i64 = 1_000_000;
+
+/// What a node has found.
+pub struct Outcome {
+    /// The newest matches.
+    pub found: Found,
+    /// Of all matches, if the query asks for it.
+    pub histogram: Option<Histogram>,
+    /// Why matches may be missing.
+    pub problem: Option<String>,
+    /// Goes on after the last line that was searched.
+    pub follower: Follower,
+}
+
+/// What the threads of a search share.
+struct Scan<'a> {
+    dir: &'a Path,
+    search: &'a Search,
+    streams: Vec<(Stream, Vec<Place>)>,
+    /// Indexes of a stream and one of its blocks, the newest block first.
+    queue: Vec<(usize, usize)>,
+    next: AtomicUsize,
+    found: Mutex<Found>,
+    problem: Mutex<Option<String>>,
+    is_cancelled: &'a AtomicBool,
+    deadline: Instant,
+}
+
+impl Archive {
+    /// Searches until the limit is reached, `timeout` has passed, or the search `is_cancelled`.
+    pub fn search(&self, search: &Search, timeout: Duration, is_cancelled: &AtomicBool) -> Outcome {
+        let deadline = Instant::now() + timeout;
+        self.touch_all();
+        drop(self.refresh());
+        let (mut streams, mut queue) = (Vec::new(), Vec::new());
+        let follower = {
+            let catalog = self.0.catalog();
+            for (id, entry) in &catalog.entries {
+                if !entry.is_withdrawn && search.selects(&entry.source) {
+                    streams.push((catalog.stream(*id, entry), Vec::from_iter(entry.places(0))));
+                }
+            }
+            Follower::new(self.clone(), search.clone(), &catalog)
+        };
+        let (since, until) = (*search.times.start(), *search.times.end());
+        for (stream, (_, places)) in streams.iter().enumerate() {
+            let spans = places.iter().map(|place| place.span).enumerate();
+            let within = spans.filter(|(_, span)| span.newest >= since && span.oldest <= until);
+            queue.extend(within.map(|(block, _)| (stream, block)));
+        }
+        queue.sort_by_key(|&(stream, block)| Reverse((streams[stream].1[block].span.newest, block)));
+        let scan = Scan {
+            dir: &self.0.dir,
+            search,
+            streams,
+            queue,
+            next: AtomicUsize::new(0),
+            found: Mutex::new(Found::new(search.query.limit)),
+            problem: Mutex::default(),
+            is_cancelled,
+            deadline,
+        };
+        let histogram = scan.run();
+        let found = std::mem::replace(&mut *lock(&scan.found), Found::new(0));
+        let problem = lock(&scan.problem).take();
+        Outcome { found, histogram, problem, follower }
+    }
+}
+
+impl Scan<'_> {
+    fn run(&self) -> Option<Histogram> {
+        let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        let threads = cores.min(THREADS_MAX).min(self.queue.len() / BLOCKS_PER_THREAD);
+        std::thread::scope(|scope| {
+            // On a node that is out of threads, this one does all.
+            let spawn = |_| std::thread::Builder::new().spawn_scoped(scope, || self.work()).ok();
+            let others = Vec::from_iter((1..threads).filter_map(spawn));
+            let mut histogram = self.work();
+            for other in others {
+                let theirs = other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+                if let (Some(ours), Some(theirs)) = (&mut histogram, theirs) {
+                    ours.merge(&theirs);
+                }
+            }
+            histogram
+        })
+    }
+
+    /// Takes blocks from the queue, and returns the histogram of those.
+    fn work(&self) -> Option<Histogram> {
+        let mut histogram = self.search.query.histogram.map(Histogram::new);
+        // A pattern's cache is fastest for the one thread that owns it.
+        let (search, mut reader) = (self.search.clone(), Reader::default());
+        while let Some(&(stream, at)) = self.queue.get(self.next.fetch_add(1, Ordering::Relaxed)) {
+            let place = &self.streams[stream].1[at];
+            let is_past = lock(&self.found).is_past(place.span.newest);
+            if (is_past && histogram.is_none()) || self.is_cancelled.load(Ordering::Relaxed) {
+                break;
+            }
+            if Instant::now() >= self.deadline {
+                let text = "the search took too long and left out older lines: narrow it by time or pod";
+                *lock(&self.problem) = Some(text.to_owned());
+                break;
+            }
+            let Some(block) = self.read(place, &mut reader, &|text| search.may_match(text)) else {
+                continue;
+            };
+            let matches = search.matches_in(&block);
+            if let Some(histogram) = &mut histogram {
+                count(histogram, &block, &matches);
+            }
+            if !is_past {
+                self.collect((stream, at), &block, &matches, &mut reader);
+            }
+        }
+        histogram
+    }
+
+    fn read(
+        &self,
+        place: &Place,
+        reader: &mut Reader,
+        wanted: &dyn Fn(&[u8]) -> bool,
+    ) -> Option<Block> {
+        place.read(self.dir, reader, wanted).unwrap_or_else(|error| {
+            *lock(&self.problem) = Some(format!("some of its logs cannot be read: {error}"));
+            None
+        })
+    }
+
+    /// Adds a block's matches to those found, each with its context.
+    fn collect(
+        &self,
+        (stream, at): (usize, usize),
+        block: &Block,
+        matches: &[usize],
+        reader: &mut Reader,
+    ) {
+        let ((stream, places), around) = (&self.streams[stream], self.search.query.context);
+        let (Some(first), Some(last)) = (matches.first(), matches.last()) else { return };
+        let lines = block.heads.len();
+        let (earlier, later) = (places[..=at].windows(2).rev(), places[at..].windows(2));
+        let is_adjacent = |pair: &&[Place]| pair[0].span.end == pair[1].span.start;
+        let mut earlier = earlier.take_while(is_adjacent).map(|pair| &pair[0]);
+        let mut later = later.take_while(is_adjacent).map(|pair| &pair[1]);
+        let before = self.neighbours(&mut earlier, true, around.saturating_sub(*first), reader);
+        let after = self.neighbours(&mut later, false, (last + 1 + around).saturating_sub(lines), reader);
+        for &index in matches.iter().rev() {
+            let head = &block.heads[index];
+            if !lock(&self.found).wants((head.time, stream.id, head.position)) {
+                continue;
+            }
+            let inside = index.saturating_sub(around)..lines.min(index + 1 + around);
+            let before = before.iter().take(around.saturating_sub(index)).rev().cloned();
+            let after = after.iter().take(index + 1 + around - inside.end).cloned();
+            let inside = inside.filter(|other| *other != index).map(|other| block.line(other));
+            let one = Match::new(stream, block.line(index), before.chain(inside).chain(after).collect());
+            lock(&self.found).insert(one);
+        }
+    }
+
+    /// Up to `count` lines of the blocks before a block or after it, the nearest first.
+    fn neighbours(
+        &self,
+        places: &mut dyn Iterator<Item = &Place>,
+        is_backwards: bool,
+        count: usize,
+        reader: &mut Reader,
+    ) -> Vec<Line> {
+        let mut lines = Vec::new();
+        while lines.len() < count
+            && let Some(block) = places.next().and_then(|it| self.read(it, reader, &|_| true))
+        {
+            let all = block.heads.len();
+            let nearest = (0..all).map(|nth| if is_backwards { all - 1 - nth } else { nth });
+            lines.extend(nearest.take(count - lines.len()).map(|index| block.line(index)));
+        }
+        lines
+    }
+}
+
+fn count(histogram: &mut Histogram, block: &Block, matches: &[usize]) {
+    let millis = |index: &usize| block.heads[*index].time.div_euclid(NANOS_PER_MILLI);
+    let mut rest = matches;
+    while let Some(time) = rest.first().map(millis) {
+        let start = time - time.rem_euclid(histogram.step());
+        let bucket = start..start + histogram.step();
+        let run;
+        (run, rest) = rest.split_at(rest.iter().take_while(|it| bucket.contains(&millis(it))).count());
+        let errors = run.iter().filter(|index| block.level(**index) >= Some(Level::Error)).count();
+        histogram.add(time, [run.len() as u64, errors as u64]);
+    }
+}

@@ -1,0 +1,204 @@
+//! A segment: a file with consecutive blocks of one stream. It is written once, under another name,
+//! and says all about itself, so the archive needs no other index.
+//!
+//! ```text
+//! "OLOG"  version: u32  header's length: u32  header's CRC-32: u32     (little-endian)
+//! header: JSON with the stream's id and source, and the span, sizes and CRC-32 of each block
+//! one zstd frame for each block
+//! ```
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use zstd::bulk::{Compressor, Decompressor};
+
+use crate::block::{Block, Span};
+use crate::stream::{Source, StreamId};
+
+pub(crate) const EXTENSION: &str = "zlog";
+/// Of a file that is being written.
+pub(crate) const UNFINISHED: &str = "unfinished";
+/// The blocks of one segment: retention removes no less at a time.
+pub(crate) const BLOCKS_MAX: usize = 64;
+
+const MAGIC: [u8; 4] = *b"OLOG";
+const VERSION: u32 = 1;
+const PREAMBLE_BYTES: u64 = 16;
+const ZSTD_LEVEL: i32 = 3;
+/// A file takes a multiple of this on most disks.
+const DISK_BLOCK_BYTES: u64 = 4096;
+
+/// A segment on disk.
+#[derive(Debug)]
+pub(crate) struct Segment {
+    pub(crate) stream: StreamId,
+    /// Never empty.
+    pub(crate) frames: Box<[Frame]>,
+    first_frame_at: u64,
+}
+
+/// A compressed block.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Frame {
+    positions: [u64; 2],
+    times: [i64; 2],
+    /// After the header.
+    offset: u64,
+    bytes: usize,
+    decompressed_bytes: usize,
+    text_bytes: usize,
+    crc: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Header {
+    stream: StreamId,
+    source: Source,
+    frames: Vec<Frame>,
+}
+
+/// Reads blocks, and keeps the decompressor's memory between them.
+#[derive(Default)]
+pub(crate) struct Reader {
+    decompressor: Decompressor<'static>,
+    compressed: Vec<u8>,
+}
+
+impl Segment {
+    /// Compresses `blocks`, of which there is at least one, into a new file in `dir`.
+    pub(crate) fn write(
+        dir: &Path,
+        (stream, source): (StreamId, &Source),
+        blocks: &mut dyn Iterator<Item = io::Result<(Span, Block)>>,
+    ) -> io::Result<Self> {
+        let mut compressor = Compressor::new(ZSTD_LEVEL)?;
+        let (mut frames, mut body) = (Vec::new(), Vec::new());
+        for block in blocks {
+            let (span, block) = block?;
+            let encoded = block.encode();
+            let compressed = compressor.compress(&encoded)?;
+            frames.push(Frame {
+                positions: [span.start, span.end],
+                times: [span.oldest, span.newest],
+                offset: body.len() as u64,
+                bytes: compressed.len(),
+                decompressed_bytes: encoded.len(),
+                text_bytes: block.text.len(),
+                crc: crc32fast::hash(&compressed),
+            });
+            body.extend_from_slice(&compressed);
+        }
+        let header = Header { stream, source: source.clone(), frames };
+        let json = serde_json::to_vec(&header)?;
+        let length = u32::try_from(json.len()).map_err(io::Error::other)?;
+        let [version, length, crc] = [VERSION, length, crc32fast::hash(&json)].map(u32::to_le_bytes);
+        let first_frame_at = PREAMBLE_BYTES + json.len() as u64;
+        let segment = Self { stream, frames: header.frames.into(), first_frame_at };
+        let preamble = [MAGIC, version, length, crc];
+        replace_file(&segment.path(dir), &[preamble.as_flattened(), &json, &body])?;
+        Ok(segment)
+    }
+
+    /// Reads a file's header. The error is `Unsupported` for the format of a later release, and
+    /// `InvalidData` or `UnexpectedEof` for a damaged file.
+    pub(crate) fn open(path: &Path) -> io::Result<(Self, Source)> {
+        let (mut file, mut preamble) = (File::open(path)?, [[0; 4]; 4]);
+        file.read_exact(preamble.as_flattened_mut())?;
+        let [_, version, length, crc] = preamble.map(u32::from_le_bytes);
+        if preamble[0] == MAGIC && version > VERSION {
+            let text = format!("its format {version} is that of a later release");
+            return Err(io::Error::new(io::ErrorKind::Unsupported, text));
+        }
+        let mut json = Vec::new();
+        file.take(length.into()).read_to_end(&mut json)?;
+        if preamble[0] != MAGIC || crc32fast::hash(&json) != crc {
+            return Err(damaged());
+        }
+        let header = serde_json::from_slice::<Header>(&json).ok();
+        let Header { stream, source, frames } =
+            header.filter(|header| !header.frames.is_empty()).ok_or_else(damaged)?;
+        let first_frame_at = PREAMBLE_BYTES + u64::from(length);
+        Ok((Self { stream, frames: frames.into(), first_frame_at }, source))
+    }
+
+    pub(crate) fn path(&self, dir: &Path) -> PathBuf {
+        dir.join(format!("{}-{:012x}.{EXTENSION}", self.stream, self.start()))
+    }
+
+    pub(crate) fn start(&self) -> u64 {
+        self.frames[0].span().start
+    }
+
+    pub(crate) fn end(&self) -> u64 {
+        self.last().span().end
+    }
+
+    /// The time of its newest line.
+    pub(crate) fn newest(&self) -> i64 {
+        self.frames.iter().map(|frame| frame.span().newest).max().unwrap_or(i64::MIN)
+    }
+
+    /// What it takes on the disk.
+    pub(crate) fn bytes(&self) -> u64 {
+        let length = self.first_frame_at + self.last().offset + self.last().bytes as u64;
+        length.next_multiple_of(DISK_BLOCK_BYTES)
+    }
+
+    fn last(&self) -> &Frame {
+        &self.frames[self.frames.len() - 1]
+    }
+}
+
+impl Frame {
+    pub(crate) fn span(&self) -> Span {
+        let ([start, end], [oldest, newest]) = (self.positions, self.times);
+        Span { start, end, oldest, newest }
+    }
+}
+
+impl Reader {
+    /// Reads one block of a segment; `None` if its text is not `wanted`.
+    pub(crate) fn read(
+        &mut self,
+        dir: &Path,
+        (segment, index): (&Segment, usize),
+        wanted: &dyn Fn(&[u8]) -> bool,
+    ) -> io::Result<Option<Block>> {
+        let frame = &segment.frames[index];
+        self.compressed.resize(frame.bytes, 0);
+        let file = File::open(segment.path(dir))?;
+        file.read_exact_at(&mut self.compressed, segment.first_frame_at + frame.offset)?;
+        if crc32fast::hash(&self.compressed) != frame.crc {
+            return Err(damaged());
+        }
+        let bytes = self.decompressor.decompress(&self.compressed, frame.decompressed_bytes)?;
+        if !wanted(bytes.get(..frame.text_bytes).ok_or_else(damaged)?) {
+            return Ok(None);
+        }
+        Block::decode(bytes, frame.text_bytes, frame.span().end).map(Some).ok_or_else(damaged)
+    }
+}
+
+fn damaged() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "the checksum does not match")
+}
+
+/// Whether an error says that a file's content is lost, so that another try is of no use.
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
+}
+
+/// Writes a file whole or not at all. It is not synced, like the logs that it is made of.
+pub(crate) fn replace_file(path: &Path, parts: &[&[u8]]) -> io::Result<()> {
+    let unfinished = path.with_extension(UNFINISHED);
+    let mut options = OpenOptions::new();
+    let mut file = options.create(true).write(true).truncate(true).mode(0o600).open(&unfinished)?;
+    let written = parts.iter().try_for_each(|part| file.write_all(part));
+    written.and_then(|()| fs::rename(&unfinished, path)).inspect_err(|_| {
+        let _ = fs::remove_file(&unfinished);
+    })
+}
